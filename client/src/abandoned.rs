@@ -25,9 +25,8 @@ impl Client {
     /// Deletes the data of an upload in the background, if the file has no name. No request may be under way that can
     /// give it one.
     pub(crate) fn abandon(&self, file: FileId) {
-        let Ok(runtime) = Handle::try_current() else { return };
         let client = self.clone();
-        let delete = async move {
+        self.clean_up(async move {
             let path = inode_path(file);
             let deleted = match client.lookup(&path).await {
                 Ok(attr) if attr.links > 0 => return,
@@ -37,7 +36,12 @@ impl Client {
             if let Err(error) = deleted {
                 tracing::warn!(%file, %error, "cannot delete the data of a failed upload; the masters do it within an hour");
             }
-        };
+        });
+    }
+
+    /// Runs a task in the background, for which `Client::close` waits.
+    pub(crate) fn clean_up(&self, delete: impl Future<Output = ()> + Send + 'static) {
+        let Ok(runtime) = Handle::try_current() else { return };
         let mut deletions = self.inner.uploads.deletions.lock().expect("never poisoned");
         while deletions.try_join_next().is_some() {}
         deletions.spawn_on(delete, &runtime);

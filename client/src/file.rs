@@ -30,6 +30,11 @@ impl FileReader {
         FileReader { client, attr, layout: Arc::new(layout) }
     }
 
+    /// The chunks at the time of opening.
+    pub(crate) fn layout(&self) -> &Arc<Layout> {
+        &self.layout
+    }
+
     /// Attributes at the time of opening, with the exact length.
     pub fn attr(&self) -> &Attr {
         &self.attr
@@ -386,6 +391,19 @@ impl FileWriter {
             self.one_done().await?;
         }
         Ok(())
+    }
+
+    /// The file, once it has been created.
+    pub(crate) fn id(&self) -> Option<FileId> {
+        self.file
+    }
+
+    /// Waits until all data is durable. Returns the file and its length; the caller must name or delete it.
+    pub(crate) async fn into_unnamed(mut self) -> Result<(FileId, u64)> {
+        self.drain().await?;
+        let file = self.file(false).await?;
+        self.file = None;
+        Ok((file, self.len()))
     }
 
     /// Waits until all data is durable, and gives the file its name. If there is a file with this name, its contents

@@ -28,6 +28,7 @@ mod locks;
 mod master_list;
 mod masters;
 mod name_cache;
+pub mod objects;
 mod open;
 mod posix;
 mod probe;
@@ -36,6 +37,7 @@ mod remote_changes;
 mod reports;
 mod requests;
 mod rules;
+mod s3_keys;
 mod tokio_file;
 mod truncate;
 mod waits;
@@ -182,6 +184,8 @@ pub(crate) struct Inner {
     pub reports: reports::Reports,
     /// Files that this client writes, and that have no name yet.
     pub uploads: abandoned::Uploads,
+    /// Files that must stay although they have no name.
+    pub holds: objects::Holds,
     /// Reports long waits to the user.
     pub waits: waits::Waits,
 }
@@ -358,6 +362,7 @@ impl Client {
             timer: Default::default(),
             before_sending: Default::default(),
             uploads: Default::default(),
+            holds: Default::default(),
             last_chunks: Default::default(),
             reports: Default::default(),
             waits,

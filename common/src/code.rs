@@ -109,6 +109,12 @@ codes! {
     Lost = 95, "all stores of the chunk were declared lost, and its data with them";
     MastersUnchanged = 96, "the group of masters was not changed";
     WrongMaster = 97, "it is not a member of the group of masters";
+    // Objects.
+    NoBucket = 100, "there is no directory for this bucket";
+    ConditionFailed = 101, "the object is not the one that the request expects";
+    NoUpload = 102, "there is no such upload; it was completed or aborted";
+    PartsChanged = 103, "the parts of the upload have changed since they were listed";
+    PartsShared = 104, "the parts of the upload cannot be moved, and must be copied";
 }
 
 impl fmt::Display for Code {

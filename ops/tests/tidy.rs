@@ -24,8 +24,24 @@ const EDGES: &[(&str, &[&str])] = &[
     // would.
     ("ops", &["common", "client", "chunkserver", "master"]),
     ("gateway", &["common", "client"]),
+    ("gateway/s3", &["common", "common-net", "client"]),
+    ("client/store", &["common", "client"]),
     // `cli` joins a cluster before there is a client.
-    ("cli", &["common", "common-net", "client", "gateway", "master", "chunkserver", "sim", "bench", "ops"]),
+    (
+        "cli",
+        &[
+            "common",
+            "common-net",
+            "client",
+            "gateway",
+            "gateway-s3",
+            "master",
+            "chunkserver",
+            "sim",
+            "bench",
+            "ops",
+        ],
+    ),
 ];
 
 const HOUSE: &[&str] = &[
@@ -41,6 +57,8 @@ const HOUSE: &[&str] = &[
     "bench",
     "ops",
     "gateway",
+    "gateway-s3",
+    "cairn-store",
     "cairn",
 ];
 

@@ -13,6 +13,7 @@ pub mod health;
 pub mod local;
 mod members;
 mod mutations;
+pub mod objects;
 pub mod path;
 mod reply_types;
 pub mod slow;

@@ -1,0 +1,323 @@
+//! Objects: the files below a directory, which are put, read, listed and deleted by their keys. Each change is
+//! atomic, and can have a condition.
+
+mod holds;
+mod parts;
+mod reader;
+mod writer;
+
+pub use common::wire::objects::{
+    Attributes, Condition, ContentTag, Crc, Deletion, KEY_BYTES_MAX, Listed, OBJECT_PAGE_MAX, Object,
+    ObjectInfo, ObjectPage, S3Key, UPLOADS, Version, names_of_key,
+};
+pub(crate) use holds::Holds;
+pub use reader::ObjectReader;
+pub use writer::{ObjectWriter, Staged};
+
+use crate::{Client, Error, Result};
+use common::wire::encoded_len;
+use common::wire::objects::{
+    BucketRef, DELETIONS_BYTES_MAX, DELETIONS_MAX, DeleteObjects, ListObjects, OBJECT_RULES, ObjectReply,
+    PutObject, Source, StatObject,
+};
+use common::{ClientNumber, Code, Refusal};
+use futures::stream::{self, Stream, TryStreamExt};
+
+/// Maximum size of the names and values of an object's attributes.
+pub const ATTRIBUTES_BYTES_MAX: usize = 16 * 1024;
+
+/// A directory whose files are used by their keys. A key is the path below it.
+#[derive(Clone)]
+pub struct Bucket {
+    client: Client,
+    at: BucketRef,
+    trash: bool,
+}
+
+/// The data of an object.
+#[derive(Clone, Copy)]
+pub enum Content<'a> {
+    /// What an `ObjectWriter` has stored. After a refusal it can be used again.
+    Staged(&'a Staged),
+    /// None. With a key that ends with `/`, this is a directory.
+    Empty,
+    /// That of the present object, which only gets other attributes.
+    Present,
+    /// The object with this other key, which is renamed.
+    Moved(&'a [u8]),
+}
+
+/// How an object is put.
+#[derive(Clone, Debug, Default)]
+pub struct Put {
+    /// What the key must be now.
+    pub condition: Condition,
+    /// Digests of the data.
+    pub tag: Option<ContentTag>,
+    /// Extended attributes, whose names begin with `user.s3.`.
+    pub attributes: Attributes,
+}
+
+impl Client {
+    /// Waits until the masters accept requests about objects, which takes seconds after a start.
+    ///
+    /// # Errors
+    /// A master is of an earlier version.
+    pub async fn wait_for_objects(&self) -> Result<()> {
+        self.wait_for_rules(OBJECT_RULES, |what| tracing::info!("waiting for {what}")).await.map(drop)
+    }
+
+    /// The directory at this path as a bucket. Nothing is sent, so it need not exist yet.
+    pub fn bucket(&self, path: &[u8]) -> Bucket {
+        Bucket { client: self.clone(), at: BucketRef { path: path.into(), s3_key: None }, trash: false }
+    }
+}
+
+impl Bucket {
+    /// The same bucket on behalf of an S3 key, whose directory and rights then apply, too.
+    pub fn for_s3_key(&self, s3_key: ClientNumber) -> Bucket {
+        Bucket { at: BucketRef { s3_key: Some(s3_key), ..self.at.clone() }, ..self.clone() }
+    }
+
+    /// Whether deleted and replaced objects go into the trash. By default they do not.
+    pub fn with_trash(self, trash: bool) -> Bucket {
+        Bucket { trash, ..self }
+    }
+
+    /// The directory with this key, as a bucket of its own.
+    pub fn below(&self, key: &[u8]) -> Bucket {
+        Bucket { at: BucketRef { path: self.path_of(key), ..self.at.clone() }, ..self.clone() }
+    }
+
+    /// The client that sends the requests.
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
+    fn path_of(&self, key: &[u8]) -> Vec<u8> {
+        [&self.at.path[..], b"/", key].concat()
+    }
+
+    /// The object with this key, or the bucket's directory for an empty key.
+    ///
+    /// # Errors
+    /// `NotFound` if there is no such object, `NoBucket` if there is no bucket.
+    pub async fn stat(&self, key: &[u8]) -> Result<Object> {
+        self.stat_for(key, false).await
+    }
+
+    /// Checks that this key may be written, before data is sent. Returns the object that has it now.
+    pub async fn stat_to_write(&self, key: &[u8]) -> Result<Option<Object>> {
+        match self.stat_for(key, true).await {
+            Err(error) if error.code() == Some(Code::NotFound) => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
+    async fn stat_for(&self, key: &[u8], to_write: bool) -> Result<Object> {
+        if !key.is_empty() {
+            names_of_key(key)?;
+        }
+        let request = StatObject { bucket: self.at.clone(), key: key.into(), to_write };
+        match self.client.stat_object(request).await? {
+            ObjectReply::Object(object) => Ok(object),
+            _ => Err(Error::unexpected("look up an object")),
+        }
+    }
+
+    /// One page of the keys that begin with `prefix` and are greater than `after`. With `delimited`, directories are
+    /// listed as prefixes. A page can be empty although more follow.
+    pub async fn list_page(
+        &self,
+        prefix: &[u8],
+        after: &[u8],
+        delimited: bool,
+        limit: u32,
+    ) -> Result<ObjectPage> {
+        // No key is longer, so more bytes make no difference. They might not fit into a request.
+        let cut = |text: &[u8]| text[..text.len().min(2 * KEY_BYTES_MAX)].to_vec();
+        let (bucket, prefix, after) = (self.at.clone(), cut(prefix), cut(after));
+        match self.client.list_objects(ListObjects { bucket, prefix, after, delimited, limit }).await? {
+            ObjectReply::Page(page) => Ok(page),
+            _ => Err(Error::unexpected("list objects")),
+        }
+    }
+
+    /// The items of all pages, which are requested when they are needed.
+    pub fn list(
+        &self,
+        prefix: &[u8],
+        after: &[u8],
+        delimited: bool,
+    ) -> impl Stream<Item = Result<Listed>> + Send + use<> {
+        let first = (self.clone(), prefix.to_vec(), Some(after.to_vec()));
+        let pages = stream::try_unfold(first, move |(bucket, prefix, after)| async move {
+            let Some(after) = after else { return Ok::<_, Error>(None) };
+            let page = bucket.list_page(&prefix, &after, delimited, OBJECT_PAGE_MAX).await?;
+            Ok(Some((stream::iter(page.items.into_iter().map(Ok)), (bucket, prefix, page.next))))
+        });
+        pages.try_flatten()
+    }
+
+    /// Gives a key its object. When this returns, the object is durable and everybody sees it.
+    ///
+    /// # Errors
+    /// After a refusal nothing has changed. After `Error::Unknown` the object may have been put.
+    pub async fn put(&self, key: &[u8], content: Content<'_>, put: Put) -> Result<ObjectInfo> {
+        let source = match content {
+            Content::Staged(staged) => staged.source(),
+            Content::Empty => Source::Empty,
+            Content::Present => Source::Present,
+            Content::Moved(from) => {
+                names_of_key(from)?;
+                Source::Moved { from: from.into() }
+            }
+        };
+        let info = self.put_from(key, source, put).await?;
+        if let Content::Staged(staged) = content {
+            staged.is_named();
+        }
+        Ok(info)
+    }
+
+    async fn put_from(&self, key: &[u8], source: Source, put: Put) -> Result<ObjectInfo> {
+        names_of_key(key)?;
+        let Put { condition, tag, attributes } = put;
+        if encoded_len(&attributes) > ATTRIBUTES_BYTES_MAX {
+            return Err(Refusal::new(Code::AttributesTooBig, String::from_utf8_lossy(key)).into());
+        }
+        let (bucket, key, trash) = (self.at.clone(), key.into(), self.trash);
+        let put = PutObject { bucket, key, source, condition, tag, attributes, trash };
+        match self.fenced(self.client.put_object(put)).await? {
+            ObjectReply::Put(info) => Ok(info),
+            _ => Err(Error::unexpected("put an object")),
+        }
+    }
+
+    /// Deletes one thing.
+    pub async fn delete_one(&self, deletion: Deletion) -> Result<()> {
+        let about = String::from_utf8_lossy(name_in(&deletion)).into_owned();
+        match self.delete(vec![deletion]).await?.pop().flatten() {
+            Some(code) => Err(Refusal::new(code, about).into()),
+            None => Ok(()),
+        }
+    }
+
+    /// Deletes many things, with as few requests as possible. Returns for each why it was refused.
+    ///
+    /// # Errors
+    /// Those of earlier requests stay deleted.
+    pub async fn delete(&self, deletions: Vec<Deletion>) -> Result<Vec<Option<Code>>> {
+        if deletions.iter().any(|deletion| name_in(deletion).len() > KEY_BYTES_MAX) {
+            return Err(
+                Refusal::new(Code::TooLong, format!("a key has more than {KEY_BYTES_MAX} bytes")).into()
+            );
+        }
+        let mut results = Vec::with_capacity(deletions.len());
+        for batch in batches(deletions) {
+            let count = batch.len();
+            match self.fenced(self.client.delete_objects(self.deleting(batch))).await? {
+                ObjectReply::Deleted(codes) if codes.len() == count => results.extend(codes),
+                _ => return Err(Error::unexpected("delete objects")),
+            }
+        }
+        Ok(results)
+    }
+
+    fn deleting(&self, deletions: Vec<Deletion>) -> DeleteObjects {
+        DeleteObjects { bucket: self.at.clone(), deletions, trash: self.trash }
+    }
+
+    /// Sends deletions in the background, by the rights of this client alone.
+    fn delete_later(&self, deletions: Vec<Deletion>) {
+        let (client, mut request) = (self.client.clone(), self.deleting(deletions));
+        request.bucket.s3_key = None;
+        self.client.clean_up(async move {
+            if let Err(error) = client.delete_objects(request).await {
+                tracing::debug!(%error, "cannot clean up after a change; the masters do it within an hour");
+            }
+        });
+    }
+
+    /// Waits for the answer to a change. If none comes, or the caller stops waiting, the change can still be on its
+    /// way, and could undo what the caller does next. So an empty change follows: it tells the masters that this
+    /// client has given up the earlier one, and they refuse that from then on.
+    async fn fenced(&self, change: impl Future<Output = Result<ObjectReply>>) -> Result<ObjectReply> {
+        struct Fence<'a>(Option<&'a Bucket>);
+        impl Drop for Fence<'_> {
+            fn drop(&mut self) {
+                if let Some(bucket) = self.0 {
+                    bucket.delete_later(vec![]);
+                }
+            }
+        }
+        let mut fence = Fence(Some(self));
+        let answer = Box::pin(change).await;
+        if !matches!(answer, Err(Error::Unknown { .. })) {
+            fence.0 = None;
+        }
+        answer
+    }
+}
+
+/// The key or name that a deletion is about.
+fn name_in(deletion: &Deletion) -> &[u8] {
+    match deletion {
+        Deletion::Key { key: name, .. } | Deletion::Upload(name) | Deletion::EmptyDirectory(name) => name,
+        Deletion::Unnamed(_) => b"",
+    }
+}
+
+/// Splits deletions into lists that each fit into one request.
+fn batches(deletions: Vec<Deletion>) -> Vec<Vec<Deletion>> {
+    let (mut batches, mut bytes): (Vec<Vec<Deletion>>, usize) = (vec![], 0);
+    for deletion in deletions {
+        let len = encoded_len(&deletion);
+        match batches.last_mut() {
+            Some(last) if last.len() < DELETIONS_MAX && bytes + len <= DELETIONS_BYTES_MAX => {
+                last.push(deletion);
+                bytes += len;
+            }
+            _ => {
+                batches.push(vec![deletion]);
+                bytes = len;
+            }
+        }
+    }
+    batches
+}
+
+// SCAFFOLD: the commits that add the requests replace these bodies.
+impl Client {
+    async fn put_object(&self, _put: PutObject) -> Result<ObjectReply> {
+        Err(Error::unexpected("put an object"))
+    }
+
+    async fn delete_objects(&self, _delete: DeleteObjects) -> Result<ObjectReply> {
+        Err(Error::unexpected("delete objects"))
+    }
+
+    async fn list_objects(&self, _list: ListObjects) -> Result<ObjectReply> {
+        Err(Error::unexpected("list objects"))
+    }
+
+    async fn stat_object(&self, _stat: StatObject) -> Result<ObjectReply> {
+        Err(Error::unexpected("look up an object"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deletions_are_split_by_number_and_by_size() {
+        let sizes = |count: usize, len: usize| {
+            let deletion = Deletion::Key { key: vec![b'k'; len], condition: Condition::Any };
+            batches(vec![deletion; count]).iter().map(Vec::len).collect::<Vec<_>>()
+        };
+        assert_eq!(sizes(0, 1), [0; 0]);
+        assert_eq!(sizes(501, 1), [250, 250, 1]);
+        assert_eq!(sizes(100, KEY_BYTES_MAX), [47, 47, 6]);
+    }
+}

@@ -1,0 +1,61 @@
+//! Keeps files without a name alive: replaced objects that are still read, and uploads that take long.
+
+use crate::{Client, Inner};
+use common::FileId;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+/// How often the masters are told. When disks are full, they wait for four times as long.
+const HOLD_AGAIN: Duration = Duration::from_secs(5);
+
+/// The files that a client holds.
+#[derive(Default)]
+pub(crate) struct Holds(Mutex<Held>);
+
+#[derive(Default)]
+struct Held {
+    /// The number of holds of each file.
+    files: BTreeMap<FileId, usize>,
+    has_task: bool,
+}
+
+/// A file stays until this is dropped.
+pub(super) struct Hold {
+    client: Client,
+    file: FileId,
+}
+
+impl Hold {
+    pub fn new(client: &Client, file: FileId) -> Hold {
+        let mut held = client.inner.holds.0.lock().expect("never poisoned");
+        *held.files.entry(file).or_default() += 1;
+        if !std::mem::replace(&mut held.has_task, true) {
+            tokio::spawn(tell_masters(Arc::downgrade(&client.inner)));
+        }
+        Hold { client: client.clone(), file }
+    }
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        let files = &mut self.client.inner.holds.0.lock().expect("never poisoned").files;
+        match files.get_mut(&self.file) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(files.remove(&self.file)),
+        }
+    }
+}
+
+/// Runs until the client is dropped.
+async fn tell_masters(client: Weak<Inner>) {
+    loop {
+        tokio::time::sleep(HOLD_AGAIN).await;
+        let Some(inner) = client.upgrade() else { return };
+        let files: Vec<FileId> =
+            inner.holds.0.lock().expect("never poisoned").files.keys().copied().collect();
+        if let Err(error) = (Client { inner }).hold(&files).await {
+            tracing::debug!(%error, "cannot tell the masters which files are in use");
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! Makes one object of the parts of an upload: the files in a directory of `UPLOADS`.
+
+use super::{Bucket, Listed, ObjectInfo, Put, Staged, UPLOADS, Version};
+use crate::{Error, Result};
+use common::wire::objects::{LEFT_OUT_MAX, Source};
+use common::{Code, FileId, Refusal};
+
+impl Bucket {
+    /// The directory of an upload, whose keys are its parts. It can lie outside the directory of an S3 key, so the
+    /// rights of this client alone apply: check with `stat_to_write` that the S3 key may write the upload's key.
+    pub fn upload(&self, upload: &str) -> Bucket {
+        let mut parts = self.below(format!("{UPLOADS}/{upload}").as_bytes()).with_trash(false);
+        parts.at.s3_key = None;
+        parts
+    }
+
+    /// Puts an object that consists of parts of an upload, and removes the upload, both at once. `used` are these
+    /// parts in the order of their keys, and `unused` the files of all others, as a listing has returned them.
+    ///
+    /// # Errors
+    /// `NoUpload` if the upload has ended, and `PartsChanged` if it must be listed again.
+    pub async fn put_parts(
+        &self,
+        key: &[u8],
+        upload: &str,
+        (used, unused): (&[Listed], Vec<FileId>),
+        put: Put,
+    ) -> Result<ObjectInfo> {
+        if unused.len() <= LEFT_OUT_MAX {
+            let digest = Version::digest(used.iter().map(|part| part.info.version));
+            let source = Source::Parts { upload: upload.into(), digest, left_out: unused };
+            match self.put_from(key, source, put.clone()).await {
+                Err(error) if error.code() == Some(Code::PartsShared) => {}
+                done => return done,
+            }
+        }
+        // No snapshot holds the chunks of a file without a name, however often snapshots are taken.
+        let copy = self.copy_parts(key, upload, used).await?;
+        let source = Source::CopiedParts { upload: upload.into(), file: copy.file, length: copy.length() };
+        let info = self.put_from(key, source, put).await?;
+        copy.is_named();
+        Ok(info)
+    }
+
+    async fn copy_parts(&self, key: &[u8], upload: &str, used: &[Listed]) -> Result<Staged> {
+        let (parts, mut writer) = (self.upload(upload), self.writer(key));
+        let refused = |code| Error::from(Refusal::new(code, upload));
+        for listed in used {
+            let part = match parts.stat(listed.key.as_bytes()).await {
+                Ok(part) if part.info.version == listed.info.version => part,
+                Err(error) if error.code() == Some(Code::NoBucket) => return Err(refused(Code::NoUpload)),
+                Err(error) if error.code() != Some(Code::NotFound) => return Err(error),
+                _ => return Err(refused(Code::PartsChanged)),
+            };
+            writer.copy(&parts.open(&part).await?, 0..part.info.version.length).await?;
+        }
+        writer.finish().await
+    }
+}

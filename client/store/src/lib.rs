@@ -1,0 +1,1 @@
+//! A directory of a Cairn cluster as an `ObjectStore`.
