@@ -2,6 +2,8 @@
 //! `MasterReply::Access` carry them.
 
 use super::Caller;
+use super::objects::S3Key;
+use super::s3_keys::S3KeyItem;
 use crate::{ClientNumber, FileId, Principal, PublicKey, Secret, ServerId};
 use bincode::{Decode, Encode};
 
@@ -46,6 +48,25 @@ pub enum Role {
         /// After this time, in milliseconds of the masters' clock, it may do nothing any more.
         ms: Option<u64>,
     },
+    /// A client that reads and writes, and gets the secrets of the S3 keys within its directory. Masters accept it
+    /// from state machine version `OBJECT_RULES` on.
+    Gateway {
+        /// The directory to which it is limited; `FileId::ROOT` for the whole tree.
+        root: FileId,
+        /// After this time, in milliseconds of the masters' clock, it may do nothing any more.
+        ms: Option<u64>,
+    },
+}
+
+impl Role {
+    /// What it may do, if it is a client.
+    pub fn rights(&self) -> Option<Rights> {
+        match self {
+            Role::Master { .. } | Role::Server { .. } => None,
+            Role::Client { rights, .. } => Some(*rights),
+            Role::Gateway { root, .. } => Some(Rights { root: *root, write: true, admin: false }),
+        }
+    }
 }
 
 /// A request for a certificate.
@@ -222,6 +243,24 @@ pub enum AccessReply {
     },
     /// Answer to `PlainCallers`.
     PlainCallers(Vec<PlainCaller>),
+    /// The number of the S3 key among the clients.
+    S3KeyAdded(ClientNumber),
+    /// A page of the S3 keys that a gateway serves.
+    S3Keys {
+        /// The S3 keys, with their secrets.
+        items: Vec<S3Key>,
+        /// Whether there are more.
+        more: bool,
+    },
+    /// A page of the S3 keys, for administrators.
+    S3KeyItems {
+        /// The S3 keys.
+        items: Vec<S3KeyItem>,
+        /// Whether there are more.
+        more: bool,
+    },
+    /// The clients that are gateways.
+    Gateways(Vec<ClientNumber>),
 }
 
 /// A caller that is connected without a certificate.

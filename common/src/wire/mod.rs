@@ -16,6 +16,7 @@ mod mutations;
 pub mod objects;
 pub mod path;
 mod reply_types;
+pub mod s3_keys;
 pub mod slow;
 
 use crate::limits::{BLOCK_BYTES, PIECE_BYTES_MAX};

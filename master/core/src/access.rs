@@ -9,11 +9,13 @@ mod limits;
 mod permissions;
 mod recovery;
 mod rotation;
+mod s3_keys;
 
 pub use limits::Limits;
 pub(crate) use limits::Replaced;
 pub use permissions::{Need, need_of, need_of_mutation};
 pub use recovery::RecoveredMaster;
+pub(crate) use s3_keys::S3KeyRecord;
 
 use crate::{Answer, Metadata};
 use bincode::{Decode, Encode};
@@ -22,6 +24,7 @@ use common::wire::access::{
     ACCESS_RULES, AccessList, AccessReply, Applicant, MemberItem, Rights, StoreRight,
 };
 use common::wire::client_master::MasterReply;
+use common::wire::s3_keys::NewS3Key;
 use common::{ClientNumber, Code, FileId, PeerIdentity, Principal, PublicKey, Refusal, Secret, ServerId};
 use imbl::OrdMap;
 
@@ -134,6 +137,8 @@ pub enum AccessCommand {
         /// Its new public key.
         key: PublicKey,
     },
+    /// Adds an S3 key. Masters accept it from state machine version `OBJECT_RULES` on.
+    AddS3Key(NewS3Key),
 }
 
 /// A master or chunkserver with a certificate.
@@ -192,7 +197,12 @@ pub struct Access {
     pub(crate) renewed: OrdMap<Principal, ()>,
     /// During a rotation: the keys that masters had before. They are valid until it ends.
     pub(crate) earlier_keys: OrdMap<u64, PublicKey>,
-    /// The directories to which clients are limited, and how many clients each. Derived from `clients`.
+    /// Their numbers and names are not among those of `clients`.
+    pub(crate) s3_keys: OrdMap<ClientNumber, S3KeyRecord>,
+    /// Those of `clients` that get the secrets of S3 keys.
+    pub(crate) gateways: OrdMap<ClientNumber, ()>,
+    /// The directories to which clients and S3 keys are limited, and how many each. Derived from `clients` and
+    /// `s3_keys`.
     pub(crate) roots: OrdMap<FileId, u32>,
 }
 
@@ -241,7 +251,9 @@ impl Access {
     /// that are limited to a directory need them.
     pub fn needs_secret(&self, now_ns: u64) -> bool {
         let is_old = |(_, added_ns, _): &(u8, u64, Secret)| now_ns.saturating_sub(*added_ns) >= SECRET_NS;
-        !self.roots.is_empty() && (self.secrets.len() < SECRETS || self.secrets.first().is_some_and(is_old))
+        let is_due = self.secrets.len() < SECRETS || self.secrets.first().is_some_and(is_old);
+        let is_limited = |client: &ClientRecord| client.rights.root != FileId::ROOT;
+        is_due && !self.roots.is_empty() && self.clients.values().any(is_limited)
     }
 
     /// Chunkservers whose certificate was removed.
@@ -348,10 +360,17 @@ impl Access {
         }
     }
 
-    /// Clients whose time is over at this log time, at most `limit`.
+    /// Clients and S3 keys whose time is over at this log time, at most `limit`.
     pub fn expired(&self, now_ns: u64, limit: usize) -> Vec<ClientNumber> {
         let is_over = |client: &ClientRecord| client.until_ns.is_some_and(|until| until <= now_ns);
-        self.clients().filter(|(_, client)| is_over(client)).map(|(id, _)| id).take(limit).collect()
+        let clients = self.clients().filter(|(_, client)| is_over(client)).map(|(id, _)| id);
+        let keys = self.s3_keys.iter().filter(|(_, key)| key.is_over(now_ns)).map(|(id, _)| *id);
+        clients.chain(keys).take(limit).collect()
+    }
+
+    /// Whether this is a member or an S3 key.
+    fn has(&self, who: Principal) -> bool {
+        self.key_of(who).is_some() || matches!(who, Principal::Client(id) if self.s3_keys.contains_key(&id))
     }
 
     fn member_count(&self) -> usize {
@@ -371,23 +390,28 @@ impl Access {
             }
             Principal::Client(id) => {
                 self.clients.remove(&id);
+                self.gateways.remove(&id);
+                self.s3_keys.remove(&id);
                 self.count_roots();
             }
         }
     }
 
-    /// Counts the clients of each root again.
+    /// Counts the clients and S3 keys of each root again.
     pub(crate) fn count_roots(&mut self) {
         self.roots = OrdMap::new();
-        for client in self.clients.values().filter(|client| client.rights.root != FileId::ROOT) {
-            *self.roots.entry(client.rights.root).or_default() += 1;
+        let of_clients = self.clients.values().map(|client| client.rights.root);
+        let of_keys = self.s3_keys.values().map(|key| key.rights.root);
+        for root in of_clients.chain(of_keys).filter(|root| *root != FileId::ROOT) {
+            *self.roots.entry(root).or_default() += 1;
         }
     }
 
-    /// The root of a client that is limited to a directory.
+    /// The root of a client or an S3 key that is limited to a directory.
     fn root_of(&self, who: Principal) -> Option<FileId> {
         let Principal::Client(id) = who else { return None };
-        self.clients.get(&id).map(|client| client.rights.root).filter(|root| *root != FileId::ROOT)
+        let of_key = self.s3_keys.get(&id).map(|key| key.rights.root);
+        self.clients.get(&id).map(|client| client.rights.root).or(of_key).filter(|root| *root != FileId::ROOT)
     }
 }
 
@@ -516,6 +540,7 @@ impl Metadata {
             }
             AccessCommand::Renewed { authority, members } => return self.renewed(authority, members),
             AccessCommand::ReplaceKey { master, key } => return self.replace_key(*master, *key),
+            AccessCommand::AddS3Key(key) => return self.add_s3_key(key),
             AccessCommand::MakeToken { hash, masters } => return self.make_token(*hash, *masters),
             AccessCommand::HandOver { store, from, to } => {
                 if !self.access.servers.contains_key(to) {
@@ -526,9 +551,7 @@ impl Metadata {
                 return Ok(MasterReply::Done);
             }
             AccessCommand::Remove { who } if !self.was_given(*who) => return refuse(Code::NotFound, who),
-            AccessCommand::Remove { who } if self.access.key_of(*who).is_none() => {
-                return Ok(MasterReply::Done);
-            }
+            AccessCommand::Remove { who } if !self.access.has(*who) => return Ok(MasterReply::Done),
             AccessCommand::Remove { who } => {
                 self.remove_member(*who);
                 if !matches!(who, Principal::Client(_)) {

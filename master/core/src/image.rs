@@ -1,7 +1,7 @@
 //! Encodes the whole state, for Raft snapshots and backups, and decodes it. Encoding works on a clone, in the
 //! background.
 
-use crate::access::{AuthorityKey, ClientRecord, MemberRecord, Token};
+use crate::access::{AuthorityKey, ClientRecord, MemberRecord, S3KeyRecord, Token};
 use crate::changes::RecentChanges;
 use crate::chunk_index::ChunkIndex;
 use crate::clones::Cloning;
@@ -127,6 +127,9 @@ enum Part {
     ContendedDirectories(Vec<(FileId, u64)>),
     /// `Metadata::overwriting`. Empty before `OVERWRITING_RULES`, because earlier builds cannot decode it.
     Overwriting(Vec<(FileId, Mark)>),
+    /// Empty before `OBJECT_RULES`, like the next one, because earlier builds cannot decode them.
+    S3Keys(Vec<(ClientNumber, S3KeyRecord)>),
+    Gateways(Vec<(ClientNumber, ())>),
 }
 
 impl Metadata {
@@ -236,6 +239,8 @@ impl Metadata {
         parts(all(self.delegations.directories()), Part::Delegations, &mut out)?;
         parts(all(self.delegations.contended()), Part::ContendedDirectories, &mut out)?;
         parts(all(self.overwriting.all()), Part::Overwriting, &mut out)?;
+        parts(all(&access.s3_keys), Part::S3Keys, &mut out)?;
+        parts(all(&access.gateways), Part::Gateways, &mut out)?;
         Ok(())
     }
 
@@ -360,6 +365,8 @@ impl Metadata {
                 Part::Overwriting(list) => {
                     list.into_iter().for_each(|(file, mark)| state.overwriting.put(file, mark))
                 }
+                Part::S3Keys(list) => state.access.s3_keys.extend(list),
+                Part::Gateways(list) => state.access.gateways.extend(list),
                 Part::Rules(number) if number > RULES => return Err(Code::UnknownVersion),
                 Part::Rules(number) => state.rules = number,
             }

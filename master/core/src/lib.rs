@@ -85,7 +85,7 @@ use tree::Tree;
 /// state, placement included, and what the reply is. To change that, increase this number, and keep the old
 /// behaviour for entries before (`Metadata::rules`): masters with different builds, and masters that start
 /// from Raft snapshots of different age, must reach the same state.
-pub const RULES: u16 = 8;
+pub const RULES: u16 = 9;
 
 /// The requested value, or a refusal.
 pub type Answer<T> = Result<T, Refusal>;

@@ -10,6 +10,7 @@ use crate::slow::Steps;
 use common::limits::{LIST_PAGE_MAX, SESSION_MS};
 use common::wire::access::{AccessReply, AccessRequest, Applicant, LIMITS_RULES, MemberItem, Role};
 use common::wire::client_master::{MasterChange, MasterReply, MasterRequest, Mutation};
+use common::wire::objects::OBJECT_RULES;
 use common::{Code, FileId, PeerIdentity, Principal, PublicKey, Refusal, ServerId};
 use common_net::Authority;
 use master_core::{AccessCommand, Asker, AuthorityKey, Command, Limits, Metadata, Need, Reply, need_of};
@@ -257,8 +258,12 @@ impl Rpc {
                 MasterReply::refused(Code::Unexpected, format!("{who} has a certificate already"))
             }
             AccessRequest::Admit { applicant } => {
-                let is_limited =
-                    matches!(&applicant.role, Role::Client { rights, .. } if rights.root != FileId::ROOT);
+                if matches!(applicant.role, Role::Gateway { .. })
+                    && let Err(refused) = self.wait_for_rules(OBJECT_RULES).await
+                {
+                    return refusal(refused);
+                }
+                let is_limited = applicant.role.rights().is_some_and(|rights| rights.root != FileId::ROOT);
                 if is_limited && let Err(refused) = self.prepare_limits().await {
                     return refused;
                 }
@@ -388,16 +393,23 @@ impl Rpc {
         }
     }
 
-    /// Makes a new authority. All members get certificates of it, before the rotation is finished.
-    async fn rotate(&self) -> MasterReply {
+    /// Waits until a state machine version is in effect. New masters agree on the latest one within a moment.
+    async fn wait_for_rules(&self, rules: u16) -> Result<(), Refusal> {
         let began = Instant::now();
-        while self.state().rules() < LIMITS_RULES {
-            // New masters agree on the latest version within a moment.
+        while self.state().rules() < rules {
             if began.elapsed() > Duration::from_millis(2 * SESSION_MS) {
                 let why = "not all masters know it yet; `cairn admin status` names those that are waited for";
-                return MasterReply::refused(Code::UnknownVersion, why);
+                return Err(Refusal::new(Code::UnknownVersion, why));
             }
             tokio::time::sleep(LOOK_AGAIN).await;
+        }
+        Ok(())
+    }
+
+    /// Makes a new authority. All members get certificates of it, before the rotation is finished.
+    async fn rotate(&self) -> MasterReply {
+        if let Err(refused) = self.wait_for_rules(LIMITS_RULES).await {
+            return refusal(refused);
         }
         let new = Authority::new();
         let authority = AuthorityKey { public: new.public(), private: new.secret() };

@@ -33,6 +33,7 @@ fn describe(request: &MasterRequest) -> String {
             let can = if rights.write { "writes" } else { "reads" };
             format!("client {name}, which {can}{}", if rights.admin { " and administers" } else { "" })
         }
+        Role::Gateway { .. } => format!("gateway {name}"),
     };
     let mut text = match request {
         MasterRequest::Access(AccessRequest::Join { applicant: who, .. }) => {

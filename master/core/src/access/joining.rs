@@ -2,9 +2,10 @@
 
 use super::{ClientRecord, MemberRecord, Token, check_name, refuse};
 use crate::{Answer, Metadata};
-use common::wire::access::{Applicant, CLIENTS_MAX, Role};
+use common::wire::access::{Applicant, CLIENTS_MAX, Rights, Role};
 use common::wire::client_master::MasterReply;
-use common::{ClientNumber, Code, Principal, ServerId};
+use common::wire::objects::OBJECT_RULES;
+use common::{ClientNumber, Code, Principal, PublicKey, ServerId};
 
 /// How long a join token is valid, in nanoseconds of the log's time.
 const TOKEN_NS: u64 = 3600 * 1_000_000_000;
@@ -19,7 +20,7 @@ fn check_role(known: Principal, role: &Role) -> Answer<()> {
     match (known, role) {
         (Principal::Master(_), Role::Master { .. })
         | (Principal::Server(_), Role::Server { .. })
-        | (Principal::Client(_), Role::Client { .. }) => Ok(()),
+        | (Principal::Client(_), Role::Client { .. } | Role::Gateway { .. }) => Ok(()),
         _ => refuse(Code::Exists, format!("{known} has this key")),
     }
 }
@@ -39,7 +40,9 @@ impl Metadata {
     ) -> Answer<Option<Principal>> {
         let again = match applicant.role {
             Role::Master { .. } => "`cairn admin token --master` makes another one",
-            Role::Server { .. } | Role::Client { .. } => "`cairn admin token` makes another one",
+            Role::Server { .. } | Role::Client { .. } | Role::Gateway { .. } => {
+                "`cairn admin token` makes another one"
+            }
         };
         let too_old = || refuse(Code::NoRight, format!("the join token is unknown or too old; {again}"));
         // Anybody can ask with a wrong one, so this comes before the search for the applicant among all members.
@@ -49,7 +52,7 @@ impl Metadata {
         if now_ns >= token.until_ns && known.is_none() {
             return too_old();
         }
-        if let Some(known) = known.filter(|_| !matches!(applicant.role, Role::Client { .. })) {
+        if let Some(known) = known.filter(|_| applicant.role.rights().is_none()) {
             return check_role(known, &applicant.role).map(|()| Some(known));
         }
         match applicant.role {
@@ -59,7 +62,7 @@ impl Metadata {
                 Code::NoRight,
                 "the join token admits no further master; `cairn admin token --master` makes one that does",
             ),
-            Role::Client { .. } => {
+            Role::Client { .. } | Role::Gateway { .. } => {
                 refuse(Code::NoRight, "a join token admits no clients; use `cairn admin client add`")
             }
         }
@@ -96,27 +99,56 @@ impl Metadata {
                 stores.iter().for_each(|store| self.hand_over(*store, id));
                 Ok(Principal::Server(id))
             }
-            Role::Client { rights, ms } => {
-                if name.is_empty() || name.contains('/') {
-                    return refuse(Code::BadName, format!("{name:?}"));
-                }
-                if self.access.clients().any(|(_, client)| client.name == name) {
-                    return refuse(Code::Exists, format!("client {name}"));
-                }
-                self.may_limit(rights)?;
-                if let Some(store) = self.plain_store().filter(|_| self.access.is_permissive()) {
-                    // The client could not reach it.
-                    return refuse(Code::Busy, format!("the chunkserver of {store} has no certificate yet"));
-                }
-                if self.access.clients.len() >= CLIENTS_MAX {
-                    return refuse(Code::Busy, "the cluster has its most clients; remove some");
-                }
-                let until_ns = ms.map(|ms| self.clock_ns.saturating_add(ms.saturating_mul(1_000_000)));
-                let id = ClientNumber(self.access.next_client);
-                self.put_client(id, ClientRecord { key, name, rights: *rights, until_ns });
+            Role::Client { rights, ms } => self.admit_client(key, name, *rights, *ms).map(Principal::Client),
+            Role::Gateway { .. } if self.rules < OBJECT_RULES => {
+                refuse(Code::UnknownVersion, "not all masters know gateways yet")
+            }
+            Role::Gateway { ms, .. } => {
+                let id = self.admit_client(key, name, role.rights().expect("a gateway is a client"), *ms)?;
+                self.access.gateways.insert(id, ());
                 Ok(Principal::Client(id))
             }
         }
+    }
+
+    fn admit_client(
+        &mut self,
+        key: PublicKey,
+        name: String,
+        rights: Rights,
+        ms: Option<u64>,
+    ) -> Answer<ClientNumber> {
+        self.may_name_client(&name)?;
+        self.may_limit(&rights)?;
+        if let Some(store) = self.plain_store().filter(|_| self.access.is_permissive()) {
+            // The client could not reach it.
+            return refuse(Code::Busy, format!("the chunkserver of {store} has no certificate yet"));
+        }
+        if self.access.clients.len() >= CLIENTS_MAX {
+            return refuse(Code::Busy, "the cluster has its most clients; remove some");
+        }
+        let id = ClientNumber(self.access.next_client);
+        self.put_client(id, ClientRecord { key, name, rights, until_ns: self.after_ms(ms) });
+        Ok(id)
+    }
+
+    /// Refuses a name that no client can have, or that a client or an S3 key has already.
+    pub(super) fn may_name_client(&self, name: &str) -> Answer<()> {
+        check_name(name)?;
+        if name.is_empty() || name.contains('/') {
+            return refuse(Code::BadName, format!("{name:?}"));
+        }
+        let is_taken = self.access.clients().any(|(_, client)| client.name == name)
+            || self.access.s3_keys.values().any(|key| key.name == name);
+        match is_taken {
+            true => refuse(Code::Exists, format!("client {name}")),
+            false => Ok(()),
+        }
+    }
+
+    /// The log's time after so many milliseconds.
+    pub(super) fn after_ms(&self, ms: Option<u64>) -> Option<u64> {
+        ms.map(|ms| self.clock_ns.saturating_add(ms.saturating_mul(1_000_000)))
     }
 
     pub(super) fn make_token(&mut self, hash: [u8; 32], masters: bool) -> Answer<MasterReply> {

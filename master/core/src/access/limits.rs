@@ -97,10 +97,15 @@ impl Metadata {
             let why = "an administrator cannot be limited to a directory";
             return Err(Refusal::new(Code::BadArgument, why));
         }
-        let is_known = self.tree.inodes.contains_key(&rights.root);
-        match is_known && self.tree.is_directory(rights.root) && self.tree.is_live(rights.root) {
+        self.may_be_root(rights.root)
+    }
+
+    /// Refuses anything but a directory of the live tree.
+    pub(super) fn may_be_root(&self, root: FileId) -> Answer<()> {
+        match self.tree.inodes.contains_key(&root) && self.tree.is_directory(root) && self.tree.is_live(root)
+        {
             true => Ok(()),
-            false => Err(Refusal::new(Code::NotADirectory, rights.root)),
+            false => Err(Refusal::new(Code::NotADirectory, root)),
         }
     }
 

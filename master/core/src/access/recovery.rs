@@ -71,6 +71,8 @@ impl Metadata {
         if list.version <= self.access.version {
             return;
         }
+        // Stores do not know S3 keys, so any of them may be among the removed ones.
+        self.remove_s3_keys();
         let clients: BTreeSet<ClientNumber> = list.clients.iter().map(|(client, _)| *client).collect();
         let is_listed = |who: &Principal| match who {
             Principal::Client(id) => clients.contains(id),
@@ -84,8 +86,9 @@ impl Metadata {
         }
     }
 
-    /// The state without private keys and tokens, for a copy that leaves the masters.
+    /// The state without private keys, tokens and S3 keys, for a copy that leaves the masters.
     pub fn without_secrets(mut self) -> Metadata {
+        self.remove_s3_keys();
         // Each field is named here, so that the next secret is not forgotten.
         let Access {
             version: _,
@@ -101,6 +104,8 @@ impl Metadata {
             removed_servers: _,
             renewed: _,
             earlier_keys: _,
+            s3_keys: _,
+            gateways: _,
             roots: _,
         } = &mut self.access;
         authorities.iter_mut().for_each(|authority| authority.private = Secret::default());

@@ -16,11 +16,11 @@ const HOUR_NS: u64 = 3600 * 1_000_000_000;
 const CS1: ServerId = ServerId(1);
 const CS2: ServerId = ServerId(2);
 
-fn key(n: u8) -> PublicKey {
+pub fn key(n: u8) -> PublicKey {
     PublicKey([n; 32])
 }
 
-fn authority(n: u8) -> AuthorityKey {
+pub fn authority(n: u8) -> AuthorityKey {
     AuthorityKey { public: key(n), private: Secret(vec![n; 48]) }
 }
 
@@ -35,36 +35,36 @@ fn found() -> AccessCommand {
     AccessCommand::Found { authority: authority(99), members }
 }
 
-fn tell(d: &mut Driver, command: AccessCommand) -> MasterReply {
+pub fn tell(d: &mut Driver, command: AccessCommand) -> MasterReply {
     match d.apply(Command::Access(command)) {
         Reply::Client(reply) => reply,
         Reply::Store(reply) => panic!("{reply:?}"),
     }
 }
 
-fn closed() -> Driver {
+pub fn closed() -> Driver {
     let mut d = Driver::new();
     d.apply(Command::Rules { number: ACCESS_RULES });
     assert_eq!(tell(&mut d, found()), MasterReply::Done);
     d
 }
 
-fn admit(n: u8, role: Role, token: Option<[u8; 32]>) -> AccessCommand {
+pub fn admit(n: u8, role: Role, token: Option<[u8; 32]>) -> AccessCommand {
     AccessCommand::Admit { applicant: Applicant { key: key(n), role, name: format!("h{n}") }, token }
 }
 
-fn client(write: bool, admin: bool, ms: Option<u64>) -> Role {
+pub fn client(write: bool, admin: bool, ms: Option<u64>) -> Role {
     Role::Client { rights: Rights { root: FileId::ROOT, write, admin }, ms }
 }
 
-fn admitted(reply: &MasterReply) -> Principal {
+pub fn admitted(reply: &MasterReply) -> Principal {
     match reply {
         MasterReply::Access(AccessReply::Certificate { who, der, .. }) if der.is_empty() => *who,
         other => panic!("{other:?}"),
     }
 }
 
-fn member(who: Principal, n: u8) -> PeerIdentity {
+pub fn member(who: Principal, n: u8) -> PeerIdentity {
     PeerIdentity::Member { who, key: key(n) }
 }
 

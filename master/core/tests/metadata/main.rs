@@ -16,6 +16,7 @@ mod refused;
 mod repair;
 mod replaced;
 mod rules;
+mod s3_keys;
 mod snapshots;
 mod state;
 mod survivor;

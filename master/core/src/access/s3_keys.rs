@@ -1,0 +1,161 @@
+//! S3 keys, and the gateways that get their secrets.
+//!
+//! An S3 key has a number and a name like a client, but is no member: it has no public key. So it cannot
+//! connect, stores do not hear of it, and a rotation of the authority does not wait for it.
+
+use super::{Access, refuse};
+use crate::{Answer, Metadata};
+use bincode::{Decode, Encode};
+use common::wire::access::{AccessReply, Rights};
+use common::wire::client_master::MasterReply;
+use common::wire::objects::{OBJECT_RULES, S3Key};
+use common::wire::s3_keys::{NewS3Key, S3_KEYS_MAX, S3KeyItem};
+use common::{ClientNumber, Code, FileId, PeerIdentity, Principal, Secret};
+use std::ops::Bound;
+
+/// A client with a shared secret.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct S3KeyRecord {
+    /// Its name, which no other client has.
+    pub name: String,
+    /// The access key ID, which is unique.
+    pub id: String,
+    /// The secret access key.
+    pub secret: Secret,
+    /// What it may do. It never administers.
+    pub rights: Rights,
+    /// Log time from which it may do nothing any more.
+    pub until_ns: Option<u64>,
+}
+
+impl S3KeyRecord {
+    pub(super) fn is_over(&self, now_ns: u64) -> bool {
+        self.until_ns.is_some_and(|until| until <= now_ns)
+    }
+}
+
+impl Access {
+    /// The clients that get the secrets of S3 keys.
+    pub fn gateways(&self) -> impl Iterator<Item = ClientNumber> {
+        self.gateways.keys().copied()
+    }
+
+    fn s3_keys_after(
+        &self,
+        after: Option<ClientNumber>,
+    ) -> impl Iterator<Item = (ClientNumber, &S3KeyRecord)> {
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        self.s3_keys.range((from, Bound::Unbounded)).map(|(client, key)| (*client, key))
+    }
+}
+
+impl Metadata {
+    /// What an S3 key may do, at the time of the last log entry.
+    ///
+    /// # Errors
+    /// `CredentialRemoved`: it was removed, its time is over, or this number is not that of an S3 key.
+    pub fn limits_of_s3_key(&self, key: ClientNumber) -> Answer<Rights> {
+        match self.access.s3_keys.get(&key) {
+            Some(known) if !known.is_over(self.clock_ns) => Ok(known.rights),
+            _ => refuse(Code::CredentialRemoved, key),
+        }
+    }
+
+    /// The valid S3 keys after this one whose directories lie within that of the caller, with their secrets.
+    /// `now_ns` is the log's time.
+    ///
+    /// # Errors
+    /// The caller is no gateway. Any other client, an administrator too, could use the secrets after its own
+    /// removal, and nobody would know that they have to be replaced.
+    pub fn s3_keys_for(
+        &self,
+        caller: &PeerIdentity,
+        after: Option<ClientNumber>,
+        now_ns: u64,
+    ) -> Answer<impl Iterator<Item = S3Key>> {
+        self.recognizes(caller, now_ns)?;
+        let root = match caller {
+            PeerIdentity::Member { who: Principal::Client(client), .. } => self.root_of_gateway(*client),
+            _ => None,
+        };
+        let Some(root) = root else {
+            let why = "only a gateway gets S3 keys; use a credential file that \
+                       `cairn admin client add NAME --gateway` has made";
+            return refuse(Code::NoRight, why);
+        };
+        let keys = self.access.s3_keys_after(after);
+        let keys = keys.filter(move |(_, key)| !key.is_over(now_ns) && self.is_key_within(root, key));
+        Ok(keys.map(|(client, key)| S3Key {
+            client,
+            name: key.name.clone(),
+            id: key.id.clone(),
+            secret: key.secret.clone(),
+            write: key.rights.write,
+        }))
+    }
+
+    /// The S3 keys after this one, without their secrets: all, or those that a gateway gets. A client that is no
+    /// gateway gets none. `now_ns` is the log's time.
+    pub fn s3_key_items(
+        &self,
+        known_to: Option<ClientNumber>,
+        after: Option<ClientNumber>,
+        now_ns: u64,
+    ) -> impl Iterator<Item = S3KeyItem> {
+        let root = known_to.map_or(Some(FileId::ROOT), |gateway| self.root_of_gateway(gateway));
+        let keys = self.access.s3_keys_after(after);
+        let keys = keys.filter(move |(_, key)| root.is_some_and(|root| self.is_key_within(root, key)));
+        keys.map(move |(client, key)| S3KeyItem {
+            client,
+            name: key.name.clone(),
+            id: key.id.clone(),
+            root: key.rights.root,
+            write: key.rights.write,
+            ms: key.until_ns.map(|until| until.saturating_sub(now_ns) / 1_000_000),
+        })
+    }
+
+    fn root_of_gateway(&self, client: ClientNumber) -> Option<FileId> {
+        self.access.gateways.contains_key(&client).then(|| self.access.clients[&client].rights.root)
+    }
+
+    fn is_key_within(&self, root: FileId, key: &S3KeyRecord) -> bool {
+        root == FileId::ROOT || self.is_within(root, key.rights.root)
+    }
+
+    pub(super) fn add_s3_key(&mut self, new: &NewS3Key) -> Answer<MasterReply> {
+        if self.rules < OBJECT_RULES {
+            return refuse(Code::UnknownVersion, "not all masters know S3 keys yet");
+        }
+        new.check()?;
+        let added = |client| Ok(MasterReply::Access(AccessReply::S3KeyAdded(client)));
+        let rights = Rights { root: new.root, write: new.write, admin: false };
+        if let Some((client, known)) = self.access.s3_keys.iter().find(|(_, known)| known.id == new.id) {
+            return match (&known.name, &known.secret, known.rights) == (&new.name, &new.secret, rights) {
+                true => added(*client),
+                false => refuse(Code::Exists, format!("the S3 key {} has this access key ID", known.name)),
+            };
+        }
+        self.may_name_client(&new.name)?;
+        self.may_be_root(new.root)?;
+        if self.access.s3_keys.len() >= S3_KEYS_MAX {
+            return refuse(Code::Busy, "the cluster has its most S3 keys; remove some");
+        }
+        let NewS3Key { name, id, secret, ms, .. } = new.clone();
+        let client = ClientNumber(self.access.next_client);
+        self.access.next_client = client.0.saturating_add(1);
+        self.access
+            .s3_keys
+            .insert(client, S3KeyRecord { name, id, secret, rights, until_ns: self.after_ms(ms) });
+        self.access.count_roots();
+        added(client)
+    }
+
+    pub(super) fn remove_s3_keys(&mut self) {
+        let keys = std::mem::take(&mut self.access.s3_keys);
+        self.access.count_roots();
+        for key in keys.values().filter(|key| key.rights.root != FileId::ROOT) {
+            self.forget_root(key.rights.root);
+        }
+    }
+}
