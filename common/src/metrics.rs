@@ -1,9 +1,10 @@
 //! The metrics that Cairn's processes export, and the text format in which Prometheus reads them.
 //!
 //! Each metric is a constant, so a process can only export one that is in the table. Names begin with the process
-//! that exports them: `cairn_master_`, `cairn_store_` (chunkservers), `cairn_mount_` and `cairn_client_` (mounts). Only the
-//! leading master exports `cairn_cluster_` and `cairn_health_`. Labels never contain paths, chunks or clients: each value of a
-//! label is a time series of its own, which Prometheus keeps for weeks.
+//! that exports them: `cairn_master_`, `cairn_store_` (chunkservers), `cairn_mount_`, `cairn_s3_`, and
+//! `cairn_client_` (mounts and S3 gateways). Only the leading master exports `cairn_cluster_` and
+//! `cairn_health_`. Labels never contain paths, chunks or clients: each value of a label is a time series of its
+//! own, which Prometheus keeps for weeks.
 
 use crate::Code;
 use std::collections::BTreeMap;
@@ -131,6 +132,13 @@ metrics! {
     CLIENT_HEDGED_READS = Counter "cairn_client_hedged_reads_total" [], "Reads that were sent to another replica because the first one was slow.";
     MOUNT_REQUESTS = Counter "cairn_mount_requests_total" ["op"], "Answered requests of the kernel by kind.";
     MOUNT_TIME = Histogram "cairn_mount_request_seconds" ["op"], "Time from a request of the kernel to its answer.";
+
+    S3_READY = Gauge "cairn_s3_ready" [], "1 while the masters answer the S3 gateway, and its S3 keys are fresh.";
+    S3_REQUESTS = Counter "cairn_s3_requests_total" ["op", "status"], "S3 requests by kind and HTTP status. The status is `cut` if the gateway has ended the connection instead, and `gone` if the client has.";
+    S3_TIME = Histogram "cairn_s3_request_seconds" ["op"], "Time from the headers of an S3 request to the end of its answer.";
+    S3_ACTIVE = Gauge "cairn_s3_requests_active" [], "S3 requests that are being answered.";
+    S3_BYTES = Counter "cairn_s3_bytes_total" ["direction"], "Bodies of S3 requests (`in`) and of their answers (`out`).";
+    S3_WRONG_TAGS = Counter "cairn_s3_wrong_checksums_total" [], "Reads of objects whose data did not match the checksum of their put. The gateway's log names them.";
 }
 
 /// Number of buckets of a histogram. The last one has no upper bound.

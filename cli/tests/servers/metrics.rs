@@ -88,7 +88,9 @@ impl Scrapes {
             true => self.exported.contains(name),
             false => self.moved.contains(name),
         };
-        METRICS.iter().map(|metric| metric.name).filter(|name| !is_well(name)).collect()
+        // This cluster has no S3 gateway.
+        let names = METRICS.iter().map(|metric| metric.name).filter(|name| !name.starts_with("cairn_s3_"));
+        names.filter(|name| !is_well(name)).collect()
     }
 }
 
