@@ -1,9 +1,43 @@
 //! Serves directories of a cluster as S3 buckets. It keeps nothing itself, so there can be many gateways.
+//!
+//! A request passes `server` (connections), `dispatch` (signature, limits, route) and one module of `ops`. The
+//! parsers and the rules of the protocol are modules without I/O.
 
-use client::Client;
+mod answer;
+mod blocks;
+mod body;
+mod checksum;
+mod chunked;
+mod conditions;
+mod dispatch;
+mod error;
+mod hashing;
+mod keys;
+mod limits;
+mod listing;
+mod metadata;
+mod ops;
+mod parts;
+mod range;
+mod record;
+mod request;
+mod route;
+mod server;
+mod signature;
+mod socket;
+mod sweep;
+mod time;
+mod tls;
+mod xml;
+
+use client::objects::Bucket;
+use client::{Client, Code, RepeatedRequests};
+use common::metrics::{CLIENT_HEDGED_READS, CLIENT_RETRIES, Page, S3_READY};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
+use tokio::task::JoinSet;
 
 /// Time limit of the gateway's client (`client::Config::deadline`). S3 clients wait for 30 s or longer.
 pub const MASTERS_LIMIT: Duration = Duration::from_secs(20);
@@ -11,7 +45,7 @@ pub const MASTERS_LIMIT: Duration = Duration::from_secs(20);
 /// How to serve.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// The directory whose directories are the buckets.
+    /// The directory whose directories are the buckets. If it is empty, that of the client.
     pub root: Vec<u8>,
     /// Files with the certificate chain and its key, in PEM. Without them, the gateway speaks plain HTTP.
     pub tls: Option<(PathBuf, PathBuf)>,
@@ -27,29 +61,102 @@ pub enum StartError {
     /// The cluster refuses it, or does not answer.
     #[error(transparent)]
     Cluster(#[from] client::Error),
+    /// The directory of the buckets is missing.
+    #[error("{0} is no directory, so it cannot contain buckets; create it with `cairn mkdir`")]
+    NoRoot(String),
+    /// The certificate or its key cannot be used.
+    #[error("{0}")]
+    Certificate(String),
 }
 
 /// A gateway. Clones are the same gateway.
 #[derive(Clone)]
-pub struct Gateway {}
+pub struct Gateway {
+    shared: Arc<Shared>,
+    /// They end with the last clone.
+    _tasks: Arc<JoinSet<()>>,
+}
 
-// SCAFFOLD: the signatures stay.
+/// What all requests of a gateway use.
+struct Shared {
+    client: Client,
+    /// The directory of the buckets, without `/` at its end.
+    root: Vec<u8>,
+    /// In lower case.
+    domain: Option<String>,
+    trash: bool,
+    keys: keys::Keys,
+    certificate: Option<tls::Certificate>,
+    limits: limits::Limits,
+    counts: Arc<record::Counts>,
+}
+
+impl Shared {
+    /// The directory whose keys are the buckets, with the gateway's own rights.
+    fn root(&self) -> Bucket {
+        self.client.bucket(if self.root.is_empty() { b"/" } else { &self.root })
+    }
+
+    /// A bucket, with the gateway's own rights.
+    fn bucket(&self, name: &str) -> Bucket {
+        self.client.bucket(&[&self.root[..], b"/", name.as_bytes()].concat())
+    }
+}
+
 impl Gateway {
     /// Checks the masters' version, the root and the certificate, and fetches the S3 keys.
-    pub async fn start(_client: Client, _options: Options) -> Result<Gateway, StartError> {
-        Ok(Gateway {})
+    pub async fn start(client: Client, options: Options) -> Result<Gateway, StartError> {
+        let certificate = match options.tls {
+            Some(files) => Some(tls::Certificate::read(files).await.map_err(StartError::Certificate)?),
+            None => None,
+        };
+        client.wait_for_objects().await?;
+        let mut root = if options.root.is_empty() { client.directory().to_vec() } else { options.root };
+        while root.pop_if(|byte| *byte == b'/').is_some() {}
+        let shared = Arc::new(Shared {
+            keys: keys::Keys::fetch(&client).await?,
+            client,
+            root,
+            domain: options.domain.map(|domain| domain.trim_matches('.').to_ascii_lowercase()),
+            trash: options.trash,
+            certificate,
+            limits: limits::Limits::default(),
+            counts: Arc::default(),
+        });
+        shared.root().stat(b"").await.map_err(|error| match error.code() {
+            Some(Code::NoBucket) => StartError::NoRoot(String::from_utf8_lossy(&shared.root).into_owned()),
+            _ => error.into(),
+        })?;
+        let mut tasks = JoinSet::new();
+        let (for_keys, for_certificate) = (shared.clone(), shared.clone());
+        tasks.spawn(async move { for_keys.keys.follow(&for_keys.client).await });
+        tasks.spawn(async move {
+            if let Some(certificate) = &for_certificate.certificate {
+                certificate.follow().await;
+            }
+        });
+        tasks.spawn(sweep::end_old_uploads(shared.clone()));
+        Ok(Gateway { shared, _tasks: Arc::new(tasks) })
     }
 
     /// Answers requests until `stop` completes, and then waits up to 30 s for those that run.
-    pub async fn serve(&self, _listener: TcpListener, _stop: impl Future<Output = ()>) {}
+    pub async fn serve(&self, listener: TcpListener, stop: impl Future<Output = ()>) {
+        server::serve(&self.shared, listener, stop).await;
+    }
 
     /// Why it cannot answer requests now, if so.
     pub fn why_not_ready(&self) -> Option<String> {
-        None
+        self.shared.keys.why_not_ready()
     }
 
     /// Its metrics and those of its client, in the text format of Prometheus.
     pub fn metrics(&self) -> String {
-        String::new()
+        let mut page = Page::default();
+        page.add(&S3_READY, &[], u8::from(self.why_not_ready().is_none()));
+        self.shared.counts.export(&mut page);
+        let RepeatedRequests { retries, hedged_reads } = self.shared.client.repeated_requests();
+        page.add(&CLIENT_RETRIES, &[], retries);
+        page.add(&CLIENT_HEDGED_READS, &[], hedged_reads);
+        page.text()
     }
 }

@@ -1,0 +1,161 @@
+//! Reads the body of a request, and checks it against all that the request says about it.
+
+use crate::blocks::{BLOCK_BYTES, Block};
+use crate::checksum::{Algorithm, Expected, Hasher};
+use crate::chunked::Decoder;
+use crate::error::{Kind, Result};
+use crate::hashing::{Digests, Hashing, Lane};
+use crate::request::Head;
+use crate::signature::Payload;
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use hyper::body::{Body, Incoming};
+
+/// A body as HTTP delivers it. A client that waits for `100 Continue` gets that at the first read.
+pub struct RawBody {
+    incoming: Incoming,
+    /// Bytes so far.
+    pub received: u64,
+    has_ended: bool,
+}
+
+impl RawBody {
+    pub fn new(incoming: Incoming) -> RawBody {
+        RawBody { has_ended: incoming.is_end_stream(), incoming, received: 0 }
+    }
+
+    pub fn has_ended(&self) -> bool {
+        self.has_ended
+    }
+
+    async fn next(&mut self) -> Result<Option<Bytes>> {
+        while let Some(frame) = self.incoming.frame().await {
+            let broken = |error| Kind::IncompleteBody.because(format!("the body is not complete: {error}"));
+            if let Ok(data) = frame.map_err(broken)?.into_data() {
+                self.received += data.len() as u64;
+                return Ok(Some(data));
+            }
+        }
+        self.has_ended = true;
+        Ok(None)
+    }
+
+    /// The length of the data in a body that has not been read.
+    pub fn length(&self, head: &Head, payload: &Payload) -> Result<u64> {
+        let (sent, decoded) =
+            (self.incoming.size_hint().exact(), head.header_number("x-amz-decoded-content-length")?);
+        let lacks = |name| Kind::MissingContentLength.because(format!("the request lacks the header {name}"));
+        match payload {
+            Payload::Chunks { .. } => decoded.ok_or_else(|| lacks("x-amz-decoded-content-length")),
+            // Otherwise the lines between the chunks would be stored as data.
+            _ if decoded.is_some() && decoded != sent => Err(Kind::InvalidRequest.because(
+                "a body in chunks needs a form of x-amz-content-sha256 that begins with STREAMING-",
+            )),
+            _ => sent.ok_or_else(|| lacks("Content-Length")),
+        }
+    }
+}
+
+/// The data of a body. It can only be trusted after `finish`.
+pub struct BodyReader<'a> {
+    raw: &'a mut RawBody,
+    decoder: Option<Decoder>,
+    /// What has been received, but not decoded.
+    input: Bytes,
+    /// What has been decoded, but not returned.
+    data: Bytes,
+    /// Bytes that have not been returned.
+    left: u64,
+    expected: Expected,
+    hashing: Hashing,
+    signed_digest: Option<([u8; 32], Lane)>,
+}
+
+impl<'a> BodyReader<'a> {
+    /// `length` is that of `RawBody::length`. `wanted` is the checksum of the upload that the body is a part of.
+    pub fn new(
+        raw: &'a mut RawBody,
+        (payload, length): (&Payload, u64),
+        expected: Expected,
+        wanted: Option<Algorithm>,
+    ) -> BodyReader<'a> {
+        let (decoder, signed_digest) = match payload.clone() {
+            Payload::Unsigned => (None, None),
+            Payload::Digest(digest) => {
+                (None, Some((digest, Lane::new(Hasher::new(Algorithm::Sha256), length))))
+            }
+            Payload::Chunks { signer, has_trailer } => {
+                (Some(Decoder::new(length, signer, has_trailer)), None)
+            }
+        };
+        let crc = Algorithm::to_keep(wanted.or(expected.algorithm));
+        let hashing = Hashing::new(crc, expected.algorithm.or(wanted), length);
+        let (input, data) = (Bytes::new(), Bytes::new());
+        BodyReader { raw, decoder, input, data, left: length, expected, hashing, signed_digest }
+    }
+
+    /// The next data: whole blocks for as long as there are any, and then the rest as it arrives.
+    pub async fn next(&mut self) -> Result<Option<Bytes>> {
+        if self.left == 0 {
+            return Ok(None);
+        }
+        self.need_data().await?;
+        let data = if self.left < BLOCK_BYTES as u64 {
+            std::mem::take(&mut self.data)
+        } else {
+            let mut block = Block::empty();
+            while !block.fill(&mut self.data) {
+                self.need_data().await?;
+            }
+            Bytes::from_owner(block)
+        };
+        // HTTP and the decoder both refuse more data than was announced.
+        self.left -= data.len() as u64;
+        if let Some((_, lane)) = &mut self.signed_digest {
+            lane.update(&data).await;
+        }
+        self.hashing.update(&data).await;
+        Ok(Some(data))
+    }
+
+    async fn need_data(&mut self) -> Result<()> {
+        match self.has_data().await? {
+            true => Ok(()),
+            false => Err(Kind::IncompleteBody.because("the body is shorter than the request says")),
+        }
+    }
+
+    /// Receives until there is data, or the body ends.
+    async fn has_data(&mut self) -> Result<bool> {
+        while self.data.is_empty() {
+            if self.input.is_empty() {
+                let Some(input) = self.raw.next().await? else { return Ok(false) };
+                self.input = input;
+            }
+            self.data = match &mut self.decoder {
+                Some(decoder) => decoder.next(&mut self.input)?.unwrap_or_default(),
+                None => std::mem::take(&mut self.input),
+            };
+        }
+        Ok(true)
+    }
+
+    /// Reads the end of the body, after all its data, and compares signatures and checksums.
+    pub async fn finish(mut self) -> Result<Digests> {
+        if self.left > 0 || self.has_data().await? {
+            return Err(Kind::IncompleteBody.because("the body is not as long as the request says"));
+        }
+        let trailer = self.decoder.map(Decoder::finish).transpose()?.flatten();
+        if let Some((signed, lane)) = self.signed_digest
+            && lane.finish().await != signed
+        {
+            return Err(
+                Kind::XAmzContentSHA256Mismatch.because("the body does not match x-amz-content-sha256")
+            );
+        }
+        let digests = self.hashing.finish().await;
+        let found = self.expected.algorithm.and_then(|algorithm| digests.get(algorithm));
+        self.expected.check(digests.md5, found, trailer)?;
+        Ok(digests)
+    }
+}

@@ -1,0 +1,105 @@
+//! The gateway's copy of the S3 keys. It is refused when it gets old, so a removed S3 key ends everywhere.
+
+use crate::error::{Kind, Result, shown};
+use client::Client;
+use client::objects::S3Key;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::{Notify, watch};
+use tokio::time::{sleep, timeout};
+
+const FETCH_EVERY: Duration = Duration::from_secs(10);
+/// The time between two fetches, however many strangers send unknown IDs.
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+/// With an older list the gateway reports that it is not ready ...
+const READY_AGE_MAX: Duration = Duration::from_secs(15);
+/// ... and with one older than this it answers no request.
+const AGE_MAX: Duration = Duration::from_secs(30);
+/// How long a request with an unknown ID waits for a new list.
+const UNKNOWN_WAIT_MAX: Duration = Duration::from_secs(5);
+
+struct List {
+    by_id: BTreeMap<String, Arc<S3Key>>,
+    /// When the masters were asked for it.
+    asked: Instant,
+    /// Why the last fetch has failed, if so.
+    failure: Option<String>,
+}
+
+impl List {
+    async fn fetch(client: &Client) -> client::Result<List> {
+        let asked = Instant::now();
+        let by_id = client.s3_keys().await?.into_iter().map(|key| (key.id.clone(), Arc::new(key))).collect();
+        Ok(List { by_id, asked, failure: None })
+    }
+
+    fn why_old(&self) -> String {
+        let cause = self.failure.as_deref().unwrap_or("the masters do not answer");
+        format!("the gateway's S3 keys are {} s old: {cause}", self.asked.elapsed().as_secs())
+    }
+}
+
+pub struct Keys {
+    list: watch::Sender<List>,
+    /// Asks for a fetch before its time.
+    wanted: Notify,
+}
+
+impl Keys {
+    pub async fn fetch(client: &Client) -> client::Result<Keys> {
+        Ok(Keys { list: watch::Sender::new(List::fetch(client).await?), wanted: Notify::new() })
+    }
+
+    /// Keeps the list fresh, for ever.
+    pub async fn follow(&self, client: &Client) {
+        loop {
+            sleep(PAUSE_MIN).await;
+            let has_failed = self.list.borrow().failure.is_some();
+            let pause = if has_failed { Duration::from_secs(1) } else { FETCH_EVERY - PAUSE_MIN };
+            let _ = timeout(pause, self.wanted.notified()).await;
+            match List::fetch(client).await {
+                Ok(list) => drop(self.list.send_replace(list)),
+                Err(error) => {
+                    if !has_failed {
+                        tracing::warn!(%error, "cannot fetch the S3 keys; requests fail when they are 30 s old");
+                    }
+                    self.list.send_modify(|list| list.failure = Some(error.to_string()));
+                }
+            }
+        }
+    }
+
+    /// The S3 key with this ID. One that was just added works at once.
+    pub async fn get(&self, id: &str) -> Result<Arc<S3Key>> {
+        if let Some(key) = self.find(id)? {
+            return Ok(key);
+        }
+        let (now, mut lists) = (Instant::now(), self.list.subscribe());
+        self.wanted.notify_one();
+        let is_fresh = timeout(UNKNOWN_WAIT_MAX, lists.wait_for(|list| list.asked >= now)).await.is_ok();
+        self.find(id)?.ok_or_else(|| match is_fresh {
+            true => Kind::InvalidAccessKeyId.because(format!(
+                "this gateway has no S3 key {}; `cairn admin client list` shows the S3 keys",
+                shown(id)
+            )),
+            false => {
+                Kind::ServiceUnavailable.because("the S3 key is not known, and the masters do not answer")
+            }
+        })
+    }
+
+    fn find(&self, id: &str) -> Result<Option<Arc<S3Key>>> {
+        let list = self.list.borrow();
+        if list.asked.elapsed() > AGE_MAX {
+            // Strangers can read this, so the cause is only in the log.
+            return Err(Kind::ServiceUnavailable.because("the gateway cannot fetch the S3 keys; see its log"));
+        }
+        Ok(list.by_id.get(id).cloned())
+    }
+
+    pub fn why_not_ready(&self) -> Option<String> {
+        let list = self.list.borrow();
+        (list.failure.is_some() || list.asked.elapsed() > READY_AGE_MAX).then(|| list.why_old())
+    }
+}

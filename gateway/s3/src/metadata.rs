@@ -1,0 +1,190 @@
+//! Keeps the headers of an object, and the gateway's notes about it, as extended attributes. Programs on mounts can
+//! set these, too, so nothing in them is trusted to be well-formed.
+
+use crate::checksum::{Algorithm, Checksum};
+use crate::error::{Kind, Result};
+use crate::request::Head;
+use client::objects::{Attributes, ObjectInfo};
+use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
+
+const START: &str = "user.s3.";
+/// After `START`, this stands for `x-amz-meta-`.
+const META: &str = "meta.";
+/// Maximum size of the names and values of an object's headers.
+const HEADERS_BYTES_MAX: usize = 8 * 1024;
+/// Linux allows no longer names of attributes.
+const NAME_BYTES_MAX: usize = 255;
+
+/// The headers of HTTP that are kept.
+pub const KEPT_HEADERS: [&str; 6] = [
+    "cache-control",
+    "content-disposition",
+    "content-encoding",
+    "content-language",
+    "content-type",
+    "expires",
+];
+
+/// What the gateway notes about an object or an upload.
+#[derive(Clone, Copy)]
+pub enum Note {
+    /// The `amz-sdk-invocation-id` of the conditional request that has put it.
+    Invocation,
+    /// `ALGORITHM:BASE64` of a SHA, with `-N` if it is of the SHAs of parts.
+    Sha,
+    /// See `parts::sizes`.
+    PartSizes,
+    /// The key that an upload is for.
+    UploadKey,
+    /// The kind of checksum that an upload was begun with.
+    UploadChecksum,
+}
+
+impl Note {
+    fn name(self) -> &'static [u8] {
+        match self {
+            Note::Invocation => b"user.s3.invocation",
+            Note::Sha => b"user.s3.sha",
+            Note::PartSizes => b"user.s3.part-sizes",
+            Note::UploadKey => b"user.s3.upload-key",
+            Note::UploadChecksum => b"user.s3.upload-checksum",
+        }
+    }
+
+    pub fn get(self, attributes: &Attributes) -> Option<&str> {
+        str::from_utf8(&attributes.iter().find(|(name, _)| name == self.name())?.1).ok()
+    }
+
+    pub fn add(self, attributes: &mut Attributes, value: Option<impl AsRef<str>>) {
+        attributes.extend(value.map(|value| (self.name().into(), value.as_ref().into())));
+    }
+}
+
+/// The value of `Note::Sha` for an object of so many parts; 0 if it has none.
+pub fn sha_note(sha: &Checksum, parts: usize) -> String {
+    let end = if parts == 0 { String::new() } else { format!("-{parts}") };
+    format!("{}:{}{end}", sha.algorithm.name(), sha.base64())
+}
+
+/// The checksum that clients get for an object, and its type.
+pub fn checksum(info: &ObjectInfo, attributes: &Attributes) -> Option<(Algorithm, String, &'static str)> {
+    // Without a tag the data has changed, and the note is out of date.
+    let crc = Checksum::from(info.tag?.crc);
+    let sha = Note::Sha.get(attributes).and_then(|note| note.split_once(':'));
+    Some(match sha.and_then(|(name, value)| Some((Algorithm::named(name).ok()?, value))) {
+        Some((sha, value)) => {
+            (sha, value.into(), if value.contains('-') { "COMPOSITE" } else { "FULL_OBJECT" })
+        }
+        None => (crc.algorithm, crc.base64(), "FULL_OBJECT"),
+    })
+}
+
+/// The attributes for the headers of a request.
+pub fn of_request(head: &Head, key: &str) -> Result<Attributes> {
+    of_headers(&head.headers, key)
+}
+
+/// The attributes with which the object `key` has these headers.
+pub fn of_headers(headers: &HeaderMap, key: &str) -> Result<Attributes> {
+    let (mut attributes, mut bytes) = (vec![], 0);
+    for header in headers.keys() {
+        let name = match header.as_str().strip_prefix("x-amz-meta-") {
+            Some(name) => format!("{START}{META}{name}"),
+            None if KEPT_HEADERS.contains(&header.as_str()) => format!("{START}{header}"),
+            None => continue,
+        };
+        let mut value =
+            headers.get_all(header).iter().map(HeaderValue::as_bytes).collect::<Vec<_>>().join(&b',');
+        if header == "content-encoding" {
+            let codings = value.split(|byte| *byte == b',');
+            let kept = codings.filter(|coding| !coding.trim_ascii().eq_ignore_ascii_case(b"aws-chunked"));
+            value = kept.collect::<Vec<_>>().join(&b',').trim_ascii().to_vec();
+        }
+        let is_implied =
+            header == CONTENT_TYPE && (key.ends_with('/') || value == implied_type(key).as_bytes());
+        if is_implied || (value.is_empty() && KEPT_HEADERS.contains(&header.as_str())) {
+            continue;
+        }
+        bytes += name.len() - START.len() + value.len();
+        if bytes > HEADERS_BYTES_MAX || name.len() > NAME_BYTES_MAX {
+            let message = "the metadata of an object can have 8 KiB in all, and 242 bytes in a name";
+            return Err(Kind::MetadataTooLarge.because(message));
+        }
+        attributes.push((name.into_bytes(), value));
+    }
+    Ok(attributes)
+}
+
+/// The headers of the object `key`.
+pub fn headers(attributes: &Attributes, key: &str) -> HeaderMap {
+    let header = |(name, value): &(Vec<u8>, Vec<u8>)| {
+        let name = str::from_utf8(name).ok()?.strip_prefix(START)?;
+        let name = match name.strip_prefix(META) {
+            Some(name) => HeaderName::try_from(format!("x-amz-meta-{name}")).ok()?,
+            None => HeaderName::from_static(KEPT_HEADERS.into_iter().find(|kept| *kept == name)?),
+        };
+        Some((name, HeaderValue::from_bytes(value).ok()?))
+    };
+    let mut headers: HeaderMap = attributes.iter().filter_map(header).collect();
+    if key.ends_with('/') || !headers.contains_key(CONTENT_TYPE) {
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static(implied_type(key)));
+    }
+    headers
+}
+
+/// The type of an object without that attribute, which would take memory in each master. A change here changes the
+/// type of objects that exist.
+fn implied_type(key: &str) -> &'static str {
+    if key.ends_with('/') {
+        return "application/x-directory";
+    }
+    match key.rsplit_once('.').map_or("", |(_, ending)| ending).to_ascii_lowercase().as_str() {
+        "css" => "text/css",
+        "csv" => "text/csv",
+        "gif" => "image/gif",
+        "htm" | "html" => "text/html",
+        "jpeg" | "jpg" => "image/jpeg",
+        "js" => "text/javascript",
+        "json" => "application/json",
+        "md" => "text/markdown",
+        "mp3" => "audio/mpeg",
+        "mp4" => "video/mp4",
+        "pdf" => "application/pdf",
+        "png" => "image/png",
+        "svg" => "image/svg+xml",
+        "tar" => "application/x-tar",
+        "txt" => "text/plain",
+        "wasm" => "application/wasm",
+        "webp" => "image/webp",
+        "xml" => "application/xml",
+        "zip" => "application/zip",
+        _ => "application/octet-stream",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::request::tests::head;
+
+    #[test]
+    fn headers_come_back_and_implied_ones_take_no_space() {
+        let kept = [("content-type", "text/plain"), ("x-amz-meta-a", ""), ("content-encoding", "gzip")];
+        let sent =
+            head("PUT /b/k", &[kept[0], kept[1], ("content-encoding", "aws-chunked, gzip"), ("host", "h")]);
+        for (key, count) in [("a.TXT", 2), ("a.png", 3)] {
+            let attributes = of_request(&sent, key).unwrap();
+            assert_eq!(attributes.len(), count);
+            assert_eq!(headers(&attributes, key), head("PUT /b/k", &kept).headers);
+        }
+        let large = head("PUT /b/k", &[("x-amz-meta-a", &"x".repeat(HEADERS_BYTES_MAX))]);
+        assert_eq!(of_request(&large, "k").unwrap_err().kind, Kind::MetadataTooLarge);
+    }
+
+    #[test]
+    fn attributes_of_mounts_cannot_make_other_headers() {
+        let set = [("set-cookie", "a"), ("content-length", "1"), ("meta.a", "b\r\nc: d"), ("meta.a b", "c")];
+        let attributes = set.map(|(name, value)| (format!("{START}{name}").into(), value.into())).to_vec();
+        assert_eq!(headers(&attributes, "k").keys().collect::<Vec<_>>(), [CONTENT_TYPE]);
+    }
+}

@@ -1,0 +1,139 @@
+//! The operations of S3, and what several of them need.
+
+mod buckets;
+mod commit;
+mod complete;
+mod copy;
+mod delete;
+mod get;
+mod list;
+mod list_uploads;
+mod put;
+pub mod settings;
+mod source;
+pub mod uploads;
+
+use crate::Shared;
+use crate::answer::Answer;
+use crate::body::{BodyReader, RawBody};
+use crate::checksum::Expected;
+use crate::error::{Error, Kind, Result};
+use crate::request::{Head, Target};
+use crate::route::Op;
+use crate::signature::Payload;
+use client::Code;
+use client::objects::{Bucket, Object, S3Key};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use std::sync::Arc;
+use tokio::sync::OwnedSemaphorePermit;
+
+/// Maximum size of the XML of a request. It is enough for 10,000 parts, or 1,000 keys full of entities.
+const DOCUMENT_BYTES_MAX: u64 = 8 << 20;
+/// How often a request begins again because others change its object.
+const TRIES_MAX: usize = 8;
+
+/// A request whose signature is right.
+pub struct Call {
+    shared: Arc<Shared>,
+    head: Head,
+    target: Target,
+    s3_key: Arc<S3Key>,
+    payload: Payload,
+    /// The target's bucket, with the rights of the S3 key.
+    bucket: Bucket,
+}
+
+/// Each operation has its own allocation, or all requests would pay for the state of the largest.
+pub fn run(op: Op, call: Call, body: &mut RawBody) -> BoxFuture<'_, Result<Answer>> {
+    match op {
+        Op::ListBuckets => buckets::list(call).boxed(),
+        Op::CreateBucket => buckets::create(call, body).boxed(),
+        Op::HeadBucket => buckets::head(call).boxed(),
+        Op::DeleteBucket => buckets::delete(call).boxed(),
+        Op::GetBucketSetting | Op::GetObjectSetting => settings::get(call).boxed(),
+        Op::ListObjects => list::first_version(call).boxed(),
+        Op::ListObjectsV2 => list::second_version(call).boxed(),
+        Op::ListObjectVersions => list::versions(call).boxed(),
+        Op::DeleteObjects => delete::many(call, body).boxed(),
+        Op::GetObject | Op::HeadObject => get::object(call).boxed(),
+        Op::PutObject => put::object(call, body).boxed(),
+        Op::CopyObject => Answer::patiently(copy::object(call)).boxed(),
+        Op::DeleteObject => delete::one(call).boxed(),
+        Op::CreateMultipartUpload => uploads::create(call).boxed(),
+        Op::UploadPart => put::part(call, body).boxed(),
+        Op::UploadPartCopy => Answer::patiently(copy::part(call)).boxed(),
+        Op::CompleteMultipartUpload => complete::upload(call, body).boxed(),
+        Op::AbortMultipartUpload => uploads::abort(call).boxed(),
+        Op::ListParts => list_uploads::parts(call).boxed(),
+        Op::ListMultipartUploads => list_uploads::uploads(call).boxed(),
+    }
+}
+
+impl Call {
+    pub fn new(
+        shared: Arc<Shared>,
+        head: Head,
+        target: Target,
+        s3_key: Arc<S3Key>,
+        payload: Payload,
+    ) -> Call {
+        let bucket = shared.bucket(&target.bucket).for_s3_key(s3_key.client).with_trash(shared.trash);
+        Call { shared, head, target, s3_key, payload, bucket }
+    }
+
+    fn key(&self) -> &str {
+        &self.target.key
+    }
+
+    /// Another bucket, with the rights of the S3 key.
+    fn bucket_named(&self, name: &str) -> Bucket {
+        self.shared.bucket(name).for_s3_key(self.s3_key.client)
+    }
+
+    /// The target's bucket with the gateway's own rights, for its directory of uploads.
+    fn unrestricted(&self) -> Bucket {
+        self.shared.bucket(&self.target.bucket)
+    }
+
+    /// Checks that the S3 key may write `key`, and returns the object that has it.
+    async fn present(&self, key: &str) -> Result<Option<Object>> {
+        match self.bucket.stat_to_write(key.as_bytes()).await {
+            Err(error) if is_missing(&error) => Ok(None),
+            found => Ok(found?),
+        }
+    }
+
+    /// Reads a body of XML. The permit stands for its memory.
+    async fn document(
+        &self,
+        body: &mut RawBody,
+        expected: Expected,
+    ) -> Result<(Vec<u8>, Option<OwnedSemaphorePermit>)> {
+        let length = body.length(&self.head, &self.payload)?;
+        if length > DOCUMENT_BYTES_MAX {
+            return Err(Kind::EntityTooLarge.because("the XML of a request can have 8 MiB at most"));
+        }
+        let memory = self.shared.limits.reserve(2 * length).await?;
+        let mut reader = BodyReader::new(body, (&self.payload, length), expected, None);
+        let mut document = Vec::with_capacity(length as usize);
+        while let Some(data) = reader.next().await? {
+            document.extend_from_slice(&data);
+        }
+        reader.finish().await.map(|_| (document, memory))
+    }
+}
+
+/// Whether a key has no object. That is also so if a file is in the place of a directory, or the reverse.
+fn is_missing(error: &client::Error) -> bool {
+    matches!(error.code(), Some(Code::NotFound | Code::NotADirectory | Code::IsADirectory))
+}
+
+async fn stat(bucket: &Bucket, key: &str) -> Result<Object> {
+    let found = bucket.stat(key.as_bytes()).await;
+    found.map_err(|error| if is_missing(&error) { Error::no_such_key(key) } else { error.into() })
+}
+
+fn contended() -> Error {
+    Kind::ConditionalRequestConflict.because("others change the object all the time; try again")
+}

@@ -1,0 +1,99 @@
+//! Lists, creates and deletes buckets: the directories in the gateway's root.
+
+use super::settings::OWNER;
+use super::{Call, list, uploads};
+use crate::answer::Answer;
+use crate::body::RawBody;
+use crate::checksum::Expected;
+use crate::error::{Error, Kind, Result};
+use crate::request::is_bucket_name;
+use crate::time;
+use crate::xml::Xml;
+use client::Code;
+use client::objects::{Condition, Content, Deletion, Listed, Put, UPLOADS};
+use futures::{StreamExt, TryStreamExt};
+use hyper::StatusCode;
+
+const BUCKETS_MAX: usize = 10_000;
+/// Number of buckets about which the masters are asked at once.
+const ASKED_AT_ONCE: usize = 16;
+
+pub async fn list(call: Call) -> Result<Answer> {
+    let (prefix, most) = (call.head.param("prefix"), call.head.page_size("max-buckets", BUCKETS_MAX)?.max(1));
+    let after = call.head.param("continuation-token").map(list::marker_of_token).transpose()?;
+    let entries =
+        call.shared.root().list(prefix.unwrap_or("").as_bytes(), after.unwrap_or_default().as_bytes(), true);
+    let visible = entries.map_ok(|entry| if_visible(&call, entry)).try_buffered(ASKED_AT_ONCE);
+    let visible = visible.try_filter_map(|entry| std::future::ready(Ok(entry)));
+    let buckets: Vec<Listed> = visible.take(most + 1).try_collect().await?;
+    let mut xml = Xml::new("ListAllMyBucketsResult");
+    xml.markup(OWNER).element("Buckets", |xml| {
+        for bucket in buckets.iter().take(most) {
+            xml.element("Bucket", |xml| {
+                xml.text("Name", bucket.key.trim_end_matches('/'));
+                xml.text("CreationDate", time::iso(bucket.info.mtime_ns));
+            });
+        }
+    });
+    let token = (buckets.len() > most).then(|| list::token(&buckets[most - 1].key));
+    xml.optional("ContinuationToken", token).optional("Prefix", prefix);
+    Ok(Answer::xml(xml))
+}
+
+/// An entry of the root, if it is a bucket that the S3 key may see.
+async fn if_visible(call: &Call, entry: Listed) -> client::Result<Option<Listed>> {
+    let Some(name) = entry.key.strip_suffix('/').filter(|name| is_bucket_name(name)) else { return Ok(None) };
+    match call.bucket_named(name).stat(b"").await {
+        Ok(_) => Ok(Some(entry)),
+        Err(error) if matches!(error.code(), Some(Code::NoRight | Code::NoBucket)) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+pub async fn head(call: Call) -> Result<Answer> {
+    call.bucket.stat(b"").await?;
+    Ok(Answer::ok())
+}
+
+pub async fn create(call: Call, body: &mut RawBody) -> Result<Answer> {
+    // It names a region, and any will do.
+    call.document(body, Expected::of(&call.head)?).await?;
+    let name = &call.target.bucket;
+    let exists = || Kind::BucketAlreadyOwnedByYou.because(format!("the bucket {name:?} exists"));
+    // The condition alone would not do: a directory with files in it need not be a key.
+    match call.bucket.stat(b"").await {
+        Ok(_) => return Err(exists()),
+        Err(error) if error.code() == Some(Code::NoBucket) => {}
+        Err(error) => return Err(error.into()),
+    }
+    let (root, key) = (call.shared.root().for_s3_key(call.s3_key.client), format!("{name}/"));
+    match root
+        .put(key.as_bytes(), Content::Empty, Put { condition: Condition::Absent, ..Put::default() })
+        .await
+    {
+        Ok(_) => Ok(Answer::ok().with("location", format!("/{name}"))),
+        Err(error) if error.code() == Some(Code::ConditionFailed) => Err(exists()),
+        Err(error) => Err(Error::of_change(error)),
+    }
+}
+
+/// It never deletes recursively: an object that has just come must survive.
+pub async fn delete(call: Call) -> Result<Answer> {
+    let name = &call.target.bucket;
+    let not_empty = |what: &str| Kind::BucketNotEmpty.because(format!("the bucket {name:?} has {what}"));
+    // An S3 key that may list all of the bucket also has a right to all uploads in it.
+    if let Some(item) = list::page(&call.bucket, "", "/", "", 1).await?.0.first() {
+        return Err(not_empty(&format!("objects, such as {:?}; delete them first", item.key)));
+    }
+    let unrestricted = call.unrestricted();
+    uploads::end_all(&unrestricted, i64::MAX).await.map_err(Error::of_change)?;
+    // If it is missing or stays, the next step says so.
+    unrestricted.delete(vec![Deletion::EmptyDirectory(UPLOADS.into())]).await.map_err(Error::of_change)?;
+    let root = call.shared.root().for_s3_key(call.s3_key.client);
+    let deleted = root.delete_one(Deletion::EmptyDirectory(name.as_bytes().into())).await;
+    deleted.map(|()| Answer::new(StatusCode::NO_CONTENT)).map_err(|error| match error.code() {
+        Some(Code::NotEmpty) => not_empty("new objects, or files that are no objects; `cairn ls` shows them"),
+        Some(Code::NotFound) => Kind::NoSuchBucket.because(format!("there is no bucket {name:?}")),
+        _ => Error::of_change(error),
+    })
+}

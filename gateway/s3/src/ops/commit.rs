@@ -1,0 +1,97 @@
+//! Makes a change under the condition of its request. The gateway turns an ETag into a version, and the entry in
+//! the masters' log decides.
+
+use super::{Call, TRIES_MAX, contended};
+use crate::conditions::{Wanted, failed};
+use crate::error::{Error, Result};
+use crate::metadata::Note;
+use client::Code;
+use client::objects::{Attributes, Condition, ContentTag, Object, ObjectInfo, Put};
+
+/// Longer values of `amz-sdk-invocation-id` are not kept. SDKs send a UUID.
+const INVOCATION_BYTES_MAX: usize = 64;
+
+/// The change of a request's key.
+pub struct Commit<'a> {
+    call: &'a Call,
+    pub wanted: Wanted,
+    /// What all attempts of a conditional call of an SDK have in common.
+    invocation: Option<&'a str>,
+}
+
+impl<'a> Commit<'a> {
+    pub fn of(call: &'a Call) -> Result<Commit<'a>> {
+        let wanted = Wanted::of(&call.head)?;
+        let invocation = call.head.header("amz-sdk-invocation-id");
+        let is_useful = |id: &&str| wanted != Wanted::Any && (1..=INVOCATION_BYTES_MAX).contains(&id.len());
+        Ok(Commit { call, invocation: invocation.filter(is_useful), wanted })
+    }
+
+    /// Whether an earlier attempt of this call has put the object. Then only its answer was lost.
+    fn has_put(&self, object: &Object) -> bool {
+        self.invocation.is_some() && Note::Invocation.get(&object.attributes) == self.invocation
+    }
+
+    /// Refuses what would be refused in the end, before much data is moved.
+    pub async fn check_early(&self) -> Result<()> {
+        match self.call.present(self.call.key()).await? {
+            Some(object) if self.has_put(&object) => Ok(()),
+            present => self.wanted.check(self.call.key(), present.as_ref().map(|object| &object.info)),
+        }
+    }
+
+    /// Calls `put` until its condition holds, or that of the request does not.
+    pub async fn run<F>(
+        &self,
+        tag: Option<ContentTag>,
+        mut attributes: Attributes,
+        put: impl Fn(Put) -> F,
+    ) -> Result<Attempt>
+    where
+        F: Future<Output = client::Result<ObjectInfo>>,
+    {
+        Note::Invocation.add(&mut attributes, self.invocation);
+        let key = self.call.key();
+        for tried in 0..TRIES_MAX {
+            let condition = match &self.wanted {
+                Wanted::Any => Condition::Any,
+                Wanted::Absent if tried == 0 => Condition::Absent,
+                Wanted::Absent if self.invocation.is_none() => return Err(failed("If-None-Match")),
+                // After a refusal, the ETag can still be the same: `chmod` changes versions, too.
+                wanted => match self.call.present(key).await? {
+                    Some(object) if self.has_put(&object) && object.info.tag == tag => {
+                        return Ok(Attempt::Done(object.info));
+                    }
+                    present => {
+                        wanted.check(key, present.as_ref().map(|object| &object.info))?;
+                        present.map_or(Condition::Absent, |object| Condition::Is(object.info.version))
+                    }
+                },
+            };
+            match put(Put { condition, tag, attributes: attributes.clone() }).await {
+                Ok(info) => return Ok(Attempt::Done(info)),
+                Err(error) if error.code() == Some(Code::ConditionFailed) => {}
+                Err(error) if error.code() == Some(Code::PartsChanged) => return Ok(Attempt::PartsChanged),
+                Err(error) => return Err(Error::of_change(error)),
+            }
+        }
+        Err(contended())
+    }
+}
+
+/// What has become of a change that was not refused for good.
+pub enum Attempt {
+    Done(ObjectInfo),
+    /// The upload must be listed again.
+    PartsChanged,
+}
+
+impl Attempt {
+    /// For a change that has no parts.
+    pub fn done(self) -> Result<ObjectInfo> {
+        match self {
+            Attempt::Done(info) => Ok(info),
+            Attempt::PartsChanged => Err(contended()),
+        }
+    }
+}

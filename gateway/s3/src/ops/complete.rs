@@ -1,0 +1,101 @@
+//! Makes an object of the parts of an upload. It deletes nothing before: two requests with different lists would
+//! destroy each other's parts, and one with a failed condition its own.
+
+use super::commit::{Attempt, Commit};
+use super::uploads::{Upload, no_upload};
+use super::{Call, TRIES_MAX, contended};
+use crate::answer::Answer;
+use crate::body::RawBody;
+use crate::checksum::{self, Checksum, Expected};
+use crate::conditions::etag;
+use crate::error::{Kind, Result};
+use crate::hashing::{Digests, joined};
+use crate::metadata::{self, Note};
+use crate::parts::{self, Chosen, Part};
+use crate::request::{Head, IN_PATH};
+use crate::xml::Xml;
+use client::objects::{Attributes, Listed, ObjectInfo};
+use percent_encoding::utf8_percent_encode;
+
+pub async fn upload(call: Call, body: &mut RawBody) -> Result<Answer> {
+    let (body, memory) = call.document(body, Expected::without_checksum_header(&call.head)?).await?;
+    let list = Chosen::parse_list(&body)?;
+    Answer::patiently(async move {
+        let _memory = memory;
+        let (info, attributes) = match complete(&call, &list).await {
+            Err(error) if error.kind == Kind::NoSuchUpload => completed(&call, &list).await?,
+            // The object that is in the way can be that of a repeated request.
+            Err(error) if error.kind == Kind::PreconditionFailed => match Upload::open(&call).await {
+                Err(gone) if gone.kind == Kind::NoSuchUpload => {
+                    completed(&call, &list).await.or(Err(error))?
+                }
+                _ => return Err(error),
+            },
+            done => done?,
+        };
+        Ok(describe(&call, &info, &attributes))
+    })
+    .await
+}
+
+async fn complete(call: &Call, list: &[Chosen]) -> Result<(ObjectInfo, Attributes)> {
+    let (key, commit) = (call.key(), Commit::of(call)?);
+    let upload = Upload::open(call).await?;
+    for _ in 0..TRIES_MAX {
+        let (used, unused) = parts::choose(list, &upload.files("").await?)?;
+        let (crc, used) = joined(tokio::task::spawn_blocking(move || (parts::whole_crc(&used), used))).await;
+        let crc = crc.ok_or_else(|| Kind::InvalidPart.because("the parts have CRCs of different kinds"))?;
+        check_claims(&call.head, &used, &crc)?;
+        let mut attributes = metadata::of_headers(&metadata::headers(&upload.attributes, key), key)?;
+        let sha = upload.algorithm.filter(|kind| !kind.is_crc()).and_then(|sha| parts::composite(&used, sha));
+        Note::Sha.add(&mut attributes, sha.map(|sha| metadata::sha_note(&sha, used.len())));
+        Note::PartSizes.add(&mut attributes, parts::sizes(&used).filter(|_| used.len() > 1));
+        let tag = Digests { md5: parts::md5_of_list(list), crc, other: None }.tag(list.len() as u16);
+        let files: Vec<Listed> = used.into_iter().map(|part| part.file).collect();
+        let put = |put| call.bucket.put_parts(key.as_bytes(), &upload.id, (&files, unused.clone()), put);
+        if let Attempt::Done(info) = commit.run(tag, attributes.clone(), put).await? {
+            return Ok((info, attributes));
+        }
+    }
+    Err(contended())
+}
+
+/// The object that an earlier request with this list has made.
+async fn completed(call: &Call, list: &[Chosen]) -> Result<(ObjectInfo, Attributes)> {
+    let made = (parts::md5_of_list(list), list.len());
+    let object = call.present(call.key()).await?;
+    let object =
+        object.filter(|object| object.info.tag.is_some_and(|tag| (tag.md5, tag.parts.into()) == made));
+    object.map(|object| (object.info, object.attributes)).ok_or_else(no_upload)
+}
+
+/// Compares what the headers say about the whole object.
+fn check_claims(head: &Head, used: &[Part], crc: &Checksum) -> Result<()> {
+    let length: u64 = used.iter().map(|part| part.length).sum();
+    if head.header_number("x-amz-mp-object-size")?.is_some_and(|claimed| claimed != length) {
+        return Err(
+            Kind::InvalidRequest.because(format!("the parts have {length} bytes, not x-amz-mp-object-size"))
+        );
+    }
+    let Some((algorithm, value)) = checksum::in_header(head)? else { return Ok(()) };
+    // Clients send that of all data, or that of the parts' checksums with or without their number.
+    let claimed =
+        Checksum::parse(algorithm, value.strip_suffix(&format!("-{}", used.len())).unwrap_or(value))?;
+    if claimed != *crc && parts::composite(used, algorithm) != Some(claimed) {
+        let name = algorithm.name();
+        let message = format!("the parts do not match the {name}, or the upload was not begun with {name}");
+        return Err(Kind::BadDigest.because(message));
+    }
+    Ok(())
+}
+
+fn describe(call: &Call, info: &ObjectInfo, attributes: &Attributes) -> Xml {
+    let (bucket, key) = (&call.target.bucket, call.key());
+    let mut xml = Xml::new("CompleteMultipartUploadResult");
+    xml.text("Location", utf8_percent_encode(&format!("/{bucket}/{key}"), IN_PATH));
+    xml.text("Bucket", bucket).text("Key", key).text("ETag", etag(key, info));
+    if let Some((algorithm, value, kind)) = metadata::checksum(info, attributes) {
+        xml.text(&algorithm.element(), value).text("ChecksumType", kind);
+    }
+    xml
+}

@@ -1,0 +1,110 @@
+//! Deletes one object, or many.
+
+use super::{Call, TRIES_MAX, contended, is_missing};
+use crate::answer::Answer;
+use crate::body::RawBody;
+use crate::checksum::Expected;
+use crate::conditions::Wanted;
+use crate::error::{Error, Kind, Result};
+use crate::request::{check_key, check_version};
+use crate::route::not_implemented;
+use crate::signature::Payload;
+use crate::xml::{Document, Fields, Xml, malformed};
+use client::Code;
+use client::objects::{Condition, Deletion};
+use common::Refusal;
+use hyper::StatusCode;
+
+const KEYS_MAX: usize = 1000;
+
+pub async fn one(call: Call) -> Result<Answer> {
+    match Wanted::of(&call.head)? {
+        Wanted::Any => result_of(call.bucket.delete_one(deletion(call.key(), Condition::Any)).await)?,
+        Wanted::Absent => return Err(not_implemented("If-None-Match in a delete")),
+        wanted => if_matching(&call, call.key(), &wanted).await?,
+    }
+    Ok(Answer::new(StatusCode::NO_CONTENT))
+}
+
+fn deletion(key: &str, condition: Condition) -> Deletion {
+    Deletion::Key { key: key.into(), condition }
+}
+
+/// Without a condition, a missing object is as good as a deleted one.
+fn result_of(deleted: client::Result<()>) -> Result<()> {
+    deleted.or_else(|error| if is_missing(&error) { Ok(()) } else { Err(Error::of_change(error)) })
+}
+
+async fn if_matching(call: &Call, key: &str, wanted: &Wanted) -> Result<()> {
+    for _ in 0..TRIES_MAX {
+        let info = call.present(key).await?.ok_or_else(|| Error::no_such_key(key))?.info;
+        wanted.check(key, Some(&info))?;
+        match call.bucket.delete_one(deletion(key, Condition::Is(info.version))).await {
+            Err(error) if error.code() == Some(Code::ConditionFailed) => {}
+            done => return done.map_err(Error::of_change),
+        }
+    }
+    Err(contended())
+}
+
+pub async fn many(call: Call, body: &mut RawBody) -> Result<Answer> {
+    let expected = Expected::of(&call.head)?;
+    // A damaged list would delete other objects. A signed body is protected as well as by a checksum.
+    let is_signed = matches!(call.payload, Payload::Digest(_) | Payload::Chunks { signer: Some(_), .. });
+    if expected.md5.is_none() && expected.algorithm.is_none() && !is_signed {
+        return Err(
+            Kind::InvalidRequest.because("DeleteObjects needs Content-MD5 or an x-amz-checksum header")
+        );
+    }
+    let (body, _memory) = call.document(body, expected).await?;
+    let document = Document::parse(&body, "Delete", ("Object", KEYS_MAX))?;
+    let keys =
+        document.items.iter().map(|item| item.get("Key").ok_or_else(|| malformed("an object has no Key")));
+    let keys = keys.collect::<Result<Vec<_>>>()?;
+    let results = delete_all(&call, &keys, &document.items).await.map_err(Error::after_changes)?;
+    let is_quiet =
+        document.fields.get("Quiet").is_some_and(|quiet| quiet.trim().eq_ignore_ascii_case("true"));
+    let mut xml = Xml::new("DeleteResult");
+    for ((key, item), result) in keys.iter().zip(&document.items).zip(results) {
+        if result.is_err() || !is_quiet {
+            xml.element(if result.is_ok() { "Deleted" } else { "Error" }, |xml| {
+                xml.text("Key", key).optional("VersionId", item.get("VersionId"));
+                if let Err(error) = &result {
+                    xml.text("Code", error.kind.name()).text("Message", &error.message);
+                }
+            });
+        }
+    }
+    Ok(Answer::xml(xml))
+}
+
+/// The result for each key. After an error of the whole, some may have been deleted.
+async fn delete_all(call: &Call, keys: &[&str], items: &[Fields]) -> Result<Vec<Result<()>>> {
+    let mut results: Vec<Result<()>> = keys.iter().zip(items).map(|(key, item)| check(key, item)).collect();
+    let (conditional, plain): (Vec<usize>, Vec<usize>) =
+        (0..keys.len()).filter(|at| results[*at].is_ok()).partition(|at| items[*at].get("ETag").is_some());
+    let deletions = plain.iter().map(|at| deletion(keys[*at], Condition::Any)).collect();
+    let codes = call.bucket.delete(deletions).await.map_err(Error::of_change)?;
+    for (at, code) in plain.into_iter().zip(codes) {
+        // The entry has been applied, so this refusal is certain.
+        let refusal = code.map(|code| client::Error::from(Refusal::new(code, keys[at])));
+        results[at] = refusal.filter(|error| !is_missing(error)).map_or(Ok(()), |error| Err(error.into()));
+    }
+    for at in conditional {
+        let wanted = Wanted::Among(items[at].get("ETag").unwrap_or("").into());
+        results[at] = match if_matching(call, keys[at], &wanted).await {
+            Err(error) if error.kind.status().is_server_error() || error.kind == Kind::NoSuchBucket => {
+                return Err(error);
+            }
+            result => result,
+        };
+    }
+    Ok(results)
+}
+
+fn check(key: &str, item: &Fields) -> Result<()> {
+    if item.get("Size").or(item.get("LastModifiedTime")).is_some() {
+        return Err(not_implemented("conditions on size or time"));
+    }
+    check_key(key).and_then(|()| check_version(item.get("VersionId")))
+}

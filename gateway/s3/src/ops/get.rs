@@ -1,0 +1,93 @@
+//! Answers with an object, a range of it, or only its headers.
+
+use super::Call;
+use super::source::Source;
+use crate::answer::{Answer, Content};
+use crate::conditions::{etag, is_modified};
+use crate::error::{Kind, Result};
+use crate::metadata::{self, KEPT_HEADERS, Note};
+use crate::request::Head;
+use crate::{parts, range, time};
+use futures::stream::{self, StreamExt, TryStreamExt};
+use hyper::{Method, StatusCode};
+use std::ops::Range;
+
+pub async fn object(call: Call) -> Result<Answer> {
+    match attempt(&call).await {
+        // A mount has changed it, and nothing has been sent yet.
+        Err(error) if error.kind == Kind::SlowDown => attempt(&call).await,
+        done => done,
+    }
+}
+
+async fn attempt(call: &Call) -> Result<Answer> {
+    let (head, needs_data) = (&call.head, call.head.method == Method::GET);
+    let source = Source::open(call, &call.target, needs_data).await?;
+    let (etag, modified) = (etag(call.key(), &source.info), time::http(source.info.mtime_ns));
+    let mut answer = Answer { headers: metadata::headers(&source.attributes, call.key()), ..Answer::ok() };
+    answer = answer.with("etag", &etag).with("last-modified", &modified).with("accept-ranges", "bytes");
+    for name in KEPT_HEADERS {
+        if let Some(value) = head.param(&format!("response-{name}")) {
+            answer = answer.with(name, value);
+        }
+    }
+    if !is_modified(head, "", &etag, source.info.mtime_ns)? {
+        return Ok(Answer { status: StatusCode::NOT_MODIFIED, ..answer });
+    }
+    let length = source.length();
+    let is_current = head.header("if-range").is_none_or(|known| known == etag || known == modified);
+    let range = match (head.header("range").filter(|_| is_current), head.param("partNumber")) {
+        (None, None) => None,
+        (Some(header), None) => range::of_header(header, length)?,
+        (None, Some(number)) => {
+            let (range, count) = part(&source, parts::part_number(Some(number))?)?;
+            if let Some(count) = count {
+                answer = answer.with("x-amz-mp-parts-count", count.to_string());
+            }
+            Some(range)
+        }
+        (Some(_), Some(_)) => return Err(Kind::InvalidRequest.because("use Range or partNumber, not both")),
+    };
+    answer = match &range {
+        // HTTP cannot describe an empty range.
+        Some(range) if range.is_empty() => answer,
+        Some(Range { start, end }) => Answer { status: StatusCode::PARTIAL_CONTENT, ..answer }
+            .with("content-range", format!("bytes {start}-{}/{length}", end - 1)),
+        None => with_checksum(answer, head, &source),
+    };
+    let range = range.unwrap_or(0..length);
+    let count = range.end - range.start;
+    if needs_data && count > 0 {
+        // Until the first bytes are there, an error can still be an answer.
+        let mut data = source.read(range);
+        let first = data.try_next().await?;
+        answer.content = Content::Data(count, stream::iter(first.map(Ok)).chain(data).boxed());
+    }
+    Ok(answer.with("content-length", count.to_string()))
+}
+
+/// The range of a part, and the number of parts if it was uploaded so. Where their sizes are not known, all of the
+/// object is its only part.
+fn part(source: &Source, number: u16) -> Result<(Range<u64>, Option<usize>)> {
+    let has_parts = source.info.tag.is_some_and(|tag| tag.parts > 0);
+    let sizes = Note::PartSizes.get(&source.attributes).filter(|_| has_parts);
+    let ranges = sizes.and_then(|sizes| parts::ranges(sizes, source.length()));
+    let ranges = ranges.unwrap_or_else(|| std::iter::once(0..source.length()).collect());
+    match ranges.get(usize::from(number) - 1) {
+        Some(range) => Ok((range.clone(), has_parts.then_some(ranges.len()))),
+        None => {
+            Err(Kind::InvalidPartNumber.because(format!("the last part of the object is {}", ranges.len())))
+        }
+    }
+}
+
+fn with_checksum(answer: Answer, head: &Head, source: &Source) -> Answer {
+    let is_wanted =
+        head.header("x-amz-checksum-mode").is_some_and(|mode| mode.eq_ignore_ascii_case("enabled"));
+    match is_wanted.then(|| metadata::checksum(&source.info, &source.attributes)).flatten() {
+        Some((algorithm, value, kind)) => {
+            answer.with(&algorithm.header(), value).with("x-amz-checksum-type", kind)
+        }
+        None => answer,
+    }
+}

@@ -1,0 +1,163 @@
+//! Lists objects, in the three forms that S3 has for that.
+
+use super::Call;
+use super::settings::OWNER;
+use crate::answer::Answer;
+use crate::conditions::etag;
+use crate::error::{Kind, Result};
+use crate::listing::{Item, Pager, Question};
+use crate::request::{Head, IN_PATH};
+use crate::time;
+use crate::xml::Xml;
+use client::objects::Bucket;
+use data_encoding::BASE64URL_NOPAD;
+use percent_encoding::utf8_percent_encode;
+use std::borrow::Cow;
+
+/// Maximum number of items in an answer.
+pub const ITEMS_MAX: usize = 1000;
+
+/// The parameters that all listings have.
+pub struct Query<'a> {
+    pub prefix: &'a str,
+    pub delimiter: &'a str,
+    pub most: usize,
+    is_encoded: bool,
+}
+
+impl<'a> Query<'a> {
+    /// `most` is the name of the parameter with the size of a page.
+    pub fn of(head: &'a Head, most: &str) -> Result<Query<'a>> {
+        let is_encoded = match head.param("encoding-type") {
+            None | Some("") => false,
+            Some("url") => true,
+            Some(_) => return Err(Kind::InvalidArgument.because("the only encoding-type is `url`")),
+        };
+        let (prefix, delimiter) = (head.param("prefix").unwrap_or(""), head.param("delimiter").unwrap_or(""));
+        Ok(Query { prefix, delimiter, most: head.page_size(most, ITEMS_MAX)?, is_encoded })
+    }
+
+    /// A key as the client wants it written.
+    pub fn encoded<'k>(&self, key: &'k str) -> Cow<'k, str> {
+        if self.is_encoded { utf8_percent_encode(key, IN_PATH).into() } else { key.into() }
+    }
+
+    /// Repeats the query in its answer.
+    pub fn describe(&self, xml: &mut Xml, is_truncated: bool) {
+        xml.text("Prefix", self.encoded(self.prefix));
+        xml.optional("Delimiter", (!self.delimiter.is_empty()).then(|| self.encoded(self.delimiter)));
+        xml.optional("EncodingType", self.is_encoded.then_some("url")).text("IsTruncated", is_truncated);
+    }
+
+    pub fn add_group(&self, xml: &mut Xml, group: &str) {
+        xml.element("CommonPrefixes", |xml| {
+            xml.text("Prefix", self.encoded(group));
+        });
+    }
+}
+
+/// At most `most` items after `marker`, and whether more follow.
+pub async fn page(
+    bucket: &Bucket,
+    prefix: &str,
+    delimiter: &str,
+    marker: &str,
+    most: usize,
+) -> Result<(Vec<Item>, bool)> {
+    let mut pager = Pager::new(prefix, delimiter, marker, most);
+    while let Some(Question { after, delimited, limit }) = pager.question() {
+        pager.on_page(bucket.list_page(prefix.as_bytes(), &after, delimited, limit).await?);
+    }
+    Ok(pager.finish())
+}
+
+pub fn token(marker: &str) -> String {
+    BASE64URL_NOPAD.encode(marker.as_bytes())
+}
+
+pub fn marker_of_token(token: &str) -> Result<String> {
+    let marker =
+        BASE64URL_NOPAD.decode(token.as_bytes()).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+    marker.ok_or_else(|| Kind::InvalidArgument.because("the continuation token is not of this gateway"))
+}
+
+/// A page, with the beginning of its document.
+struct Listing<'a> {
+    query: Query<'a>,
+    items: Vec<Item>,
+    /// The marker of the next page.
+    next: Option<String>,
+    xml: Xml,
+}
+
+impl<'a> Listing<'a> {
+    async fn after(call: &'a Call, marker: &str, root: &'static str) -> Result<Listing<'a>> {
+        let query = Query::of(&call.head, "max-keys")?;
+        let (items, is_truncated) =
+            page(&call.bucket, query.prefix, query.delimiter, marker, query.most).await?;
+        let next = items.last().filter(|_| is_truncated).map(|item| item.key.clone());
+        let mut xml = Xml::new(root);
+        xml.text("Name", &call.target.bucket).text("MaxKeys", query.most);
+        query.describe(&mut xml, is_truncated);
+        Ok(Listing { query, items, next, xml })
+    }
+
+    /// Adds a key that is encoded like those of the items.
+    fn add_key(&mut self, name: &str, key: Option<&str>) {
+        self.xml.optional(name, key.map(|key| self.query.encoded(key)));
+    }
+
+    /// Each object becomes an `element` that ends with `markup`.
+    fn finish(self, element: &str, markup: &[&'static str]) -> Answer {
+        let Listing { query, items, mut xml, .. } = self;
+        for (key, info) in items.iter().filter_map(|item| Some((&item.key, item.info.as_ref()?))) {
+            xml.element(element, |xml| {
+                xml.text("Key", query.encoded(key)).text("LastModified", time::iso(info.mtime_ns));
+                xml.text("ETag", etag(key, info)).text("Size", info.version.length);
+                for markup in ["<StorageClass>STANDARD</StorageClass>"].iter().chain(markup) {
+                    xml.markup(markup);
+                }
+            });
+        }
+        items
+            .iter()
+            .filter(|item| item.info.is_none())
+            .for_each(|group| query.add_group(&mut xml, &group.key));
+        Answer::xml(xml)
+    }
+}
+
+pub async fn first_version(call: Call) -> Result<Answer> {
+    let marker = call.head.param("marker").unwrap_or("");
+    let mut listing = Listing::after(&call, marker, "ListBucketResult").await?;
+    // Without a delimiter, S3 leaves it to the client to take the last key.
+    let next = listing.next.take().filter(|_| !listing.query.delimiter.is_empty());
+    listing.add_key("Marker", Some(marker));
+    listing.add_key("NextMarker", next.as_deref());
+    Ok(listing.finish("Contents", &[OWNER]))
+}
+
+pub async fn second_version(call: Call) -> Result<Answer> {
+    let (given, start) = (call.head.param("continuation-token"), call.head.param("start-after"));
+    let marker = match given.filter(|token| !token.is_empty()) {
+        Some(token) => marker_of_token(token)?,
+        None => start.unwrap_or("").into(),
+    };
+    let mut listing = Listing::after(&call, &marker, "ListBucketResult").await?;
+    listing.add_key("StartAfter", start);
+    listing.xml.text("KeyCount", listing.items.len()).optional("ContinuationToken", given);
+    listing.xml.optional("NextContinuationToken", listing.next.as_deref().map(token));
+    Ok(listing
+        .finish("Contents", if call.head.param("fetch-owner") == Some("true") { &[OWNER] } else { &[] }))
+}
+
+/// Each object has one version, as in a bucket in which versions were never turned on.
+pub async fn versions(call: Call) -> Result<Answer> {
+    let marker = call.head.param("key-marker").unwrap_or("");
+    let mut listing = Listing::after(&call, marker, "ListVersionsResult").await?;
+    let next = listing.next.take();
+    listing.add_key("KeyMarker", Some(marker));
+    listing.add_key("NextKeyMarker", next.as_deref());
+    listing.xml.text("VersionIdMarker", "").optional("NextVersionIdMarker", next.map(|_| "null"));
+    Ok(listing.finish("Version", &["<VersionId>null</VersionId><IsLatest>true</IsLatest>", OWNER]))
+}

@@ -1,0 +1,110 @@
+//! Lists the uploads of a bucket, and the parts of an upload.
+
+use super::Call;
+use super::list::{ITEMS_MAX, Query};
+use super::settings::OWNER;
+use super::uploads::{self, Upload};
+use crate::answer::Answer;
+use crate::conditions::etag_of_md5;
+use crate::error::Result;
+use crate::listing::group;
+use crate::metadata::Note;
+use crate::parts::{PARTS_MAX, Part};
+use crate::time;
+use crate::xml::Xml;
+use client::Code;
+use futures::TryStreamExt;
+use std::collections::BTreeSet;
+use std::pin::pin;
+
+/// Number of uploads about which the masters are asked at once.
+const ASKED_AT_ONCE: usize = 16;
+const ORIGIN: &str = "<Initiator><ID>cairn</ID><DisplayName>cairn</DisplayName></Initiator><StorageClass>STANDARD</StorageClass>";
+
+pub async fn parts(call: Call) -> Result<Answer> {
+    let most = call.head.page_size("max-parts", ITEMS_MAX)?;
+    let marker = call.head.param_number("part-number-marker")?.unwrap_or(0).min(PARTS_MAX.into());
+    let upload = Upload::open(&call).await?;
+    // Names go on with `-` after the number, which comes before `.`.
+    let all: Vec<Part> = upload.files(&format!("{marker:05}.")).await?.iter().filter_map(Part::of).collect();
+    let versions = all.chunk_by(|a, b| a.number == b.number);
+    let mut newest =
+        versions.filter_map(|versions| versions.iter().max_by_key(|part| part.file.info.mtime_ns));
+    let page: Vec<&Part> = newest.by_ref().take(most).collect();
+    let mut xml = Xml::new("ListPartsResult");
+    xml.text("Bucket", &call.target.bucket).text("Key", call.key()).text("UploadId", &upload.id);
+    xml.markup(OWNER).markup(ORIGIN).text("PartNumberMarker", marker).text("MaxParts", most);
+    xml.text("NextPartNumberMarker", page.last().map_or(marker, |part| part.number.into()));
+    xml.text("IsTruncated", most > 0 && newest.next().is_some());
+    xml.optional("ChecksumAlgorithm", upload.algorithm.map(|algorithm| algorithm.name()));
+    for part in page {
+        xml.element("Part", |xml| {
+            xml.text("PartNumber", part.number).text("LastModified", time::iso(part.file.info.mtime_ns));
+            xml.text("ETag", etag_of_md5(&part.digests.md5)).text("Size", part.length);
+            if let Some(checksum) = upload.algorithm.and_then(|algorithm| part.digests.get(algorithm)) {
+                xml.text(&checksum.algorithm.element(), checksum.base64());
+            }
+        });
+    }
+    Ok(Answer::xml(xml))
+}
+
+pub async fn uploads(call: Call) -> Result<Answer> {
+    let query = Query::of(&call.head, "max-uploads")?;
+    let key_marker = call.head.param("key-marker").unwrap_or("");
+    let id_marker = call.head.param("upload-id-marker").filter(|id| !id.is_empty());
+    let mut page = first_uploads(&call, &query, (key_marker, id_marker)).await?;
+    let is_truncated = page.len() > query.most && page.pop_last().is_some() && query.most > 0;
+    let mut xml = Xml::new("ListMultipartUploadsResult");
+    xml.text("Bucket", &call.target.bucket).text("MaxUploads", query.most);
+    xml.text("KeyMarker", query.encoded(key_marker)).text("UploadIdMarker", id_marker.unwrap_or(""));
+    if let Some((key, id)) = page.last() {
+        xml.text("NextKeyMarker", query.encoded(key)).text("NextUploadIdMarker", id.as_deref().unwrap_or(""));
+    }
+    query.describe(&mut xml, is_truncated);
+    for (key, id) in page.iter().filter_map(|(key, id)| Some((key, id.as_ref()?))) {
+        xml.element("Upload", |xml| {
+            xml.text("Key", query.encoded(key)).text("UploadId", id).markup(OWNER).markup(ORIGIN);
+            xml.text("Initiated", time::iso(uploads::begun_ns(id)));
+        });
+    }
+    page.iter().filter(|(_, id)| id.is_none()).for_each(|(group, _)| query.add_group(&mut xml, group));
+    Ok(Answer::xml(xml))
+}
+
+/// The keys and IDs after the markers, and one more than a page has. A group of keys has no ID.
+async fn first_uploads(
+    call: &Call,
+    query: &Query<'_>,
+    (key_marker, id_marker): (&str, Option<&str>),
+) -> Result<BTreeSet<(String, Option<String>)>> {
+    // An S3 key sees the uploads of the keys that it may list.
+    call.bucket.list_page(query.prefix.as_bytes(), b"", true, 1).await?;
+    let keyed = uploads::all(&call.unrestricted()).map_ok(|(id, _)| with_key(call, id));
+    let (mut keyed, mut page) = (pin!(keyed.try_buffered(ASKED_AT_ONCE)), BTreeSet::new());
+    while let Some(upload) = keyed.try_next().await? {
+        let Some((key, id)) = upload.filter(|(key, _)| key.starts_with(query.prefix)) else { continue };
+        let (key, id) = match group(&key, query.prefix, query.delimiter) {
+            Some(group) => (group.to_owned(), None),
+            None => (key, Some(id)),
+        };
+        if key.as_str() > key_marker
+            || (key == key_marker && id_marker.is_some() && id.as_deref() > id_marker)
+        {
+            page.insert((key, id));
+        }
+        if page.len() > query.most + 1 {
+            page.pop_last();
+        }
+    }
+    Ok(page)
+}
+
+/// Key and ID of an upload, unless it has just ended.
+async fn with_key(call: &Call, id: String) -> client::Result<Option<(String, String)>> {
+    match call.bucket.upload(&id).stat(b"").await {
+        Ok(directory) => Ok(Note::UploadKey.get(&directory.attributes).map(|key| (key.into(), id))),
+        Err(error) if error.code() == Some(Code::NoBucket) => Ok(None),
+        Err(error) => Err(error),
+    }
+}

@@ -1,0 +1,100 @@
+//! Stores the body of a request: as an object, or as a part.
+
+use super::Call;
+use super::commit::Commit;
+use super::uploads::Upload;
+use crate::answer::Answer;
+use crate::body::{BodyReader, RawBody};
+use crate::checksum::{Algorithm, Expected};
+use crate::conditions::{etag, etag_of_md5};
+use crate::error::{Kind, Result};
+use crate::hashing::Digests;
+use crate::metadata::{self, Note};
+use crate::parts::part_number;
+use client::objects::{Content, Staged};
+
+/// Maximum size of a body, and of a part.
+const BODY_BYTES_MAX: u64 = 5 << 30;
+/// For less data, asking the masters first costs more than storing it in vain.
+pub const ASK_FIRST_BYTES_MIN: u64 = 1 << 20;
+
+pub async fn object(call: Call, body: &mut RawBody) -> Result<Answer> {
+    let (key, commit) = (call.key(), Commit::of(&call)?);
+    let (length, expected) = (body.length(&call.head, &call.payload)?, Expected::of(&call.head)?);
+    check_size(length)?;
+    check_directory(key, length)?;
+    let mut attributes = metadata::of_request(&call.head, key)?;
+    if length >= ASK_FIRST_BYTES_MIN {
+        commit.check_early().await?;
+    }
+    let algorithm = expected.algorithm;
+    let (staged, digests) = receive(&call, body, length, expected, None).await?;
+    let tag = digests.tag(0).filter(|_| !key.ends_with('/'));
+    Note::Sha.add(&mut attributes, digests.other.as_ref().map(|sha| metadata::sha_note(sha, 0)));
+    let put = |put| call.bucket.put(key.as_bytes(), content(&staged), put);
+    let info = commit.run(tag, attributes, put).await?.done()?;
+    Ok(with_checksum(Answer::ok().with("etag", etag(key, &info)), &digests, algorithm))
+}
+
+pub async fn part(call: Call, body: &mut RawBody) -> Result<Answer> {
+    let number = part_number(call.head.param("partNumber"))?;
+    let (length, expected) = (body.length(&call.head, &call.payload)?, Expected::of(&call.head)?);
+    check_size(length)?;
+    let upload = Upload::open(&call).await?;
+    let algorithm = expected.algorithm.or(upload.algorithm);
+    // All parts need CRCs of one kind, whatever the client sends with each.
+    let wanted = upload.algorithm.unwrap_or(Algorithm::to_keep(None));
+    let (staged, digests) = receive(&call, body, length, expected, Some(wanted)).await?;
+    upload.add(number, &staged, &digests).await?;
+    Ok(with_checksum(Answer::ok().with("etag", etag_of_md5(&digests.md5)), &digests, algorithm))
+}
+
+/// Makes the data of a body durable, if it has any and is what the request says.
+async fn receive(
+    call: &Call,
+    body: &mut RawBody,
+    length: u64,
+    expected: Expected,
+    wanted: Option<Algorithm>,
+) -> Result<(Option<Staged>, Digests)> {
+    let _memory = call.shared.limits.reserve(length).await?;
+    let mut reader = BodyReader::new(body, (&call.payload, length), expected, wanted);
+    if length == 0 {
+        return Ok((None, reader.finish().await?));
+    }
+    let mut writer = call.bucket.writer(call.key().as_bytes());
+    while let Some(data) = reader.next().await? {
+        writer.write(data).await?;
+    }
+    let digests = reader.finish().await?;
+    Ok((Some(writer.finish().await?), digests))
+}
+
+pub fn content(staged: &Option<Staged>) -> Content<'_> {
+    staged.as_ref().map_or(Content::Empty, Content::Staged)
+}
+
+pub fn check_size(length: u64) -> Result<()> {
+    if length > BODY_BYTES_MAX {
+        return Err(
+            Kind::EntityTooLarge.because("one request can store 5 GiB at most; upload in smaller parts")
+        );
+    }
+    Ok(())
+}
+
+pub fn check_directory(key: &str, length: u64) -> Result<()> {
+    if key.ends_with('/') && length > 0 {
+        return Err(
+            Kind::InvalidArgument.because("a key that ends with `/` is a directory, and cannot have data")
+        );
+    }
+    Ok(())
+}
+
+fn with_checksum(answer: Answer, digests: &Digests, algorithm: Option<Algorithm>) -> Answer {
+    match algorithm.and_then(|algorithm| digests.get(algorithm)) {
+        Some(checksum) => answer.with(&checksum.algorithm.header(), checksum.base64()),
+        None => answer,
+    }
+}

@@ -1,0 +1,143 @@
+//! Begins, finds and aborts uploads in parts. Each is a directory in the bucket's `UPLOADS`, with the key and the
+//! headers as attributes. The gateway uses it by its own rights, after it has checked those of the S3 key.
+
+use super::Call;
+use super::put::{check_directory, content};
+use crate::answer::Answer;
+use crate::checksum::Algorithm;
+use crate::error::{Error, Kind, Result};
+use crate::hashing::Digests;
+use crate::metadata::{self, Note};
+use crate::xml::Xml;
+use crate::{parts, time};
+use client::Code;
+use client::objects::{
+    Attributes, Bucket, Condition, Content, Deletion, Listed, ObjectInfo, Put, Staged, UPLOADS,
+};
+use futures::stream::{Stream, StreamExt, TryStreamExt};
+use hyper::StatusCode;
+use std::future::ready;
+use std::pin::pin;
+
+/// Maximum number of files in an upload that can be listed: five versions of each part.
+const FILES_MAX: usize = 50_000;
+/// Number of digits at the beginning of an ID that are its time, in milliseconds. So IDs sort by age.
+const TIME_DIGITS: usize = 12;
+
+/// An upload that the request's S3 key may use.
+pub(super) struct Upload {
+    pub id: String,
+    directory: Bucket,
+    pub attributes: Attributes,
+    /// The kind of checksum that the client has announced.
+    pub algorithm: Option<Algorithm>,
+}
+
+impl Upload {
+    /// The upload that a request names, if that is for the request's key.
+    pub async fn open(call: &Call) -> Result<Upload> {
+        let id = call.head.param("uploadId").filter(|id| is_id(id)).ok_or_else(no_upload)?;
+        let directory = call.bucket.upload(id);
+        let (allowed, found) = tokio::join!(call.present(call.key()), directory.stat(b""));
+        allowed?;
+        let attributes = found.map_err(|error| of_upload(error.into()))?.attributes;
+        if Note::UploadKey.get(&attributes) != Some(call.key()) {
+            return Err(no_upload());
+        }
+        let algorithm = Note::UploadChecksum.get(&attributes).and_then(|name| Algorithm::named(name).ok());
+        Ok(Upload { id: id.into(), directory, attributes, algorithm })
+    }
+
+    pub async fn add(&self, number: u16, staged: &Option<Staged>, digests: &Digests) -> Result<ObjectInfo> {
+        let name = parts::name(number, staged.as_ref().map_or(0, Staged::length), digests);
+        let added = self.directory.put(name.as_bytes(), content(staged), Put::default()).await;
+        added.map_err(|error| of_upload(Error::of_change(error)))
+    }
+
+    /// Its files in the order of their names, from the first one after `after`.
+    pub async fn files(&self, after: &str) -> Result<Vec<Listed>> {
+        let files = self.directory.list(b"", after.as_bytes(), true).take(FILES_MAX + 1);
+        let files: Vec<Listed> = files.try_collect().await.map_err(|error| of_upload(error.into()))?;
+        if files.len() > FILES_MAX {
+            let message = format!("the upload has more than {FILES_MAX} versions of parts; abort it");
+            return Err(Kind::InvalidRequest.because(message));
+        }
+        Ok(files)
+    }
+}
+
+fn is_id(text: &str) -> bool {
+    text.len() == 32 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+}
+
+/// When the upload with this ID was begun, in nanoseconds since 1970.
+pub(super) fn begun_ns(id: &str) -> i64 {
+    let ms = id.get(..TIME_DIGITS).and_then(|digits| i64::from_str_radix(digits, 16).ok());
+    ms.unwrap_or(0).saturating_mul(1_000_000)
+}
+
+pub(super) fn no_upload() -> Error {
+    Kind::NoSuchUpload.because("this key has no such upload; it may have been completed or aborted")
+}
+
+/// The error of a request that had the upload's directory as its bucket.
+fn of_upload(error: Error) -> Error {
+    if error.kind == Kind::NoSuchBucket { no_upload() } else { error }
+}
+
+pub(super) async fn create(call: Call) -> Result<Answer> {
+    let key = call.key();
+    check_directory(key, 1)?;
+    let algorithm = call.head.header("x-amz-checksum-algorithm").map(Algorithm::named).transpose()?;
+    let mut attributes = metadata::of_request(&call.head, key)?;
+    Note::UploadKey.add(&mut attributes, Some(key));
+    Note::UploadChecksum.add(&mut attributes, algorithm.map(Algorithm::name));
+    call.bucket.stat_to_write(key.as_bytes()).await?;
+    let random = rand::random::<u128>() >> (4 * TIME_DIGITS);
+    let id = format!("{:0TIME_DIGITS$x}{random:020x}", time::now().as_millis());
+    let (name, put) =
+        (format!("{UPLOADS}/{id}/"), Put { condition: Condition::Absent, tag: None, attributes });
+    call.unrestricted().put(name.as_bytes(), Content::Empty, put).await.map_err(Error::of_change)?;
+    let mut xml = Xml::new("InitiateMultipartUploadResult");
+    xml.text("Bucket", &call.target.bucket).text("Key", key).text("UploadId", id);
+    Ok(match algorithm {
+        Some(algorithm) => Answer::xml(xml).with("x-amz-checksum-algorithm", algorithm.name()),
+        None => Answer::xml(xml),
+    })
+}
+
+pub(super) async fn abort(call: Call) -> Result<Answer> {
+    let upload = Upload::open(&call).await?;
+    call.unrestricted().delete_one(Deletion::Upload(upload.id.into())).await.map_err(Error::of_change)?;
+    Ok(Answer::new(StatusCode::NO_CONTENT))
+}
+
+/// The IDs of a bucket's uploads, each with the time of its last part.
+pub(super) fn all(bucket: &Bucket) -> impl Stream<Item = client::Result<(String, i64)>> + Send + use<> {
+    bucket.below(UPLOADS.as_bytes()).list(b"", b"", true).filter_map(|entry| {
+        ready(match entry {
+            Ok(entry) => entry
+                .key
+                .strip_suffix('/')
+                .filter(|id| is_id(id))
+                .map(|id| Ok((id.into(), entry.info.mtime_ns))),
+            Err(error) if error.code() == Some(Code::NoBucket) => None,
+            Err(error) => Some(Err(error)),
+        })
+    })
+}
+
+/// Ends the uploads that got no part since `before_ns`. Returns their number.
+pub async fn end_all(bucket: &Bucket, before_ns: i64) -> client::Result<usize> {
+    let (mut uploads, mut ended) = (pin!(all(bucket)), 0);
+    while let Some((id, changed_ns)) = uploads.try_next().await? {
+        if changed_ns < before_ns {
+            match bucket.delete_one(Deletion::Upload(id.into())).await {
+                Ok(()) => ended += 1,
+                Err(error) if error.code() == Some(Code::NoUpload) => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+    Ok(ended)
+}

@@ -1,0 +1,116 @@
+//! Accepts connections, speaks HTTP on them, and ends them.
+
+use crate::socket::Socket;
+use crate::{Shared, dispatch};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+/// More connections wait in the kernel.
+const CONNECTIONS_MAX: usize = 4096;
+const HEADERS_MAX: usize = 256;
+const HEAD_BYTES_MAX: usize = 64 * 1024;
+/// A connection ends after this time without a byte, or without a complete head.
+const IDLE_MAX: Duration = Duration::from_secs(60);
+const HANDSHAKE_MAX: Duration = Duration::from_secs(20);
+/// How long running requests get at a stop.
+const STOP_MAX: Duration = Duration::from_secs(30);
+/// For how long the body of a refused request is thrown away: in all, and after its last byte.
+const LINGER_MAX: Duration = Duration::from_secs(20);
+const LINGER_IDLE_MAX: Duration = Duration::from_secs(2);
+
+/// What the requests of one connection share.
+pub struct Connection {
+    pub shared: Arc<Shared>,
+    pub peer: SocketAddr,
+    /// Whether the client may still be sending the body of the last request.
+    pub has_unread_body: AtomicBool,
+}
+
+pub async fn serve(shared: &Arc<Shared>, listener: TcpListener, stop: impl Future<Output = ()>) {
+    let (mut stop, stopping, mut connections) = (pin!(stop), watch::Sender::new(()), JoinSet::new());
+    loop {
+        tokio::select! {
+            () = &mut stop => break,
+            Some(_) = connections.join_next() => {}
+            accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
+                Ok((stream, peer)) => {
+                    let connection = Connection { shared: shared.clone(), peer, has_unread_body: false.into() };
+                    connections.spawn(run(connection, stream, stopping.subscribe()));
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "cannot accept a connection");
+                    sleep(Duration::from_millis(200)).await;
+                }
+            },
+        }
+    }
+    drop((listener, stopping));
+    if timeout(STOP_MAX, async { while connections.join_next().await.is_some() {} }).await.is_err() {
+        tracing::warn!(connections = connections.len(), "stopping without waiting longer for requests");
+    }
+    connections.shutdown().await;
+}
+
+/// The sender of `stopping` is dropped at a stop.
+async fn run(connection: Connection, stream: TcpStream, mut stopping: watch::Receiver<()>) {
+    // It only fails if the connection has ended, which the first read notices.
+    let _ = stream.set_nodelay(true);
+    let socket = Socket::new(stream, IDLE_MAX);
+    let Some(certificate) = &connection.shared.certificate else {
+        return speak_http(connection, socket, stopping).await;
+    };
+    let secured = tokio::select! {
+        secured = timeout(HANDSHAKE_MAX, certificate.acceptor().accept(socket)) => secured,
+        _ = stopping.changed() => return,
+    };
+    match secured.unwrap_or_else(|late| Err(late.into())) {
+        Ok(stream) => speak_http(connection, stream, stopping).await,
+        Err(error) => tracing::debug!(peer = %connection.peer, %error, "no TLS connection"),
+    }
+}
+
+async fn speak_http<S>(connection: Connection, mut stream: S, mut stopping: watch::Receiver<()>)
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    let connection = Arc::new(connection);
+    let ended = {
+        let service = service_fn(|request| Box::pin(dispatch::answer(connection.clone(), request)));
+        let mut builder = http1::Builder::new();
+        builder.timer(TokioTimer::new()).header_read_timeout(IDLE_MAX);
+        builder.max_headers(HEADERS_MAX).max_header_size(HEAD_BYTES_MAX);
+        let mut http = pin!(builder.serve_connection(TokioIo::new(&mut stream), service));
+        tokio::select! {
+            ended = &mut http => ended,
+            _ = stopping.changed() => {
+                http.as_mut().graceful_shutdown();
+                http.await
+            }
+        }
+    };
+    match ended {
+        Ok(()) if connection.has_unread_body.load(Ordering::Relaxed) => linger(stream).await,
+        Ok(()) => {}
+        Err(error) => tracing::debug!(peer = %connection.peer, %error, "a connection has ended"),
+    }
+}
+
+/// Many clients only read the answer when they have sent their body. Closing at once would reset the connection,
+/// and they would never learn why they were refused.
+async fn linger(mut stream: impl AsyncRead + Unpin) {
+    let mut buffer = vec![0; 64 * 1024];
+    let discard =
+        async { while let Ok(Ok(1..)) = timeout(LINGER_IDLE_MAX, stream.read(&mut buffer)).await {} };
+    let _ = timeout(LINGER_MAX, discard).await;
+}

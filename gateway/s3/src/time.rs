@@ -1,0 +1,45 @@
+//! Times, as the headers and documents of S3 write them.
+
+use chrono::{DateTime, NaiveDateTime, SecondsFormat};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+const STAMP: &str = "%Y%m%dT%H%M%SZ";
+
+/// The time since 1970.
+pub fn now() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+/// Whole seconds since 1970. HTTP has no earlier times.
+pub fn seconds(ns: i64) -> u64 {
+    ns.max(0) as u64 / 1_000_000_000
+}
+
+/// Such as `Fri, 24 May 2013 00:00:00 GMT`.
+pub fn http(ns: i64) -> String {
+    httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(seconds(ns)))
+}
+
+/// The seconds of a time in a header. Some clients write `+0000` for `GMT`.
+pub fn parse_http(text: &str) -> Option<u64> {
+    match httpdate::parse_http_date(text) {
+        Ok(time) => Some(time.duration_since(UNIX_EPOCH).ok()?.as_secs()),
+        Err(_) => DateTime::parse_from_rfc2822(text).ok()?.timestamp().try_into().ok(),
+    }
+}
+
+/// Such as `2013-05-24T00:00:00.000Z`.
+pub fn iso(ns: i64) -> String {
+    DateTime::from_timestamp_nanos(ns.max(0)).to_rfc3339_opts(SecondsFormat::Millis, true)
+}
+
+/// Such as `20130524T000000Z`.
+pub fn stamp(seconds: u64) -> Option<String> {
+    Some(DateTime::from_timestamp(seconds.try_into().ok()?, 0)?.format(STAMP).to_string())
+}
+
+/// The seconds of such a stamp.
+pub fn parse_stamp(text: &str) -> Option<u64> {
+    let time = NaiveDateTime::parse_from_str(text, STAMP).ok().filter(|_| text.len() == 16)?;
+    time.and_utc().timestamp().try_into().ok()
+}

@@ -1,0 +1,105 @@
+//! The gateway's certificate, which is read again when its files change.
+
+use rustls::ServerConfig;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio_rustls::TlsAcceptor;
+
+const READ_EVERY: Duration = Duration::from_secs(2);
+
+/// The contents of the files with the chain and with the key.
+type Pems = (Vec<u8>, Vec<u8>);
+
+pub struct Certificate {
+    files: (PathBuf, PathBuf),
+    in_use: Mutex<(Pems, TlsAcceptor)>,
+}
+
+impl Certificate {
+    pub async fn read(files: (PathBuf, PathBuf)) -> Result<Certificate, String> {
+        let pems = (read(&files.0).await?, read(&files.1).await?);
+        let acceptor = acceptor(&files, &pems)?;
+        Ok(Certificate { files, in_use: Mutex::new((pems, acceptor)) })
+    }
+
+    pub fn acceptor(&self) -> TlsAcceptor {
+        self.in_use.lock().expect("never poisoned").1.clone()
+    }
+
+    /// Follows the files for ever. While they do not fit together, the last certificate stays in use.
+    pub async fn follow(&self) {
+        let mut last_error = None;
+        loop {
+            tokio::time::sleep(READ_EVERY).await;
+            let error = self.reload().await.err();
+            if let Some(error) = error.as_ref().filter(|_| error != last_error) {
+                tracing::warn!(%error, "the earlier certificate stays in use");
+            }
+            last_error = error;
+        }
+    }
+
+    async fn reload(&self) -> Result<(), String> {
+        let pems = (read(&self.files.0).await?, read(&self.files.1).await?);
+        let mut in_use = self.in_use.lock().expect("never poisoned");
+        if in_use.0 != pems {
+            let acceptor = acceptor(&self.files, &pems)?;
+            *in_use = (pems, acceptor);
+            tracing::info!(file = %self.files.0.display(), "using a new certificate");
+        }
+        Ok(())
+    }
+}
+
+async fn read(file: &Path) -> Result<Vec<u8>, String> {
+    tokio::fs::read(file).await.map_err(|error| format!("cannot read {}: {error}", file.display()))
+}
+
+fn acceptor(files: &(PathBuf, PathBuf), (chain, key): &Pems) -> Result<TlsAcceptor, String> {
+    let (chain_file, key_file) = (files.0.display(), files.1.display());
+    let chain = CertificateDer::pem_slice_iter(chain).collect::<Result<Vec<_>, _>>().ok();
+    let chain = chain.filter(|chain| !chain.is_empty());
+    let chain = chain.ok_or_else(|| format!("{chain_file} has no certificate in PEM"))?;
+    let key = PrivateKeyDer::from_pem_slice(key)
+        .map_err(|_| format!("{key_file} has no private key in PEM without a password"))?;
+    let mut config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
+        .map_err(|error| {
+            format!("cannot use the certificate {chain_file} with the key {key_file}: {error}")
+        })?;
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    Ok(Arc::new(config).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use data_encoding::BASE64;
+
+    fn new_pems() -> Pems {
+        let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        let pem = |name: &str, der: &[u8]| {
+            format!("-----BEGIN {name}-----\n{}\n-----END {name}-----\n", BASE64.encode(der)).into_bytes()
+        };
+        (pem("CERTIFICATE", made.cert.der()), pem("PRIVATE KEY", &made.signing_key.serialize_der()))
+    }
+
+    #[tokio::test]
+    async fn a_new_certificate_is_used_as_soon_as_its_key_is_there() {
+        let dir = tempfile::tempdir().unwrap();
+        let (files, old, new) = ((dir.path().join("cert"), dir.path().join("key")), new_pems(), new_pems());
+        std::fs::write(&files.0, &old.0).unwrap();
+        std::fs::write(&files.1, &old.1).unwrap();
+        let certificate = Certificate::read(files.clone()).await.unwrap();
+        let first = certificate.acceptor();
+        let is_first = || Arc::ptr_eq(certificate.acceptor().config(), first.config());
+        std::fs::write(&files.0, &new.0).unwrap();
+        assert!(certificate.reload().await.is_err() && is_first());
+        std::fs::write(&files.1, &new.1).unwrap();
+        assert!(certificate.reload().await.is_ok() && !is_first());
+    }
+}
