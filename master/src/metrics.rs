@@ -4,42 +4,40 @@
 use common::Code;
 use common::wire::chunk_master::StoreRequest;
 use common::wire::client_master::{MasterRequest, Mutation};
+use std::fmt::Debug;
+use std::mem::{Discriminant, discriminant};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Declares the names of an enum's variants, and a function that returns the position of a value's name. The
-/// match is exhaustive, so that a new variant cannot be forgotten here.
-macro_rules! kinds {
-    ($names:ident, $position:ident, $type:ident: $($variant:ident)*) => {
-        const $names: &[&str] = &[$(stringify!($variant)),*];
+/// The name of an enum's variant.
+pub fn variant(value: &impl Debug) -> String {
+    let text = format!("{value:?}");
+    text.split(|c: char| !c.is_ascii_alphanumeric()).next().unwrap_or_default().to_owned()
+}
 
-        fn $position(value: &$type) -> usize {
-            enum Position { $($variant),* }
-            (match value { $($type::$variant { .. } => Position::$variant,)* }) as usize
+/// More than any kind of message has.
+const VARIANTS_MAX: usize = 256;
+
+/// A counter for each variant of an enum, in the order in which they first came.
+struct Variants<T>([OnceLock<(Discriminant<T>, String, AtomicU64)>; VARIANTS_MAX]);
+
+impl<T: Debug> Variants<T> {
+    fn new() -> Box<Variants<T>> {
+        Box::new(Variants([const { OnceLock::new() }; VARIANTS_MAX]))
+    }
+
+    fn count(&self, value: &T) {
+        let first = || (discriminant(value), variant(value), AtomicU64::new(0));
+        let mut slots = self.0.iter().map(|slot| slot.get_or_init(first));
+        if let Some((.., counter)) = slots.find(|(of, ..)| *of == discriminant(value)) {
+            increase(counter);
         }
-    };
-}
+    }
 
-kinds! {
-    REQUESTS, request, MasterRequest:
-    Mutate Stat List Layout Config PrimarySilent Stores Trash Policy Status AddMaster RemoveMaster TransferLeader
-    Repairs Drains Maintenance Explain Condemn Loss Usage Snapshots Xattrs Orphans Lookup Recalls LockConflict
-    Locks ListPlus SpaceExpected Backup StoreDetails Identify ChangeMasters Health Remaining Space ChangedByOthers
-    Access Figures HealthReport SlowRequests DelegationRecalls As HasSpace
-    Cache Cached
-}
-
-kinds! {
-    MUTATIONS, mutation, Mutation:
-    Mkdir Create CreateUnnamed Publish AddChunk AddHole ReportLength SetAttr Rename Unlink Undelete Truncate Symlink
-    SetPolicy EmptyTrash EndClient Drain Maintain SetQuota DeclareLost Snapshot DeleteSnapshot Link Exchange
-    MakeSpecial SetXattr FillHole ReportWrites KeepOrphans BeginLocks Claim Unclaim EndLocks BeginClone EndClone
-    Empty ByUser Punch Forget Replace Delegation Extend Overwriting
-}
-
-kinds! {
-    OF_CHUNKSERVERS, of_chunkserver, StoreRequest:
-    Register Heartbeat Exited OutOfService Confirm Takeover Silent Seal Corrupt Join Fork Slow Forked HeartbeatSince
-    Late ReportChunks Details CheckLog HeartbeatAccess ReportAccess Figures SlowRequests
+    fn counts(&self, caller: &'static str) -> impl Iterator<Item = (&'static str, &str, u64)> {
+        let used = self.0.iter().map_while(OnceLock::get);
+        used.map(move |(_, name, n)| (caller, name.as_str(), n.load(Ordering::Relaxed)))
+    }
 }
 
 /// Refusals by the number of their code.
@@ -47,18 +45,18 @@ const CODES: usize = 128;
 
 /// Counters since the start of the process.
 pub struct Counters {
-    requests: [AtomicU64; REQUESTS.len()],
-    mutations: [AtomicU64; MUTATIONS.len()],
-    of_chunkservers: [AtomicU64; OF_CHUNKSERVERS.len()],
+    requests: Box<Variants<MasterRequest>>,
+    mutations: Box<Variants<Mutation>>,
+    of_chunkservers: Box<Variants<StoreRequest>>,
     refusals: [AtomicU64; CODES],
 }
 
 impl Default for Counters {
     fn default() -> Counters {
         Counters {
-            requests: [const { AtomicU64::new(0) }; REQUESTS.len()],
-            mutations: [const { AtomicU64::new(0) }; MUTATIONS.len()],
-            of_chunkservers: [const { AtomicU64::new(0) }; OF_CHUNKSERVERS.len()],
+            requests: Variants::new(),
+            mutations: Variants::new(),
+            of_chunkservers: Variants::new(),
             refusals: [const { AtomicU64::new(0) }; CODES],
         }
     }
@@ -72,14 +70,14 @@ impl Counters {
     /// Counts a request of a client. Changes are counted by their own kind.
     pub fn on_client(&self, received: &MasterRequest) {
         match received {
-            MasterRequest::Mutate { mutation: change, .. } => increase(&self.mutations[mutation(change)]),
-            other => increase(&self.requests[request(other)]),
+            MasterRequest::Mutate { mutation, .. } => self.mutations.count(mutation),
+            other => self.requests.count(other),
         }
     }
 
     /// Counts a request of a chunkserver.
     pub fn on_chunkserver(&self, received: &StoreRequest) {
-        increase(&self.of_chunkservers[of_chunkserver(received)]);
+        self.of_chunkservers.count(received);
     }
 
     /// Counts a refusal.
@@ -90,15 +88,9 @@ impl Counters {
     }
 
     /// The kinds of requests that were received: the kind of caller, the name, and how often.
-    pub fn received(&self) -> impl Iterator<Item = (&'static str, &'static str, u64)> {
-        let counts = |caller, names: &'static [&'static str], counters: &[AtomicU64]| {
-            let counts: Vec<u64> = counters.iter().map(|n| n.load(Ordering::Relaxed)).collect();
-            names.iter().zip(counts).map(move |(name, n)| (caller, *name, n))
-        };
-        let clients = counts("client", REQUESTS, &self.requests);
-        let changes = counts("client", MUTATIONS, &self.mutations);
-        let chunkservers = counts("chunkserver", OF_CHUNKSERVERS, &self.of_chunkservers);
-        clients.chain(changes).chain(chunkservers).filter(|(.., n)| *n > 0)
+    pub fn received(&self) -> impl Iterator<Item = (&'static str, &str, u64)> {
+        let of_clients = self.requests.counts("client").chain(self.mutations.counts("client"));
+        of_clients.chain(self.of_chunkservers.counts("chunkserver"))
     }
 
     /// The codes with which requests were refused, and how often.
@@ -113,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_are_counted_by_kind_and_no_kind_has_the_name_of_another() {
+    fn requests_are_counted_by_kind() {
         let counters = Counters::default();
         let request = common::RequestId::default();
         let change = MasterRequest::Mutate { request, lowest: 1, mutation: Mutation::EndClient };
@@ -126,6 +118,5 @@ mod tests {
         let expected = [("client", "Stores", 2), ("client", "EndClient", 1), ("chunkserver", "Exited", 1)];
         assert_eq!(received, expected);
         assert_eq!(counters.refused().collect::<Vec<_>>(), [(Code::Busy, 1)]);
-        assert!(REQUESTS.iter().all(|name| !MUTATIONS.contains(name)), "they share a label");
     }
 }

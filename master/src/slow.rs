@@ -1,13 +1,13 @@
 //! Remembers requests that took long. Other requests cost two looks at the clock.
 
+use crate::metrics::variant;
 use crate::raft::state_machine::Shared;
 use common::wire;
-use common::wire::client_master::{MasterRequest, Mutation};
+use common::wire::client_master::MasterRequest;
 use common::wire::slow::{SLOW_KEPT, SLOW_MS, SLOW_REPORTED_KEPT, SlowRequest};
-use common::{ChunkHandle, ClientId, FileId, StoreId};
-use master_core::Metadata;
+use common::{ClientId, StoreId};
+use master_core::{Answerer, Metadata};
 use std::collections::VecDeque;
-use std::fmt::Debug;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
@@ -59,7 +59,7 @@ impl SlowRequests {
         let now = Instant::now();
         let Some(steps) = steps.slow(now) else { return };
         match wire::decode::<MasterRequest>(body) {
-            Ok(request) if !waits_for_others(&request) => {
+            Ok(request) if master_core::describe(&request).answerer != Answerer::LongPoll => {
                 let described = describe(&request, &state.read().expect("never poisoned"));
                 add(&self.own, SLOW_KEPT, now, SlowRequest { steps, ..described });
             }
@@ -102,17 +102,6 @@ fn add(kept: &Mutex<Answered>, most: usize, answered: Instant, mut request: Slow
     kept.push_back((answered, request));
 }
 
-/// Whether a master answers a request only when other clients have done something, or after a while.
-fn waits_for_others(request: &MasterRequest) -> bool {
-    matches!(
-        request,
-        MasterRequest::Recalls { .. }
-            | MasterRequest::LockConflict { .. }
-            | MasterRequest::DelegationRecalls { .. }
-            | MasterRequest::Cache(_)
-    )
-}
-
 /// Describes a request without the names in it.
 fn describe(request: &MasterRequest, state: &Metadata) -> SlowRequest {
     let (kind, number) = match request {
@@ -120,95 +109,15 @@ fn describe(request: &MasterRequest, state: &Metadata) -> SlowRequest {
         MasterRequest::Access(request) => (variant(request), None),
         request => (variant(request), None),
     };
-    let Subject { path, file, chunk } = Subject::of(request);
-    let named = path.and_then(|path| state.stat(path).ok()).map(|attr| attr.file);
-    SlowRequest { store: None, kind, request: number, file: file.or(named), chunk, ago_ms: 0, steps: vec![] }
-}
-
-/// The name of an enum's variant.
-fn variant(value: &impl Debug) -> String {
-    let text = format!("{value:?}");
-    text.split(|c: char| !c.is_ascii_alphanumeric()).next().unwrap_or_default().to_owned()
-}
-
-/// The path, file or chunk of a request.
-#[derive(Default)]
-struct Subject<'a> {
-    path: Option<&'a [u8]>,
-    file: Option<FileId>,
-    chunk: Option<ChunkHandle>,
-}
-
-impl<'a> Subject<'a> {
-    fn path(path: &'a [u8]) -> Subject<'a> {
-        Subject { path: Some(path), ..Subject::default() }
-    }
-
-    fn file(file: FileId) -> Subject<'a> {
-        Subject { file: Some(file), ..Subject::default() }
-    }
-
-    fn chunk(chunk: ChunkHandle) -> Subject<'a> {
-        Subject { chunk: Some(chunk), ..Subject::default() }
-    }
-
-    fn of(request: &'a MasterRequest) -> Subject<'a> {
-        match request {
-            MasterRequest::Stat { path }
-            | MasterRequest::Lookup { path }
-            | MasterRequest::List { path, .. }
-            | MasterRequest::ListPlus { path, .. }
-            | MasterRequest::Xattrs { path }
-            | MasterRequest::Policy { path }
-            | MasterRequest::Usage { path }
-            | MasterRequest::Space { path } => Subject::path(path),
-            MasterRequest::Layout { file, .. } => Subject::file(*file),
-            MasterRequest::Config { handle, .. }
-            | MasterRequest::PrimarySilent { handle, .. }
-            | MasterRequest::Explain { handle }
-            | MasterRequest::Condemn { handle, .. } => Subject::chunk(*handle),
-            MasterRequest::Mutate { mutation, .. } => Subject::of_mutation(mutation),
-            _ => Subject::default(),
-        }
-    }
-
-    fn of_mutation(mutation: &'a Mutation) -> Subject<'a> {
-        match mutation {
-            Mutation::Mkdir { path, .. }
-            | Mutation::Create { path, .. }
-            | Mutation::SetAttr { path, .. }
-            | Mutation::Symlink { path, .. }
-            | Mutation::SetPolicy { path, .. }
-            | Mutation::SetQuota { path, .. }
-            | Mutation::SetXattr { path, .. }
-            | Mutation::MakeSpecial { path, .. }
-            | Mutation::Snapshot { path, .. }
-            | Mutation::DeleteSnapshot { path, .. }
-            // The file has this name now.
-            | Mutation::Rename { to: path, .. }
-            | Mutation::Replace { to: path, .. }
-            | Mutation::Link { to: path, .. }
-            | Mutation::Undelete { to: path, .. } => Subject::path(path),
-            Mutation::Publish { file, .. }
-            | Mutation::AddChunk { file, .. }
-            | Mutation::AddHole { file, .. }
-            | Mutation::FillHole { file, .. }
-            | Mutation::Truncate { file, .. }
-            | Mutation::Extend { file, .. }
-            | Mutation::Overwriting { file, .. }
-            | Mutation::Empty { file, .. }
-            | Mutation::Punch { file, .. }
-            | Mutation::BeginClone { file, .. } => Subject::file(*file),
-            Mutation::ReportLength { handle, .. } => Subject::chunk(*handle),
-            _ => Subject::default(),
-        }
-    }
+    let (file, chunk) = master_core::describe(request).subject(state);
+    SlowRequest { store: None, kind, request: number, file, chunk, ago_ms: 0, steps: vec![] }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use common::RequestId;
+    use common::wire::client_master::Mutation;
+    use common::{FileId, RequestId};
 
     fn named(kind: &str) -> SlowRequest {
         let (store, request, file, chunk) = (None, None, None, None);

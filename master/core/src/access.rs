@@ -13,7 +13,7 @@ mod s3_keys;
 
 pub use limits::Limits;
 pub(crate) use limits::Replaced;
-pub use permissions::{Need, need_of, need_of_mutation};
+pub use permissions::Need;
 pub use recovery::RecoveredMaster;
 pub(crate) use s3_keys::S3KeyRecord;
 

@@ -57,35 +57,7 @@ impl Metadata {
                 Ok(MasterReply::StoreDetails(self.list_details(after, entries(limit))))
             }
             MasterRequest::Locks { after, limit } => Ok(self.list_locks(after, limit)),
-            MasterRequest::Mutate { .. }
-            | MasterRequest::PrimarySilent { .. }
-            | MasterRequest::Status
-            | MasterRequest::AddMaster { .. }
-            | MasterRequest::RemoveMaster { .. }
-            | MasterRequest::TransferLeader { .. }
-            | MasterRequest::Repairs
-            | MasterRequest::Drains
-            | MasterRequest::Maintenance
-            | MasterRequest::Explain { .. }
-            | MasterRequest::Condemn { .. }
-            | MasterRequest::Loss { .. }
-            | MasterRequest::Recalls { .. }
-            | MasterRequest::LockConflict { .. }
-            | MasterRequest::SpaceExpected
-            | MasterRequest::Backup { .. }
-            | MasterRequest::Identify
-            | MasterRequest::ChangeMasters { .. }
-            | MasterRequest::Health
-            | MasterRequest::HealthReport
-            | MasterRequest::Remaining { .. }
-            | MasterRequest::Figures { .. }
-            | MasterRequest::SlowRequests
-            | MasterRequest::HasSpace
-            | MasterRequest::DelegationRecalls { .. }
-            | MasterRequest::As { .. }
-            | MasterRequest::Cache(_)
-            | MasterRequest::Cached(_)
-            | MasterRequest::Access(_) => Err(Code::Unexpected.into()),
+            _ => Err(Code::Unexpected.into()),
         }
     }
 

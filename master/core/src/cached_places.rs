@@ -1,12 +1,12 @@
-//! What mounts can have in their caches, and which changes concern it. The table here names every change, so that a new
-//! one must be judged before it compiles.
+//! What mounts can have in their caches, and which changes concern it.
 
 use crate::command::{Command, LogCommand, Reply};
+use crate::requests::{FileUse, Use, describe_mutation};
 use crate::{Metadata, tree::Tree};
-use common::wire::client_master::{Attr, ChunkInfo, MasterReply, Mutation, NameChange, SNAPSHOT_DIR};
-use common::wire::delegation::{Change, ChangeKind, DelegationRequest};
+use common::wire::client_master::{Attr, ChunkInfo, MasterReply, Mutation, SNAPSHOT_DIR};
+use common::wire::delegation::{Change, ChangeKind};
 use common::wire::path::Route;
-use common::{Code, FileId};
+use common::{ChunkHandle, Code, FileId};
 
 /// A name or attributes that mounts can have in their caches, and that a change concerns.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,14 +52,15 @@ pub struct Found {
 }
 
 /// The places of a change.
-struct Places<'a> {
+pub(crate) struct Places<'a> {
+    pub state: &'a Metadata,
     tree: &'a Tree,
     list: Vec<CachedPlace>,
 }
 
 impl Places<'_> {
     /// The last name in a path, or the first one that is missing; the attributes of its inode; and the names before it.
-    fn name(&mut self, path: &[u8]) {
+    pub fn name(&mut self, path: &[u8]) {
         let Ok(Route { from: mut at, names }) = Route::of(path) else { return };
         for (n, name) in names.iter().enumerate() {
             let inode = self.tree.child(at, name);
@@ -78,7 +79,7 @@ impl Places<'_> {
     }
 
     /// An inode's attributes. `has_rights` tells whether its mode or owner changes.
-    fn attr(&mut self, inode: Option<FileId>, has_rights: bool) {
+    pub fn attr(&mut self, inode: Option<FileId>, has_rights: bool) {
         self.attr_but(inode, has_rights, None);
     }
 
@@ -114,7 +115,7 @@ impl Places<'_> {
     }
 
     /// The attributes of the inode at a path, and the names in the path.
-    fn attr_at(&mut self, path: &[u8]) {
+    pub fn attr_at(&mut self, path: &[u8]) {
         let Ok(Route { from: mut at, names }) = Route::of(path) else { return };
         for name in names {
             let Some(inode) = self.tree.child(at, name) else { return };
@@ -125,8 +126,36 @@ impl Places<'_> {
         self.attr(Some(at), true);
     }
 
+    /// All names of the file that has the first changed name: they can get its new contents, too.
+    pub fn other_names(&mut self) {
+        let last = self.list.iter().find(|place| place.kind != PlaceKind::Passed);
+        if let Some((at, inode)) = last.and_then(|place| Some((place.directory, place.inode?)))
+            && self.tree.parents(inode).len() > 1
+        {
+            for (directory, name) in self.tree.names_of(inode, (at, &[])) {
+                let (name, inode) = (Some(name), Some(inode));
+                self.list.push(CachedPlace { directory, name, inode, kind: PlaceKind::Changed });
+            }
+        }
+    }
+
+    /// The attributes of the inode that was last deleted at a path.
+    pub fn trashed(&mut self, path: &[u8]) {
+        self.attr(self.state.newest_trashed(None, path).ok().map(|(_, inode)| inode), false);
+    }
+
+    /// The attributes of the file that gets a fork.
+    pub fn cloned(&mut self, fork: ChunkHandle) {
+        self.attr(self.state.clones.get(&fork).map(|clone| clone.file), false);
+    }
+
+    /// A directory that one client gets for itself.
+    pub fn taken(&mut self, directory: FileId) {
+        self.list.push(CachedPlace { directory, name: None, inode: None, kind: PlaceKind::Taken });
+    }
+
     /// A batch concerns only directories that nobody caches, but also the inodes to which names there lead.
-    fn batch(&mut self, changes: &[Change]) {
+    pub fn batch(&mut self, changes: &[Change]) {
         for change in changes {
             let (names, inode) = match &change.kind {
                 ChangeKind::SetAttr { inode, .. } => ([None, None], Some(*inode)),
@@ -145,94 +174,33 @@ impl Places<'_> {
 impl Metadata {
     /// What mounts have to drop from their caches before a change is written to the log.
     pub fn places(&self, mutation: &Mutation) -> Vec<CachedPlace> {
-        let mut places = Places { tree: &self.tree, list: vec![] };
-        match mutation {
-            Mutation::Publish { path, .. } => {
-                places.name(path);
-                let last = places.list.iter().find(|place| place.kind != PlaceKind::Passed);
-                if let Some((at, inode)) = last.and_then(|place| Some((place.directory, place.inode?)))
-                    && self.tree.parents(inode).len() > 1
-                {
-                    // All names of the file can get the new contents.
-                    for (directory, name) in self.tree.names_of(inode, (at, &[])) {
-                        let (name, inode) = (Some(name), Some(inode));
-                        places.list.push(CachedPlace { directory, name, inode, kind: PlaceKind::Changed });
-                    }
+        let change = describe_mutation(mutation);
+        let mut places = Places { state: self, tree: &self.tree, list: vec![] };
+        for used in &change.paths {
+            match used.how {
+                Use::Imitates | Use::Looks | Use::Enters | Use::Covers => {}
+                Use::Alters | Use::Guards => places.attr_at(&used.path),
+                // What is below a removed directory stays as it is: nobody reaches it by a path.
+                Use::Ensures | Use::Creates | Use::Removes | Use::RemovesTree | Use::Moves => {
+                    places.name(&used.path)
                 }
             }
-            // What is below a removed directory stays as it is: nobody reaches it by a path.
-            Mutation::Mkdir { path, .. }
-            | Mutation::Create { path, .. }
-            | Mutation::Symlink { path, .. }
-            | Mutation::MakeSpecial { path, .. }
-            | Mutation::Unlink { path, .. }
-            | Mutation::ByUser { change: NameChange::Unlink { path, .. }, .. } => places.name(path),
-            Mutation::Rename { from: a, to: b, .. }
-            | Mutation::Replace { from: a, to: b }
-            | Mutation::Exchange { a, b }
-            | Mutation::ByUser {
-                change: NameChange::Rename { from: a, to: b, .. } | NameChange::Exchange { a, b },
-                ..
-            } => {
-                [a, b].into_iter().for_each(|path| places.name(path));
-                places.left(a, b);
-                places.left(b, a);
-            }
-            Mutation::Link { from, to } => {
-                places.attr_at(from);
-                places.name(to);
-            }
-            Mutation::SetAttr { path, .. } | Mutation::SetXattr { path, .. } => places.attr_at(path),
-            Mutation::Undelete { path, to } => {
-                places.name(to);
-                places.attr(self.newest_trashed(None, path).ok().map(|(_, inode)| inode), false);
-            }
-            Mutation::AddChunk { file, .. }
-            | Mutation::AddHole { file, .. }
-            | Mutation::FillHole { file, .. }
-            | Mutation::Punch { file, .. }
-            | Mutation::Truncate { file, .. }
-            | Mutation::Extend { file, .. }
-            | Mutation::Overwriting { file, .. }
-            | Mutation::Empty { file, .. } => places.attr(Some(*file), false),
-            Mutation::ReportLength { handle, .. } => {
-                places.attr(self.chunks.get(handle).map(|chunk| chunk.file), false);
-            }
-            Mutation::EndClone { to, .. } => places.attr(self.clones.get(to).map(|clone| clone.file), false),
-            Mutation::ReportWrites { files } => {
-                files.iter().for_each(|report| places.attr(Some(report.file), false));
-            }
-            Mutation::Delegation(DelegationRequest::Delegate { directory, .. }) => {
-                let kind = PlaceKind::Taken;
-                places.list.push(CachedPlace { directory: *directory, name: None, inode: None, kind });
-            }
-            Mutation::Delegation(DelegationRequest::Batch { changes, .. }) => places.batch(changes),
-            // Mounts do not cache names of snapshots, nor files without a name.
-            Mutation::Snapshot { .. }
-            | Mutation::DeleteSnapshot { .. }
-            | Mutation::CreateUnnamed { .. }
-            | Mutation::KeepOrphans { .. }
-            | Mutation::EmptyTrash { .. }
-            // Attributes do not contain the policy. They contain the space that is left for a file, but mounts ask for that when
-            // a program opens it to write.
-            | Mutation::SetPolicy { .. }
-            | Mutation::SetQuota { .. }
-            | Mutation::BeginLocks { .. }
-            | Mutation::Claim { .. }
-            | Mutation::Unclaim { .. }
-            | Mutation::EndLocks { .. }
-            | Mutation::BeginClone { .. }
-            | Mutation::EndClient
-            | Mutation::Drain { .. }
-            | Mutation::Maintain { .. }
-            | Mutation::DeclareLost { .. }
-            | Mutation::Forget { .. }
-            | Mutation::Delegation(
-                DelegationRequest::Begin { .. }
-                | DelegationRequest::Reserve { .. }
-                | DelegationRequest::Return { .. }
-                | DelegationRequest::End { .. },
-            ) => {}
+        }
+        if let [a, b] = &change.paths[..]
+            && (a.how == Use::Moves || b.how == Use::Moves)
+        {
+            places.left(&a.path, &b.path);
+            places.left(&b.path, &a.path);
+        }
+        for (file, _) in change.files.iter().filter(|(_, how)| *how == FileUse::Writes) {
+            places.attr(Some(*file), false);
+        }
+        places.attr(
+            change.chunk.and_then(|(handle, _)| self.chunks.get(&handle)).map(|chunk| chunk.file),
+            false,
+        );
+        if let Some(add) = &change.more_places {
+            add(&mut places);
         }
         places.list
     }

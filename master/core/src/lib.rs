@@ -43,6 +43,7 @@ pub mod placement;
 mod quota;
 pub mod recovery;
 mod repair;
+mod requests;
 mod snapshots;
 mod space;
 mod spread;
@@ -54,7 +55,6 @@ mod truncations;
 
 pub use access::{
     Access, AccessCommand, AuthorityKey, ClientRecord, Founder, Limits, MemberRecord, Need, RecoveredMaster,
-    need_of, need_of_mutation,
 };
 pub use cached_places::{CachedPlace, Found, PlaceKind};
 pub use chunks::Chunk;
@@ -66,6 +66,7 @@ pub use health::{COPIES_FIRST, CORRUPTION_MS, LeaderView, MasterView, OLD_COPY_D
 pub use inode::{Body, Inode};
 pub use locks::LockConflict;
 pub use repair::{Repair, RepairCursor};
+pub use requests::{Answerer, Audit, Description, describe, describe_mutation};
 pub use stores::{StoreRecord, StoreState};
 pub use trash::{CROWDED_PER_MILLE, ExpiredBefore, open_before};
 pub use truncations::RecentTruncations;

@@ -4,6 +4,7 @@ use crate::access::Limits;
 use crate::inode::{Body, Inode};
 use crate::name::Name;
 use crate::quota::Totals;
+use crate::requests::{UsedPath, describe_mutation};
 use crate::trash::NAMES_RULES;
 use crate::tree::{refuse, route};
 use crate::{Answer, LogCommand, Metadata, ROOT};
@@ -38,12 +39,13 @@ impl Metadata {
         mutation: &Mutation,
         by: Option<&Limits>,
     ) -> MasterReply {
+        let change = describe_mutation(mutation);
         // Missing directories are created before all reasons for a refusal are checked. After a refusal, the
         // old state is restored. Copying it takes no time, but makes the changes that follow slower, so it is
         // copied only where this can happen.
-        let undoes = self.rules >= UNTRACED_RULES && self.makes_parents(mutation);
+        let undoes = self.rules >= UNTRACED_RULES && change.paths.iter().any(|used| self.makes_parents(used));
         let before = undoes.then(|| self.clone());
-        let answer = self.try_mutate(entry, mutation, by);
+        let answer = self.refuse_in_snapshot(&change).and_then(|()| self.try_mutate(entry, mutation, by));
         if let (Err(_), Some(before)) = (&answer, before) {
             *self = before;
         }
@@ -57,7 +59,6 @@ impl Metadata {
         by: Option<&Limits>,
     ) -> Answer<MasterReply> {
         let (now, sender) = (entry.wall_ns, entry.command.request().map(|request| request.client));
-        self.refuse_in_snapshot(mutation)?;
         match mutation {
             Mutation::Mkdir { path, parents, mode, owner } => {
                 let inode = Inode::directory(permissions(*mode), now);
@@ -168,15 +169,8 @@ impl Metadata {
     }
 
     /// Whether a change creates missing directories on its path.
-    fn makes_parents(&self, mutation: &Mutation) -> bool {
-        let path = match mutation {
-            Mutation::Mkdir { path, parents: true, .. }
-            | Mutation::Create { path, parents: true, .. }
-            | Mutation::Publish { path, parents: true, .. }
-            | Mutation::Symlink { path, parents: true, .. } => path,
-            Mutation::Undelete { to, .. } => to,
-            _ => return false,
-        };
+    fn makes_parents(&self, used: &UsedPath) -> bool {
+        let UsedPath { path, makes_parents: true, .. } = used else { return false };
         let Ok(Route { from, names }) = route(path) else { return false };
         names.split_last().is_some_and(|(_, dirs)| self.tree.walk(from, dirs, path).is_err())
     }

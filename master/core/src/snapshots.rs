@@ -9,15 +9,14 @@
 
 use crate::access::Limits;
 use crate::inode::{Body, FilePart, Inode};
+use crate::requests::{Description, FileUse};
 use crate::tree::{Tree, refuse, route};
 use crate::{Answer, Chunk, Metadata, page};
 use bincode::{Decode, Encode};
 use common::limits::{NAME_BYTES_MAX, SNAPSHOTS_MAX};
 use common::wire::ChunkConfig;
 use common::wire::chunk_master::StoreReply;
-use common::wire::client_master::{
-    Attr, FileKind, MasterReply, Mutation, NameChange, SNAPSHOT_DIR, SnapshotInfo,
-};
+use common::wire::client_master::{Attr, FileKind, MasterReply, SNAPSHOT_DIR, SnapshotInfo};
 use common::wire::path::Route;
 use common::{ChunkHandle, Code, Epoch, FileId, Refusal, StoreId};
 
@@ -78,89 +77,19 @@ pub(crate) enum PathTarget {
     Snapshots(FileId),
 }
 
-/// The paths at which a mutation changes something.
-fn changed(mutation: &Mutation) -> Vec<&[u8]> {
-    match mutation {
-        Mutation::Mkdir { path, .. }
-        | Mutation::Create { path, .. }
-        | Mutation::Publish { path, .. }
-        | Mutation::SetAttr { path, .. }
-        | Mutation::Unlink { path, .. }
-        | Mutation::ByUser { change: NameChange::Unlink { path, .. }, .. }
-        | Mutation::Symlink { path, .. }
-        | Mutation::MakeSpecial { path, .. }
-        | Mutation::SetXattr { path, .. }
-        | Mutation::SetPolicy { path, .. }
-        | Mutation::SetQuota { path, .. }
-        | Mutation::Snapshot { path, .. }
-        | Mutation::DeleteSnapshot { path, .. } => vec![path],
-        Mutation::CreateUnnamed { like, .. } => vec![like],
-        Mutation::Rename { from, to, .. }
-        | Mutation::Replace { from, to }
-        | Mutation::ByUser { change: NameChange::Rename { from, to, .. }, .. }
-        | Mutation::Link { from, to } => vec![from, to],
-        Mutation::Exchange { a, b } | Mutation::ByUser { change: NameChange::Exchange { a, b }, .. } => {
-            vec![a, b]
-        }
-        Mutation::Undelete { to, .. } => vec![to],
-        // Each change names one directory, and never that of the snapshots.
-        Mutation::Delegation(_)
-        | Mutation::AddChunk { .. }
-        | Mutation::AddHole { .. }
-        | Mutation::FillHole { .. }
-        | Mutation::Punch { .. }
-        | Mutation::KeepOrphans { .. }
-        | Mutation::ReportWrites { .. }
-        | Mutation::ReportLength { .. }
-        | Mutation::Truncate { .. }
-        | Mutation::Extend { .. }
-        | Mutation::Overwriting { .. }
-        | Mutation::Empty { .. }
-        | Mutation::EmptyTrash { .. }
-        | Mutation::BeginLocks { .. }
-        | Mutation::Claim { .. }
-        | Mutation::Unclaim { .. }
-        | Mutation::EndLocks { .. }
-        | Mutation::BeginClone { .. }
-        | Mutation::EndClone { .. }
-        | Mutation::EndClient
-        | Mutation::Drain { .. }
-        | Mutation::Maintain { .. }
-        | Mutation::DeclareLost { .. }
-        | Mutation::Forget { .. } => vec![],
-    }
-}
-
 impl Metadata {
     /// Refuses changes in snapshots, which are read-only.
-    pub(crate) fn refuse_in_snapshot(&self, mutation: &Mutation) -> Answer<()> {
+    pub(crate) fn refuse_in_snapshot(&self, change: &Description) -> Answer<()> {
         let in_one = |path: &&[u8]| {
             Route::of(path).is_ok_and(|r| r.from.snapshot_and_file().0 > 0 || r.names.contains(&SNAPSHOT_DIR))
         };
-        if let Some(path) = changed(mutation).into_iter().find(in_one) {
+        if let Some(path) = change.paths.iter().map(|used| &*used.path).find(in_one) {
             return refuse(Code::ReadOnly, path);
         }
-        match mutation {
-            Mutation::AddChunk { file, .. }
-            | Mutation::AddHole { file, .. }
-            | Mutation::FillHole { file, .. }
-            | Mutation::Punch { file, .. }
-            | Mutation::Truncate { file, .. }
-            | Mutation::Extend { file, .. }
-            | Mutation::Overwriting { file, .. }
-            | Mutation::Empty { file, .. }
-            | Mutation::BeginClone { file, .. }
-            | Mutation::Publish { file, .. }
-                if file.snapshot_and_file().0 > 0 =>
-            {
-                Err(Refusal::new(Code::ReadOnly, "a file of a snapshot"))
-            }
-            Mutation::ReportWrites { files }
-                if files.iter().any(|report| report.file.snapshot_and_file().0 > 0) =>
-            {
-                Err(Refusal::new(Code::ReadOnly, "a file of a snapshot"))
-            }
-            _ => Ok(()),
+        match change.files.iter().any(|(file, how)| *how != FileUse::Reads && file.snapshot_and_file().0 > 0)
+        {
+            true => Err(Refusal::new(Code::ReadOnly, "a file of a snapshot")),
+            false => Ok(()),
         }
     }
 

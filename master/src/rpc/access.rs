@@ -1,7 +1,7 @@
 //! Judges what each caller may do, and answers requests about certificates.
 
 use super::caches::{self, ForCache};
-use super::capabilities::{is_judged_with_answer, with_capabilities};
+use super::capabilities::with_capabilities;
 use super::client::{not_serving, refusal};
 use super::{Rpc, audit};
 use crate::leader::NotServing;
@@ -13,7 +13,10 @@ use common::wire::client_master::{MasterChange, MasterReply, MasterRequest, Muta
 use common::wire::objects::OBJECT_RULES;
 use common::{Code, FileId, PeerIdentity, Principal, PublicKey, Refusal, ServerId};
 use common_net::Authority;
-use master_core::{AccessCommand, Asker, AuthorityKey, Command, Limits, Metadata, Need, Reply, need_of};
+use master_core::{
+    AccessCommand, Answerer, Asker, AuthorityKey, Command, Description, Limits, Metadata, Need, Reply,
+    describe,
+};
 use std::time::{Duration, Instant};
 
 /// How often to check whether all stores know of a change.
@@ -169,7 +172,8 @@ impl Rpc {
             },
             request => (Asker::Other, request),
         };
-        let authorized = self.authorize(&caller, need_of(&request)).await;
+        let Description { need, answerer, rules, .. } = describe(&request);
+        let authorized = self.authorize(&caller, need).await;
         let judged = authorized.and_then(|by| {
             by.iter().try_for_each(|by| self.judge(by, &request))?;
             Ok(by)
@@ -187,8 +191,16 @@ impl Rpc {
             return refusal(refused);
         }
         steps.permitted();
+        // `mutate` looks for flaws first.
+        if answerer != Answerer::Log
+            && let Some(refused) = self.before_known(rules).await
+        {
+            return refused;
+        }
         let change = audit::change(&caller, &request);
-        let is_judged_with_answer = is_judged_with_answer(&request);
+        // The answer to a repeated change is old, and after `PrimarySilent` the masters may wait until they have
+        // replaced the primary: by then, the chunk may belong to others.
+        let is_judged_with_answer = matches!(answerer, Answerer::Names | Answerer::State);
         let reply = match request {
             MasterRequest::Access(request) => self.access(&caller, request).await,
             MasterRequest::ChangeMasters { change: MasterChange::Add { id, addr }, .. }
@@ -197,7 +209,7 @@ impl Rpc {
                 self.add_joined(id, addr).await
             }
             MasterRequest::Cache(request) => self.cache(by.as_ref(), request).await,
-            request => self.client(&caller, by, (asker, cache.as_mut()), request).await,
+            request => self.client(&caller, by, (asker, cache.as_mut()), (request, answerer)).await,
         };
         if let Some(change) = change {
             audit::done(&caller, &change, &reply);

@@ -1,10 +1,9 @@
 //! The audit log of a cluster with certificates: who administers it, who joins, and who is refused. It has the
 //! log target `audit`.
 
-use common::wire::access::{AccessRequest, Applicant, Role};
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common::{Code, PeerIdentity, Principal, Refusal};
-use master_core::{Need, need_of};
+use master_core::Audit;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -26,32 +25,10 @@ fn name(caller: &PeerIdentity) -> String {
 
 /// Describes a request in a few words, without secrets.
 fn describe(request: &MasterRequest) -> String {
-    let applicant = |Applicant { role, name, .. }: &Applicant| match role {
-        Role::Master { .. } => format!("master on {name}"),
-        Role::Server { .. } => format!("chunkserver on {name}"),
-        Role::Client { rights, .. } => {
-            let can = if rights.write { "writes" } else { "reads" };
-            format!("client {name}, which {can}{}", if rights.admin { " and administers" } else { "" })
-        }
-        Role::Gateway { .. } => format!("gateway {name}"),
-    };
-    let mut text = match request {
-        MasterRequest::Access(AccessRequest::Join { applicant: who, .. }) => {
-            format!("join: {}", applicant(who))
-        }
-        MasterRequest::Access(AccessRequest::Admit { applicant: who }) => {
-            format!("admit: {}", applicant(who))
-        }
-        MasterRequest::Access(AccessRequest::Enroll { name, .. }) => {
-            format!("join without a token: chunkserver on {name}")
-        }
-        MasterRequest::Access(AccessRequest::Remove { who }) => format!("remove the certificate of {who}"),
-        MasterRequest::Access(AccessRequest::MakeToken { masters, .. }) => {
-            format!("make a join token{}", if *masters { " for masters" } else { "" })
-        }
+    let mut text = master_core::describe(request).audit_text.unwrap_or_else(|| match request {
         MasterRequest::Mutate { mutation, .. } => format!("{mutation:?}"),
         other => format!("{other:?}"),
-    };
+    });
     let end = (0..=TEXT_BYTES.min(text.len())).rev().find(|at| text.is_char_boundary(*at));
     text.truncate(end.unwrap_or(0));
     text
@@ -60,26 +37,12 @@ fn describe(request: &MasterRequest) -> String {
 /// The description of a request that changes the cluster, if the caller has a certificate or is about to get
 /// one. Administrators' queries are not logged.
 pub fn change(caller: &PeerIdentity, request: &MasterRequest) -> Option<String> {
-    let is_query = matches!(
-        request,
-        MasterRequest::Repairs
-            | MasterRequest::Drains
-            | MasterRequest::Maintenance
-            | MasterRequest::Explain { .. }
-            | MasterRequest::Loss { .. }
-            | MasterRequest::Remaining { .. }
-            | MasterRequest::Locks { .. }
-            | MasterRequest::Figures { .. }
-            | MasterRequest::StoreDetails { .. }
-            | MasterRequest::Access(AccessRequest::Members { .. } | AccessRequest::PlainCallers)
-    );
-    // A backup is fetched in many pieces.
-    let goes_on = matches!(request, MasterRequest::Backup { from, .. } if *from > 0);
-    let is_change =
-        matches!(need_of(request), Need::Admin | Need::Control | Need::Join) && !is_query && !goes_on;
-    // In a permissive cluster, a chunkserver asks for its certificate without having one.
-    let is_enrolled = matches!(request, MasterRequest::Access(AccessRequest::Enroll { .. }));
-    (is_enrolled || is_change && *caller != PeerIdentity::Open).then(|| describe(request))
+    let is_logged = match master_core::describe(request).audit {
+        Audit::Never => false,
+        Audit::WithTls => *caller != PeerIdentity::Open,
+        Audit::Always => true,
+    };
+    is_logged.then(|| describe(request))
 }
 
 /// Logs a change and its result.
@@ -125,7 +88,7 @@ pub fn refused(caller: &PeerIdentity, request: &MasterRequest, why: &Refusal) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use common::wire::access::Rights;
+    use common::wire::access::{AccessRequest, Applicant, Rights, Role};
     use common::wire::client_master::Mutation;
     use common::{ClientNumber, FileId, PublicKey, RequestId, Secret, ServerId};
 

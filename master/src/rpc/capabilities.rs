@@ -7,7 +7,7 @@ use common::limits::SESSION_MS;
 use common::wire::ChunkConfig;
 use common::wire::access::{AccessList, CAPABILITY_FORM, LIMITS_RULES};
 use common::wire::client_chunk::Capability;
-use common::wire::client_master::{MasterReply, MasterRequest};
+use common::wire::client_master::MasterReply;
 use common::{ChunkHandle, Code, StoreId};
 use common_net::StoreKey;
 use master_core::{Access, Limits, Metadata};
@@ -74,12 +74,6 @@ fn configs(reply: &MasterReply) -> Vec<&ChunkConfig> {
         | MasterReply::Cached(_)
         | MasterReply::Remaining(_) => vec![],
     }
-}
-
-/// Whether a request is judged by the same state that the answer shows. That of a repeated change is old, and after
-/// `PrimarySilent` the masters may wait until they have replaced the primary: by then, the chunk may belong to others.
-pub(super) fn is_judged_with_answer(request: &MasterRequest) -> bool {
-    !matches!(request, MasterRequest::Mutate { .. } | MasterRequest::PrimarySilent { .. })
 }
 
 /// Adds capabilities to an answer that names chunks. The client may write to those that belong to a present file

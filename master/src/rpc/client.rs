@@ -4,17 +4,16 @@ use super::Rpc;
 use super::caches::ForCache;
 use super::delegations::returns_directories;
 use crate::leader::NotServing;
-use common::limits::{CLAIM_RANGES_MAX, NAME_BYTES_MAX, PATH_BYTES_MAX, SESSION_MS, XATTR_VALUE_BYTES_MAX};
+use common::limits::SESSION_MS;
 use common::wire::chunk_master::{DETAILS_RULES, StoreReply};
 use common::wire::client_master::{
-    EXTEND_RULES, MasterChange, MasterReply, MasterRequest, Mutation, NameChange, ORPHANS_MAX,
-    OVERWRITING_RULES, PUNCH_CHUNKS_MAX, PUNCH_RULES, REPLACE_RULES, REPORT_FILES_MAX, Remaining,
-    SnapshotInfo,
+    MasterChange, MasterReply, MasterRequest, Mutation, Remaining, SnapshotInfo,
 };
-use common::wire::delegation::{DELEGATION_RULES, DelegationRequest};
 use common::{ChunkHandle, Code, Epoch, PeerIdentity, Refusal, RequestId};
 use master_core::leader::WantedRange;
-use master_core::{Asker, Command, Decision, Limits, Metadata, Reply};
+use master_core::{
+    Answerer, Asker, Command, Decision, Description, Limits, Metadata, Reply, describe_mutation,
+};
 use std::time::{Duration, Instant};
 
 /// How often to check whether all stores know of a snapshot.
@@ -46,54 +45,15 @@ pub(super) fn refusal(refusal: Refusal) -> MasterReply {
     MasterReply::Refused { code: refusal.code, about: refusal.about, leader: None }
 }
 
-/// The first state machine version in which all masters can read a change in their log.
-fn rules_of(mutation: &Mutation) -> u16 {
-    match mutation {
-        Mutation::Punch { .. } => PUNCH_RULES,
-        Mutation::Replace { .. } => REPLACE_RULES,
-        Mutation::Delegation(_) => DELEGATION_RULES,
-        Mutation::Extend { .. } => EXTEND_RULES,
-        Mutation::Overwriting { .. } => OVERWRITING_RULES,
-        _ => 0,
-    }
-}
-
-/// Whether a change makes the state larger. The others delete or return something, or are needed to continue
-/// with existing files.
-fn grows(mutation: &Mutation) -> bool {
-    !matches!(
-        mutation,
-        Mutation::Unlink { .. }
-            | Mutation::ByUser { change: NameChange::Unlink { .. }, .. }
-            | Mutation::Truncate { .. }
-            | Mutation::Empty { .. }
-            | Mutation::Punch { .. }
-            | Mutation::ReportLength { .. }
-            | Mutation::ReportWrites { .. }
-            | Mutation::Overwriting { .. }
-            | Mutation::EmptyTrash { .. }
-            | Mutation::DeleteSnapshot { .. }
-            | Mutation::EndClient
-            | Mutation::Unclaim { .. }
-            | Mutation::EndLocks { .. }
-            | Mutation::DeclareLost { .. }
-            | Mutation::Forget { .. }
-            // Programs have already seen the changes of a batch.
-            | Mutation::Delegation(
-                DelegationRequest::Batch { .. } | DelegationRequest::Return { .. } | DelegationRequest::End { .. }
-            )
-    )
-}
-
 impl Rpc {
     /// With a full disk, only changes that do not make the state larger are carried out, as long as the log
     /// has space for them. Others are refused, unless they were carried out before. The last part of the log
     /// is for the cluster itself: leases, and replicas of chunks.
-    async fn refuse_if_disk_is_full(&self, request: RequestId, mutation: &Mutation) -> Option<MasterReply> {
+    async fn refuse_if_disk_is_full(&self, request: RequestId, grows: bool) -> Option<MasterReply> {
         // A follower does not refuse here, but names the leader later.
         self.leader.leading_term()?;
         let short_for = self.disk_space.short_for()?;
-        if !grows(mutation) && self.disk_space.log_left() >= LOG_KEPT_BYTES {
+        if !grows && self.disk_space.log_left() >= LOG_KEPT_BYTES {
             return None;
         }
         // An earlier attempt of this client may still be carried out. Then it must not hear that the change
@@ -118,29 +78,14 @@ impl Rpc {
         caller: &PeerIdentity,
         by: Option<Limits>,
         (asker, cache): (Asker, Option<&mut ForCache>),
-        request: MasterRequest,
+        (request, answerer): (MasterRequest, Answerer),
     ) -> MasterReply {
         match request {
             MasterRequest::Mutate { request, lowest, mutation } => {
                 self.mutate(caller, (by, cache), request, lowest, mutation).await
             }
-            MasterRequest::Stat { .. }
-            | MasterRequest::Lookup { .. }
-            | MasterRequest::Xattrs { .. }
-            | MasterRequest::List { .. }
-            | MasterRequest::ListPlus { .. }
-            | MasterRequest::Policy { .. }
-            | MasterRequest::Usage { .. }
-            | MasterRequest::Space { .. } => self.look_up(caller, by, (asker, cache), request).await,
-            MasterRequest::Orphans { .. }
-            | MasterRequest::Layout { .. }
-            | MasterRequest::Config { .. }
-            | MasterRequest::Stores
-            | MasterRequest::Trash { .. }
-            | MasterRequest::Snapshots { .. }
-            | MasterRequest::ChangedByOthers { .. }
-            | MasterRequest::StoreDetails { .. }
-            | MasterRequest::Locks { .. } => self.query(|s| s.answer(by.as_ref(), request)).await,
+            _ if answerer == Answerer::Names => self.look_up(caller, by, (asker, cache), request).await,
+            _ if answerer == Answerer::State => self.query(|s| s.answer(by.as_ref(), request)).await,
             MasterRequest::SpaceExpected => {
                 *self.leader.space_requested.lock().expect("never poisoned") = Some(Instant::now());
                 let took = *self.leader.reclaimable_space_seen.lock().expect("never poisoned");
@@ -180,7 +125,6 @@ impl Rpc {
                 }
                 refused => refused,
             },
-            MasterRequest::Access(_) | MasterRequest::Cache(_) => unreachable!("`client_of` answers these"),
             MasterRequest::Recalls { holder } => self.recalls(holder).await,
             MasterRequest::DelegationRecalls { holder } => self.delegation_recalls(holder).await,
             MasterRequest::As { .. } | MasterRequest::Cached(_) => {
@@ -210,6 +154,7 @@ impl Rpc {
                 true => MasterReply::refused(Code::MasterFull, format!("master {}", self.id)),
             },
             MasterRequest::ChangeMasters { change, force } => self.change_masters(change, force).await,
+            _ => MasterReply::refused(Code::Unexpected, "this master has no code for the request"),
         }
     }
 
@@ -223,13 +168,11 @@ impl Rpc {
         lowest: u64,
         mutation: Mutation,
     ) -> MasterReply {
-        if let Some(about) = invalid(&mutation) {
-            return MasterReply::refused(Code::BadArgument, about);
+        let Description { flaw, rules, grows, .. } = describe_mutation(&mutation);
+        if let Some(flaw) = flaw {
+            return refusal(flaw);
         }
-        if let Some(text) = too_long(&mutation) {
-            return MasterReply::refused(Code::BadName, String::from_utf8_lossy(text));
-        }
-        if let Some(refused) = self.before_known(&mutation).await {
+        if let Some(refused) = self.before_known(rules).await {
             return refused;
         }
         if let Some(refused) = self.before_forgetting(request, &mutation).await {
@@ -238,7 +181,7 @@ impl Rpc {
         if let Some(refused) = self.before_lock(&mutation).await {
             return refused;
         }
-        if let Some(refused) = self.refuse_if_disk_is_full(request, &mutation).await {
+        if let Some(refused) = self.refuse_if_disk_is_full(request, grows).await {
             return refused;
         }
         let lock = self.lock_in(&mutation);
@@ -264,8 +207,8 @@ impl Rpc {
     /// Refuses a change that not all masters can read in their log. Only the leader knows that: a new master
     /// has an empty state, and the client would take its refusal for final while the leader carries out the
     /// change.
-    async fn before_known(&self, mutation: &Mutation) -> Option<MasterReply> {
-        let is_known = || self.leader.state.read().expect("never poisoned").rules() >= rules_of(mutation);
+    pub(super) async fn before_known(&self, rules: u16) -> Option<MasterReply> {
+        let is_known = || self.leader.state.read().expect("never poisoned").rules() >= rules;
         if is_known() {
             return None;
         }
@@ -342,90 +285,6 @@ impl Rpc {
             Ok(Reply::Store(reply)) => for_client(reply),
             Ok(other) => unreachable!("a reconfiguration has a store's reply, not {other:?}"),
             Err(e) => not_serving(e),
-        }
-    }
-}
-
-/// Why a mutation cannot be written to the log, if it cannot. Paths are checked where they are used.
-fn invalid(mutation: &Mutation) -> Option<&'static str> {
-    let long = |near: &str| near.len() > NAME_BYTES_MAX;
-    match mutation {
-        Mutation::Create { near, .. }
-        | Mutation::CreateUnnamed { near, .. }
-        | Mutation::AddChunk { near, .. }
-        | Mutation::FillHole { near, .. }
-        | Mutation::Empty { near, .. }
-            if long(near) =>
-        {
-            Some("near: at most 255 bytes")
-        }
-        Mutation::KeepOrphans { files } if files.len() > ORPHANS_MAX => Some("at most 1000 files"),
-        Mutation::Punch { chunks, .. } if chunks.len() > PUNCH_CHUNKS_MAX => Some("at most 1000 chunks"),
-        Mutation::ReportWrites { files } if files.len() > REPORT_FILES_MAX => Some("at most 1000 files"),
-        Mutation::BeginLocks { name, .. } if long(name) => Some("name: at most 255 bytes"),
-        Mutation::Claim { range, .. } if range.first > range.last => Some("a range ends before it begins"),
-        Mutation::Unclaim { keep, .. } if keep.len() > CLAIM_RANGES_MAX || !keep.is_sound() => {
-            Some("keep: at most 1024 ranges, in order, none touching another")
-        }
-        Mutation::SetXattr { value: Some(value), .. } if value.len() > XATTR_VALUE_BYTES_MAX => {
-            Some("value: at most 32 KiB")
-        }
-        _ => None,
-    }
-}
-
-/// A path, a name or the target of a symlink that is too long for any file. The state machine refuses these as well,
-/// but each of them would first take up to 64 KiB in the log of all masters.
-fn too_long(mutation: &Mutation) -> Option<&[u8]> {
-    let (paths, name): ([&[u8]; 2], &[u8]) = match mutation {
-        Mutation::Mkdir { path, .. }
-        | Mutation::Create { path, .. }
-        | Mutation::CreateUnnamed { like: path, .. }
-        | Mutation::Publish { path, .. }
-        | Mutation::SetAttr { path, .. }
-        | Mutation::Unlink { path, .. }
-        | Mutation::MakeSpecial { path, .. }
-        | Mutation::SetPolicy { path, .. }
-        | Mutation::SetQuota { path, .. }
-        | Mutation::ByUser { change: NameChange::Unlink { path, .. }, .. } => ([path, &[]], &[]),
-        Mutation::Symlink { path: a, target: b, .. }
-        | Mutation::Rename { from: a, to: b, .. }
-        | Mutation::Replace { from: a, to: b }
-        | Mutation::Undelete { path: a, to: b }
-        | Mutation::Link { from: a, to: b }
-        | Mutation::Exchange { a, b }
-        | Mutation::ByUser {
-            change: NameChange::Rename { from: a, to: b, .. } | NameChange::Exchange { a, b },
-            ..
-        } => ([a, b], &[]),
-        Mutation::SetXattr { path, name, .. }
-        | Mutation::Snapshot { path, name }
-        | Mutation::DeleteSnapshot { path, name } => ([path, &[]], name),
-        _ => return None,
-    };
-    let path = paths.into_iter().find(|path| path.len() > PATH_BYTES_MAX);
-    path.or_else(|| Some(name).filter(|name| name.len() > NAME_BYTES_MAX))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn long_paths_names_and_targets_are_refused_before_they_reach_the_log() {
-        let owner = common::wire::client_master::Owner { uid: 0, gid: 0 };
-        let symlink = |target| Mutation::Symlink { path: b"/a".to_vec(), target, parents: false, owner };
-        let attribute = |name| Mutation::SetXattr { path: b"/a".to_vec(), name, value: None, there: None };
-        let rename = |to| Mutation::ByUser {
-            user: 1,
-            change: NameChange::Rename { from: b"/a".to_vec(), to, replace: false },
-        };
-        type Make<'a> = &'a dyn Fn(Vec<u8>) -> Mutation;
-        let cases: [(Make, usize); 3] =
-            [(&symlink, PATH_BYTES_MAX), (&rename, PATH_BYTES_MAX), (&attribute, NAME_BYTES_MAX)];
-        for (mutation, max) in cases {
-            assert_eq!(too_long(&mutation(vec![b'x'; max])), None);
-            assert_eq!(too_long(&mutation(vec![b'x'; max + 1])), Some(&vec![b'x'; max + 1][..]));
         }
     }
 }

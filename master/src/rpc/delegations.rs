@@ -10,7 +10,7 @@ use common::wire::client_master::{MasterReply, MasterRequest, Mutation};
 use common::wire::delegation::{DelegationReply, DelegationRequest, DirectoryRecalls};
 use common::{ClientId, Code, PeerIdentity, Refusal, RequestId, Time};
 use master_core::leader::{DelegationLeases, Poll};
-use master_core::{Asker, Command, DelegationConflict, Metadata, Reply, need_of, need_of_mutation};
+use master_core::{Asker, Command, DelegationConflict, Metadata, Reply, describe, describe_mutation};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
@@ -70,7 +70,7 @@ impl Rpc {
         request: MasterRequest,
     ) -> MasterReply {
         let until = Instant::now() + RETURN_WAIT;
-        let need = need_of(&request);
+        let need = describe(&request).need;
         loop {
             if let Err(elsewhere) = self.leader.ensure_linearizable().await {
                 return not_serving(elsewhere);
@@ -109,6 +109,7 @@ impl Rpc {
     ) -> Result<Reply, NotServing> {
         let until = Instant::now() + RETURN_WAIT;
         let asker = Asker::Client(request.client);
+        let need = describe_mutation(&mutation).need;
         loop {
             let conflict = {
                 let state = self.leader.state.read().expect("never poisoned");
@@ -122,7 +123,7 @@ impl Rpc {
                 }
                 continue;
             }
-            if let Err(why) = self.permits_still(caller, need_of_mutation(&mutation)) {
+            if let Err(why) = self.permits_still(caller, need) {
                 return Ok(Reply::Client(refusal(why)));
             }
             let again = || command(mutation.clone());

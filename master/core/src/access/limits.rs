@@ -6,22 +6,19 @@
 //! inode at which a path begins must lie within the root. A path that is only the root's inode has no last name,
 //! so the client cannot rename or delete its root.
 //!
-//! The tables here name every request and every change, so that a new one must be judged before it compiles.
-//!
 //! The client still sees the addresses and sizes of all stores, the number of files and chunks, and the policy, quota and
 //! free space that follow from directories above its root. If a file has a name outside, too, it sees the policy that the
 //! file has there. What leaves the root, or a snapshot that is deleted, can be read until its capabilities end (20 minutes
 //! at most). The client always reads over the network, and its copies within the cluster share no data.
 
 use crate::inode::NOWHERE;
+use crate::requests::{FileUse, Limited, Use};
 use crate::snapshots::Snapshot;
-use crate::{Answer, LogCommand, Metadata, need_of_mutation};
-use common::wire::access::{ACCESS_RULES, AccessRequest, Rights};
+use crate::{Answer, Description, LogCommand, Metadata, describe, describe_mutation};
+use common::wire::access::{ACCESS_RULES, Rights};
 use common::wire::client_master::{MasterReply, MasterRequest, Mutation, NameChange};
 use common::wire::path::{PathBytes, Route, entry_path, inode_path};
-use common::{
-    ChunkHandle, ClientId, ClientNumber, Code, FileId, Lockable, PeerIdentity, Principal, Refusal, RequestId,
-};
+use common::{ChunkHandle, ClientNumber, Code, FileId, PeerIdentity, Principal, Refusal, RequestId};
 
 /// A client, and the directory to which it is limited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,13 +43,40 @@ impl Replaced {
     }
 }
 
-/// What a change does to the last name of a path.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Last {
-    /// Nothing: the change is about the inode, or only adds what is missing.
-    Stays,
-    /// It creates, removes or replaces the name, which belongs to the directory above.
-    Changes,
+/// The fields with the paths of a request's description, in the same order. The paths of requests that are not
+/// named here are judged all the same, but stay as the client wrote them.
+fn request_paths(request: &mut MasterRequest) -> Option<&mut PathBytes> {
+    use MasterRequest::{List, ListPlus, Lookup, Policy, Space, Stat, Usage, Xattrs};
+    match request {
+        Stat { path } | Lookup { path } | List { path, .. } | ListPlus { path, .. } => Some(path),
+        Xattrs { path } | Policy { path } | Usage { path } | Space { path } => Some(path),
+        _ => None,
+    }
+}
+
+/// The same for a change.
+fn mutation_paths(mutation: &mut Mutation) -> Vec<&mut PathBytes> {
+    match mutation {
+        Mutation::Mkdir { path, .. }
+        | Mutation::Create { path, .. }
+        | Mutation::CreateUnnamed { like: path, .. }
+        | Mutation::Symlink { path, .. }
+        | Mutation::MakeSpecial { path, .. }
+        | Mutation::SetAttr { path, .. }
+        | Mutation::SetXattr { path, .. }
+        | Mutation::Undelete { to: path, .. }
+        | Mutation::Unlink { path, .. }
+        | Mutation::ByUser { change: NameChange::Unlink { path, .. }, .. } => vec![path],
+        Mutation::Rename { from: a, to: b, .. }
+        | Mutation::Replace { from: a, to: b }
+        | Mutation::Link { from: a, to: b }
+        | Mutation::Exchange { a, b }
+        | Mutation::ByUser {
+            change: NameChange::Rename { from: a, to: b, .. } | NameChange::Exchange { a, b },
+            ..
+        } => vec![a, b],
+        _ => vec![],
+    }
 }
 
 fn no_right<T>(about: impl std::fmt::Display) -> Answer<T> {
@@ -133,184 +157,55 @@ impl Metadata {
         request: &mut MasterRequest,
         replaced: &mut Replaced,
     ) -> Answer<()> {
-        match request {
-            MasterRequest::Mutate { request: _, lowest: _, mutation } => {
-                self.judge_mutation(by, mutation, replaced)
-            }
-            MasterRequest::Stat { path }
-            | MasterRequest::Lookup { path }
-            | MasterRequest::List { path, after: _, limit: _ }
-            | MasterRequest::ListPlus { path, after: _, limit: _ }
-            | MasterRequest::Xattrs { path }
-            | MasterRequest::Policy { path }
-            | MasterRequest::Usage { path }
-            | MasterRequest::Space { path } => self.limit_path(by, path, Last::Stays, replaced),
-            MasterRequest::Layout { file, from: _, limit: _ } => self.limit_inode(by, *file),
-            MasterRequest::Config { handle, snapshot } => self.limit_chunk(by, *handle, *snapshot),
-            MasterRequest::PrimarySilent { handle, epoch: _ } => self.limit_silent(by, *handle),
-            MasterRequest::Orphans { files } => {
-                files.retain(|file| self.is_within(by.root, *file));
-                Ok(())
-            }
-            MasterRequest::LockConflict { holder: _, of, range: _, patient: _ } => self.limit_inode(by, of.file),
-            // Only the client knows the random id of a holder or of another client.
-            MasterRequest::Recalls { holder: _ }
-            | MasterRequest::ChangedByOthers { client: _, since_ns: _ }
-            // `answer` leaves out what lies outside.
-            | MasterRequest::Trash { after: _, limit: _ }
-            | MasterRequest::Snapshots { after: _, limit: _ }
-            // The answer names only what it may see.
-            | MasterRequest::Cache(_)
-            // Every client needs these.
-            | MasterRequest::Stores
-            | MasterRequest::SpaceExpected
-            | MasterRequest::Status
-            | MasterRequest::Health
-            // The leader leaves out the names of items.
-            | MasterRequest::HealthReport
-            | MasterRequest::Identify => Ok(()),
-            MasterRequest::Access(request) => match request {
-                AccessRequest::Certify => Ok(()),
-                AccessRequest::Admit { .. }
-                | AccessRequest::Join { .. }
-                | AccessRequest::MakeToken { .. }
-                | AccessRequest::HandOver { .. }
-                | AccessRequest::Members { .. }
-                | AccessRequest::Remove { .. }
-                | AccessRequest::Rotate
-                | AccessRequest::FinishRotation
-                | AccessRequest::FinishRotationAnyway
-                | AccessRequest::ReplaceKey { .. }
-                | AccessRequest::Close { .. }
-                | AccessRequest::Enroll { .. }
-                | AccessRequest::SetSecurity { .. }
-                | AccessRequest::PlainCallers => no_right(by.client),
-            },
-            // A limited client gets no delegations of directories.
-            MasterRequest::DelegationRecalls { .. }
-            | MasterRequest::As { .. }
-            | MasterRequest::Cached(_)
-            | MasterRequest::AddMaster { .. }
-            | MasterRequest::RemoveMaster { .. }
-            | MasterRequest::TransferLeader { .. }
-            | MasterRequest::ChangeMasters { .. }
-            | MasterRequest::Repairs
-            | MasterRequest::Drains
-            | MasterRequest::Maintenance
-            | MasterRequest::Explain { .. }
-            | MasterRequest::Condemn { .. }
-            | MasterRequest::Loss { .. }
-            | MasterRequest::Remaining { .. }
-            | MasterRequest::Locks { .. }
-            | MasterRequest::Figures { .. }
-            | MasterRequest::SlowRequests
-            | MasterRequest::HasSpace
-            | MasterRequest::Backup { .. }
-            | MasterRequest::StoreDetails { .. } => no_right(by.client),
+        if let MasterRequest::Mutate { mutation, .. } = request {
+            return self.judge_mutation(by, mutation, replaced);
         }
+        let description = describe(request);
+        if let Limited::Request(judge) = description.limited {
+            drop(description);
+            return judge(self, by, request, replaced);
+        }
+        let paths = self.judge_described(by, description, replaced)?;
+        request_paths(request).into_iter().zip(paths).for_each(|(field, path)| *field = path);
+        Ok(())
     }
 
     fn judge_mutation(&self, by: &Limits, mutation: &mut Mutation, replaced: &mut Replaced) -> Answer<()> {
-        let mut path = |path: &mut PathBytes, last| self.limit_path(by, path, last, replaced);
-        match mutation {
-            Mutation::Mkdir { path: at, parents: _, mode: _, owner: _ }
-            | Mutation::SetAttr { path: at, mode: _, atime: _, mtime: _, uid: _, gid: _ }
-            | Mutation::SetXattr { path: at, name: _, value: _, there: _ }
-            | Mutation::CreateUnnamed { like: at, chunk: _, near: _ } => path(at, Last::Stays),
-            Mutation::Create { path: at, mode: _, owner: _, exclusive: _, parents: _, chunk: _, near: _ }
-            | Mutation::Symlink { path: at, target: _, parents: _, owner: _ }
-            | Mutation::MakeSpecial { path: at, kind: _, device: _, mode: _, owner: _ }
-            | Mutation::Unlink { path: at, recursive: _, only: _ } => path(at, Last::Changes),
-            Mutation::Rename { from, to, replace: _ } | Mutation::Replace { from, to } => {
-                path(from, Last::Changes)?;
-                path(to, Last::Changes)
-            }
-            Mutation::Link { from, to } => {
-                path(from, Last::Stays)?;
-                path(to, Last::Changes)
-            }
-            Mutation::Exchange { a, b } => {
-                path(a, Last::Changes)?;
-                path(b, Last::Changes)
-            }
-            Mutation::ByUser { user: _, change } => match change {
-                NameChange::Rename { from: a, to: b, replace: _ } | NameChange::Exchange { a, b } => {
-                    path(a, Last::Changes)?;
-                    path(b, Last::Changes)
-                }
-                NameChange::Unlink { path: at, only: _ } => path(at, Last::Changes),
-            },
-            // The former path stays as it is. `newest_trashed` finds only what lies within.
-            Mutation::Undelete { path: _, to } => path(to, Last::Changes),
-            Mutation::Publish { file, path: at, length: _, mode: _, owner: _, mtime_ns: _, parents: _ } => {
-                path(at, Last::Changes)?;
-                self.limit_inode(by, *file)?;
-                // It sets the length of the last chunk, which a snapshot may take from there. New files are in no
-                // snapshot.
-                match self.has_needed_end(*file) {
-                    true => Err(Refusal::new(Code::BadArgument, file)),
-                    false => Ok(()),
-                }
-            }
-            Mutation::AddChunk { file, index: _, declare, near: _ } => {
-                self.limit_inode(by, *file)?;
-                if self.has_needed_end(*file) {
-                    // The same: the client has the primary seal the chunk.
-                    *declare = None;
-                }
-                Ok(())
-            }
-            // The chunks that `Empty` and `Punch` name only count if they belong to the file.
-            Mutation::AddHole { file, index: _, length: _ }
-            | Mutation::FillHole { file, offset: _, near: _ }
-            | Mutation::Truncate { file, length: _ }
-            | Mutation::Extend { file, length: _ }
-            | Mutation::Overwriting { file, mtime_ns: _ }
-            | Mutation::Empty { file, only: _, chunk: _, near: _ }
-            | Mutation::Punch { file, chunks: _ } => self.limit_inode(by, *file),
-            Mutation::ReportLength { handle, length: _ } => self.limit_chunk(by, *handle, 0),
-            Mutation::ReportWrites { files } => {
-                files.retain_mut(|report| {
-                    // The chunk counts, whatever file it belongs to.
-                    report.open = report.open.filter(|(handle, _)| self.has_chunk(by, *handle, 0));
-                    self.is_within(by.root, report.file)
-                });
-                Ok(())
-            }
-            Mutation::KeepOrphans { files } => {
-                files.retain(|file| self.is_within(by.root, *file));
-                Ok(())
-            }
-            Mutation::Claim { holder: _, of, range: _, patient: _ } => self.limit_inode(by, of.file),
-            Mutation::Unclaim { holder, of, keep: _, recalled: _ } => self.limit_unclaim(by, *holder, *of),
-            // Only the client knows the random id of a holder.
-            Mutation::BeginLocks { holder: _, name: _ }
-            | Mutation::EndLocks { holder: _ }
-            | Mutation::EndClient => Ok(()),
-            // Such a client sends each change at once.
-            Mutation::Delegation(_)
-            // The client copies the data instead.
-            | Mutation::BeginClone { .. }
-            | Mutation::EndClone { .. }
-            // Snapshots and the trash also protect data from this client.
-            | Mutation::Snapshot { .. }
-            | Mutation::DeleteSnapshot { .. }
-            | Mutation::EmptyTrash { .. }
-            | Mutation::SetPolicy { .. }
-            | Mutation::SetQuota { .. }
-            | Mutation::Drain { .. }
-            | Mutation::Maintain { .. }
-            | Mutation::DeclareLost { .. }
-            | Mutation::Forget { .. } => no_right(by.client),
+        let description = describe_mutation(mutation);
+        if let Limited::Mutation(judge) = description.limited {
+            drop(description);
+            return judge(self, by, mutation, replaced);
         }
+        let paths = self.judge_described(by, description, replaced)?;
+        mutation_paths(mutation).into_iter().zip(paths).for_each(|(field, path)| *field = path);
+        Ok(())
+    }
+
+    /// Judges all that a description names. Returns its paths as they begin at the root.
+    fn judge_described(
+        &self,
+        by: &Limits,
+        request: Description,
+        replaced: &mut Replaced,
+    ) -> Answer<Vec<PathBytes>> {
+        let Limited::Within = request.limited else { return no_right(by.client) };
+        let mut paths = vec![];
+        for used in request.paths {
+            let mut path = used.path.into_owned();
+            self.limit_path(by, &mut path, used.how, replaced)?;
+            paths.push(path);
+        }
+        request.files.iter().try_for_each(|(file, _)| self.limit_inode(by, *file))?;
+        request.chunk.map_or(Ok(()), |(handle, snapshot)| self.limit_chunk(by, handle, snapshot))?;
+        Ok(paths)
     }
 
     /// Judges a path. One that begins at `/` and leads through the client's root begins there afterwards.
-    fn limit_path(
+    pub(crate) fn limit_path(
         &self,
         by: &Limits,
         path: &mut PathBytes,
-        last: Last,
+        how: Use,
         replaced: &mut Replaced,
     ) -> Answer<()> {
         let Route { from, names } = crate::tree::route(path)?;
@@ -330,7 +225,8 @@ impl Metadata {
             }
         }
         let below = below.as_slice();
-        if below.is_empty() && last == Last::Changes {
+        // The root's own name belongs to the directory above.
+        if below.is_empty() && matches!(how, Use::Creates | Use::Removes | Use::RemovesTree | Use::Moves) {
             return no_right(text(path));
         }
         let now = match below {
@@ -342,7 +238,7 @@ impl Metadata {
         Ok(())
     }
 
-    fn limit_inode(&self, by: &Limits, inode: FileId) -> Answer<()> {
+    pub(crate) fn limit_inode(&self, by: &Limits, inode: FileId) -> Answer<()> {
         match self.is_within(by.root, inode) {
             true => Ok(()),
             false => Err(Refusal::new(Code::NoSuchFileId, inode)),
@@ -356,9 +252,75 @@ impl Metadata {
         }
     }
 
+    // --- requests that are judged by code of their own ---------------------------------------
+
+    pub(crate) fn limit_publish(
+        &self,
+        by: &Limits,
+        change: &mut Mutation,
+        replaced: &mut Replaced,
+    ) -> Answer<()> {
+        let Mutation::Publish { file, path, .. } = change else { return no_right(by.client) };
+        self.limit_path(by, path, Use::Creates, replaced)?;
+        self.limit_inode(by, *file)?;
+        // It sets the length of the last chunk, which a snapshot may take from there. New files are in no snapshot.
+        match self.has_needed_end(*file) {
+            true => Err(Refusal::new(Code::BadArgument, file)),
+            false => Ok(()),
+        }
+    }
+
+    pub(crate) fn limit_add_chunk(&self, by: &Limits, change: &mut Mutation, _: &mut Replaced) -> Answer<()> {
+        let Mutation::AddChunk { file, declare, .. } = change else { return no_right(by.client) };
+        self.limit_inode(by, *file)?;
+        if self.has_needed_end(*file) {
+            // The same: the client has the primary seal the chunk.
+            *declare = None;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn limit_reports(&self, by: &Limits, change: &mut Mutation, _: &mut Replaced) -> Answer<()> {
+        let Mutation::ReportWrites { files } = change else { return no_right(by.client) };
+        files.retain_mut(|report| {
+            // The chunk counts, whatever file it belongs to.
+            report.open = report.open.filter(|(handle, _)| self.has_chunk(by, *handle, 0));
+            self.is_within(by.root, report.file)
+        });
+        Ok(())
+    }
+
+    pub(crate) fn limit_kept_orphans(
+        &self,
+        by: &Limits,
+        change: &mut Mutation,
+        _: &mut Replaced,
+    ) -> Answer<()> {
+        let Mutation::KeepOrphans { files } = change else { return no_right(by.client) };
+        files.retain(|file| self.is_within(by.root, *file));
+        Ok(())
+    }
+
+    pub(crate) fn limit_orphans(
+        &self,
+        by: &Limits,
+        request: &mut MasterRequest,
+        _: &mut Replaced,
+    ) -> Answer<()> {
+        let MasterRequest::Orphans { files } = request else { return no_right(by.client) };
+        files.retain(|file| self.is_within(by.root, *file));
+        Ok(())
+    }
+
     /// The request names no snapshot, although the client may read the chunk for one. Then the chunk itself must
     /// serve that snapshot. If a fork does, the chunk may belong to anybody by now.
-    fn limit_silent(&self, by: &Limits, handle: ChunkHandle) -> Answer<()> {
+    pub(crate) fn limit_silent(
+        &self,
+        by: &Limits,
+        request: &mut MasterRequest,
+        _: &mut Replaced,
+    ) -> Answer<()> {
+        let MasterRequest::PrimarySilent { handle, .. } = *request else { return no_right(by.client) };
         let serves =
             |snapshot: &u64| self.as_of(*snapshot, handle) == handle && self.has_chunk(by, handle, *snapshot);
         match self.snapshots.keys().any(serves) {
@@ -369,7 +331,8 @@ impl Metadata {
 
     /// A client can always return what it has claimed. Otherwise, the locks of a file that was moved out would
     /// stay.
-    fn limit_unclaim(&self, by: &Limits, holder: ClientId, of: Lockable) -> Answer<()> {
+    pub(crate) fn limit_unclaim(&self, by: &Limits, change: &mut Mutation, _: &mut Replaced) -> Answer<()> {
+        let Mutation::Unclaim { holder, of, .. } = *change else { return no_right(by.client) };
         match self.claims.contains_key(&(of, holder)) {
             true => Ok(()),
             false => self.limit_inode(by, of.file),
@@ -464,7 +427,7 @@ impl Metadata {
         let Some(rights) = known.map(|known| known.rights) else {
             return MasterReply::refused(Code::CredentialRemoved, client);
         };
-        let need = need_of_mutation(mutation);
+        let need = describe_mutation(mutation).need;
         if rights.root == FileId::ROOT || !need.is_covered_by(&rights) {
             return MasterReply::refused(Code::NoRight, client);
         }
@@ -499,15 +462,8 @@ impl Metadata {
     /// Whether a quota that refuses a change may also count what lies outside the root: one above the root, or
     /// one of another directory in which the file has a name, too.
     fn is_foreign_quota(&self, by: &Limits, mutation: &Mutation) -> bool {
-        let owner = match mutation {
-            Mutation::AddChunk { file, .. }
-            | Mutation::AddHole { file, .. }
-            | Mutation::FillHole { file, .. }
-            | Mutation::Truncate { file, .. }
-            | Mutation::Extend { file, .. }
-            | Mutation::Empty { file, .. } => self.tree.inodes.get(file).map(|inode| inode.parent),
-            _ => None,
-        };
+        let written = describe_mutation(mutation).files.into_iter().find(|(_, how)| *how == FileUse::Writes);
+        let owner = written.and_then(|(file, _)| self.tree.inodes.get(&file)).map(|inode| inode.parent);
         self.tree.above(by.root).any(|dir| self.quotas.contains_key(&dir))
             || owner.is_some_and(|dir| !self.is_within(by.root, dir))
     }

@@ -1,10 +1,8 @@
-//! What a caller needs for each request. Both tables name every request, so that a new one must be judged
-//! before it compiles.
+//! What callers need for requests, and what a chunkserver may ask for its stores.
 
 use crate::{Answer, Metadata};
-use common::wire::access::{AccessRequest, Rights};
+use common::wire::access::Rights;
 use common::wire::chunk_master::{StoreHeartbeat, StoreRequest};
-use common::wire::client_master::{MasterRequest, Mutation, NameChange};
 use common::{ChunkHandle, Code, Epoch, Refusal, ServerId, StoreId};
 
 /// What a caller needs for a request.
@@ -53,127 +51,6 @@ impl Need {
             Need::Server => "is no chunkserver",
             Need::Join => "has a certificate already",
         }
-    }
-}
-
-/// What a caller needs for a request.
-pub fn need_of(request: &MasterRequest) -> Need {
-    match request {
-        MasterRequest::Mutate { request: _, lowest: _, mutation } => need_of_mutation(mutation),
-        MasterRequest::Status
-        | MasterRequest::Identify
-        | MasterRequest::SlowRequests
-        | MasterRequest::HasSpace => Need::Certificate,
-        MasterRequest::Stat { .. }
-        | MasterRequest::List { .. }
-        | MasterRequest::ListPlus { .. }
-        | MasterRequest::Lookup { .. }
-        | MasterRequest::Layout { .. }
-        | MasterRequest::Config { .. }
-        | MasterRequest::PrimarySilent { .. }
-        | MasterRequest::Stores
-        | MasterRequest::Trash { .. }
-        | MasterRequest::Policy { .. }
-        | MasterRequest::Usage { .. }
-        | MasterRequest::Snapshots { .. }
-        | MasterRequest::Xattrs { .. }
-        | MasterRequest::Orphans { .. }
-        | MasterRequest::Recalls { .. }
-        | MasterRequest::DelegationRecalls { .. }
-        | MasterRequest::Cache(_)
-        // The masters judge the request in these.
-        | MasterRequest::As { .. }
-        | MasterRequest::Cached(_)
-        | MasterRequest::LockConflict { .. }
-        | MasterRequest::SpaceExpected
-        | MasterRequest::Health
-        | MasterRequest::HealthReport
-        | MasterRequest::Space { .. }
-        | MasterRequest::ChangedByOthers { .. } => Need::Read,
-        MasterRequest::AddMaster { .. }
-        | MasterRequest::RemoveMaster { .. }
-        | MasterRequest::ChangeMasters { .. }
-        | MasterRequest::Backup { .. } => Need::Control,
-        MasterRequest::TransferLeader { .. }
-        | MasterRequest::Repairs
-        | MasterRequest::Drains
-        | MasterRequest::Maintenance
-        | MasterRequest::Explain { .. }
-        | MasterRequest::Condemn { .. }
-        | MasterRequest::Loss { .. }
-        | MasterRequest::Remaining { .. }
-        | MasterRequest::Locks { .. }
-        | MasterRequest::Figures { .. }
-        | MasterRequest::StoreDetails { .. } => Need::Admin,
-        MasterRequest::Access(request) => match request {
-            AccessRequest::Join { .. } => Need::Join,
-            AccessRequest::Close { .. } => Need::Certificate,
-            AccessRequest::Certify => Need::Member,
-            AccessRequest::HandOver { .. } | AccessRequest::Enroll { .. } => Need::Server,
-            AccessRequest::Admit { .. }
-            | AccessRequest::MakeToken { .. }
-            | AccessRequest::Remove { .. }
-            | AccessRequest::Rotate
-            | AccessRequest::FinishRotation
-            | AccessRequest::FinishRotationAnyway
-            | AccessRequest::ReplaceKey { .. }
-            | AccessRequest::SetSecurity { .. } => Need::Control,
-            AccessRequest::Members { .. } | AccessRequest::PlainCallers => Need::Admin,
-        },
-    }
-}
-
-/// What a caller needs for a change of metadata.
-pub fn need_of_mutation(mutation: &Mutation) -> Need {
-    match mutation {
-        // Locks, and files that a reader has open.
-        Mutation::BeginLocks { .. }
-        | Mutation::Claim { .. }
-        | Mutation::Unclaim { .. }
-        | Mutation::EndLocks { .. }
-        | Mutation::KeepOrphans { .. }
-        | Mutation::EndClient => Need::Read,
-        Mutation::Mkdir { .. }
-        | Mutation::Create { .. }
-        | Mutation::CreateUnnamed { .. }
-        | Mutation::Publish { .. }
-        | Mutation::AddChunk { .. }
-        | Mutation::AddHole { .. }
-        | Mutation::ReportLength { .. }
-        | Mutation::SetAttr { .. }
-        | Mutation::Rename { .. }
-        | Mutation::Replace { .. }
-        | Mutation::Unlink { .. }
-        | Mutation::Undelete { .. }
-        | Mutation::Truncate { .. }
-        | Mutation::Extend { .. }
-        | Mutation::Overwriting { .. }
-        | Mutation::Symlink { .. }
-        | Mutation::EmptyTrash { .. }
-        | Mutation::Snapshot { .. }
-        | Mutation::DeleteSnapshot { .. }
-        | Mutation::Link { .. }
-        | Mutation::Exchange { .. }
-        | Mutation::MakeSpecial { .. }
-        | Mutation::SetXattr { .. }
-        | Mutation::FillHole { .. }
-        | Mutation::ReportWrites { .. }
-        | Mutation::BeginClone { .. }
-        | Mutation::EndClone { .. }
-        | Mutation::Empty { .. }
-        | Mutation::Punch { .. }
-        | Mutation::Delegation(_) => Need::Write,
-        Mutation::ByUser { user: _, change } => match change {
-            NameChange::Rename { .. } | NameChange::Unlink { .. } | NameChange::Exchange { .. } => {
-                Need::Write
-            }
-        },
-        Mutation::SetPolicy { .. }
-        | Mutation::SetQuota { .. }
-        | Mutation::Drain { .. }
-        | Mutation::Maintain { .. }
-        | Mutation::DeclareLost { .. }
-        | Mutation::Forget { .. } => Need::Admin,
     }
 }
 

@@ -9,7 +9,7 @@ use common::wire::client_master::{MasterChange, MasterReply, MasterRequest, Muta
 use common::*;
 use master_core::recovery::Survey;
 use master_core::{
-    AccessCommand, AuthorityKey, Command, Founder, Metadata, Need, RecoveredMaster, Reply, need_of,
+    AccessCommand, AuthorityKey, Command, Founder, Metadata, Need, RecoveredMaster, Reply, describe,
 };
 
 const HOUR_NS: u64 = 3600 * 1_000_000_000;
@@ -242,7 +242,7 @@ fn requests_need_the_rights_that_the_design_names() {
         (MasterRequest::ChangeMasters { change: MasterChange::Remove { id: 1 }, force: true }, Need::Control),
     ];
     for (request, need) in cases {
-        assert_eq!(need_of(&request), need, "{request:?}");
+        assert_eq!(describe(&request).need, need, "{request:?}");
     }
 }
 

@@ -15,6 +15,7 @@ mod recovery;
 mod refused;
 mod repair;
 mod replaced;
+mod requests;
 mod rules;
 mod s3_keys;
 mod snapshots;

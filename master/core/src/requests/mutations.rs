@@ -1,0 +1,166 @@
+//! The descriptions of all changes. The match has no wildcard, so a new one must be judged before it compiles.
+
+use super::{Answerer, Description, FileUse, Limited, Use};
+use crate::{Metadata, Need};
+use common::FileId;
+use common::limits::{CLAIM_RANGES_MAX, NAME_BYTES_MAX, PATH_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
+use common::wire::client_master::{
+    ACL_XATTRS, EXTEND_RULES, Mutation, NameChange, ORPHANS_MAX, OVERWRITING_RULES, PUNCH_CHUNKS_MAX,
+    PUNCH_RULES, REPLACE_RULES, REPORT_FILES_MAX,
+};
+use common::wire::delegation::{DELEGATION_RULES, DelegationRequest};
+
+/// A change that limited clients may not send.
+fn unlimited<'a>(need: Need) -> Description<'a> {
+    Description::new(need, Answerer::Log)
+}
+
+/// A change by any client that may write.
+fn writer<'a>() -> Description<'a> {
+    unlimited(Need::Write).limited(Limited::Within)
+}
+
+/// A change by any client: of locks, or for files that it has open.
+fn reader<'a>() -> Description<'a> {
+    unlimited(Need::Read).limited(Limited::Within)
+}
+
+fn writes<'a>(file: &FileId) -> Description<'a> {
+    writer().file(*file, FileUse::Writes)
+}
+
+fn rename<'a>(from: &'a [u8], to: &'a [u8]) -> Description<'a> {
+    writer().path(from, Use::Moves).path(to, Use::Removes)
+}
+
+fn exchange<'a>(a: &'a [u8], b: &'a [u8]) -> Description<'a> {
+    writer().path(a, Use::Moves).path(b, Use::Moves).without_subject()
+}
+
+fn unlink(path: &[u8], how: Use) -> Description<'_> {
+    writer().path(path, how).also_on_full_disk().without_subject()
+}
+
+/// Describes a change.
+pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
+    match mutation {
+        // Names and attributes.
+        Mutation::Mkdir { path, parents, .. } => writer().path(path, Use::Ensures).parents(*parents),
+        Mutation::Create { path, parents, near, .. } => {
+            writer().near(near).path(path, Use::Creates).parents(*parents)
+        }
+        Mutation::CreateUnnamed { like, near, .. } => {
+            writer().near(near).path(like, Use::Imitates).without_subject()
+        }
+        Mutation::Publish { file, path, parents, .. } => writer()
+            .path(path, Use::Creates)
+            .parents(*parents)
+            .file(*file, FileUse::Prepares)
+            .limited(Limited::Mutation(Metadata::limit_publish))
+            .drops(|places| places.other_names()),
+        Mutation::Symlink { path, target, parents, .. } => {
+            writer().path(path, Use::Creates).parents(*parents).text(target, PATH_BYTES_MAX)
+        }
+        Mutation::MakeSpecial { path, .. } => writer().path(path, Use::Creates),
+        Mutation::Link { from, to } => writer().path(from, Use::Alters).path(to, Use::Creates),
+        Mutation::Rename { from, to, .. } => rename(from, to),
+        Mutation::Replace { from, to } => rename(from, to).since(REPLACE_RULES),
+        Mutation::Exchange { a, b } => exchange(a, b),
+        Mutation::Unlink { path, recursive: false, .. } => unlink(path, Use::Removes),
+        Mutation::Unlink { path, recursive: true, .. } => unlink(path, Use::RemovesTree),
+        Mutation::ByUser { change, .. } => match change {
+            NameChange::Rename { from, to, .. } => rename(from, to).without_subject(),
+            NameChange::Exchange { a, b } => exchange(a, b),
+            NameChange::Unlink { path, .. } => unlink(path, Use::Removes),
+        },
+        // The former path is only a text: `newest_trashed` finds what a limited client may see.
+        Mutation::Undelete { path, to } => writer()
+            .text(path, PATH_BYTES_MAX)
+            .path(to, Use::Creates)
+            .parents(true)
+            .drops(|places| places.trashed(path)),
+        Mutation::SetAttr { path, .. } => writer().path(path, Use::Alters),
+        Mutation::SetXattr { path, name, value, .. } => {
+            let is_long = value.as_ref().is_some_and(|value| value.len() > XATTR_VALUE_BYTES_MAX);
+            let how = if ACL_XATTRS.contains(&&name[..]) { Use::Guards } else { Use::Alters };
+            writer().invalid_if(is_long, "value: at most 32 KiB").path(path, how).text(name, NAME_BYTES_MAX)
+        }
+
+        // The data of files. The chunks that `Empty` and `Punch` name only count if they belong to the file.
+        Mutation::AddChunk { file, near, .. } => {
+            writes(file).near(near).limited(Limited::Mutation(Metadata::limit_add_chunk))
+        }
+        Mutation::AddHole { file, .. } => writes(file),
+        Mutation::FillHole { file, near, .. } => writes(file).near(near),
+        Mutation::Extend { file, .. } => writes(file).since(EXTEND_RULES),
+        Mutation::Truncate { file, .. } => writes(file).also_on_full_disk(),
+        Mutation::Empty { file, near, .. } => writes(file).near(near).also_on_full_disk(),
+        Mutation::Overwriting { file, .. } => writes(file).since(OVERWRITING_RULES).also_on_full_disk(),
+        Mutation::Punch { file, chunks } => writes(file)
+            .invalid_if(chunks.len() > PUNCH_CHUNKS_MAX, "at most 1000 chunks")
+            .since(PUNCH_RULES)
+            .also_on_full_disk(),
+        Mutation::ReportLength { handle, .. } => writer().chunk(*handle, 0).also_on_full_disk(),
+        Mutation::ReportWrites { files } => files
+            .iter()
+            .fold(writer(), |all, report| all.file(report.file, FileUse::Writes))
+            .invalid_if(files.len() > REPORT_FILES_MAX, "at most 1000 files")
+            .limited(Limited::Mutation(Metadata::limit_reports))
+            .also_on_full_disk()
+            .without_subject(),
+        Mutation::KeepOrphans { files } => reader()
+            .invalid_if(files.len() > ORPHANS_MAX, "at most 1000 files")
+            .limited(Limited::Mutation(Metadata::limit_kept_orphans)),
+        // A limited client copies the data instead.
+        Mutation::BeginClone { file, .. } => unlimited(Need::Write).file(*file, FileUse::Prepares),
+        Mutation::EndClone { to, .. } => unlimited(Need::Write).drops(|places| places.cloned(*to)),
+
+        // Locks. Only the client knows the random id of a holder.
+        Mutation::BeginLocks { name, .. } => {
+            reader().invalid_if(name.len() > NAME_BYTES_MAX, "name: at most 255 bytes")
+        }
+        Mutation::Claim { of, range, .. } => reader()
+            .invalid_if(range.first > range.last, "a range ends before it begins")
+            .file(of.file, FileUse::Reads)
+            .without_subject(),
+        Mutation::Unclaim { keep, .. } => reader()
+            .invalid_if(
+                keep.len() > CLAIM_RANGES_MAX || !keep.is_sound(),
+                "keep: at most 1024 ranges, in order, none touching another",
+            )
+            .limited(Limited::Mutation(Metadata::limit_unclaim))
+            .also_on_full_disk(),
+        Mutation::EndLocks { .. } | Mutation::EndClient => reader().also_on_full_disk(),
+
+        // The state judges these by the delegations of their sender. A limited client sends each change at once.
+        Mutation::Delegation(request) => {
+            let any = unlimited(Need::Write).since(DELEGATION_RULES);
+            match request {
+                DelegationRequest::Begin { .. } | DelegationRequest::Reserve { .. } => any,
+                DelegationRequest::Delegate { directory, .. } => any.drops(|places| places.taken(*directory)),
+                // Programs have already seen the changes of a batch.
+                DelegationRequest::Batch { changes, .. } => {
+                    any.also_on_full_disk().drops(|places| places.batch(changes))
+                }
+                DelegationRequest::Return { .. } | DelegationRequest::End { .. } => any.also_on_full_disk(),
+            }
+        }
+
+        // Snapshots and the trash also protect data from limited clients. Mounts do not cache their names.
+        Mutation::Snapshot { path, name } => {
+            unlimited(Need::Write).path(path, Use::Covers).text(name, NAME_BYTES_MAX)
+        }
+        Mutation::DeleteSnapshot { path, name } => {
+            unlimited(Need::Write).path(path, Use::Enters).text(name, NAME_BYTES_MAX).also_on_full_disk()
+        }
+        Mutation::EmptyTrash { .. } => unlimited(Need::Write).also_on_full_disk(),
+
+        // Holders of delegations create files by the policy of the directory. Attributes do not contain it. They
+        // contain the space that is left for a file, but mounts ask for that when a program opens it to write.
+        Mutation::SetPolicy { path, .. } | Mutation::SetQuota { path, .. } => {
+            unlimited(Need::Admin).path(path, Use::Covers)
+        }
+        Mutation::Drain { .. } | Mutation::Maintain { .. } => unlimited(Need::Admin),
+        Mutation::DeclareLost { .. } | Mutation::Forget { .. } => unlimited(Need::Admin).also_on_full_disk(),
+    }
+}

@@ -1,0 +1,128 @@
+//! The descriptions of all requests that are no `Mutation`. The matches have no wildcard, so a new one must be
+//! judged before it compiles.
+
+use super::Answerer::{LongPoll, Names, Process, State};
+use super::{Answerer, Audit, Description, FileUse, Limited, Use, describe_mutation};
+use crate::{Metadata, Need};
+use common::wire::access::{AccessRequest, Applicant, Role};
+use common::wire::client_master::MasterRequest;
+
+/// A request that the master's process answers, and that limited clients may not send.
+fn unlimited<'a>(need: Need) -> Description<'a> {
+    Description::new(need, Process)
+}
+
+/// A request of any client.
+fn reader<'a>(answerer: Answerer) -> Description<'a> {
+    Description::new(Need::Read, answerer).limited(Limited::Within)
+}
+
+/// A question of an administrator.
+fn admin_asks<'a>(answerer: Answerer) -> Description<'a> {
+    Description::new(Need::Admin, answerer).audit(Audit::Never)
+}
+
+/// Describes a request.
+pub fn describe(request: &MasterRequest) -> Description<'_> {
+    match request {
+        MasterRequest::Mutate { mutation, .. } => describe_mutation(mutation),
+        MasterRequest::Access(request) => describe_access(request),
+        // The master unwraps these, and judges the request in them.
+        MasterRequest::As { .. } | MasterRequest::Cached(_) => unlimited(Need::Read),
+
+        // Names. The last three answers may lack the last second of changes below the path.
+        MasterRequest::Stat { path }
+        | MasterRequest::Lookup { path }
+        | MasterRequest::Xattrs { path }
+        | MasterRequest::Policy { path }
+        | MasterRequest::Usage { path }
+        | MasterRequest::Space { path } => reader(Names).path(path, Use::Looks),
+        MasterRequest::List { path, .. } | MasterRequest::ListPlus { path, .. } => {
+            reader(Names).path(path, Use::Enters)
+        }
+        // These answers leave out what a limited client may not see.
+        MasterRequest::Trash { .. }
+        | MasterRequest::Snapshots { .. }
+        | MasterRequest::ChangedByOthers { .. } => reader(State),
+        MasterRequest::Cache(_) => reader(LongPoll),
+        MasterRequest::HealthReport => reader(Process),
+
+        // The data of files.
+        MasterRequest::Layout { file, .. } => reader(State).file(*file, FileUse::Reads),
+        MasterRequest::Config { handle, snapshot } => reader(State).chunk(*handle, *snapshot),
+        MasterRequest::PrimarySilent { handle, .. } => {
+            reader(Process).chunk(*handle, 0).limited(Limited::Request(Metadata::limit_silent))
+        }
+        MasterRequest::Orphans { .. } => reader(State).limited(Limited::Request(Metadata::limit_orphans)),
+
+        // Locks and delegations. Only the client knows the random id of a holder.
+        MasterRequest::Recalls { .. } => reader(LongPoll),
+        MasterRequest::LockConflict { of, .. } => reader(LongPoll).file(of.file, FileUse::Reads),
+        MasterRequest::DelegationRecalls { .. } => Description::new(Need::Read, LongPoll),
+
+        // The cluster.
+        MasterRequest::Stores => reader(State),
+        MasterRequest::SpaceExpected | MasterRequest::Health => reader(Process),
+        MasterRequest::Status | MasterRequest::Identify => {
+            unlimited(Need::Certificate).limited(Limited::Within)
+        }
+        MasterRequest::SlowRequests | MasterRequest::HasSpace => unlimited(Need::Certificate),
+        MasterRequest::Locks { .. } | MasterRequest::StoreDetails { .. } => admin_asks(State),
+        MasterRequest::Repairs
+        | MasterRequest::Drains
+        | MasterRequest::Maintenance
+        | MasterRequest::Loss { .. }
+        | MasterRequest::Remaining { .. }
+        | MasterRequest::Figures { .. } => admin_asks(Process),
+        MasterRequest::Explain { handle } => admin_asks(Process).chunk(*handle, 0),
+        MasterRequest::Condemn { handle, .. } => unlimited(Need::Admin).chunk(*handle, 0),
+        MasterRequest::TransferLeader { .. } => unlimited(Need::Admin),
+        MasterRequest::AddMaster { .. }
+        | MasterRequest::RemoveMaster { .. }
+        | MasterRequest::ChangeMasters { .. }
+        | MasterRequest::Backup { from: 0, .. } => unlimited(Need::Control),
+        // A backup is fetched in many pieces.
+        MasterRequest::Backup { .. } => unlimited(Need::Control).audit(Audit::Never),
+    }
+}
+
+fn describe_access(request: &AccessRequest) -> Description<'_> {
+    let control = || unlimited(Need::Control);
+    match request {
+        AccessRequest::Join { applicant, .. } => {
+            unlimited(Need::Join).audit_text(format!("join: {}", applicant_text(applicant)))
+        }
+        AccessRequest::Admit { applicant } => {
+            control().audit_text(format!("admit: {}", applicant_text(applicant)))
+        }
+        // In a permissive cluster, a chunkserver asks for its certificate without having one.
+        AccessRequest::Enroll { name, .. } => unlimited(Need::Server)
+            .audit(Audit::Always)
+            .audit_text(format!("join without a token: chunkserver on {name}")),
+        AccessRequest::Remove { who } => control().audit_text(format!("remove the certificate of {who}")),
+        AccessRequest::MakeToken { masters, .. } => {
+            control().audit_text(format!("make a join token{}", if *masters { " for masters" } else { "" }))
+        }
+        AccessRequest::Rotate
+        | AccessRequest::FinishRotation
+        | AccessRequest::FinishRotationAnyway
+        | AccessRequest::ReplaceKey { .. }
+        | AccessRequest::SetSecurity { .. } => control(),
+        AccessRequest::Close { .. } => unlimited(Need::Certificate),
+        AccessRequest::Certify => unlimited(Need::Member).limited(Limited::Within),
+        AccessRequest::HandOver { .. } => unlimited(Need::Server),
+        AccessRequest::Members { .. } | AccessRequest::PlainCallers => admin_asks(Process),
+    }
+}
+
+fn applicant_text(Applicant { role, name, .. }: &Applicant) -> String {
+    match role {
+        Role::Master { .. } => format!("master on {name}"),
+        Role::Server { .. } => format!("chunkserver on {name}"),
+        Role::Client { rights, .. } => {
+            let can = if rights.write { "writes" } else { "reads" };
+            format!("client {name}, which {can}{}", if rights.admin { " and administers" } else { "" })
+        }
+        Role::Gateway { .. } => format!("gateway {name}"),
+    }
+}
