@@ -179,6 +179,8 @@ mutants! {
     /// Two changes of one name are written to the log together, although the first one can give the name to an inode that
     /// nobody was asked to drop.
     SameNameTogether,
+    /// The chunks of an upload's parts become one file although a snapshot holds the parts (I9).
+    NeededPartsMoved,
 }
 
 impl Mutant {

@@ -266,7 +266,7 @@ pub enum ObjectReply {
     /// A page of a listing.
     Page(ObjectPage),
     /// An object.
-    Object(Object),
+    Object(Box<Object>),
 }
 
 /// An S3 key, as gateways get it.

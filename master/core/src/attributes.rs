@@ -23,7 +23,7 @@ impl Metadata {
             inode.set_mode(mode.map_or(inode.mode(), |mode| (mode & 0o7777) as u16));
             inode.uid = uid.unwrap_or(inode.uid);
             inode.gid = gid.unwrap_or(inode.gid);
-            inode.ctime_ns = now;
+            inode.on_change(now);
         });
         if mode.is_some() {
             self.on_mode(id);
@@ -47,6 +47,8 @@ impl Metadata {
                 self.tree.change_extra(id, |extra| extra.atime_ns = extra.atime_ns.or(Some(before)));
             }
             self.tree.change(id, |inode| inode.mtime_ns = mtime);
+            // A mount that has set the time reports no time for the writes before.
+            self.tree.tags.set(id, None);
         }
         if let Some(atime) = atime {
             let agree = atime == self.tree.inodes[&id].mtime_ns;
@@ -86,7 +88,7 @@ impl Metadata {
             value => value,
         };
         self.tree.change_extra(id, |extra| extra.set_xattr(name, value));
-        self.tree.change(id, |inode| inode.ctime_ns = now);
+        self.tree.change(id, |inode| inode.on_change(now));
         Ok(MasterReply::Done)
     }
 

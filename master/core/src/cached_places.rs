@@ -35,6 +35,21 @@ pub enum PlaceKind {
     Taken,
     /// Something that is below this directory leaves it. Clients that are limited to the directory may not see it any more.
     Left,
+    /// A directory that goes with its last entry loses some. If several changes together could take all, none of
+    /// them might know that it removes the directory. So these follow one another.
+    Shrinks {
+        /// The number of entries that it loses.
+        by: u64,
+        /// The number that it has.
+        of: u64,
+    },
+}
+
+impl PlaceKind {
+    /// Whether mounts have to drop the place. Otherwise it only orders changes, or ends leases.
+    pub fn is_dropped(self) -> bool {
+        matches!(self, PlaceKind::Changed | PlaceKind::ChangedForPaths | PlaceKind::Taken)
+    }
 }
 
 /// What an answer about a path contains.
@@ -55,7 +70,7 @@ pub struct Found {
 pub(crate) struct Places<'a> {
     pub state: &'a Metadata,
     tree: &'a Tree,
-    list: Vec<CachedPlace>,
+    pub list: Vec<CachedPlace>,
 }
 
 impl Places<'_> {

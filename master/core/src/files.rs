@@ -151,21 +151,10 @@ impl Metadata {
         parents: bool,
         now: i64,
     ) -> Answer<MasterReply> {
-        let Some(body) = self.tree.file(file).filter(|_| self.unnamed.can_be_named(file)) else {
+        if self.tree.file(file).is_none() || !self.unnamed.can_be_named(file) {
             return refuse(Code::NoSuchFileId, path);
-        };
-        let before: u64 = body.parts().iter().rev().skip(1).map(|p| p.length).sum();
-        let last = body.parts().last().copied();
-        // Since this version, a file may end with a hole that is longer than a chunk.
-        const LONG_HOLE_RULES: u16 = 3;
-        let fits = match last {
-            Some(hole) if self.rules >= LONG_HOLE_RULES && hole.handle == ChunkHandle::HOLE => {
-                length == before + hole.length
-            }
-            Some(_) => length >= before && length - before <= CHUNK_BYTES_MAX,
-            None => length == 0,
-        };
-        if !fits {
+        }
+        if !self.may_have_length(file, length) {
             return refuse(Code::BadArgument, path);
         }
         let (parent, name) = self.parent_of(path, parents, now)?;
@@ -179,9 +168,7 @@ impl Metadata {
         let rewritten = old.filter(|old| keeps && self.tree.file(*old).is_some());
         let counted_in = rewritten.map_or(parent, |old| self.tree.inodes[&old].parent);
         self.within_quotas(counted_in, minus, plus, |_| false)?;
-        if let Some(part) = last.filter(|p| p.handle != ChunkHandle::HOLE) {
-            self.set_length(part.handle, length - before, true);
-        }
+        self.declare_length(file, length);
         let mut inode = self.tree.inodes[&file].clone();
         inode.mtime_ns = mtime_ns;
         inode.set_mode((mode & 0o7777) as u16);
@@ -209,6 +196,33 @@ impl Metadata {
             self.inherit_acl(parent, file);
         }
         Ok(MasterReply::Attr(self.attr(file)))
+    }
+
+    /// The last chunk or hole of a file, and the offset at which it begins.
+    fn last_part(&self, file: FileId) -> Option<(FilePart, u64)> {
+        let body = self.tree.file(file)?;
+        body.parts().last().map(|last| (*last, body.length() - last.length))
+    }
+
+    /// Whether a writer can have given a file this length. Only that of its last chunk is not known yet.
+    pub(crate) fn may_have_length(&self, file: FileId, length: u64) -> bool {
+        // Since this version, a file may end with a hole that is longer than a chunk.
+        const LONG_HOLE_RULES: u16 = 3;
+        match self.last_part(file) {
+            Some((hole, start)) if self.rules >= LONG_HOLE_RULES && hole.handle == ChunkHandle::HOLE => {
+                length == start + hole.length
+            }
+            Some((_, start)) => length >= start && length - start <= CHUNK_BYTES_MAX,
+            None => length == 0,
+        }
+    }
+
+    /// Seals the last chunk of a file so that the file has this length, which it may have.
+    pub(crate) fn declare_length(&mut self, file: FileId, length: u64) {
+        if let Some((last, start)) = self.last_part(file).filter(|(last, _)| last.handle != ChunkHandle::HOLE)
+        {
+            self.set_length(last.handle, length - start, true);
+        }
     }
 
     /// Gives a file the owner, mode and extended attributes of the one whose contents it replaces. As after a

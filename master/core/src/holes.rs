@@ -57,6 +57,7 @@ impl Metadata {
         let mut inode = self.tree.inodes[&id].clone();
         inode.file_mut().fill(index, handle, from - start, to - from);
         self.tree.inodes.insert(id, inode);
+        self.tree.tags.set(id, None);
         let chunk = Chunk { length: to - from, sealed: true, ..self.chunks[&handle].clone() };
         self.put_chunk(handle, chunk);
         let index = index + usize::from(from > start);

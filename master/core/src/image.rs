@@ -19,6 +19,7 @@ use crate::{Body, Chunk, Inode, Metadata, RULES, Repair, StoreRecord, client_ans
 use bincode::{Decode, Encode};
 use common::wire::chunk_master::StoreDetails;
 use common::wire::client_master::{Policy, Quota};
+use common::wire::objects::ContentTag;
 use common::{
     ChunkHandle, ClientId, ClientNumber, Code, Epoch, FileId, Lockable, Principal, PublicKey, Secret,
     ServerId, SessionId, StoreId,
@@ -130,6 +131,9 @@ enum Part {
     /// Empty before `OBJECT_RULES`, like the next one, because earlier builds cannot decode them.
     S3Keys(Vec<(ClientNumber, S3KeyRecord)>),
     Gateways(Vec<(ClientNumber, ())>),
+    /// `Tree::tags`. Empty before `OBJECT_RULES`, because earlier builds cannot decode these parts.
+    Tags(Vec<(FileId, ContentTag)>),
+    OtherTags(Vec<(FileId, Option<ContentTag>)>),
 }
 
 impl Metadata {
@@ -164,6 +168,7 @@ impl Metadata {
         parts(entries, Part::Dentries, &mut out)?;
         parts(all(&self.tree.policies), Part::Policies, &mut out)?;
         parts(all(&self.tree.totals), Part::Totals, &mut out)?;
+        owned_parts(self.tree.tags.iter(), Part::Tags, &mut out)?;
         parts(all(&self.quotas), Part::Quotas, &mut out)?;
         for (id, extra) in &self.tree.extras {
             // One inode per part, because extended attributes can be large.
@@ -199,6 +204,7 @@ impl Metadata {
             owned_parts(dentries, Part::OtherDentries, &mut out)?;
             owned_parts(unlike(&tree.policies, &base.policies), Part::OtherPolicies, &mut out)?;
             owned_parts(unlike(&tree.totals, &base.totals), Part::OtherTotals, &mut out)?;
+            owned_parts(tree.tags.unlike(&base.tags), Part::OtherTags, &mut out)?;
             for (id, extra) in unlike(&tree.extras, &base.extras) {
                 out(Part::OtherExtra(id, extra))?;
             }
@@ -367,6 +373,11 @@ impl Metadata {
                 }
                 Part::S3Keys(list) => state.access.s3_keys.extend(list),
                 Part::Gateways(list) => state.access.gateways.extend(list),
+                Part::Tags(list) => list.into_iter().for_each(|(id, tag)| state.tree.tags.set(id, Some(tag))),
+                Part::OtherTags(list) => {
+                    let tags = &mut state.tree_of(latest)?.tags;
+                    list.into_iter().for_each(|(id, tag)| tags.set(id, tag));
+                }
                 Part::Rules(number) if number > RULES => return Err(Code::UnknownVersion),
                 Part::Rules(number) => state.rules = number,
             }

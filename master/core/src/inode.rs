@@ -12,13 +12,29 @@ pub(crate) const NOWHERE: FileId = FileId(0);
 /// So the inode needs no `Extra`.
 const TIMES_AGREE: u16 = 0o10000;
 
+/// Two more such bits, for `Origin::Put` and `Origin::Key`.
+const PUT: u16 = 0o20000;
+const KEY: u16 = 0o40000;
+
+/// What an inode has to do with objects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// Nothing.
+    Other,
+    /// A put has created it, and it still has the name and mode that it got then. If it is a directory, only
+    /// requests about objects have changed its entries, and it goes with the last one.
+    Put,
+    /// A directory that was put as a key with `/` at its end, and stays until that key is deleted.
+    Key,
+}
+
 // Masters keep all inodes in memory.
 const _: () = assert!(size_of::<Inode>() == 64);
 
 /// A file, directory, symlink or special file.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Inode {
-    /// Permission bits, and `TIMES_AGREE`.
+    /// Permission bits, `TIMES_AGREE`, and the `Origin`.
     mode: u16,
     /// Whether the last chunk of the file is not sealed. The file's length is then as last reported.
     pub(crate) open: bool,
@@ -272,7 +288,30 @@ impl Inode {
     }
 
     pub(crate) fn set_mode(&mut self, mode: u16) {
-        self.mode = self.mode & TIMES_AGREE | mode & 0o7777;
+        self.mode = self.mode & !0o7777 | mode & 0o7777;
+    }
+
+    pub(crate) fn origin(&self) -> Origin {
+        match self.mode & (PUT | KEY) {
+            0 => Origin::Other,
+            PUT => Origin::Put,
+            _ => Origin::Key,
+        }
+    }
+
+    pub(crate) fn set_origin(&mut self, origin: Origin) {
+        let bits = match origin {
+            Origin::Other => 0,
+            Origin::Put => PUT,
+            Origin::Key => KEY,
+        };
+        self.mode = self.mode & !(PUT | KEY) | bits;
+    }
+
+    /// Its name, attributes or entries have changed: sets the change time, and ends `Origin::Put`.
+    pub(crate) fn on_change(&mut self, now: i64) {
+        self.ctime_ns = now;
+        self.mode &= !PUT;
     }
 
     /// Whether the access time was set, and equals the modification time.
@@ -281,7 +320,7 @@ impl Inode {
     }
 
     pub(crate) fn set_times_agree(&mut self, agree: bool) {
-        self.mode = self.mode() | if agree { TIMES_AGREE } else { 0 };
+        self.mode = self.mode & !TIMES_AGREE | if agree { TIMES_AGREE } else { 0 };
     }
 
     /// Sets the owner. In a directory with the set-group-ID bit the inode gets the directory's group, and a

@@ -37,6 +37,7 @@ mod lost_stores;
 pub mod members;
 mod name;
 mod namespace;
+mod objects;
 mod overwriting;
 mod packed;
 pub mod placement;
@@ -464,6 +465,7 @@ impl Metadata {
         self.check_locks();
         self.check_delegations();
         self.check_homes();
+        self.check_objects();
         for (at, file) in self.trash.keys() {
             let named = self.tree.inodes.get(file).is_some_and(|inode| inode.parent != FileId(0));
             let may_be_named = *at > 0 && self.rules >= trash::NAMES_RULES;

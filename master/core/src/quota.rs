@@ -34,6 +34,14 @@ impl Totals {
     }
 }
 
+impl std::ops::Add for Totals {
+    type Output = Totals;
+
+    fn add(self, other: Totals) -> Totals {
+        Totals { entries: self.entries + other.entries, bytes: self.bytes + other.bytes }
+    }
+}
+
 impl Tree {
     /// The totals of everything below a directory.
     pub fn totals_of(&self, directory: FileId) -> Totals {

@@ -43,7 +43,7 @@ pub(crate) struct SnapshotHead {
 
 impl Snapshot {
     /// Whether the snapshot contains a file.
-    fn holds_file(&self, file: FileId) -> bool {
+    pub(crate) fn holds_file(&self, file: FileId) -> bool {
         let under_root =
             |dir: FileId| dir == self.head.root || self.tree.above(dir).any(|d| d == self.head.root);
         self.tree.file(file).is_some() && self.tree.parents(file).into_iter().any(under_root)
@@ -137,7 +137,7 @@ impl Metadata {
         Ok(MasterReply::Done)
     }
 
-    fn find_snapshot(&self, root: FileId, name: &[u8]) -> Option<u64> {
+    pub(crate) fn find_snapshot(&self, root: FileId, name: &[u8]) -> Option<u64> {
         let found = self.snapshots.iter().find(|(_, s)| s.head.root == root && s.head.name == name);
         found.map(|(number, _)| *number)
     }
@@ -524,7 +524,10 @@ impl Metadata {
                 for part in file.parts().iter().filter(|p| p.handle != ChunkHandle::HOLE) {
                     let handle = self.as_of(*number, part.handle);
                     let chunk = self.chunks.get(&handle);
-                    assert!(chunk.is_some(), "snapshot {number} has lost {handle} of {id}");
+                    let chunk =
+                        chunk.unwrap_or_else(|| panic!("snapshot {number} has lost {handle} of {id}"));
+                    // Otherwise `needed_by` would not find the snapshot.
+                    assert_eq!(chunk.file, id, "{handle} has left a file that snapshot {number} holds");
                 }
             }
             let range = (*number, ChunkHandle(0))..=(*number, ChunkHandle(u64::MAX));

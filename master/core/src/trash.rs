@@ -220,6 +220,12 @@ impl Metadata {
         self.put_trash((0, file), Trashed { path: vec![], deleted_ns: 0 });
     }
 
+    /// Deletes a file that has no name yet, at once.
+    pub(crate) fn delete_unnamed(&mut self, file: FileId, now: i64) {
+        self.unnamed.remove(file);
+        self.delete_trashed(0, file, now);
+    }
+
     /// What can be restored, oldest first, after this entry. That excludes inodes that are marked for
     /// deletion (time 0), and trash from before the trash was last emptied.
     fn visible_trash(
@@ -453,6 +459,7 @@ impl Metadata {
         self.tree.inodes.remove(&file);
         self.tree.policies.remove(&file);
         self.tree.extras.remove(&file);
+        self.tree.tags.set(file, None);
         self.quotas.remove(&file);
         self.forget_home(file);
     }

@@ -3,6 +3,7 @@
 
 use crate::inode::{Body, Extra, FileBody, Inode, NOWHERE};
 use crate::name::Name;
+use crate::objects::Tags;
 use crate::packed::Packed;
 use crate::quota::Totals;
 use crate::{Answer, ROOT};
@@ -23,6 +24,8 @@ pub(crate) struct Tree {
     pub totals: OrdMap<FileId, Totals>,
     /// The attributes that few inodes have.
     pub extras: OrdMap<FileId, Arc<Extra>>,
+    /// Digests of the data of objects. Whatever may change the data of a file drops them.
+    pub tags: Tags,
     /// Inodes that the present entry has changed, and whether they got or lost a name.
     pub changed: Vec<(FileId, bool)>,
 }
@@ -61,6 +64,7 @@ impl Tree {
             policies: OrdMap::new(),
             totals: OrdMap::new(),
             extras: OrdMap::new(),
+            tags: Tags::new(),
             changed: vec![],
         }
     }
@@ -140,7 +144,7 @@ impl Tree {
                 extra.count_name(parent, 1);
             });
         }
-        self.change(child, |inode| inode.ctime_ns = now);
+        self.change(child, |inode| inode.on_change(now));
         self.changed.push((child, true));
     }
 
@@ -149,7 +153,7 @@ impl Tree {
         let child = self.dentries.remove(&(parent, Name::new(name)));
         let child = child.expect("the caller looked the name up");
         self.count_entry(parent, child, -1, now);
-        self.change(child, |inode| inode.ctime_ns = now);
+        self.change(child, |inode| inode.on_change(now));
         self.changed.push((child, true));
         if self.names(child) == 1 {
             self.settle(child, NOWHERE);
@@ -232,7 +236,8 @@ impl Tree {
             };
             *entries = entries.checked_add_signed(by).expect("entries are counted");
             *directories = directories.checked_add_signed(one_more).expect("directories are counted");
-            (inode.mtime_ns, inode.ctime_ns) = (now, now);
+            inode.mtime_ns = now;
+            inode.on_change(now);
         });
     }
 
@@ -259,6 +264,7 @@ impl Tree {
     pub fn put_file(&mut self, id: FileId, inode: Inode) {
         let (before, parent) = (self.weight(id), inode.parent);
         self.inodes.insert(id, inode);
+        self.tags.set(id, None);
         self.changed.push((id, false));
         if parent != NOWHERE {
             self.weigh(parent, before, self.weight(id));
@@ -267,6 +273,7 @@ impl Tree {
 
     /// The contents of a file have changed at `mtime_ns`; `now` becomes the change time.
     pub fn touch(&mut self, id: FileId, mtime_ns: i64, now: i64) {
+        self.tags.set(id, None);
         self.keep_atime(id);
         self.change(id, |inode| (inode.mtime_ns, inode.ctime_ns) = (mtime_ns, now));
     }

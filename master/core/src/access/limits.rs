@@ -89,7 +89,7 @@ fn text(path: &[u8]) -> String {
 
 impl Snapshot {
     /// Whether an inode is the snapshot's directory, or lies below it.
-    fn contains(&self, inode: FileId) -> bool {
+    pub(crate) fn contains(&self, inode: FileId) -> bool {
         let is_below =
             |dir: FileId| dir == self.head.root || self.tree.above(dir).any(|d| d == self.head.root);
         inode == self.head.root || self.tree.parents(inode).into_iter().any(is_below)

@@ -475,7 +475,7 @@ impl CacheLeases {
     /// Whether somebody else is changing such a place, or anybody gets the directory for itself.
     fn is_changing(&self, lease: CacheLease, at: FileId, is_it: impl Fn(&CachedPlace) -> bool) -> bool {
         let concerns = |change: &Change, place: &CachedPlace| match place.kind {
-            PlaceKind::Passed | PlaceKind::Left => false,
+            kind if !kind.is_dropped() => false,
             PlaceKind::Taken => place.directory == at,
             _ => place.directory == at && !change.is_by(lease) && is_it(place),
         };
@@ -514,7 +514,7 @@ impl CacheLeases {
             let mut was_asked = change.places.get(&place).copied().unwrap_or(false);
             if place.kind == PlaceKind::Left {
                 ends = ends.max(self.end_limited(now, place.directory));
-            } else if !was_asked && place.kind != PlaceKind::Passed {
+            } else if !was_asked && place.kind.is_dropped() {
                 let leases = self.leases_with(now, &change, &place);
                 was_asked = leases.is_empty() || !*harmless.get_or_insert_with(&is_harmless);
                 if was_asked && !leases.is_empty() {
@@ -560,7 +560,7 @@ impl CacheLeases {
 
     /// Whether a change of the same name or inode is being written to the log, or has waited for that for long.
     fn collides(&self, now: Time, number: u64, change: &Change) -> bool {
-        let is_passed = |place: &CachedPlace| matches!(place.kind, PlaceKind::Passed | PlaceKind::Left);
+        let is_passed = |place: &CachedPlace| !place.kind.is_dropped();
         let is_whole = |place: &CachedPlace| {
             // A directory that is not empty is not removed.
             !is_passed(place)
@@ -578,11 +578,12 @@ impl CacheLeases {
         change.places.keys().any(|place| {
             let others = self.changing.range((place.directory, 0)..=(place.directory, u64::MAX));
             let others = others.filter_map(|(_, other)| Some((*other, self.changes.get(other)?)));
-            let mut before = others.filter(|(other, its)| {
+            let before = others.filter(|(other, its)| {
                 its.is_proposed
                     || *other < number && its.held_up.is_some_and(|since| now.since(since) > PATIENCE)
             });
-            before.any(|(_, other)| other.places.keys().any(|there| is_same(place, there)))
+            let theirs = before.flat_map(|(_, other)| other.places.keys());
+            theirs.clone().any(|there| is_same(place, there)) || is_emptied_with(place, theirs)
         })
     }
 
@@ -682,7 +683,7 @@ impl CacheLeases {
         places: &[CachedPlace],
     ) -> ChangeSeen {
         let mut seen = ChangeSeen { changed: Some(vec![]), after: vec![] };
-        let is_changed = |place: &&CachedPlace| !matches!(place.kind, PlaceKind::Passed | PlaceKind::Left);
+        let is_changed = |place: &&CachedPlace| place.kind.is_dropped();
         let changed = places.iter().filter(is_changed);
         let named = changed.clone().filter(|place| place.name.is_some());
         let directories: BTreeSet<FileId> = named.clone().map(|place| place.directory).collect();
@@ -704,6 +705,17 @@ impl CacheLeases {
         }
         seen
     }
+}
+
+/// Whether a change and others that come with these places can together take all entries of a directory.
+fn is_emptied_with<'a>(place: &CachedPlace, others: impl Iterator<Item = &'a CachedPlace>) -> bool {
+    let PlaceKind::Shrinks { by, of } = place.kind else { return false };
+    let taken = |other: &CachedPlace| match other.kind {
+        PlaceKind::Shrinks { by, .. } if other.directory == place.directory => by,
+        _ => 0,
+    };
+    let by_others: u64 = others.map(taken).sum();
+    by_others > 0 && by + by_others >= of
 }
 
 fn no_lease(pause: Span) -> CacheReply {

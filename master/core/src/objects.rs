@@ -1,0 +1,162 @@
+//! Objects: files that are put, listed and deleted by their keys. A key is the path below a directory, the
+//! *bucket*. Each change is one entry of the log, and is validated before anything changes.
+//!
+//! | What has the name `a` | Key |
+//! |---|---|
+//! | A file | `a` |
+//! | A directory with `Origin::Key` | `a/` |
+//! | A directory with `Origin::Put` | None. It goes with its last entry |
+//! | Another directory | `a/` while it is empty |
+//! | A symlink or special file | None |
+
+mod concerns;
+mod delete;
+mod list;
+mod parts;
+mod place;
+mod put;
+mod tags;
+
+pub(crate) use concerns::{keys_of_deletions, keys_of_put};
+pub(crate) use tags::Tags;
+
+use crate::access::Limits;
+use crate::inode::{Body, Inode, Origin};
+use crate::tree::refuse;
+use crate::{Answer, Metadata};
+use common::wire::objects::{Condition, OBJECT_RULES, Object, ObjectInfo, StatObject, Version};
+use common::{Code, FileId, Refusal};
+use place::{Intent, Place};
+
+/// The beginning of the names of an object's extended attributes.
+const ATTRIBUTE_PREFIX: &[u8] = b"user.s3.";
+
+impl Metadata {
+    /// All that is needed to read an object.
+    pub(crate) fn stat_object(&self, by: Option<&Limits>, request: &StatObject) -> Answer<Object> {
+        let bucket = self.bucket(by, &request.bucket)?;
+        let id = match (&request.key[..], request.to_write) {
+            ([], false) => self.visible_directory(&bucket)?,
+            ([], true) => {
+                bucket.permits(Intent::Write, &[], b"")?;
+                self.reach(&bucket, &[], b"")?[0]
+            }
+            (key, to_write) => {
+                let place = self.place(&bucket, key, if to_write { Intent::Write } else { Intent::Read })?;
+                self.object_at(&place).map_or_else(|| refuse(Code::NotFound, key), Ok)?
+            }
+        };
+        let (attr, extra) = match self.view(id) {
+            Some((tree, inner)) => (self.attr(id), tree.extras.get(&inner)),
+            None => (self.snapshots_attr(id.snapshot_and_file().1), None),
+        };
+        let all = extra.iter().flat_map(|extra| &extra.xattrs);
+        let attributes = all.filter(|(name, _)| name.starts_with(ATTRIBUTE_PREFIX)).cloned().collect();
+        Ok(Object { info: self.object_info(id), attributes, chunk: self.last_chunk(&attr), attr })
+    }
+
+    /// Refuses changes that masters of earlier builds could not read in a Raft snapshot.
+    fn knows_objects(&self) -> Answer<()> {
+        match self.rules >= OBJECT_RULES {
+            true => Ok(()),
+            false => Err(Refusal::new(Code::UnknownVersion, "not all masters know objects yet")),
+        }
+    }
+
+    /// An inode of the live tree or of a snapshot. For the list of a directory's snapshots, the directory.
+    fn inode(&self, id: FileId) -> Option<&Inode> {
+        match id.snapshot_and_file() {
+            (FileId::SNAPSHOT_MAX, directory) => self.tree.inodes.get(&directory),
+            _ => self.view(id).and_then(|(tree, inner)| tree.inodes.get(&inner)),
+        }
+    }
+
+    /// The number of entries, if this is a directory.
+    fn entries_in(&self, id: FileId) -> Option<u64> {
+        match self.inode(id)?.body {
+            Body::Directory { entries, .. } => Some(entries),
+            _ => None,
+        }
+    }
+
+    fn is_file(&self, id: FileId) -> bool {
+        self.view(id).is_some_and(|(tree, inner)| tree.file(inner).is_some())
+    }
+
+    /// Whether this is a directory that has a key itself.
+    fn is_directory_key(&self, id: FileId) -> bool {
+        let Some((tree, inner)) = self.view(id) else { return false };
+        match tree.inodes[&inner].origin() {
+            Origin::Key => true,
+            Origin::Put => false,
+            Origin::Other => self.entries_in(id) == Some(0),
+        }
+    }
+
+    /// The object that has a key now.
+    fn object_at(&self, place: &Place) -> Option<FileId> {
+        let is_object = |id: &FileId| match place.is_of_directory {
+            true => self.is_directory_key(*id),
+            false => self.is_file(*id),
+        };
+        place.found().filter(is_object)
+    }
+
+    /// What a listing says about a file or directory that exists.
+    fn object_info(&self, id: FileId) -> ObjectInfo {
+        let inode = self.inode(id).expect("the caller found it");
+        let length = match (&inode.body, self.open_in(id.snapshot_and_file().0, inode)) {
+            (Body::File(file), Some((_, chunk))) => {
+                file.length() - file.parts().last().map_or(0, |part| part.length) + chunk.length
+            }
+            (Body::File(file), None) => file.length(),
+            _ => 0,
+        };
+        ObjectInfo {
+            version: Version { file: id, ctime_ns: inode.ctime_ns, length },
+            mtime_ns: inode.mtime_ns,
+            tag: self.view(id).and_then(|(tree, inner)| tree.tags.get(inner)),
+        }
+    }
+
+    /// Refuses a change if the object with its key is not the expected one.
+    fn meets(&self, condition: Condition, object: Option<FileId>, key: &[u8]) -> Answer<()> {
+        match (condition, object) {
+            (Condition::Any, _) | (Condition::Absent, None) => Ok(()),
+            (Condition::Is(_), None) => refuse(Code::NotFound, key),
+            (Condition::Is(version), Some(id)) if self.object_info(id).version == version => Ok(()),
+            (Condition::Is(_) | Condition::Absent, Some(_)) => refuse(Code::ConditionFailed, key),
+        }
+    }
+
+    /// Changes names in a directory. Unlike after changes by others, it can still go with its last entry.
+    fn change_keys(&mut self, directory: FileId, change: impl FnOnce(&mut Metadata)) {
+        let origin = self.tree.inodes[&directory].origin();
+        change(self);
+        if origin == Origin::Put {
+            self.tree.change(directory, |inode| inode.set_origin(origin));
+        }
+    }
+
+    /// Panics if tags or origins contradict the inodes.
+    pub(crate) fn check_objects(&self) {
+        for (id, _) in self.tree.tags.iter() {
+            let inode = self.tree.inodes.get(&id).unwrap_or_else(|| panic!("{id} is gone, and has a tag"));
+            assert!(!inode.open, "{id} has a tag, and can grow without a report");
+        }
+        for (id, inode) in self.tree.inodes.iter() {
+            match (inode.origin(), &inode.body) {
+                (Origin::Other, _) | (_, Body::Directory { .. }) => {}
+                (Origin::Put, Body::File(_)) => {
+                    // `take_parts` relies on this.
+                    assert_eq!(self.tree.names(id), 1, "{id} has other names than a put gave it");
+                    for snapshot in self.snapshots.values() {
+                        let then = snapshot.tree.parents(id);
+                        assert!(then.iter().all(|dir| *dir == inode.parent), "{id} was moved after its put");
+                    }
+                }
+                (origin, _) => panic!("{id} cannot have the origin {origin:?}"),
+            }
+        }
+    }
+}

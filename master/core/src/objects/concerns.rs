@@ -1,0 +1,139 @@
+//! What requests about objects need from mounts: delegated directories back, and names out of their caches.
+//! A sender's own delegations are recalled, too: any directory on the way can go with a key.
+
+use super::list::{Listing, split_prefix};
+use super::parts::names_of_upload;
+use crate::cached_places::Places;
+use crate::inode::Origin;
+use crate::requests::Use;
+use crate::{Asker, CachedPlace, DelegationConflict, Metadata, PlaceKind};
+use common::FileId;
+use common::wire::objects::{
+    BucketRef, DeleteObjects, Deletion, ListObjects, PutObject, Source, StatObject, names_of_key,
+};
+use common::wire::path::{Route, entry_path};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Names below a bucket, and what a request does with the last one: `Enters`, `Creates`, `Removes` or
+/// `RemovesTree`.
+pub(crate) type UsedKey<'a> = (Vec<&'a [u8]>, Use);
+
+/// Nothing if it is no valid key: the request is refused then.
+fn used(key: &[u8], how: Use) -> Option<UsedKey<'_>> {
+    names_of_key(key).ok().map(|(names, _)| (names, how))
+}
+
+pub(crate) fn keys_of_put(put: &PutObject) -> impl Iterator<Item = UsedKey<'_>> {
+    let source = match &put.source {
+        Source::File { .. } | Source::Empty | Source::Present => None,
+        Source::Moved { from } => used(from, Use::Removes),
+        Source::Parts { upload, .. } | Source::CopiedParts { upload, .. } => {
+            Some((names_of_upload(upload), Use::RemovesTree))
+        }
+    };
+    used(&put.key, Use::Creates).into_iter().chain(source)
+}
+
+pub(crate) fn keys_of_deletions(request: &DeleteObjects) -> impl Iterator<Item = UsedKey<'_>> {
+    request.deletions.iter().filter_map(|deletion| match deletion {
+        Deletion::Key { key, .. } => used(key, Use::Removes),
+        Deletion::Unnamed(_) => None,
+        Deletion::Upload(upload) => Some((names_of_upload(upload), Use::RemovesTree)),
+        Deletion::EmptyDirectory(name) => used(name, Use::RemovesTree),
+    })
+}
+
+impl Metadata {
+    /// The first delegation on the way to these keys.
+    pub(crate) fn conflict_of_keys<'a>(
+        &self,
+        bucket: &BucketRef,
+        keys: impl IntoIterator<Item = UsedKey<'a>>,
+    ) -> Option<DelegationConflict> {
+        keys.into_iter().find_map(|(names, how)| {
+            self.conflict_at(Asker::Other, &bucket.path, Use::Looks).or_else(|| {
+                let path = entry_path(self.tree.resolve(&bucket.path).ok()?, &names.join(&b'/'));
+                self.conflict_at(Asker::Other, &path, how)
+            })
+        })
+    }
+
+    pub(crate) fn conflict_of_stat(&self, request: &StatObject) -> Option<DelegationConflict> {
+        match &request.key[..] {
+            [] => self.conflict_at(Asker::Other, &request.bucket.path, Use::Looks),
+            key => self.conflict_of_keys(&request.bucket, used(key, Use::Enters)),
+        }
+    }
+
+    /// A listing ends before a delegated directory. That is recalled when a request begins with it.
+    pub(crate) fn conflict_of_listing(&self, request: &ListObjects) -> Option<DelegationConflict> {
+        let top = (split_prefix(&request.prefix).0, Use::Enters);
+        self.conflict_of_keys(&request.bucket, [top]).or_else(|| {
+            match self.listing(None, request, 1).ok()? {
+                Listing::Page(_) => None,
+                Listing::Delegated(directory) => {
+                    Some(DelegationConflict { holder: self.delegated_to(directory)?, directory, all: false })
+                }
+            }
+        })
+    }
+}
+
+/// The names that a change removes from directories which go with their last entry.
+type Removed<'a> = BTreeMap<FileId, BTreeSet<&'a [u8]>>;
+
+impl Places<'_> {
+    /// The names in these keys, and the directories that may go with them.
+    pub fn keys<'k>(&mut self, bucket: &BucketRef, keys: impl Iterator<Item = UsedKey<'k>>) {
+        let mut keys = keys.peekable();
+        let Some(bucket) = keys.peek().and_then(|_| self.passed(&bucket.path)) else { return };
+        let mut removed = Removed::new();
+        for (names, how) in keys {
+            self.name(&entry_path(bucket, &names.join(&b'/')));
+            if how != Use::Creates {
+                self.pruned(bucket, &names, &mut removed);
+            }
+        }
+        for (directory, names) in removed {
+            let of = self.state.entries_in(directory).expect("it has entries");
+            let kind = PlaceKind::Shrinks { by: names.len() as u64, of };
+            self.list.push(CachedPlace { directory, name: None, inode: None, kind });
+        }
+    }
+
+    /// The names in a path, up to the first that is missing. Returns the inode at its end.
+    fn passed(&mut self, path: &[u8]) -> Option<FileId> {
+        let Route { from, names } = Route::of(path).ok()?;
+        names.into_iter().try_fold(from, |directory, name| {
+            let inode = self.state.tree.child(directory, name);
+            self.list.push(CachedPlace {
+                directory,
+                name: Some(name.to_vec()),
+                inode,
+                kind: PlaceKind::Passed,
+            });
+            inode
+        })
+    }
+
+    /// The directories that lose their last entry if the last of these names goes. Those with a quota or the
+    /// like count, too: they can lose it before the change is applied.
+    fn pruned<'k>(&mut self, bucket: FileId, names: &[&'k [u8]], removed: &mut Removed<'k>) {
+        let state = self.state;
+        let trail = state.trail(bucket, names);
+        if trail.len() <= names.len() {
+            return;
+        }
+        for (depth, directory) in trail[..names.len()].iter().enumerate().rev() {
+            if state.tree.inodes.get(directory).is_none_or(|inode| inode.origin() != Origin::Put) {
+                return;
+            }
+            let gone = removed.entry(*directory).or_default();
+            gone.insert(names[depth]);
+            if depth == 0 || Some(gone.len() as u64) < state.entries_in(*directory) {
+                return;
+            }
+            self.name(&entry_path(trail[depth - 1], names[depth - 1]));
+        }
+    }
+}

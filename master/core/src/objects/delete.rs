@@ -1,0 +1,141 @@
+//! Deletes objects, uploads and buckets, and the directories that were only there for them.
+
+use super::place::{Bucket, Intent, Place, is_uploads};
+use crate::access::Limits;
+use crate::inode::Origin;
+use crate::tree::refuse;
+use crate::{Answer, Metadata};
+use common::wire::objects::{Condition, DeleteObjects, Deletion, UPLOADS};
+use common::wire::path::entry_path;
+use common::{Code, FileId};
+
+impl Metadata {
+    /// Carries out `DeleteObjects`, and returns why each deletion was refused. `by` is the client if it is
+    /// limited to a directory.
+    pub(crate) fn delete_objects(
+        &mut self,
+        by: Option<&Limits>,
+        request: &DeleteObjects,
+        now: i64,
+    ) -> Answer<Vec<Option<Code>>> {
+        self.knows_objects()?;
+        if request.deletions.is_empty() {
+            return Ok(vec![]);
+        }
+        let bucket = self.bucket(by, &request.bucket)?;
+        let needs_bucket = request.deletions.iter().any(|deletion| !matches!(deletion, Deletion::Unnamed(_)));
+        // `NoRight` is left to each deletion. Otherwise its form would tell whether the bucket exists.
+        if let Err(refusal) = self.reach(&bucket, &[], b"")
+            && refusal.code == Code::NoBucket
+            && needs_bucket
+        {
+            return Err(refusal);
+        }
+        let mut delete = |deletion: &Deletion| match deletion {
+            Deletion::Key { key, condition } => self.delete_key(&bucket, key, *condition, request.trash, now),
+            Deletion::Unnamed(file) => {
+                if self.is_own_upload(by, *file) {
+                    self.delete_unnamed(*file, now);
+                }
+                Ok(())
+            }
+            Deletion::Upload(upload) => self.delete_upload(&bucket, upload, now),
+            Deletion::EmptyDirectory(name) => self.delete_empty_directory(&bucket, name, now),
+        };
+        Ok(request.deletions.iter().map(|deletion| delete(deletion).err().map(|why| why.code)).collect())
+    }
+
+    fn delete_key(
+        &mut self,
+        bucket: &Bucket,
+        key: &[u8],
+        condition: Condition,
+        trash: bool,
+        now: i64,
+    ) -> Answer<()> {
+        let place = self.place(bucket, key, Intent::Write)?;
+        let object = self.object_at(&place);
+        self.meets(condition, object, key)?;
+        match object {
+            None => {}
+            Some(directory) if place.is_of_directory => {
+                self.describe(directory, vec![], None);
+                self.tree.change(directory, |inode| {
+                    inode.set_origin(Origin::Put);
+                    inode.ctime_ns = now;
+                });
+                self.prune(&place, place.names.len(), now);
+            }
+            Some(_) => {
+                self.remove_key(bucket, &place, trash, now);
+                self.prune(&place, place.names.len() - 1, now);
+            }
+        }
+        Ok(())
+    }
+
+    fn delete_upload(&mut self, bucket: &Bucket, upload: &[u8], now: i64) -> Answer<()> {
+        // Only the gateway knows the key of the upload, and checks that an S3 key may write it.
+        bucket.permits(Intent::Write, &[], upload)?;
+        self.visible_directory(bucket)?;
+        let upload = self.upload(bucket, upload)?;
+        self.remove_upload(&upload, now);
+        Ok(())
+    }
+
+    fn delete_empty_directory(&mut self, bucket: &Bucket, name: &[u8], now: i64) -> Answer<()> {
+        let place = self.place(bucket, name, Intent::Write)?;
+        // The name belongs to the directory above, so nobody removes the directory to which it is limited.
+        self.reach(bucket, &place.names[..place.names.len() - 1], name)?;
+        let Some(directory) = place.found().filter(|id| self.tree.is_directory(*id)) else {
+            return refuse(Code::NotFound, name);
+        };
+        let uploads = self.tree.child(directory, UPLOADS.as_bytes());
+        let ignored = uploads.filter(|uploads| self.entries_in(*uploads) == Some(0));
+        if self.entries_in(directory) != Some(ignored.is_some().into()) {
+            return refuse(Code::NotEmpty, name);
+        }
+        self.refuse_with_snapshots(directory, name)?;
+        self.remove_name(place.entry(), now);
+        self.prune(&place, place.names.len() - 1, now);
+        Ok(())
+    }
+
+    /// Removes the name to which a key leads, which is not that of a directory.
+    pub(super) fn remove_key(&mut self, bucket: &Bucket, place: &Place, trash: bool, now: i64) {
+        let is_part = bucket.is_in_uploads || place.names.iter().any(|name| is_uploads(name));
+        if !trash || is_part {
+            return self.remove_name(place.entry(), now);
+        }
+        // The path begins at the bucket, since the directories below it may go with this key.
+        let (path, (parent, name)) = (entry_path(place.trail[0], place.key), place.entry());
+        self.change_keys(parent, |state| state.delete_entry(parent, name, &path, now));
+    }
+
+    /// Removes a name without the trash. A file stays for those who read it.
+    pub(super) fn remove_name(&mut self, (parent, name): (FileId, &[u8]), now: i64) {
+        self.change_keys(parent, |state| state.replace_entry(parent, name, now));
+    }
+
+    /// Removes the directory at this depth of a trail if it was only there for keys and has none left, and
+    /// so those above it, up to the bucket. Only the highest loses its name, however many they are.
+    pub(super) fn prune(&mut self, place: &Place, depth: usize, now: i64) {
+        let goes = |at: &usize| {
+            let directory = place.trail[*at];
+            self.tree.inodes[&directory].origin() == Origin::Put
+                && self.entries_in(directory) == Some((*at < depth).into())
+                && !self.is_configured(directory)
+        };
+        if let Some(highest) = (1..=depth).rev().take_while(goes).last() {
+            self.remove_name((place.trail[highest - 1], place.names[highest - 1]), now);
+        }
+    }
+
+    /// Whether something would be lost with a directory. A client or S3 key would be locked out for ever.
+    fn is_configured(&self, directory: FileId) -> bool {
+        self.tree.policies.get(&directory).is_some_and(|policy| *policy != Default::default())
+            || self.quotas.contains_key(&directory)
+            || self.access.roots.contains_key(&directory)
+            || self.snapshots.values().any(|snapshot| snapshot.head.root == directory)
+    }
+}

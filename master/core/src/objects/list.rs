@@ -1,0 +1,209 @@
+//! Lists keys in the order of their bytes, across directories, with a bounded amount of work for each page.
+//!
+//! That is not the order of names: the directory `a` sorts as `a/`, after `a-b` and `a.b`.
+
+use super::place::is_uploads;
+use crate::access::Limits;
+use crate::inode::Body;
+use crate::name::Name;
+use crate::{Answer, Metadata};
+use common::limits::NAME_BYTES_MAX;
+use common::wire::objects::{KEY_BYTES_MAX, ListObjects, Listed, OBJECT_PAGE_MAX, ObjectPage, is_key_name};
+use common::{Code, FileId, Refusal};
+use std::iter::Peekable;
+use std::ops::Bound;
+
+/// How many entries one request visits, about. Few of them may be keys, and changes wait meanwhile.
+const VISITS_MAX: usize = 4096;
+
+/// A name, and its inode.
+type Entry<'a> = (&'a [u8], FileId);
+
+/// The entries of a directory that a listing has yet to visit.
+struct Cursor<'a> {
+    /// The length of the directory's key, in bytes.
+    key_len: usize,
+    /// In the order of their names.
+    entries: Peekable<Box<dyn Iterator<Item = Entry<'a>> + 'a>>,
+    /// Directories that wait for names which sort before their keys. The next one is the last.
+    held: Vec<Entry<'a>>,
+}
+
+/// What an entry is to a listing.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    File,
+    Directory,
+    Hidden,
+}
+
+/// How far a request has come.
+pub(super) enum Listing {
+    Page(ObjectPage),
+    /// Nowhere: this directory comes first, and is delegated.
+    Delegated(FileId),
+}
+
+/// The names of the directory that contains all keys with a prefix, and the beginning of their next names.
+pub(super) fn split_prefix(prefix: &[u8]) -> (Vec<&[u8]>, &[u8]) {
+    let mut names: Vec<&[u8]> = prefix.split(|byte| *byte == b'/').collect();
+    let stem = names.pop().expect("a split has a last piece");
+    (names, stem)
+}
+
+impl Metadata {
+    /// Answers `ListObjects`. `by` is the client if it is limited to a directory.
+    pub(crate) fn list_objects(&self, by: Option<&Limits>, request: &ListObjects) -> Answer<ObjectPage> {
+        match self.listing(by, request, request.limit.clamp(1, OBJECT_PAGE_MAX) as usize)? {
+            Listing::Page(page) => Ok(page),
+            Listing::Delegated(directory) => Err(Refusal::new(Code::Delegated, directory)),
+        }
+    }
+
+    pub(super) fn listing(
+        &self,
+        by: Option<&Limits>,
+        request: &ListObjects,
+        limit: usize,
+    ) -> Answer<Listing> {
+        let ListObjects { prefix, after, .. } = request;
+        let bucket = self.bucket(by, &request.bucket)?;
+        let (names, stem) = split_prefix(prefix);
+        let trail = self.reach(&bucket, &names, prefix)?;
+        let has_keys = prefix.len() <= KEY_BYTES_MAX
+            && names.iter().all(|name| is_key_name(name))
+            && !bucket.hides(&names)
+            && (after < prefix || after.starts_with(prefix));
+        let top = trail.get(names.len()).copied().filter(|top| has_keys && self.entries_in(*top).is_some());
+        let Some(top) = top else { return Ok(Listing::Page(ObjectPage::default())) };
+        let mut items = vec![];
+        if stem.is_empty() && prefix > after && self.is_directory_key(top) {
+            items.push(self.listed(prefix, top, false));
+        }
+        let key_len = prefix.len() - stem.len();
+        let rest = after.starts_with(prefix).then(|| &after[key_len..]);
+        Ok(self.fill_page(request, self.cursor(top, key_len, stem, rest), items, limit))
+    }
+
+    /// Visits entries until the page is full, and one more item is known to follow.
+    fn fill_page<'a>(
+        &'a self,
+        request: &'a ListObjects,
+        top: Cursor<'a>,
+        mut items: Vec<Listed>,
+        limit: usize,
+    ) -> Listing {
+        let ListObjects { prefix, after, delimited, .. } = request;
+        // All keys up to `done` are listed. Until that is beyond `after`, the request has made no progress.
+        let mut done = if items.is_empty() { after.clone() } else { prefix.clone() };
+        let mut key = prefix[..top.key_len].to_vec();
+        let (mut cursors, mut visits) = (vec![top], 0);
+        while let Some(cursor) = cursors.last_mut() {
+            let Some(((name, id), kind)) = self.next_entry(cursor, &mut visits) else {
+                cursors.pop();
+                continue;
+            };
+            key.truncate(cursor.key_len);
+            key.extend_from_slice(name);
+            key.extend((kind == Kind::Directory).then_some(b'/'));
+            let enters = kind == Kind::Directory && !delimited;
+            let is_delegated = enters && self.delegated_to(id).is_some();
+            let is_new = key > *after;
+            let is_item = is_new && kind != Kind::Hidden && (!enters || self.is_directory_key(id));
+            if done > *after && (is_delegated || visits > VISITS_MAX || is_item && items.len() == limit) {
+                return Listing::Page(ObjectPage { items, next: Some(done) });
+            }
+            if is_delegated {
+                return Listing::Delegated(id);
+            }
+            if is_item {
+                items.push(self.listed(&key, id, kind == Kind::Directory && *delimited));
+            }
+            if is_new {
+                done.clone_from(&key);
+            }
+            if enters {
+                cursors.push(self.cursor(id, key.len(), b"", after.strip_prefix(&key[..])));
+            }
+        }
+        Listing::Page(ObjectPage { items, next: None })
+    }
+
+    fn listed(&self, key: &[u8], id: FileId, is_prefix: bool) -> Listed {
+        let key = String::from_utf8(key.to_vec()).expect("names of keys are UTF-8");
+        Listed { key, is_prefix, info: self.object_info(id) }
+    }
+
+    /// The entries of a directory whose names begin with `stem`. With `after`, which begins with `stem`, too,
+    /// only those that can have greater keys; it is relative to the directory.
+    fn cursor<'a>(
+        &'a self,
+        directory: FileId,
+        key_len: usize,
+        stem: &'a [u8],
+        after: Option<&'a [u8]>,
+    ) -> Cursor<'a> {
+        let entries = self.entries_from(directory, after.map_or(Bound::Included(stem), Bound::Excluded));
+        let entries: Box<dyn Iterator<Item = Entry<'a>>> =
+            Box::new(entries.take_while(move |(name, _)| name.starts_with(stem)));
+        // Directories with names that `after` begins with can still be due: `a/` comes after `a-b`.
+        let after = after.unwrap_or_default();
+        let longest = after.iter().take(NAME_BYTES_MAX).take_while(|byte| **byte != b'/').count();
+        let lengths = (stem.len().max(1)..=longest).filter(|len| after.get(*len).is_none_or(|b| *b <= b'/'));
+        let due = lengths.filter_map(|len| Some((&after[..len], self.step(directory, &after[..len])?)));
+        // `step` also leads to the list of snapshots, which is no entry.
+        let due = due.filter(|(_, id)| id.snapshot_and_file().0 != FileId::SNAPSHOT_MAX);
+        let held = due.filter(|entry| self.kind_of(*entry, key_len) == Kind::Directory).collect();
+        Cursor { key_len, entries: entries.peekable(), held }
+    }
+
+    /// The next entry in the order of keys.
+    fn next_entry<'a>(&self, cursor: &mut Cursor<'a>, visits: &mut usize) -> Option<(Entry<'a>, Kind)> {
+        loop {
+            let held = cursor.held.last();
+            let is_first = |(name, _): &Entry| {
+                held.is_none_or(|(directory, _)| name.iter().lt(directory.iter().chain(b"/")))
+            };
+            let Some(entry) = cursor.entries.next_if(is_first) else {
+                return cursor.held.pop().map(|entry| (entry, Kind::Directory));
+            };
+            *visits += 1;
+            match self.kind_of(entry, cursor.key_len) {
+                Kind::Directory => cursor.held.push(entry),
+                kind => return Some((entry, kind)),
+            }
+        }
+    }
+
+    /// `key_len` is the length of the key of the entry's directory.
+    fn kind_of(&self, (name, id): Entry, key_len: usize) -> Kind {
+        let len = key_len + name.len();
+        let inode = self.inode(id).filter(|_| is_key_name(name) && !is_uploads(name));
+        match inode.map(|inode| &inode.body) {
+            Some(Body::File(_)) if len <= KEY_BYTES_MAX => Kind::File,
+            Some(Body::Directory { .. }) if len < KEY_BYTES_MAX => Kind::Directory,
+            _ => Kind::Hidden,
+        }
+    }
+
+    /// The entries of a directory, or of a list of snapshots, in the order of their names.
+    fn entries_from<'a>(
+        &'a self,
+        directory: FileId,
+        from: Bound<&'a [u8]>,
+    ) -> Box<dyn Iterator<Item = Entry<'a>> + 'a> {
+        let (number, inner) = directory.snapshot_and_file();
+        let Some((tree, _)) = self.view(directory) else {
+            let own = self.snapshots.iter().filter(|(_, snapshot)| snapshot.head.root == inner);
+            let own = own.map(|(number, snapshot)| (&snapshot.head.name[..], inner.in_snapshot(*number)));
+            let is_due =
+                |(name, _): &Entry<'a>| std::ops::RangeBounds::contains(&(from, Bound::Unbounded), name);
+            let mut list: Vec<Entry> = own.filter(is_due).collect();
+            list.sort();
+            return Box::new(list.into_iter());
+        };
+        let entries = tree.dentries.range((from.map(|name| (inner, Name::new(name))), Bound::Unbounded));
+        let entries = entries.take_while(move |((parent, _), _)| *parent == inner);
+        Box::new(entries.map(move |((_, name), id)| (name.bytes(), id.in_snapshot(number))))
+    }
+}

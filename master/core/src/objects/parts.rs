@@ -1,0 +1,116 @@
+//! Uploads in parts: the chunks of the files in an upload's directory become one file, and no data is copied.
+//!
+//! The snapshots that need a chunk are found through `Chunk::file`. A chunk that left a file which a snapshot
+//! holds would be deleted or overwritten while the snapshot needs it. So such parts are refused, and the
+//! client copies them.
+
+use super::place::{Bucket, Place};
+use crate::inode::{Body, Origin};
+use crate::name::Name;
+use crate::tree::refuse;
+use crate::{Answer, Chunk, Metadata};
+use common::wire::objects::{LEFT_OUT_MAX, UPLOADS, Version, is_key_name};
+use common::{ChunkHandle, Code, FileId, Mutant, Refusal};
+use std::collections::BTreeSet;
+
+/// The parts and chunks that one entry moves at most, so that it takes less time than lies between two
+/// heartbeats of the leader. The largest upload of S3 has 10,000 parts, and 5 TiB in up to 92,000 chunks.
+const PARTS_MAX: u64 = 10_000;
+const CHUNKS_MAX: usize = 100_000;
+
+/// Files whose chunks can become one file.
+pub(super) struct Parts {
+    files: Vec<FileId>,
+    /// Their length together, in bytes.
+    pub length: u64,
+    /// The policy of all that have data.
+    pub policy: Option<u32>,
+}
+
+/// The names that lead from a bucket to the directory of an upload.
+pub(super) fn names_of_upload(upload: &[u8]) -> Vec<&[u8]> {
+    vec![UPLOADS.as_bytes(), upload]
+}
+
+impl Metadata {
+    /// The directory of an upload, if it can be removed. It can lie outside the directory of an S3 key.
+    pub(super) fn upload<'a>(&self, bucket: &Bucket, upload: &'a [u8]) -> Answer<Place<'a>> {
+        let names = names_of_upload(upload);
+        let trail = self.trail(self.reach(&bucket.for_caller(), &[], b"")?[0], &names);
+        let place = Place { key: upload, names, is_of_directory: true, trail };
+        let is_upload = |id: &FileId| id.snapshot_and_file().0 == 0 && self.tree.is_directory(*id);
+        match place.found().filter(is_upload) {
+            Some(directory) => self.refuse_with_snapshots(directory, upload).map(|()| place),
+            None => refuse(Code::NoUpload, upload),
+        }
+    }
+
+    /// Removes the directory of an upload. What is in it is deleted later, in bounded steps.
+    pub(super) fn remove_upload(&mut self, upload: &Place, now: i64) {
+        self.remove_name(upload.entry(), now);
+        self.prune(upload, upload.names.len() - 1, now);
+    }
+
+    /// The files of an upload that are not left out, if the client has seen them as they are now, and their
+    /// chunks can leave them.
+    pub(super) fn movable_parts(&self, upload: &Place, digest: u128, left_out: &[FileId]) -> Answer<Parts> {
+        let directory = upload.found().expect("`upload` found it");
+        let shared = |why: &str| Err(Refusal::new(Code::PartsShared, why));
+        if self.entries_in(directory) > Some(PARTS_MAX + LEFT_OUT_MAX as u64) {
+            return shared("too many parts");
+        }
+        let left_out: BTreeSet<&FileId> = left_out.iter().collect();
+        let entries = self.tree.dentries.range((directory, Name::new(&[]))..);
+        let entries = entries.take_while(|((parent, _), _)| *parent == directory);
+        let used = entries.filter(|((_, name), id)| is_key_name(name.bytes()) && !left_out.contains(id));
+        let files: Vec<FileId> = used.map(|(_, id)| *id).filter(|id| self.is_file(*id)).collect();
+        if Version::digest(files.iter().map(|id| self.object_info(*id).version)) != digest {
+            return refuse(Code::PartsChanged, upload.key);
+        }
+        // A part with `Origin::Put` has been in this directory alone, from its put until now. So if any
+        // snapshot holds it, the latest one of the directory does, and one search is enough for all parts.
+        let snapshot = self.snapshots.values().rev().find(|snapshot| snapshot.contains(directory));
+        let (mut length, mut chunks, mut policy) = (0u64, 0, None);
+        for id in &files {
+            let inode = &self.tree.inodes[id];
+            let Body::File(file) = &inode.body else { unreachable!("only files are used") };
+            if inode.origin() != Origin::Put || inode.open || self.is_overwriting(*id) {
+                return shared("a part was changed through a mount");
+            }
+            chunks += file.parts().len();
+            length = length.saturating_add(file.length());
+            if chunks > CHUNKS_MAX || length > i64::MAX as u64 {
+                return shared("too many chunks");
+            }
+            let is_needed = snapshot.is_some_and(|snapshot| snapshot.holds_file(*id))
+                || file.parts().iter().any(|part| self.forking.contains_key(&part.handle));
+            if is_needed && !Mutant::NeededPartsMoved.on() {
+                return shared("a snapshot holds a part");
+            }
+            if file.parts().iter().any(|part| part.length == 0) {
+                return shared("a part has an empty chunk");
+            }
+            if file.length() > 0 && *policy.get_or_insert(inode.policy) != inode.policy {
+                return shared("the parts have different policies");
+            }
+        }
+        Ok(Parts { files, length, policy })
+    }
+
+    /// Moves the chunks of the parts to an empty file.
+    pub(super) fn take_parts(&mut self, parts: &Parts, to: FileId) {
+        let mut whole = self.tree.inodes[&to].clone();
+        for id in &parts.files {
+            let mut inode = self.tree.inodes[id].clone();
+            for part in inode.file_mut().parts() {
+                whole.file_mut().push(part.handle, part.length);
+                if part.handle != ChunkHandle::HOLE {
+                    self.put_chunk(part.handle, Chunk { file: to, ..self.chunks[&part.handle].clone() });
+                }
+            }
+            inode.file_mut().keep(0, None);
+            self.tree.put_file(*id, inode);
+        }
+        self.tree.put_file(to, whole);
+    }
+}

@@ -1,0 +1,189 @@
+//! Where a key leads, and who may go there. The caller and the S3 key of a request can each be limited to a
+//! directory. The path of the bucket and the key must together lead through both, or begin within them.
+//! That is decided by inodes, so it holds after any rename. All other paths get the same refusal, whether
+//! something is there or not.
+
+use crate::access::Limits;
+use crate::tree::{refuse, route};
+use crate::{Answer, Metadata, ROOT};
+use common::wire::client_master::SNAPSHOT_DIR;
+use common::wire::objects::{BucketRef, UPLOADS, names_of_key};
+use common::wire::path::Route;
+use common::{Code, FileId, Refusal};
+
+/// What a request does with a key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Intent {
+    Read,
+    Write,
+}
+
+/// The bucket of a request, and what the request may do there.
+#[derive(Clone)]
+pub(super) struct Bucket<'a> {
+    path: &'a [u8],
+    /// `None` if it is missing.
+    directory: Option<FileId>,
+    caller: Option<Root>,
+    s3_key: Option<Root>,
+    has_s3_key: bool,
+    may_write: bool,
+    is_in_snapshot: bool,
+    /// Whether its path leads through `UPLOADS`.
+    pub is_in_uploads: bool,
+}
+
+/// A directory to which a request is limited.
+#[derive(Clone, Copy)]
+struct Root {
+    directory: FileId,
+    /// Whether the bucket lies within it. Otherwise keys must lead through it.
+    has_bucket: bool,
+}
+
+/// Where a key leads.
+pub(super) struct Place<'a> {
+    pub key: &'a [u8],
+    /// At least one.
+    pub names: Vec<&'a [u8]>,
+    /// Whether the key ends with `/`.
+    pub is_of_directory: bool,
+    /// The bucket, and the inodes of the names as far as they exist. All but the last are directories.
+    pub trail: Vec<FileId>,
+}
+
+impl Place<'_> {
+    /// The inode that has the last name.
+    pub fn found(&self) -> Option<FileId> {
+        self.trail.get(self.names.len()).copied()
+    }
+
+    /// The directory and name of the inode that was found.
+    pub fn entry(&self) -> (FileId, &[u8]) {
+        let last = self.names.len() - 1;
+        (self.trail[last], self.names[last])
+    }
+
+    /// The key of an inode of the trail, without a `/` at its end.
+    pub fn key_at(&self, depth: usize) -> String {
+        String::from_utf8_lossy(&self.names[..depth].join(&b'/')).into_owned()
+    }
+}
+
+pub(super) fn is_uploads(name: &[u8]) -> bool {
+    name == UPLOADS.as_bytes()
+}
+
+impl Bucket<'_> {
+    /// Refuses what the request may not do with these names, wherever they lead. `key` is for the refusal.
+    pub fn permits(&self, intent: Intent, names: &[&[u8]], key: &[u8]) -> Answer<()> {
+        if self.hides(names) {
+            return Err(Refusal::new(Code::BadName, format!("the part {UPLOADS:?} of the key is reserved")));
+        }
+        match intent {
+            Intent::Write if !self.may_write => Err(Refusal::new(Code::NoRight, "this S3 key may only read")),
+            Intent::Write if self.is_in_snapshot || names.contains(&SNAPSHOT_DIR) => {
+                refuse(Code::ReadOnly, key)
+            }
+            Intent::Write | Intent::Read => Ok(()),
+        }
+    }
+
+    /// Whether these names lead to uploads, which only gateways themselves may use.
+    pub fn hides(&self, names: &[&[u8]]) -> bool {
+        self.has_s3_key && names.iter().any(|name| is_uploads(name))
+    }
+
+    /// The same bucket by the rights of the caller alone.
+    pub fn for_caller(&self) -> Self {
+        Bucket { s3_key: None, has_s3_key: false, ..self.clone() }
+    }
+
+    /// Whether the request may see the last directory of a trail that begins at the bucket.
+    pub fn shows(&self, trail: &[FileId]) -> bool {
+        let mut roots = self.caller.iter().chain(&self.s3_key);
+        roots.all(|root| root.has_bucket || trail.contains(&root.directory))
+    }
+}
+
+impl Metadata {
+    /// Looks up the bucket of a request. That it is missing shows only when it is used.
+    pub(super) fn bucket<'a>(&self, by: Option<&Limits>, bucket: &'a BucketRef) -> Answer<Bucket<'a>> {
+        let Route { from, names } = route(&bucket.path)?;
+        let rights = bucket.s3_key.map(|key| self.limits_of_s3_key(key)).transpose()?;
+        // As in other requests, inodes outside the caller's directory lead nowhere.
+        let may_begin = from == ROOT || by.is_none_or(|by| self.is_within(by.root, from));
+        let trail = if may_begin { self.trail(from, &names) } else { vec![] };
+        let root = |directory| Root {
+            directory,
+            has_bucket: self.is_within(directory, from) || trail.contains(&directory),
+        };
+        let is_there = |id: &FileId| match id.snapshot_and_file() {
+            _ if self.entries_in(*id).is_none() => false,
+            (0 | FileId::SNAPSHOT_MAX, directory) => self.tree.is_live(directory),
+            _ => true,
+        };
+        Ok(Bucket {
+            path: &bucket.path,
+            directory: trail.get(names.len()).copied().filter(is_there),
+            caller: by.map(|by| root(by.root)),
+            s3_key: rights.map(|rights| rights.root).filter(|directory| *directory != ROOT).map(root),
+            has_s3_key: rights.is_some(),
+            may_write: rights.is_none_or(|rights| rights.write),
+            is_in_snapshot: from.snapshot_and_file().0 > 0 || names.contains(&SNAPSHOT_DIR),
+            is_in_uploads: names.iter().any(|name| is_uploads(name)),
+        })
+    }
+
+    /// The directory of a bucket. An S3 key also sees it if its own directory is below it.
+    pub(super) fn visible_directory(&self, bucket: &Bucket) -> Answer<FileId> {
+        let both = bucket.directory.zip(bucket.s3_key);
+        let is_above = both.is_some_and(|(at, root)| self.tree.above(root.directory).any(|dir| dir == at));
+        let trail = match is_above {
+            true => self.reach(&bucket.for_caller(), &[], b"")?,
+            false => self.reach(bucket, &[], b"")?,
+        };
+        Ok(trail[0])
+    }
+
+    /// Looks up a key, if the request may use it.
+    pub(super) fn place<'k>(&self, bucket: &Bucket, key: &'k [u8], intent: Intent) -> Answer<Place<'k>> {
+        let (names, is_of_directory) = names_of_key(key)?;
+        bucket.permits(intent, &names, key)?;
+        let trail = self.reach(bucket, &names, key)?;
+        Ok(Place { key, names, is_of_directory, trail })
+    }
+
+    /// The trail from a bucket along these names, if the request may go there. `key` is for the refusal.
+    pub(super) fn reach(&self, bucket: &Bucket, names: &[&[u8]], key: &[u8]) -> Answer<Vec<FileId>> {
+        let trail = bucket.directory.map_or(vec![], |directory| self.trail(directory, names));
+        if !bucket.shows(&trail) {
+            let what = match key {
+                [] => "the bucket".into(),
+                key => format!("{:?}", String::from_utf8_lossy(key)),
+            };
+            let whose = if bucket.has_s3_key { "S3 key" } else { "client" };
+            let about = format!("this {whose} is limited to a directory, and {what} lies outside");
+            return Err(Refusal::new(Code::NoRight, about));
+        }
+        if trail.is_empty() { refuse(Code::NoBucket, bucket.path) } else { Ok(trail) }
+    }
+
+    /// `from` and the inodes to which these names lead, as far as they exist.
+    pub(super) fn trail(&self, from: FileId, names: &[&[u8]]) -> Vec<FileId> {
+        let mut names = names.iter();
+        let first = self.inode(from).map(|_| from);
+        std::iter::successors(first, |at| self.step(*at, names.next()?)).collect()
+    }
+
+    /// The inode with this name in a directory, in the live tree or in a snapshot.
+    pub(super) fn step(&self, directory: FileId, name: &[u8]) -> Option<FileId> {
+        match directory.snapshot_and_file() {
+            (0, _) if name == SNAPSHOT_DIR => {
+                self.entries_in(directory).map(|_| directory.in_snapshot(FileId::SNAPSHOT_MAX))
+            }
+            (FileId::SNAPSHOT_MAX, root) => Some(root.in_snapshot(self.find_snapshot(root, name)?)),
+            (number, inner) => Some(self.view(directory)?.0.child(inner, name)?.in_snapshot(number)),
+        }
+    }
+}

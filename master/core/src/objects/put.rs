@@ -1,0 +1,321 @@
+//! Gives a key its object, and creates the directories that it needs.
+
+use super::ATTRIBUTE_PREFIX;
+use super::parts::Parts;
+use super::place::{Bucket, Intent, Place, is_uploads};
+use crate::access::Limits;
+use crate::inode::{Inode, Origin};
+use crate::quota::Totals;
+use crate::tree::refuse;
+use crate::{Answer, Metadata};
+use common::limits::{NAME_BYTES_MAX, XATTR_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
+use common::wire::client_master::Owner;
+use common::wire::objects::{Attributes, Condition, ContentTag, ObjectInfo, PutObject, Source};
+use common::{Code, FileId, Refusal};
+use std::collections::BTreeMap;
+
+const FILE_MODE: u16 = 0o644;
+const DIRECTORY_MODE: u16 = 0o755;
+/// Parts are no objects yet, so users of mounts shall not read them.
+const UPLOAD_MODE: u16 = 0o700;
+
+/// The data of a new object, validated.
+enum Data<'a> {
+    Empty,
+    /// A file without a name, and its length.
+    File(FileId, u64),
+    /// The file with another key.
+    Moved(FileId, Place<'a>),
+    Parts(Parts),
+}
+
+/// What the quotas count after a put.
+struct Growth {
+    /// What has the key now.
+    replaced: Totals,
+    /// The object and its new directories.
+    added: Totals,
+    /// What a directory loses because the data comes from there.
+    source: Option<(FileId, Totals)>,
+}
+
+impl Metadata {
+    /// Carries out `PutObject`. `by` is the client if it is limited to a directory.
+    pub(crate) fn put_object(
+        &mut self,
+        by: Option<&Limits>,
+        put: &PutObject,
+        now: i64,
+    ) -> Answer<ObjectInfo> {
+        self.knows_objects()?;
+        let bucket = self.bucket(by, &put.bucket)?;
+        let place = self.place(&bucket, &put.key, Intent::Write)?;
+        let id = match &put.source {
+            Source::Present => self.put_attributes(&place, put, now)?,
+            Source::Empty if place.is_of_directory => self.put_directory(&bucket, &place, put, now)?,
+            _ if place.is_of_directory => {
+                return Err(Refusal::new(Code::BadArgument, "a key that ends with `/` cannot have data"));
+            }
+            _ => self.put_data(by, &bucket, &place, put, now)?,
+        };
+        Ok(self.object_info(id))
+    }
+
+    fn put_attributes(&mut self, place: &Place, put: &PutObject, now: i64) -> Answer<FileId> {
+        let id = self.object_at(place).map_or_else(|| refuse(Code::NotFound, place.key), Ok)?;
+        self.meets(put.condition, Some(id), place.key)?;
+        let attributes = self.attributes_after(Some(id), &put.attributes)?;
+        self.describe_anew(id, attributes, self.tree.tags.get(id), now);
+        Ok(id)
+    }
+
+    fn put_directory(&mut self, bucket: &Bucket, place: &Place, put: &PutObject, now: i64) -> Answer<FileId> {
+        let there = place.found().filter(|id| self.tree.is_directory(*id));
+        // Whoever creates a bucket must learn that its directory exists, even if that is no key.
+        let object = if put.condition == Condition::Absent { there } else { self.object_at(place) };
+        self.meets(put.condition, object, place.key)?;
+        let attributes = self.attributes_after(there, &put.attributes)?;
+        if let Some(id) = there {
+            self.describe_anew(id, attributes, put.tag, now);
+            return Ok(id);
+        }
+        let missing = self.missing_directories(place, place.names.len())?;
+        let growth = Growth { replaced: Totals::NOTHING, added: Totals::of_entries(missing), source: None };
+        self.has_room(bucket, place, &growth)?;
+        let id = self.make_directories(bucket, place, place.names.len(), now);
+        self.tree.change(id, |inode| inode.set_origin(Origin::Key));
+        self.describe(id, attributes, put.tag);
+        Ok(id)
+    }
+
+    fn put_data(
+        &mut self,
+        by: Option<&Limits>,
+        bucket: &Bucket,
+        place: &Place,
+        put: &PutObject,
+        now: i64,
+    ) -> Answer<FileId> {
+        // A repeated complete must hear that its upload is gone, not that its own object is in the way.
+        let upload = match &put.source {
+            Source::Parts { upload, .. } | Source::CopiedParts { upload, .. } => {
+                Some(self.upload(bucket, upload)?)
+            }
+            _ => None,
+        };
+        let data = self.data_of(by, bucket, &put.source, upload.as_ref())?;
+        self.meets(put.condition, self.object_at(place), place.key)?;
+        let depth = place.names.len() - 1;
+        let missing = self.missing_directories(place, depth)?;
+        let old = place.found();
+        if old.is_some_and(|old| self.tree.is_directory(old)) {
+            return refuse(Code::IsADirectory, &[place.key, b"/"].concat());
+        }
+        let attributes = self.attributes_after(None, &put.attributes)?;
+        if let Data::Moved(file, from) = &data
+            && from.key == place.key
+        {
+            return Ok(*file);
+        }
+        self.has_room(bucket, place, &self.growth(&data, old, missing, upload.as_ref()))?;
+
+        // Nothing is refused from here on.
+        if old.is_some() {
+            self.remove_key(bucket, place, put.trash, now);
+        }
+        let (parent, name) = (self.make_directories(bucket, place, depth, now), place.names[depth]);
+        let (file, parts) = match data {
+            Data::Moved(file, from) => {
+                self.move_key(file, &from, (parent, name), now);
+                return Ok(file);
+            }
+            Data::File(file, length) => {
+                self.declare_length(file, length);
+                self.unnamed.remove(file);
+                self.homes.remove(&file);
+                (file, None)
+            }
+            Data::Empty => (self.new_file(parent, None, now), None),
+            Data::Parts(parts) => (self.new_file(parent, parts.policy, now), Some(parts)),
+        };
+        self.name_new(file, (parent, name), FILE_MODE, now);
+        if let Some(upload) = &upload {
+            self.remove_upload(upload, now);
+        }
+        if let Some(parts) = parts {
+            self.take_parts(&parts, file);
+        }
+        self.describe(file, attributes, put.tag);
+        Ok(file)
+    }
+
+    fn data_of<'a>(
+        &self,
+        by: Option<&Limits>,
+        bucket: &Bucket,
+        source: &'a Source,
+        upload: Option<&Place>,
+    ) -> Answer<Data<'a>> {
+        match source {
+            Source::Empty | Source::Present => Ok(Data::Empty),
+            Source::File { file, length } | Source::CopiedParts { file, length, upload: _ } => {
+                if !self.is_own_upload(by, *file) {
+                    return Err(Refusal::new(Code::NoSuchFileId, file));
+                }
+                match self.may_have_length(*file, *length) {
+                    true => Ok(Data::File(*file, *length)),
+                    false => {
+                        Err(Refusal::new(Code::BadArgument, format!("{file} cannot have {length} bytes")))
+                    }
+                }
+            }
+            Source::Moved { from } => {
+                let from = self.place(bucket, from, Intent::Write)?;
+                match self.object_at(&from) {
+                    None => refuse(Code::NotFound, from.key),
+                    Some(_) if from.is_of_directory => refuse(Code::IsADirectory, from.key),
+                    Some(file) => Ok(Data::Moved(file, from)),
+                }
+            }
+            Source::Parts { digest, left_out, upload: _ } => {
+                self.movable_parts(upload.expect("the caller found it"), *digest, left_out).map(Data::Parts)
+            }
+        }
+    }
+
+    /// Whether a file has never had a name, so that no snapshot holds it, and the caller may use it.
+    pub(super) fn is_own_upload(&self, by: Option<&Limits>, file: FileId) -> bool {
+        self.unnamed.is_upload(file) && by.is_none_or(|by| self.is_within(by.root, file))
+    }
+
+    fn growth(&self, data: &Data, old: Option<FileId>, directories: u64, upload: Option<&Place>) -> Growth {
+        // A file with several names still counts where one of the others is.
+        let weight = |id| if self.tree.names(id) == 1 { self.tree.weight(id) } else { Totals::NOTHING };
+        let (file, source) = match data {
+            Data::Empty => (Totals::of_entries(1), upload),
+            Data::File(_, length) | Data::Parts(Parts { length, .. }) => {
+                (Totals { entries: 1, bytes: (*length).into() }, upload)
+            }
+            Data::Moved(file, from) => (weight(*file), Some(from)),
+        };
+        Growth {
+            replaced: old.map_or(Totals::NOTHING, weight),
+            added: file + Totals::of_entries(directories),
+            source: source.and_then(|from| Some((from.entry().0, weight(from.found()?)))),
+        }
+    }
+
+    /// Checks the quotas. The refusal names the directory, and has figures only if the request may see that.
+    fn has_room(&self, bucket: &Bucket, place: &Place, growth: &Growth) -> Answer<()> {
+        if self.quotas.is_empty() {
+            return Ok(());
+        }
+        let from = |at: FileId| std::iter::once(at).chain(self.tree.above(at));
+        let deepest = place.trail[place.trail.len().min(place.names.len()) - 1];
+        for directory in from(deepest).filter(|directory| self.quotas.contains_key(directory)) {
+            let source = growth.source.filter(|(source, _)| from(*source).any(|at| at == directory));
+            let minus = growth.replaced + source.map_or(Totals::NOTHING, |(_, weight)| weight);
+            self.within_quotas(directory, minus, growth.added, |at| at != directory).map_err(|refusal| {
+                let depth = place.trail.iter().position(|at| *at == directory);
+                let about = match depth.filter(|depth| bucket.shows(&place.trail[..=*depth])) {
+                    None => "a directory above".into(),
+                    Some(0) => format!("the bucket: {}", refusal.about),
+                    Some(depth) => format!("{}/: {}", place.key_at(depth), refusal.about),
+                };
+                Refusal::new(refusal.code, about)
+            })?;
+        }
+        Ok(())
+    }
+
+    /// How many of the first `depth` names of a key have to be created as directories.
+    fn missing_directories(&self, place: &Place, depth: usize) -> Answer<u64> {
+        let there = depth.min(place.trail.len() - 1);
+        match self.tree.is_directory(place.trail[there]) {
+            true => Ok((depth - there) as u64),
+            false => Err(Refusal::new(Code::NotADirectory, place.key_at(there))),
+        }
+    }
+
+    /// Creates them. Returns the directory to which these names lead.
+    fn make_directories(&mut self, bucket: &Bucket, place: &Place, depth: usize, now: i64) -> FileId {
+        let there = depth.min(place.trail.len() - 1);
+        let uploads_at = place.names.iter().position(|name| is_uploads(name));
+        let mut parent = place.trail[there];
+        for at in there..depth {
+            let is_upload = bucket.is_in_uploads || uploads_at.is_some_and(|uploads_at| uploads_at <= at);
+            let mode = if is_upload { UPLOAD_MODE } else { DIRECTORY_MODE };
+            let id = self.new_inode(Inode::directory(mode, now));
+            self.name_new(id, (parent, place.names[at]), mode, now);
+            parent = id;
+        }
+        parent
+    }
+
+    /// Creates an empty file without a name. By default it gets the policy of this directory.
+    fn new_file(&mut self, directory: FileId, policy: Option<u32>, now: i64) -> FileId {
+        let policy = policy.unwrap_or_else(|| self.intern_policy(self.tree.policy_of(directory)));
+        self.new_inode(Inode::file(FILE_MODE, now, policy))
+    }
+
+    /// Gives an inode its first name, and the owner, group and access control lists of the directory.
+    fn name_new(&mut self, id: FileId, (parent, name): (FileId, &[u8]), mode: u16, now: i64) {
+        let (mut inode, above) = (self.tree.inodes[&id].clone(), &self.tree.inodes[&parent]);
+        inode.mtime_ns = now;
+        inode.set_mode(mode);
+        let inode = inode.owned(Owner { uid: above.uid, gid: above.gid }, above);
+        self.tree.inodes.insert(id, inode);
+        self.change_keys(parent, |state| state.tree.link(parent, name.to_vec(), id, now));
+        self.inherit_acl(parent, id);
+        self.tree.change(id, |inode| inode.set_origin(Origin::Put));
+    }
+
+    fn move_key(&mut self, file: FileId, from: &Place, (parent, name): (FileId, &[u8]), now: i64) {
+        let (old_parent, old_name) = from.entry();
+        self.change_keys(old_parent, |state| _ = state.tree.unlink(old_parent, old_name, now));
+        self.change_keys(parent, |state| state.tree.link(parent, name.to_vec(), file, now));
+        self.prune(from, from.names.len() - 1, now);
+    }
+
+    /// Validates the attributes of a put, and sorts them. `of` is the inode that gets them, if it exists.
+    fn attributes_after(&self, of: Option<FileId>, attributes: &Attributes) -> Answer<Attributes> {
+        for (name, value) in attributes {
+            if !name.starts_with(ATTRIBUTE_PREFIX) || name.len() > NAME_BYTES_MAX || name.contains(&0) {
+                return refuse(Code::BadName, name);
+            }
+            if value.len() > XATTR_VALUE_BYTES_MAX {
+                return refuse(Code::AttributesTooBig, name);
+            }
+        }
+        let known = of.and_then(|id| self.tree.extras.get(&id)).into_iter().flat_map(|extra| &extra.xattrs);
+        let others = known.filter(|(name, _)| !name.starts_with(ATTRIBUTE_PREFIX));
+        let bytes: usize = others.chain(attributes).map(|(name, value)| name.len() + value.len()).sum();
+        if bytes > XATTR_BYTES_MAX {
+            return Err(Refusal::new(Code::AttributesTooBig, format!("{bytes} bytes")));
+        }
+        Ok(BTreeMap::from_iter(attributes.iter().cloned()).into_iter().collect())
+    }
+
+    /// Replaces the tag of an object, and the attributes that belong to it as an object.
+    pub(super) fn describe(&mut self, id: FileId, attributes: Attributes, tag: Option<ContentTag>) {
+        self.tree.tags.set(id, tag);
+        if attributes.is_empty() && !self.tree.has_xattrs(id) {
+            return;
+        }
+        self.tree.change_extra(id, |extra| {
+            extra.xattrs.retain(|(name, _)| !name.starts_with(ATTRIBUTE_PREFIX));
+            extra.xattrs.extend(attributes);
+            extra.xattrs.sort();
+            extra.xattrs.shrink_to_fit();
+        });
+    }
+
+    /// The same for an inode that existed before. It gets another version, even if the clock has not advanced.
+    fn describe_anew(&mut self, id: FileId, attributes: Attributes, tag: Option<ContentTag>, now: i64) {
+        self.tree.touch(id, now, now.max(self.tree.inodes[&id].ctime_ns.saturating_add(1)));
+        if self.tree.is_directory(id) {
+            self.tree.change(id, |inode| inode.set_origin(Origin::Key));
+        }
+        self.describe(id, attributes, tag);
+    }
+}

@@ -1,0 +1,77 @@
+//! The content tags of a tree. Listings need one for each key, so they are kept apart from extended
+//! attributes, which would take several times as much memory.
+
+use crate::packed::Packed;
+use common::FileId;
+use common::wire::objects::{ContentTag, Crc};
+
+/// Digests of the data of files.
+#[derive(Clone, Debug)]
+pub(crate) struct Tags(Packed<FileId, PackedTag>);
+
+/// A `ContentTag` with less padding.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct PackedTag {
+    md5: [u8; 16],
+    crc: u64,
+    kind: CrcKind,
+    parts: u16,
+}
+
+const _: () = assert!(size_of::<PackedTag>() == 32);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum CrcKind {
+    Crc32,
+    Crc32c,
+    Crc64Nvme,
+}
+
+impl PackedTag {
+    fn of(ContentTag { md5, parts, crc }: ContentTag) -> PackedTag {
+        let (kind, crc) = match crc {
+            Crc::Crc32(crc) => (CrcKind::Crc32, crc.into()),
+            Crc::Crc32c(crc) => (CrcKind::Crc32c, crc.into()),
+            Crc::Crc64Nvme(crc) => (CrcKind::Crc64Nvme, crc),
+        };
+        PackedTag { md5, crc, kind, parts }
+    }
+
+    fn unpack(&self) -> ContentTag {
+        let crc = match self.kind {
+            CrcKind::Crc32 => Crc::Crc32(self.crc as u32),
+            CrcKind::Crc32c => Crc::Crc32c(self.crc as u32),
+            CrcKind::Crc64Nvme => Crc::Crc64Nvme(self.crc),
+        };
+        ContentTag { md5: self.md5, parts: self.parts, crc }
+    }
+}
+
+impl Tags {
+    pub fn new() -> Tags {
+        Tags(Packed::new())
+    }
+
+    pub fn get(&self, id: FileId) -> Option<ContentTag> {
+        self.0.get(&id).map(PackedTag::unpack)
+    }
+
+    /// Sets the tag of an inode, or drops it.
+    pub fn set(&mut self, id: FileId, tag: Option<ContentTag>) {
+        match tag {
+            Some(tag) => _ = self.0.insert(id, PackedTag::of(tag)),
+            // Removing copies a block that a snapshot shares, even if the tag is not in it.
+            None if self.0.contains_key(&id) => _ = self.0.remove(&id),
+            None => {}
+        }
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (FileId, ContentTag)> {
+        self.0.iter().map(|(id, tag)| (id, tag.unpack()))
+    }
+
+    /// The changes that turn `other` into `self`.
+    pub fn unlike<'a>(&'a self, other: &'a Tags) -> impl Iterator<Item = (FileId, Option<ContentTag>)> {
+        self.0.unlike(&other.0).map(|(id, tag)| (id, tag.map(PackedTag::unpack)))
+    }
+}
