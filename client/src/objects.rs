@@ -15,6 +15,7 @@ pub use reader::ObjectReader;
 pub use writer::{ObjectWriter, Staged};
 
 use crate::{Client, Error, Result};
+use common::wire::client_master::{MasterReply, MasterRequest, Mutation};
 use common::wire::encoded_len;
 use common::wire::objects::{
     BucketRef, DELETIONS_BYTES_MAX, DELETIONS_MAX, DeleteObjects, ListObjects, OBJECT_RULES, ObjectReply,
@@ -119,8 +120,8 @@ impl Bucket {
             names_of_key(key)?;
         }
         let request = StatObject { bucket: self.at.clone(), key: key.into(), to_write };
-        match self.client.stat_object(request).await? {
-            ObjectReply::Object(object) => Ok(object),
+        match self.client.ask(MasterRequest::StatObject(request)).await? {
+            MasterReply::Object(ObjectReply::Object(object)) => Ok(*object),
             _ => Err(Error::unexpected("look up an object")),
         }
     }
@@ -137,8 +138,9 @@ impl Bucket {
         // No key is longer, so more bytes make no difference. They might not fit into a request.
         let cut = |text: &[u8]| text[..text.len().min(2 * KEY_BYTES_MAX)].to_vec();
         let (bucket, prefix, after) = (self.at.clone(), cut(prefix), cut(after));
-        match self.client.list_objects(ListObjects { bucket, prefix, after, delimited, limit }).await? {
-            ObjectReply::Page(page) => Ok(page),
+        let request = ListObjects { bucket, prefix, after, delimited, limit };
+        match self.client.ask(MasterRequest::ListObjects(request)).await? {
+            MasterReply::Object(ObjectReply::Page(page)) => Ok(page),
             _ => Err(Error::unexpected("list objects")),
         }
     }
@@ -188,8 +190,8 @@ impl Bucket {
         }
         let (bucket, key, trash) = (self.at.clone(), key.into(), self.trash);
         let put = PutObject { bucket, key, source, condition, tag, attributes, trash };
-        match self.fenced(self.client.put_object(put)).await? {
-            ObjectReply::Put(info) => Ok(info),
+        match self.fenced(Mutation::PutObject(Box::new(put))).await? {
+            MasterReply::Object(ObjectReply::Put(info)) => Ok(info),
             _ => Err(Error::unexpected("put an object")),
         }
     }
@@ -216,8 +218,10 @@ impl Bucket {
         let mut results = Vec::with_capacity(deletions.len());
         for batch in batches(deletions) {
             let count = batch.len();
-            match self.fenced(self.client.delete_objects(self.deleting(batch))).await? {
-                ObjectReply::Deleted(codes) if codes.len() == count => results.extend(codes),
+            match self.fenced(Mutation::DeleteObjects(self.deleting(batch))).await? {
+                MasterReply::Object(ObjectReply::Deleted(codes)) if codes.len() == count => {
+                    results.extend(codes)
+                }
                 _ => return Err(Error::unexpected("delete objects")),
             }
         }
@@ -233,7 +237,7 @@ impl Bucket {
         let (client, mut request) = (self.client.clone(), self.deleting(deletions));
         request.bucket.s3_key = None;
         self.client.clean_up(async move {
-            if let Err(error) = client.delete_objects(request).await {
+            if let Err(error) = client.mutate(Mutation::DeleteObjects(request)).await {
                 tracing::debug!(%error, "cannot clean up after a change; the masters do it within an hour");
             }
         });
@@ -242,7 +246,7 @@ impl Bucket {
     /// Waits for the answer to a change. If none comes, or the caller stops waiting, the change can still be on its
     /// way, and could undo what the caller does next. So an empty change follows: it tells the masters that this
     /// client has given up the earlier one, and they refuse that from then on.
-    async fn fenced(&self, change: impl Future<Output = Result<ObjectReply>>) -> Result<ObjectReply> {
+    async fn fenced(&self, change: Mutation) -> Result<MasterReply> {
         struct Fence<'a>(Option<&'a Bucket>);
         impl Drop for Fence<'_> {
             fn drop(&mut self) {
@@ -252,7 +256,7 @@ impl Bucket {
             }
         }
         let mut fence = Fence(Some(self));
-        let answer = Box::pin(change).await;
+        let answer = Box::pin(self.client.mutate(change)).await;
         if !matches!(answer, Err(Error::Unknown { .. })) {
             fence.0 = None;
         }
@@ -285,25 +289,6 @@ fn batches(deletions: Vec<Deletion>) -> Vec<Vec<Deletion>> {
         }
     }
     batches
-}
-
-// SCAFFOLD: the commits that add the requests replace these bodies.
-impl Client {
-    async fn put_object(&self, _put: PutObject) -> Result<ObjectReply> {
-        Err(Error::unexpected("put an object"))
-    }
-
-    async fn delete_objects(&self, _delete: DeleteObjects) -> Result<ObjectReply> {
-        Err(Error::unexpected("delete objects"))
-    }
-
-    async fn list_objects(&self, _list: ListObjects) -> Result<ObjectReply> {
-        Err(Error::unexpected("list objects"))
-    }
-
-    async fn stat_object(&self, _stat: StatObject) -> Result<ObjectReply> {
-        Err(Error::unexpected("look up an object"))
-    }
 }
 
 #[cfg(test)]

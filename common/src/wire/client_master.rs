@@ -8,6 +8,7 @@ use super::delegation::DelegationReply;
 use super::figures::StoreHistory;
 use super::frame::Kind;
 use super::health::HealthReport;
+use super::objects::{ListObjects, ObjectReply, StatObject};
 use super::path::PathBytes;
 use super::slow::SlowRequest;
 use super::{ChunkConfig, FromMaster, Message, StoreInfo};
@@ -284,6 +285,10 @@ pub enum MasterRequest {
     Cache(CacheRequest),
     /// A request of a mount with a cache. Masters that have granted it a lease know this.
     Cached(CachedRequest),
+    /// A page of keys. Masters that do not know state machine version `OBJECT_RULES` answer `BadBody`.
+    ListObjects(ListObjects),
+    /// All that is needed to read an object. The same holds for it.
+    StatObject(StatObject),
 }
 
 impl MasterRequest {
@@ -455,6 +460,8 @@ pub enum MasterReply {
     Cache(CacheReply),
     /// Answer to `Cached`, unless this master does not lead.
     Cached(CachedReply),
+    /// Answer to a request about objects.
+    Object(ObjectReply),
 }
 
 impl MasterReply {

@@ -1,6 +1,7 @@
 //! Changes of metadata that clients request from the masters.
 
 use super::delegation::DelegationRequest;
+use super::objects::{DeleteObjects, PutObject};
 use super::path::PathBytes;
 use super::reply_types::{FileKind, Quota};
 use crate::limits::{NAME_BYTES_MAX, REPLICATION_MAX};
@@ -384,6 +385,10 @@ pub enum Mutation {
         /// As in `WriteReport`.
         mtime_ns: Option<i64>,
     },
+    /// Gives a key its object. Masters accept it from state machine version `OBJECT_RULES` on.
+    PutObject(Box<PutObject>),
+    /// Deletes objects. Masters accept it from the same version on.
+    DeleteObjects(DeleteObjects),
 }
 
 /// A change that can remove a name of another user's file.

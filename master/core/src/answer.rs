@@ -5,6 +5,7 @@ use crate::{Answer, Metadata};
 use common::limits::LIST_PAGE_MAX;
 use common::wire::ChunkConfig;
 use common::wire::client_master::{MasterReply, MasterRequest, ORPHANS_MAX};
+use common::wire::objects::ObjectReply;
 use common::{ChunkHandle, Code, Refusal};
 
 impl Metadata {
@@ -57,6 +58,12 @@ impl Metadata {
                 Ok(MasterReply::StoreDetails(self.list_details(after, entries(limit))))
             }
             MasterRequest::Locks { after, limit } => Ok(self.list_locks(after, limit)),
+            MasterRequest::ListObjects(request) => {
+                Ok(MasterReply::Object(ObjectReply::Page(self.list_objects(by, &request)?)))
+            }
+            MasterRequest::StatObject(request) => {
+                Ok(MasterReply::Object(ObjectReply::Object(Box::new(self.stat_object(by, &request)?))))
+            }
             _ => Err(Code::Unexpected.into()),
         }
     }

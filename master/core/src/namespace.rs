@@ -10,6 +10,7 @@ use crate::tree::{refuse, route};
 use crate::{Answer, LogCommand, Metadata, ROOT};
 use common::limits::{LINKS_MAX, PATH_BYTES_MAX};
 use common::wire::client_master::{ExpectedKind, FileKind, MasterReply, Mutation, NameChange, Owner};
+use common::wire::objects::ObjectReply;
 use common::wire::path::{Route, entry_path};
 use common::{Code, FileId, Refusal};
 
@@ -164,6 +165,12 @@ impl Metadata {
                 Ok(MasterReply::Done)
             }
             Mutation::Delegation(request) => self.delegation(entry, request, by),
+            Mutation::PutObject(put) => {
+                Ok(MasterReply::Object(ObjectReply::Put(self.put_object(by, put, now)?)))
+            }
+            Mutation::DeleteObjects(request) => {
+                Ok(MasterReply::Object(ObjectReply::Deleted(self.delete_objects(by, request, now)?)))
+            }
             Mutation::EndClient => unreachable!("`mutate_once` handles it"),
         }
     }

@@ -8,6 +8,7 @@ use common::wire::ChunkConfig;
 use common::wire::access::{AccessList, CAPABILITY_FORM, LIMITS_RULES};
 use common::wire::client_chunk::Capability;
 use common::wire::client_master::MasterReply;
+use common::wire::objects::ObjectReply;
 use common::{ChunkHandle, Code, StoreId};
 use common_net::StoreKey;
 use master_core::{Access, Limits, Metadata};
@@ -34,7 +35,11 @@ fn configs(reply: &MasterReply) -> Vec<&ChunkConfig> {
         MasterReply::EntriesPlus { entries, more: _ } => {
             entries.iter().filter_map(|entry| entry.chunk.as_ref()).map(|chunk| &chunk.config).collect()
         }
-        MasterReply::Done
+        MasterReply::Object(ObjectReply::Object(object)) => {
+            object.chunk.iter().map(|chunk| &chunk.config).collect()
+        }
+        MasterReply::Object(ObjectReply::Put(_) | ObjectReply::Deleted(_) | ObjectReply::Page(_))
+        | MasterReply::Done
         | MasterReply::Attr(_)
         | MasterReply::Entries { .. }
         | MasterReply::Stores { .. }

@@ -1,6 +1,7 @@
 //! The descriptions of all changes. The match has no wildcard, so a new one must be judged before it compiles.
 
 use super::{Answerer, Description, FileUse, Limited, Use};
+use crate::objects::{keys_of_deletions, keys_of_put};
 use crate::{Metadata, Need};
 use common::FileId;
 use common::limits::{CLAIM_RANGES_MAX, NAME_BYTES_MAX, PATH_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
@@ -9,6 +10,7 @@ use common::wire::client_master::{
     PUNCH_RULES, REPLACE_RULES, REPORT_FILES_MAX,
 };
 use common::wire::delegation::{DELEGATION_RULES, DelegationRequest};
+use common::wire::objects::{DELETIONS_MAX, KEY_BYTES_MAX, LEFT_OUT_MAX, OBJECT_RULES, Source};
 
 /// A change that limited clients may not send.
 fn unlimited<'a>(need: Need) -> Description<'a> {
@@ -85,6 +87,30 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
             let how = if ACL_XATTRS.contains(&&name[..]) { Use::Guards } else { Use::Alters };
             writer().invalid_if(is_long, "value: at most 32 KiB").path(path, how).text(name, NAME_BYTES_MAX)
         }
+
+        // Objects. Their code judges each key, by the limits of the client and of an S3 key together.
+        Mutation::PutObject(put) => {
+            let (name, left_out): (&[u8], usize) = match &put.source {
+                Source::File { .. } | Source::Empty | Source::Present => (b"", 0),
+                Source::Moved { from: name } | Source::CopiedParts { upload: name, .. } => (name, 0),
+                Source::Parts { upload, left_out, .. } => (upload, left_out.len()),
+            };
+            writer()
+                .since(OBJECT_RULES)
+                .text(&put.bucket.path, PATH_BYTES_MAX)
+                .text(&put.key, KEY_BYTES_MAX)
+                .text(name, KEY_BYTES_MAX)
+                .invalid_if(left_out > LEFT_OUT_MAX, "at most 2000 parts can be left out")
+                .conflicts(|state, _| state.conflict_of_keys(&put.bucket, keys_of_put(put)))
+                .drops(|places| places.keys(&put.bucket, keys_of_put(put)))
+        }
+        Mutation::DeleteObjects(request) => writer()
+            .since(OBJECT_RULES)
+            .text(&request.bucket.path, PATH_BYTES_MAX)
+            .invalid_if(request.deletions.len() > DELETIONS_MAX, "at most 250 deletions")
+            .also_on_full_disk()
+            .conflicts(|state, _| state.conflict_of_keys(&request.bucket, keys_of_deletions(request)))
+            .drops(|places| places.keys(&request.bucket, keys_of_deletions(request))),
 
         // The data of files. The chunks that `Empty` and `Punch` name only count if they belong to the file.
         Mutation::AddChunk { file, near, .. } => {

@@ -47,6 +47,15 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         MasterRequest::Cache(_) => reader(LongPoll),
         MasterRequest::HealthReport => reader(Process),
 
+        // Objects. Their code judges each key, by the limits of the client and of an S3 key together.
+        MasterRequest::ListObjects(request) => {
+            reader(Names).conflicts(|state, _| state.conflict_of_listing(request))
+        }
+        MasterRequest::StatObject(request) => {
+            let need = if request.to_write { Need::Write } else { Need::Read };
+            Description { need, ..reader(Names) }.conflicts(|state, _| state.conflict_of_stat(request))
+        }
+
         // The data of files.
         MasterRequest::Layout { file, .. } => reader(State).file(*file, FileUse::Reads),
         MasterRequest::Config { handle, snapshot } => reader(State).chunk(*handle, *snapshot),
