@@ -327,6 +327,43 @@ fn hostile_reports_of_slow_requests_do_no_harm() {
 }
 
 #[test]
+fn hostile_messages_about_objects_do_no_harm() {
+    use common::wire::objects::*;
+    let (bucket, key) =
+        (BucketRef { path: b"@f7/b".to_vec(), s3_key: Some(ClientNumber(3)) }, b"a/b".to_vec());
+    let version = Version { file: FileId(9), ctime_ns: -1, length: 5 };
+    let tag = Some(ContentTag { md5: [7; 16], parts: 2, crc: Crc::Crc64Nvme(1 << 60) });
+    let put = PutObject {
+        bucket: bucket.clone(),
+        key: key.clone(),
+        source: Source::Parts { upload: b"u".to_vec(), digest: 1 << 100, left_out: vec![FileId(8)] },
+        condition: Condition::Is(version),
+        tag,
+        attributes: vec![(b"user.s3.a".to_vec(), vec![1])],
+        trash: true,
+    };
+    let deletions =
+        vec![Deletion::Key { key: key.clone(), condition: Condition::Absent }, Deletion::Unnamed(FileId(8))];
+    let delete = DeleteObjects { bucket: bucket.clone(), deletions, trash: false };
+    let list =
+        ListObjects { bucket: bucket.clone(), prefix: vec![], after: key.clone(), delimited: true, limit: 9 };
+    let request = RequestId { client: ClientId(1), seq: 1 };
+    let change = |mutation| wire::encode(&MasterRequest::Mutate { request, lowest: 1, mutation });
+    hostile::<MasterRequest>(&[
+        change(Mutation::PutObject(Box::new(put))),
+        change(Mutation::DeleteObjects(delete)),
+        wire::encode(&MasterRequest::ListObjects(list)),
+        wire::encode(&MasterRequest::StatObject(StatObject { bucket, key: key.clone(), to_write: true })),
+    ]);
+    let items =
+        vec![Listed { key: "a/".into(), is_prefix: true, info: ObjectInfo { version, mtime_ns: 3, tag } }];
+    hostile::<MasterReply>(&[
+        wire::encode(&MasterReply::Object(ObjectReply::Page(ObjectPage { items, next: Some(key) }))),
+        wire::encode(&MasterReply::Object(ObjectReply::Deleted(vec![None, Some(Code::NoUpload)]))),
+    ]);
+}
+
+#[test]
 fn hostile_headers_do_no_harm() {
     let mut rng = StdRng::seed_from_u64(5);
     for _ in 0..cases() {

@@ -8,6 +8,7 @@
 //! steps that was found for it.
 
 mod changes;
+mod objects;
 mod requests;
 mod source;
 mod world;

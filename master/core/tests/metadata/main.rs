@@ -9,6 +9,7 @@ mod health;
 mod limited;
 mod limits;
 mod locks;
+mod objects;
 mod posix;
 mod problems;
 mod recovery;

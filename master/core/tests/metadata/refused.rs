@@ -3,6 +3,9 @@
 use crate::driver::{Driver, code, create, image};
 use common::limits::CHUNK_BYTES_UNIT;
 use common::wire::client_master::{ExpectedKind, MasterReply, Mutation, Owner, Policy, Quota};
+use common::wire::objects::{
+    BucketRef, Condition, DeleteObjects, Deletion, PutObject, Source, UPLOADS, Version,
+};
 use common::*;
 use master_core::{Command, Metadata, RULES};
 use rand::rngs::StdRng;
@@ -42,8 +45,8 @@ fn refusals(seed: u64) -> (usize, usize) {
         };
         let (one, other) = (path(), path());
         let file = d.state.stat(&one).map_or(FileId(99_999), |attr| attr.file);
-        let near = String::new();
-        let mutation = match rng.random_range(0..20) {
+        let (near, bucket) = (String::new(), BucketRef { path: b"/".to_vec(), s3_key: None });
+        let mutation = match rng.random_range(0..25) {
             0 => Mutation::Mkdir { path: one, parents: true, mode: 0o755, owner },
             1..=3 => Mutation::Create {
                 path: one,
@@ -91,6 +94,37 @@ fn refusals(seed: u64) -> (usize, usize) {
             }
             17 => Mutation::Link { from: one, to: other },
             18 => Mutation::Exchange { a: one, b: other },
+            20..24 => {
+                let upload = b"0".to_vec();
+                let source = match rng.random_range(0..6) {
+                    0 => Source::Empty,
+                    1 => Source::Present,
+                    2 => Source::Moved { from: other[1..].to_vec() },
+                    3 => Source::Parts { upload, digest: Version::digest([]), left_out: vec![] },
+                    4 => Source::CopiedParts { upload, file: unnamed, length: 0 },
+                    _ => Source::File { file: unnamed, length: rng.random_range(0..3000) },
+                };
+                let key = match rng.random_range(0..6) {
+                    0 => format!("{UPLOADS}/0/").into_bytes(),
+                    1 => [&one[1..], b"/"].concat(),
+                    _ => one[1..].to_vec(),
+                };
+                let condition = if rng.random() { Condition::Any } else { Condition::Absent };
+                let (tag, attributes, trash) = (None, vec![], rng.random());
+                Mutation::PutObject(Box::new(PutObject {
+                    bucket,
+                    key,
+                    source,
+                    condition,
+                    tag,
+                    attributes,
+                    trash,
+                }))
+            }
+            24 => {
+                let deletions = vec![Deletion::Key { key: one[1..].to_vec(), condition: Condition::Any }];
+                Mutation::DeleteObjects(DeleteObjects { bucket, deletions, trash: rng.random() })
+            }
             _ => Mutation::FillHole { file, offset: rng.random_range(0..3000), near },
         };
         let before = content(&d.state);

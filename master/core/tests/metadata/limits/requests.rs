@@ -18,7 +18,7 @@ pub fn secret_name(which: usize, n: u64) -> String {
     if which == 0 { format!("a{n}") } else { format!("z{}", 9 - n) }
 }
 
-fn any_name(s: &mut Source) -> String {
+pub fn any_name(s: &mut Source) -> String {
     match s.below(if s.side == Side::Inside { 16 } else { 24 }) {
         0..16 => s.one(&NAMES).into(),
         16 => ".snapshot".into(),
@@ -42,7 +42,7 @@ fn add_names(s: &mut Source, mut path: PathBytes, count: u64) -> PathBytes {
 }
 
 /// The path of something that exists, or may exist.
-fn path(s: &mut Source) -> PathBytes {
+pub fn path(s: &mut Source) -> PathBytes {
     match s.below(10) {
         0..4 => inode_path(s.inode()),
         4..7 => new_path(s),
@@ -59,7 +59,7 @@ fn path(s: &mut Source) -> PathBytes {
 }
 
 /// A path that begins at `/`.
-fn absolute(s: &mut Source) -> PathBytes {
+pub fn absolute(s: &mut Source) -> PathBytes {
     let is_root = s.side == Side::Inside || s.is(0.5);
     let names = s.below(4);
     let usual = s.one(&["/", "/home", "/out", PLACES[0], PLACES[1], PLACES[2]]);
@@ -100,7 +100,7 @@ fn count(s: &mut Source, file: FileId) -> u32 {
     (count + more) as u32
 }
 
-fn length_of(s: &mut Source, file: FileId) -> u64 {
+pub fn length_of(s: &mut Source, file: FileId) -> u64 {
     let length = s.number(|world| world.state.stat(&inode_path(file)).map_or(0, |attr| attr.length));
     if s.is(0.8) { length } else { length + s.below(100) }
 }
@@ -151,7 +151,7 @@ fn files(s: &mut Source) -> Vec<FileId> {
 /// What every client may send, also one that is limited to a directory.
 pub fn mutation(s: &mut Source) -> Mutation {
     let near = String::new();
-    match s.below(37) {
+    match s.below(43) {
         0 | 1 => Mutation::Mkdir { path: new_path(s), parents: s.is(0.2), mode: mode(s), owner: owner(s) },
         2..6 => Mutation::Create {
             path: new_path(s),
@@ -260,7 +260,8 @@ pub fn mutation(s: &mut Source) -> Mutation {
                 if s.is(0.9) { Some(ChunkHandle(only)).filter(|h| h.0 > 0) } else { Some(s.live_chunk()) };
             Mutation::Empty { file, only, chunk: s.is(0.5), near }
         }
-        _ => lock(s),
+        36 => lock(s),
+        _ => super::objects::mutation(s),
     }
 }
 
@@ -385,7 +386,7 @@ pub fn request(s: &mut Source) -> MasterRequest {
         mutation,
     };
     let (after, limit) = (if s.is(0.2) { any_name(s).into_bytes() } else { vec![] }, s.one(&[2, 100]));
-    match s.below(60) {
+    match s.below(64) {
         0..32 => change(mutation(s)),
         32 => change(administration(s)),
         33 => change(Mutation::EndClient),
@@ -420,6 +421,7 @@ pub fn request(s: &mut Source) -> MasterRequest {
             MasterRequest::LockConflict { holder, of, range, patient: false }
         }
         58 => MasterRequest::Recalls { holder: holder(s) },
+        59..63 => super::objects::question(s),
         _ => s
             .one(&[
                 &MasterRequest::Stores,

@@ -3,7 +3,7 @@
 use super::source::Next;
 use crate::driver::register;
 use common::limits::LIST_PAGE_MAX;
-use common::wire::access::{AccessReply, Applicant, LIMITS_RULES, Rights, Role};
+use common::wire::access::{AccessReply, Applicant, Rights, Role};
 use common::wire::chunk_master::StoreReply;
 use common::wire::client_master::{
     Attr, Entry, FileKind, MasterReply, MasterRequest, Mutation, Owner, Quota,
@@ -73,7 +73,7 @@ impl World {
     pub fn new(which: usize) -> (World, Limits) {
         let (last, roots) = (BTreeMap::new(), BTreeSet::new());
         let mut world = World { state: Metadata::new(), which, clock_ns: 1, salt: 1, last, roots };
-        world.apply(Command::Rules { number: LIMITS_RULES });
+        world.apply(Command::Rules { number: master_core::RULES });
         let founder = |who, n| Founder { who, key: PublicKey([n; 32]), name: String::new() };
         let mut members = vec![founder(Principal::Master(1), 101)];
         members.extend((1..=3).map(|n| founder(Principal::Server(ServerId(n)), 110 + n as u8)));

@@ -1,0 +1,95 @@
+//! Objects beside mounts that cache names, or have directories for themselves.
+
+use super::*;
+use common::wire::delegation::DelegationRequest;
+use master_core::leader::{CacheBounds, CacheLeases};
+use master_core::{Asker, PlaceKind};
+
+const HOLDER: ClientId = ClientId(7);
+
+impl Objects {
+    fn delegate(&mut self, path: &str) -> FileId {
+        let directory = self.id(path);
+        self.d
+            .mutate(Mutation::Delegation(DelegationRequest::Begin { holder: HOLDER, name: "mount".into() }));
+        self.other(Mutation::Delegation(DelegationRequest::Delegate { holder: HOLDER, directory }));
+        directory
+    }
+
+    fn recalled_by(&self, request: &MasterRequest) -> Option<FileId> {
+        self.d.state.delegation_conflict(Asker::Other, request).map(|conflict| conflict.directory)
+    }
+
+    /// The names that mounts must drop before a change.
+    fn dropped(&self, mutation: &Mutation) -> Vec<String> {
+        let places = self.d.state.places(mutation).into_iter().filter(|place| place.kind.is_dropped());
+        places.filter_map(|place| String::from_utf8(place.name?).ok()).collect()
+    }
+}
+
+#[test]
+fn requests_recall_the_directories_on_their_way() {
+    let mut o = Objects::new();
+    for key in ["a", "d/k", "d/sub/k", "z"] {
+        o.put(key, 0).unwrap();
+    }
+    let directory = o.delegate("/b/d");
+    let moved = refusal(o.put_from("b", Source::Moved { from: "d/k".into() }));
+    assert_eq!(
+        [refusal(o.put("d/x/y", 0)), o.delete("d/sub/k"), o.delete("d/"), moved],
+        [Some(Code::Delegated); 4]
+    );
+    assert_eq!(refusal(o.put("b", 0)), None);
+    let stat = |key: &str| StatObject { bucket: o.bucket.clone(), key: key.into(), to_write: false };
+    let recalled = ["a", "d/", "d/new"].map(|key| o.recalled_by(&MasterRequest::StatObject(stat(key))));
+    assert_eq!(recalled, [None, Some(directory), Some(directory)]);
+
+    assert_eq!(o.recalled_by(&o.listing("", b"", true, 9)), None);
+    assert_eq!(o.recalled_by(&o.listing("d/s", b"", true, 9)), Some(directory));
+    assert_eq!(o.recalled_by(&o.listing("", b"", false, 9)), None);
+    let page = o.page("", b"", false, 9).unwrap();
+    assert_eq!((page.items.len(), page.next), (2, Some("b".into())));
+    for after in ["b", "d/k"] {
+        assert_eq!(o.recalled_by(&o.listing("", after.as_bytes(), false, 9)), Some(directory), "{after}");
+    }
+    o.d.apply(Command::EndDelegations { holder: HOLDER });
+    assert_eq!(o.list("", "b", false, 9).unwrap().len(), 3);
+}
+
+#[test]
+fn mounts_drop_new_names_and_the_directories_that_go() {
+    let mut o = Objects::new();
+    for key in ["x/y/1", "x/y/2", ".cairn-uploads/u/"] {
+        o.put(key, 0).unwrap();
+    }
+    let put = |key, source| Mutation::PutObject(Box::new(o.putting(key, source)));
+    assert_eq!(o.dropped(&put("x/new/k", Source::Empty)), ["new"]);
+    assert_eq!(o.dropped(&put("k", Source::Moved { from: "x/y/1".into() })), ["k", "1"]);
+    let parts = Source::Parts { upload: "u".into(), digest: 0, left_out: vec![] };
+    assert_eq!(o.dropped(&put("k", parts)), ["k", "u", UPLOADS]);
+    assert_eq!(o.dropped(&o.deleting(vec![deletion("x/y/1"), deletion("x/y/3")])), ["1", "3"]);
+    assert_eq!(o.dropped(&o.deleting(vec![deletion("x/y/1"), deletion("x/y/2")])), ["1", "2", "y", "x"]);
+    let places = o.d.state.places(&put("k", Source::Empty));
+    assert_eq!((places[0].name.as_deref(), places[0].kind), (Some(&b"b"[..]), PlaceKind::Passed));
+}
+
+#[test]
+fn deletions_that_together_empty_a_directory_follow_one_another() {
+    let mut o = Objects::new();
+    let keys = ["x/1", "x/2", "x/3"];
+    for key in keys {
+        o.put(key, 0).unwrap();
+    }
+    let mut caches = CacheLeases::new(1, CacheBounds::default());
+    let changes = keys.map(|key| (caches.begin_change(None), o.deleting(vec![deletion(key)])));
+    let waits = |caches: &mut CacheLeases, o: &Objects, n: usize| {
+        caches.advance(Time(1), changes[n].0, &o.d.state, o.d.state.places(&changes[n].1), || false).is_some()
+    };
+    assert_eq!([0, 1, 2].map(|n| waits(&mut caches, &o, n)), [false, false, true]);
+    for (number, mutation) in &changes[..2] {
+        o.other(mutation.clone());
+        caches.end_change(1, *number);
+    }
+    assert!(!waits(&mut caches, &o, 2));
+    assert_eq!(o.dropped(&changes[2].1), ["3", "x"]);
+}
