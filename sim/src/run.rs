@@ -24,6 +24,8 @@ pub struct RunStats {
     pub defragmented_bytes: u64,
     /// Chunks that were created as clones of others.
     pub clones: u64,
+    /// Uploads whose chunks were moved to another file.
+    pub uploads: u64,
     /// Duration of the run in virtual milliseconds.
     pub ms: u64,
     /// Hash of the outputs of all stores, if requested.
@@ -41,6 +43,7 @@ impl std::ops::Add for RunStats {
             lost: self.lost + more.lost,
             defragmented_bytes: self.defragmented_bytes + more.defragmented_bytes,
             clones: self.clones + more.clones,
+            uploads: self.uploads + more.uploads,
             ms: self.ms + more.ms,
             fingerprint: self.fingerprint.wrapping_add(more.fingerprint),
         }
@@ -114,6 +117,7 @@ pub fn run_with(plan: &Plan, fingerprint: bool) -> Result<RunStats, Failure> {
             lost,
             defragmented_bytes: gathered,
             clones: world.clones_made,
+            uploads: world.uploads_completed,
             ms: world.ms(),
             fingerprint: world.fingerprint.as_ref().map_or(0, Fingerprint::value),
         }

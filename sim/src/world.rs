@@ -17,6 +17,7 @@ pub mod plan;
 mod recovery;
 mod snapshots;
 mod truncations;
+mod uploads;
 
 use crate::disk::MemDisk;
 use crate::fingerprint::Fingerprint;
@@ -44,7 +45,7 @@ use rand::{RngExt, SeedableRng};
 use snapshots::SnapshotRecord;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::ops::Range;
-use truncations::TRUNCATORS;
+use truncations::{Purpose, TRUNCATORS};
 
 /// Configuration of a store that is small enough for tests. Its log is soon full.
 pub fn small_store(tag: u64, incarnation: u64) -> StoreConfig {
@@ -369,6 +370,8 @@ pub struct World {
     pub chunks_lost: u64,
     /// Chunks that were created as clones of others.
     pub clones_made: u64,
+    /// Uploads whose chunks were moved to another file.
+    pub uploads_completed: u64,
     /// When the last message on each connection arrives (sender, receiver, class). Connections deliver in
     /// order.
     last_arrival: BTreeMap<(usize, usize, bool), Time>,
@@ -439,6 +442,7 @@ impl World {
             repairs_begun: 0,
             chunks_lost: 0,
             clones_made: 0,
+            uploads_completed: 0,
             last_arrival: BTreeMap::new(),
             unknown: vec![],
             acked: vec![],
@@ -476,14 +480,15 @@ impl World {
             world.servers.push(server);
             world.restart(n as usize);
         }
-        if options.losses_unsaid || options.damages > 0 {
+        if options.losses_unsaid || options.damages > 0 || options.uploads > 0 {
             world.apply(Command::Rules { number: master_core::RULES });
         }
         let policy = Policy { replication: Some(options.replicas), ..Default::default() };
         world.mutate(Mutation::SetPolicy { path: b"/".to_vec(), policy });
         let mut configs = vec![];
         for n in 0..options.chunks {
-            let create = create(format!("/f{n}"), true);
+            let path = if options.uploads > 0 { world.begin_upload(n) } else { format!("/f{n}") };
+            let create = create(path, true);
             let MasterReply::AttrAndChunk { chunk: Some(chunk), .. } = world.mutate(create) else {
                 panic!("no chunk")
             };
@@ -708,8 +713,9 @@ impl World {
             FaultKind::Snapshot => self.take_snapshot(),
             FaultKind::DeleteSnapshot => self.delete_snapshot(),
             FaultKind::Clone { chunk } => self.begin_clone(chunk),
-            FaultKind::Truncate { chunk } => self.begin_truncation(chunk, false),
-            FaultKind::Empty { chunk } => self.begin_truncation(chunk, true),
+            FaultKind::Truncate { chunk } => self.begin_truncation(chunk, Purpose::Truncate),
+            FaultKind::Empty { chunk } => self.begin_truncation(chunk, Purpose::Empty),
+            FaultKind::Complete { chunk } => self.begin_truncation(chunk, Purpose::Complete),
             FaultKind::Damage { chunk } => self.damage(chunk),
             FaultKind::Checkpoint { store } => self.tell(store, Input::Checkpoint { defragments: true }),
         }

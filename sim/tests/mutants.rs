@@ -58,6 +58,7 @@ fn made_for(mutant: Mutant) -> Option<(&'static str, u64)> {
         Mutant::CloneTwice => Some(("clones-power", 1132)),
         Mutant::OutdatedRecovered => Some(("recovery-losses", 0)),
         Mutant::SameNameTogether => Some(("cached names", 1577)),
+        Mutant::NeededPartsMoved => Some(("uploads-snapshots", 0)),
         _ => None,
     }
 }

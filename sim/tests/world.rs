@@ -42,6 +42,7 @@ fn check(scenario: &str, default: u64) {
     assert!(lost == 0 || loses_more, "{lost} chunks were lost within the fault model");
     if many {
         assert!(here > 0 || !is_calm, "no client has read a store's disk directly");
+        assert!(all.uploads > 0 || options.uploads == 0, "no upload was ever completed");
         assert!(gathered > 0 || !options.small, "nothing was ever defragmented");
         assert!(options.kills == 0 || options.replicas == 1 || repairs > 0, "nothing was ever repaired");
     }
@@ -102,6 +103,7 @@ worlds! {
     one_of_three_members_is_left: "survivor-of-three", 10;
     the_masters_are_recovered: "recovery", 20;
     the_masters_are_lost_with_most_replicas: "recovery-losses", 40;
+    uploads_are_completed_while_snapshots_are_taken_and_stores_die: "uploads-snapshots", 20;
 }
 
 #[test]

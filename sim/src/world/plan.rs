@@ -112,6 +112,9 @@ pub struct Options {
     /// Number of stores that are lost together with the masters. Then the latest state is left.
     #[serde(default)]
     pub recovery_losses: u32,
+    /// How often an upload is completed. If at all, the files of all chunks are parts of uploads.
+    #[serde(default)]
+    pub uploads: u32,
 }
 
 /// A fault with its time.
@@ -236,6 +239,11 @@ pub enum FaultKind {
         /// The chunk, by its number among those of the writers.
         chunk: usize,
     },
+    /// The upload is completed whose part has a chunk.
+    Complete {
+        /// The chunk, by its number among those of the writers.
+        chunk: usize,
+    },
 }
 
 /// Everything that a run depends on.
@@ -290,6 +298,7 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
         varied: false,
         recoveries: 0,
         recovery_losses: 0,
+        uploads: 0,
     };
     let repair = Options { stores: 5, writes: 40, span_ms: 800, kills: 8, checkpoints: 8, ..calm.clone() };
     let net = Options {
@@ -344,6 +353,7 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
                 varied: true,
                 recoveries: 0,
                 recovery_losses: 0,
+                uploads: 0,
             },
         ),
         ("appends", calm.clone()),
@@ -584,6 +594,22 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
                 ..repair.clone()
             },
         ),
+        // Chunks move from the parts of uploads to other files, unless a snapshot holds them.
+        (
+            "uploads-snapshots",
+            Options {
+                chunks: 3,
+                writers: 6,
+                uploads: 24,
+                snapshots: 4,
+                deletions: 6,
+                truncations: 2,
+                kills: 4,
+                power: true,
+                append: false,
+                ..repair.clone()
+            },
+        ),
     ]
 }
 
@@ -727,6 +753,9 @@ impl Plan {
         add(options.damages, &|rng| FaultKind::Damage {
             chunk: rng.random_range(0..options.chunks as usize),
         });
+        add(options.uploads, &|rng| FaultKind::Complete {
+            chunk: rng.random_range(0..options.chunks as usize),
+        });
         // Some files are truncated by two clients at the same time.
         for n in 0..faults.len() {
             let FaultKind::Truncate { chunk } = faults[n].what else { continue };
@@ -805,6 +834,10 @@ impl Plan {
         if stores.saturating_sub(lost.len()) < o.replicas as usize {
             return Err("so many stores must stay as a chunk has replicas".into());
         }
+        if o.uploads == 0 && self.faults.iter().any(|fault| matches!(fault.what, FaultKind::Complete { .. }))
+        {
+            return Err("`Complete` needs the option `uploads`".into());
+        }
         for fault in &self.faults {
             let there = match &fault.what {
                 FaultKind::Kill { store, .. }
@@ -823,6 +856,7 @@ impl Plan {
                 | FaultKind::Clone { .. }
                 | FaultKind::Truncate { .. }
                 | FaultKind::Damage { .. }
+                | FaultKind::Complete { .. }
                 | FaultKind::Empty { .. } => true,
             };
             if !there {

@@ -25,11 +25,21 @@ const TO_NOTHING: f64 = 0.2;
 /// Probability that a client dies before it has informed the primary.
 const DIE: f64 = 0.1;
 
+/// What a client does with the file of a chunk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Truncate,
+    Empty,
+    /// It has the chunk sealed in the same way, but then completes the file's upload.
+    Complete,
+}
+
 /// A truncation.
 #[derive(Clone, Debug)]
 pub(super) struct Truncation {
     handle: ChunkHandle,
     file: FileId,
+    purpose: Purpose,
     /// The configuration that the client knows.
     config: ChunkConfig,
     /// How much of the chunk remains, when the masters truncated the file, and the last snapshot at that
@@ -43,7 +53,7 @@ pub(super) struct Truncation {
 
 impl World {
     /// Truncates or empties the file of a chunk. Does nothing if the masters have no leader.
-    pub(super) fn begin_truncation(&mut self, chunk: usize, empties: bool) {
+    pub(super) fn begin_truncation(&mut self, chunk: usize, purpose: Purpose) {
         let handle = self.handles[chunk % self.handles.len()];
         if !self.masters_lead() || self.is_without_file(handle) {
             return;
@@ -54,12 +64,13 @@ impl World {
         self.truncations.push(Truncation {
             handle,
             file,
+            purpose,
             config: config.clone(),
             cut: None,
             primary_knew_at: None,
             over: false,
         });
-        if empties {
+        if purpose == Purpose::Empty {
             // Punching a sealed chunk looks the same to its primary.
             let punches = number % 2 == 1 && config.sealed.is_some();
             let mutation = match punches {
@@ -136,6 +147,9 @@ impl World {
         if !self.masters_lead() {
             return;
         }
+        if self.truncations[number].purpose == Purpose::Complete {
+            return self.move_to_next_file(number);
+        }
         let left = match self.rng.random_bool(TO_NOTHING) {
             true => 0,
             false => self.rng.random_range(0..=length),
@@ -145,6 +159,16 @@ impl World {
         let done = self.mutate(Mutation::Truncate { file, length });
         assert!(matches!(done, MasterReply::Attr(_)), "{file:?} is not cut: {done:?}");
         self.on_file_truncated(number, length);
+    }
+
+    fn move_to_next_file(&mut self, number: usize) {
+        let Truncation { handle, file, .. } = self.truncations[number];
+        self.end_truncation(number);
+        if !self.is_dropped(handle)
+            && let Some(next) = self.complete_upload(handle, file)
+        {
+            self.truncations.iter_mut().filter(|t| t.handle == handle).for_each(|t| t.file = next);
+        }
     }
 
     /// Continues after the masters have truncated the file.
