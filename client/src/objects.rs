@@ -1,6 +1,7 @@
 //! Objects: the files below a directory, which are put, read, listed and deleted by their keys. Each change is
 //! atomic, and can have a condition.
 
+mod content_type;
 mod holds;
 mod parts;
 mod reader;
@@ -10,6 +11,7 @@ pub use common::wire::objects::{
     Attributes, Condition, ContentTag, Crc, Deletion, KEY_BYTES_MAX, Listed, OBJECT_PAGE_MAX, Object,
     ObjectInfo, ObjectPage, S3Key, UPLOADS, Version, names_of_key,
 };
+pub use content_type::implied_content_type;
 pub(crate) use holds::Holds;
 pub use reader::ObjectReader;
 pub use writer::{ObjectWriter, Staged};
