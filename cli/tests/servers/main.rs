@@ -34,6 +34,7 @@ mod mount;
 mod mounted_cluster;
 mod mounting;
 mod new_file_attributes;
+mod object_store;
 mod places;
 mod private_keys;
 mod process;

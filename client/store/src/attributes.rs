@@ -1,0 +1,84 @@
+//! Attributes as gateways store them: each header of S3 is an extended attribute. Programs on mounts can set
+//! these, too, so what does not fit is skipped.
+
+use crate::errors::generic;
+use client::objects::{Attributes as Stored, implied_content_type};
+use object_store::path::Path;
+use object_store::{Attribute, AttributeValue, Attributes, Error, Result};
+
+const START: &str = "user.s3.";
+/// After `START`, this stands for `x-amz-meta-`.
+const META: &str = "meta.";
+/// Maximum size of the names after `START`, and of the values.
+const BYTES_MAX: usize = 8 * 1024;
+/// Linux allows no longer names of attributes.
+const NAME_BYTES_MAX: usize = 255;
+
+const HEADERS: [(Attribute, &str); 5] = [
+    (Attribute::CacheControl, "cache-control"),
+    (Attribute::ContentDisposition, "content-disposition"),
+    (Attribute::ContentEncoding, "content-encoding"),
+    (Attribute::ContentLanguage, "content-language"),
+    (Attribute::ContentType, "content-type"),
+];
+
+/// The extended attributes of the object at `path`. Names of metadata become lower case, as in S3.
+pub(crate) fn to_stored(path: &Path, attributes: &Attributes) -> Result<Stored> {
+    let (mut stored, mut bytes) = (vec![], 0);
+    for (attribute, value) in attributes {
+        let value: &str = value;
+        let name = match (attribute, HEADERS.iter().find(|(known, _)| known == attribute)) {
+            (Attribute::ContentType, _) if value == implied_content_type(path.as_ref()) => continue,
+            (Attribute::StorageClass, _) if value == "STANDARD" => continue,
+            (Attribute::Metadata(name), _) => format!("{START}{META}{}", name.to_ascii_lowercase()),
+            (_, Some((_, header))) => format!("{START}{header}"),
+            (_, None) => {
+                let source = format!("{path}: Cairn has no {attribute:?} {value:?}").into();
+                return Err(Error::NotSupported { source });
+            }
+        };
+        bytes += name.len() - START.len() + value.len();
+        if bytes > BYTES_MAX || name.len() > NAME_BYTES_MAX {
+            return Err(generic(format!(
+                "{path}: attributes can have 8 KiB in all, and 242 bytes in a name"
+            )));
+        }
+        stored.push((name.into_bytes(), value.into()));
+    }
+    stored.sort();
+    stored.dedup_by(|a, b| a.0 == b.0);
+    Ok(stored)
+}
+
+/// The attributes of the object at `path`.
+pub(crate) fn of_stored(path: &Path, stored: &Stored) -> Attributes {
+    let attribute = |(name, value): &(Vec<u8>, Vec<u8>)| {
+        let name = str::from_utf8(name).ok()?.strip_prefix(START)?;
+        let attribute = match name.strip_prefix(META) {
+            Some(name) => Attribute::Metadata(name.to_owned().into()),
+            None => HEADERS.into_iter().find(|(_, header)| *header == name)?.0,
+        };
+        Some((attribute, AttributeValue::from(String::from_utf8(value.clone()).ok()?)))
+    };
+    let implied = (Attribute::ContentType, implied_content_type(path.as_ref()).into());
+    std::iter::once(implied).chain(stored.iter().filter_map(attribute)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn attributes_are_stored_as_by_a_gateway() {
+        let (text, meta) = ((Attribute::ContentType, "text/plain"), Attribute::Metadata("a".into()));
+        let given = Attributes::from_iter([text, (meta.clone(), "b")]);
+        let pair = |name: &str, value: &str| (name.into(), value.into());
+        let all: Stored = vec![pair("user.s3.content-type", "text/plain"), pair("user.s3.meta.a", "b")];
+        for (path, stored) in [("a.png", &all[..]), ("a.txt", &all[1..])] {
+            assert_eq!(to_stored(&path.into(), &given).unwrap(), stored);
+            let with_note = [stored, &[pair("user.s3.invocation", "1")]].concat();
+            assert_eq!(of_stored(&path.into(), &with_note), given);
+        }
+        to_stored(&"a".into(), &Attributes::from_iter([(meta, "x".repeat(BYTES_MAX))])).unwrap_err();
+    }
+}

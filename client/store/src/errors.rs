@@ -1,0 +1,59 @@
+//! Translates errors of the client library into those of `object_store`.
+
+use client::Code;
+use client::objects::Condition;
+use object_store::Error;
+
+/// Whether a request got no answer. A change may then have been made: read the object before you repeat it.
+pub fn is_outcome_unknown(error: &Error) -> bool {
+    let Error::Generic { source, .. } = error else { return false };
+    matches!(source.downcast_ref(), Some(client::Error::Unknown { .. } | client::Error::Unexpected(_)))
+}
+
+/// An error for which `object_store` has no kind.
+pub(crate) fn generic(source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
+    Error::Generic { store: "Cairn", source: source.into() }
+}
+
+/// The error of a request about a path.
+pub(crate) fn about(path: impl ToString, error: client::Error) -> Error {
+    let (path, code, source) = (path.to_string(), error.code(), Box::new(error));
+    match code {
+        Some(Code::NotFound | Code::NoBucket | Code::NoSuchFileId) => Error::NotFound { path, source },
+        Some(Code::NoRight | Code::NotYours | Code::ReadOnly) => Error::PermissionDenied { path, source },
+        Some(Code::CredentialRemoved) => Error::Unauthenticated { path, source },
+        _ => generic(*source),
+    }
+}
+
+/// The error of a change with a condition. Callers take a failed condition for the success of another writer, and
+/// make their change again. So only a refusal may become one.
+pub(crate) fn of_change(path: impl ToString, condition: Condition, error: client::Error) -> Error {
+    match (condition, error.code()) {
+        (Condition::Absent, Some(Code::ConditionFailed)) => {
+            Error::AlreadyExists { path: path.to_string(), source: error.into() }
+        }
+        (Condition::Is(_), Some(Code::ConditionFailed | Code::NotFound)) => {
+            Error::Precondition { path: path.to_string(), source: error.into() }
+        }
+        _ => about(path, error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use client::objects::Version;
+
+    #[test]
+    fn a_change_without_an_answer_is_no_failed_condition() {
+        let version = Version { file: common::FileId(7), ctime_ns: 1, length: 2 };
+        for condition in [Condition::Absent, Condition::Is(version)] {
+            let unknown = client::Error::Unknown { action: "put".into(), ms: 5, last: String::new() };
+            assert!(is_outcome_unknown(&of_change("a", condition, unknown)));
+            let refused = of_change("a", condition, Code::ConditionFailed.into());
+            assert!(matches!(refused, Error::AlreadyExists { .. } | Error::Precondition { .. }));
+            assert!(!is_outcome_unknown(&of_change("a", condition, Code::QuotaExceeded.into())));
+        }
+    }
+}
