@@ -16,17 +16,19 @@ mod memory;
 mod page;
 mod repair;
 mod report;
+mod s3;
 mod workloads;
 
 use anyhow::Context;
 use client::Config;
 pub use load::LoadPlan;
+pub use s3::S3Job;
 use std::fs::File;
 use std::io::IsTerminal;
 use std::path::PathBuf;
 
 /// What to measure.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub enum Job {
     /// Write files durably, one for each client.
     Put {
@@ -64,7 +66,9 @@ pub enum Job {
     },
     /// Create empty files, look them up, rename them, and remove them.
     Meta,
-    /// All of these, with their defaults.
+    /// Put, get and list objects through an S3 gateway, and with the client library.
+    S3(S3Job),
+    /// All of these that need no gateway, with their defaults.
     All,
 }
 
@@ -120,7 +124,7 @@ pub async fn run(config: Config, job: Job, plan: LoadPlan, show: OutputOptions) 
         if std::io::stderr().is_terminal() {
             eprintln!("{} of {}: {job:?}, {} clients", n + 1, jobs.len(), plan.clients);
         }
-        rows.extend(workloads::run(&config, *job, plan).await?);
+        rows.extend(workloads::run(&config, job, plan).await?);
     }
     let scratch = show.scratch;
     let limits = tokio::task::spawn_blocking(move || limits::measure(&scratch)).await??;

@@ -73,6 +73,8 @@ pub struct Row {
     pub of_all: u64,
     /// Share of the CPU time that the host of this virtual machine took for itself or others.
     pub steal: f64,
+    /// The rate in relation to that of another row, and what that is.
+    pub ratio: Option<(f64, &'static str)>,
 }
 
 impl Row {
@@ -240,6 +242,7 @@ pub(crate) async fn drive<W: Worker>(
         cpu_s,
         of_all,
         steal: taken,
+        ratio: None,
     };
     Ok(kinds.iter().zip(all).map(row).collect())
 }

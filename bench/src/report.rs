@@ -91,12 +91,15 @@ fn line(r: &Row, limits: &Limits) -> serde_json::Value {
         "cpu_us_per_op": r.cpu_per_op(), "host_took": r.steal, "share": share.map(|s| s.0), "share_of": share.map(|s| s.1)})
 }
 
-/// The result in relation to what the machine can do without Cairn.
+/// The result in relation to another row, or to what the machine can do without Cairn.
 pub(crate) fn share(row: &Row, limits: &Limits) -> Option<(f64, &'static str)> {
     match (row.group.split(' ').next()?, row.name.as_str()) {
-        ("put", _) => Some((row.mbs() / (limits.write_mbs / 3.0), "a direct write, a third of it")),
+        _ if row.ratio.is_some() => row.ratio,
+        ("put", "write, 1 MiB") => {
+            Some((row.mbs() / (limits.write_mbs / 3.0), "a direct write, a third of it"))
+        }
         ("get", "hot read") => Some((row.mbs() / limits.tcp_mbs, "loopback TCP")),
-        ("get", _) => Some((row.mbs() / limits.read_mbs, "a direct read")),
+        ("get", "first read") => Some((row.mbs() / limits.read_mbs, "a direct read")),
         ("append", _) => Some((row.at(0.5) / limits.dsync_us, "a 4 KiB O_DSYNC write (p50)")),
         ("random", "durable write") => Some((row.at(0.5) / limits.dsync_us, "a 4 KiB O_DSYNC write (p50)")),
         _ => None,

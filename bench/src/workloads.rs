@@ -19,15 +19,20 @@ const LOOKUP_DEPTH: u32 = 16;
 const FILE_MODE: u32 = 0o644;
 
 /// Runs a job in a directory of its own, which is removed at the end, also after Ctrl-C.
-pub(crate) async fn run(config: &Config, job: Job, plan: &LoadPlan) -> anyhow::Result<Vec<Row>> {
+pub(crate) async fn run(config: &Config, job: &Job, plan: &LoadPlan) -> anyhow::Result<Vec<Row>> {
     let client = Client::connect(config.clone()).await?;
-    let dir = format!("/bench-{:08x}", rand::random::<u32>()).into_bytes();
-    client.mkdir(&dir, true, 0o755).await?;
+    let root = match job {
+        Job::S3(job) => job.root.as_ref().map_or(client.directory(), String::as_bytes),
+        _ => b"",
+    };
+    let root = root.strip_suffix(b"/").unwrap_or(root);
+    let dir = [root, format!("/bench-{:08x}", rand::random::<u32>()).as_bytes()].concat();
+    client.mkdir(&dir, false, 0o755).await?;
     // Files of the benchmark are deleted without the trash, so that they do not push users' files out of it.
     client.set_policy(&dir, Policy { trash: Some(false), ..Policy::default() }).await?;
     let work = [&dir[..], b"/work"].concat();
     client.mkdir(&work, false, 0o755).await?;
-    let scene = JobContext { config, dir: &work, plan };
+    let scene = JobContext { config, top: &dir, dir: &work, plan };
     let asked = ops::shutdown::shutdown_signal()?;
     let rows = tokio::select! {
         rows = scene.run(job) => rows,
@@ -43,13 +48,15 @@ pub(crate) async fn run(config: &Config, job: Job, plan: &LoadPlan) -> anyhow::R
 /// Where and how a job runs.
 struct JobContext<'a> {
     config: &'a Config,
+    /// The directory of the benchmark, and the one in it for all files.
+    top: &'a [u8],
     dir: &'a [u8],
     plan: &'a LoadPlan,
 }
 
 impl JobContext<'_> {
-    async fn run(&self, job: Job) -> anyhow::Result<Vec<Row>> {
-        match job {
+    async fn run(&self, job: &Job) -> anyhow::Result<Vec<Row>> {
+        match *job {
             Job::Put { mib } => self.put(mib).await,
             Job::Get { mib } => self.get(mib).await,
             Job::Append { bytes } => self.append(bytes).await,
@@ -57,6 +64,7 @@ impl JobContext<'_> {
             Job::Mixed { mib, bytes } => self.mixed(mib, bytes).await,
             Job::Small { bytes } => self.small(bytes).await,
             Job::Meta => self.meta().await,
+            Job::S3(ref job) => crate::s3::run(self.config, self.top, job, self.plan).await,
             Job::All => unreachable!("taken apart before"),
         }
     }
@@ -237,7 +245,7 @@ async fn close(clients: Vec<Client>) {
 }
 
 /// Random data, which no layer can compress or deduplicate.
-fn noise(len: usize, seed: u64) -> Bytes {
+pub(crate) fn noise(len: usize, seed: u64) -> Bytes {
     let mut bytes = vec![0; len];
     StdRng::seed_from_u64(seed).fill(&mut bytes[..]);
     bytes.into()

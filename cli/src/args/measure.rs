@@ -1,7 +1,7 @@
 //! The command line of `cairn bench`.
 
 use super::LifetimeOptions;
-use bench::{Job, LoadPlan};
+use bench::{Job, LoadPlan, S3Job};
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
 
@@ -73,6 +73,31 @@ pub enum BenchCommand {
         #[command(flatten)]
         load: Load,
     },
+    /// Put, get and list objects through an S3 gateway and with the client library, in turn
+    ///
+    /// AWS_ENDPOINT_URL names the gateway (http://HOST:PORT), and AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY an
+    /// S3 key that may write to all buckets. The loads run in a new bucket, which is removed at the end.
+    #[command(after_help = "Example:\n  . cairn-data/gateway/env && cairn bench s3 --keys 1000000")]
+    S3 {
+        /// Size of the large object in MiB
+        #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u64).range(1..=5120))]
+        mib: u64,
+        /// Also list this many keys, and measure how much that slows other requests to the masters
+        #[arg(long, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
+        keys: Option<u64>,
+        /// Requests at a time for objects of 4 KiB
+        #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=512))]
+        clients: u32,
+        /// Duration of each load of small requests in seconds
+        #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=3600))]
+        seconds: u64,
+        /// Runs of each load, of which the median counts
+        #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
+        rounds: u32,
+        /// Directory of the cluster in which the gateway has its buckets [default: that of the credential file]
+        #[arg(long, value_name = "PATH")]
+        root: Option<String>,
+    },
     /// Memory that the masters need per file and chunk; needs no cluster
     Memory {
         /// Number of empty files, and of files with a chunk
@@ -119,7 +144,7 @@ pub enum BenchCommand {
         #[arg(long)]
         seconds: u64,
     },
-    /// All loads that need a running cluster
+    /// All loads that need a running cluster, and no gateway
     All,
 }
 
@@ -182,6 +207,11 @@ impl BenchCommand {
             }
             BenchCommand::Small { bytes, load } => (Job::Small { bytes: *bytes }, load.plan()),
             BenchCommand::Meta { load } => (Job::Meta, load.plan()),
+            BenchCommand::S3 { mib, keys, clients, seconds, rounds, root } => {
+                let root = root.as_ref().map(|root| format!("/{}", root.trim_matches('/')));
+                let job = S3Job { mib: *mib, keys: *keys, rounds: *rounds, root };
+                (Job::S3(job), LoadPlan { clients: *clients, seconds: *seconds, rate: None })
+            }
             BenchCommand::All => (Job::All, whole(&1)),
             BenchCommand::Memory { .. }
             | BenchCommand::Repair { .. }

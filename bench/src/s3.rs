@@ -1,0 +1,224 @@
+//! `cairn bench s3`: the same loads through a gateway and with the client library, in turn.
+
+mod endpoint;
+mod workers;
+
+use crate::load::{LoadPlan, Row, drive};
+use crate::workloads::noise;
+use anyhow::Context;
+use client::objects::Bucket;
+use client::{Client, Config};
+use common::limits::WRITE_BYTES_MAX;
+use endpoint::{Connection, Endpoint};
+use std::sync::Arc;
+use workers::{Access, Filler, Lister, Metadata, Objects, Transfers};
+
+/// Size of a small object.
+const SMALL_BYTES: usize = 4096;
+/// Number of small objects that each client reads in turn.
+const SMALL_READ: u64 = 16;
+/// Number of puts at once that make the keys of the listing.
+const FILLERS: u64 = 256;
+
+/// What `cairn bench s3` measures.
+#[derive(Clone, Debug)]
+pub struct S3Job {
+    /// Size of the large object in MiB.
+    pub mib: u64,
+    /// Number of keys to list, if any.
+    pub keys: Option<u64>,
+    /// How often each load runs. The median counts.
+    pub rounds: u32,
+    /// The directory of the cluster in which the gateway has its buckets. `None`: that of this client.
+    pub root: Option<String>,
+}
+
+/// The two sides of a comparison.
+#[derive(Clone, Copy)]
+enum Side {
+    /// The client library; or a load without the listing.
+    Base,
+    /// The gateway; or a load during the listing.
+    Measured,
+}
+
+/// What is compared: the names of the sides, and what the ratio refers to.
+struct Comparison {
+    names: [&'static str; 2],
+    base: &'static str,
+}
+
+const WITH_LIBRARY: Comparison =
+    Comparison { names: ["client library", "S3 gateway"], base: "the rate of the client library" };
+const WITH_QUIET: Comparison =
+    Comparison { names: ["alone", "during S3 listings"], base: "the rate without listings" };
+
+/// Runs the loads in `dir`, which is a bucket of the gateway and has the directory `work`.
+pub(crate) async fn run(
+    config: &Config,
+    dir: &[u8],
+    job: &S3Job,
+    plan: &LoadPlan,
+) -> anyhow::Result<Vec<Row>> {
+    let endpoint = Arc::new(Endpoint::of_environment()?);
+    let client = Client::connect(config.clone()).await?;
+    client.wait_for_objects().await?;
+    let shown = String::from_utf8_lossy(dir);
+    let name = shown.rsplit('/').next().unwrap_or_default();
+    Connection::open(&endpoint, name).await?.list("", None).await.with_context(|| {
+        format!("use {shown} as a bucket; --root and the S3 key must name the gateway's directory")
+    })?;
+    let loads = Loads { endpoint, name, dir, bucket: client.bucket(dir), job, plan };
+    let mut rows = loads.large().await?;
+    rows.extend(loads.small().await?);
+    if let Some(keys) = job.keys {
+        rows.extend(loads.listing(keys).await?);
+    }
+    client.close().await;
+    Ok(rows)
+}
+
+struct Loads<'a> {
+    endpoint: Arc<Endpoint>,
+    /// The name of the bucket, and its path in the cluster.
+    name: &'a str,
+    dir: &'a [u8],
+    /// All workers share one client of the library, as the requests of a gateway do.
+    bucket: Bucket,
+    job: &'a S3Job,
+    plan: &'a LoadPlan,
+}
+
+impl Loads<'_> {
+    async fn access(&self, side: Side) -> anyhow::Result<Access> {
+        Ok(match side {
+            Side::Base => Access::Library(self.bucket.clone()),
+            Side::Measured => Access::Gateway(Connection::open(&self.endpoint, self.name).await?),
+        })
+    }
+
+    fn path(&self, key: &str) -> Vec<u8> {
+        [self.dir, b"/", key.as_bytes()].concat()
+    }
+
+    /// Measures both sides in each round, in changing order. Returns the median of each by `rate`.
+    async fn compare(
+        &self,
+        group: &str,
+        comparison: Comparison,
+        rate: fn(&Row) -> f64,
+        measure: impl AsyncFn(Side) -> anyhow::Result<Row>,
+    ) -> anyhow::Result<[Row; 2]> {
+        let (mut rows, mut order) = ([vec![], vec![]], [Side::Base, Side::Measured]);
+        for _ in 0..self.job.rounds.max(1) {
+            for side in order {
+                let name = comparison.names[side as usize].into();
+                rows[side as usize].push(Row { group: group.into(), name, ..measure(side).await? });
+            }
+            order.reverse();
+        }
+        let [base, mut measured] = rows.map(|mut rows| {
+            rows.sort_by(|a, b| rate(a).total_cmp(&rate(b)));
+            rows.swap_remove(rows.len() / 2)
+        });
+        measured.ratio = Some((rate(&measured) / rate(&base), comparison.base));
+        Ok([base, measured])
+    }
+
+    /// Runs one worker for each set of objects.
+    async fn transfer(
+        &self,
+        (side, is_put): (Side, bool),
+        sets: &[Objects],
+        numbers: impl Iterator<Item = u64> + Clone + Send + 'static,
+        plan: &LoadPlan,
+    ) -> anyhow::Result<Row> {
+        let mut workers = vec![];
+        for objects in sets.iter().cloned() {
+            let access = self.access(side).await?;
+            workers.push(Transfers { access, objects, is_put, numbers: Box::new(numbers.clone()) });
+        }
+        one_row(plan, workers).await
+    }
+
+    async fn large(&self) -> anyhow::Result<Vec<Row>> {
+        let (mib, plan) = (self.job.mib, LoadPlan::to_the_end(1));
+        let large = [Objects { prefix: "work/large-".into(), block: noise(WRITE_BYTES_MAX, 0), blocks: mib }];
+        let path = self.path(&large[0].key(0));
+        let once = async |side, is_put| self.transfer((side, is_put), &large, 0..1, &plan).await;
+        // A replaced object would keep its space for a while.
+        let free = async || self.bucket.client().truncate(&path, 0).await;
+        let put = async |side| {
+            let row = once(side, true).await?;
+            free().await?;
+            Ok(row)
+        };
+        let puts = self.compare(&format!("put an object of {mib} MiB"), WITH_LIBRARY, Row::mbs, put).await?;
+        // Both sides read the same object, with the checksums of a gateway, and neither reads it first.
+        once(Side::Measured, true).await?;
+        once(Side::Base, false).await?;
+        let get = async |side| once(side, false).await;
+        let gets = self.compare(&format!("get an object of {mib} MiB"), WITH_LIBRARY, Row::mbs, get).await?;
+        free().await?;
+        Ok([puts, gets].concat())
+    }
+
+    async fn small(&self) -> anyhow::Result<Vec<Row>> {
+        let clients = self.plan.clients;
+        let new_sets = || {
+            let run = rand::random::<u64>();
+            let set = |n| Objects {
+                prefix: format!("work/small-{run:x}/{n}/"),
+                block: noise(SMALL_BYTES, n),
+                blocks: 1,
+            };
+            (0..u64::from(clients)).map(set).collect::<Vec<_>>()
+        };
+        let group = |verb| format!("{verb} objects of {SMALL_BYTES} B, {clients} at a time");
+        let put = async |side| self.transfer((side, true), &new_sets(), 0..u64::MAX, self.plan).await;
+        let puts = self.compare(&group("put"), WITH_LIBRARY, Row::ops, put).await?;
+        let sets = new_sets();
+        self.transfer((Side::Measured, true), &sets, 0..SMALL_READ, &LoadPlan::to_the_end(clients)).await?;
+        let get = async |side| self.transfer((side, false), &sets, (0..SMALL_READ).cycle(), self.plan).await;
+        let gets = self.compare(&group("get"), WITH_LIBRARY, Row::ops, get).await?;
+        Ok([puts, gets].concat())
+    }
+
+    async fn listing(&self, keys: u64) -> anyhow::Result<Vec<Row>> {
+        let filler =
+            |n| Filler { bucket: self.bucket.clone(), positions: (n..keys).step_by(FILLERS as usize) };
+        let plan = LoadPlan::to_the_end(1);
+        one_row(&plan, (0..FILLERS).map(filler).collect()).await?;
+        let list = async |side| one_row(&plan, vec![Lister::new(self.access(side).await?, keys)]).await;
+        // The pages of the two sides differ in length, so whole listings are compared.
+        let group = format!("pages of a listing of {keys} keys, which is complete and sorted");
+        let pages = self.compare(&group, WITH_LIBRARY, |row| 1.0 / row.seconds, list).await?;
+        let metadata = async |side| match side {
+            Side::Base => self.metadata().await,
+            Side::Measured => {
+                let lister = Lister::new(self.access(side).await?, keys);
+                tokio::select! {
+                    row = self.metadata() => row,
+                    Err(error) = lister.repeat() => Err(error),
+                }
+            }
+        };
+        let group = format!("create, look up and remove files, {} at a time", self.plan.clients);
+        Ok([pages, self.compare(&group, WITH_QUIET, Row::ops, metadata).await?].concat())
+    }
+
+    async fn metadata(&self) -> anyhow::Result<Row> {
+        let (client, mut workers) = (self.bucket.client(), vec![]);
+        for n in 0..self.plan.clients {
+            let dir = self.path(&format!("work/names/{n}"));
+            client.mkdir(&dir, true, 0o755).await?;
+            workers.push(Metadata { client: client.clone(), dir, done: 0 });
+        }
+        one_row(self.plan, workers).await
+    }
+}
+
+/// Runs a load with one kind of operation. The row has no names yet.
+async fn one_row(plan: &LoadPlan, workers: Vec<impl crate::load::Worker>) -> anyhow::Result<Row> {
+    Ok(drive("", &[""], plan, workers).await?.remove(0))
+}
