@@ -10,7 +10,7 @@ use crate::request::is_bucket_name;
 use crate::time;
 use crate::xml::Xml;
 use client::Code;
-use client::objects::{Condition, Content, Deletion, Listed, Put, UPLOADS};
+use client::objects::{Condition, Content, Deletion, Listed, Put};
 use futures::{StreamExt, TryStreamExt};
 use hyper::StatusCode;
 
@@ -60,7 +60,7 @@ pub async fn create(call: Call, body: &mut RawBody) -> Result<Answer> {
     call.document(body, Expected::of(&call.head)?).await?;
     let name = &call.target.bucket;
     let exists = || Kind::BucketAlreadyOwnedByYou.because(format!("the bucket {name:?} exists"));
-    // The condition alone would not do: a directory with files in it need not be a key.
+    // An S3 key whose directory is below the bucket could not put it, but shall hear that it exists.
     match call.bucket.stat(b"").await {
         Ok(_) => return Err(exists()),
         Err(error) if error.code() == Some(Code::NoBucket) => {}
@@ -85,10 +85,7 @@ pub async fn delete(call: Call) -> Result<Answer> {
     if let Some(item) = list::page(&call.bucket, "", "/", "", 1).await?.0.first() {
         return Err(not_empty(&format!("objects, such as {:?}; delete them first", item.key)));
     }
-    let unrestricted = call.unrestricted();
-    uploads::end_all(&unrestricted, i64::MAX).await.map_err(Error::of_change)?;
-    // If it is missing or stays, the next step says so.
-    unrestricted.delete(vec![Deletion::EmptyDirectory(UPLOADS.into())]).await.map_err(Error::of_change)?;
+    uploads::end_all(&call.unrestricted(), i64::MAX).await.map_err(Error::of_change)?;
     let root = call.shared.root().for_s3_key(call.s3_key.client);
     let deleted = root.delete_one(Deletion::EmptyDirectory(name.as_bytes().into())).await;
     deleted.map(|()| Answer::new(StatusCode::NO_CONTENT)).map_err(|error| match error.code() {

@@ -1,7 +1,7 @@
 //! Copies an object, or a range of it into a part. Whole chunks are copied by reference.
 
 use super::commit::Commit;
-use super::put::{ASK_FIRST_BYTES_MIN, check_directory, check_size, content};
+use super::put::{ASK_FIRST_BYTES_MIN, check_directory, check_size, content, screened};
 use super::source::Source;
 use super::uploads::Upload;
 use super::{Call, TRIES_MAX, contended};
@@ -108,8 +108,8 @@ async fn stage(call: &Call, source: &Source, range: Range<u64>) -> Result<Option
     let Some(reader) = source.reader.as_ref().filter(|_| !range.is_empty()) else { return Ok(None) };
     let _memory = call.shared.limits.reserve(range.end - range.start).await?;
     let mut writer = call.bucket.writer(call.key().as_bytes());
-    writer.copy(reader, range).await?;
-    Ok(Some(writer.finish().await?))
+    screened(call, writer.copy(reader, range).await).await?;
+    screened(call, writer.finish().await).await.map(Some)
 }
 
 /// The attributes of the copy. Notes about the data go with the data.

@@ -64,10 +64,19 @@ async fn receive(
     }
     let mut writer = call.bucket.writer(call.key().as_bytes());
     while let Some(data) = reader.next().await? {
-        writer.write(data).await?;
+        screened(call, writer.write(data).await).await?;
     }
     let digests = reader.finish().await?;
-    Ok((Some(writer.finish().await?), digests))
+    Ok((Some(screened(call, writer.finish().await).await?), digests))
+}
+
+/// The result of storing data, which the gateway does by its own rights. A refusal must not tell an S3 key what
+/// lies outside its directory.
+pub async fn screened<T>(call: &Call, stored: client::Result<T>) -> Result<T> {
+    if matches!(stored, Err(client::Error::Refused(_))) {
+        call.present(call.key()).await?;
+    }
+    Ok(stored?)
 }
 
 pub fn content(staged: &Option<Staged>) -> Content<'_> {
