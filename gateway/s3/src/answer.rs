@@ -51,8 +51,8 @@ impl Answer {
         Answer { status: error.kind.status(), ..Answer::xml(error.xml(request_id)) }
     }
 
-    /// The document that `work` makes. If that takes long, the answer begins with status 200 and spaces, so that the
-    /// client does not give up. S3 clients look for an error in such a body.
+    /// The document that `work` makes. If that takes long, the answer begins with status 200 and spaces, so
+    /// that the client does not give up. S3 clients look for an error in such a body.
     pub async fn patiently(work: impl Future<Output = Result<Xml>> + Send + 'static) -> Result<Answer> {
         Answer::with_spaces(SPACE_EVERY, work).await
     }

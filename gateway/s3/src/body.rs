@@ -72,7 +72,8 @@ pub struct BodyReader<'a> {
 }
 
 impl<'a> BodyReader<'a> {
-    /// `length` is that of `RawBody::length`. `wanted` is the checksum of the upload that the body is a part of.
+    /// `length` is that of `RawBody::length`. `wanted` is the checksum of the upload that the body is a part
+    /// of.
     pub fn new(
         raw: &'a mut RawBody,
         (payload, length): (&Payload, u64),

@@ -33,8 +33,8 @@ pub fn failed(header: &str) -> Error {
     Kind::PreconditionFailed.because(format!("the object does not meet the condition {header}"))
 }
 
-/// Applies the four conditions of a read, whose headers begin with `start`. Returns whether the client lacks this
-/// version. Conditions on ETags override those on times, and times that cannot be read are ignored.
+/// Applies the four conditions of a read, whose headers begin with `start`. Returns whether the client lacks
+/// this version. Conditions on ETags override those on times, and times that cannot be read are ignored.
 pub fn is_modified(head: &Head, start: &str, etag: &str, mtime_ns: i64) -> Result<bool> {
     let header = |name: &str| head.header(&format!("{start}{name}"));
     let is_later =

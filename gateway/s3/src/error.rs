@@ -1,7 +1,8 @@
 //! The errors of S3, and which of them an error of the cluster becomes.
 //!
-//! A status of 500 or more promises that nothing was stored: clients repeat such requests, also conditional ones.
-//! So errors of changes pass `Error::of_change`, and only those of questions and of staged data pass `From`.
+//! A status of 500 or more promises that nothing was stored: clients repeat such requests, also conditional
+//! ones. So errors of changes pass `Error::of_change`, and only those of questions and of staged data pass
+//! `From`.
 
 use crate::xml::Xml;
 use client::Code;

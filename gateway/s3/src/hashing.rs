@@ -1,5 +1,5 @@
-//! Computes the digests of data while it is stored. MD5 and SHA are slower than a network, so for large data each
-//! runs on a thread of its own.
+//! Computes the digests of data while it is stored. MD5 and SHA are slower than a network, so for large data
+//! each runs on a thread of its own.
 
 use crate::checksum::{Algorithm, Checksum, Hasher};
 use bytes::Bytes;

@@ -1,7 +1,7 @@
 //! Serves directories of a cluster as S3 buckets. It keeps nothing itself, so there can be many gateways.
 //!
-//! A request passes `server` (connections), `dispatch` (signature, limits, route) and one module of `ops`. The
-//! parsers and the rules of the protocol are modules without I/O.
+//! A request passes `server` (connections), `dispatch` (signature, limits, route) and one module of `ops`.
+//! The parsers and the rules of the protocol are modules without I/O.
 
 mod answer;
 mod blocks;

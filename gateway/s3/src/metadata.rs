@@ -1,5 +1,5 @@
-//! Keeps the headers of an object, and the gateway's notes about it, as extended attributes. Programs on mounts can
-//! set these, too, so nothing in them is trusted to be well-formed.
+//! Keeps the headers of an object, and the gateway's notes about it, as extended attributes. Programs on
+//! mounts can set these, too, so nothing in them is trusted to be well-formed.
 
 use crate::checksum::{Algorithm, Checksum};
 use crate::error::{Kind, Result};
@@ -132,8 +132,8 @@ pub fn headers(attributes: &Attributes, key: &str) -> HeaderMap {
     headers
 }
 
-/// The type of an object without that attribute, which would take memory in each master. A change here changes the
-/// type of objects that exist.
+/// The type of an object without that attribute, which would take memory in each master. A change here
+/// changes the type of objects that exist.
 fn implied_type(key: &str) -> &'static str {
     if key.ends_with('/') {
         return "application/x-directory";

@@ -1,5 +1,5 @@
-//! The parts of an upload. The name of a part's file says all that is needed to complete the upload, so one listing
-//! is enough for that.
+//! The parts of an upload. The name of a part's file says all that is needed to complete the upload, so one
+//! listing is enough for that.
 
 use crate::checksum::{Algorithm, Checksum, Hasher};
 use crate::error::{Kind, Result, shown};
@@ -25,8 +25,8 @@ pub fn part_number(text: Option<&str>) -> Result<u16> {
     number.map(|number| number as u16).ok_or_else(wrong)
 }
 
-/// `NUMBER-LENGTH-MD5-CRC`, and the client's checksum if that is another one. Other data gets another name, so a late
-/// request never replaces a part that the client has chosen.
+/// `NUMBER-LENGTH-MD5-CRC`, and the client's checksum if that is another one. Other data gets another name,
+/// so a late request never replaces a part that the client has chosen.
 pub fn name(number: u16, length: u64, digests: &Digests) -> String {
     let mut name = format!("{number:05}-{length}-{}", HEXLOWER.encode(&digests.md5));
     for checksum in [&digests.crc].into_iter().chain(&digests.other) {

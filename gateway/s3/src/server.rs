@@ -106,8 +106,8 @@ where
     }
 }
 
-/// Many clients only read the answer when they have sent their body. Closing at once would reset the connection,
-/// and they would never learn why they were refused.
+/// Many clients only read the answer when they have sent their body. Closing at once would reset the
+/// connection, and they would never learn why they were refused.
 async fn linger(mut stream: impl AsyncRead + Unpin) {
     let mut buffer = vec![0; 64 * 1024];
     let discard =

@@ -71,7 +71,8 @@ impl Write for Escaped<'_> {
                 '>' => self.0.push_str("&gt;"),
                 '&' => self.0.push_str("&amp;"),
                 '"' => self.0.push_str("&quot;"),
-                // Parsers change or refuse these. As references, they are at least never taken for another key.
+                // Parsers change or refuse these. As references, they are at least never taken for another
+                // key.
                 '\0'..='\x1f' | '\u{85}' | '\u{2028}' | '\u{fffe}' | '\u{ffff}' => {
                     write!(self.0, "&#x{:x};", u32::from(c))?;
                 }
@@ -108,7 +109,8 @@ pub struct Document {
 }
 
 impl Document {
-    /// Reads an element `root` with 1 to `most` elements `item`. Spaces in text stay, since keys can have them.
+    /// Reads an element `root` with 1 to `most` elements `item`. Spaces in text stay, since keys can have
+    /// them.
     pub fn parse(body: &[u8], root: &str, (item, most): (&str, usize)) -> Result<Document> {
         let mut reader = Reader::from_str(str::from_utf8(body).map_err(malformed)?);
         reader.config_mut().expand_empty_elements = true;

@@ -1,5 +1,5 @@
-//! Makes a change under the condition of its request. The gateway turns an ETag into a version, and the entry in
-//! the masters' log decides.
+//! Makes a change under the condition of its request. The gateway turns an ETag into a version, and the entry
+//! in the masters' log decides.
 
 use super::{Call, TRIES_MAX, contended};
 use crate::conditions::{Wanted, failed};

@@ -1,5 +1,5 @@
-//! Makes an object of the parts of an upload. It deletes nothing before: two requests with different lists would
-//! destroy each other's parts, and one with a failed condition its own.
+//! Makes an object of the parts of an upload. It deletes nothing before: two requests with different lists
+//! would destroy each other's parts, and one with a failed condition its own.
 
 use super::commit::{Attempt, Commit};
 use super::uploads::{Upload, no_upload};

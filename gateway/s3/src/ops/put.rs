@@ -70,8 +70,8 @@ async fn receive(
     Ok((Some(screened(call, writer.finish().await).await?), digests))
 }
 
-/// The result of storing data, which the gateway does by its own rights. A refusal must not tell an S3 key what
-/// lies outside its directory.
+/// The result of storing data, which the gateway does by its own rights. A refusal must not tell an S3 key
+/// what lies outside its directory.
 pub async fn screened<T>(call: &Call, stored: client::Result<T>) -> Result<T> {
     if matches!(stored, Err(client::Error::Refused(_))) {
         call.present(call.key()).await?;

@@ -1,5 +1,5 @@
-//! An object that is being read. One that is replaced keeps its bytes, but a mount can overwrite them in place: so
-//! a read is only complete when the version, or the CRC, shows that nothing has changed.
+//! An object that is being read. One that is replaced keeps its bytes, but a mount can overwrite them in
+//! place: so a read is only complete when the version, or the CRC, shows that nothing has changed.
 
 use super::{Call, is_missing, stat};
 use crate::checksum::{Checksum, Hasher};
@@ -55,7 +55,8 @@ impl Source {
         self.info.version.length
     }
 
-    /// Fails if the data may have changed since it was opened. `is_suspect` says that it does not match its CRC.
+    /// Fails if the data may have changed since it was opened. `is_suspect` says that it does not match its
+    /// CRC.
     pub async fn check_unchanged(&self, is_suspect: bool) -> Result<()> {
         let (then, now) = match self.bucket.stat(self.target.key.as_bytes()).await {
             Ok(now) if now.info.version.file == self.looked_up.version.file => (self.looked_up, now),

@@ -1,5 +1,6 @@
-//! Begins, finds and aborts uploads in parts. Each is a directory in the bucket's `UPLOADS`, with the key and the
-//! headers as attributes. The gateway uses it by its own rights, after it has checked those of the S3 key.
+//! Begins, finds and aborts uploads in parts. Each is a directory in the bucket's `UPLOADS`, with the key and
+//! the headers as attributes. The gateway uses it by its own rights, after it has checked those of the S3
+//! key.
 
 use super::Call;
 use super::put::{check_directory, content};
