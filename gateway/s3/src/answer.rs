@@ -77,7 +77,9 @@ impl Answer {
 
     /// Sets a header, unless HTTP does not allow its value.
     pub fn with(mut self, name: &str, value: impl AsRef<str>) -> Answer {
-        if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value.as_ref())) {
+        if let (Ok(name), Ok(value)) =
+            (HeaderName::try_from(name), HeaderValue::from_bytes(value.as_ref().as_bytes()))
+        {
             self.headers.insert(name, value);
         }
         self

@@ -30,7 +30,11 @@ pub async fn answer(connection: Arc<Connection>, request: Request<Incoming>) -> 
     record.received = body.received;
     let mut answer = match result {
         Ok(answer) => answer,
-        Err(error) => {
+        Err(mut error) => {
+            if error.kind == Kind::QuotaExceeded {
+                // The masters name the directory from the bucket on.
+                error.message += &format!(" (in the bucket {:?})", record.target.bucket);
+            }
             record.on_error(&error);
             if error.kind == Kind::NoAnswer {
                 return Err(error);

@@ -67,7 +67,9 @@ impl Head {
             if !name.starts_with("x-amz-") || (name == "x-amz-checksum-crc32" && value == "AAAAAA==") {
                 continue;
             }
-            let (Ok(header), Ok(value)) = (HeaderName::try_from(&name), HeaderValue::try_from(value)) else {
+            let (Ok(header), Ok(value)) =
+                (HeaderName::try_from(&name), HeaderValue::from_bytes(value.as_bytes()))
+            else {
                 return Err(Kind::InvalidArgument.because(format!("{} cannot be a header", shown(&name))));
             };
             if self.headers.try_insert(header, value).is_err() {

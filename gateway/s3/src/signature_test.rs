@@ -158,10 +158,10 @@ proptest! {
         let mut value = request.header(name.as_str()).unwrap().to_owned();
         let at = at % value.len();
         // The ID only chooses the secret, and commas and spaces only separate fields.
-        let id = value.find("AKIA").map_or(0..0, |start| start..start + 20);
+        let id = value.find("AKIA").map_or(0..0, |start| start - 1..start + 21);
         prop_assume!(value[at..=at] != new && !id.contains(&at) && !new.contains(','));
         value.replace_range(at..=at, &new);
-        request.headers.insert(name, value.parse().unwrap());
+        request.headers.insert(name, value.into_bytes().try_into().unwrap());
         prop_assert!(refusal(request, NOW).is_some());
     }
 }

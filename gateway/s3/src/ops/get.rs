@@ -11,13 +11,20 @@ use crate::{parts, range, time};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use hyper::{Method, StatusCode};
 use std::ops::Range;
+use std::time::Duration;
+
+/// The times between attempts to read an object that changes. Mounts report their writes within 20 ms.
+const PAUSES: [Duration; 2] = [Duration::from_millis(25), Duration::from_millis(100)];
 
 pub async fn object(call: Call) -> Result<Answer> {
-    match attempt(&call).await {
-        // A mount has changed it, and nothing has been sent yet.
-        Err(error) if error.kind == Kind::SlowDown => attempt(&call).await,
-        done => done,
+    for pause in PAUSES {
+        match attempt(&call).await {
+            // A mount has changed it, and nothing has been sent yet.
+            Err(error) if error.kind == Kind::SlowDown => tokio::time::sleep(pause).await,
+            done => return done,
+        }
     }
+    attempt(&call).await
 }
 
 async fn attempt(call: &Call) -> Result<Answer> {
