@@ -247,8 +247,8 @@ impl<'a> Description<'a> {
         Description { more_conflicts: Some(Box::new(find)), ..self }
     }
 
-    /// Names code that adds what else mounts must drop from their caches, after the places of the paths, files
-    /// and chunk.
+    /// Names code that adds what else mounts must drop from their caches, after the places of the paths,
+    /// files and chunk.
     fn drops(self, add: impl Fn(&mut Places) + Send + Sync + 'a) -> Self {
         Description { more_places: Some(Box::new(add)), ..self }
     }

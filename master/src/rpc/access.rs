@@ -198,8 +198,8 @@ impl Rpc {
             return refused;
         }
         let change = audit::change(&caller, &request);
-        // The answer to a repeated change is old, and after `PrimarySilent` the masters may wait until they have
-        // replaced the primary: by then, the chunk may belong to others.
+        // The answer to a repeated change is old, and after `PrimarySilent` the masters may wait until they
+        // have replaced the primary: by then, the chunk may belong to others.
         let is_judged_with_answer = matches!(answerer, Answerer::Names | Answerer::State);
         let reply = match request {
             MasterRequest::Access(request) => self.access(&caller, request).await,

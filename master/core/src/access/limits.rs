@@ -43,8 +43,8 @@ impl Replaced {
     }
 }
 
-/// The fields with the paths of a request's description, in the same order. The paths of requests that are not
-/// named here are judged all the same, but stay as the client wrote them.
+/// The fields with the paths of a request's description, in the same order. The paths of requests that are
+/// not named here are judged all the same, but stay as the client wrote them.
 fn request_paths(request: &mut MasterRequest) -> Option<&mut PathBytes> {
     use MasterRequest::{List, ListPlus, Lookup, Policy, Space, Stat, Usage, Xattrs};
     match request {
@@ -54,7 +54,8 @@ fn request_paths(request: &mut MasterRequest) -> Option<&mut PathBytes> {
     }
 }
 
-/// The same for a change.
+/// The same for a change. One that puts its path into the trash must be here: the inode at which that path
+/// begins decides which limited clients see the entry.
 fn mutation_paths(mutation: &mut Mutation) -> Vec<&mut PathBytes> {
     match mutation {
         Mutation::Mkdir { path, .. }
@@ -263,7 +264,8 @@ impl Metadata {
         let Mutation::Publish { file, path, .. } = change else { return no_right(by.client) };
         self.limit_path(by, path, Use::Creates, replaced)?;
         self.limit_inode(by, *file)?;
-        // It sets the length of the last chunk, which a snapshot may take from there. New files are in no snapshot.
+        // It sets the length of the last chunk, which a snapshot may take from there. New files are in no
+        // snapshot.
         match self.has_needed_end(*file) {
             true => Err(Refusal::new(Code::BadArgument, file)),
             false => Ok(()),

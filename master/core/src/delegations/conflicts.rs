@@ -89,8 +89,8 @@ impl Metadata {
             Use::Moves => self.conflict_below(at),
             Use::Enters | Use::Alters | Use::Ensures | Use::Creates => conflict(at),
             Use::Removes | Use::Guards if Mutant::OwnRemoved.on() => conflict(at),
-            // Not even the client that asks may have the directory: other programs of that client could create
-            // names there that the masters do not know yet.
+            // Not even the client that asks may have the directory: other programs of that client could
+            // create names there that the masters do not know yet.
             Use::Removes | Use::Guards => {
                 let holder = self.delegated_to(at)?;
                 Some(DelegationConflict { holder, directory: at, all: false })

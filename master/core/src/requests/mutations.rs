@@ -1,4 +1,5 @@
-//! The descriptions of all changes. The match has no wildcard, so a new one must be judged before it compiles.
+//! The descriptions of all changes. The match has no wildcard, so a new one must be judged before it
+//! compiles.
 
 use super::{Answerer, Description, FileUse, Limited, Use};
 use crate::objects::{keys_of_deletions, keys_of_put};
@@ -158,7 +159,8 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
             .also_on_full_disk(),
         Mutation::EndLocks { .. } | Mutation::EndClient => reader().also_on_full_disk(),
 
-        // The state judges these by the delegations of their sender. A limited client sends each change at once.
+        // The state judges these by the delegations of their sender. A limited client sends each change at
+        // once.
         Mutation::Delegation(request) => {
             let any = unlimited(Need::Write).since(DELEGATION_RULES);
             match request {
@@ -181,8 +183,9 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
         }
         Mutation::EmptyTrash { .. } => unlimited(Need::Write).also_on_full_disk(),
 
-        // Holders of delegations create files by the policy of the directory. Attributes do not contain it. They
-        // contain the space that is left for a file, but mounts ask for that when a program opens it to write.
+        // Holders of delegations create files by the policy of the directory. Attributes do not contain it.
+        // They contain the space that is left for a file, but mounts ask for that when a program opens it to
+        // write.
         Mutation::SetPolicy { path, .. } | Mutation::SetQuota { path, .. } => {
             unlimited(Need::Admin).path(path, Use::Covers)
         }

@@ -1,5 +1,5 @@
-//! The descriptions of all requests that are no `Mutation`. The matches have no wildcard, so a new one must be
-//! judged before it compiles.
+//! The descriptions of all requests that are no `Mutation`. The matches have no wildcard, so a new one must
+//! be judged before it compiles.
 
 use super::Answerer::{LongPoll, Names, Process, State};
 use super::{Answerer, Audit, Description, FileUse, Limited, Use, describe_mutation};
