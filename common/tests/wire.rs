@@ -1,6 +1,7 @@
 //! Checks the wire format against literal bytes, and all decoders against hostile input. `CASES=n` sets the
 //! number of random cases.
 
+use bincode::{Decode, Encode};
 use common::wire::access::{AccessList, AccessReply, AccessRequest, Applicant, Rights, Role, StoreRight};
 use common::wire::chunk_chunk::{Answer, Answers, CopyId, Origin, Peer, WriteOp};
 use common::wire::chunk_master::{
@@ -14,7 +15,7 @@ use common::wire::figures::{StoreFigures, StoreHistory};
 use common::wire::frame::{HEADER_BYTES, Header, Kind, Version};
 use common::wire::health::{HealthReport, Problem, Severity};
 use common::wire::slow::SlowRequest;
-use common::wire::{self, Caller, ChunkConfig, Hello, HelloOk, Message, Piece};
+use common::wire::{self, Caller, ChunkConfig, Hello, HelloOk, Late, Message, Piece};
 use common::*;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -112,7 +113,7 @@ fn cases() -> u64 {
 }
 
 /// Decodes random and mutated bytes. The result is an error, or a message that can be encoded and decoded
-/// again.
+/// again. Bytes after a message never make it another one.
 fn hostile<M: Message + PartialEq + std::fmt::Debug>(seeds: &[Vec<u8>]) {
     let mut rng = StdRng::seed_from_u64(11);
     println!("seed 11, {} cases of {:?}", cases(), M::KIND);
@@ -136,6 +137,9 @@ fn hostile<M: Message + PartialEq + std::fmt::Debug>(seeds: &[Vec<u8>]) {
         if let Ok(message) = wire::decode::<M>(&bytes) {
             let again = wire::encode(&message);
             assert_eq!(wire::decode::<M>(&again).as_ref(), Ok(&message));
+            let longer = [again, vec![rng.random(); rng.random_range(1..4)]].concat();
+            let expected = message.can_gain_fields().then_some(message);
+            assert_eq!(wire::decode::<M>(&longer).ok(), expected);
         }
     }
 }
@@ -389,4 +393,57 @@ fn a_huge_length_in_a_small_body_allocates_nothing() {
     body.extend_from_slice(&[253, 0, 0, 0, 0, 0, 0, 0, 16]);
     assert_eq!(wire::decode::<ClientChunkReply>(&[3, 253, 0, 0, 0, 0, 0, 0, 0, 16]), Err(Code::BadBody));
     assert!(wire::decode::<MasterRequest>(&body).is_err());
+}
+
+/// One message in three builds.
+#[derive(Debug, PartialEq, Encode, Decode)]
+struct Growing<T> {
+    first: u8,
+    late: T,
+}
+type Original = Growing<()>;
+type Second = Growing<Late<u32>>;
+type Third = Growing<Late<(u32, Late<String>)>>;
+
+impl<T: Encode + Decode<()>> Message for Growing<T> {
+    const KIND: Kind = Kind::MasterReply;
+}
+
+#[test]
+fn each_build_reads_the_late_fields_that_it_knows_and_defaults_are_not_sent() {
+    let cases: [(u32, &str, &[u8]); 4] =
+        [(0, "", &[7]), (300, "", &[7, 251, 44, 1]), (0, "x", &[7, 0, 1, b'x']), (5, "x", &[7, 5, 1, b'x'])];
+    for (number, text, bytes) in cases {
+        let third = Third { first: 7, late: Late((number, Late(text.into()))) };
+        assert_eq!(wire::encode(&third), bytes);
+        assert_eq!(wire::decode(bytes), Ok(third));
+        let second = Second { first: 7, late: Late(number) };
+        let without_text = Third { first: 7, late: Late((number, Late::default())) };
+        assert_eq!(wire::decode(&wire::encode(&second)), Ok(without_text));
+        assert_eq!(wire::decode(bytes), Ok(second));
+        assert_eq!(wire::decode(bytes), Ok(Original { first: 7, late: () }));
+    }
+}
+
+#[test]
+fn a_late_field_that_is_cut_off_is_not_taken_for_absent() {
+    assert_eq!(wire::decode::<Second>(&[7, 251, 44]), Err(Code::BadBody));
+    assert_eq!(wire::decode::<Third>(&[7, 5, 2, b'x']), Err(Code::BadBody));
+    assert_eq!(wire::decode::<Third>(&[7, 5, 253, 0, 0, 0, 0, 0, 0, 0, 16]), Err(Code::BadBody));
+}
+
+#[test]
+fn extra_bytes_are_refused_after_changes_requests_about_access_and_stored_values() {
+    let longer = |request: &MasterRequest| [wire::encode(request), vec![1]].concat();
+    let stat = MasterRequest::Stat { path: b"/a".to_vec() };
+    assert_eq!(wire::decode(&longer(&stat)).as_ref(), Ok(&stat));
+    assert_eq!(wire::from_slice::<MasterRequest>(&longer(&stat)), Err(Code::BadBody));
+    let change =
+        MasterRequest::Mutate { request: RequestId::default(), lowest: 1, mutation: Mutation::EndClient };
+    for request in [change, MasterRequest::Access(AccessRequest::Rotate)] {
+        assert_eq!(wire::decode::<MasterRequest>(&longer(&request)), Err(Code::BadBody), "{request:?}");
+    }
+    let mut padded = wire::encode(&stat);
+    padded.resize(Kind::MasterRequest.body_bytes_max() + 1, 0);
+    assert_eq!(wire::decode::<MasterRequest>(&padded), Err(Code::TooLong));
 }

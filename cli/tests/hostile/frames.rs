@@ -621,10 +621,15 @@ impl Hostile {
     /// A frame that is random, or almost valid.
     pub fn garbage(&mut self) -> Vec<u8> {
         let rng = &mut self.rng;
-        let body: Vec<u8> = (0..rng.random_range(0..60))
+        let mut body: Vec<u8> = (0..rng.random_range(0..60))
             .map(|_| if rng.random_bool(0.3) { rng.random() } else { rng.random_range(0..8) })
             .collect();
         let kind = Kind::ALL[rng.random_range(0..Kind::ALL.len())];
+        // Servers ignore bytes after a request, so many bodies would be orders that destroy what the test
+        // keeps.
+        while is_request(kind, &body) {
+            body.pop();
+        }
         let large = kind.payload_bytes_max() > 0 && rng.random_bool(0.2);
         let payload = vec![7u8; if large { rng.random_range(0..5000) } else { 0 }];
         let header = Header {
@@ -650,5 +655,16 @@ impl Hostile {
             frame[at] ^= 1 << rng.random_range(0..8);
         }
         frame
+    }
+}
+
+fn is_request(kind: Kind, body: &[u8]) -> bool {
+    match kind {
+        Kind::MasterRequest => wire::decode::<MasterRequest>(body).is_ok(),
+        Kind::StoreRequest => wire::decode::<StoreRequest>(body).is_ok(),
+        Kind::ClientChunk => wire::decode::<ClientChunk>(body).is_ok(),
+        Kind::LimitedRequest => wire::decode::<LimitedRequest>(body).is_ok(),
+        Kind::Peer => wire::decode::<Peer>(body).is_ok(),
+        _ => false,
     }
 }

@@ -474,6 +474,12 @@ impl MasterReply {
 
 impl Message for MasterRequest {
     const KIND: Kind = Kind::MasterRequest;
+
+    /// A master must not write a part of a change to its log, or grant rights without a condition that it
+    /// cannot read.
+    fn can_gain_fields(&self) -> bool {
+        !matches!(self, MasterRequest::Mutate { .. } | MasterRequest::Access(_))
+    }
 }
 impl Message for MasterReply {
     const KIND: Kind = Kind::MasterReply;

@@ -10,6 +10,7 @@ pub mod delegation;
 pub mod figures;
 pub mod frame;
 pub mod health;
+mod late;
 pub mod local;
 mod members;
 mod mutations;
@@ -18,6 +19,8 @@ pub mod path;
 mod reply_types;
 pub mod s3_keys;
 pub mod slow;
+
+pub use late::Late;
 
 use crate::limits::{BLOCK_BYTES, PIECE_BYTES_MAX};
 use crate::{ChunkHandle, ClusterId, Code, Epoch, Refusal, ServerId, StoreId};
@@ -32,6 +35,11 @@ const DECODE_BYTES_MAX: usize = 16 * 1024 * 1024;
 pub trait Message: Encode + Decode<()> {
     /// The kind of frame that carries it.
     const KIND: Kind;
+
+    /// Whether a receiver ignores bytes after this message: they are `Late` fields of a later build.
+    fn can_gain_fields(&self) -> bool {
+        true
+    }
 }
 
 /// A response of a master.
@@ -47,12 +55,13 @@ pub fn encode<M: Message>(message: &M) -> Vec<u8> {
     body
 }
 
-/// The message in `body`, which must contain nothing else.
+/// The message in `body`, without the fields that only later builds know.
 pub fn decode<M: Message>(body: &[u8]) -> Result<M, Code> {
     if body.len() > M::KIND.body_bytes_max() {
         return Err(Code::TooLong);
     }
-    from_slice(body)
+    let (message, used) = from_start::<M>(body)?;
+    if used == body.len() || message.can_gain_fields() { Ok(message) } else { Err(Code::BadBody) }
 }
 
 /// Encodes any value. Messages and files on disk use the same bincode configuration.
@@ -70,11 +79,14 @@ pub fn encoded_len<T: Encode>(value: &T) -> usize {
 
 /// Decodes a value that `to_vec` has encoded. Its memory is bounded, and trailing bytes are refused.
 pub fn from_slice<T: Decode<()>>(bytes: &[u8]) -> Result<T, Code> {
+    let (value, used) = from_start(bytes)?;
+    if used == bytes.len() { Ok(value) } else { Err(Code::BadBody) }
+}
+
+/// The value with which `bytes` begin, and its length.
+fn from_start<T: Decode<()>>(bytes: &[u8]) -> Result<(T, usize), Code> {
     let config = bincode::config::standard().with_limit::<DECODE_BYTES_MAX>();
-    match bincode::decode_from_slice::<T, _>(bytes, config) {
-        Ok((value, used)) if used == bytes.len() => Ok(value),
-        _ => Err(Code::BadBody),
-    }
+    bincode::decode_from_slice(bytes, config).map_err(|_| Code::BadBody)
 }
 
 /// Header and body of a frame. The payload is sent after them.
