@@ -14,6 +14,7 @@ mod health;
 mod last_use;
 mod locks;
 mod members;
+mod s3_keys;
 
 use crate::callers::{Callers, Listed};
 use crate::closing::Closing;

@@ -3,7 +3,7 @@
 
 use super::Caller;
 use super::objects::S3Key;
-use super::s3_keys::S3KeyItem;
+use super::s3_keys::{NewS3Key, S3KeyItem};
 use crate::{ClientNumber, FileId, Principal, PublicKey, Secret, ServerId};
 use bincode::{Decode, Encode};
 
@@ -157,6 +157,22 @@ pub enum AccessRequest {
         /// The key.
         key: PublicKey,
     },
+    /// Adds an S3 key. Masters accept it from state machine version `OBJECT_RULES` on.
+    AddS3Key(NewS3Key),
+    /// A gateway requests a page of the S3 keys within its directory, with their secrets.
+    S3Keys {
+        /// Begin after this one.
+        after: Option<ClientNumber>,
+    },
+    /// A page of the S3 keys, without their secrets.
+    S3KeyItems {
+        /// Only those that this gateway gets.
+        known_to: Option<ClientNumber>,
+        /// Begin after this one.
+        after: Option<ClientNumber>,
+    },
+    /// Asks which clients are gateways.
+    Gateways,
 }
 
 /// What a client may do at the stores.

@@ -51,7 +51,7 @@ fn is_itself(caller: &PeerIdentity, id: u64) -> bool {
 }
 
 impl Rpc {
-    fn state(&self) -> std::sync::RwLockReadGuard<'_, Metadata> {
+    pub(super) fn state(&self) -> std::sync::RwLockReadGuard<'_, Metadata> {
         self.leader.state.read().expect("never poisoned")
     }
 
@@ -314,11 +314,17 @@ impl Rpc {
             AccessRequest::Enroll { .. } => {
                 MasterReply::refused(Code::Unexpected, "this chunkserver has a certificate already")
             }
+            AccessRequest::AddS3Key(key) => self.add_s3_key(key).await,
+            AccessRequest::S3Keys { after } => self.s3_keys(caller, after),
+            AccessRequest::S3KeyItems { known_to, after } => self.s3_key_items(known_to, after),
+            AccessRequest::Gateways => {
+                MasterReply::Access(AccessReply::Gateways(self.state().access().gateways().collect()))
+            }
             AccessRequest::Close { .. } => unreachable!("`closing.rs` answers it"),
         }
     }
 
-    async fn change_access(&self, command: AccessCommand) -> MasterReply {
+    pub(super) async fn change_access(&self, command: AccessCommand) -> MasterReply {
         match self.leader.propose(Command::Access(command), None).await {
             Ok(Reply::Client(reply)) => reply,
             Ok(Reply::Store(_)) => unreachable!("it has a client's answer"),
@@ -406,7 +412,7 @@ impl Rpc {
     }
 
     /// Waits until a state machine version is in effect. New masters agree on the latest one within a moment.
-    async fn wait_for_rules(&self, rules: u16) -> Result<(), Refusal> {
+    pub(super) async fn wait_for_rules(&self, rules: u16) -> Result<(), Refusal> {
         let began = Instant::now();
         while self.state().rules() < rules {
             if began.elapsed() > Duration::from_millis(2 * SESSION_MS) {

@@ -120,7 +120,16 @@ fn describe_access(request: &AccessRequest) -> Description<'_> {
         AccessRequest::Close { .. } => unlimited(Need::Certificate),
         AccessRequest::Certify => unlimited(Need::Member).limited(Limited::Within),
         AccessRequest::HandOver { .. } => unlimited(Need::Server),
-        AccessRequest::Members { .. } | AccessRequest::PlainCallers => admin_asks(Process),
+        AccessRequest::Members { .. }
+        | AccessRequest::PlainCallers
+        | AccessRequest::S3KeyItems { .. }
+        | AccessRequest::Gateways => admin_asks(Process),
+        AccessRequest::AddS3Key(key) => {
+            let can = if key.write { "writes" } else { "reads" };
+            control().audit_text(format!("admit: S3 key {}, which {can} in {}", key.name, key.root))
+        }
+        // `s3_keys_for` refuses all but gateways, and leaves out what lies outside their directories.
+        AccessRequest::S3Keys { .. } => reader(Process),
     }
 }
 

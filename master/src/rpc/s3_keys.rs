@@ -1,0 +1,43 @@
+//! Answers the requests about S3 keys.
+
+use super::Rpc;
+use super::client::refusal;
+use common::wire::access::AccessReply;
+use common::wire::client_master::MasterReply;
+use common::wire::objects::OBJECT_RULES;
+use common::wire::s3_keys::{NewS3Key, S3_KEY_PAGE_MAX};
+use common::{ClientNumber, PeerIdentity};
+use master_core::AccessCommand;
+
+/// The first page of some items, and whether there are more.
+fn page<T>(mut all: impl Iterator<Item = T>) -> (Vec<T>, bool) {
+    (all.by_ref().take(S3_KEY_PAGE_MAX).collect(), all.next().is_some())
+}
+
+impl Rpc {
+    pub(super) async fn add_s3_key(&self, key: NewS3Key) -> MasterReply {
+        match self.wait_for_rules(OBJECT_RULES).await {
+            Ok(()) => self.change_access(AccessCommand::AddS3Key(key)).await,
+            Err(refused) => refusal(refused),
+        }
+    }
+
+    pub(super) fn s3_keys(&self, caller: &PeerIdentity, after: Option<ClientNumber>) -> MasterReply {
+        // This locks the state, too, so it comes first.
+        let now = self.leader.stamp_ns();
+        match self.state().s3_keys_for(caller, after, now).map(page) {
+            Ok((items, more)) => MasterReply::Access(AccessReply::S3Keys { items, more }),
+            Err(refused) => refusal(refused),
+        }
+    }
+
+    pub(super) fn s3_key_items(
+        &self,
+        known_to: Option<ClientNumber>,
+        after: Option<ClientNumber>,
+    ) -> MasterReply {
+        let now = self.leader.stamp_ns();
+        let (items, more) = page(self.state().s3_key_items(known_to, after, now));
+        MasterReply::Access(AccessReply::S3KeyItems { items, more })
+    }
+}
