@@ -1,59 +1,50 @@
 //! `cairn admin client` and `cairn admin certs`: the members of a cluster with certificates.
 
+use crate::args::s3::NewClient;
 use crate::args::{CertsCommand, ClientCommand};
 use crate::output::{eprint_line, print, printable};
 use crate::paths::follow;
+use crate::s3_keys;
 use anyhow::{Context, anyhow, bail};
 use client::{Client, ClientFile, FileKind, Security};
 use common::wire::access::{MemberItem, Rights, Role};
 use common::wire::path::inode_path;
-use common::{Code, FileId, Principal};
+use common::{ClientNumber, Code, FileId, Principal};
 use ops::files::NewPrivateFile;
 use serde_json::json;
 use std::ffi::OsStr;
 use std::path::PathBuf;
 
-const DAY_MS: u64 = 24 * 3600 * 1000;
+pub const DAY_MS: u64 = 24 * 3600 * 1000;
 
 pub async fn clients(client: &Client, command: ClientCommand, json: bool) -> anyhow::Result<()> {
     match command {
-        ClientCommand::Add { name, read_only, admin, path, days } => {
-            let directory = match path {
-                Some(path) => Some(directory(client, &path).await?),
-                None => None,
-            };
-            let root = directory.as_ref().map_or(FileId::ROOT, |(root, _)| *root);
-            let rights = Rights { root, write: !read_only, admin };
-            let role = Role::Client { rights, ms: days.map(|days| u64::from(days) * DAY_MS) };
-            add(client, &name, role, directory.map(|(_, path)| path), json).await?;
-            // The client has its file, so an error does not matter here.
-            if (read_only || root != FileId::ROOT)
-                && matches!(client.security().await, Ok(Security::Permissive))
-            {
-                eprint_line(format_args!(
-                    "cairn: callers without a certificate are still served, so these limits take effect with \
-                     `cairn admin security required`"
-                ));
-            }
-            Ok(())
-        }
+        ClientCommand::Add(new) => add(client, &new, json).await,
         ClientCommand::List => {
             let members = client.members().await?;
-            show(members.iter().filter(|member| matches!(member.who, Principal::Client(_))), json);
+            let clients = members.iter().filter(|member| matches!(member.who, Principal::Client(_)));
+            show(clients, &client.gateways().await?, json);
+            client.list_s3_keys(None).await?.iter().for_each(|key| s3_keys::show(key, json));
             Ok(())
         }
         ClientCommand::Remove { name, yes } => {
             let members = client.members().await?;
             let is_named = |m: &&MemberItem| matches!(m.who, Principal::Client(_)) && m.name == name;
-            let member = members.iter().find(is_named);
-            let member =
-                member.with_context(|| format!("{name}: no such client; see `cairn admin client list`"))?;
-            if client.principal() == Some(member.who) && !yes {
+            let who = match members.iter().find(is_named) {
+                Some(member) => member.who,
+                None => {
+                    let key = client.list_s3_keys(None).await?.into_iter().find(|key| key.name == name);
+                    let key =
+                        key.with_context(|| format!("{name}: no such client; see `cairn admin client list`"));
+                    Principal::Client(key?.client)
+                }
+            };
+            if client.principal() == Some(who) && !yes {
                 bail!(
                     "{name} is the client whose credential file you use: --yes removes it, and ends your own access"
                 );
             }
-            remove(client, member.who, &name, json).await
+            remove(client, who, &name, json).await
         }
     }
 }
@@ -61,7 +52,7 @@ pub async fn clients(client: &Client, command: ClientCommand, json: bool) -> any
 pub async fn certificates(client: &Client, command: Option<CertsCommand>, json: bool) -> anyhow::Result<()> {
     match command {
         None => {
-            show(client.members().await?.iter(), json);
+            show(client.members().await?.iter(), &client.gateways().await?, json);
             Ok(())
         }
         Some(CertsCommand::Revoke { member }) => {
@@ -105,9 +96,6 @@ async fn directory(client: &Client, typed: &OsStr) -> anyhow::Result<(FileId, St
     if attr.kind != FileKind::Directory {
         bail!("--path {}: not a directory", printable(&path));
     }
-    if attr.file == FileId::ROOT {
-        bail!("--path /: this is the whole cluster; leave the option out");
-    }
     // A credential file is text, and a path need not be. Its id leads to the same directory.
     let id = || String::from_utf8_lossy(&inode_path(attr.file)).into_owned();
     Ok((attr.file, String::from_utf8(path).unwrap_or_else(|_| id())))
@@ -122,19 +110,58 @@ pub async fn token(client: &Client, masters: bool, json: bool) -> anyhow::Result
     Ok(())
 }
 
-/// Writes the file of a new client. The place for it is checked first, so that no client is added without a
-/// file.
-async fn add(
-    client: &Client,
-    name: &str,
-    role: Role,
-    directory: Option<String>,
-    json: bool,
-) -> anyhow::Result<()> {
+/// Adds a client, a gateway or an S3 key, and writes its file.
+async fn add(client: &Client, new: &NewClient, json: bool) -> anyhow::Result<()> {
+    let name = &new.name;
     if name.is_empty() || name.contains('/') {
         bail!("{name:?}: the name of a client is not empty, and contains no slash");
     }
-    let path = PathBuf::from(format!("{name}.toml"));
+    if new.s3 || new.gateway {
+        s3_keys::need_certificates(client)?;
+    }
+    let directory = match &new.path {
+        Some(path) => Some(directory(client, path).await?),
+        None => None,
+    };
+    let root = directory.as_ref().map_or(FileId::ROOT, |(root, _)| *root);
+    if new.s3 {
+        return s3_keys::add(client, new, root, json).await;
+    }
+    if directory.is_some() && root == FileId::ROOT {
+        bail!("--path /: this is the whole cluster; leave the option out");
+    }
+    let role = match new.gateway {
+        true => Role::Gateway { root, ms: new.ms() },
+        false => {
+            Role::Client { rights: Rights { root, write: !new.read_only, admin: new.admin }, ms: new.ms() }
+        }
+    };
+    let (path, file) = begin_file(name, "toml")?;
+    let (who, credential) = client.admit(name, role).await?;
+    let credential = ClientFile { path: directory.map(|(_, path)| path), ..credential };
+    finish_file(client, (who, name), file, &toml::to_string(&credential)?).await?;
+    match json {
+        true => print(&json!({"member": who.to_string(), "name": name, "file": path})),
+        false => println!(
+            "wrote {}, with which {name} can {}. It contains a private key: keep it secret",
+            path.display(),
+            if new.gateway { "run `cairn s3`" } else { "use the cluster" }
+        ),
+    }
+    // The client has its file, so an error does not matter here.
+    if (new.read_only || root != FileId::ROOT) && matches!(client.security().await, Ok(Security::Permissive))
+    {
+        eprint_line(format_args!(
+            "cairn: callers without a certificate are still served, so these limits take effect with \
+             `cairn admin security required`"
+        ));
+    }
+    Ok(())
+}
+
+/// Checks the place for the file of a new client, so that no client is added without a file.
+pub fn begin_file(name: &str, extension: &str) -> anyhow::Result<(PathBuf, NewPrivateFile)> {
+    let path = PathBuf::from(format!("{name}.{extension}"));
     if path.symlink_metadata().is_ok() {
         bail!(
             "{}: the file exists already. If no client uses it any more, delete it, and repeat this",
@@ -142,36 +169,55 @@ async fn add(
         );
     }
     let file = NewPrivateFile::begin(&path)?;
-    let (who, credential) = client.admit(name, role).await?;
-    let credential = ClientFile { path: directory, ..credential };
-    if let Err(error) = file.finish(&toml::to_string(&credential)?) {
-        return Err(match client.remove_member(who).await {
-            Ok(()) => error,
-            Err(left) => error.context(format!("{name} was added, and cannot be removed ({left}); file")),
-        });
-    }
-    match json {
-        true => print(&json!({"member": who.to_string(), "name": name, "file": path})),
-        false => println!(
-            "wrote {}, with which {name} can use the cluster. It contains a private key: keep it secret",
-            path.display()
+    Ok((path, file))
+}
+
+/// Writes the file of a client that was just added. If that fails, the client is removed.
+pub async fn finish_file(
+    client: &Client,
+    (who, name): (Principal, &str),
+    file: NewPrivateFile,
+    text: &str,
+) -> anyhow::Result<()> {
+    let Err(error) = file.finish(text) else { return Ok(()) };
+    Err(match client.remove_member(who).await {
+        Ok(()) => error,
+        Err(left) => error.context(format!("{name} was added, and cannot be removed ({left}); file")),
+    })
+}
+
+async fn remove(client: &Client, who: Principal, name: &str, json: bool) -> anyhow::Result<()> {
+    let known: Vec<String> = match who {
+        Principal::Client(id) => {
+            client.list_s3_keys(Some(id)).await?.into_iter().map(|key| key.name).collect()
+        }
+        Principal::Master(_) | Principal::Server(_) => vec![],
+    };
+    client.remove_member(who).await?;
+    match (json, known.is_empty()) {
+        (true, true) => print(&json!({"member": who.to_string(), "name": name, "removed": true})),
+        (true, false) => {
+            print(&json!({"member": who.to_string(), "name": name, "removed": true, "s3_keys": known}));
+        }
+        (false, true) => println!("{name} was removed"),
+        (false, false) => println!(
+            "{name} was removed. It knew the secrets of these S3 keys, and of any that were moved out of its \
+             directory. Replace them unless you still trust its machine: {}",
+            known.join(", ")
         ),
     }
     Ok(())
 }
 
-async fn remove(client: &Client, who: Principal, name: &str, json: bool) -> anyhow::Result<()> {
-    client.remove_member(who).await?;
-    match json {
-        true => print(&json!({"member": who.to_string(), "name": name, "removed": true})),
-        false => println!("{name} was removed"),
-    }
-    Ok(())
+/// When a client's access ends, for the end of its line.
+pub fn ends_in(ms: Option<u64>) -> String {
+    ms.map_or(String::new(), |ms| format!(", ends in {:.1} days", ms as f64 / DAY_MS as f64))
 }
 
-fn show<'a>(members: impl Iterator<Item = &'a MemberItem>, json: bool) {
+fn show<'a>(members: impl Iterator<Item = &'a MemberItem>, gateways: &[ClientNumber], json: bool) {
     for MemberItem { who, key, name, rights, ms, last_use, is_outdated } in members {
         let root = rights.map(|rights| rights.root).filter(|root| *root != FileId::ROOT);
+        let is_gateway = matches!(who, Principal::Client(id) if gateways.contains(id));
         if json {
             print(&json!({
                 "member": who.to_string(), "name": name, "key": key.to_string(),
@@ -179,10 +225,12 @@ fn show<'a>(members: impl Iterator<Item = &'a MemberItem>, json: bool) {
                 "root": root.map(|root| root.to_string()),
                 "left_ms": ms, "last_addr": last_use.as_ref().map(|(addr, _)| addr),
                 "last_use_ms": last_use.as_ref().map(|(_, ms)| ms), "outdated": is_outdated,
+                "gateway": is_gateway, "access_key_id": null,
             }));
             continue;
         }
         let may = rights.map_or("", |rights| match (rights.write, rights.admin) {
+            _ if is_gateway => "S3 gateway",
             (true, true) => "administrator",
             (true, false) => "read and write",
             (false, true) => "read-only, administrator",
@@ -192,7 +240,7 @@ fn show<'a>(members: impl Iterator<Item = &'a MemberItem>, json: bool) {
             Some((addr, ms)) => format!("used {} s ago from {addr}", ms / 1000),
             None => "not used since this master leads".into(),
         };
-        let end = ms.map_or(String::new(), |ms| format!(", ends in {:.1} days", ms as f64 / DAY_MS as f64));
+        let end = ends_in(*ms);
         let within = root.map_or(String::new(), |root| format!(", only in {root}"));
         let old = if *is_outdated { ", has an old certificate" } else { "" };
         println!("{:<9} {name:<20} {may:<15} {used}{within}{end}{old}", who.to_string());

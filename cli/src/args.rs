@@ -1,6 +1,7 @@
 //! The command line.
 
 pub mod measure;
+pub mod s3;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::error::{ContextKind, ContextValue};
@@ -56,6 +57,14 @@ pub enum Command {
         after_help = "Examples:\n  cairn mount --detach /mnt/cairn\n  cairn --cluster 10.0.0.1:7000 mount --strict --root /home /mnt/home"
     )]
     Mount(Mount),
+    /// Serve directories of the cluster as S3 buckets
+    ///
+    /// It needs the credential file of a gateway, and prints `serving S3 on URL` when it is ready. After SIGTERM,
+    /// running requests have 30 s to end. `cairn up --s3` starts a gateway for this machine alone.
+    #[command(after_help = "Examples:\n  cairn admin client add gw1 --gateway --path /objects\n  \
+                      cairn admin client add backup --s3 --path /objects/backup\n  \
+                      cairn --cluster gw1.toml s3 --listen 10.0.0.5:9000 --cert s3.pem --key s3.key")]
+    S3(s3::S3),
     #[command(flatten)]
     Fs(Fs),
     /// Create, list and delete snapshots of directories
@@ -263,6 +272,12 @@ pub struct Up {
     /// Factor for the timeouts of the masters of a new cluster, for slow machines [default: 1]
     #[arg(long)]
     pub time_scale: Option<u64>,
+    /// Also serve S3, on a loopback address; port 0 takes a free one [default: the last one, else 127.0.0.1:9000]
+    ///
+    /// The buckets are the directories below /. The file `gateway/env` in the cluster's directory exports the
+    /// address and an S3 key. Later starts include the gateway, until you delete that file.
+    #[arg(long, value_name = "ADDRESS:PORT", value_parser = s3::loopback_address)]
+    pub s3: Option<Option<std::net::SocketAddr>>,
     /// Return when the cluster is ready, and run it in the background
     #[arg(long)]
     pub detach: bool,
@@ -915,7 +930,8 @@ pub enum Admin {
     ///
     /// JSON, one object per member: `member` (`m1`, `cs2`, `client3`), `name`, `key` (public), `write`, `admin`,
     /// `root` (id of the directory to which it is limited, else null), `left_ms` (until its access ends),
-    /// `last_addr`, `last_use_ms` (how long ago), `outdated` (it has a certificate of an earlier authority).
+    /// `last_addr`, `last_use_ms` (how long ago), `outdated` (it has a certificate of an earlier authority),
+    /// `gateway`, `access_key_id` (of an S3 key in `admin client list`, else null).
     Certs {
         #[command(subcommand)]
         command: Option<CertsCommand>,
@@ -967,33 +983,20 @@ pub enum ClientCommand {
     /// The file contains a private key. Copy it to the other machine over an encrypted connection, such as scp, and
     /// name it there with --cluster, CAIRN_CLUSTER or in /etc/fstab.
     ///
-    /// JSON: `member`, `name`, `file`.
+    /// JSON: `member`, `name`, `file` (null with --from); with --s3 also `access_key_id`.
     #[command(
-        after_help = "Examples:\n  cairn admin client add web1\n  cairn admin client add auditor --read-only --days 30\n  cairn admin client add build --path /build"
+        after_help = "Examples:\n  cairn admin client add web1\n  cairn admin client add auditor --read-only --days 30\n  cairn admin client add build --path /build\n  cairn admin client add backup --s3 --path /backup"
     )]
-    Add {
-        /// Unique name, such as that of the machine
-        name: String,
-        /// Let it read files, but not change them
-        #[arg(long)]
-        read_only: bool,
-        /// Let it run all `cairn admin` commands. Others run only some, such as `status` and `health`
-        #[arg(long, conflicts_with = "path")]
-        admin: bool,
-        /// Let it see and change nothing outside this directory
-        #[arg(long, value_name = "DIR", value_parser = nonempty_path())]
-        path: Option<OsString>,
-        /// End its access after this many days
-        #[arg(long, value_parser = clap::value_parser!(u32).range(1..=36_500))]
-        days: Option<u32>,
-    },
-    /// List the clients, with their rights and when each was last used
+    Add(s3::NewClient),
+    /// List the clients and S3 keys, with their rights and when each was last used
     ///
     /// JSON: as for `admin certs`.
     List,
     /// Remove a client; returns when no server serves it any more
     ///
-    /// JSON: `member`, `name`, `removed`.
+    /// Gateways refuse a removed S3 key within 30 s. For a gateway, this lists the S3 keys whose secrets it knew.
+    ///
+    /// JSON: `member`, `name`, `removed`; `s3_keys` (names) if it knew any.
     Remove {
         /// Name, as in `admin client list`
         name: String,

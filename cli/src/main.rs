@@ -33,6 +33,8 @@ mod put;
 mod replica_commands;
 mod replicas;
 mod room;
+mod s3;
+mod s3_keys;
 mod security;
 mod servers;
 mod simulate;
@@ -106,11 +108,15 @@ fn begin(command: &Command) -> anyhow::Result<Option<log::Log>> {
     if matches!(command, Command::Up(_) | Command::Master(_) | Command::Chunkserver(_)) {
         return Ok(None);
     }
-    // A mount goes on when nobody reads its log any more.
-    if !matches!(command, Command::Mount(mount) if !mount.detach) {
+    // A mount and a gateway go on when nobody reads their log any more.
+    if !matches!(command, Command::Mount(args::Mount { detach: false, .. }) | Command::S3(_)) {
         chunkserver::parent::end_on_broken_pipe();
     }
-    let level = if matches!(command, Command::Mount(_)) { "warn" } else { "off" };
+    let level = match command {
+        Command::Mount(_) => "warn",
+        Command::S3(_) => servers::SERVER_LOG,
+        _ => "off",
+    };
     log::Log::start(level).context("start the log").map(Some)
 }
 
@@ -127,6 +133,7 @@ fn run(args: Cairn) -> anyhow::Result<()> {
         Command::Sim(options) => simulate::run(options, args.json),
         Command::Node => sim::jsonl::run(std::io::BufReader::new(std::io::stdin()), std::io::stdout()),
         Command::Mount(options) => mount::run(options, &args.cluster),
+        Command::S3(options) => s3::run(options, &args.cluster),
         Command::Fs(command) => with_client(&args.cluster, |client| fs::run(client, command, args.json)),
         Command::Snapshot { command } => {
             with_client(&args.cluster, |client| snapshot::run(client, command, args.json))

@@ -15,7 +15,7 @@ use std::path::Path;
 use std::process::Command;
 
 /// The log level of servers, unless `CAIRN_LOG` sets another.
-const SERVER_LOG: &str = "info,openraft=error";
+pub const SERVER_LOG: &str = "info,openraft=error";
 
 fn begin() -> std::io::Result<Log> {
     let log = Log::start(SERVER_LOG)?;

@@ -1,5 +1,7 @@
 //! `cairn up` and `cairn down`.
 
+mod s3_gateway;
+
 use crate::args::Up;
 use crate::background;
 use crate::cluster_config::{DEFAULT_DIR, owner};
@@ -11,6 +13,7 @@ use client::{Changes, Client, Config, Owner, Policy};
 use common::limits::REPLICATION_DEFAULT;
 use ops::cluster::{self, Cluster, Ports, Security, Spec};
 use ops::shell::word;
+use s3_gateway::{Gateway, NO_GATEWAY};
 use std::collections::BTreeSet;
 use std::io::IsTerminal;
 use std::net::{IpAddr, Ipv4Addr};
@@ -45,10 +48,11 @@ pub fn up(args: Up) -> anyhow::Result<()> {
     let spec = spec(&args)?;
     spec.check()?;
     cluster::check_directory(&args.dir)?;
-    if !args.dir.join(cluster::CLIENT_FILE).exists()
-        && !matches!(cluster::running_pid(&args.dir), Ok(Some(_)))
-    {
-        spec.ports.check(spec.bind)?;
+    if !matches!(cluster::running_pid(&args.dir), Ok(Some(_))) {
+        if !args.dir.join(cluster::CLIENT_FILE).exists() {
+            spec.ports.check(spec.bind)?;
+        }
+        s3_gateway::check(&args.dir, args.s3)?;
     }
     if args.detach {
         return detach(&args);
@@ -165,13 +169,14 @@ async fn run(args: &Up, spec: &Spec) -> anyhow::Result<()> {
             }
             _ => None,
         };
-        anyhow::Ok((client, is_up, few))
+        let gateway = Gateway::start(cluster.dir(), args.s3, client.as_ref().filter(|_| is_up)).await?;
+        anyhow::Ok((client, is_up, few, gateway))
     };
     let started = tokio::select! {
         started = started => Some(started?),
         _ = &mut signals => None,
     };
-    let Some((client, is_up, few)) = started else {
+    let Some((client, is_up, few, mut gateway)) = started else {
         bail!("interrupted before the cluster was up; the same command completes it");
     };
     record_ready(cluster.dir(), true)?;
@@ -195,6 +200,9 @@ async fn run(args: &Up, spec: &Spec) -> anyhow::Result<()> {
             }
         }
         None => print_line(format_args!("  use it: by a file that `cairn admin client add` has written")),
+    }
+    if gateway.is_some() {
+        s3_gateway::tell(cluster.dir());
     }
     if has_dashboard {
         tell_of_dashboard(cluster.dir());
@@ -225,6 +233,7 @@ async fn run(args: &Up, spec: &Spec) -> anyhow::Result<()> {
             print_line(format_args!("{name} has ended; see {}/{name}/log.txt", cluster.dir().display()));
             report(&cluster, &name);
         }
+        gateway.take_if(Gateway::has_ended);
         if let Some(client) = client.as_ref().filter(|_| live && shown.elapsed() > Duration::from_secs(1)) {
             shown = Instant::now();
             show(client).await;
@@ -234,6 +243,9 @@ async fn run(args: &Up, spec: &Spec) -> anyhow::Result<()> {
     print_line(format_args!("\nstopping"));
     // This fails if the user has deleted the directory.
     let _ = record_ready(cluster.dir(), false);
+    if let Some(gateway) = gateway {
+        gateway.stop().await?;
+    }
     cluster.stop_all()
 }
 
@@ -519,6 +531,9 @@ fn detach(args: &Up) -> anyhow::Result<()> {
     }
     if !said.contains(WAITS) {
         println!("cluster is up after {:.1} s in {}", began.elapsed().as_secs_f64(), args.dir.display());
+    }
+    if !said.contains(NO_GATEWAY) {
+        s3_gateway::tell(&args.dir);
     }
     if !said.contains(NO_DASHBOARD) {
         tell_of_dashboard(&args.dir);

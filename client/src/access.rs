@@ -44,9 +44,12 @@ impl Client {
         let key = public_key(secret).map_err(|error| Refusal::new(Code::BadArgument, error))?;
         // The masters give a key that they know already the same certificate, so the request can be repeated.
         let request = AccessRequest::Admit { applicant: Applicant { key, role, name: name.into() } };
-        let MasterReply::Access(AccessReply::Certificate { who, der, authorities }) =
-            self.ask(MasterRequest::Access(request)).await?
-        else {
+        let reply = match self.ask(MasterRequest::Access(request)).await {
+            // Earlier builds know all roles but that of a gateway.
+            Err(error) if error.code() == Some(Code::BadBody) => return Err(crate::s3_keys::needs_upgrade()),
+            reply => reply?,
+        };
+        let MasterReply::Access(AccessReply::Certificate { who, der, authorities }) = reply else {
             return Err(Error::unexpected("admit"));
         };
         let cluster = self.inner.masters.cluster();

@@ -2,11 +2,80 @@
 
 use crate::objects::S3Key;
 use crate::{Client, Error, Result};
+use common::wire::access::{AccessReply, AccessRequest};
+use common::wire::client_master::{MasterReply, MasterRequest};
+use common::wire::s3_keys::{NewS3Key, S3KeyItem};
+use common::{ClientNumber, Code, Refusal};
 
 impl Client {
-    /// The S3 keys whose directories lie within that of this client, which must be a gateway.
+    /// The valid S3 keys whose directories lie within that of this client, which must be a gateway.
     pub async fn s3_keys(&self) -> Result<Vec<S3Key>> {
-        // SCAFFOLD: the commit that adds the request replaces this body.
-        Err(Error::unexpected("list S3 keys"))
+        let mut all: Vec<S3Key> = vec![];
+        loop {
+            let request = AccessRequest::S3Keys { after: all.last().map(|key| key.client) };
+            let (items, more) = match self.ask_about_s3(request).await? {
+                Some(AccessReply::S3Keys { items, more }) => (items, more),
+                Some(_) => return Err(Error::unexpected("fetch S3 keys")),
+                None => return Err(needs_upgrade()),
+            };
+            let is_last = !more || items.is_empty();
+            all.extend(items);
+            if is_last {
+                return Ok(all);
+            }
+        }
     }
+
+    /// Adds an S3 key, as an administrator. `remove_member` ends it.
+    pub async fn add_s3_key(&self, key: NewS3Key) -> Result<ClientNumber> {
+        key.check()?;
+        match self.ask_about_s3(AccessRequest::AddS3Key(key)).await? {
+            Some(AccessReply::S3KeyAdded(client)) => Ok(client),
+            Some(_) => Err(Error::unexpected("add an S3 key")),
+            None => Err(needs_upgrade()),
+        }
+    }
+
+    /// For administrators: all S3 keys, or those that a gateway gets, without their secrets.
+    pub async fn list_s3_keys(&self, known_to: Option<ClientNumber>) -> Result<Vec<S3KeyItem>> {
+        let mut all: Vec<S3KeyItem> = vec![];
+        loop {
+            let request = AccessRequest::S3KeyItems { known_to, after: all.last().map(|key| key.client) };
+            let (items, more) = match self.ask_about_s3(request).await? {
+                Some(AccessReply::S3KeyItems { items, more }) => (items, more),
+                Some(_) => return Err(Error::unexpected("list S3 keys")),
+                None => (vec![], false),
+            };
+            let is_last = !more || items.is_empty();
+            all.extend(items);
+            if is_last {
+                return Ok(all);
+            }
+        }
+    }
+
+    /// For administrators: the clients that are gateways.
+    pub async fn gateways(&self) -> Result<Vec<ClientNumber>> {
+        match self.ask_about_s3(AccessRequest::Gateways).await? {
+            Some(AccessReply::Gateways(gateways)) => Ok(gateways),
+            Some(_) => Err(Error::unexpected("list gateways")),
+            None => Ok(vec![]),
+        }
+    }
+
+    /// The answer; `None` from masters of an earlier build, which cannot decode the request.
+    async fn ask_about_s3(&self, request: AccessRequest) -> Result<Option<AccessReply>> {
+        match self.ask(MasterRequest::Access(request)).await {
+            Ok(MasterReply::Access(reply)) => Ok(Some(reply)),
+            Ok(_) => Err(Error::unexpected("ask about S3 keys")),
+            Err(error) if error.code() == Some(Code::BadBody) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// For masters that know neither S3 keys nor gateways.
+pub(crate) fn needs_upgrade() -> Error {
+    Refusal::new(Code::UnknownVersion, "the masters do not know S3 keys and gateways yet: upgrade them")
+        .into()
 }

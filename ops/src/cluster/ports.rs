@@ -44,6 +44,11 @@ impl Ports {
         Ok(())
     }
 
+    /// An address with a port as [`Ports::Any`] chooses it.
+    pub fn any_free(bind: IpAddr) -> anyhow::Result<SocketAddr> {
+        Ok(Ports::Any.free(bind, ANY_FROM..u16::MAX, &[])?.local_addr()?)
+    }
+
     /// Addresses for new masters.
     pub(super) fn of_masters(self, bind: IpAddr, masters: u32) -> anyhow::Result<Vec<String>> {
         // All ports are bound at the same time, so that none is used twice.

@@ -1,0 +1,103 @@
+//! The command lines of `cairn s3` and `cairn admin client add`.
+
+use super::nonempty_path;
+use clap::Args;
+use std::ffi::OsString;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+
+/// Where a gateway listens unless the user names an address.
+pub const DEFAULT_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9000);
+
+/// What is served where, and how.
+#[derive(Args)]
+pub struct S3 {
+    /// Address to listen on; port 0 takes a free one
+    ///
+    /// Other than loopback addresses need --cert or --plain.
+    #[arg(long, value_name = "ADDRESS:PORT", default_value_t = DEFAULT_ADDRESS, value_parser = address)]
+    pub listen: SocketAddr,
+    /// Directory of the cluster whose directories are the buckets [default: the one to which this gateway is
+    /// limited, else /]
+    #[arg(long, value_name = "DIR", value_parser = nonempty_path())]
+    pub root: Option<OsString>,
+    /// Certificate chain for HTTPS, in PEM; read again when it changes
+    #[arg(long, value_name = "FILE", requires = "key")]
+    pub cert: Option<PathBuf>,
+    /// Private key of the certificate, in PEM
+    #[arg(long, value_name = "FILE", requires = "cert")]
+    pub key: Option<PathBuf>,
+    /// Speak HTTP without encryption to other machines, for example behind a proxy
+    #[arg(long, conflicts_with_all = ["cert", "key"])]
+    pub plain: bool,
+    /// Also accept BUCKET.NAME as the host of a request
+    #[arg(long, value_name = "NAME", value_parser = domain)]
+    pub domain: Option<String>,
+    /// Keep deleted and replaced objects in the trash, for `cairn undelete`
+    #[arg(long)]
+    pub trash: bool,
+    /// Serve /metrics, /healthz and /readyz by HTTP, for example on 127.0.0.1:7400
+    #[arg(long, value_name = "ADDRESS:PORT", value_parser = common_net::http::parse_address)]
+    pub http: Option<SocketAddr>,
+    /// End when the process with this id, the parent, ends.
+    #[arg(long, hide = true)]
+    pub die_with_parent: Option<u32>,
+}
+
+/// A new client, gateway or S3 key.
+#[derive(Args)]
+pub struct NewClient {
+    /// Unique name, such as that of the machine
+    pub name: String,
+    /// Let it read files, but not change them
+    #[arg(long)]
+    pub read_only: bool,
+    /// Let it run all `cairn admin` commands. Others run only some, such as `status` and `health`
+    #[arg(long, conflicts_with = "path")]
+    pub admin: bool,
+    /// Let it see and change nothing outside this directory
+    #[arg(long, value_name = "DIR", value_parser = nonempty_path())]
+    pub path: Option<OsString>,
+    /// End its access after this many days
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=36_500))]
+    pub days: Option<u32>,
+    /// Let it run `cairn s3`: it gets the secrets of all S3 keys within its directory
+    #[arg(long, conflicts_with_all = ["admin", "read_only", "s3"])]
+    pub gateway: bool,
+    /// Make an S3 key, and write it to NAME.env. Needs --path, where / means everything
+    #[arg(long, requires = "path", conflicts_with = "admin")]
+    pub s3: bool,
+    /// With --s3: take the key from a file that sets AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and write none
+    ///
+    /// This restores an S3 key after a recovery, or takes over one of another S3 server.
+    #[arg(long, value_name = "FILE", requires = "s3")]
+    pub from: Option<PathBuf>,
+}
+
+impl NewClient {
+    /// How long its access lasts, in milliseconds.
+    pub fn ms(&self) -> Option<u64> {
+        self.days.map(|days| u64::from(days) * crate::access::DAY_MS)
+    }
+}
+
+fn address(text: &str) -> Result<SocketAddr, String> {
+    text.parse().map_err(|_| format!("needs an IP address with a port, such as {DEFAULT_ADDRESS}"))
+}
+
+/// The address of the gateway of `cairn up`, which has no certificate for HTTPS.
+pub(super) fn loopback_address(text: &str) -> Result<SocketAddr, String> {
+    match address(text)? {
+        addr if addr.ip().is_loopback() => Ok(addr),
+        _ => Err("needs a loopback address; `cairn s3` serves other machines".into()),
+    }
+}
+
+fn domain(text: &str) -> Result<String, &'static str> {
+    let is_label =
+        |label: &str| !label.is_empty() && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
+    match text.split('.').all(is_label) {
+        true => Ok(text.to_ascii_lowercase()),
+        false => Err("needs the name of a host without a port, such as s3.example.org"),
+    }
+}
