@@ -69,3 +69,22 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} could not write its log"
           description: "The log goes to standard error: check the disk or the service that takes it."
+      # Gateways that have died export nothing, so they count as not ready for a day. A cluster without any has no alert.
+      - alert: CairnNoS3Gateway
+        expr: (max(cairn_s3_ready) or 0 * max(last_over_time(cairn_s3_ready[1d]))) == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No S3 gateway is ready"
+          description: "Start one. If one runs, its /readyz and its log say why it is not ready."
+      # 501 is the answer to clients that try a feature which Cairn does not have. `cut` is a request whose outcome is
+      # unknown, or whose answer broke off.
+      - alert: CairnS3Errors
+        expr: sum(rate(cairn_s3_requests_total{status=~"5..|cut", status!="501"}[5m])) / sum(rate(cairn_s3_requests_total[5m])) > 0.01
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the S3 requests fail"
+          description: "The logs of the gateways name the errors, and `cairn admin health` the problems of the cluster."

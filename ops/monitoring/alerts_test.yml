@@ -136,3 +136,46 @@ tests:
             exp_annotations:
               summary: "cs1 could not write its log"
               description: "The log goes to standard error: check the disk or the service that takes it."
+
+  # There is no gateway at first. Then one of two is ready, then none, and then both have died.
+  - interval: 1m
+    input_series:
+      - series: 'cairn_s3_ready{job="cairn", instance="gw1"}'
+        values: '_x5 0x20 stale'
+      - series: 'cairn_s3_ready{job="cairn", instance="gw2"}'
+        values: '_x5 1x10 0x9 stale'
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: CairnNoS3Gateway
+      - eval_time: 14m
+        alertname: CairnNoS3Gateway
+      - eval_time: 20m
+        alertname: CairnNoS3Gateway
+        exp_alerts: &no_gateway
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: "No S3 gateway is ready"
+              description: "Start one. If one runs, its /readyz and its log say why it is not ready."
+      - eval_time: 2h
+        alertname: CairnNoS3Gateway
+        exp_alerts: *no_gateway
+
+  # For half an hour, clients only ask for what does not exist. Then a fifth of the requests fails.
+  - interval: 1m
+    input_series:
+      - series: 'cairn_s3_requests_total{job="cairn", instance="gw1", op="GetObject", status="404"}'
+        values: '0+300x60'
+      - series: 'cairn_s3_requests_total{job="cairn", instance="gw1", op="Other", status="501"}'
+        values: '0+100x60'
+      - series: 'cairn_s3_requests_total{job="cairn", instance="gw2", op="PutObject", status="503"}'
+        values: '0x29 0+100x30'
+    alert_rule_test:
+      - eval_time: 25m
+        alertname: CairnS3Errors
+      - eval_time: 50m
+        alertname: CairnS3Errors
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: "20% of the S3 requests fail"
+              description: "The logs of the gateways name the errors, and `cairn admin health` the problems of the cluster."

@@ -70,7 +70,7 @@ objcopy --strip-debug "$binary" "$out/cairn/usr/bin/cairn"
 chmod 755 "$out/cairn/usr/bin/cairn"
 for helper in mount.cairn umount.fuse.cairn; do ln -s ../bin/cairn "$out/cairn/usr/sbin/$helper"; done
 
-for unit in master chunkserver; do
+for unit in master chunkserver s3; do
     sed 's|/usr/local/bin/|/usr/bin/|' "ops/systemd/cairn-$unit.service" |
         add 644 "usr/lib/systemd/system/cairn-$unit.service"
 done

@@ -164,8 +164,19 @@ test_in_namespaces() {
     wait "$writer" || fail 'a command failed during the upgrade'
     on 1 'seq --format %08.0f "$(cat /run/appended)" | cmp - <(cairn cat /load); echo "$(cat /run/appended) records"'
 
+    echo 'an S3 gateway, with its unit'
+    on 1 'cd /root && cairn admin client add gw3 --gateway'
+    cp "$dir/host1/root/root/gw3.toml" "$dir/host3/root/root/"
+    on 3 'install -o cairn -g cairn -m 600 /root/gw3.toml /var/lib/cairn/s3.toml
+        echo "OPTIONS=--listen 127.0.0.1:9001 --trash" > /etc/cairn/s3.env
+        systemctl enable --now cairn-s3
+        exec 3<> /dev/tcp/127.0.0.1/9001
+        printf "GET / HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n" >&3
+        grep -q AccessDenied <&3'
+
     echo 'removal'
     on 3 'dpkg --purge cairn
+        [ "$(systemctl is-active cairn-s3 || true)" = inactive ]
         ! pidof cairn
         test -e /etc/cairn/master.toml
         test -e /var/lib/cairn/master/credential.toml
