@@ -1,17 +1,23 @@
 //! What requests about objects need from mounts: delegated directories back, and names out of their caches.
 //! A sender's own delegations are recalled, too: any directory on the way can go with a key.
+//!
+//! That happens before a request is carried out. So what lies outside the directory of its sender is refused
+//! first: otherwise the sender could disturb the mounts of strangers, and learn which names they have.
 
 use super::list::{Listing, split_prefix};
 use super::parts::names_of_upload;
+use super::place::is_uploads;
+use crate::access::{Limits, Replaced};
 use crate::cached_places::Places;
 use crate::inode::Origin;
 use crate::requests::Use;
-use crate::{Asker, CachedPlace, DelegationConflict, Metadata, PlaceKind};
-use common::FileId;
+use crate::{Answer, Asker, CachedPlace, DelegationConflict, Metadata, PlaceKind};
+use common::wire::client_master::{MasterRequest, Mutation};
 use common::wire::objects::{
     BucketRef, DeleteObjects, Deletion, ListObjects, PutObject, Source, StatObject, names_of_key,
 };
 use common::wire::path::{Route, entry_path};
+use common::{Code, FileId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Names below a bucket, and what a request does with the last one: `Enters`, `Creates`, `Removes` or
@@ -44,13 +50,69 @@ pub(crate) fn keys_of_deletions(request: &DeleteObjects) -> impl Iterator<Item =
 }
 
 impl Metadata {
-    /// The first delegation on the way to these keys.
+    /// Refuses a question of a limited client about what lies outside its directory.
+    pub(crate) fn limit_object_request(
+        &self,
+        by: &Limits,
+        request: &mut MasterRequest,
+        _: &mut Replaced,
+    ) -> Answer<()> {
+        match &*request {
+            MasterRequest::ListObjects(list) => {
+                self.limit_keys(by, &list.bucket, [(split_prefix(&list.prefix).0, Use::Enters)])
+            }
+            MasterRequest::StatObject(stat) if stat.key.is_empty() => {
+                self.limit_keys(by, &stat.bucket, [(vec![], Use::Enters)])
+            }
+            MasterRequest::StatObject(stat) => {
+                self.limit_keys(by, &stat.bucket, used(&stat.key, Use::Enters))
+            }
+            _ => Err(Code::NoRight.into()),
+        }
+    }
+
+    /// The same for a change. One key outside refuses all deletions.
+    pub(crate) fn limit_object_change(
+        &self,
+        by: &Limits,
+        change: &mut Mutation,
+        _: &mut Replaced,
+    ) -> Answer<()> {
+        match &*change {
+            Mutation::PutObject(put) => self.limit_keys(by, &put.bucket, keys_of_put(put)),
+            Mutation::DeleteObjects(request) => {
+                self.limit_keys(by, &request.bucket, keys_of_deletions(request))
+            }
+            _ => Err(Code::NoRight.into()),
+        }
+    }
+
+    fn limit_keys<'a>(
+        &self,
+        by: &Limits,
+        bucket: &BucketRef,
+        keys: impl IntoIterator<Item = UsedKey<'a>>,
+    ) -> Answer<()> {
+        let own = BucketRef { path: bucket.path.clone(), s3_key: None };
+        let bucket = self.bucket(Some(by), &own)?;
+        keys.into_iter().try_for_each(|(names, _)| match self.reach(&bucket, &names, &names.join(&b'/')) {
+            Err(refusal) if refusal.code == Code::NoRight => Err(refusal),
+            _ => Ok(()),
+        })
+    }
+
+    /// The first delegation on the way to these keys. Those outside the directory of an S3 key need none.
     pub(crate) fn conflict_of_keys<'a>(
         &self,
         bucket: &BucketRef,
         keys: impl IntoIterator<Item = UsedKey<'a>>,
     ) -> Option<DelegationConflict> {
-        keys.into_iter().find_map(|(names, how)| {
+        let judged = self.bucket(None, bucket).ok()?;
+        let is_allowed = |(names, _): &UsedKey| {
+            names.first().is_some_and(|name| is_uploads(name))
+                || !self.reach(&judged, names, b"").is_err_and(|refusal| refusal.code == Code::NoRight)
+        };
+        keys.into_iter().filter(is_allowed).find_map(|(names, how)| {
             self.conflict_at(Asker::Other, &bucket.path, Use::Looks).or_else(|| {
                 let path = entry_path(self.tree.resolve(&bucket.path).ok()?, &names.join(&b'/'));
                 self.conflict_at(Asker::Other, &path, how)

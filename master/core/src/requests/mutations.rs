@@ -102,6 +102,7 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
                 .text(&put.key, KEY_BYTES_MAX)
                 .text(name, KEY_BYTES_MAX)
                 .invalid_if(left_out > LEFT_OUT_MAX, "at most 2000 parts can be left out")
+                .limited(Limited::Mutation(Metadata::limit_object_change))
                 .conflicts(|state, _| state.conflict_of_keys(&put.bucket, keys_of_put(put)))
                 .drops(|places| places.keys(&put.bucket, keys_of_put(put)))
         }
@@ -110,6 +111,7 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
             .text(&request.bucket.path, PATH_BYTES_MAX)
             .invalid_if(request.deletions.len() > DELETIONS_MAX, "at most 250 deletions")
             .also_on_full_disk()
+            .limited(Limited::Mutation(Metadata::limit_object_change))
             .conflicts(|state, _| state.conflict_of_keys(&request.bucket, keys_of_deletions(request)))
             .drops(|places| places.keys(&request.bucket, keys_of_deletions(request))),
 

@@ -48,12 +48,14 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         MasterRequest::HealthReport => reader(Process),
 
         // Objects. Their code judges each key, by the limits of the client and of an S3 key together.
-        MasterRequest::ListObjects(request) => {
-            reader(Names).conflicts(|state, _| state.conflict_of_listing(request))
-        }
+        MasterRequest::ListObjects(request) => reader(Names)
+            .limited(Limited::Request(Metadata::limit_object_request))
+            .conflicts(|state, _| state.conflict_of_listing(request)),
         MasterRequest::StatObject(request) => {
             let need = if request.to_write { Need::Write } else { Need::Read };
-            Description { need, ..reader(Names) }.conflicts(|state, _| state.conflict_of_stat(request))
+            Description { need, ..reader(Names) }
+                .limited(Limited::Request(Metadata::limit_object_request))
+                .conflicts(|state, _| state.conflict_of_stat(request))
         }
 
         // The data of files.

@@ -93,3 +93,39 @@ fn deletions_that_together_empty_a_directory_follow_one_another() {
     assert!(!waits(&mut caches, &o, 2));
     assert_eq!(o.dropped(&changes[2].1), ["3", "x"]);
 }
+
+#[test]
+fn what_lies_outside_a_limit_is_refused_before_mounts_are_disturbed() {
+    let mut o = Objects::new();
+    for key in ["in/k", "out/k"] {
+        o.put(key, 0).unwrap();
+    }
+    let (own, _foreign) = (o.delegate("/b/in"), o.delegate("/b/out"));
+    let requests = |o: &Objects, directory: &str| {
+        let key = format!("{directory}/k");
+        let mutate = |mutation| MasterRequest::Mutate { request: RequestId::default(), lowest: 1, mutation };
+        let put = |key, source| mutate(Mutation::PutObject(Box::new(o.putting(key, source))));
+        [
+            MasterRequest::StatObject(StatObject {
+                bucket: o.bucket.clone(),
+                key: key.clone().into(),
+                to_write: false,
+            }),
+            o.listing(&key, b"", false, 9),
+            put(&key, Source::Empty),
+            put(&key, Source::Moved { from: key.clone().into() }),
+            mutate(o.deleting(vec![deletion(&key)])),
+            mutate(o.deleting(vec![Deletion::EmptyDirectory(directory.into())])),
+        ]
+    };
+    o.use_s3_key("/b/in", true);
+    assert_eq!(requests(&o, "out").map(|request| o.recalled_by(&request)), [None; 6]);
+    assert_eq!(requests(&o, "in").map(|request| o.recalled_by(&request)), [Some(own); 6]);
+    assert_eq!([refusal(o.put("out/k", 0)), o.delete("out/k")], [Some(Code::NoRight); 2]);
+
+    o.bucket.s3_key = None;
+    o.use_client("/b/in");
+    let judged = |mut request| refusal(o.d.state.limit_request(&o.by.unwrap(), &mut request));
+    assert_eq!(requests(&o, "out").map(judged), [Some(Code::NoRight); 6]);
+    assert_eq!(requests(&o, "in").map(judged), [None; 6]);
+}

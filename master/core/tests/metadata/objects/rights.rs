@@ -20,7 +20,7 @@ impl Objects {
     }
 
     /// From now on, a new client with this directory sends the requests.
-    fn use_client(&mut self, path: &str) {
+    pub(super) fn use_client(&mut self, path: &str) {
         let (root, n) = (self.id(path), self.d.log.len() as u8);
         let role = Role::Client { rights: Rights { root, write: true, admin: false }, ms: None };
         let applicant = Applicant { key: PublicKey([n; 32]), role, name: format!("c{n}") };
