@@ -75,7 +75,7 @@ impl FileReader {
 
     /// Reads a range as a stream. Parts arrive in order, and the following ones are read in advance.
     pub fn stream(&self, offset: u64, len: u64) -> impl Stream<Item = Result<Bytes>> + Send + use<> {
-        let spans = self.layout.spans(offset, len, PIECE_BYTES_MAX as u64);
+        let spans = Layout::spans_of(self.layout.clone(), offset, len, PIECE_BYTES_MAX as u64);
         ahead(self.client.clone(), self.layout.clone(), spans).flat_map(|parts| {
             let parts: Vec<Result<Bytes>> = match parts {
                 Ok(parts) => parts.into_iter().map(Ok).collect(),
@@ -87,11 +87,11 @@ impl FileReader {
 }
 
 /// Reads spans, several at a time, and returns their data in order.
-fn ahead(
+fn ahead<S: Iterator<Item = ChunkRange> + Send>(
     client: Client,
     layout: Arc<Layout>,
-    spans: Vec<ChunkRange>,
-) -> impl Stream<Item = Result<Vec<Bytes>>> + Send + use<> {
+    spans: S,
+) -> impl Stream<Item = Result<Vec<Bytes>>> + Send + use<S> {
     let read = move |span| {
         let (client, layout) = (client.clone(), layout.clone());
         async move {
@@ -100,7 +100,7 @@ fn ahead(
             (began.elapsed(), read)
         }
     };
-    let begun = (read, spans.into_iter(), FuturesOrdered::new(), InFlightLimit::of_reads());
+    let begun = (read, spans, FuturesOrdered::new(), InFlightLimit::of_reads());
     stream::unfold(begun, async |(read, mut rest, mut under_way, mut window)| {
         while !window.is_full(under_way.len())
             && let Some(span) = rest.next()
@@ -181,7 +181,7 @@ pub(crate) async fn read_spans(
     offset: u64,
     len: u64,
 ) -> Result<Vec<Bytes>> {
-    let spans = layout.spans(offset, len, PIECE_BYTES_MAX as u64);
+    let spans = layout.spans(offset, len, PIECE_BYTES_MAX as u64).into_iter();
     let parts: Vec<Vec<Bytes>> = ahead(client.clone(), layout.clone(), spans).try_collect().await?;
     Ok(parts.into_iter().flatten().collect())
 }

@@ -2,6 +2,7 @@
 
 use common::Serial;
 use common::wire::client_master::ChunkInfo;
+use std::ops::Deref;
 
 /// The chunks of a file, as the masters described them. The length of the last one may come from its primary.
 #[derive(Clone, Debug, Default)]
@@ -83,20 +84,33 @@ impl Layout {
     /// Splits a range into parts that each lie in one chunk and have at most `max` bytes. Parts end at
     /// multiples of `max` in their chunk. What lies beyond the end of the file is left out.
     pub fn spans(&self, offset: u64, len: u64, max: u64) -> Vec<ChunkRange> {
-        let end = offset.saturating_add(len).min(self.len());
+        Layout::spans_of(self, offset, len, max).collect()
+    }
+
+    /// The same, one at a time. A list for a large file would not fit into memory.
+    pub fn spans_of<L: Deref<Target = Layout>>(
+        layout: L,
+        offset: u64,
+        len: u64,
+        max: u64,
+    ) -> impl Iterator<Item = ChunkRange> {
+        let end = offset.saturating_add(len).min(layout.len());
         let mut at = offset;
-        let mut spans = vec![];
-        let first = self.chunks.partition_point(|c| c.start + c.length <= offset);
-        for (index, chunk) in self.chunks.iter().enumerate().skip(first) {
-            let chunk_end = (chunk.start + chunk.length).min(end);
-            while at < chunk_end {
-                let within = at - chunk.start;
-                let len = (max - within % max).min(chunk_end - at);
-                spans.push(ChunkRange { chunk: index, offset: within, len });
-                at += len;
+        let mut index = layout.chunks.partition_point(|c| c.start + c.length <= offset);
+        std::iter::from_fn(move || {
+            while at < end {
+                let chunk = layout.chunks.get(index)?;
+                let chunk_end = (chunk.start + chunk.length).min(end);
+                if at < chunk_end {
+                    let within = at - chunk.start;
+                    let len = (max - within % max).min(chunk_end - at);
+                    at += len;
+                    return Some(ChunkRange { chunk: index, offset: within, len });
+                }
+                index += 1;
             }
-        }
-        spans
+            None
+        })
     }
 }
 
@@ -138,5 +152,12 @@ mod tests {
                 assert_eq!(at, (offset + len).min(157).max(offset));
             }
         }
+    }
+
+    #[test]
+    fn the_spans_of_a_huge_file_take_no_memory() {
+        let layout = Layout::new(vec![chunk(1 << 62)], 0);
+        let second = Layout::spans_of(&layout, 0, u64::MAX, 16).nth(1);
+        assert_eq!(second, Some(ChunkRange { chunk: 0, offset: 16, len: 16 }));
     }
 }
