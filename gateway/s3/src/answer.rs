@@ -15,6 +15,8 @@ use tokio::time::timeout;
 
 /// How long a client waits for a byte while its request is worked on.
 const SPACE_EVERY: Duration = Duration::from_secs(5);
+/// The most of a document that HTTP gets at once, in bytes.
+const PIECE_BYTES_MAX: usize = 64 * 1024;
 
 pub enum Content {
     Whole(Bytes),
@@ -106,7 +108,11 @@ pub struct AnswerBody {
 impl AnswerBody {
     fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes>>> {
         let next = match &mut self.content {
-            Content::Whole(data) => return Poll::Ready((!data.is_empty()).then(|| Ok(std::mem::take(data)))),
+            // In copied pieces: a document that is not read must keep the place of its request.
+            Content::Whole(data) => {
+                let piece = Bytes::copy_from_slice(&data.split_to(data.len().min(PIECE_BYTES_MAX)));
+                return Poll::Ready((!piece.is_empty()).then_some(Ok(piece)));
+            }
             Content::Data(_, stream) | Content::Late(stream) => ready!(stream.poll_next_unpin(cx)),
         };
         match (&next, &mut self.content) {
@@ -181,5 +187,16 @@ mod tests {
         let refused = late(Err(Kind::InvalidPart.because(""))).await.unwrap();
         assert!(refused.starts_with(b"<Error><Code>InvalidPart<"));
         assert!(late(Err(Kind::NoAnswer.because(""))).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn a_request_lasts_until_its_large_document_is_taken() {
+        let text = "x".repeat(3 * PIECE_BYTES_MAX);
+        let answer = Answer { content: Content::Whole(text.clone().into()), ..Answer::ok() };
+        let record = Record::new(&Default::default(), ([127, 0, 0, 1], 1).into());
+        let mut body = answer.into_response(record).into_body();
+        let first = body.frame().await.unwrap().unwrap().into_data().unwrap();
+        assert!(!body.is_end_stream());
+        assert!([first, body.collect().await.unwrap().to_bytes()].concat() == text.as_bytes());
     }
 }

@@ -1,9 +1,9 @@
 //! Takes a request through the checks that all have in common, to its operation.
 
-use crate::Shared;
 use crate::answer::{Answer, AnswerBody, Content};
 use crate::body::RawBody;
 use crate::error::{Error, Kind, Result};
+use crate::limits::Caller;
 use crate::ops::{self, Call};
 use crate::record::Record;
 use crate::request::{Head, Target, check_version};
@@ -23,7 +23,7 @@ pub async fn answer(connection: Arc<Connection>, request: Request<Incoming>) -> 
     let (parts, body) = request.into_parts();
     let (is_head, expects) = (parts.method == Method::HEAD, parts.headers.contains_key("expect"));
     let mut body = RawBody::new(body);
-    let result = match admit(&connection.shared, parts, &mut record).await {
+    let result = match admit(&connection, parts, &mut record).await {
         Ok((op, call)) => ops::run(op, call, &mut body).await,
         Err(error) => Err(error),
     };
@@ -54,7 +54,8 @@ pub async fn answer(connection: Arc<Connection>, request: Request<Incoming>) -> 
 }
 
 /// Decides whether a request is worked on. It reads no body.
-async fn admit(shared: &Arc<Shared>, parts: Parts, record: &mut Record) -> Result<(Op, Call)> {
+async fn admit(connection: &Connection, parts: Parts, record: &mut Record) -> Result<(Op, Call)> {
+    let shared = &connection.shared;
     let mut head = Head::parse(parts.method, &parts.uri, parts.headers)?;
     let target = Target::of(&head, shared.domain.as_deref())?;
     record.target = target.clone();
@@ -79,6 +80,8 @@ async fn admit(shared: &Arc<Shared>, parts: Parts, record: &mut Record) -> Resul
     })?;
     check_version(head.param("versionId"))?;
     // Only now, so that strangers cannot take the places.
-    record.permit = Some(shared.limits.admit()?);
-    Ok((op, Call::new(shared.clone(), head, target, s3_key, payload)))
+    let caller = Caller { s3_key: s3_key.client, has_url: head.header("authorization").is_none() };
+    let (permit, memory) = shared.limits.admit(caller)?;
+    record.permit = Some((permit, connection.activity.busy()));
+    Ok((op, Call::new(shared.clone(), head, target, s3_key, payload, memory)))
 }

@@ -18,6 +18,8 @@ const READY_AGE_MAX: Duration = Duration::from_secs(15);
 const AGE_MAX: Duration = Duration::from_secs(30);
 /// How long a request with an unknown ID waits for a new list.
 const UNKNOWN_WAIT_MAX: Duration = Duration::from_secs(5);
+/// How much of an unknown ID is logged. It can be a secret in the wrong place.
+const SHOWN_BYTES_MAX: usize = 6;
 
 struct List {
     by_id: BTreeMap<String, Arc<S3Key>>,
@@ -80,8 +82,9 @@ impl Keys {
         let is_fresh = timeout(UNKNOWN_WAIT_MAX, lists.wait_for(|list| list.asked >= now)).await.is_ok();
         self.find(id)?.ok_or_else(|| match is_fresh {
             true => Kind::InvalidAccessKeyId.because(format!(
-                "this gateway has no S3 key {}; `cairn admin client list` shows the S3 keys",
-                shown(id)
+                "this gateway has no S3 key with this ID, which begins with {}; `cairn admin client list` \
+                 shows the S3 keys",
+                shown(&id[..id.floor_char_boundary(SHOWN_BYTES_MAX)])
             )),
             false => {
                 Kind::ServiceUnavailable.because("the S3 key is not known, and the masters do not answer")
@@ -101,5 +104,19 @@ impl Keys {
     pub fn why_not_ready(&self) -> Option<String> {
         let list = self.list.borrow();
         (list.failure.is_some() || list.asked.elapsed() > READY_AGE_MAX).then(|| list.why_old())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_secret_in_the_place_of_an_id_is_not_repeated() {
+        let asked = Instant::now() + Duration::from_secs(3600);
+        let list = watch::Sender::new(List { by_id: BTreeMap::new(), asked, failure: None });
+        let error = Keys { list, wanted: Notify::new() }.get("begins-hidden").await.unwrap_err();
+        assert_eq!(error.kind, Kind::InvalidAccessKeyId);
+        assert!(!error.message.contains("hidden"), "{error}");
     }
 }

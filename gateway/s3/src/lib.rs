@@ -9,6 +9,7 @@ mod body;
 mod checksum;
 mod chunked;
 mod conditions;
+mod connections;
 mod dispatch;
 mod error;
 mod hashing;

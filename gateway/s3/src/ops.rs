@@ -18,6 +18,7 @@ use crate::answer::Answer;
 use crate::body::{BodyReader, RawBody};
 use crate::checksum::Expected;
 use crate::error::{Error, Kind, Result};
+use crate::limits::{Memory, Reserved};
 use crate::request::{Head, Target};
 use crate::route::Op;
 use crate::signature::Payload;
@@ -26,7 +27,6 @@ use client::objects::{Bucket, Object, S3Key};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::sync::Arc;
-use tokio::sync::OwnedSemaphorePermit;
 
 /// Maximum size of the XML of a request. It is enough for 10,000 parts, or 1,000 keys full of entities.
 const DOCUMENT_BYTES_MAX: u64 = 8 << 20;
@@ -40,6 +40,7 @@ pub struct Call {
     target: Target,
     s3_key: Arc<S3Key>,
     payload: Payload,
+    memory: Memory,
     /// The target's bucket, with the rights of the S3 key.
     bucket: Bucket,
 }
@@ -77,9 +78,10 @@ impl Call {
         target: Target,
         s3_key: Arc<S3Key>,
         payload: Payload,
+        memory: Memory,
     ) -> Call {
         let bucket = shared.bucket(&target.bucket).for_s3_key(s3_key.client).with_trash(shared.trash);
-        Call { shared, head, target, s3_key, payload, bucket }
+        Call { shared, head, target, s3_key, payload, memory, bucket }
     }
 
     fn key(&self) -> &str {
@@ -105,16 +107,12 @@ impl Call {
     }
 
     /// Reads a body of XML. The permit stands for its memory.
-    async fn document(
-        &self,
-        body: &mut RawBody,
-        expected: Expected,
-    ) -> Result<(Vec<u8>, Option<OwnedSemaphorePermit>)> {
+    async fn document(&self, body: &mut RawBody, expected: Expected) -> Result<(Vec<u8>, Option<Reserved>)> {
         let length = body.length(&self.head, &self.payload)?;
         if length > DOCUMENT_BYTES_MAX {
             return Err(Kind::EntityTooLarge.because("the XML of a request can have 8 MiB at most"));
         }
-        let memory = self.shared.limits.reserve(2 * length).await?;
+        let memory = self.memory.reserve(2 * length).await?;
         let mut reader = BodyReader::new(body, (&self.payload, length), expected, None);
         let mut document = Vec::with_capacity(length as usize);
         while let Some(data) = reader.next().await? {

@@ -1,6 +1,8 @@
 //! Logs and counts each request, once, when it has ended in whatever way.
 
+use crate::connections::Busy;
 use crate::error::{Error, Kind};
+use crate::limits::Permit;
 use crate::request::Target;
 use client::objects::S3Key;
 use common::metrics::{Histogram, Page, S3_ACTIVE, S3_BYTES, S3_REQUESTS, S3_TIME, S3_WRONG_TAGS};
@@ -9,7 +11,6 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
-use tokio::sync::OwnedSemaphorePermit;
 
 /// How a request has ended.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -79,8 +80,8 @@ pub struct Record {
     pub target: Target,
     /// Set when the signature has been checked.
     pub s3_key: Option<Arc<S3Key>>,
-    /// Its place among the requests that run at once.
-    pub permit: Option<OwnedSemaphorePermit>,
+    /// Its place among the requests that run at once, and that of its connection.
+    pub permit: Option<(Permit, Busy)>,
     pub received: u64,
     pub sent: u64,
     pub outcome: Outcome,

@@ -1,5 +1,6 @@
 //! Accepts connections, speaks HTTP on them, and ends them.
 
+use crate::connections::{Activity, Connections};
 use crate::socket::Socket;
 use crate::{Shared, dispatch};
 use hyper::server::conn::http1;
@@ -16,7 +17,6 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-/// More connections wait in the kernel.
 const CONNECTIONS_MAX: usize = 4096;
 const HEADERS_MAX: usize = 256;
 const HEAD_BYTES_MAX: usize = 64 * 1024;
@@ -33,20 +33,24 @@ const LINGER_IDLE_MAX: Duration = Duration::from_secs(2);
 pub struct Connection {
     pub shared: Arc<Shared>,
     pub peer: SocketAddr,
+    pub activity: Activity,
     /// Whether the client may still be sending the body of the last request.
     pub has_unread_body: AtomicBool,
 }
 
 pub async fn serve(shared: &Arc<Shared>, listener: TcpListener, stop: impl Future<Output = ()>) {
     let (mut stop, stopping, mut connections) = (pin!(stop), watch::Sender::new(()), JoinSet::new());
+    let mut places = Connections::new(CONNECTIONS_MAX);
     loop {
         tokio::select! {
             () = &mut stop => break,
             Some(_) = connections.join_next() => {}
-            accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
+            accepted = listener.accept() => match accepted {
                 Ok((stream, peer)) => {
-                    let connection = Connection { shared: shared.clone(), peer, has_unread_body: false.into() };
-                    connections.spawn(run(connection, stream, stopping.subscribe()));
+                    let (shared, activity) = (shared.clone(), Activity::begin());
+                    let connection =
+                        Connection { shared, peer, activity: activity.clone(), has_unread_body: false.into() };
+                    places.add(connections.spawn(run(connection, stream, stopping.subscribe())), activity);
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a connection");

@@ -141,6 +141,14 @@ fn nothing_can_be_added_to_a_signed_request() {
 }
 
 #[test]
+fn a_signed_source_cannot_be_cut_at_a_comma() {
+    let request = signed("PUT /k", &[HOST, NO_BODY, ("x-amz-copy-source", "b/secret")], "00");
+    // It is refused whatever the signature is.
+    assert_eq!(refusal(request.clone(), NOW), Some(Kind::SignatureDoesNotMatch));
+    assert_eq!(refusal(with(request, "x-amz-copy-source", "public"), NOW), Some(Kind::AccessDenied));
+}
+
+#[test]
 fn each_changed_byte_of_a_url_is_refused() {
     let url = url();
     for at in 1..url.len() {

@@ -10,6 +10,8 @@ use std::fmt::{self, Display, Write};
 pub const DECLARATION: &str = "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n";
 /// Maximum number of fields of one element in a request.
 const FIELDS_MAX: usize = 12;
+/// Maximum size of all text in a request. Answers repeat it, with up to six bytes for one.
+const TEXT_BYTES_MAX: usize = 2 << 20;
 
 /// A document that is being written.
 pub struct Xml {
@@ -116,6 +118,7 @@ impl Document {
         reader.config_mut().expand_empty_elements = true;
         let (mut document, mut text) = (Document::default(), String::new());
         let (mut depth, mut is_in_item, mut has_ended) = (0, false, false);
+        let mut text_bytes = 0;
         loop {
             match reader.read_event().map_err(malformed)? {
                 Event::Start(start) => {
@@ -138,6 +141,10 @@ impl Document {
                 }
                 Event::End(end) => {
                     let (name, text) = (end.local_name().into_inner(), std::mem::take(&mut text));
+                    text_bytes += text.len();
+                    if text_bytes > TEXT_BYTES_MAX {
+                        return Err(malformed("it has more than 2 MiB of text"));
+                    }
                     match (depth, document.items.last_mut()) {
                         (3, Some(item)) => item.add(name, text)?,
                         (2, _) if !is_in_item => document.fields.add(name, text)?,
@@ -181,6 +188,12 @@ mod tests {
         let document = parse(text).unwrap();
         assert_eq!(document.fields.get("Q"), Some("true"));
         assert_eq!((document.items[0].get("K"), document.items[0].get("V")), (Some(" a&\"A< "), Some("")));
+    }
+
+    #[test]
+    fn more_text_than_any_list_needs_is_refused() {
+        let with = |bytes| parse(&format!("<D><O><K>{0}</K></O><O><K>{0}</K></O></D>", "\"".repeat(bytes)));
+        assert_eq!([TEXT_BYTES_MAX / 2, TEXT_BYTES_MAX / 2 + 1].map(|n| with(n).is_ok()), [true, false]);
     }
 
     #[test]

@@ -25,7 +25,9 @@ pub async fn list(call: Call) -> Result<Answer> {
         call.shared.root().list(prefix.unwrap_or("").as_bytes(), after.unwrap_or_default().as_bytes(), true);
     let visible = entries.map_ok(|entry| if_visible(&call, entry)).try_buffered(ASKED_AT_ONCE);
     let visible = visible.try_filter_map(|entry| std::future::ready(Ok(entry)));
-    let buckets: Vec<Listed> = visible.take(most + 1).try_collect().await?;
+    // No bucket has such a name, and the gateway would search the inside of one with its own rights.
+    let wanted = if prefix.is_some_and(|prefix| prefix.contains('/')) { 0 } else { most + 1 };
+    let buckets: Vec<Listed> = visible.take(wanted).try_collect().await?;
     let mut xml = Xml::new("ListAllMyBucketsResult");
     xml.markup(OWNER).element("Buckets", |xml| {
         for bucket in buckets.iter().take(most) {

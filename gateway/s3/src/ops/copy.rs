@@ -106,7 +106,7 @@ async fn open(call: &Call, from: &Target, needs_data: bool) -> Result<Source> {
 
 async fn stage(call: &Call, source: &Source, range: Range<u64>) -> Result<Option<Staged>> {
     let Some(reader) = source.reader.as_ref().filter(|_| !range.is_empty()) else { return Ok(None) };
-    let _memory = call.shared.limits.reserve(range.end - range.start).await?;
+    let _memory = call.memory.reserve(range.end - range.start).await?;
     let mut writer = call.bucket.writer(call.key().as_bytes());
     screened(call, writer.copy(reader, range).await).await?;
     screened(call, writer.finish().await).await.map(Some)

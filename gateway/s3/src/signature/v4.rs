@@ -128,10 +128,14 @@ impl Claim {
         {
             return Err(Kind::AccessDenied.because("signed headers must be named once, and in lower case"));
         }
+        // Two lines have the signature of one with a comma, and the first would name another object.
+        if head.headers.get_all("x-amz-copy-source").iter().count() > 1 {
+            return Err(Kind::AccessDenied.because("the request has more than one x-amz-copy-source"));
+        }
         let names = head.headers.keys().map(|name| name.as_str());
         let needed = names.filter(|name| name.starts_with("x-amz-") && *name != CONTENT_SHA256);
         match needed.chain(["host"]).find(|name| !signed.contains(name)) {
-            Some(name) => Err(Kind::AccessDenied.because(format!("the header {name} must be signed"))),
+            Some(name) => Err(Kind::AccessDenied.because(format!("the header {name:.100} must be signed"))),
             None => Ok(()),
         }
     }

@@ -1,0 +1,81 @@
+//! Bounds the number of connections. A new one takes the place of the one that has been of no use for the
+//! longest time, so nobody can lock others out by keeping connections open.
+
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+use tokio::task::AbortHandle;
+
+/// Since when a connection has had no admitted request; `None` while it has one.
+#[derive(Clone)]
+pub struct Activity(Arc<Mutex<Option<Instant>>>);
+
+impl Activity {
+    pub fn begin() -> Activity {
+        Activity(Arc::new(Mutex::new(Some(Instant::now()))))
+    }
+
+    /// Keeps the connection until the result is dropped.
+    pub fn busy(&self) -> Busy {
+        *self.0.lock().expect("never poisoned") = None;
+        Busy(self.clone())
+    }
+
+    fn idle_since(&self) -> Option<Instant> {
+        *self.0.lock().expect("never poisoned")
+    }
+}
+
+pub struct Busy(Activity);
+
+impl Drop for Busy {
+    fn drop(&mut self) {
+        *self.0.0.lock().expect("never poisoned") = Some(Instant::now());
+    }
+}
+
+/// The tasks of connections. Some may have ended.
+pub struct Connections {
+    most: usize,
+    open: Vec<(AbortHandle, Activity)>,
+}
+
+impl Connections {
+    /// `most` must be more than the requests that are admitted at once.
+    pub fn new(most: usize) -> Connections {
+        Connections { most, open: vec![] }
+    }
+
+    pub fn add(&mut self, task: AbortHandle, activity: Activity) {
+        if self.open.len() >= self.most {
+            self.open.retain(|(task, _)| !task.is_finished());
+        }
+        if self.open.len() >= self.most {
+            let idle = self.open.iter().enumerate().filter_map(|(at, open)| Some((open.1.idle_since()?, at)));
+            if let Some((_, at)) = idle.min() {
+                self.open.remove(at).0.abort();
+            }
+        }
+        self.open.push((task, activity));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_new_connection_ends_the_oldest_one_without_a_request() {
+        let mut connections = Connections::new(3);
+        let mut connect = || {
+            let (task, activity) = (tokio::spawn(std::future::pending::<()>()), Activity::begin());
+            connections.add(task.abort_handle(), activity.clone());
+            (task, activity)
+        };
+        let (working, silent, later) = (connect(), connect(), connect());
+        let _busy = working.1.busy();
+        let newest = connect();
+        let ended = tokio::time::timeout(std::time::Duration::from_secs(60), silent.0).await;
+        assert!(ended.unwrap().unwrap_err().is_cancelled());
+        assert!([working, later, newest].iter().all(|(task, _)| !task.is_finished()));
+    }
+}
