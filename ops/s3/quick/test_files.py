@@ -1,0 +1,141 @@
+"""S3 clients, commands and mounts use the same files."""
+
+import os
+import re
+import stat
+from http.client import IncompleteRead
+
+import pytest
+
+from cluster import wait_for
+from sdk import MIB, at_once, etag_of, refused
+from wire import Request
+
+
+def test_a_file_of_a_command_is_an_object_whose_etag_is_no_md5(cluster, bucket):
+    cluster.run("put", "-", f"{bucket.path}/a.html", data=b"one")
+    head = bucket.head("a.html")
+    assert re.fullmatch(r'"[0-9a-f]{32}-0"', head["ETag"]) and head["ContentType"].startswith("text/html")
+    assert bucket.list_objects_v2()["Contents"][0]["ETag"] == head["ETag"]
+    assert bucket.get("a.html") == b"one"
+    cluster.run("put", "-", f"{bucket.path}/a.html", data=b"two")
+    with refused(412):
+        bucket.put("a.html", b"three", IfMatch=head["ETag"])
+    bucket.copy("a.html", "copy")
+    bucket.put("a.html", b"three", IfMatch=bucket.head("a.html")["ETag"])
+    assert cluster.run("cat", f"{bucket.path}/copy", f"{bucket.path}/a.html") == b"twothree"
+
+
+def test_a_change_on_a_mount_changes_the_etag_even_with_the_old_time(bucket, mounted):
+    etags = [bucket.put("a", b"000")]
+    times = (mounted / "a").stat()
+    for data in (b"111", b"222"):
+        with (mounted / "a").open("r+b") as file:
+            file.write(data)
+        os.utime(mounted / "a", ns=(times.st_atime_ns, times.st_mtime_ns))
+        assert bucket.get("a") == data
+        wait_for("another ETag", lambda: bucket.head("a")["ETag"] not in etags)
+        etags.append(bucket.head("a")["ETag"])
+
+
+def test_chmod_keeps_the_etag(bucket, mounted):
+    etag = bucket.put("a", b"x")
+    (mounted / "a").chmod(0)
+    assert bucket.get("a") == b"x"
+    bucket.put("a", b"y", IfMatch=etag)
+
+
+def test_a_mount_sees_puts_and_deletes_at_once(bucket, mounted):
+    for turn in range(5):
+        # The mount remembers that the name is missing.
+        assert not (mounted / "a/b").exists() and os.listdir(mounted) == []
+        for data in (b"first", b"second %d" % turn):
+            bucket.put("a/b", data)
+            assert (mounted / "a/b").read_bytes() == data
+            assert os.listdir(mounted) == ["a"]
+        bucket.delete("a/b")
+
+
+def test_objects_belong_to_the_owner_of_their_directory(bucket, mounted):
+    owner = (1234, 5678) if os.geteuid() == 0 else (os.getuid(), os.getgid())
+    (mounted / "home").mkdir()
+    os.chown(mounted / "home", *owner)
+    bucket.put("home/a/b", b"x", Metadata={"colour": "red"})
+    for path, mode in (("home/a", 0o755), ("home/a/b", 0o644)):
+        found = (mounted / path).stat()
+        assert (found.st_uid, found.st_gid, stat.S_IMODE(found.st_mode)) == (*owner, mode)
+    names = [name for name in os.listxattr(mounted / "home/a/b") if name.startswith("user.s3.")]
+    assert b"red" in [os.getxattr(mounted / "home/a/b", name) for name in names]
+
+
+def test_a_directory_of_a_mount_is_a_key_while_it_is_empty(bucket, mounted):
+    (mounted / "a").mkdir()
+    assert bucket.listing() == ["a/"] and bucket.head("a/")["ContentLength"] == 0
+    (mounted / "a/b").write_bytes(b"x")
+    assert bucket.listing() == ["a/b"]
+    with refused(404):
+        bucket.head("a/")
+    bucket.delete("a/b")
+    assert bucket.listing() == ["a/"]
+
+
+def test_what_cannot_be_an_object_is_hidden(bucket, mounted):
+    (mounted / "file").write_bytes(b"x")
+    (mounted / "link").symlink_to("file")
+    os.mkfifo(mounted / "pipe")
+    for name in (os.fsdecode(b"\xff"), "a\nb"):
+        (mounted / name).touch()
+    assert bucket.listing() == ["file"]
+    for key in ("link", "pipe"):
+        with refused(404, "NoSuchKey"):
+            bucket.get(key)
+
+
+def test_requests_see_what_a_mount_with_write_behind_has_closed(cluster, bucket, fuse):
+    directory = cluster.mount("--write-behind") / bucket.name
+    keys = [f"{name}/{n:02}" for name in ("listed", "read") for n in range(20)]
+    for key in keys:
+        (directory / key).parent.mkdir(exist_ok=True)
+        (directory / key).write_text(key)
+    assert bucket.get("read/19") == b"read/19"
+    assert bucket.listing() == keys
+
+
+def test_each_read_is_one_whole_version_while_both_sides_replace_a_file(bucket, mounted):
+    def version(n):
+        return bytes([n]) * (200_000 + n)
+
+    def by_mount():
+        for n in range(0, 30, 2):
+            (mounted / "new").write_bytes(version(n))
+            (mounted / "new").rename(mounted / "a")
+
+    def by_s3():
+        for n in range(1, 30, 2):
+            bucket.put("a", version(n))
+
+    def read(how):
+        for _ in range(30):
+            data = how()
+            assert etag_of(data) == etag_of(version(data[0]))
+
+    bucket.put("a", version(99))
+    at_once(by_mount, by_s3, lambda: read((mounted / "a").read_bytes), lambda: read(lambda: bucket.get("a")))
+
+
+def test_a_get_is_cut_off_if_a_mount_overwrites_the_file_in_place(cluster, bucket, mounted):
+    # More than the buffers between a store and this process take.
+    length = 48 * MIB
+    with (mounted / "a").open("wb") as file:
+        file.write(b"old")
+        file.truncate(length)
+    etag = bucket.head("a")["ETag"]
+    connection = Request(cluster.url, cluster.key, "GET", f"{bucket.path}/a").begin(0)
+    answer = connection.getresponse()
+    assert answer.read(3) == b"old"
+    with (mounted / "a").open("r+b") as file:
+        file.write(b"new")
+    wait_for("another ETag", lambda: bucket.head("a")["ETag"] != etag)
+    with pytest.raises((IncompleteRead, ConnectionError)):
+        answer.read()
+    connection.close()
