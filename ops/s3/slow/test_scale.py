@@ -1,5 +1,6 @@
 """Listings of DIRECTORY_KEYS keys in one directory, and of BUCKET_KEYS in a tree."""
 
+import os
 import time
 from xml.etree import ElementTree
 
@@ -17,27 +18,25 @@ def names(count):
     return [f"{n * 7919 % count:x}{'-.0'[n % 3]}{n}" for n in range(count)]
 
 
-def put_empty_files(cluster, local, files, path):
+def one_directory(cluster, bucket, local):
+    """By `put`, since write-behind ends at 10,000 entries."""
+    files = names(setting("DIRECTORY_KEYS", 100_000))
     for name in files:
         (local / name).touch()
-    cluster.run("put", "-r", local, path)
-
-
-def one_directory(cluster, bucket, local):
-    files = names(setting("DIRECTORY_KEYS", 100_000))
-    put_empty_files(cluster, local, files, f"{bucket.path}/d")
+    cluster.run("put", "-r", local, f"{bucket.path}/d")
     return [f"d/{name}" for name in files]
 
 
-def tree(cluster, bucket, local):
-    files = names(1000)
+def tree(cluster, bucket, _local):
+    """By write-behind, which is faster than `put` and `cp`."""
+    top, files = cluster.mount("--write-behind") / bucket.name, names(1000)
     # As keys, `7/` sorts after `7-/` and `7./`.
-    directories = [
-        f"{n // 3}{['', '-', '.'][n % 3]}" for n in range(setting("BUCKET_KEYS", 1_000_000) // len(files))
-    ]
-    put_empty_files(cluster, local, files, f"{bucket.path}/{directories[0]}")
-    for directory in directories[1:]:
-        cluster.run("cp", "-r", f"{bucket.path}/{directories[0]}", f"{bucket.path}/{directory}")
+    count = setting("BUCKET_KEYS", 1_000_000) // len(files)
+    directories = [f"{n // 3}{['', '-', '.'][n % 3]}" for n in range(count)]
+    for directory in directories:
+        (top / directory).mkdir()
+        for name in files:
+            os.close(os.open(f"{top}/{directory}/{name}", os.O_CREAT | os.O_WRONLY, 0o644))
     return [f"{directory}/{name}" for directory in directories for name in files]
 
 
@@ -62,7 +61,7 @@ def pages(url, key, bucket, version, size, after):
 
 
 @pytest.mark.parametrize("fill", [one_directory, tree])
-def test_large_listings_are_complete_and_sorted(cluster, bucket, tmp_path, fill):
+def test_large_listings_are_complete_and_sorted(cluster, bucket, tmp_path, fuse, fill):
     began = time.monotonic()
     wanted = sorted(fill(cluster, bucket, tmp_path))
     print(f"made {len(wanted)} keys in {time.monotonic() - began:.1f} s")
