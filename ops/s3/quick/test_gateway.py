@@ -3,12 +3,13 @@
 import socket
 import ssl
 import subprocess
+from contextlib import ExitStack, closing
 
 import pytest
 
 from checksums import content_md5
 from cluster import PATIENCE, wait_for
-from sdk import MIB, Bucket, connect
+from sdk import MIB, Bucket, connect, refused
 from wire import Request, fetch, finish
 
 
@@ -22,6 +23,13 @@ def make_certificate(directory):
 
 def port_of(url):
     return int(url.rsplit(":", 1)[1])
+
+
+def begin_put(url, key, bucket):
+    """Returns when the gateway waits for the four bytes of `a`."""
+    connection = Request(url, key, "PUT", f"{bucket.path}/a", {"expect": "100-continue"}).begin(4)
+    assert connection.sock.recv(100, socket.MSG_PEEK).startswith(b"HTTP/1.1 100")
+    return connection
 
 
 def test_tls_with_a_certificate_that_is_renewed(cluster, bucket, tmp_path, rng):
@@ -76,10 +84,7 @@ def test_a_gateway_that_is_stopped_ends_its_requests(cluster, bucket):
             return probe.connect_ex(("127.0.0.1", port_of(gateway.url))) != 0
 
     gateway = cluster.start_gateway()
-    connection = Request(
-        gateway.url, cluster.key, "PUT", f"{bucket.path}/a", {"expect": "100-continue"}
-    ).begin(4)
-    assert connection.sock.recv(100, socket.MSG_PEEK).startswith(b"HTTP/1.1 100")
+    connection = begin_put(gateway.url, cluster.key, bucket)
     gateway.process.terminate()
     wait_for("the end of new connections", is_closed)
     assert finish(connection, b"data").status == 200
@@ -92,3 +97,22 @@ def test_bad_xml_is_refused(cluster, bucket, body):
         cluster.url, cluster.key, "POST", bucket.path, {"content-md5": content_md5(body)}, {"delete": ""}
     )
     assert request.send(body).refusal == (400, "MalformedXML")
+
+
+def test_more_than_512_requests_at_once_are_told_to_slow_down(cluster, bucket):
+    def status():
+        return Request(url, cluster.key, "HEAD", bucket.path).send().status
+
+    url = cluster.start_gateway().url
+    with ExitStack() as connections:
+        for _ in range(512):
+            connections.enter_context(closing(begin_put(url, cluster.key, bucket)))
+        assert Request(url, cluster.key, "GET", bucket.path).send().refusal == (503, "SlowDown")
+    wait_for("a request that is served", lambda: status() == 200)
+
+
+def test_a_put_without_space_gets_507(cluster, bucket):
+    cluster.run("admin", "policy", bucket.path, "--label", "no-such-rack")
+    with refused(507):
+        bucket.put("a", bytes(MIB))
+    assert bucket.listing() == []
