@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 const GONE: [&str; 3] = ["docs/decisions", "docs/perf/", "ops/runbooks"];
 
 /// How many words each page may have. Whoever adds a sentence deletes the least useful one.
-const WORDS_MAX: [(&str, usize); 28] = [
+const WORDS_MAX: [(&str, usize); 29] = [
     ("README.md", 700),
     ("CHANGELOG.md", 400),
     ("CONTRIBUTING.md", 600),
@@ -23,6 +23,7 @@ const WORDS_MAX: [(&str, usize); 28] = [
     ("docs/operate.md", 2300),
     ("docs/performance.md", 3100),
     ("docs/quick-start.md", 650),
+    ("docs/s3.md", 800),
     ("docs/security.md", 1350),
     ("docs/troubleshooting.md", 1900),
     ("docs/design/architecture.md", 1300),

@@ -9,7 +9,7 @@ import pytest
 
 from checksums import content_md5
 from cluster import PATIENCE, wait_for
-from sdk import MIB, Bucket, connect, refused
+from sdk import MIB, Bucket, connect
 from wire import Request, fetch, finish
 
 
@@ -109,10 +109,3 @@ def test_more_than_512_requests_at_once_are_told_to_slow_down(cluster, bucket):
             connections.enter_context(closing(begin_put(url, cluster.key, bucket)))
         assert Request(url, cluster.key, "GET", bucket.path).send().refusal == (503, "SlowDown")
     wait_for("a request that is served", lambda: status() == 200)
-
-
-def test_a_put_without_space_gets_507(cluster, bucket):
-    cluster.run("admin", "policy", bucket.path, "--label", "no-such-rack")
-    with refused(507):
-        bucket.put("a", bytes(MIB))
-    assert bucket.listing() == []

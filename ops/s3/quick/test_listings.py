@@ -64,7 +64,7 @@ def test_any_text_is_a_prefix(listed, method, delimiter):
         assert found == expected(KEYS, prefix, delimiter), prefix
 
 
-@pytest.mark.parametrize(("method", "name"), zip(METHODS, ["Marker", "StartAfter"], strict=True))
+@pytest.mark.parametrize(("method", "name"), [(METHODS[0], "Marker"), (METHODS[1], "StartAfter")])
 def test_a_listing_starts_after_any_text(listed, method, name):
     for after in [*KEYS, "a", "a.", "a/b", "a/b/", "a/b/d/", "a//", "b", "z/x", "😀"]:
         assert listed.listing(method, **{name: after}) == expected(KEYS, after=after), after
