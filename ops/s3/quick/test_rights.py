@@ -11,7 +11,7 @@ from wire import fetch
 
 @pytest.fixture(scope="module")
 def users(cluster, s3):
-    """The bucket `homes` for each S3 key. A new gateway knows them all without a wait."""
+    """The bucket `homes` for each S3 key."""
     names = ["ann", "bob", "eve", "gone"]
     admin = Bucket(s3, "homes")
     admin.create_bucket()
@@ -20,7 +20,7 @@ def users(cluster, s3):
     Bucket(s3, "private").create_bucket()
     keys = {name: cluster.add_key(name, f"/homes/{name}") for name in names}
     keys["reader"] = cluster.add_key("reader", "/homes", "--read-only")
-    url = cluster.start_gateway().url
+    url = cluster.url
     buckets = {name: admin.through(connect(url, key, signature_version="s3v4")) for name, key in keys.items()}
     return SimpleNamespace(admin=admin, keys=keys, **buckets)
 
