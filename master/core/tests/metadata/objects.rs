@@ -1,5 +1,6 @@
 //! Requests about objects: what they do to keys, files and directories.
 
+mod fences;
 mod keys;
 mod mounts;
 mod parts;
