@@ -88,7 +88,7 @@ pub async fn delete(call: Call) -> Result<Answer> {
         return Err(not_empty(&format!("objects, such as {:?}; delete them first", item.key)));
     }
     uploads::end_all(&call.unrestricted(), i64::MAX).await.map_err(Error::of_change)?;
-    let root = call.shared.root().for_s3_key(call.s3_key.client);
+    let root = call.shared.root().for_s3_key(call.s3_key.client).with_trash(call.shared.trash);
     let deleted = root.delete_one(Deletion::EmptyDirectory(name.as_bytes().into())).await;
     deleted.map(|()| Answer::new(StatusCode::NO_CONTENT)).map_err(|error| match error.code() {
         Some(Code::NotEmpty) => not_empty("new objects, or files that are no objects; `cairn ls` shows them"),

@@ -40,7 +40,7 @@ impl Metadata {
                 Ok(())
             }
             Deletion::Upload(upload) => self.delete_upload(&bucket, upload, now),
-            Deletion::EmptyDirectory(name) => self.delete_empty_directory(&bucket, name, now),
+            Deletion::EmptyDirectory(name) => self.delete_empty_directory(&bucket, name, request.trash, now),
         };
         Ok(request.deletions.iter().map(|deletion| delete(deletion).err().map(|why| why.code)).collect())
     }
@@ -83,7 +83,7 @@ impl Metadata {
         Ok(())
     }
 
-    fn delete_empty_directory(&mut self, bucket: &Bucket, name: &[u8], now: i64) -> Answer<()> {
+    fn delete_empty_directory(&mut self, bucket: &Bucket, name: &[u8], trash: bool, now: i64) -> Answer<()> {
         let place = self.place(bucket, name, Intent::Write)?;
         // The name belongs to the directory above, so nobody removes the directory to which it is limited.
         self.reach(bucket, &place.names[..place.names.len() - 1], name)?;
@@ -96,12 +96,13 @@ impl Metadata {
             return refuse(Code::NotEmpty, name);
         }
         self.refuse_with_snapshots(directory, name)?;
-        self.remove_name(place.entry(), now);
+        // The paths of its objects in the trash begin at this directory, so they need its own path.
+        self.remove_key(bucket, &place, trash, now);
         self.prune(&place, place.names.len() - 1, now);
         Ok(())
     }
 
-    /// Removes the name to which a key leads, which is not that of a directory.
+    /// Removes the name to which a key leads.
     pub(super) fn remove_key(&mut self, bucket: &Bucket, place: &Place, trash: bool, now: i64) {
         let is_part = bucket.is_in_uploads || place.names.iter().any(|name| is_uploads(name));
         if !trash || is_part {

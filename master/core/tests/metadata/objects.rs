@@ -5,6 +5,7 @@ mod keys;
 mod mounts;
 mod parts;
 mod rights;
+mod trash;
 
 use crate::driver::{Driver, code, create, image, register};
 use common::wire::client_master::{
