@@ -104,7 +104,11 @@ impl From<client::Error> for Error {
             Code::NotFound => Kind::NoSuchKey,
             Code::NoUpload => Kind::NoSuchUpload,
             Code::ConditionFailed => Kind::PreconditionFailed,
-            Code::NotADirectory | Code::IsADirectory | Code::Exists => {
+            Code::Exists => {
+                let rule = "it is a symlink or special file, which only a put without a condition replaces";
+                return Kind::InvalidRequest.because(format!("{refusal}; {rule}"));
+            }
+            Code::NotADirectory | Code::IsADirectory => {
                 let rule = "a file and a directory cannot have the same name, so delete the other one first";
                 return Kind::InvalidRequest.because(format!("{refusal}; {rule}"));
             }

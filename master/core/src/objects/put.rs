@@ -111,6 +111,10 @@ impl Metadata {
         if old.is_some_and(|old| self.tree.is_directory(old)) {
             return refuse(Code::IsADirectory, &[place.key, b"/"].concat());
         }
+        // A symlink or special file is no object, but this caller wants to replace nothing.
+        if old.is_some() && put.condition == Condition::Absent {
+            return refuse(Code::Exists, place.key);
+        }
         let attributes = self.attributes_after(None, &put.attributes)?;
         if let Data::Moved(file, from) = &data
             && from.key == place.key

@@ -129,3 +129,14 @@ fn what_lies_outside_a_limit_is_refused_before_mounts_are_disturbed() {
     assert_eq!(requests(&o, "out").map(judged), [Some(Code::NoRight); 6]);
     assert_eq!(requests(&o, "in").map(judged), [None; 6]);
 }
+
+#[test]
+fn a_put_that_wants_to_replace_nothing_keeps_a_symlink() {
+    let mut o = Objects::new();
+    let owner = Owner::default();
+    o.other(Mutation::Symlink { path: "/b/latest".into(), target: "v3".into(), parents: false, owner });
+    assert_eq!(refusal(o.put_if("latest", Condition::Absent)), Some(Code::Exists));
+    assert_eq!(o.attr("/b/latest").unwrap().target, b"v3");
+    o.put("latest", 1).unwrap();
+    assert_eq!(o.keys(""), ["latest"]);
+}
