@@ -185,7 +185,7 @@ impl Bucket {
     }
 
     async fn put_from(&self, key: &[u8], source: Source, put: Put) -> Result<ObjectInfo> {
-        names_of_key(key)?;
+        check_new_key(key)?;
         let Put { condition, tag, attributes } = put;
         if encoded_len(&attributes) > ATTRIBUTES_BYTES_MAX {
             return Err(Refusal::new(Code::AttributesTooBig, String::from_utf8_lossy(key)).into());
@@ -266,6 +266,17 @@ impl Bucket {
     }
 }
 
+/// Refuses a key that no file can have, or with which no listing would show it. Directories of uploads pass, and
+/// parts have these as their bucket.
+fn check_new_key(key: &[u8]) -> Result<()> {
+    let (names, is_directory) = names_of_key(key)?;
+    if !is_directory && names.contains(&UPLOADS.as_bytes()) {
+        let about = format!("the part {UPLOADS:?} of the key is reserved for uploads in parts");
+        return Err(Refusal::new(Code::BadName, about).into());
+    }
+    Ok(())
+}
+
 /// The key or name that a deletion is about.
 fn name_in(deletion: &Deletion) -> &[u8] {
     match deletion {
@@ -296,6 +307,13 @@ fn batches(deletions: Vec<Deletion>) -> Vec<Vec<Deletion>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_object_gets_a_key_that_listings_skip() {
+        let keys = ["a/.cairn-uploads/b", ".cairn-uploads", ".cairn-uploads/1/", "a.cairn-uploads"];
+        let refusals = keys.map(|key| check_new_key(key.as_bytes()).err().and_then(|error| error.code()));
+        assert_eq!(refusals, [Some(Code::BadName), Some(Code::BadName), None, None]);
+    }
 
     #[test]
     fn deletions_are_split_by_number_and_by_size() {
