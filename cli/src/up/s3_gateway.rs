@@ -6,7 +6,7 @@ use crate::s3::{SERVING, cannot_listen};
 use crate::s3_keys::env_file::{self, Pair};
 use crate::s3_keys::{need_certificates, unlimited};
 use anyhow::{Context, bail};
-use client::Client;
+use client::{Client, Config};
 use common::wire::access::Role;
 use common::{FileId, Principal};
 use common_net::Credential;
@@ -34,6 +34,8 @@ const ENDPOINT: &str = "AWS_ENDPOINT_URL";
 const REGION: &str = "us-east-1";
 /// Time limit for the process to become ready.
 const READY_WITHIN: Duration = Duration::from_secs(45);
+/// Masters that have just answered the administrator accept a valid certificate within this time.
+const ACCEPTED_WITHIN: Duration = Duration::from_secs(5);
 /// How long running requests may take when the cluster stops.
 const STOP_WITHIN: Duration = Duration::from_secs(10);
 
@@ -80,8 +82,8 @@ pub fn tell(dir: &Path) {
 }
 
 impl Gateway {
-    /// Starts the gateway if it is asked for, or if the cluster had one before. In the second case a failure does
-    /// not keep the cluster from running. `client` is the administrator, if the masters answer.
+    /// Starts the gateway if it is asked for, or if the cluster had one before. In the second case a failure
+    /// does not keep the cluster from running. `client` is the administrator, if the masters answer.
     ///
     /// Call it from a thread that lives as long as the cluster, because the process ends with its thread.
     pub async fn start(dir: &Path, asked: Asked, client: Option<&Client>) -> anyhow::Result<Option<Gateway>> {
@@ -146,8 +148,8 @@ impl Gateway {
     }
 }
 
-/// Writes the gateway's files, and returns its address. What the masters do not accept any more is made anew: a
-/// removed S3 key must not come back with the same secret.
+/// Writes the gateway's files, and returns its address. What the masters do not accept any more is made anew:
+/// a removed S3 key must not come back with the same secret.
 async fn prepare(dir: &Path, mut addr: SocketAddr, client: &Client) -> anyhow::Result<SocketAddr> {
     need_certificates(client)?;
     if addr.port() == 0 {
@@ -191,14 +193,22 @@ async fn prepare(dir: &Path, mut addr: SocketAddr, client: &Client) -> anyhow::R
 
 /// Whether the masters accept a credential file. One that has missed a rotation of the authority is removed.
 async fn is_accepted(credential: &Path, client: &Client) -> anyhow::Result<bool> {
-    let file = client::read_client_file(credential).ok();
-    let Some(key) = file.and_then(|file| Credential::of(&file).ok()??.key()) else { return Ok(false) };
-    match client.members().await?.into_iter().find(|member| member.key == key) {
-        Some(member) if member.is_outdated && matches!(member.who, Principal::Client(_)) => {
-            client.remove_member(member.who).await?;
-            Ok(false)
+    let Ok(file) = client::read_client_file(credential) else { return Ok(false) };
+    let Some(key) = Credential::of(&file).ok().flatten().and_then(|own| own.key()) else { return Ok(false) };
+    let members = client.members().await?;
+    let Some(member) = members.iter().find(|member| member.key == key) else { return Ok(false) };
+    if !member.is_outdated || !matches!(member.who, Principal::Client(_)) {
+        return Ok(true);
+    }
+    // Until the rotation ends, the old certificate is valid, and the gateway renews it.
+    let config = Config::of_file(&file).map_err(anyhow::Error::msg)?;
+    let config = Config { credential_file: Some(credential.into()), deadline: ACCEPTED_WITHIN, ..config };
+    match Client::connect(config).await {
+        Ok(gateway) => {
+            gateway.close().await;
+            Ok(true)
         }
-        member => Ok(member.is_some()),
+        Err(_) => Ok(client.remove_member(member.who).await.map(|()| false)?),
     }
 }
 

@@ -221,11 +221,17 @@ fn up_keeps_its_gateway_with_address_and_s3_key() {
     let is_served = || get(addr, "/").is_ok_and(|answer| answer.starts_with("HTTP/1.1 403"));
     assert!(is_served() && first.contains(&url) && first.contains("cairn-data/gateway/env"), "{first}");
     assert_eq!((variable(&env, "AWS_REGION"), mode(&env)), ("us-east-1".into(), 0o600));
+    said(dir, "admin certs rotate", true);
+    let gateway = || {
+        said(dir, "admin client list", true).lines().nth(1).unwrap().split(" S3 ").next().map(String::from)
+    };
+    let before = gateway();
     said(dir, "down", true);
     assert!(TcpStream::connect(addr).is_err());
 
     said(dir, &with_s3, true);
     assert!(is_served() && std::fs::read_to_string(&env).unwrap() == text);
+    assert_eq!(gateway(), before, "its certificate is valid until the rotation ends");
     let list = said(dir, "admin client list", true);
     let own: Vec<&str> = list.split_whitespace().filter(|word| word.starts_with("up-")).collect();
     assert_eq!(own.len(), 2, "one gateway and one S3 key: {list}");
