@@ -59,8 +59,8 @@ pub enum Command {
     Mount(Mount),
     /// Serve directories of the cluster as S3 buckets
     ///
-    /// It needs the credential file of a gateway, and prints `serving S3 on URL` when it is ready. After SIGTERM,
-    /// running requests have 30 s to end. `cairn up --s3` starts a gateway for this machine alone.
+    /// It needs the credential file of a gateway, and prints `serving S3 on URL` when it is ready. After
+    /// SIGTERM, running requests have 30 s to end. `cairn up --s3` starts a gateway for this machine alone.
     #[command(after_help = "Examples:\n  cairn admin client add gw1 --gateway --path /objects\n  \
                       cairn admin client add backup --s3 --path /objects/backup\n  \
                       cairn --cluster gw1.toml s3 --listen 10.0.0.5:9000 --cert s3.pem --key s3.key")]
@@ -272,7 +272,8 @@ pub struct Up {
     /// Factor for the timeouts of the masters of a new cluster, for slow machines [default: 1]
     #[arg(long)]
     pub time_scale: Option<u64>,
-    /// Also serve S3, on a loopback address; port 0 takes a free one [default: the last one, else 127.0.0.1:9000]
+    /// Also serve S3, on a loopback address; port 0 takes a free one [default: the last one, else
+    /// 127.0.0.1:9000]
     ///
     /// The buckets are the directories below /. The file `gateway/env` in the cluster's directory exports the
     /// address and an S3 key. Later starts include the gateway, until you delete that file.
@@ -994,7 +995,8 @@ pub enum ClientCommand {
     List,
     /// Remove a client; returns when no server serves it any more
     ///
-    /// Gateways refuse a removed S3 key within 30 s. For a gateway, this lists the S3 keys whose secrets it knew.
+    /// Gateways refuse a removed S3 key within 30 s. For a gateway, this lists the S3 keys whose secrets it
+    /// knew.
     ///
     /// JSON: `member`, `name`, `removed`; `s3_keys` (names) if it knew any.
     Remove {

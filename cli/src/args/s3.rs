@@ -67,7 +67,8 @@ pub struct NewClient {
     /// Make an S3 key, and write it to NAME.env. Needs --path, where / means everything
     #[arg(long, requires = "path", conflicts_with = "admin")]
     pub s3: bool,
-    /// With --s3: take the key from a file that sets AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and write none
+    /// With --s3: take the key from a file that sets AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and write
+    /// none
     ///
     /// This restores an S3 key after a recovery, or takes over one of another S3 server.
     #[arg(long, value_name = "FILE", requires = "s3")]

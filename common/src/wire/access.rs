@@ -48,8 +48,8 @@ pub enum Role {
         /// After this time, in milliseconds of the masters' clock, it may do nothing any more.
         ms: Option<u64>,
     },
-    /// A client that reads and writes, and gets the secrets of the S3 keys within its directory. Masters accept it
-    /// from state machine version `OBJECT_RULES` on.
+    /// A client that reads and writes, and gets the secrets of the S3 keys within its directory. Masters
+    /// accept it from state machine version `OBJECT_RULES` on.
     Gateway {
         /// The directory to which it is limited; `FileId::ROOT` for the whole tree.
         root: FileId,

@@ -48,7 +48,8 @@ pub struct S3KeyItem {
 }
 
 impl NewS3Key {
-    /// Checks the form of ID and secret. The bounds are wide, so that keys of other S3 servers can be taken over.
+    /// Checks the form of ID and secret. The bounds are wide, so that keys of other S3 servers can be taken
+    /// over.
     ///
     /// # Errors
     /// `BadArgument`. The text contains neither of them, since they may have been mixed up.

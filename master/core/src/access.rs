@@ -201,8 +201,8 @@ pub struct Access {
     pub(crate) s3_keys: OrdMap<ClientNumber, S3KeyRecord>,
     /// Those of `clients` that get the secrets of S3 keys.
     pub(crate) gateways: OrdMap<ClientNumber, ()>,
-    /// The directories to which clients and S3 keys are limited, and how many each. Derived from `clients` and
-    /// `s3_keys`.
+    /// The directories to which clients and S3 keys are limited, and how many each. Derived from `clients`
+    /// and `s3_keys`.
     pub(crate) roots: OrdMap<FileId, u32>,
 }
 

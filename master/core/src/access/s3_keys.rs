@@ -94,8 +94,8 @@ impl Metadata {
         }))
     }
 
-    /// The S3 keys after this one, without their secrets: all, or those that a gateway gets. A client that is no
-    /// gateway gets none. `now_ns` is the log's time.
+    /// The S3 keys after this one, without their secrets: all, or those that a gateway gets. A client that is
+    /// no gateway gets none. `now_ns` is the log's time.
     pub fn s3_key_items(
         &self,
         known_to: Option<ClientNumber>,
