@@ -45,6 +45,7 @@ mod released;
 mod removed;
 mod replaced;
 mod rotation;
+mod s3_gateway;
 mod s3_keys;
 mod shared_files;
 mod stores;

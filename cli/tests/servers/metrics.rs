@@ -88,7 +88,7 @@ impl Scrapes {
             true => self.exported.contains(name),
             false => self.moved.contains(name),
         };
-        // This cluster has no S3 gateway.
+        // This cluster has no S3 gateway; see `s3_gateway.rs`.
         let names = METRICS.iter().map(|metric| metric.name).filter(|name| !name.starts_with("cairn_s3_"));
         names.filter(|name| !is_well(name)).collect()
     }
