@@ -35,6 +35,7 @@ mod mounted_cluster;
 mod mounting;
 mod new_file_attributes;
 mod object_store;
+mod objects;
 mod places;
 mod private_keys;
 mod process;

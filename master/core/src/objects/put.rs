@@ -103,6 +103,9 @@ impl Metadata {
             }
             _ => None,
         };
+        if upload.as_ref().and_then(Place::found).is_some_and(|directory| place.trail.contains(&directory)) {
+            return Err(Refusal::new(Code::BadArgument, "the key lies in the directory of its own upload"));
+        }
         let data = self.data_of(by, bucket, &put.source, upload.as_ref())?;
         self.meets(put.condition, self.object_at(place), place.key)?;
         let depth = place.names.len() - 1;

@@ -124,6 +124,7 @@ fn a_snapshot_from_before_the_parts_is_no_obstacle_and_an_abort_frees_them() {
     o.snapshot("/b", "s");
     o.in_upload("u", |o| o.put("1", 5)).unwrap();
     o.upload("v", &[1, 2]);
+    assert_eq!(o.complete(".cairn-uploads/u/k", "u"), Some(Code::BadArgument));
     assert_eq!(o.complete("k", "u"), None);
     let aborts = ["v", "v", "u", ".snapshot", ""].map(|upload| o.delete_one(Deletion::Upload(upload.into())));
     assert_eq!(aborts[..], [&[None][..], &[Some(Code::NoUpload); 4]].concat());
@@ -137,7 +138,7 @@ fn a_snapshot_from_before_the_parts_is_no_obstacle_and_an_abort_frees_them() {
 fn no_snapshot_loses_a_chunk_to_an_upload() {
     let first = std::env::var("SEED").map_or_else(|_| rand::random::<u32>().into(), |n| n.parse().unwrap());
     let (mut moved, mut shared) = (0, 0);
-    for seed in first..first + 20u64 {
+    for seed in first..first + 40u64 {
         println!("SEED={seed}");
         let mut rng = StdRng::seed_from_u64(seed);
         let mut o = Objects::new();
@@ -193,7 +194,7 @@ fn overwrite(o: &mut Objects, key: &str, finishes: bool) {
 }
 
 #[test]
-#[ignore = "a measurement, for a release build"]
+#[ignore = "a measurement"]
 #[expect(clippy::disallowed_methods, reason = "it measures time")]
 fn time_of_the_largest_upload_with_the_most_snapshots() {
     let mut o = Objects::new();
@@ -210,7 +211,7 @@ fn time_of_the_largest_upload_with_the_most_snapshots() {
         })
         .unwrap();
     }
-    // They are newer than the parts and do not hold them, so all are searched. They share the parts' inodes.
+    // They are newer than the parts and do not hold them, so all are searched.
     (0..1000).for_each(|n| o.snapshot("/other", &n.to_string()));
     let source = o.all_parts("u");
     let began = std::time::Instant::now();
