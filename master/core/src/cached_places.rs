@@ -35,8 +35,8 @@ pub enum PlaceKind {
     Taken,
     /// Something that is below this directory leaves it. Clients that are limited to the directory may not see it any more.
     Left,
-    /// A directory that goes with its last entry loses some. If several changes together could take all, none of
-    /// them might know that it removes the directory. So these follow one another.
+    /// A directory that goes with its last entry loses some. If several changes together could take all,
+    /// none of them might know that it removes the directory. So these follow one another.
     Shrinks {
         /// The number of entries that it loses.
         by: u64,

@@ -1,5 +1,5 @@
-//! Simulates uploads in parts. The file of each chunk is the only part of an upload, and completing that makes
-//! it the part of the next one. So chunks leave their files at any moment, while writers and snapshots use them.
+//! Simulates uploads in parts. The file of each chunk is the only part of an upload, and completing that
+//! makes it the part of the next one. So chunks leave their files while writers and snapshots use them.
 
 use super::World;
 use common::wire::client_master::{MasterReply, Mutation};

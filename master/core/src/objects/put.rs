@@ -317,7 +317,7 @@ impl Metadata {
         });
     }
 
-    /// The same for an inode that existed before. It gets another version, even if the clock has not advanced.
+    /// The same for an inode that existed before. It gets another version, even if the clock stands still.
     fn describe_anew(&mut self, id: FileId, attributes: Attributes, tag: Option<ContentTag>, now: i64) {
         self.tree.touch(id, now, now.max(self.tree.inodes[&id].ctime_ns.saturating_add(1)));
         if self.tree.is_directory(id) {
