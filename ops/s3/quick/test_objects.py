@@ -1,5 +1,7 @@
 """Puts, gets and copies, with their conditions, ranges and metadata."""
 
+import socket
+from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 
@@ -48,8 +50,9 @@ def test_a_put_that_is_cut_off_changes_nothing(cluster, bucket):
     connection = Request(cluster.url, cluster.key, "PUT", f"{bucket.path}/a").begin(2 * MIB)
     connection.send(bytes(MIB))
     assert bucket.get("a") == b"old"
-    connection.sock.shutdown(1)
-    assert not connection.sock.recv(100).startswith(b"HTTP/1.1 2")
+    connection.sock.shutdown(socket.SHUT_WR)
+    with suppress(ConnectionError):
+        assert not connection.sock.recv(100).startswith(b"HTTP/1.1 2")
     connection.close()
     assert bucket.get("a") == b"old"
 
