@@ -3,8 +3,8 @@
 #
 # usage: test.sh [quick|all] [ARGUMENTS OF PYTEST]
 #   quick   boto3 and aws of PyPI, in less than a minute. Needs Python 3.11, curl and openssl
-#   all     also other programs, tables, killed servers and large listings. Needs micromamba for DuckDB, and
-#           Debian's awscli, python3-boto3, rclone, restic and s3cmd
+#   all     also other programs, tables, killed servers and large listings. Needs Debian's awscli,
+#           python3-boto3, rclone, restic and s3cmd
 #
 # CAIRN names the program (target/debug/cairn), and SEED repeats a run. The sizes of `all` suit a release build:
 # FILE_MIB=2048 DIRECTORY_KEYS=100000 BUCKET_KEYS=1000000 APPENDS=25 KILLS=3. They take 20 GiB of TMPDIR.
@@ -27,10 +27,6 @@ cd "$top/ops/s3"
 "$tools/s3/bin/pip" install -q --disable-pip-version-check --no-compile -r "$needs/requirements.txt"
 if [ $needs = slow ]; then
     dpkg-query --show awscli python3-boto3 rclone restic s3cmd || fail "install the missing packages with apt-get"
-    # PyPI's DuckDB would download its extension for S3 while it runs.
-    export DUCKDB=$tools/s3-duckdb
-    [ -x "$DUCKDB/bin/duckdb" ] || micromamba create -q -y -p "$DUCKDB" --override-channels -c conda-forge \
-        duckdb-cli=1.5.1 duckdb-extension-httpfs=1.5.1
 fi
 
 work=$(mktemp -d)
@@ -38,7 +34,7 @@ work=$(mktemp -d)
 clean_up() {
     local status=$? path
     [ -z "${tests:-}" ] || { kill "$tests" 2> /dev/null && wait "$tests"; } || true
-    for path in "$work"/cluster*[0-9]/mnt*[0-9]; do fusermount3 -uzq "$path" || true; done
+    for path in "$work"/cluster*[0-9]/mnt*[0-9]; do fusermount3 -uzq "$path" 2> /dev/null || true; done
     for path in "$work"/cluster*[0-9]/c/up.lock; do
         [ ! -e "$path" ] || "$CAIRN" down --dir "${path%/*}" > /dev/null || true
     done

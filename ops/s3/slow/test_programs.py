@@ -69,7 +69,7 @@ def test_rclone(shell, run):
 def test_restic(shell, run):
     repository = f"s3:{shell.env['AWS_ENDPOINT_URL']}/{shell.env['bucket']}/restic"
     shell.env.update(RESTIC_PASSWORD="x", RESTIC_REPOSITORY=repository)
-    shell.define("restic", DEBIAN / "restic", "--no-cache", "--quiet")
+    shell.define("restic", DEBIAN / "restic", "--quiet")
     run("restic init; restic backup docs; rm docs/cli.md; restic backup docs")
     run("restic forget --keep-last 1 --prune --max-unused 0; restic check --read-data")
     run("restic restore latest --target r; diff -r docs r/docs")

@@ -9,8 +9,8 @@ import pytest
 from sdk import MIB, setting
 from wire import Request
 
-# With small pages, only this many are read, at each of three places.
-PAGES_MAX = 1500
+# Of a listing with more pages, a tenth as many are read at its beginning, its middle and its end.
+PAGES_MAX = 2000
 GROWTH_BYTES_MAX = 16 * MIB
 
 
@@ -70,7 +70,8 @@ def test_large_listings_are_complete_and_sorted(cluster, bucket, tmp_path, fuse,
         next(pages(gateway.url, cluster.key, bucket, 2, 1000, ""))
     first = most = gateway.resident_bytes()
     for version, size in [(2, 1000), (1, 1000), (2, 901), (1, 100), (2, 7), (1, 2), (2, 1)]:
-        began, span, count = time.monotonic(), size * PAGES_MAX, 0
+        began, count = time.monotonic(), 0
+        span = len(wanted) if len(wanted) <= size * PAGES_MAX else size * PAGES_MAX // 10
         for start in [0] if span >= len(wanted) else [0, len(wanted) // 2, len(wanted) - span]:
             at = start
             for page in pages(

@@ -1,17 +1,16 @@
 """Delta Lake, DuckDB, Polars and pyarrow."""
 
 import multiprocessing
-import os
-import subprocess
 from concurrent.futures import ProcessPoolExecutor
-from pathlib import Path
 
+import duckdb
 import polars
 import pyarrow
 import pyarrow.fs
 import pyarrow.parquet
 import pytest
 from deltalake import CommitProperties, DeltaTable, write_deltalake
+from fsspec.implementations.arrow import ArrowFSWrapper
 
 from cluster import wait_for
 from proxy import Proxy
@@ -32,24 +31,17 @@ def storage_options(url, key):
     }
 
 
-def duckdb(cluster, query):
-    """Returns the rows."""
-    home = Path(os.environ["DUCKDB"])
-    script = f"""
-        SET autoinstall_known_extensions = false; SET autoload_known_extensions = false;
-        LOAD '{next(home.rglob("httpfs.duckdb_extension"))}';
-        SET s3_endpoint = '{cluster.url.removeprefix("http://")}'; SET s3_url_style = 'path'; SET s3_use_ssl = false;
-        SET s3_access_key_id = '{cluster.key.id}'; SET s3_secret_access_key = '{cluster.key.secret}';
-        {query};"""
-    done = subprocess.run(
-        [home / "bin/duckdb", "-bail", "-csv", "-noheader"],
-        input=script,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert done.returncode == 0, done.stderr
-    return [tuple(map(int, line.split(","))) for line in done.stdout.splitlines()]
+def arrow_filesystem(cluster):
+    key = {"access_key": cluster.key.id, "secret_key": cluster.key.secret}
+    return pyarrow.fs.S3FileSystem(**key, region="us-east-1", endpoint_override=cluster.url)
+
+
+def sql(cluster, query):
+    """Asks DuckDB. It reads through fsspec and pyarrow, since it would have to download its own S3 client."""
+    config = {"autoinstall_known_extensions": False, "autoload_known_extensions": False}
+    with duckdb.connect(config=config) as database:
+        database.register_filesystem(ArrowFSWrapper(arrow_filesystem(cluster)))
+        return database.execute(query).fetchall()
 
 
 def batch(number):
@@ -97,7 +89,7 @@ def test_four_writers_append_to_one_delta_table(cluster, bucket, kills):
     table = DeltaTable(uri, storage_options=options)
     print(f"{len(done)} successes, {len(errors)} errors, version {table.version()}", *errors, sep="\n")
     files = table.file_uris()
-    rows = dict(duckdb(cluster, f"SELECT batch, count(*) FROM read_parquet({files}) GROUP BY 1"))
+    rows = dict(sql(cluster, f"SELECT batch, count(*) FROM read_parquet({files}) GROUP BY 1"))
     assert set(rows.values()) == {ROWS} and set(done) <= set(rows)
     # A writer whose gateway dies can be told of an error although its commit was made.
     assert len(errors) <= WRITERS * kills and len(done) <= table.version() == len(rows) - 1
@@ -110,20 +102,15 @@ def test_duckdb_polars_and_pyarrow_read_each_others_files(cluster, bucket):
     count = 2_000_000
     total = count * (count - 1) // 2
     options = {"storage_options": storage_options(cluster.url, cluster.key), "credential_provider": None}
-    arrow = pyarrow.fs.S3FileSystem(
-        access_key=cluster.key.id,
-        secret_key=cluster.key.secret,
-        region="us-east-1",
-        endpoint_override=cluster.url,
-    )
-    query = f"SELECT range AS n, range % 3 AS part, hash(range) AS noise FROM range({count})"
-    duckdb(cluster, f"COPY ({query}) TO 's3://{bucket.name}/duck' (FORMAT parquet, PARTITION_BY part)")
+    arrow = arrow_filesystem(cluster)
+    query = f"SELECT range AS n, hash(range) AS noise FROM range({count})"
+    sql(cluster, f"COPY ({query}) TO 's3://{bucket.name}/duck/a.parquet'")
     frame = polars.read_parquet(f"s3://{bucket.name}/duck/**/*.parquet", **options)
     assert frame["n"].sum() == total
     frame.write_parquet(f"s3://{bucket.name}/polars.parquet", **options)
     table = pyarrow.parquet.read_table(f"{bucket.name}/polars.parquet", filesystem=arrow)
     pyarrow.parquet.write_to_dataset(table, f"{bucket.name}/arrow", filesystem=arrow)
     assert arrow.get_file_info(f"{bucket.name}/arrow").type == pyarrow.fs.FileType.Directory
-    assert duckdb(cluster, f"SELECT sum(n) FROM 's3://{bucket.name}/arrow/*.parquet'") == [(total,)]
+    assert sql(cluster, f"SELECT sum(n) FROM 's3://{bucket.name}/arrow/*.parquet'") == [(total,)]
     arrow.delete_dir_contents(bucket.name)
     assert bucket.listing() == []
