@@ -8,8 +8,14 @@ from http.client import IncompleteRead
 import pytest
 
 from cluster import wait_for
-from sdk import MIB, at_once, etag_of, refused
+from sdk import MIB, at_once, connect, etag_of, refused
 from wire import Request
+
+
+@pytest.fixture
+def bucket(cluster, bucket):
+    """Repeats requests, as SDKs do: a get is told to slow down while the version of its file changes."""
+    return bucket.through(connect(cluster.url, cluster.key, retries={"total_max_attempts": 8}))
 
 
 def test_a_file_of_a_command_is_an_object_whose_etag_is_no_md5(cluster, bucket):
