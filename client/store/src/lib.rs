@@ -127,7 +127,12 @@ fn directory_key(prefix: Option<&Path>) -> String {
 
 fn stream_of(path: &Path, reader: &ObjectReader, range: &Range<u64>) -> BoxStream<'static, Result<Bytes>> {
     let path = path.clone();
-    reader.stream(range.start, range.end - range.start).map_err(move |error| about(&path, error)).boxed()
+    // `collect_bytes` polls an empty stream again after its end.
+    reader
+        .stream(range.start, range.end - range.start)
+        .fuse()
+        .map_err(move |error| about(&path, error))
+        .boxed()
 }
 
 #[async_trait]
