@@ -12,6 +12,7 @@ const WORDS_MAX: [(&str, usize); 29] = [
     ("CONTRIBUTING.md", 600),
     ("bench/peers/README.md", 150),
     ("cli/tests/released/README.md", 150),
+    ("client/python/README.md", 100),
     ("docs/backup.md", 850),
     ("docs/cli.md", 850),
     ("docs/configuration.md", 950),

@@ -1,0 +1,23 @@
+#!/bin/bash
+# Builds the wheel without optimisation, installs it into target/python/venv, and checks it against a new
+# cluster of $CAIRN (default: target/debug/cairn). Arguments go to pytest.
+set -euo pipefail
+top=$(realpath "$(dirname "$0")/../..")
+CAIRN=$(realpath "${CAIRN:-$top/target/debug/cairn}")
+[ -x "$CAIRN" ] || { echo "$CAIRN is missing: run \`cargo build\`, or set CAIRN" >&2; exit 1; }
+work=$top/target/python
+export CAIRN PATH=$work/venv/bin:$PATH PYTHONPYCACHEPREFIX=$work/pycache
+cd "$top/client/python"
+
+[ -x "$work/venv/bin/pip" ] || python3 -m venv "$work/venv"
+pip install -q --disable-pip-version-check --no-compile -r tests/requirements.txt
+pip install -q --disable-pip-version-check --no-build-isolation --no-deps --force-reinstall \
+    --config-settings=build-args='--profile dev' .
+
+cargo fmt --check
+ruff check --cache-dir "$work/ruff"
+ruff format --check --cache-dir "$work/ruff"
+mypy --cache-dir "$work/mypy" cairnfs
+# Not from here, where Python would find the sources in place of the wheel.
+(cd "$work" && stubtest --mypy-config-file "$top/client/python/pyproject.toml" cairnfs._native)
+pytest -q -o cache_dir="$work/pytest" "$@"

@@ -1,0 +1,146 @@
+"""When files appear, what readers see, and which errors come."""
+
+import errno
+import random
+
+import fsspec
+import pytest
+
+# More than a block of fsspec, so that data has been sent before the file is closed.
+LARGE = random.Random(1).randbytes(6_000_000)
+
+
+def test_a_file_appears_when_it_is_closed(fs, top, cairn):
+    with fs.open(f"{top}/new/file", "wb") as file:
+        file.write(LARGE)
+        assert fs.ls(top) == []
+    assert cairn("cat", f"{top}/new/file") == LARGE
+
+
+@pytest.mark.parametrize(
+    ("opener", "data"),
+    [
+        pytest.param(lambda fs, path: fs.open(path, "wb"), LARGE, id="bytes"),
+        pytest.param(lambda fs, path: fs.open(path, "ab"), b"new", id="append"),
+        pytest.param(lambda fs, path: fs.open(path, "w"), "new", id="text"),
+        pytest.param(lambda fs, path: fs.open(path, "wb", compression="gzip"), b"new", id="gzip"),
+        pytest.param(lambda fs, path: fsspec.open(f"cairn://{path}", "wb"), b"new", id="url"),
+        pytest.param(
+            lambda fs, path: fsspec.open(f"cairn://{path}", "w", compression="gzip"), "new", id="all"
+        ),
+    ],
+)
+def test_a_failed_with_block_changes_nothing(fs, top, opener, data):
+    fs.pipe(f"{top}/old", b"old")
+    for name in ["old", "new"]:
+        with pytest.raises(KeyError), opener(fs, f"{top}/{name}") as file:
+            file.write(data)
+            raise KeyError
+        del file
+    assert fs.cat(f"{top}/*") == {f"{top}/old": b"old"}
+
+
+def test_an_exception_elsewhere_discards_nothing(fs, top):
+    class Reporter:
+        def __enter__(self):
+            pass
+
+        def __exit__(self, *exception):
+            fs.write_text(f"{top}/report", "failed")
+
+    log = fs.open(f"{top}/log", "w")
+    try:
+        with Reporter():
+            raise KeyError
+    except KeyError:
+        log.write("handled")
+        log.close()
+    assert fs.cat(f"{top}/*") == {f"{top}/log": b"handled", f"{top}/report": b"failed"}
+
+
+def test_the_files_of_a_transaction_appear_at_its_end(fs, top):
+    with pytest.raises(KeyError), fs.transaction:
+        fs.pipe(f"{top}/a", b"a")
+        raise KeyError
+    with fs.transaction:
+        fs.pipe(f"{top}/b", b"b")
+        assert fs.ls(top) == []
+    assert fs.cat(f"{top}/*") == {f"{top}/b": b"b"}
+
+
+def test_of_two_exclusive_or_appending_writers_one_fails(fs, top):
+    path = f"{top}/file"
+    for mode, refusal in [("xb", errno.EEXIST), ("ab", errno.ESTALE)]:
+        first, second = fs.open(path, mode), fs.open(path, mode)
+        first.write(b"1")
+        second.write(b"2")
+        first.close()
+        with pytest.raises(OSError) as raised:
+            second.close()
+        assert raised.value.errno == refusal
+    assert fs.cat(path) == b"11"
+
+
+def test_a_reader_keeps_a_replaced_file(fs, top):
+    fs.pipe(f"{top}/file", LARGE)
+    fs.copy(f"{top}/file", f"{top}/copy")
+    with fs.open(f"{top}/copy") as file:
+        fs.pipe(f"{top}/copy", b"new")
+        assert file.read() == LARGE
+
+
+def test_ranges_are_slices(fs, top):
+    data, path = bytes(range(100)), f"{top}/file"
+    fs.pipe(path, data)
+    bounds = [None, 0, 7, 100, 500, -3, -500]
+    starts, ends = [start for start in bounds for _ in bounds], bounds * len(bounds)
+    expected = [data[start:end] for start, end in zip(starts, ends, strict=True)]
+    assert fs.cat_ranges([path] * len(starts), starts, ends) == expected
+    missing, found = fs.cat_ranges([f"{top}/none", path], 0, 2)
+    assert isinstance(missing, FileNotFoundError) and found == data[:2]
+
+
+def test_mv_renames(fs, top):
+    fs.pipe({f"{top}/a/x/1.txt": b"x", f"{top}/a/y/1.txt": b"y", f"{top}/a/other": b""})
+    directory = fs.info(f"{top}/a")["ino"]
+    fs.mv(f"{top}/a", f"{top}/new/b", recursive=True)
+    assert fs.info(f"{top}/new/b")["ino"] == directory
+    fs.mv(f"{top}/new/b/**/*.txt", f"{top}/c")
+    fs.mv(f"{top}/new/b/other", f"{top}/c")
+    fs.mv([f"{top}/c/x/1.txt"], [f"{top}/c/y/2.txt"])
+    assert fs.find(top) == [f"{top}/c/other", f"{top}/c/y/1.txt", f"{top}/c/y/2.txt"]
+    fs.mv(f"{top}/c/**", f"{top}/d")
+    assert fs.find(top) == [f"{top}/d/other", f"{top}/d/y/1.txt", f"{top}/d/y/2.txt"]
+
+
+@pytest.mark.parametrize(
+    ("call", "number"),
+    [
+        (lambda fs, top: fs.open(f"{top}/none"), errno.ENOENT),
+        (lambda fs, top: fs.ls(f"{top}/none"), errno.ENOENT),
+        (lambda fs, top: fs.rm(f"{top}/none"), errno.ENOENT),
+        (lambda fs, top: fs.mv(f"{top}/none", f"{top}/other"), errno.ENOENT),
+        (lambda fs, top: fs.mkdir(f"{top}/none/dir", create_parents=False), errno.ENOENT),
+        (lambda fs, top: fs.mkdir(f"{top}/dir"), errno.EEXIST),
+        (lambda fs, top: fs.open(f"{top}/dir"), errno.EISDIR),
+        (lambda fs, top: fs.pipe(f"{top}/dir", b"x"), errno.EISDIR),
+        (lambda fs, top: fs.pipe(f"{top}/dir/file/below", b"x"), errno.ENOTDIR),
+        (lambda fs, top: fs.rmdir(f"{top}/dir"), errno.ENOTEMPTY),
+        (lambda fs, top: fs.rm(f"{top}/dir"), errno.ENOTEMPTY),
+        (lambda fs, top: fs.pipe(f"{top}/{'x' * 256}", b"x"), errno.ENAMETOOLONG),
+    ],
+)
+def test_errors_are_those_of_a_file_system(fs, top, call, number):
+    fs.touch(f"{top}/dir/file")
+    with pytest.raises(OSError) as raised:
+        call(fs, top)
+    assert (raised.value.errno, raised.type) == (number, type(OSError(number, "")))
+    assert raised.value.filename.startswith(top)
+
+
+def test_close_reports_a_used_up_quota(fs, top, cairn):
+    cairn("admin", "quota", top, "--bytes", "0")
+    with pytest.raises(OSError) as raised, fs.open(f"{top}/file", "wb") as file:
+        file.write(LARGE)
+    assert raised.value.errno == errno.EDQUOT
+    assert fs.ls(top) == []
