@@ -4,7 +4,7 @@
 use crate::checksum::{Algorithm, Checksum};
 use crate::error::{Kind, Result};
 use crate::request::Head;
-use client::objects::{Attributes, ObjectInfo};
+use client::objects::{Attributes, ObjectInfo, implied_content_type};
 use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 
 const START: &str = "user.s3.";
@@ -101,7 +101,7 @@ pub fn of_headers(headers: &HeaderMap, key: &str) -> Result<Attributes> {
             value = kept.collect::<Vec<_>>().join(&b',').trim_ascii().to_vec();
         }
         let is_implied =
-            header == CONTENT_TYPE && (key.ends_with('/') || value == implied_type(key).as_bytes());
+            header == CONTENT_TYPE && (key.ends_with('/') || value == implied_content_type(key).as_bytes());
         if is_implied || (value.is_empty() && KEPT_HEADERS.contains(&header.as_str())) {
             continue;
         }
@@ -127,39 +127,9 @@ pub fn headers(attributes: &Attributes, key: &str) -> HeaderMap {
     };
     let mut headers: HeaderMap = attributes.iter().filter_map(header).collect();
     if key.ends_with('/') || !headers.contains_key(CONTENT_TYPE) {
-        headers.insert(CONTENT_TYPE, HeaderValue::from_static(implied_type(key)));
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static(implied_content_type(key)));
     }
     headers
-}
-
-/// The type of an object without that attribute, which would take memory in each master. A change here
-/// changes the type of objects that exist.
-fn implied_type(key: &str) -> &'static str {
-    if key.ends_with('/') {
-        return "application/x-directory";
-    }
-    match key.rsplit_once('.').map_or("", |(_, ending)| ending).to_ascii_lowercase().as_str() {
-        "css" => "text/css",
-        "csv" => "text/csv",
-        "gif" => "image/gif",
-        "htm" | "html" => "text/html",
-        "jpeg" | "jpg" => "image/jpeg",
-        "js" => "text/javascript",
-        "json" => "application/json",
-        "md" => "text/markdown",
-        "mp3" => "audio/mpeg",
-        "mp4" => "video/mp4",
-        "pdf" => "application/pdf",
-        "png" => "image/png",
-        "svg" => "image/svg+xml",
-        "tar" => "application/x-tar",
-        "txt" => "text/plain",
-        "wasm" => "application/wasm",
-        "webp" => "image/webp",
-        "xml" => "application/xml",
-        "zip" => "application/zip",
-        _ => "application/octet-stream",
-    }
 }
 
 #[cfg(test)]
