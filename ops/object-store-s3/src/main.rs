@@ -16,6 +16,7 @@ macro_rules! run {
 
 #[tokio::main]
 async fn main() -> object_store::Result<()> {
+    rustls::crypto::ring::default_provider().install_default().expect("it is the first one");
     let signed = AmazonS3Builder::from_env()
         .with_allow_http(true)
         .with_copy_if_not_exists(S3CopyIfNotExists::Multipart);
