@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 const GONE: [&str; 3] = ["docs/decisions", "docs/perf/", "ops/runbooks"];
 
 /// How many words each page may have. Whoever adds a sentence deletes the least useful one.
-const WORDS_MAX: [(&str, usize); 29] = [
+const WORDS_MAX: [(&str, usize); 30] = [
     ("README.md", 700),
     ("CHANGELOG.md", 400),
     ("CONTRIBUTING.md", 600),
