@@ -129,7 +129,7 @@ pub struct Drill {
     /// File system of the disks that it makes: ext4, xfs or btrfs
     #[arg(long, default_value = "ext4")]
     pub file_system: FileSystem,
-    /// Markdown file in which to update the table of results
+    /// File in which to update the table of results: NAME.csv, or Markdown
     #[arg(long)]
     pub table: Option<PathBuf>,
     #[command(flatten)]

@@ -152,8 +152,8 @@ impl Outcome {
         .to_string()
     }
 
-    /// The results as a row of the table in `docs/performance.md`; `None` if the drill measures no times.
-    fn row(&self) -> Option<String> {
+    /// The results as the cells below `HEADINGS`; `None` if the drill measures no times.
+    fn cells(&self) -> Option<Vec<String>> {
         if self.gaps.is_empty() && self.repair_times.is_empty() {
             return None;
         }
@@ -171,10 +171,8 @@ impl Outcome {
         let during = |kind: &&str| self.gaps.get(*kind)?.percent_during_fault();
         let during: Vec<String> =
             COLUMNS.iter().filter_map(during).map(|percent| percent.to_string()).collect();
-        let during = during.join(" / ");
-        let (name, what, repeats) = (self.drill.name, self.drill.description, self.repeats);
-        let (columns, others) = (columns.join(" | "), others.join("; "));
-        Some(format!("| {name} | {what} | {repeats} | {columns} | {whole} | {others} | {during} |"))
+        let drill = vec![self.drill.name.into(), self.drill.description.into(), self.repeats.to_string()];
+        Some([drill, columns, vec![whole, others.join("; "), during.join(" / ")]].concat())
     }
 
     fn errors(&self) -> &'static str {
@@ -184,30 +182,65 @@ impl Outcome {
 
 /// The kinds of operations with a column of their own.
 const COLUMNS: [&str; 4] = ["appends", "metadata", "put", "reads"];
-/// The lines of the file between which the table is.
+/// The lines of a Markdown file between which the table is.
 const TABLE: [&str; 2] = ["<!-- drills: begin -->", "<!-- drills: end -->"];
-const HEAD: &str = "\
-| Drill | Fault | Repeats | Appends | Metadata operations | Writes of a new file | Reads | All replicas again, s | Others | Load during the fault, % of before |
-|---|---|---|---|---|---|---|---|---|---|
-";
+const HEADINGS: [&str; 10] = [
+    "Drill",
+    "Fault",
+    "Repeats",
+    "Appends",
+    "Metadata operations",
+    "Writes of a new file",
+    "Reads",
+    "All replicas again, s",
+    "Others",
+    "Load during the fault, % of before",
+];
 
-/// Writes the results into the table in a Markdown file. Rows of other drills stay as they are.
+fn markdown_line(cells: &[String]) -> String {
+    format!("| {} |", cells.join(" | "))
+}
+
+fn csv_line(cells: &[String]) -> String {
+    let quoted = |cell: &String| match cell.contains([',', '"']) {
+        true => format!("\"{}\"", cell.replace('"', "\"\"")),
+        false => cell.clone(),
+    };
+    cells.iter().map(quoted).collect::<Vec<_>>().join(",")
+}
+
+/// One line for each drill: its new results, or else its line in `old`.
+fn rows(old: &str, outcomes: &[Outcome], line: fn(&[String]) -> String) -> String {
+    let row = |drill: &Drill| match outcomes.iter().find(|o| o.drill.name == drill.name) {
+        Some(outcome) => outcome.cells().map(|cells| line(&cells)),
+        None => {
+            let is_its =
+                |old: &&str| old.trim_start_matches("| ").split([' ', ',']).next() == Some(drill.name);
+            old.lines().find(is_its).map(str::to_owned)
+        }
+    };
+    DRILLS.iter().filter_map(row).map(|row| row + "\n").collect()
+}
+
+/// Writes the results into a CSV file, or into the table in a Markdown file. Rows of other drills stay as they
+/// are.
 pub fn write_table(path: &Path, outcomes: &[Outcome]) -> anyhow::Result<()> {
-    let text = std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
+    let (is_csv, headings) = (path.extension().is_some_and(|end| end == "csv"), HEADINGS.map(String::from));
+    let text = match std::fs::read_to_string(path) {
+        Err(error) if is_csv && error.kind() == std::io::ErrorKind::NotFound => String::new(),
+        read => read.with_context(|| format!("read {}", path.display()))?,
+    };
+    if is_csv {
+        let text = format!("{}\n{}", csv_line(&headings), rows(&text, outcomes, csv_line));
+        return crate::files::replace(path, &text);
+    }
     let place =
         text.split_once(TABLE[0]).and_then(|(before, rest)| Some((before, rest.split_once(TABLE[1])?)));
     let (before, (old, after)) =
         place.with_context(|| format!("{}: no lines {} and {}", path.display(), TABLE[0], TABLE[1]))?;
-    let row = |drill: &Drill| match outcomes.iter().find(|o| o.drill.name == drill.name) {
-        Some(outcome) => outcome.row(),
-        None => {
-            let start = format!("| {} |", drill.name);
-            old.lines().find(|line| line.starts_with(&start)).map(str::to_owned)
-        }
-    };
-    let rows: String = DRILLS.iter().filter_map(row).map(|row| row + "\n").collect();
-    let text = format!("{before}{}\n{HEAD}{rows}{}{after}", TABLE[0], TABLE[1]);
-    crate::files::replace(path, &text)
+    let head = format!("{}\n|{}", markdown_line(&headings), "---|".repeat(headings.len()));
+    let rows = rows(old, outcomes, markdown_line);
+    crate::files::replace(path, &format!("{before}{}\n{head}\n{rows}{}{after}", TABLE[0], TABLE[1]))
 }
 
 /// Median, 99th percentile and maximum in milliseconds.
@@ -236,8 +269,31 @@ mod tests {
         let json: serde_json::Value = serde_json::from_str(&outcome.json()).unwrap();
         assert_eq!(json["gap_ms"]["appends"]["load_during_fault_percent"], 65);
         assert!(outcome.text().contains("65 % of the load during the fault"), "{}", outcome.text());
-        let row = outcome.row().unwrap();
-        assert!(row.ends_with("| 65 / 99 |"), "{row}");
-        assert_eq!(row.matches(" | ").count(), HEAD.lines().next().unwrap().matches(" | ").count());
+        let cells = outcome.cells().unwrap();
+        assert_eq!((cells.len(), cells.last().unwrap().as_str()), (HEADINGS.len(), "65 / 99"));
+    }
+
+    #[test]
+    fn a_table_keeps_the_rows_of_other_drills() {
+        let outcome = |name, ms| {
+            let mut outcome = Outcome::new(Drill::named(name).unwrap(), 1);
+            outcome.add_wait_after_fault("appends", Duration::from_millis(ms));
+            [outcome]
+        };
+        let dir = tempfile::tempdir().unwrap();
+        let (csv, page) = (dir.path().join("drills.csv"), dir.path().join("drills.md"));
+        std::fs::write(&page, format!("before\n{}\n{}\nafter\n", TABLE[0], TABLE[1])).unwrap();
+        for (path, lines) in [(&csv, 3), (&page, 8)] {
+            for (name, ms) in [("masters-lost", 11), ("leader-kill", 22), ("leader-kill", 33)] {
+                write_table(path, &outcome(name, ms)).unwrap();
+            }
+            let text = std::fs::read_to_string(path).unwrap();
+            assert!(
+                text.contains("11 / 11") && text.contains("33 / 33") && !text.contains("22 / 22"),
+                "{text}"
+            );
+            assert_eq!(text.lines().count(), lines, "{text}");
+        }
+        assert_eq!(csv_line(&["a".into(), "b, \"c\"".into()]), "a,\"b, \"\"c\"\"\"");
     }
 }
