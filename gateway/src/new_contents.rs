@@ -8,15 +8,15 @@ use common::FileId;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Mutex;
 
-/// Beyond this, the oldest files are forgotten.
-const BYTES_MAX: usize = 32 << 20;
+/// Beyond this, files are forgotten: first those that were read, then the oldest.
+const BYTES_MAX: usize = 64 << 20;
 /// The same.
 const FILES_MAX: usize = 32 << 10;
 
 #[derive(Default)]
 struct State {
     files: HashMap<FileId, Vec<u8>>,
-    /// All of them, the oldest first, and perhaps some that are forgotten.
+    /// All of them, in the order in which they are forgotten. Some are here twice, or are forgotten already.
     order: VecDeque<FileId>,
     bytes: usize,
 }
@@ -74,9 +74,14 @@ impl NewContents {
 
     /// The contents of a file that has this length.
     pub fn get(&self, file: FileId, length: u64) -> Option<Bytes> {
-        let state = self.0.lock().expect("never poisoned");
-        let contents = state.files.get(&file).filter(|contents| contents.len() as u64 == length);
-        contents.map(|contents| Bytes::copy_from_slice(contents))
+        let mut state = self.0.lock().expect("never poisoned");
+        let contents = state.files.get(&file).filter(|contents| contents.len() as u64 == length)?;
+        let contents = Bytes::copy_from_slice(contents);
+        // The kernel keeps what is read. Otherwise the copies of a tree would push out the files that are yet to be
+        // copied.
+        state.order.push_front(file);
+        state.trim();
+        Some(contents)
     }
 }
 
@@ -100,9 +105,23 @@ mod tests {
             all.created(FileId(n));
             all.written(FileId(n), 0, &[1; 60_000]);
         }
-        assert!(all.get(FileId(1000), 60_000).is_none() && all.get(FileId(1999), 60_000).is_some());
+        assert!(all.get(FileId(500), 60_000).is_none() && all.get(FileId(1999), 60_000).is_some());
         let state = all.0.lock().unwrap();
         assert_eq!(state.bytes, state.files.values().map(Vec::len).sum());
         assert!(state.bytes <= BYTES_MAX);
+    }
+
+    #[test]
+    fn copies_do_not_push_out_files_that_are_yet_to_be_copied() {
+        let all = NewContents::default();
+        let create = |n| {
+            all.created(FileId(n));
+            all.written(FileId(n), 0, &[1; 60_000]);
+        };
+        (0..1000).for_each(create);
+        for n in (0..1000).rev() {
+            assert!(all.get(FileId(n), 60_000).is_some(), "{n}");
+            create(1000 + n);
+        }
     }
 }
