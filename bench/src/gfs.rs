@@ -8,7 +8,7 @@ use crate::report::{TAKEN_COUNTS, steal_warning};
 use anyhow::{Context, bail};
 use client::{Client, Config};
 use common::limits::WRITE_BYTES_MAX;
-use ops::cluster::{Cluster, Spec};
+use ops::cluster::{Cluster, Security, Spec};
 use ops::net::{Links, Net};
 use rand::RngExt;
 use serde_json::{Value, json};
@@ -75,6 +75,8 @@ pub struct Experiment {
     pub links: Links,
     /// Duration of each measurement in seconds.
     pub seconds: u64,
+    /// Whether the cluster is closed, so that connections are encrypted.
+    pub is_encrypted: bool,
 }
 
 impl Experiment {
@@ -106,8 +108,9 @@ impl Experiment {
     }
 
     async fn measure(&self, home: &Path, binary: &Path, json: bool) -> anyhow::Result<()> {
+        let security = if self.is_encrypted { Security::Closed } else { Security::Open };
         // All servers are in one rack, as in the paper.
-        let spec = Spec { racks: 1, ..Spec::small(MASTERS, self.servers) };
+        let spec = Spec { racks: 1, security, ..Spec::small(MASTERS, self.servers) };
         let most = self.clients.iter().copied().max().context("no clients")?;
         let hosts: Vec<String> = (1..=most).map(|n| format!("c{n}")).collect();
         let net = Net::shaped(spec.names(), hosts.clone(), self.links)?;

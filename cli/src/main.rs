@@ -175,10 +175,11 @@ fn measure(cluster: &Option<String>, args: Bench, json: bool) -> anyhow::Result<
     let (job, plan) = match args.what {
         BenchCommand::Memory { files } => return bench::memory(files, json),
         BenchCommand::Repair { chunks } => return bench::repair(chunks, json),
-        BenchCommand::Gfs { servers, clients, seconds, link, trunk, dir } => {
+        BenchCommand::Gfs { servers, clients, seconds, link, trunk, unencrypted, dir } => {
             ops::net::enter_namespace()?;
             let links = ops::net::Links { host_mbit: link, trunk_mbit: trunk };
-            let experiment = bench::gfs::Experiment { servers, clients, links, seconds };
+            let experiment =
+                bench::gfs::Experiment { servers, clients, links, seconds, is_encrypted: !unencrypted };
             let dir = dir.unwrap_or_else(std::env::temp_dir);
             return runtime()?.block_on(experiment.run(&dir, &std::env::current_exe()?, json));
         }

@@ -127,6 +127,9 @@ pub enum BenchCommand {
         /// Bandwidth of the link between servers and clients in Mbit/s
         #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..))]
         trunk: u32,
+        /// Use an open cluster, to see what encryption costs
+        #[arg(long)]
+        unencrypted: bool,
         /// Directory for the cluster [default: the temporary directory of the system]
         #[arg(long)]
         dir: Option<PathBuf>,
