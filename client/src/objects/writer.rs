@@ -5,8 +5,8 @@ use super::{Bucket, Deletion, ObjectReader};
 use crate::clones::may_clone;
 use crate::{FileWriter, Result};
 use bytes::Bytes;
-use common::FileId;
 use common::wire::objects::Source;
+use common::{Code, FileId, Refusal};
 use futures::TryStreamExt;
 use std::ops::Range;
 use std::pin::pin;
@@ -17,6 +17,8 @@ pub struct ObjectWriter {
     bucket: Bucket,
     file: FileWriter,
     hold: Option<Hold>,
+    /// Set while data is added. It stays set if that fails or is cancelled.
+    lacks_data: bool,
 }
 
 /// Durable data without a key. If it is dropped without one, it is deleted.
@@ -31,15 +33,26 @@ pub struct Staged {
 impl Bucket {
     /// Begins to write data, with the policy that applies to this key. Nothing is sent before the first data.
     pub fn writer(&self, key: &[u8]) -> ObjectWriter {
-        ObjectWriter { bucket: self.clone(), file: self.client.put(&self.path_of(key)), hold: None }
+        let file = self.client.put(&self.path_of(key));
+        ObjectWriter { bucket: self.clone(), file, hold: None, lacks_data: false }
     }
 }
 
 impl ObjectWriter {
     /// Adds data. It returns when the data is being sent, not when it is durable.
     pub async fn write(&mut self, data: Bytes) -> Result<()> {
+        self.begin()?;
         self.file.write_block(data).await?;
         self.hold();
+        self.lacks_data = false;
+        Ok(())
+    }
+
+    fn begin(&mut self) -> Result<()> {
+        if std::mem::replace(&mut self.lacks_data, true) {
+            let why = "an earlier write to this object has failed or was cancelled; write all of it again";
+            return Err(Refusal::new(Code::BadArgument, why).into());
+        }
         Ok(())
     }
 
@@ -51,6 +64,10 @@ impl ObjectWriter {
 
     /// Adds a range of another object. Large chunks that lie wholly in it are copied by reference.
     pub async fn copy(&mut self, from: &ObjectReader, range: Range<u64>) -> Result<()> {
+        self.begin()?;
+        if range.end > from.len() {
+            return Err(Refusal::new(Code::BeyondEnd, "the object to copy").into());
+        }
         let layout = from.file.layout();
         for chunk in layout.chunks() {
             let (start, end) = (chunk.start.max(range.start), (chunk.start + chunk.length).min(range.end));
@@ -66,11 +83,13 @@ impl ObjectWriter {
             }
             self.hold();
         }
+        self.lacks_data = false;
         Ok(())
     }
 
     /// Waits until all data is durable.
-    pub async fn finish(self) -> Result<Staged> {
+    pub async fn finish(mut self) -> Result<Staged> {
+        self.begin()?;
         let (file, length) = self.file.into_unnamed().await?;
         let _hold = Hold::new(&self.bucket.client, file);
         Ok(Staged { bucket: self.bucket, file, length, has_key: AtomicBool::new(false), _hold })
@@ -98,5 +117,22 @@ impl Drop for Staged {
         if !*self.has_key.get_mut() {
             self.bucket.delete_later(vec![Deletion::Unnamed(self.file)]);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Client, Config};
+    use common::limits::WRITE_BYTES_MAX;
+    use futures::FutureExt;
+
+    #[tokio::test]
+    async fn data_with_a_cancelled_write_is_never_finished() {
+        let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = Client::new(Config::new(vec![silent.local_addr().unwrap().to_string()])).unwrap();
+        let mut writer = client.bucket(b"/b").writer(b"k");
+        assert!(writer.write(vec![1; WRITE_BYTES_MAX].into()).now_or_never().is_none());
+        assert_eq!(writer.finish().await.err().and_then(|error| error.code()), Some(Code::BadArgument));
     }
 }
