@@ -141,9 +141,21 @@ fn a_cluster_works_without_the_right_to_lock_memory() {
     std::fs::write(dir.path().join("f"), "by threads").unwrap();
     limited(&["put", "f", "/f"]);
     assert_eq!(limited(&["cat", "/f"]), b"by threads");
+    // Some kernels do not count rings as locked memory.
+    let has_ring = has_ring(&dir.path().join("cairn-data/cs1"));
     limited(&["down"]);
     let log = std::fs::read_to_string(dir.path().join("cairn-data/cs1/log.txt")).unwrap();
-    assert!(log.contains("using threads") && log.contains("ulimit -l"), "{log}");
+    assert_eq!(log.contains("using threads") && log.contains("ulimit -l"), !has_ring, "{log}");
+}
+
+/// Whether a process that has files below this directory open uses io_uring.
+fn has_ring(dir: &Path) -> bool {
+    let dir = dir.canonicalize().unwrap();
+    std::fs::read_dir("/proc").unwrap().flatten().any(|process| {
+        let fds = std::fs::read_dir(process.path().join("fd")).into_iter().flatten().flatten();
+        let open: Vec<_> = fds.filter_map(|fd| std::fs::read_link(fd.path()).ok()).collect();
+        open.iter().any(|file| file.starts_with(&dir)) && open.contains(&"anon_inode:[io_uring]".into())
+    })
 }
 
 const SMALL: [&str; 3] = ["--masters=1", "--segment-bytes=33554432", "--log-segment-bytes=8388608"];
