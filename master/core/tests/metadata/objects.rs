@@ -320,7 +320,8 @@ fn attributes_are_replaced_and_others_stay() {
 
 #[test]
 fn a_tag_is_dropped_when_data_may_have_changed() {
-    let changes: [(fn(FileId) -> Mutation, bool); 9] = [
+    type Change = fn(FileId) -> Mutation;
+    let changes: [(Change, bool); 9] = [
         (|file| Mutation::Truncate { file, length: 5 }, false),
         (|file| Mutation::Extend { file, length: 500 }, false),
         (|file| Mutation::Overwriting { file, mtime_ns: None }, false),
