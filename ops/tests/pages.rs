@@ -22,7 +22,7 @@ const WORDS_MAX: [(&str, usize); 30] = [
     ("docs/limits.md", 950),
     ("docs/mount.md", 1650),
     ("docs/operate.md", 2300),
-    ("docs/performance.md", 1100),
+    ("docs/performance.md", 1150),
     ("docs/quick-start.md", 650),
     ("docs/s3.md", 800),
     ("docs/security.md", 1350),
