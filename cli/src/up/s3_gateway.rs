@@ -148,7 +148,7 @@ impl Gateway {
     }
 }
 
-/// Writes the gateway's files, and returns its address. What the masters do not accept any more is made anew:
+/// Writes the gateway's files, and returns its address. It replaces credentials that the masters refuse:
 /// a removed S3 key must not come back with the same secret.
 async fn prepare(dir: &Path, mut addr: SocketAddr, client: &Client) -> anyhow::Result<SocketAddr> {
     need_certificates(client)?;

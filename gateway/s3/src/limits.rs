@@ -22,7 +22,7 @@ const COUNTED_BYTES_MIN: u64 = 128 << 10;
 /// How long an upload waits for memory. Clients wait for 30 s or longer.
 const WAIT_MAX: Duration = Duration::from_secs(20);
 
-/// Who sends a request. Signed URLs are given to strangers, so they count apart from their S3 key.
+/// The sender of a request. Signed URLs are given to strangers, so they count apart from their S3 key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Caller {
     pub s3_key: ClientNumber,

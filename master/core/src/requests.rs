@@ -56,7 +56,7 @@ pub struct Description<'a> {
     has_subject: bool,
 }
 
-/// Who answers a request.
+/// The part of a master that answers a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answerer {
     /// The state machine, when it applies the log entry.
