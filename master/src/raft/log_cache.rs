@@ -140,7 +140,9 @@ impl LogCache {
         if self.entries.first_key_value().is_none_or(|(first, _)| *first <= index) {
             return Place::Memory;
         }
-        let held = self.segments.iter().find(|held| held.first <= held.last && index <= held.last);
+        // The last segment is being written, and would look damaged to a reader. Its entries are in memory.
+        let mut complete = self.segments.range(..self.segments.len().saturating_sub(1));
+        let held = complete.find(|held| held.first <= held.last && index <= held.last);
         held.map_or(Place::Memory, |held| Place::Segment { sequence: held.sequence, until: held.last + 1 })
     }
 
@@ -195,4 +197,23 @@ pub(super) fn take(
         taken.push(entry.clone());
     }
     taken
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use openraft::entry::RaftEntry as _;
+    use openraft::vote::RaftLeaderId;
+
+    #[test]
+    fn the_segment_that_is_being_written_is_never_read() {
+        let leader = openraft::impls::leader_id_std::LeaderId::new(1, 1);
+        let mut cache = LogCache::default();
+        cache.begin_segment(1);
+        cache.insert(RaftEntry::new_blank(LogId::new(leader.to_committed(), 5)), 1);
+        cache.holds(5..=5);
+        assert!(matches!(cache.place(4), Place::Memory));
+        cache.begin_segment(2);
+        assert!(matches!(cache.place(4), Place::Segment { sequence: 1, until: 6 }));
+    }
 }
