@@ -302,12 +302,13 @@ fn a_disk_moves_to_another_host(hosts: &Hosts) {
     assert_ne!(both, config);
     fs::write(home.join("config.toml"), both).unwrap();
     hosts.ok(3, "cairn up --detach");
+    let credential = |data: &str| fs::read_to_string(home.join(data).join("credential.toml")).unwrap();
+    // This comes first, because the store counts as up until its lease from host 4 is over.
+    until("the moved disk keeps its former credential", || credential("moved") == credential("data"));
     until("the moved store does not come", || {
         let stores = hosts.run(1, "cairn --json admin servers").1;
         stores.lines().any(|line| line.contains("\"store\":4") && line.contains("\"up\":true"))
     });
-    let credential = |data: &str| fs::read_to_string(home.join(data).join("credential.toml")).unwrap();
-    assert_eq!(credential("moved"), credential("data"));
 }
 
 fn a_chunkserver_without_its_credential_joins_again(hosts: &Hosts, token: &str) {
