@@ -9,6 +9,7 @@ use crate::local::{LocalRead, LocatedRange, Uncached};
 use crate::requests::{OpenRequest, Requests};
 use crate::{Client, Error, Result};
 use bytes::Bytes;
+use client_core::replica_choice::{first_asked, in_turn};
 use client_core::{Attempts, RetryAction, Ticket, next_after};
 use common::limits::{INLINE_BYTES_MAX, LOCATED_BYTES_MAX, PIECE_BYTES_MAX};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
@@ -481,14 +482,13 @@ impl Client {
         let mut pause = RETRY.0;
         let mut tries = 0;
         loop {
-            let mut order = self.order(&config, offset, tries);
-            if self.reads_here()
-                && snapshot == 0
-                && let Some(data) = self.read_here(&config, &order, offset, len).await
-            {
-                return Ok(vec![data]);
+            if self.reads_here() && snapshot == 0 {
+                let order = self.local_order(&config, offset, tries);
+                if let Some(data) = self.read_here(&config, &order, offset, len).await {
+                    return Ok(vec![data]);
+                }
             }
-            self.spread(&mut order);
+            let order = self.remote_order(&config, offset, tries);
             let last = match self.read_hedged(&config, &order, offset, len).await {
                 Ok(data) => return Ok(data),
                 Err(miss) => miss,
@@ -507,12 +507,9 @@ impl Client {
         }
     }
 
-    /// The order in which replicas are asked for a range. It changes with each range of `LOCATED_BYTES_MAX`
-    /// and each attempt. Replicas in the client's rack come first.
-    pub(crate) fn order(&self, config: &ChunkConfig, offset: u64, tries: usize) -> Vec<StoreId> {
-        let first = (offset / u64::from(LOCATED_BYTES_MAX)) as usize + config.handle.0 as usize + tries;
-        let n = config.members.len();
-        let mut order: Vec<StoreId> = (0..n).map(|i| config.members[(first + i) % n]).collect();
+    /// The replicas in the order of their turns for an offset, but those in the client's rack first.
+    fn order(&self, config: &ChunkConfig, offset: u64, stripe_bytes: u64, tries: usize) -> Vec<StoreId> {
+        let mut order = in_turn((config.handle, &config.members), offset, stripe_bytes, tries);
         let rack = &self.inner.config.rack;
         if !rack.is_empty() {
             order.sort_by_key(|s| self.inner.conns.rack(*s).as_ref() != Some(rack));
@@ -520,17 +517,22 @@ impl Client {
         order
     }
 
-    /// Puts a replica first that has fewer requests of this client than the one whose turn it is. The latter
-    /// may have the next range in memory, but other clients may be using its link.
-    fn spread(&self, order: &mut [StoreId]) {
-        let waiting = |store: &StoreId| self.inner.conns.waiting(*store, Class::Bulk);
-        let Some(least) = order.iter().map(waiting).min() else { return };
-        let rack = &self.inner.config.rack;
-        let near = |store: &StoreId| self.inner.conns.rack(*store).as_ref() == Some(rack);
-        if waiting(&order[0]) > least {
-            let at = order.iter().position(|s| waiting(s) == least && near(s) == near(&order[0]));
-            order.swap(0, at.unwrap_or(0));
+    /// The order for direct reads on this host. It stays the same within a range that a store locates.
+    pub(crate) fn local_order(&self, config: &ChunkConfig, offset: u64, tries: usize) -> Vec<StoreId> {
+        self.order(config, offset, LOCATED_BYTES_MAX.into(), tries)
+    }
+
+    /// The order in which replicas are asked over the network.
+    fn remote_order(&self, config: &ChunkConfig, offset: u64, tries: usize) -> Vec<StoreId> {
+        let mut order = self.order(config, offset, PIECE_BYTES_MAX as u64, tries);
+        let (conns, rack) = (&self.inner.conns, &self.inner.config.rack);
+        let near = |store: &StoreId| conns.rack(*store).as_ref() == Some(rack);
+        let as_near = order.iter().take_while(|store| rack.is_empty() || near(store) == near(&order[0]));
+        let waiting: Vec<usize> = as_near.map(|store| conns.waiting(*store, Class::Bulk)).collect();
+        if let Some(passed) = order.get_mut(..=first_asked(&waiting)) {
+            passed.rotate_right(1);
         }
+        order
     }
 
     /// Whether the client may read from the disks of stores on this host. Their files contain the data of all, so

@@ -166,7 +166,7 @@ pub(crate) async fn are_placed(client: &Client, layout: &Layout, offset: u64, le
         if config.handle == ChunkHandle::HOLE {
             continue;
         }
-        let order = client.order(config, span.offset, 0);
+        let order = client.local_order(config, span.offset, 0);
         if !client.is_placed(config, &order, span.offset, span.len as u32).await {
             return false;
         }

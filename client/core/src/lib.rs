@@ -1,11 +1,12 @@
-//! The decisions of a client: request numbers, layouts of files, retries after refusals, hedged reads,
-//! timeouts, and the number of requests in flight. The crate contains no I/O, so it knows nothing of
-//! connections.
+//! The decisions of a client: request numbers, layouts of files, retries after refusals, the choice of replicas,
+//! hedged reads, timeouts, and the number of requests in flight. The crate contains no I/O, so it knows nothing
+//! of connections.
 
 mod hedge;
 mod in_flight_limit;
 mod layout;
 pub mod names;
+pub mod replica_choice;
 mod request_counter;
 mod retry;
 mod timeout;

@@ -1,0 +1,74 @@
+//! Decides which replica is asked first for a range of a chunk.
+//!
+//! All clients prefer the same one. So data that is read again is in that store's memory, and the stores do not
+//! cache it three times. A replica that falls behind is passed over, since others may be using its link or disk.
+
+use common::{ChunkHandle, StoreId};
+
+/// The replicas in the order of their turns for an offset. The first one changes after each `stripe_bytes`, so that
+/// a stream uses all of them, and with each attempt.
+pub fn in_turn(
+    (handle, members): (ChunkHandle, &[StoreId]),
+    offset: u64,
+    stripe_bytes: u64,
+    attempt: usize,
+) -> Vec<StoreId> {
+    let first = (offset / stripe_bytes) as usize + handle.0 as usize + attempt;
+    (0..members.len()).map(|i| members[(first + i) % members.len()]).collect()
+}
+
+/// Which of equally near replicas is asked first, by the requests of this client that wait for each, in the order of
+/// their turns. The first keeps its turn unless it is behind by more than a quarter of all these requests: smaller
+/// differences come and go while a stream is read ahead.
+pub fn first_asked(waiting: &[usize]) -> usize {
+    let Some((least, fewest)) = waiting.iter().enumerate().min_by_key(|(_, count)| **count) else { return 0 };
+    if waiting[0] - fewest > waiting.iter().sum::<usize>() / 4 { least } else { 0 }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STRIPE: u64 = 256 << 10;
+
+    /// How many of 3,000 fragments of a stream each replica is asked for, and how many of them out of turn. Replicas
+    /// answer one request in this many steps.
+    fn stream(in_flight: usize, steps: [usize; 3]) -> ([usize; 3], usize) {
+        let members = [0, 1, 2].map(StoreId);
+        let (mut waiting, mut asked, mut out_of_turn) = ([0; 3], [0; 3], 0);
+        let mut fragment = 0;
+        for step in 1.. {
+            while fragment < 3000 && waiting.iter().sum::<usize>() < in_flight {
+                let order = in_turn((ChunkHandle(7), &members), fragment * STRIPE, STRIPE, 0);
+                let at =
+                    first_asked(&order.iter().map(|store| waiting[store.0 as usize]).collect::<Vec<_>>());
+                let store = order[at].0 as usize;
+                waiting[store] += 1;
+                asked[store] += 1;
+                out_of_turn += usize::from(at > 0);
+                fragment += 1;
+            }
+            if waiting == [0; 3] {
+                break;
+            }
+            for store in (0..3).filter(|store| step % steps[*store] == 0) {
+                waiting[store] = waiting[store].saturating_sub(1);
+            }
+        }
+        (asked, out_of_turn)
+    }
+
+    #[test]
+    fn equally_fast_replicas_keep_their_turns() {
+        assert_eq!(stream(32, [1, 1, 1]), ([1000; 3], 0));
+        assert_eq!((first_asked(&[14, 8, 10]), first_asked(&[]), first_asked(&[5])), (0, 0, 0));
+    }
+
+    #[test]
+    fn a_slow_replica_gets_few_requests() {
+        for in_flight in [4, 8, 32] {
+            let (asked, _) = stream(in_flight, [1, 10, 1]);
+            assert!(asked[1] < 250, "{in_flight} in flight: {asked:?}");
+        }
+    }
+}
