@@ -150,6 +150,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         usage: rpc::StoreUsage::default(),
         cluster,
         credentials: credentials.clone(),
+        acceptance: Default::default(),
         closing: closing::Closing::new(config.dir.clone()),
         callers: Arc::default(),
         last_uses: Default::default(),

@@ -1,6 +1,9 @@
 //! Follows rotations of the authority: this master trusts the authorities that the state names, replaces its key, and
 //! has a certificate of the earliest authority until the rotation ends (`Access::authority_for`).
 
+mod acceptance;
+mod trust;
+
 use crate::closing;
 use crate::credential::{self, CREDENTIAL};
 use crate::membership::members;
@@ -14,13 +17,15 @@ use master_core::{AccessCommand, Command, Reply};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
+use trust::{Ended, is_state_older};
+
+pub use acceptance::Acceptance;
 
 /// How often the state is compared with the credential file.
 const LOOK: Duration = Duration::from_secs(1);
-/// After a rotation, certificates of the earlier authority are accepted for this time, until all masters have
-/// new ones.
-const ACCEPT_FOR: Duration = Duration::from_secs(5);
+/// How often to look whether a rotation has begun or ended: new members wait until the masters have followed.
+const LOOK_FOR_CHANGE: Duration = Duration::from_millis(100);
 /// A master that has heard of no other one for this time may have missed the end of a rotation. The others then accept
 /// only a certificate of the latest authority.
 const ALONE_AFTER: Duration = Duration::from_secs(10);
@@ -33,25 +38,41 @@ const RECORDED_MAX: usize = 1024;
 
 /// Runs until the process ends, or at once returns in an open cluster.
 pub async fn follow(rpc: Arc<Rpc>, dir: PathBuf) {
-    if rpc.credentials.get().is_none() {
-        return;
-    }
-    let mut last = String::new();
+    let Some(mut seen) = rpc.credentials.get().map(|own| own.authorities().to_vec()) else { return };
+    let (mut last, mut ended) = (String::new(), Ended::default());
     loop {
-        tokio::time::sleep(LOOK).await;
-        record_renewed(&rpc).await;
-        // Both are tried: a rotation must also end for a master that could not replace its key.
+        pause(&rpc, &mut seen).await;
+        // First what needs no other master. Each step is tried: a rotation must also end for a master that
+        // could not replace its key.
+        let renewed = renew(&rpc, &dir, &mut ended).await;
         let replaced = replace_key(&rpc, &dir).await;
-        let renewed =
-            renew(&rpc, &dir, rpc.leader.leading_term().is_none() && rpc.silence() > ALONE_AFTER).await;
+        record_renewed(&rpc).await;
         let named = name_masters(&rpc, &dir).await;
         let why =
-            replaced.and(renewed).and(named).map_or_else(|error| format!("{error:#}"), |()| String::new());
+            renewed.and(replaced).and(named).map_or_else(|error| format!("{error:#}"), |()| String::new());
         if !why.is_empty() && why != last {
             tracing::warn!(%why, "cannot renew this master's certificate: trying again");
         }
         last = why;
     }
+}
+
+/// Waits for `LOOK`, or until the state has other authorities than those `seen` last.
+async fn pause(rpc: &Rpc, seen: &mut Vec<PublicKey>) {
+    let began = Instant::now();
+    while began.elapsed() < LOOK {
+        tokio::time::sleep(LOOK_FOR_CHANGE).await;
+        let trusted = trusted(rpc);
+        if trusted != *seen && !is_state_older(seen, &trusted) {
+            *seen = trusted;
+            return;
+        }
+    }
+}
+
+/// The authorities in the state, the latest first.
+fn trusted(rpc: &Rpc) -> Vec<PublicKey> {
+    rpc.leader.state.read().expect("never poisoned").access().trusted()
 }
 
 /// Keeps the addresses of all masters in the credential file: an administrator uses it when the first master is lost.
@@ -93,18 +114,24 @@ async fn record_renewed(rpc: &Rpc) {
 
 /// Gives the masters a new key for this master, once in each rotation: whoever has read its disk has the present one.
 async fn replace_key(rpc: &Rpc, dir: &Path) -> anyhow::Result<()> {
+    let Some(own) = rpc.credentials.get() else { return Ok(()) };
     let needs_one = {
         let state = rpc.leader.state.read().expect("never poisoned");
         let access = state.access();
         let who = Principal::Master(rpc.id);
-        state.rules() >= LIMITS_RULES && access.is_outdated(who) && access.key_of(who).is_some()
+        // With the new key the rotation can end, and a master that has not followed its beginning would take
+        // the state for an old one from then on.
+        let has_followed = own.authorities().starts_with(&access.trusted());
+        has_followed
+            && state.rules() >= LIMITS_RULES
+            && access.is_outdated(who)
+            && access.key_of(who).is_some()
     };
     if !needs_one {
         return Ok(());
     }
-    let present = rpc.credentials.get().and_then(|own| own.key());
     let key = match begun_key(dir)? {
-        Some((_, key)) if Some(key) != present => key,
+        Some((_, key)) if Some(key) != own.key() => key,
         _ => {
             let (secret, key) = new_key();
             let file = CredentialFile {
@@ -145,13 +172,13 @@ fn begun_key(dir: &Path) -> anyhow::Result<Option<(CredentialFile, PublicKey)>> 
 
 /// Changes the credential file to what the state demands: the trusted authorities, and a certificate for the present
 /// key. Each master has the authority's key in its state, and signs for itself.
-async fn renew(rpc: &Rpc, dir: &Path, is_alone: bool) -> anyhow::Result<()> {
+async fn renew(rpc: &Rpc, dir: &Path, ended: &mut Ended) -> anyhow::Result<()> {
+    let is_alone = rpc.leader.leading_term().is_none() && rpc.silence() > ALONE_AFTER;
     let (who, Some(own)) = (Principal::Master(rpc.id), rpc.credentials.get()) else { return Ok(()) };
     let (trusted, authority, key, knows_own) = {
         let state = rpc.leader.state.read().expect("never poisoned");
         let access = state.access();
-        // After a start, the state can be older than the file for a while.
-        if own.authorities().first().is_some_and(|latest| !access.trusted().contains(latest)) {
+        if is_state_older(own.authorities(), &access.trusted()) {
             return Ok(());
         }
         let shown = own.key().map(|key| PeerIdentity::Member { who, key });
@@ -163,7 +190,8 @@ async fn renew(rpc: &Rpc, dir: &Path, is_alone: bool) -> anyhow::Result<()> {
     // After a restore from a backup, the private key of the earlier authority is lost until the rotation ends.
     let is_signed = authority.private.0.is_empty()
         || (own.principal(), own.key(), own.signer()) == (Some(who), Some(key), Some(authority.public));
-    if is_signed && own.authorities() == trusted {
+    let accepted = ended.accepted(own.authorities(), &trusted, Instant::now());
+    if is_signed && own.authorities() == accepted {
         return Ok(());
     }
     let text = std::fs::read_to_string(dir.join(CREDENTIAL))?;
@@ -181,22 +209,15 @@ async fn renew(rpc: &Rpc, dir: &Path, is_alone: bool) -> anyhow::Result<()> {
         let authority = Authority::from_secret(&authority.private).map_err(anyhow::Error::msg)?;
         file = file.renewed(vec![], Some(&authority.sign(rpc.cluster, who, &key)));
     }
-    let earlier: Vec<PublicKey> =
-        own.authorities().iter().filter(|key| !trusted.contains(key)).copied().collect();
-    if !earlier.is_empty() {
-        // The other masters may still show certificates of the earlier authority.
-        replace(rpc, dir, &file.renewed(names(trusted.iter().chain(&earlier)), None)).await?;
-        tokio::time::sleep(ACCEPT_FOR).await;
-    }
-    replace(rpc, dir, &file.renewed(names(&trusted), None)).await?;
+    replace(rpc, dir, &file.renewed(names(&accepted), None)).await?;
     match begun_key(dir)? {
         Some((_, new)) if !is_signed && new == key => Ok(std::fs::remove_file(dir.join(NEW_KEY))?),
         _ => Ok(()),
     }
 }
 
-fn names<'a>(keys: impl IntoIterator<Item = &'a PublicKey>) -> Vec<String> {
-    keys.into_iter().map(PublicKey::to_string).collect()
+fn names(keys: &[PublicKey]) -> Vec<String> {
+    keys.iter().map(PublicKey::to_string).collect()
 }
 
 async fn replace(rpc: &Rpc, dir: &Path, file: &CredentialFile) -> anyhow::Result<()> {

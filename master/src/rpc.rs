@@ -28,6 +28,7 @@ use crate::raft::log::LogStore;
 use crate::raft::network::{self, Inbound};
 use crate::raft::peers::Peers;
 use crate::raft::state_machine::LastEntry;
+use crate::rotation::Acceptance;
 use crate::slow::{SlowRequests, Steps};
 use common::limits::ELECTION_MS_MAX;
 use common::wire::chunk_master::{StoreReply, StoreRequest};
@@ -82,6 +83,8 @@ pub struct Rpc {
     pub cluster: ClusterId,
     /// The certificate of this master. Without one, the cluster is open.
     pub credentials: Credentials,
+    /// Whether the masters accept new certificates.
+    pub acceptance: Acceptance,
     /// How this master gets its certificate if the cluster was open.
     pub closing: Closing,
     /// Who is connected without a certificate.

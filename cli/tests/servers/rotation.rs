@@ -5,10 +5,10 @@ use crate::private_keys::private_keys_in;
 use crate::test_cluster::{TestCluster, cairn};
 use client::ClientFile;
 use common::wire::Caller;
-use common::wire::access::{AccessReply, AccessRequest};
+use common::wire::access::{AccessReply, AccessRequest, Applicant, Rights, Role};
 use common::wire::client_master::{MasterReply, MasterRequest};
-use common::{ClientNumber, Code, PeerIdentity, Principal, PublicKey, ServerId, StoreId};
-use common_net::{Authority, Conn, Credential, Expected, Introduction, Masters, NetError, Wait};
+use common::{ClientNumber, Code, FileId, PeerIdentity, Principal, PublicKey, ServerId, StoreId};
+use common_net::{Authority, Conn, Credential, Expected, Introduction, Masters, NetError, Wait, new_key};
 use ops::cluster::signal;
 use std::process::Command;
 use std::sync::Arc;
@@ -149,6 +149,54 @@ fn a_rotation_locks_out_forgers_but_neither_chunkservers_nor_clients_that_were_a
     assert_eq!(c.ok(&["cat", "/text"]), b"text");
 }
 
+/// Admits a member, and returns its file after it has connected to a majority of three masters. The third one
+/// may be too slow for the leader to wait for it.
+fn admit_and_connect(c: &TestCluster, admin: &ClientFile, role: Role) -> ClientFile {
+    let caller = if matches!(role, Role::Server { .. }) { Caller::Server } else { Caller::Client };
+    let (secret, key) = new_key();
+    let applicant = Applicant { key, role, name: key.to_string()[..8].into() };
+    let reply = ask_patiently(c, admin, AccessRequest::Admit { applicant });
+    let MasterReply::Access(AccessReply::Certificate { der, authorities, .. }) = reply else {
+        panic!("{reply:?}")
+    };
+    let cluster = Credential::of(admin).unwrap().unwrap().cluster();
+    let file = ClientFile::of_member(cluster, &admin.masters, &authorities, &der, &secret);
+    let who = introduction(&file, caller);
+    let dial = |addr: &String| c.runtime.block_on(Conn::dial_as(addr, &who, Expected::Master, LIMIT)).err();
+    let failures: Vec<NetError> = file.masters.iter().filter_map(dial).collect();
+    assert!(file.masters.len() == 3 && failures.len() <= 1, "{failures:?}");
+    file
+}
+
+fn ask_patiently(c: &TestCluster, file: &ClientFile, request: AccessRequest) -> MasterReply {
+    let masters = Masters::new_as(introduction(file, Caller::Client), file.masters.clone());
+    let (request, deadline) = (MasterRequest::Access(request), Instant::now() + 6 * LIMIT);
+    c.runtime.block_on(masters.ask(&request, Wait::Agreement, deadline)).unwrap()
+}
+
+#[test]
+fn masters_accept_at_once_whom_they_admit_at_the_beginning_or_the_end_of_a_rotation() {
+    let c = TestCluster::start(3, 1);
+    let rights = Rights { root: FileId::ROOT, write: true, admin: true };
+    let role = || Role::Client { rights, ms: None };
+    let first = c.cluster.client_file().unwrap();
+    until("the rotation begins", || ask_patiently(&c, &first, AccessRequest::Rotate) == MasterReply::Done);
+    let during = admit_and_connect(&c, &first, role());
+    let master = admit_and_connect(&c, &during, Role::Master { id: None });
+    until("the rotation ends", || {
+        ask_patiently(&c, &during, AccessRequest::FinishRotationAnyway) == MasterReply::Done
+    });
+    let after = admit_and_connect(&c, &during, role());
+    assert_eq!(after.authority.len(), 1);
+    // This master has not started yet, so it has no state with which it could sign for itself.
+    let signer = Credential::of(&master).unwrap().unwrap().signer();
+    assert_eq!(signer.unwrap().to_string(), after.authority[0]);
+
+    // The masters still accept the first authority for some seconds.
+    assert_eq!(ask_patiently(&c, &after, AccessRequest::Rotate), MasterReply::Done);
+    assert_eq!(admit_and_connect(&c, &after, Role::Server { stores: vec![] }).authority.len(), 2);
+}
+
 /// The others accept only certificates of the new authority by then, and this master has none.
 #[test]
 fn a_master_that_dies_just_before_the_end_of_a_rotation_comes_back() {
@@ -161,6 +209,10 @@ fn a_master_that_dies_just_before_the_end_of_a_rotation_comes_back() {
     };
     let all = ["m1", "m2", "m3"];
     until("all masters trust both authorities", || all.iter().all(|name| authorities(&c, name) == 2));
+    until("all masters have new keys", || {
+        let members = c.runtime.block_on(c.client.members()).unwrap();
+        !members.iter().any(|member| matches!(member.who, Principal::Master(_)) && member.is_outdated)
+    });
     let MasterReply::Access(AccessReply::Certificate { der, authorities: trusted, .. }) =
         ask(&c, &before, AccessRequest::Certify)
     else {

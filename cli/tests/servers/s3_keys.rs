@@ -216,11 +216,22 @@ fn up_keeps_its_gateway_with_address_and_s3_key() {
     let with_s3 = format!("{up} --s3 127.0.9.2:0");
     let first = said(dir, &with_s3, true);
     let env = dir.join("cairn-data/gateway/env");
-    let url = variable(&env, "AWS_ENDPOINT_URL");
+    let (text, url) = (std::fs::read_to_string(&env).unwrap(), variable(&env, "AWS_ENDPOINT_URL"));
     let addr = url.strip_prefix("http://").unwrap();
     let is_served = || get(addr, "/").is_ok_and(|answer| answer.starts_with("HTTP/1.1 403"));
     assert!(is_served() && first.contains(&url) && first.contains("cairn-data/gateway/env"), "{first}");
     assert_eq!((variable(&env, "AWS_REGION"), mode(&env)), ("us-east-1".into(), 0o600));
+    said(dir, "admin certs rotate", true);
+    let gateway = || {
+        said(dir, "admin client list", true).lines().nth(1).unwrap().split(" S3 ").next().map(String::from)
+    };
+    let before = gateway();
+    said(dir, "down", true);
+    assert!(TcpStream::connect(addr).is_err());
+
+    said(dir, &with_s3, true);
+    assert!(is_served() && std::fs::read_to_string(&env).unwrap() == text);
+    assert_eq!(gateway(), before, "its certificate is valid until the rotation ends");
     let list = said(dir, "admin client list", true);
     let own: Vec<&str> = list.split_whitespace().filter(|word| word.starts_with("up-")).collect();
     assert_eq!(own.len(), 2, "one gateway and one S3 key: {list}");
@@ -234,24 +245,8 @@ fn up_keeps_its_gateway_with_address_and_s3_key() {
     assert!(is_served() && variable(&env, "AWS_SECRET_ACCESS_KEY") != secret);
     said(dir, "down", true);
 
-    let other = TcpListener::bind(addr).unwrap();
+    let _other = TcpListener::bind(addr).unwrap();
     assert!(said(dir, &format!("{up} --s3"), false).contains(&format!("{addr} is in use")));
     let without = said(dir, up, true);
     assert!(without.contains(&format!("{addr} is in use")) && !without.contains(&url), "{without}");
-    said(dir, "down", true);
-    drop(other);
-
-    // The rotation comes last: a gateway that is admitted at a start during one can be refused until the next start.
-    said(dir, &with_s3, true);
-    let text = std::fs::read_to_string(&env).unwrap();
-    said(dir, "admin certs rotate", true);
-    let gateway = || {
-        said(dir, "admin client list", true).lines().nth(1).unwrap().split(" S3 ").next().map(String::from)
-    };
-    let before = gateway();
-    said(dir, "down", true);
-    assert!(TcpStream::connect(addr).is_err());
-    said(dir, &with_s3, true);
-    assert!(is_served() && std::fs::read_to_string(&env).unwrap() == text);
-    assert_eq!(gateway(), before, "its certificate is valid until the rotation ends");
 }

@@ -251,7 +251,7 @@ impl Rpc {
                     match known {
                         Err(why) => refusal(why),
                         // It repeats its request, because it has not received the answer.
-                        Ok(Some(who)) => self.certificate(who),
+                        Ok(Some(who)) => self.certificate(who).await,
                         Ok(None) => self.admit(applicant, Some(token)).await,
                     }
                 }
@@ -281,7 +281,7 @@ impl Rpc {
                 }
                 self.admit(applicant, None).await
             }
-            AccessRequest::Certify => self.certificate(*who),
+            AccessRequest::Certify => self.certificate(*who).await,
             AccessRequest::MakeToken { hash, masters } => {
                 self.change_access(AccessCommand::MakeToken { hash, masters }).await
             }
@@ -339,7 +339,7 @@ impl Rpc {
     /// Gives a member its number and signs its certificate.
     async fn certify(&self, command: AccessCommand) -> MasterReply {
         match self.change_access(command).await {
-            MasterReply::Access(AccessReply::Certificate { who, .. }) => self.certificate(who),
+            MasterReply::Access(AccessReply::Certificate { who, .. }) => self.certificate(who).await,
             refused => refused,
         }
     }
@@ -389,14 +389,18 @@ impl Rpc {
         }
     }
 
-    /// Signs a certificate for the key that the masters know for a member.
-    fn certificate(&self, who: Principal) -> MasterReply {
+    /// Signs a certificate for the key that the masters know for a member. It is of the latest authority,
+    /// also for a new master: the rotation may end before that one has the state and can sign for itself.
+    async fn certificate(&self, who: Principal) -> MasterReply {
+        if let Err(refused) = self.acceptance.wait(self).await {
+            return refusal(refused);
+        }
         let state = self.state();
         let access = state.access();
-        let (Some(authority), Some(key)) = (access.authority_for(who), access.key_of(who)) else {
+        let (Some(authority), Some(key)) = (access.authority(), access.key_of(who)) else {
             return MasterReply::refused(Code::CredentialRemoved, who);
         };
-        if authority.private.0.is_empty() {
+        if access.authority_for(who).is_some_and(|needed| needed.private.0.is_empty()) {
             let why = "the masters were recovered from a backup, which has no private key of the earlier authority: end \
                        the rotation first (`cairn admin certs rotate --finish`)";
             return MasterReply::refused(Code::MastersUnchanged, why);

@@ -1,0 +1,113 @@
+//! Holds new certificates back until the masters accept them. The leader signs by the state, but each master
+//! verifies callers by its credential file, which follows the state a moment later, or after its next start.
+//! So at the beginning of a rotation a master would refuse a new certificate, and at the end it would show
+//! one that the new member cannot verify. Members take both as final.
+
+use crate::rpc::Rpc;
+use common::wire::Caller;
+use common::{Code, Principal, PublicKey, Refusal};
+use common_net::{Authority, Conn, Credential, Expected, Introduction};
+use futures::future::join_all;
+use master_core::members::{Member, Members};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How long a request waits. Then it is refused, and the caller repeats it.
+const LIMIT: Duration = Duration::from_secs(4);
+/// After this time a majority is enough: one master that cannot write its file must not keep everybody out.
+const ALL_WITHIN: Duration = Duration::from_secs(2);
+/// How long another master has to accept a connection.
+const DIAL_LIMIT: Duration = Duration::from_secs(2);
+/// Pause between two attempts.
+const AGAIN: Duration = Duration::from_millis(20);
+
+/// The authorities of the state when the masters were last found to have followed it.
+#[derive(Default)]
+pub struct Acceptance(tokio::sync::Mutex<Vec<PublicKey>>);
+
+impl Acceptance {
+    /// Waits until the masters accept a certificate that is signed by the present state. The caller has to
+    /// sign before it waits for anything else.
+    ///
+    /// # Errors
+    /// They do not yet, or this master leads no more.
+    pub async fn wait(&self, rpc: &Rpc) -> Result<(), Refusal> {
+        let why = "the masters have not followed the rotation yet; their logs say why";
+        let followed = tokio::time::timeout(LIMIT, self.until_followed(rpc)).await;
+        followed.unwrap_or_else(|_| Err(Refusal::new(Code::Unavailable, why)))
+    }
+
+    async fn until_followed(&self, rpc: &Rpc) -> Result<(), Refusal> {
+        // One request at a time calls the other masters.
+        let mut followed = self.0.lock().await;
+        let began = Instant::now();
+        loop {
+            let trusted = super::trusted(rpc);
+            let Some(own) = rpc.credentials.get().filter(|_| !trusted.is_empty()) else { return Ok(()) };
+            let has_followed = trusted.iter().all(|key| own.trusts(key))
+                && own.signer().is_some_and(|signer| trusted.contains(&signer));
+            // With one authority left, no rotation is in progress, and the last one ended a while ago.
+            if has_followed && (own.authorities().len() == 1 || *followed == trusted) {
+                return Ok(());
+            }
+            if has_followed {
+                let group = rpc.leader.members().ok_or(Code::NotLeader)?;
+                let lacking = lacking_in(&group, &trial_member(rpc)?).await;
+                if are_enough(&group, &lacking, began.elapsed()) {
+                    // The state may have changed meanwhile.
+                    *followed = trusted;
+                    continue;
+                }
+            }
+            tokio::time::sleep(AGAIN).await;
+        }
+    }
+}
+
+/// A caller that shows and trusts what a new member would. The masters do not know its key, so it can do
+/// nothing that this master could not.
+fn trial_member(rpc: &Rpc) -> Result<Introduction, Refusal> {
+    let unusable = |error: String| Refusal::new(Code::Unavailable, format!("the authority's key: {error}"));
+    let state = rpc.leader.state.read().expect("never poisoned");
+    let latest = state.access().authority().ok_or(Code::Unavailable)?;
+    let latest = Authority::from_secret(&latest.private).map_err(unusable)?;
+    let (file, _) = latest.credential(rpc.cluster, &[], Principal::Master(rpc.id));
+    let file = file.renewed(super::names(&state.access().trusted()), None);
+    let credentials = Credential::of(&file).map_err(unusable)?.into();
+    Ok(Introduction { caller: Caller::Client, cluster: rpc.cluster, credentials, snapshot: Arc::default() })
+}
+
+/// The followers to which this caller cannot connect.
+async fn lacking_in(group: &Members, who: &Introduction) -> Vec<u64> {
+    let followers = group.all.iter().filter(|(id, _)| **id != group.leader);
+    let tried =
+        join_all(followers.map(|(id, member)| async move { (*id, accepts(member, who).await) })).await;
+    tried.into_iter().filter(|(_, accepts)| !accepts).map(|(id, _)| id).collect()
+}
+
+async fn accepts(master: &Member, who: &Introduction) -> bool {
+    master.live && Conn::dial_as(&master.addr, who, Expected::Master, DIAL_LIMIT).await.is_ok()
+}
+
+/// Whether the leader may sign although these masters have not followed. A majority must have: then, whoever
+/// leads next, some master accepts the member and names the leader, which the member asks until it follows.
+fn are_enough(group: &Members, lacking: &[u64], waited: Duration) -> bool {
+    let voters = || group.all.iter().filter(|(_, member)| member.votes);
+    let has_majority = 2 * voters().filter(|(id, _)| !lacking.contains(id)).count() > voters().count();
+    let is_about_to_follow = |id: &u64| group.all[id].has_caught_up() && waited < ALL_WITHIN;
+    has_majority && !lacking.iter().any(is_about_to_follow)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_leader_waits_a_while_for_all_masters_that_answer_and_always_for_a_majority() {
+        let member = |id: u64| (id, Member { addr: String::new(), votes: id < 4, live: id != 3, behind: 0 });
+        let group = Members { leader: 1, all: (1..=4).map(member).collect() };
+        assert!(are_enough(&group, &[3], Duration::ZERO), "it does not answer");
+        assert!(!are_enough(&group, &[3, 4], Duration::ZERO) && are_enough(&group, &[3, 4], ALL_WITHIN));
+        assert!(!are_enough(&group, &[2, 3], LIMIT), "master 4 has no vote");
+    }
+}
