@@ -6,10 +6,12 @@ use crate::s3::{SERVING, cannot_listen};
 use crate::s3_keys::env_file::{self, Pair};
 use crate::s3_keys::{need_certificates, unlimited};
 use anyhow::{Context, bail};
-use client::{Client, Config};
-use common::wire::access::Role;
+use client::Client;
+use common::wire::Caller;
+use common::wire::access::{AccessReply, AccessRequest, Role};
+use common::wire::client_master::{MasterReply, MasterRequest};
 use common::{FileId, Principal};
-use common_net::Credential;
+use common_net::{Credential, Introduction, Masters, Wait};
 use ops::cluster::{self, Ports};
 use ops::files::write_private;
 use ops::shell::word;
@@ -18,7 +20,8 @@ use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
@@ -35,7 +38,7 @@ const REGION: &str = "us-east-1";
 /// Time limit for the process to become ready.
 const READY_WITHIN: Duration = Duration::from_secs(45);
 /// Masters that have just answered the administrator accept a valid certificate within this time.
-const ACCEPTED_WITHIN: Duration = Duration::from_secs(5);
+const ACCEPTED_WITHIN: Duration = Duration::from_secs(15);
 /// How long running requests may take when the cluster stops.
 const STOP_WITHIN: Duration = Duration::from_secs(10);
 
@@ -194,21 +197,31 @@ async fn prepare(dir: &Path, mut addr: SocketAddr, client: &Client) -> anyhow::R
 /// Whether the masters accept a credential file. One that has missed a rotation of the authority is removed.
 async fn is_accepted(credential: &Path, client: &Client) -> anyhow::Result<bool> {
     let Ok(file) = client::read_client_file(credential) else { return Ok(false) };
-    let Some(key) = Credential::of(&file).ok().flatten().and_then(|own| own.key()) else { return Ok(false) };
+    let Ok(Some(own)) = Credential::of(&file) else { return Ok(false) };
     let members = client.members().await?;
-    let Some(member) = members.iter().find(|member| member.key == key) else { return Ok(false) };
+    let Some(member) = members.iter().find(|member| Some(member.key) == own.key()) else { return Ok(false) };
     if !member.is_outdated || !matches!(member.who, Principal::Client(_)) {
         return Ok(true);
     }
     // Until the rotation ends, the old certificate is valid, and the gateway renews it.
-    let config = Config::of_file(&file).map_err(anyhow::Error::msg)?;
-    let config = Config { credential_file: Some(credential.into()), deadline: ACCEPTED_WITHIN, ..config };
-    match Client::connect(config).await {
-        Ok(gateway) => {
-            gateway.close().await;
-            Ok(true)
+    if is_trusted(own, file.masters).await {
+        return Ok(true);
+    }
+    client.remove_member(member.who).await?;
+    Ok(false)
+}
+
+/// Whether the masters name the authority of this certificate as a trusted one. A connection would not tell:
+/// masters that have just started accept an authority for a moment although its rotation has ended.
+async fn is_trusted(own: Arc<Credential>, masters: Vec<String>) -> bool {
+    let (cluster, signer, credentials) = (own.cluster(), own.signer(), Some(own).into());
+    let who = Introduction { caller: Caller::Client, cluster, credentials, snapshot: Arc::default() };
+    let request = MasterRequest::Access(AccessRequest::Certify);
+    match Masters::new_as(who, masters).ask(&request, Wait::Short, Instant::now() + ACCEPTED_WITHIN).await {
+        Ok(MasterReply::Access(AccessReply::Certificate { authorities, .. })) => {
+            signer.is_some_and(|signer| authorities.contains(&signer))
         }
-        Err(_) => Ok(client.remove_member(member.who).await.map(|()| false)?),
+        _ => false,
     }
 }
 
