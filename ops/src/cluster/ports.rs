@@ -3,10 +3,12 @@
 use super::layout::names;
 use crate::net::Net;
 use anyhow::{anyhow, bail, ensure};
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::ops::Range;
 use std::path::Path;
+use std::sync::Mutex;
 
 /// Ports of masters, for a cluster that other hosts reach.
 const MASTERS: Range<u16> = 7000..7100;
@@ -18,6 +20,9 @@ const HTTP: Range<u16> = 7200..7300;
 
 /// The lowest port that [`Ports::Any`] chooses.
 const ANY_FROM: u16 = 10000;
+/// The ports that [`Ports::Any`] has tried in this process. Such a port is free until its server starts, and
+/// while that restarts, but no other server may get it.
+static TRIED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
 
 /// How new servers get their ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,7 +98,8 @@ impl Ports {
             Ports::Fixed => vec![ports.start],
             Ports::Next => ports.clone().collect(),
         };
-        for port in candidates.into_iter().filter(|port| !used.contains(port)) {
+        let is_new = |port: &u16| self != Ports::Any || TRIED.lock().expect("never poisoned").insert(*port);
+        for port in candidates.into_iter().filter(|port| !used.contains(port)).filter(is_new) {
             match TcpListener::bind(SocketAddr::new(bind, port)) {
                 Ok(held) => return Ok(held),
                 Err(error) if error.kind() == ErrorKind::AddrInUse => {}
@@ -164,6 +170,13 @@ mod tests {
         }
         let any = Ports::Any.of_http(bind, dir.path(), ("cs3", None)).unwrap();
         assert!(any.port() != 0 && !(7200..7203).contains(&any.port()));
+    }
+
+    #[test]
+    fn no_port_is_chosen_twice_although_its_server_does_not_run() {
+        let bind = own();
+        let chosen: BTreeSet<SocketAddr> = (0..500).map(|_| Ports::any_free(bind).unwrap()).collect();
+        assert_eq!(chosen.len(), 500);
     }
 
     #[test]
