@@ -20,7 +20,7 @@ use master::raft::network::{RaftCall, RaftReply};
 use std::collections::BTreeMap;
 use std::net::TcpListener;
 use std::path::Path;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU16, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -29,16 +29,22 @@ const LIMIT: Duration = Duration::from_secs(30);
 const ADMIN: Principal = Principal::Client(ClientNumber(1));
 const SERVER: Principal = Principal::Server(ServerId(1));
 
+/// The ports are free until the masters start. So each test has a host address of its own.
 fn addresses(count: usize) -> Vec<String> {
-    let bound: Vec<_> = (0..count).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
+    static HOST: AtomicU8 = AtomicU8::new(1);
+    let any_port = format!("127.0.5.{}:0", HOST.fetch_add(1, Ordering::Relaxed));
+    let bound: Vec<_> = (0..count).map(|_| TcpListener::bind(&any_port).unwrap()).collect();
     bound.iter().map(|listener| listener.local_addr().unwrap().to_string()).collect()
 }
 
 fn config(dir: &Path, id: u64, listen: &str, initial: &[String]) -> Config {
     let item = |(n, addr): (usize, &String)| format!("{{ id = {}, addr = \"{addr}\" }}", n + 1);
     let initial: Vec<String> = initial.iter().enumerate().map(item).collect();
+    // Tests of several masters connect to the leader, so a stall of three seconds must not cause an election.
+    let time_scale = if initial.len() > 1 { 5 } else { 1 };
     let text = format!(
-        "id = {id}\ncluster = \"{CLUSTER}\"\nlisten = \"{listen}\"\ndir = \"{}\"\ninitial = [{}]\n",
+        "id = {id}\ncluster = \"{CLUSTER}\"\nlisten = \"{listen}\"\ndir = \"{}\"\ninitial = [{}]\n\
+         time_scale = {time_scale}\n",
         dir.display(),
         initial.join(", ")
     );
@@ -217,26 +223,8 @@ async fn a_removed_client_is_refused_when_the_answer_comes(
     let Principal::Client(number) = reader else { panic!() };
     let who = introduction(Caller::Client, credentials(reader_file));
     let conn = Conn::dial_as(leader, &who, Expected::Master, LIMIT).await.unwrap();
-    let ask = async |request: StoreRequest| -> StoreReply {
-        joined.ask(&request, Wait::Short, Instant::now() + LIMIT).await.unwrap()
-    };
-    let StoreReply::Registered { store, session, .. } = ask(register(7)).await else { panic!() };
-    let beat = async |access| {
-        let beat = StoreHeartbeat {
-            store,
-            session,
-            capacity: 1 << 40,
-            used: 0,
-            confirmed: vec![],
-            table: 0,
-            snapshot: 0,
-        };
-        let heard = TruncationCursor::default();
-        match ask(StoreRequest::HeartbeatAccess { beat, heard, access, knows: 1 }).await {
-            StoreReply::RenewedAccess { access, .. } => access,
-            other => panic!("{other:?}"),
-        }
-    };
+    let lease = Lease::begin(joined, 7).await;
+    let beat = async |access| lease.renew(joined, access, 1).await;
     let first = beat(0).await.expect("it has no list yet");
     assert!(first.clients.contains(&(number, StoreRight::Read)), "{first:?}");
     assert_eq!(beat(first.version).await, None);
@@ -351,6 +339,18 @@ async fn rules(asks: &Asks) -> u16 {
     status.rules.0
 }
 
+/// The answer to a request to end a rotation, as soon as all masters follow and have replaced their keys.
+async fn finish_rotation(asks: &Asks, request: AccessRequest) -> MasterReply {
+    let began = Instant::now();
+    loop {
+        let reply = asks.access(request.clone()).await;
+        if code(&reply) != Some(Code::MastersUnchanged) || began.elapsed() > LIMIT {
+            return reply;
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
 /// The members without a certificate of the latest authority.
 async fn outdated(asks: &Asks) -> Vec<Principal> {
     match asks.access(AccessRequest::Members { after: None }).await {
@@ -363,6 +363,41 @@ async fn outdated(asks: &Asks) -> Vec<Principal> {
 
 async fn ask(masters: &Masters, request: &StoreRequest) -> StoreReply {
     masters.ask(request, Wait::Short, Instant::now() + LIMIT).await.unwrap()
+}
+
+/// The lease of a store that does not exist.
+struct Lease {
+    /// What the store registers with.
+    number: u128,
+    store: StoreId,
+    session: Mutex<SessionId>,
+}
+
+impl Lease {
+    async fn begin(masters: &Masters, number: u128) -> Lease {
+        let reply = ask(masters, &register(number)).await;
+        let StoreReply::Registered { store, session, .. } = reply else { panic!("{reply:?}") };
+        Lease { number, store, session: Mutex::new(session) }
+    }
+
+    /// Sends a heartbeat, and returns the list of callers unless `access` is its version. Like a real store, this
+    /// registers again if a stall has ended the lease.
+    async fn renew(&self, masters: &Masters, access: u64, knows: u16) -> Option<AccessList> {
+        loop {
+            let (store, session) = (self.store, *self.session.lock().unwrap());
+            let (capacity, used, confirmed) = (1 << 40, 0, vec![]);
+            let beat = StoreHeartbeat { store, session, capacity, used, confirmed, table: 0, snapshot: 1 };
+            let heard = TruncationCursor::default();
+            match ask(masters, &StoreRequest::HeartbeatAccess { beat, heard, access, knows }).await {
+                StoreReply::RenewedAccess { access, .. } => return access,
+                StoreReply::Lapsed => {
+                    let new = Lease::begin(masters, self.number).await;
+                    *self.session.lock().unwrap() = new.session.into_inner().unwrap();
+                }
+                other => panic!("{other:?}"),
+            }
+        }
+    }
 }
 
 /// A chunkserver with one store, which sends heartbeats until this is dropped. `knows` is what it says to enforce, and
@@ -383,24 +418,15 @@ impl Drop for FakeStore {
 impl FakeStore {
     async fn start(n: u128, file: &CredentialFile, addrs: &[String]) -> FakeStore {
         let masters = Masters::new_as(introduction(Caller::Server, credentials(file)), addrs.to_vec());
-        let StoreReply::Registered { store, session, .. } = ask(&masters, &register(n)).await else {
-            panic!()
-        };
+        let lease = Lease::begin(&masters, n).await;
+        let store = lease.store;
         let (knows, list) = (Arc::new(AtomicU16::new(1)), Arc::new(Mutex::new(AccessList::default())));
         let (said, heard_list) = (knows.clone(), list.clone());
         let beats = tokio::spawn(async move {
             loop {
-                let (capacity, used, confirmed) = (1 << 40, 0, vec![]);
-                let beat =
-                    StoreHeartbeat { store, session, capacity, used, confirmed, table: 0, snapshot: 1 };
-                let (access, heard) = (heard_list.lock().unwrap().version, TruncationCursor::default());
-                let knows = said.load(Ordering::Relaxed);
-                match ask(&masters, &StoreRequest::HeartbeatAccess { beat, heard, access, knows }).await {
-                    StoreReply::RenewedAccess { access: Some(list), .. } => {
-                        *heard_list.lock().unwrap() = list
-                    }
-                    StoreReply::RenewedAccess { .. } => {}
-                    other => panic!("{other:?}"),
+                let access = heard_list.lock().unwrap().version;
+                if let Some(list) = lease.renew(&masters, access, said.load(Ordering::Relaxed)).await {
+                    *heard_list.lock().unwrap() = list;
                 }
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
@@ -454,6 +480,7 @@ async fn a_limited_client_is_served_within_its_directory_and_gets_capabilities()
     let admit = || AccessRequest::Admit {
         applicant: Applicant { key, role: Role::Client { rights, ms: None }, name: "limited".into() },
     };
+    wait_until("the master knows limited clients", async || rules(&admin).await >= LIMITS_RULES).await;
     let refused = admin.access(admit()).await;
     let MasterReply::Refused { code: Code::UnknownVersion, about, .. } = refused else {
         panic!("{refused:?}")
@@ -637,7 +664,7 @@ async fn a_closed_cluster_serves_its_members_by_their_rights() {
     let names = authorities.iter().map(PublicKey::to_string).collect();
     let renewed = files[&ADMIN].renewed(names, Some(&der));
     assert_eq!((who, credentials(&renewed).get().unwrap().key()), (ADMIN, key));
-    let early = admin.access(AccessRequest::FinishRotation).await;
+    let early = finish_rotation(&admin, AccessRequest::FinishRotation).await;
     let MasterReply::Refused { code: Code::NotForProduction, about, .. } = early else { panic!("{early:?}") };
     assert!(about.contains("(root)") && about.contains("(writer)"), "{about}");
     let renewed_admin = Asks::new(credentials(&renewed), &addrs);
@@ -654,7 +681,7 @@ async fn a_closed_cluster_serves_its_members_by_their_rights() {
     };
     assert!(may_replicate().await, "a master may have joined that this one has not heard of");
     let anyway = AccessRequest::FinishRotationAnyway;
-    assert_eq!(renewed_admin.access(anyway).await, MasterReply::Done);
+    assert_eq!(finish_rotation(&renewed_admin, anyway).await, MasterReply::Done);
     wait_until("the masters trust only the new authority", async || (1..=3).all(|id| trusted(id) == 1)).await;
     // A master writes the file first.
     wait_until("it goes on with the earlier authority", async || !may_replicate().await).await;
