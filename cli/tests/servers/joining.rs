@@ -72,7 +72,10 @@ impl Hosts {
         let out = fs::File::create(&log).unwrap();
         // To a file: background servers would keep a pipe open.
         let done = self.command(host, typed).stdout(out.try_clone().unwrap()).stderr(out).status().unwrap();
-        (done.success(), String::from_utf8_lossy(&fs::read(log).unwrap()).into_owned())
+        // Any command that takes a second says what it waits for.
+        let said = String::from_utf8_lossy(&fs::read(log).unwrap()).into_owned();
+        let lines = said.split_inclusive('\n').filter(|line| !line.starts_with("cairn: waiting for "));
+        (done.success(), lines.collect())
     }
 
     fn ok(&self, host: usize, typed: &str) -> String {
@@ -176,6 +179,7 @@ fn three_commands_on_three_hosts_make_a_cluster() {
         });
         hosts.ok(2, "echo stored > f && cairn put f /f");
         assert_eq!(hosts.ok(3, "cairn cat /f"), "stored\n");
+        hosts.ok(1, "cairn admin repair --wait");
         let chunks = hosts.ok(1, "cairn --json admin chunks /f");
         assert!([1, 2, 3].iter().all(|n| chunks.contains(&format!("\"store\":{n}}}"))), "{chunks}");
 
