@@ -1,6 +1,8 @@
 //! Who may send what to which port of a cluster with certificates. The cluster consists of real processes, and
 //! one table has the expected results.
 
+use crate::disturbances::despite_stalls;
+use crate::mounted_cluster::until;
 use crate::test_cluster::cairn;
 use bincode::{Decode, Encode};
 use client::{Client, ClientFile};
@@ -20,7 +22,9 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-const LIMIT: Duration = Duration::from_secs(10);
+const LIMIT: Duration = Duration::from_secs(30);
+/// For `admin status`, a master that takes longer does not answer.
+const STATUS_LIMIT: Duration = Duration::from_millis(500);
 
 /// `shut`: the connection is refused. `no`: the request is. `yes`: it is carried out, or refused for a reason
 /// that has nothing to do with the caller.
@@ -277,9 +281,12 @@ fn certificates_are_replaced(cluster: &Path) {
     let before = client::read_client_file(&used).unwrap();
     let (done, said) = run(dir.path(), cluster, &["admin", "certs", "rotate"]);
     assert!(done, "{said}");
-    // This waits until the masters know the new authority.
-    let (done, said) = run(dir.path(), cluster, &["admin", "certs", "rotate", "--finish"]);
-    assert!(!done && said.contains("would lose access"), "{said}");
+    until("the master does not replace its key", || {
+        let (done, said) = run(dir.path(), cluster, &["admin", "certs", "rotate", "--finish"]);
+        let is_early = said.contains("has not replaced its private key yet");
+        assert!(!done && (is_early || said.contains("would lose access")), "{said}");
+        !is_early
+    });
 
     let renew_until = |why: &str, is_done: &dyn Fn(&ClientFile) -> bool| {
         let began = Instant::now();
@@ -306,8 +313,15 @@ fn certificates_are_replaced(cluster: &Path) {
     assert!(outdated("away"));
     let (done, said) = run(dir.path(), cluster, &["admin", "certs", "rotate", "--finish", "--force"]);
     assert!(done, "{said}");
-    let (_, said) = run(dir.path(), cluster, &["admin", "status"]);
-    assert!(!said.contains("does not answer"), "while the masters replace their certificates: {said}");
+    despite_stalls(|_| {
+        let began = Instant::now();
+        let (_, said) = run(dir.path(), cluster, &["admin", "status"]);
+        if !said.contains("does not answer") {
+            return Ok(());
+        }
+        assert!(began.elapsed() >= STATUS_LIMIT, "while the masters replace their certificates: {said}");
+        Err(said)
+    });
     renew_until("only the new authority is trusted", &|file| file.authority.len() == 1);
     let began = Instant::now();
     while run(dir.path(), &away, &["ls", "/"]).0 {

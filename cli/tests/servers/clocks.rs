@@ -1,10 +1,10 @@
 //! Hosts whose clocks are wrong by centuries. Certificates, tokens and the end of a client's time do not depend on
 //! these clocks.
 
+use crate::masters::leader_of;
 use crate::mounted_cluster::until;
 use crate::test_cluster::{TestCluster, cairn};
 use ops::cluster::Spec;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
@@ -34,8 +34,11 @@ pub fn with_clock(dir: &Path, clock: &str, lines: &str) -> std::path::PathBuf {
         Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).arg("-ldl").status();
     assert!(compiled.unwrap().success());
     let text = format!("#!/bin/sh\n{lines}\nexport LD_PRELOAD={library:?}\nexec {:?} \"$@\"\n", cairn());
-    std::fs::write(&script, text).unwrap();
-    std::fs::set_permissions(&script, PermissionsExt::from_mode(0o755)).unwrap();
+    // A file cannot be run while it is open for writing, and children of other tests get copies of what this
+    // process has open. So another process writes it.
+    let draft = script.with_extension("sh");
+    std::fs::write(&draft, text).unwrap();
+    assert!(Command::new("install").args([&draft, &script]).status().unwrap().success());
     script
 }
 
@@ -67,7 +70,7 @@ fn wrong_clocks_lock_out_no_member() {
             let out = command.output().unwrap();
             assert!(out.stdout == expected, "{year}: {}", String::from_utf8_lossy(&out.stderr));
         }
-        let leader = c.runtime.block_on(c.client.status()).unwrap().leader.unwrap();
+        let leader = leader_of(&c.runtime, &c.client);
         c.cluster.kill(&format!("m{leader}")).unwrap();
         until("no other master leads", || {
             let status = c.runtime.block_on(c.client.status());

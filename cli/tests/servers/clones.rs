@@ -1,5 +1,6 @@
 //! Tests of copies by reference, through a mount and with `cairn cp`.
 
+use crate::disturbances::despite_stalls;
 use crate::mounted_cluster::{MountedCluster, cairn, can_mount};
 use client::Changes;
 use common::wire::client_master::Policy;
@@ -38,6 +39,12 @@ fn chunks(m: &MountedCluster, name: &str) -> (u64, bool) {
     (layout.chunks().len() as u64, grows)
 }
 
+/// Checks that a copy has this many chunks, and shares the last one.
+fn is_shared(m: &MountedCluster, name: &str, count: u64) -> Result<(), String> {
+    let found = chunks(m, name);
+    if found == (count, false) { Ok(()) } else { Err(format!("{name} shares no data: {found:?}")) }
+}
+
 /// Copies a range by `copy_file_range`, as the standard library does. Returns the number of bytes.
 fn copy_range(from: &mut File, from_at: usize, to: &mut File, to_at: usize, len: usize) -> u64 {
     from.seek(SeekFrom::Start(from_at as u64)).unwrap();
@@ -59,11 +66,14 @@ fn copies_share_data_until_one_of_them_changes() {
     let mut rng = StdRng::seed_from_u64(1);
     let bytes = random(3 * MIB + 400_000, &mut rng);
     fs::write(m.at("a"), &bytes).unwrap();
-    // Copy the whole file, including the last chunk, which can still grow.
-    let (mut from, mut to) = (File::open(m.at("a")).unwrap(), File::create(m.at("b")).unwrap());
-    assert_eq!(copy_range(&mut from, 0, &mut to, 0, 100 * MIB), bytes.len() as u64);
-    drop(to);
-    assert_eq!((chunks(&m, "a"), chunks(&m, "b")), ((4, true), (4, false)));
+    // Copy the whole file, including the last chunk, which can still grow. If a store is late, its data is copied.
+    despite_stalls(|_| {
+        let (mut from, mut to) = (File::open(m.at("a")).unwrap(), File::create(m.at("b")).unwrap());
+        assert_eq!(copy_range(&mut from, 0, &mut to, 0, 100 * MIB), bytes.len() as u64);
+        drop(to);
+        is_shared(&m, "b", 4)
+    });
+    assert_eq!(chunks(&m, "a"), (4, true));
     assert!(fs::read(m.at("b")).unwrap() == bytes);
     // A write to one file, or a truncation, does not change the other.
     let (mut a, mut b) = (bytes.clone(), bytes.clone());
@@ -175,15 +185,22 @@ fn a_tree_is_copied_within_the_cluster() {
         let text = String::from_utf8_lossy(if out.status.success() { &out.stdout } else { &out.stderr });
         (out.status.success(), text.into_owned())
     };
-    let (done, said) = run(&["cp", "-r", "--json", "/tree", "/copy"]);
-    assert!(done, "{said}");
-    let said: Value = serde_json::from_str(&said).unwrap();
-    assert_eq!(
-        (said["files"].as_u64(), said["bytes"].as_u64()),
-        (Some(4), Some(5_000_008 + large.len() as u64))
-    );
-    // The whole large file, and the holes of the sparse one.
-    assert!(said["by_reference"].as_u64() >= Some(large.len() as u64 + 4_000_000), "{said}");
+    // If a store is late, its data is copied.
+    despite_stalls(|_| {
+        let (done, said) = run(&["cp", "-r", "--json", "/tree", "/copy"]);
+        assert!(done, "{said}");
+        let said: Value = serde_json::from_str(&said).unwrap();
+        assert_eq!(
+            (said["files"].as_u64(), said["bytes"].as_u64()),
+            (Some(4), Some(5_000_008 + large.len() as u64))
+        );
+        // The whole large file, and the holes of the sparse one.
+        if said["by_reference"].as_u64() >= Some(large.len() as u64 + 4_000_000) {
+            return Ok(());
+        }
+        assert!(run(&["rm", "-r", "/copy"]).0);
+        Err(said.to_string())
+    });
     assert!(fs::read(m.at("copy/large")).unwrap() == large);
     assert_eq!(fs::read(m.at("copy/sub/small")).unwrap(), b"small");
     assert_eq!(fs::read_link(m.at("copy/sub/link")).unwrap(), Path::new("../large"));
@@ -205,9 +222,12 @@ fn a_tree_is_copied_within_the_cluster() {
     let file = OpenOptions::new().write(true).open(m.at("tree/large")).unwrap();
     file.write_all_at(&[7; 100_000], 1_000_000).unwrap();
     drop(file);
-    copy_all(&m.at("tree/.snapshot/s/large"), &m.at("back"));
-    assert!(fs::read(m.at("back")).unwrap() == large);
-    assert_eq!(chunks(&m, "back"), (3, false));
+    despite_stalls(|attempt| {
+        let back = format!("back{attempt}");
+        copy_all(&m.at("tree/.snapshot/s/large"), &m.at(&back));
+        assert!(fs::read(m.at(&back)).unwrap() == large);
+        is_shared(&m, &back, 3)
+    });
     for (args, why) in [
         (vec!["cp", "/tree", "/other"], "-r copies directories"),
         (vec!["cp", "/nothing", "/other"], "no such file"),

@@ -18,6 +18,9 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 const ADMINISTRATOR: Principal = Principal::Client(ClientNumber(1));
+/// Time limits for a request that is repeated, and for one that must succeed.
+const SOON: Duration = Duration::from_secs(2);
+const LIMIT: Duration = Duration::from_secs(30);
 
 fn founding(cluster: &Cluster) -> Founding {
     let file = cluster.client_file().unwrap();
@@ -26,7 +29,7 @@ fn founding(cluster: &Cluster) -> Founding {
 }
 
 /// The masters and clients with a certificate, once the cluster has an authority.
-async fn members(administrator: &ClientFile) -> Option<Vec<Principal>> {
+async fn members(administrator: &ClientFile, limit: Duration) -> Option<Vec<Principal>> {
     let credential = Credential::of(administrator).unwrap().unwrap();
     let who = Introduction {
         caller: Caller::Client,
@@ -36,7 +39,7 @@ async fn members(administrator: &ClientFile) -> Option<Vec<Principal>> {
     };
     let masters = Masters::new_as(who, administrator.masters.clone());
     let request = MasterRequest::Access(AccessRequest::Members { after: None });
-    match masters.ask(&request, Wait::Short, Instant::now() + Duration::from_secs(2)).await {
+    match masters.ask(&request, Wait::Short, Instant::now() + limit).await {
         Ok(MasterReply::Access(AccessReply::Members { items, .. })) => {
             let all = items.into_iter().map(|member| member.who);
             Some(all.filter(|who| !matches!(who, Principal::Server(_))).collect())
@@ -65,7 +68,7 @@ fn the_private_key_of_a_new_authority_is_never_readable_on_the_network() {
         let home = cluster.master_config("m2").unwrap().dir;
         founding.write(&home).unwrap();
         let entry = std::fs::read(home.join("founding")).unwrap();
-        until("the cluster has no authority", || runtime.block_on(members(&administrator)).is_some());
+        until("the cluster has no authority", || runtime.block_on(members(&administrator, SOON)).is_some());
         // Followers get entries a little later than the leader.
         let all = |name: &str| {
             ["m1", "m2", "m3"].iter().all(|master| {
@@ -82,7 +85,7 @@ fn the_private_key_of_a_new_authority_is_never_readable_on_the_network() {
         assert!(shows(&seen, b"readable-before"), "the record lacks a log entry from before");
         // The end of a packet may be within the key.
         assert!(!shows(&seen, &key[..16]) && !shows(&seen, &key[16..]), "the key was readable");
-        let found = runtime.block_on(members(&administrator)).unwrap();
+        let found = runtime.block_on(members(&administrator, LIMIT)).unwrap();
         assert_eq!(found, [Principal::Master(1), Principal::Master(2), Principal::Master(3), ADMINISTRATOR]);
         // A client that began before goes on without a certificate.
         runtime.block_on(client.mkdir(b"/after", false, 0o755)).unwrap();
@@ -112,7 +115,7 @@ fn a_cluster_gets_its_certificates_although_the_leader_is_killed_again_and_again
         c.ok(&["mkdir", "-p", "/still-served"]);
     }
     until("the file is not deleted", || !home.join("founding").exists());
-    let found = c.runtime.block_on(members(&administrator)).unwrap();
+    let found = c.runtime.block_on(members(&administrator, LIMIT)).unwrap();
     assert_eq!(found, [Principal::Master(1), Principal::Master(2), Principal::Master(3), ADMINISTRATOR]);
     for master in ["m1", "m2", "m3"] {
         let home = c.cluster.master_config(master).unwrap().dir;
@@ -141,6 +144,9 @@ fn a_chunkserver_that_was_down_while_the_cluster_was_closed_joins_with_a_token()
     };
     let (done, said) = security(&["permissive"]);
     assert!(done, "{said}");
+    until("the lease of the killed store does not end", || {
+        String::from_utf8(c.ok(&["--json", "admin", "servers"])).unwrap().contains("\"up\":false")
+    });
     let (done, said) = security(&["required"]);
     assert!(!done && said.contains("Server, does not run"), "{said}");
     let (done, said) = security(&["required", "--yes"]);

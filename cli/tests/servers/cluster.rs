@@ -1,6 +1,7 @@
 //! Tests with a cluster of real processes: file operations, invalid configurations, and how servers and
 //! clients work together.
 
+use crate::disturbances::despite_stalls;
 use crate::mounted_cluster::until;
 use crate::test_cluster::{TestCluster, cairn};
 use client::{Client, Config, OpenFile};
@@ -34,11 +35,13 @@ impl TestCluster {
         }
     }
 
-    /// The number of bytes that a server has copied for a new replica, according to its log.
-    fn copied(&self, name: &str, end: Instant) -> usize {
+    /// The number of bytes that a server has copied for a new replica, according to its log behind `earlier`.
+    fn copied(&self, name: &str, earlier: &str, end: Instant) -> usize {
         loop {
-            let log = std::fs::read_to_string(self.cluster.dir().join(name).join("log.txt")).unwrap();
-            if let Some(line) = log.lines().find(|l| l.contains("copied data for new replicas")) {
+            let log = log_of(self, name);
+            if let Some(line) =
+                log[earlier.len()..].lines().find(|l| l.contains("copied data for new replicas"))
+            {
                 let bytes = line.split("bytes=").nth(1).unwrap().split(' ').next().unwrap();
                 return bytes.parse().unwrap();
             }
@@ -46,6 +49,15 @@ impl TestCluster {
             std::thread::sleep(Duration::from_millis(20));
         }
     }
+}
+
+fn log_of(c: &TestCluster, name: &str) -> String {
+    std::fs::read_to_string(c.cluster.dir().join(name).join("log.txt")).unwrap()
+}
+
+/// Waits until all chunks have all their replicas. Writes go on without a store that stalls.
+fn wait_for_replicas(c: &TestCluster) {
+    c.ok(&["admin", "repair", "--wait"]);
 }
 
 fn random(len: usize, seed: u64) -> Vec<u8> {
@@ -116,6 +128,10 @@ fn trees_of_strange_names_come_back_as_they_went() {
     c.ok(&["get".as_ref(), "-r".as_ref(), "/t".as_ref(), to.as_os_str()]);
     assert_eq!(tree(&from), tree(&to));
     // All chunks have three replicas on three racks.
+    until("replicas are missing, or share a rack", || {
+        let health = c.runtime.block_on(c.client.health()).unwrap();
+        health.lacking() + health.crowded == 0
+    });
     let shown = c.ok(&["--json", "admin", "chunks", "/t/größe-☃"]);
     for line in String::from_utf8(shown).unwrap().lines() {
         let chunk: serde_json::Value = serde_json::from_str(line).unwrap();
@@ -131,6 +147,7 @@ fn trees_of_strange_names_come_back_as_they_went() {
 fn a_chunk_is_explained_and_maintenance_says_whether_it_is_safe() {
     let mut c = TestCluster::start(1, 3);
     c.ok(&["append", "/log", "one"]);
+    wait_for_replicas(&c);
     let line = String::from_utf8(c.ok(&["--json", "admin", "chunks", "/log"])).unwrap();
     let chunk: serde_json::Value = serde_json::from_str(&line).unwrap();
     let handle = chunk["handle"].as_str().unwrap().to_owned();
@@ -155,6 +172,7 @@ fn a_chunk_is_explained_and_maintenance_says_whether_it_is_safe() {
         assert_eq!(out.status.success(), args.is_empty() || told["safe"] == true, "{told}");
         told
     };
+    wait_for_replicas(&c);
     let first = safe(&c, &["cs1", "--minutes", "5"]);
     assert_eq!((&first["safe"], &first["chunks"]), (&true.into(), &2.into()));
     assert!((200_000..=300_000).contains(&first["left_ms"].as_u64().unwrap()), "{first}");
@@ -210,6 +228,7 @@ fn chunks_survive_stores_that_are_declared_lost() {
     c.ok(&["admin", "policy", "/single", "--replication", "1"]);
     c.ok(&["append", "/single/f", "alone"]);
     c.ok(&["append", "/log", "one"]);
+    wait_for_replicas(&c);
     let members = |c: &TestCluster, path: &str| -> Vec<u64> {
         let chunk: serde_json::Value =
             serde_json::from_slice(&c.ok(&["--json", "admin", "chunks", path])).unwrap();
@@ -486,11 +505,7 @@ fn clients_of_another_cluster_or_version_get_a_reason() {
         let newer = Hello { caller: Caller::Client, version_min: 7, version_max: 9 };
         assert_eq!(ask(&addr, cluster, &newer), Code::UnknownVersion);
     }
-    let wrong = Config {
-        cluster: Some(ClusterId(99)),
-        deadline: Duration::from_secs(2),
-        ..Config::new(file.masters)
-    };
+    let wrong = Config { cluster: Some(ClusterId(99)), ..Config::new(file.masters) };
     let error = c.runtime.block_on(Client::connect(wrong)).err().unwrap();
     assert_eq!(error.code(), Some(Code::WrongCluster), "{error}");
 }
@@ -506,6 +521,7 @@ fn a_replica_that_was_away_gets_only_what_it_missed() {
         let layout = c.runtime.block_on(c.client.layout(attr.file)).unwrap();
         layout.chunks()[0].config.clone()
     };
+    wait_for_replicas(&c);
     let before = members(&c);
     assert_eq!(before.members.len(), 3);
     let end = Instant::now() + Duration::from_secs(60);
@@ -519,6 +535,7 @@ fn a_replica_that_was_away_gets_only_what_it_missed() {
         }
     }
     c.stop("cs2");
+    let earlier = log_of(&c, "cs2");
     let new = random(100_000, 32);
     c.runtime.block_on(c.client.write_at(b"/f", 1_000_000, &new)).unwrap();
     assert_eq!(members(&c).members.len(), 2, "the write went on without the third");
@@ -530,7 +547,7 @@ fn a_replica_that_was_away_gets_only_what_it_missed() {
     let config = members(&c);
     assert!(config.epoch > before.epoch);
     // Only the missed data was copied, according to the store's log.
-    let copied = c.copied("cs2", end);
+    let copied = c.copied("cs2", &earlier, end);
     assert!((new.len()..300_000).contains(&copied), "{copied} bytes were copied");
     // The returned replica serves the whole file alone.
     c.cluster.kill("cs1").unwrap();
@@ -545,6 +562,11 @@ fn a_replica_that_was_away_gets_only_what_it_missed() {
 /// would read it from its disk.
 #[test]
 fn bytes_go_down_the_chain_to_a_store_that_has_just_registered() {
+    // A store that stalls also gets its data from the disk of another one.
+    despite_stalls(|_| write_to_a_new_store());
+}
+
+fn write_to_a_new_store() -> Result<(), String> {
     const FILES: usize = 8;
     const FILE_BYTES: usize = 8 << 20;
     let mut c = TestCluster::start(1, 2);
@@ -572,7 +594,10 @@ fn bytes_go_down_the_chain_to_a_store_that_has_just_registered() {
         });
     }
     let read = read(&c) - before;
-    assert!(read < FILE_BYTES as u64, "replicas have read {read} bytes from the disk of a primary");
+    match read < FILE_BYTES as u64 {
+        true => Ok(()),
+        false => Err(format!("replicas have read {read} bytes from the disk of a primary")),
+    }
 }
 
 /// Changes a byte in each block of data of a stopped store.
@@ -599,9 +624,11 @@ fn the_scrub_finds_a_corrupt_replica_and_replaces_it() {
         file.write(&data).await.unwrap();
         file.finish(0o644, 0, false).await.unwrap();
     });
+    wait_for_replicas(&c);
     // Not killed: the store would then take corruption in its last log batch for writes that were never
     // acknowledged.
     c.stop("cs1");
+    let earlier = log_of(&c, "cs1");
     damage_data(&c.cluster.dir().join("cs1/data"));
     c.cluster.start("cs1").unwrap();
     let config = |c: &TestCluster| {
@@ -610,13 +637,20 @@ fn the_scrub_finds_a_corrupt_replica_and_replaces_it() {
     };
     // The replica is removed, and then copied again.
     let end = Instant::now() + Duration::from_secs(90);
-    assert_eq!(c.copied("cs1", end), data.len());
+    assert_eq!(c.copied("cs1", &earlier, end), data.len());
     while config(&c).members.len() < 3 {
         assert!(Instant::now() < end, "{:?} {:?}", config(&c), c.runtime.block_on(c.client.repairs()));
         std::thread::sleep(Duration::from_millis(50));
     }
-    let problems = c.runtime.block_on(c.client.health_report()).unwrap().problems;
-    let [problem] = &problems[..] else { panic!("{problems:?}") };
+    // After a stall, a store may be down for a moment.
+    let problem = loop {
+        let mut problems = c.runtime.block_on(c.client.health_report()).unwrap().problems;
+        if problems.len() == 1 {
+            break problems.remove(0);
+        }
+        assert!(Instant::now() < end, "{problems:?}");
+        std::thread::sleep(Duration::from_millis(50));
+    };
     assert_eq!((problem.code.as_str(), problem.severity), ("CORRUPTION", client::Severity::Warning));
     assert!(problem.items[0].contains(" of cs1 (") && problem.remedy.starts_with("Nothing"), "{problem:?}");
     for name in ["cs2", "cs3"] {
@@ -704,6 +738,7 @@ fn an_audit_finds_a_copy_that_differs_though_its_checksums_are_right() {
         let lines = String::from_utf8(out.stdout).unwrap();
         (out.status.success(), lines.lines().map(|l| serde_json::from_str(l).unwrap()).collect())
     };
+    wait_for_replicas(&c);
     let (good, said) = audit(&c, &[]);
     assert!(good && said.len() == 1, "{said:?}");
     assert_eq!(
@@ -795,7 +830,7 @@ fn cancelled_writes_do_not_block_later_ones() {
             let _ = tokio::time::timeout(Duration::from_millis(n % 8), gone).await;
         }
         let after = c.client.create_with(b"/after", b"after");
-        tokio::time::timeout(Duration::from_secs(20), after).await.expect("the client is stuck").unwrap();
+        tokio::time::timeout(Duration::from_secs(60), after).await.expect("the client is stuck").unwrap();
     });
     assert_eq!(c.ok(&["cat", "/after"]), b"after");
 }
@@ -872,12 +907,18 @@ fn two_servers_cannot_share_a_directory() {
 /// its old lease has ended. A copy of a store that is running waits in vain.
 #[test]
 fn a_store_that_returns_early_waits_until_its_old_session_has_ended() {
-    let mut c = TestCluster::start(1, 3);
+    // A stall ends the lease, and then nobody has to wait.
+    despite_stalls(|_| {
+        let mut c = TestCluster::start(1, 3);
+        a_moved_store_waits(&mut c)?;
+        a_copy_of_a_store_gives_up(&c)
+    });
+}
+
+fn a_moved_store_waits(c: &mut TestCluster) -> Result<(), String> {
     let home = c.cluster.dir().join("cs1");
-    let log = |home: &std::path::Path| std::fs::read_to_string(home.join("log.txt")).unwrap();
-    let sessions = || log(&home).matches("in session").count();
-    assert_eq!(sessions(), 1);
     c.cluster.kill("cs1").unwrap();
+    let earlier = log_of(c, "cs1").len();
     // Gives the directory another inode. This takes less time than a lease lasts.
     std::fs::create_dir(home.join("moved")).unwrap();
     for entry in std::fs::read_dir(home.join("data")).unwrap().map(Result::unwrap) {
@@ -887,18 +928,20 @@ fn a_store_that_returns_early_waits_until_its_old_session_has_ended() {
     std::fs::rename(home.join("moved"), home.join("data")).unwrap();
     c.cluster.start("cs1").unwrap();
     let deadline = Instant::now() + Duration::from_secs(60);
-    while sessions() < 2 {
+    loop {
+        let log = log_of(c, "cs1").split_off(earlier);
+        if log.contains("in session") {
+            let has_waited = log.contains("the masters refuse this store for now: waiting");
+            return if has_waited { Ok(()) } else { Err(format!("it was not refused: {log}")) };
+        }
         assert_eq!(c.cluster.exited(), None);
-        assert!(Instant::now() < deadline, "{}", log(&home));
+        assert!(Instant::now() < deadline, "{log}");
         std::thread::sleep(Duration::from_millis(20));
     }
-    assert!(
-        log(&home).contains("the masters refuse this store for now: waiting"),
-        "it was not refused: {}",
-        log(&home)
-    );
+}
 
-    let other = c.scratch().join("copy");
+fn a_copy_of_a_store_gives_up(c: &TestCluster) -> Result<(), String> {
+    let (home, other) = (c.cluster.dir().join("cs1"), c.scratch().join("copy"));
     std::fs::create_dir(&other).unwrap();
     // The running server may rename a file between the steps of a copy. Then it is made again.
     until("the directory cannot be copied", || {
@@ -908,14 +951,20 @@ fn a_store_that_returns_early_waits_until_its_old_session_has_ended() {
     let config = std::fs::read_to_string(home.join("config.toml")).unwrap();
     let config = config.replace(home.to_str().unwrap(), other.to_str().unwrap());
     std::fs::write(other.join("config.toml"), config).unwrap();
-    let out = Command::new(cairn())
-        .arg("chunkserver")
-        .arg("--config")
-        .arg(other.join("config.toml"))
-        .output()
-        .unwrap();
-    let said = String::from_utf8_lossy(&out.stderr);
-    assert!(!out.status.success() && said.contains("is this directory a copy?"), "{said}");
+    let mut copy = Command::new(cairn());
+    copy.arg("chunkserver").arg("--config").arg(other.join("config.toml"));
+    copy.args(["--die-with-parent", &std::process::id().to_string()]);
+    let mut copy = copy.stderr(std::fs::File::create(other.join("log.txt")).unwrap()).spawn().unwrap();
+    let said = || std::fs::read_to_string(other.join("log.txt")).unwrap();
+    // A copy that gets a lease goes on for ever.
+    crate::files::until("the copy neither ends nor serves", || {
+        copy.try_wait().unwrap().is_some() || said().contains("in session")
+    });
+    copy.kill().unwrap();
+    let (ended, said) = (copy.wait().unwrap(), said());
+    let is_refused =
+        !ended.success() && said.contains("is this directory a copy?") && !said.contains("in session");
+    if is_refused { Ok(()) } else { Err(said) }
 }
 
 #[test]
@@ -931,6 +980,7 @@ fn files_survive_corruption_on_one_store_and_a_damaged_log_on_another() {
             c.client.create_with(format!("/small-{i}").as_bytes(), &random(1000, i)).await.unwrap();
         }
     });
+    wait_for_replicas(&c);
     for name in ["cs1", "cs2"] {
         c.cluster.kill(name).unwrap();
     }

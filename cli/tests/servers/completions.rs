@@ -1,5 +1,6 @@
 //! Completion of command lines by a shell.
 
+use crate::mounted_cluster::until;
 use crate::test_cluster::{TestCluster, cairn};
 use std::path::Path;
 use std::process::Command;
@@ -30,9 +31,18 @@ fn paths_in_the_cluster_are_completed() {
     let dir = c.cluster.dir().to_owned();
     let offered = |words: &[&str]| offered(&dir, words);
     let alone = |words: &[&str]| (words.iter().map(|word| word.to_string()).collect(), String::new());
-    assert_eq!(offered(&["ls", "/ph"]), alone(&["/phone", "/photos/"]));
-    assert_eq!(offered(&["rm", "-r", "/photos/"]), alone(&["/photos/my cat/"]));
-    assert_eq!(offered(&["put", "/dev/null", "/pho"]), alone(&["/phone", "/photos/"]));
+    // Nothing is offered if the answer takes more than a moment.
+    let answered = |words: &[&str]| {
+        let mut found = alone(&[""]);
+        until("no path is offered", || {
+            found = offered(words);
+            found != alone(&[""])
+        });
+        found
+    };
+    assert_eq!(answered(&["ls", "/ph"]), alone(&["/phone", "/photos/"]));
+    assert_eq!(answered(&["rm", "-r", "/photos/"]), alone(&["/photos/my cat/"]));
+    assert_eq!(answered(&["put", "/dev/null", "/pho"]), alone(&["/phone", "/photos/"]));
     assert_eq!(offered(&["mkd"]), alone(&["mkdir"]));
     c.cluster.stop_all().unwrap();
     assert_eq!(offered(&["ls", "/ph"]), alone(&[""]));

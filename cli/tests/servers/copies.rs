@@ -1,5 +1,6 @@
 //! Tests of masters that are started from an older copy of their directory.
 
+use crate::masters::leader_of;
 use crate::mounted_cluster::until;
 use crate::recovered::{configure_new_master, recover};
 use crate::test_cluster::TestCluster;
@@ -64,7 +65,9 @@ fn stores_do_not_follow_a_master_that_lost_acknowledged_changes() {
     until("the store does not notice that changes are lost", || {
         log(&c, "cs1").contains("their log lacks entry")
     });
-    assert!(log(&c, "m1").contains("this master lacks changes that were acknowledged"));
+    until("the master does not log it", || {
+        log(&c, "m1").contains("this master lacks changes that were acknowledged")
+    });
     until("the master still counts the store as live", || {
         c.runtime.block_on(c.client.status()).is_ok_and(|status| status.stores == (1, 0))
     });
@@ -86,7 +89,7 @@ fn stores_do_not_follow_a_master_that_lost_acknowledged_changes() {
 #[test]
 fn a_follower_that_lost_acknowledged_entries_gets_them_again() {
     let mut c = TestCluster::start(3, 1);
-    let leader = c.runtime.block_on(c.client.status()).unwrap().leader.unwrap();
+    let leader = leader_of(&c.runtime, &c.client);
     let name = if leader == 3 { "m2" } else { "m3" };
     let (data, old) = (c.cluster.dir().join(name).join("data"), c.cluster.dir().join(name).join("old"));
     let has_all = |c: &TestCluster| {
@@ -105,8 +108,10 @@ fn a_follower_that_lost_acknowledged_entries_gets_them_again() {
     exchange(&data, &old);
     c.cluster.start(name).unwrap();
     until("the master does not get the lost entries", || has_all(&c));
-    let status = c.runtime.block_on(c.client.status()).unwrap();
-    assert_eq!(status.leader, Some(leader), "the leader has stopped");
+    // After a stall another master may lead, but the first leader still takes part.
+    c.ok(&["mkdir", "/after"]);
+    until("a master has stopped", || has_all(&c));
+    assert_eq!(c.cluster.exited(), None);
 }
 
 /// One master was away for a while, and another one was restored from an old image of its disk. Together they

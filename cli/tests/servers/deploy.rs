@@ -170,8 +170,10 @@ fn the_commands_of_the_deployment_page_make_a_cluster() {
     ok(1, &page.section("Clients"));
     let client = page.section("On the client");
     ok(2, &client);
+    let read = machines.type_on(2, &client.replace("cairn put /etc/hostname", "cairn cat"));
+    assert!(read.status.success(), "{read:?}");
     assert_eq!(
-        ok(2, &client.replace("cairn put /etc/hostname", "cairn cat")).lines().last(),
+        String::from_utf8(read.stdout).unwrap().lines().last(),
         std::fs::read_to_string("/etc/hostname").unwrap().lines().last()
     );
     // Only the server's own user may read its files.

@@ -413,11 +413,10 @@ fn drills_and_simulations_end_with_the_process_that_started_them() {
 
 #[test]
 fn a_command_tells_what_it_waits_for() {
-    // The port is free again, so no process listens there.
-    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-    let addr = format!("127.0.0.1:{port}");
+    // No process listens there.
+    let addr = "127.0.0.1:1";
     let mut ls = Command::new(cairn());
-    ls.args(["--cluster", &addr, "ls", "/"]).stderr(Stdio::piped());
+    ls.args(["--cluster", addr, "ls", "/"]).stderr(Stdio::piped());
     let mut ls = Started(ls.spawn().unwrap());
     let mut said = String::new();
     std::io::BufRead::read_line(&mut std::io::BufReader::new(ls.0.stderr.take().unwrap()), &mut said)

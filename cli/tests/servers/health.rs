@@ -1,5 +1,7 @@
 //! What administrators are told right after failures.
 
+use crate::disturbances::despite_stalls;
+use crate::masters::leader_of;
 use crate::mounted_cluster::until;
 use crate::stores::can_make_disks;
 use crate::test_cluster::TestCluster;
@@ -29,6 +31,15 @@ fn told(c: &TestCluster, args: &[&str]) -> (bool, String) {
     (out.status.success(), String::from_utf8([out.stdout, out.stderr].concat()).unwrap())
 }
 
+/// Checks the outcome and the output of a command that waits only a moment for each master.
+#[track_caller]
+fn tells(c: &TestCluster, args: &[&str], is_expected: impl Fn(bool, &str) -> bool) {
+    despite_stalls(|_| {
+        let (is_well, said) = told(c, args);
+        if is_expected(is_well, &said) { Ok(()) } else { Err(said) }
+    });
+}
+
 #[test]
 fn status_and_repair_count_live_replicas_and_tell_when_there_is_no_majority() {
     let mut c = TestCluster::start(3, 3);
@@ -47,16 +58,19 @@ fn status_and_repair_count_live_replicas_and_tell_when_there_is_no_majority() {
             }
         }
     };
-    let (_, said) = told(&c, &["admin", "status"]);
-    assert!(said.contains("every chunk has all its live replicas"), "{said}");
+    c.ok(&["admin", "repair", "--wait"]);
+    tells(&c, &["admin", "status"], |_, said| said.contains("every chunk has all its live replicas"));
     terminate(&mut c, &["cs1"]);
     is_told(&c, "2 chunks have 2 live replicas of 3");
     terminate(&mut c, &["cs2"]);
     is_told(&c, "2 chunks have 1 live replica of 3");
     terminate(&mut c, &["cs3"]);
     is_told(&c, "2 chunks have no live replica");
-    let out = c.cairn(&["--json", "admin", "status"]);
-    let status: serde_json::Value = serde_json::from_slice(&out.stdout).unwrap();
+    let mut status = Value::Null;
+    until("no leader answers", || {
+        status = serde_json::from_slice(&c.cairn(&["--json", "admin", "status"]).stdout).unwrap();
+        status["majority"] == true
+    });
     assert_eq!((&status["degraded"], &status["healthy"]), (&2.into(), &false.into()), "{status}");
     assert_eq!(status["replicas"], serde_json::json!([{"want": 3, "live": 0, "chunks": 2}]));
     for name in ["cs1", "cs2", "cs3"] {
@@ -70,11 +84,17 @@ fn status_and_repair_count_live_replicas_and_tell_when_there_is_no_majority() {
 
     c.cluster.kill("m1").unwrap();
     c.cluster.kill("m3").unwrap();
-    let began = Instant::now();
-    let (is_well, said) = told(&c, &["admin", "status"]);
-    assert!(began.elapsed() < Duration::from_secs(20), "{:?}", began.elapsed());
-    assert!(!is_well && said.contains("no majority: 1 of 3 masters answer"), "{said}");
-    assert_eq!(said.lines().filter(|line| line.ends_with("does not answer")).count(), 2, "{said}");
+    despite_stalls(|_| {
+        let began = Instant::now();
+        let (is_well, said) = told(&c, &["admin", "status"]);
+        assert!(began.elapsed() < Duration::from_secs(20), "{:?}", began.elapsed());
+        if said.contains("no master answers") {
+            return Err(said);
+        }
+        assert!(!is_well && said.contains("no majority: 1 of 3 masters answer"), "{said}");
+        assert_eq!(said.lines().filter(|line| line.ends_with("does not answer")).count(), 2, "{said}");
+        Ok(())
+    });
 }
 
 /// The problems that `admin health` reports now, by their codes.
@@ -171,9 +191,11 @@ fn health_reports_what_is_wrong_and_what_to_do() {
         only_store(&c, path) == first
     });
     let single = single.unwrap();
+    c.ok(&["admin", "repair", "--wait"]);
     problems(&c, BTreeMap::is_empty);
-    let said = String::from_utf8(c.ok(&["admin", "health"])).unwrap();
-    assert!(said.starts_with("no problems: every chunk has") && said.lines().count() == 1, "{said}");
+    tells(&c, &["admin", "health"], |is_well, said| {
+        is_well && said.starts_with("no problems: every chunk has") && said.lines().count() == 1
+    });
 
     if let Some((disk, store)) = on_disk {
         restart_without(&mut c, disk, store);
@@ -181,7 +203,7 @@ fn health_reports_what_is_wrong_and_what_to_do() {
     // The last store of `cs3` is left, so this file has a replica there.
     c.ok(&["append", "/b", "two"]);
     terminate(&mut c, &["cs1", "cs2"]);
-    let leader = c.runtime.block_on(c.client.status()).unwrap().leader.unwrap();
+    let leader = leader_of(&c.runtime, &c.client);
     let master = format!("m{}", leader % 3 + 1);
     c.cluster.kill(&master).unwrap();
     let mut expected = vec![
@@ -245,15 +267,14 @@ fn health_reports_what_is_wrong_and_what_to_do() {
     c.cluster.kill("m1").unwrap();
     c.cluster.kill("m3").unwrap();
     problems(&c, |found| found.contains_key("NO_MAJORITY"));
-    let (is_well, said) = told(&c, &["admin", "health"]);
-    assert!(!is_well && said.starts_with("critical NO_MAJORITY for "), "{said}");
-    assert!(said.contains("m1 at ") && said.contains("m3 at ") && !said.contains("m2 at "), "{said}");
+    tells(&c, &["admin", "health"], |is_well, said| {
+        let names_the_silent = said.contains("m1 at ") && said.contains("m3 at ") && !said.contains("m2 at ");
+        !is_well && said.starts_with("critical NO_MAJORITY for ") && names_the_silent
+    });
     // The slow requests of the master that answers are shown. The masters that do not answer are named.
-    let (is_complete, said) = told(&c, &["admin", "slow"]);
-    assert!(
-        !is_complete && said.contains("no answer from master 1 at ") && !said.contains("master 2 at"),
-        "{said}"
-    );
+    tells(&c, &["admin", "slow"], |is_complete, said| {
+        !is_complete && said.contains("no answer from master 1 at ") && !said.contains("master 2 at")
+    });
     let (is_done, said) = told(&c, &["admin", "top", "--once"]);
     assert!(!is_done && said.contains("`cairn admin health` says what to do"), "{said}");
     c.cluster.start("m1").unwrap();

@@ -13,7 +13,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-const LIMIT: Duration = Duration::from_secs(10);
+const LIMIT: Duration = Duration::from_secs(30);
 
 fn introduction(file: &ClientFile) -> Introduction {
     let credential = Credential::of(file).unwrap().unwrap();
@@ -116,6 +116,8 @@ fn a_limited_client_works_within_its_directory_and_reaches_nothing_else() {
     let said = String::from_utf8(slow.stderr).unwrap();
     assert!(said.contains("the credential file does not allow this"), "{said}");
 
+    // A store that has stalled may have left the chunk.
+    until("the chunks lack replicas", || m.runtime.block_on(m.client.health()).unwrap().lacking() == 0);
     only_capabilities_open_chunks(&m, &build, &reader);
     new_secrets_interrupt_no_reader(&m, &build, &long);
     fs::write(at("dir/last"), "after the new secrets").unwrap();

@@ -250,18 +250,22 @@ fn each_of_many_files_has_its_own_length() {
     let mut lengths: Vec<usize> = (0..300).map(|n| 1 + n * 7 % 100).collect();
     lengths.iter().enumerate().for_each(|(n, len)| fs::write(path(&m.point, n), vec![7; *len]).unwrap());
     let other = m.again("other", &[]);
+    let seen = |n: usize| fs::metadata(path(&other.point, n)).unwrap().len() as usize;
+    assert_eq!((0..lengths.len()).map(seen).collect::<Vec<_>>(), lengths);
     for round in 0..3 {
-        for (n, len) in lengths.iter().enumerate() {
-            let seen = fs::metadata(path(&other.point, n)).unwrap().len();
-            assert_eq!(seen, *len as u64, "file {n} in round {round}");
-        }
+        let before = lengths.clone();
         for (n, len) in lengths.iter_mut().enumerate().skip(round).step_by(3) {
             OpenOptions::new().append(true).open(path(&m.point, n)).unwrap().write_all(&[8; 50]).unwrap();
             *len += 50;
         }
-        let last = 297 + round;
-        until("the other mount asks anew", || {
-            fs::metadata(path(&other.point, last)).unwrap().len() == lengths[last] as u64
+        // The kernel keeps the old length of each file for a time of its own.
+        let is_new = |n: &usize| {
+            let seen = seen(*n);
+            assert!(seen == before[*n] || seen == lengths[*n], "file {n} in round {round}: {seen}");
+            seen == lengths[*n]
+        };
+        until("the other mount does not ask anew", || {
+            (0..lengths.len()).filter(is_new).count() == lengths.len()
         });
     }
 }

@@ -1,6 +1,8 @@
 //! Tests of locks between machines, with two mounts of one cluster. They need root and `/dev/fuse`; without
 //! these, they say so and pass.
 
+use crate::disturbances::has_run_in_own_process;
+use crate::masters::leader_of;
 use crate::mounted_cluster::{MountedCluster, can_mount, until};
 use ops::cluster::signal;
 use rustix::fs::{FlockOperation, fcntl_lock};
@@ -183,7 +185,7 @@ impl Drop for Stopped {
 
 #[test]
 fn locks_outlive_a_leader_and_end_with_their_machine() {
-    if !can_mount() {
+    if !can_mount() || has_run_in_own_process() {
         return;
     }
     let mut m = MountedCluster::start(3, 3, &[]);
@@ -196,7 +198,7 @@ fn locks_outlive_a_leader_and_end_with_their_machine() {
     s.lock().unwrap();
     assert!(is_locked(here_d.try_lock()) && is_locked(here_s.try_lock()));
 
-    let leader = m.runtime.block_on(m.client.status()).unwrap().leader.unwrap();
+    let leader = leader_of(&m.runtime, &m.client);
     m.cluster.kill(&format!("m{leader}")).unwrap();
     assert!(is_locked(here_d.try_lock()) && is_locked(here_s.try_lock()), "the next leader knows the locks");
     s.write_all_at(b"mine", 0).unwrap();
@@ -220,10 +222,10 @@ fn locks_outlive_a_leader_and_end_with_their_machine() {
     let lease = Duration::from_millis(common::limits::LOCK_LEASE_MS);
     // The lease begins when the masters last heard from the mount, which may be some time before its end.
     assert!(lease / 2 < after && after < LIMIT, "{after:?}");
-    // Another test may have started a child in the meantime, or five seconds may have passed.
+    // After a stall, the mount may have sent the data by itself before it was stopped.
     let found = fs::read(m.at("s")).unwrap();
     assert!([&b"mine"[..], b"older"].contains(&&found[..]), "{found:?}");
-    here_s.write_all_at(b"ours", 0).unwrap();
+    here_s.write_all_at(b"newer", 0).unwrap();
     here_s.sync_all().unwrap();
 
     // The mount that returns has lost its lock, and its program gets an error. After the program has opened
@@ -235,7 +237,7 @@ fn locks_outlive_a_leader_and_end_with_their_machine() {
     drop(s);
     assert_eq!(
         fs::read(sleeps.point.join("s")).unwrap(),
-        b"ours",
+        b"newer",
         "data written under the lost lock has arrived late"
     );
     let again = open(&sleeps.point.join("s"));

@@ -17,6 +17,7 @@ mod copies;
 mod dashboard;
 mod deploy;
 mod diag;
+mod disturbances;
 mod files;
 mod full_disks;
 mod health;

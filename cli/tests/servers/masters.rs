@@ -1,15 +1,55 @@
 //! Tests of masters: delayed votes, added and removed members, and a master that was away.
 
+use crate::disturbances::despite_stalls;
+use crate::mounted_cluster::until;
 use crate::test_cluster::{TestCluster, cairn};
+use client::Client;
 use common::wire::Caller;
 use common::wire::access::{Rights, Role};
 use common::wire::client_master::{MasterReply, MasterRequest, Mutation};
 use common::{ClientId, ClusterId, Code, FileId, RequestId};
 use common_net::Conn;
-use ops::cluster::{ClientFile, Cluster, Security, Spec};
+use ops::cluster::{ClientFile, Cluster, Ports, Security, Spec};
 use std::process::Command;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
+use tokio::runtime::Runtime;
+
+/// Time limit for one transfer of leadership.
+const TRANSFER_LIMIT: Duration = Duration::from_secs(10);
+
+/// The master that leads. After a stall, this waits for the election.
+pub fn leader_of(runtime: &Runtime, client: &Client) -> u64 {
+    let mut leader = None;
+    until("no master leads", || {
+        leader = runtime.block_on(client.status()).unwrap().leader;
+        leader.is_some()
+    });
+    leader.unwrap()
+}
+
+/// An address for a server that starts later. The system gives it to no other program meanwhile.
+pub fn free_addr() -> String {
+    Ports::any_free([127, 0, 0, 1].into()).unwrap().to_string()
+}
+
+/// Makes a master the leader. If it stalls, it is refused, or another one wins the election.
+fn transfer(c: &TestCluster, id: u64) {
+    let leads = || {
+        let status = c.cairn(&["--json", "admin", "status"]).stdout;
+        serde_json::from_slice::<serde_json::Value>(&status).unwrap()["leader"] == id
+    };
+    despite_stalls(|_| {
+        let out = c.cairn(&["admin", "master", "transfer", &id.to_string()]);
+        let end = Instant::now() + TRANSFER_LIMIT;
+        while !leads() {
+            if !out.status.success() || Instant::now() > end {
+                return Err(format!("master {id} does not lead: {out:?}"));
+            }
+        }
+        Ok(())
+    });
+}
 
 #[test]
 fn a_master_that_restarts_answers_no_vote_for_a_while() {
@@ -84,13 +124,18 @@ fn a_new_state_machine_version_is_used_when_all_masters_support_it() {
     while !(1..=3).any(waits) && status()["leader"] != 3 {
         assert!(Instant::now() < deadline, "{}", status());
     }
-    assert_eq!(status()["rules"], 0);
+    let mut rules = None;
+    until("no master answers", || {
+        rules = status()["rules"].as_u64();
+        rules.is_some()
+    });
+    assert_eq!(rules, Some(0));
     cluster.kill("m3").unwrap();
     std::fs::write(&config, all).unwrap();
     cluster.start("m3").unwrap();
     loop {
         let status = status();
-        if status["rules"] != 0 && status["rules"] == status["masters"][0]["rules"] {
+        if status["rules"].as_u64() > Some(0) && status["rules"] == status["masters"][0]["rules"] {
             break;
         }
         assert!(Instant::now() < deadline, "{status}");
@@ -109,10 +154,10 @@ fn masters_are_added_and_removed_while_running_and_catch_up_by_snapshot() {
     let mut c = TestCluster::start_open(1, 3);
     let home = c.cluster.dir().join("m2");
     std::fs::create_dir(&home).unwrap();
-    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let addr = free_addr();
     let file = c.cluster.client_file().unwrap();
     let text = format!(
-        "id = 2\ncluster = \"{}\"\nlisten = \"{port}\"\ndir = {:?}\n",
+        "id = 2\ncluster = \"{}\"\nlisten = \"{addr}\"\ndir = {:?}\n",
         file.cluster,
         home.join("data")
     );
@@ -120,29 +165,19 @@ fn masters_are_added_and_removed_while_running_and_catch_up_by_snapshot() {
     ops::cluster::init_master(&cairn(), &home).unwrap();
     c.cluster.start("m2").unwrap();
     c.ok(&["mkdir", "/before"]);
-    assert!(is_sent_elsewhere(&c, &port.to_string()), "its state is empty, so it can judge no change");
-    c.ok(&["admin", "master", "add", "2", &port.to_string()]);
+    assert!(is_sent_elsewhere(&c, &addr), "its state is empty, so it can judge no change");
+    c.ok(&["admin", "master", "add", "2", &addr]);
     c.ok(&["mkdir", "/after"]);
-    let status: serde_json::Value =
-        serde_json::from_slice(&c.cairn(&["--json", "admin", "status"]).stdout).unwrap();
-    assert_eq!(status["masters"].as_array().unwrap().len(), 2);
-    c.ok(&["admin", "master", "transfer", "2"]);
-    let deadline = Instant::now() + Duration::from_secs(20);
-    loop {
-        let status: serde_json::Value =
-            serde_json::from_slice(&c.cairn(&["--json", "admin", "status"]).stdout).unwrap();
-        if status["leader"] == 2 {
-            break;
-        }
-        assert!(Instant::now() < deadline, "{status}");
-    }
+    assert_eq!(c.runtime.block_on(c.client.status()).unwrap().masters.len(), 2);
+    transfer(&c, 2);
     assert_eq!(c.ok(&["ls", "/"]), b"after/\nbefore/\n");
     c.ok(&["admin", "master", "remove", "1"]);
     c.ok(&["mkdir", "/alone"]);
     assert_eq!(c.ok(&["ls", "/"]), b"after/\nalone/\nbefore/\n");
     // Each use of the client's file brings it up to date.
-    while c.cluster.client_file().unwrap().masters != [port.to_string()] {
-        assert!(Instant::now() < deadline + Duration::from_secs(20), "{:?}", c.cluster.client_file());
+    let deadline = Instant::now() + Duration::from_secs(40);
+    while c.cluster.client_file().unwrap().masters != [addr.as_str()] {
+        assert!(Instant::now() < deadline, "{:?}", c.cluster.client_file());
         c.ok(&["ls", "/"]);
     }
 }
@@ -212,14 +247,15 @@ fn a_master_that_was_away_too_long_for_the_log_gets_a_snapshot_and_can_lead() {
         serde_json::from_slice(&c.cairn(&["--json", "admin", "status"]).stdout).unwrap()
     };
     c.ok(&["mkdir", "/d"]);
-    let leader = status(&c)["leader"].as_u64().unwrap();
+    let leader = leader_of(&c.runtime, &c.client);
     let away = leader % 3 + 1;
     c.cluster.kill(&format!("m{away}")).unwrap();
     // Long entries fill the log soon, but not the state.
     let first = |id: u64| c.cluster.dir().join(format!("m{id}/data/log/000000000001.log"));
     let end = Instant::now() + Duration::from_secs(120);
     let mut number = 0u32;
-    while first(leader).exists() {
+    // Under this load, the third master may become the leader.
+    while (1..=3).any(|id| id != away && first(id).exists()) {
         assert!(Instant::now() < end, "the log was not truncated after {number} entries");
         let values: Vec<Vec<u8>> = (number..number + 64).map(|n| n.to_le_bytes().repeat(8 * 1024)).collect();
         number += 64;
@@ -230,19 +266,15 @@ fn a_master_that_was_away_too_long_for_the_log_gets_a_snapshot_and_can_lead() {
     c.cluster.start(&format!("m{away}")).unwrap();
     loop {
         let all = status(&c);
-        let it = &all["masters"].as_array().unwrap().iter().find(|m| m["id"] == away).unwrap().clone();
-        let of_leader = all["masters"].as_array().unwrap().iter().find(|m| m["id"] == leader).unwrap();
-        if it["applied"].is_u64() && it["applied"] == of_leader["applied"] {
+        let [it, of_leader] = [away, leader].map(|id| &all["masters"][id as usize - 1]);
+        let has_snapshot = it["snapshot"].as_u64() > Some(64);
+        if has_snapshot && it["applied"] == of_leader["applied"] {
             assert_eq!(all["digests_agree"], true);
-            assert!(it["snapshot"].as_u64().unwrap() > 64, "it got a Raft snapshot: {all}");
             break;
         }
         assert!(Instant::now() < end, "{all}");
     }
-    c.ok(&["admin", "master", "transfer", &away.to_string()]);
-    while status(&c)["leader"] != away {
-        assert!(Instant::now() < end);
-    }
+    transfer(&c, away);
     assert_eq!(c.ok(&["ls", "/"]), b"after/\nd/\n");
 }
 
@@ -251,7 +283,7 @@ fn a_leader_that_was_stopped_does_not_answer_from_its_old_state() {
     let r = TestCluster::start_open(3, 1);
     let file = r.cluster.client_file().unwrap();
     let cluster = ClusterId(u64::from_str_radix(&file.cluster, 16).unwrap());
-    let leader = r.runtime.block_on(r.client.status()).unwrap().leader.unwrap();
+    let leader = leader_of(&r.runtime, &r.client);
     let addr = &file.masters[leader as usize - 1];
     let limit = Duration::from_secs(5);
     let conns: Vec<Conn> = (0..32)

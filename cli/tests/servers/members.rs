@@ -2,6 +2,8 @@
 //! Masters are known by their id and data directory, whatever their address is. The clusters have no
 //! certificates, since masters are added without a token.
 
+use crate::disturbances::despite_stalls;
+use crate::masters::{free_addr, leader_of};
 use crate::mounted_cluster::until;
 use crate::test_cluster::{TestCluster, cairn};
 use client::{Client, Config};
@@ -14,7 +16,6 @@ use master::raft::log::LogStore;
 use master::raft::{RaftEntry, RaftNode, TypeConfig};
 use ops::cluster::{Cluster, Security, Spec};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
@@ -35,10 +36,6 @@ fn refused(c: &TestCluster, args: &[&str]) -> String {
 
 fn master_refused(c: &TestCluster, args: &[&str]) -> String {
     refused(c, &[&["admin", "master"][..], args].concat())
-}
-
-fn free_addr() -> String {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string()
 }
 
 /// Writes the configuration of a master that has no group yet.
@@ -102,7 +99,7 @@ fn a_single_master_refuses_changes_that_would_end_the_cluster() {
     c.cluster.start("m2").unwrap();
     let both = |text: &str| text.lines().any(|l| l.contains("00000000000000aa") && l.contains(&file.cluster));
     until("the new master does not start", || both(&refused(&c, &["admin", "master", "add", "2", &addr])));
-    assert!(both(&log(&c, "m2")), "{}", log(&c, "m2"));
+    until("the new master does not log both clusters", || both(&log(&c, "m2")));
     c.cluster.kill("m2").unwrap();
 
     // Use an address of another machine.
@@ -154,10 +151,13 @@ fn a_majority_of_masters_stays_live_and_none_returns_without_its_disk() {
     });
     c.cluster.start("m1").unwrap();
     assert_eq!(c.ok(&["ls", "/"]), b"acknowledged/\n");
-    let status = c.cairn(&["admin", "status"]);
-    let said = String::from_utf8(status.stderr).unwrap();
-    assert!(said.contains("master 3 at") && said.contains("`cairn admin master remove 3`"), "{said}");
-    assert_eq!(status.status.code(), Some(1));
+    // The command waits only a moment for each master.
+    despite_stalls(|_| {
+        let status = c.cairn(&["admin", "status"]);
+        let said = String::from_utf8(status.stderr).unwrap();
+        let is_named = said.contains("master 3 at") && said.contains("`cairn admin master remove 3`");
+        if is_named && status.status.code() == Some(1) { Ok(()) } else { Err(said) }
+    });
     c.ok(&["admin", "master", "remove", "3"]);
     c.ok(&["mkdir", "/after"]);
 }
@@ -169,9 +169,7 @@ fn masters_find_each_other_after_all_their_addresses_have_changed() {
     let masters = ["m1", "m2", "m3"];
     masters.iter().for_each(|name| c.cluster.kill(name).unwrap());
     let old = c.cluster.client_file().unwrap().masters;
-    let held: Vec<TcpListener> = old.iter().map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-    let new: Vec<String> = held.iter().map(|l| l.local_addr().unwrap().to_string()).collect();
-    drop(held);
+    let new: Vec<String> = old.iter().map(|_| free_addr()).collect();
     let change = |path: &Path, from: &[String], to: &[String]| {
         let text = std::fs::read_to_string(path).unwrap();
         let text = from.iter().zip(to).fold(text, |text, (from, to)| text.replace(from, to));
@@ -198,7 +196,8 @@ fn masters_find_each_other_after_all_their_addresses_have_changed() {
     until("the new address is refused", || {
         c.cairn(&["admin", "master", "move", "3", &moved]).status.success()
     });
-    assert_eq!(recorded(&c)[2], moved);
+    // A follower may answer, which gets the entry later.
+    until("the group does not record the new address", || recorded(&c)[2] == moved);
     until("the moved master does not follow the leader", || {
         let status: serde_json::Value =
             serde_json::from_slice(&c.cairn(&["--json", "admin", "status"]).stdout).unwrap();
@@ -208,7 +207,7 @@ fn masters_find_each_other_after_all_their_addresses_have_changed() {
 
     // Without a majority, the leader finds again and again that a store's lease has ended, but logs it
     // once.
-    let leader = c.runtime.block_on(c.client.status()).unwrap().leader.unwrap();
+    let leader = leader_of(&c.runtime, &c.client);
     let lapsed =
         |c: &TestCluster| log(c, &format!("m{leader}")).matches("the lease of a store has expired").count();
     // On a busy machine, leases may have expired before.
@@ -230,8 +229,8 @@ fn masters_find_each_other_after_all_their_addresses_have_changed() {
 #[test]
 fn a_client_that_was_given_only_the_leader_continues_without_it() {
     let mut c = TestCluster::start_open(3, 1);
+    let leader = leader_of(&c.runtime, &c.client);
     let status = c.runtime.block_on(c.client.status()).unwrap();
-    let leader = status.leader.unwrap();
     let (_, addr, _) = status.masters.iter().find(|(id, _, _)| *id == leader).unwrap();
     let client = c.runtime.block_on(Client::connect(Config::new(vec![addr.clone()]))).unwrap();
     c.cluster.kill(&format!("m{leader}")).unwrap();
@@ -328,11 +327,11 @@ async fn append_group(data: &Path, id: u64, groups: Vec<BTreeSet<u64>>, nodes: B
 #[test]
 fn a_change_of_the_masters_is_completed_by_the_next_leader() {
     let mut c = TestCluster::start_open(3, 1);
-    let status = c.runtime.block_on(c.client.status()).unwrap();
-    let leader = status.leader.unwrap();
+    let leader = leader_of(&c.runtime, &c.client);
     let removed = leader % 3 + 1;
     let nodes = (1..).zip(c.cluster.client_file().unwrap().masters.into_iter().map(RaftNode::new)).collect();
-    for id in 1..=3 {
+    // The leader is the last, so that no other one is elected, whose log would be newer.
+    for id in [removed, removed % 3 + 1, leader] {
         c.cluster.kill(&format!("m{id}")).unwrap();
     }
     let all = BTreeSet::from([1, 2, 3]);

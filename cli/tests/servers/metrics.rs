@@ -1,6 +1,7 @@
 //! Tests that all processes export the metrics of the table, and say whether they are ready.
 
 use crate::cluster::damage_data;
+use crate::masters::{free_addr, leader_of};
 use crate::mounted_cluster::{MountedCluster, can_mount, until};
 use common::metrics::{Kind, METRICS};
 use common::wire::Caller;
@@ -9,7 +10,7 @@ use common_net::Conn;
 use ops::cluster::{Spec, signal};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
@@ -132,7 +133,7 @@ fn all_processes_export_the_metrics_of_the_table_and_each_moves() {
     }
     let mut spec = Spec::small(3, 4);
     spec.chunkserver_extra += "scrub_period_s = 2\n";
-    let mount = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let mount = free_addr();
     let mut c = MountedCluster::of(&spec, &["--http", &mount, "--no-local-reads"]);
     let mut all = servers(&c);
     all.push(mount.clone());
@@ -146,7 +147,7 @@ fn all_processes_export_the_metrics_of_the_table_and_each_moves() {
     all.iter().for_each(|addr| scrapes.add(addr));
 
     // Without a majority of the masters, the other processes live, but cannot do their work.
-    let leader = c.runtime.block_on(c.client.status()).unwrap().leader.unwrap();
+    let leader = leader_of(&c.runtime, &c.client);
     let gone = [leader, leader % 3 + 1].map(|id| format!("m{id}"));
     gone.iter().for_each(|name| c.cluster.kill(name).unwrap());
     let gone_at = gone.each_ref().map(|name| c.cluster.master_config(name).unwrap().http.unwrap());

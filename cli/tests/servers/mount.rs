@@ -1,6 +1,8 @@
 //! Tests of a mount: what programs expect of a file system, random operations compared with a model, and
 //! servers that die meanwhile. They need root and `/dev/fuse`; without these, they say so and pass.
 
+use crate::disturbances::has_run_in_own_process;
+use crate::masters::leader_of;
 use crate::mounted_cluster::{MountedCluster, cairn, can_mount, end_mapping, is_mounted, unmount, until};
 use client::Quota;
 use rand::rngs::StdRng;
@@ -352,7 +354,7 @@ fn programs_do_not_notice_that_servers_die() {
         (path, n, longest)
     });
     std::thread::sleep(Duration::from_secs(1));
-    let leader = m.runtime.block_on(m.client.status()).unwrap().leader.unwrap();
+    let leader = leader_of(&m.runtime, &m.client);
     for name in [format!("m{leader}"), "cs2".to_owned()] {
         m.cluster.kill(&name).unwrap();
         std::thread::sleep(Duration::from_millis(1500));
@@ -383,7 +385,7 @@ fn a_dead_mount_returns_errors_and_can_be_replaced() {
 
 #[test]
 fn the_next_sync_reports_the_error_of_an_accepted_write() {
-    if !can_mount() {
+    if !can_mount() || has_run_in_own_process() {
         return;
     }
     let m = MountedCluster::start(1, 3, &[]);

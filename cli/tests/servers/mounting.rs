@@ -1,6 +1,7 @@
 //! Tests of mounting, unmounting and file times, as mount(8), umount(8) and utimensat(2) describe them. They
 //! need root and `/dev/fuse`; without these, they say so and pass.
 
+use crate::disturbances::has_run_in_own_process;
 use crate::mounted_cluster::{MountedCluster, can_mount, is_mounted, unmount, until};
 use crate::test_cluster::cairn;
 use ops::cluster::signal;
@@ -142,21 +143,21 @@ fn a_failed_mount_tells_the_reason() {
     let (point, log, helper) = (dir.path().join("m"), dir.path().join("log"), dir.path().join("mount.cairn"));
     fs::create_dir(&point).unwrap();
     fs::write(&log, "a note\n").unwrap();
-    // The port is free again, so no process listens there.
-    let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    // No process listens there.
+    let nobody = "127.0.0.1:1";
     let mut mounts = Command::new(cairn());
-    mounts.args(["--cluster", &nobody, "mount", "--detach", "--log"]).arg(&log).arg(&point);
+    mounts.args(["--cluster", nobody, "mount", "--detach", "--log"]).arg(&log).arg(&point);
     let mut mounts = mounts.stderr(Stdio::piped()).spawn().unwrap();
     let (began, mut said) = (Instant::now(), [0; 200]);
     let len = mounts.stderr.take().unwrap().read(&mut said).unwrap();
     let (said, after) = (String::from_utf8_lossy(&said[..len]).into_owned(), began.elapsed());
     mounts.kill().unwrap();
     mounts.wait().unwrap();
-    assert!(said.contains(&nobody) && after < Duration::from_secs(25), "{said} after {after:?}");
+    assert!(said.contains(nobody) && after < Duration::from_secs(25), "{said} after {after:?}");
 
     // As mount(8) calls the helper.
     symlink(cairn(), &helper).unwrap();
-    let out = Command::new(&helper).arg(&nobody).arg(&point).args(["-o", "nonsense"]).output().unwrap();
+    let out = Command::new(&helper).arg(nobody).arg(&point).args(["-o", "nonsense"]).output().unwrap();
     assert_eq!(out.status.code(), Some(32), "{out:?}");
     assert!(String::from_utf8_lossy(&out.stderr).contains("nonsense"));
     assert_eq!(fs::read_to_string(&log).unwrap(), "a note\n");
@@ -164,7 +165,7 @@ fn a_failed_mount_tells_the_reason() {
 
 #[test]
 fn closing_many_files_without_masters_does_not_wait_for_each() {
-    if !can_mount() {
+    if !can_mount() || has_run_in_own_process() {
         return;
     }
     let mut m = MountedCluster::start(1, 3, &[]);
