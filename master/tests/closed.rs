@@ -380,8 +380,8 @@ impl Lease {
         Lease { number, store, session: Mutex::new(session) }
     }
 
-    /// Sends a heartbeat, and returns the list of callers unless `access` is its version. Like a real store, this
-    /// registers again if a stall has ended the lease.
+    /// Sends a heartbeat, and returns the list of callers unless `access` is its version. Like a real
+    /// store, this registers again if a stall has ended the lease.
     async fn renew(&self, masters: &Masters, access: u64, knows: u16) -> Option<AccessList> {
         loop {
             let (store, session) = (self.store, *self.session.lock().unwrap());

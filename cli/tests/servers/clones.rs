@@ -66,7 +66,7 @@ fn copies_share_data_until_one_of_them_changes() {
     let mut rng = StdRng::seed_from_u64(1);
     let bytes = random(3 * MIB + 400_000, &mut rng);
     fs::write(m.at("a"), &bytes).unwrap();
-    // Copy the whole file, including the last chunk, which can still grow. If a store is late, its data is copied.
+    // Copy the whole file, including the last chunk, which can still grow. Data of a late store is copied.
     despite_stalls(|_| {
         let (mut from, mut to) = (File::open(m.at("a")).unwrap(), File::create(m.at("b")).unwrap());
         assert_eq!(copy_range(&mut from, 0, &mut to, 0, 100 * MIB), bytes.len() as u64);
