@@ -449,7 +449,7 @@ pub(crate) async fn create_with(client: &Client, path: &[u8], data: &[u8]) -> Re
         chunk: !data.is_empty(),
         near,
     };
-    let MasterReply::AttrAndChunk { attr, chunk } = client.mutate(mutation).await? else {
+    let MasterReply::AttrAndChunk { attr, chunk } = client.make_chunk(mutation, false).await? else {
         return Err(Error::unexpected("create"));
     };
     let Some(chunk) = chunk.filter(|_| !data.is_empty()) else {
@@ -510,7 +510,7 @@ impl Appender {
             chunk: true,
             near,
         };
-        match client.mutate(mutation).await? {
+        match client.make_chunk(mutation, false).await? {
             MasterReply::AttrAndChunk { attr, chunk } => {
                 let appender = Appender::at_end(client, attr.file, chunk, attr.chunk_bytes);
                 Ok(Appender { reports: true, ..appender })

@@ -10,6 +10,9 @@ use std::time::{Duration, Instant};
 
 /// Pause before the client asks again for space or for a server.
 const AGAIN: Duration = Duration::from_millis(100);
+/// How often every writer asks again for a server. If a machine pauses for seconds, the leases of its stores
+/// end, and they need a moment to get new ones.
+const AGAIN_FOR_LEASES: u32 = 20;
 
 impl Client {
     /// Whether deleted files will make space on full disks, for writers that wait for it.
@@ -28,15 +31,15 @@ impl Client {
     }
 
     /// Carries out a change that adds a chunk. If no server has space, it waits for the trash to be deleted.
-    /// With `waits`, it also waits for servers that are down.
+    /// With `waits`, it also waits for servers that are down, and otherwise only for a moment.
     pub(crate) async fn make_chunk(&self, mutation: Mutation, waits: bool) -> Result<MasterReply> {
-        let deadline = self.deadline();
+        let (deadline, mut for_leases) = (self.deadline(), 0..AGAIN_FOR_LEASES);
         loop {
             let refusal = match self.mutate(mutation.clone()).await {
                 Err(Error::Refused(r)) if r.code == Code::NoServers => r,
                 done => return done,
             };
-            self.wait_for_room(refusal, waits, deadline).await?;
+            self.wait_for_room(refusal, waits || for_leases.next().is_some(), deadline).await?;
         }
     }
 
@@ -63,5 +66,52 @@ impl Client {
             return Err(refusal.into());
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Config, fakes};
+    use common::{ClusterId, PeerIdentity};
+    use common_net::{Frame, Handler, Reply, ReplyFuture, serve};
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicI32, Ordering};
+    use tokio::net::TcpListener;
+
+    /// A master that has no store for this many changes.
+    struct Fake(AtomicI32);
+
+    impl Handler for Fake {
+        type State = ();
+
+        fn connected(&self, _: &PeerIdentity) {}
+
+        fn handle(&self, _: &mut (), frame: Frame) -> ReplyFuture {
+            let reply = match common::wire::decode(&frame.body).unwrap() {
+                MasterRequest::Mutate { .. } if self.0.fetch_sub(1, Ordering::Relaxed) > 0 => {
+                    MasterReply::refused(Code::NoServers, "")
+                }
+                MasterRequest::Mutate { .. } => {
+                    MasterReply::AttrAndChunk { attr: fakes::attr(0, 0, 1 << 26), chunk: None }
+                }
+                MasterRequest::Stores => MasterReply::Stores { version: 1, stores: vec![] },
+                // The client asks for the addresses of other masters.
+                _ => MasterReply::refused(Code::Unexpected, "there are no others"),
+            };
+            Box::pin(async { Reply::new(reply, vec![]) })
+        }
+    }
+
+    #[tokio::test]
+    async fn a_writer_waits_for_stores_that_get_new_leases_but_not_for_long() {
+        for (refusals, expected) in [(3, Ok(())), (100, Err(Some(Code::NoServers)))] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let addr = listener.local_addr().unwrap().to_string();
+            tokio::spawn(serve(listener, ClusterId(5), Arc::new(Fake(AtomicI32::new(refusals)))));
+            let config = Config { cluster: Some(ClusterId(5)), ..Config::new(vec![addr]) };
+            let client = Client::connect(config).await.unwrap();
+            assert_eq!(client.appender(b"/f").await.map(drop).map_err(|error| error.code()), expected);
+        }
     }
 }
