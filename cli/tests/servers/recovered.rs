@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 const AFTER: &[u8] = b"made when the last master was away";
+/// More chunks than a store reports at a time.
+const MANY: usize = REPORTED_CHUNKS_MAX + 100;
 
 /// Makes the directory of a new master from the data in another one.
 pub fn recover(config: &Path, from: &Path) -> (bool, String) {
@@ -42,15 +44,20 @@ pub fn configure_new_master(c: &TestCluster, address_of: usize) -> PathBuf {
 fn a_cluster_can_be_recovered_from_one_outdated_master() {
     let mut c = TestCluster::start(3, 4);
     let dir = c.cluster.dir().to_owned();
+    let credential = dir.join("cs1/data/credential.toml");
+    let first_credential = std::fs::read(&credential).unwrap();
     let local = dir.join("after");
     std::fs::write(&local, AFTER).unwrap();
-    // More chunks than a store reports at a time.
     let many = dir.join("many");
     std::fs::create_dir(&many).unwrap();
-    (0..REPORTED_CHUNKS_MAX + 100)
-        .for_each(|n| std::fs::write(many.join(format!("{n}")), n.to_string()).unwrap());
+    (0..MANY).for_each(|n| std::fs::write(many.join(format!("{n}")), n.to_string()).unwrap());
     c.ok(&["put", "-r", many.to_str().unwrap(), "/many"]);
     c.ok(&["append", "/log", "one "]);
+    // The others do not wait for the third master.
+    let third = c.cluster.master_config("m3").unwrap().listen;
+    until("the third master lacks files", || {
+        c.runtime.block_on(c.client.status_of(&third)).is_some_and(|status| status.chunks == MANY as u64 + 1)
+    });
     c.cluster.kill("m3").unwrap();
 
     // The third master lacks these changes: more data, a new file, and a moved chunk.
@@ -90,16 +97,24 @@ fn a_cluster_can_be_recovered_from_one_outdated_master() {
     until("acknowledged data is missing", || cat(&c, "/log") == "one two three ");
     let found = String::from_utf8(c.ok(&["ls", "/lost+found"])).unwrap();
     assert_eq!(cat(&c, &format!("/lost+found/{}", found.trim())).as_bytes(), AFTER);
-    for n in [0, REPORTED_CHUNKS_MAX / 2, REPORTED_CHUNKS_MAX + 99] {
+    for n in [0, REPORTED_CHUNKS_MAX / 2, MANY - 1] {
         assert_eq!(cat(&c, &format!("/many/{n}")), n.to_string());
     }
     c.ok(&["append", "/log", "four "]);
     c.ok(&["put", local.to_str().unwrap(), "/after"]);
 
-    // The lost masters return. No chunkserver may follow them.
-    c.cluster.kill("m4").unwrap();
-    c.cluster.start("m1").unwrap();
-    c.cluster.start("m2").unwrap();
+    // The lost masters return. No chunkserver may follow them. Seconds after a recovery, chunkservers get
+    // certificates that these masters refuse, so one is put back to the moment before that.
+    until("a chunkserver does not hear of the recovery", || {
+        std::fs::read_to_string(dir.join("cs1/data/meta.toml")).unwrap().contains("generation = ")
+    });
+    for name in ["m4", "cs1"] {
+        c.cluster.kill(name).unwrap();
+    }
+    std::fs::write(&credential, first_credential).unwrap();
+    for name in ["m1", "m2", "cs1"] {
+        c.cluster.start(name).unwrap();
+    }
     let log = dir.join("cs1/log.txt");
     until("a chunkserver does not notice the outdated masters", || {
         std::fs::read_to_string(&log).unwrap().contains("older than the last recovery")
@@ -117,6 +132,8 @@ fn a_cluster_can_be_recovered_from_one_outdated_master() {
 fn outdated_copies_are_listed_and_used_only_if_that_is_accepted() {
     let mut c = TestCluster::start(1, 3);
     c.ok(&["append", "/log", "old "]);
+    // A store that was slow for a moment has been left out.
+    until("a replica is missing", || c.cairn(&["admin", "repair", "--wait"]).status.success());
     c.cluster.kill("cs3").unwrap();
     c.ok(&["append", "/log", "new "]);
     let lost = ["cs1", "cs2"].map(|name| c.cluster.store(name).unwrap().unwrap().to_string());
