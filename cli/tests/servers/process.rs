@@ -12,6 +12,15 @@ fn cairn() -> PathBuf {
     PathBuf::from(env!("CARGO_BIN_EXE_cairn"))
 }
 
+/// Answers the greeting of a client.
+fn greet(stream: &mut (impl Read + Write)) -> std::io::Result<()> {
+    let mut head = [0; HEADER_BYTES];
+    stream.read_exact(&mut head)?;
+    stream.read_exact(&mut vec![0; Header::decode(&head).unwrap().body_len as usize])?;
+    let greeting = HelloOk { cluster: ClusterId(7), version: 0 };
+    stream.write_all(&wire::frame(ClusterId(7), 0, 0, &greeting, 0))
+}
+
 /// If a server closes a connection, a write to it must return an error. `SIGPIPE` would end the command or
 /// mount.
 #[test]
@@ -28,7 +37,8 @@ fn a_closed_connection_does_not_end_a_command() {
         .spawn()
         .unwrap();
     let deadline = Instant::now() + Duration::from_secs(30);
-    for _ in 0..HANG_UPS {
+    let mut hang_ups = 0;
+    while hang_ups < HANG_UPS {
         let accepted = runtime.block_on(async {
             tokio::time::timeout(deadline.saturating_duration_since(Instant::now()), listener.accept()).await
         });
@@ -36,11 +46,8 @@ fn a_closed_connection_does_not_end_a_command() {
         assert!(ended.is_none() && accepted.is_ok(), "the command has ended: {ended:?}");
         let mut stream = accepted.unwrap().unwrap();
         stream.set_nonblocking(false).unwrap();
-        let mut head = [0; HEADER_BYTES];
-        stream.read_exact(&mut head).unwrap();
-        stream.read_exact(&mut vec![0; Header::decode(&head).unwrap().body_len as usize]).unwrap();
-        let greeting = HelloOk { cluster: ClusterId(7), version: 0 };
-        stream.write_all(&wire::frame(ClusterId(7), 0, 0, &greeting, 0)).unwrap();
+        // The command gives a connection up if this thread is late.
+        hang_ups += usize::from(greet(&mut stream).is_ok());
     }
     command.kill().unwrap();
     command.wait().unwrap();

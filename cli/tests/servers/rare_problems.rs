@@ -187,7 +187,7 @@ fn an_upgrade_that_is_not_completed_is_reported_after_a_day() {
         let details = c.runtime.block_on(c.client.store_details()).unwrap();
         details.iter().filter(|(_, details)| details.version == "9.9.9").count() == 1
     });
-    assert!(reported(&c).is_empty());
+    problems(&c, BTreeMap::is_empty);
     // At the first time, the master may not have noticed yet that the versions differ. It looks every five seconds.
     let is_reported = (0..5).any(|_| {
         ahead.advance(24 * 3600 + 1);
@@ -231,6 +231,16 @@ fn damage(pid: u32, number: u64) {
     }
 }
 
+/// The name of a master that does not lead.
+pub fn follower(c: &TestCluster) -> String {
+    let mut leader = None;
+    until("no master leads", || {
+        leader = c.runtime.block_on(c.client.status()).unwrap().leader;
+        leader.is_some()
+    });
+    format!("m{}", leader.unwrap() % 3 + 1)
+}
+
 #[test]
 fn a_master_with_damaged_memory_is_reported_until_it_is_removed() {
     let c = TestCluster::start(3, 1);
@@ -239,7 +249,7 @@ fn a_master_with_damaged_memory_is_reported_until_it_is_removed() {
     let make = (0..300).map(async |n| c.client.mkdir(format!("/{n}").as_bytes(), false, 0o755).await);
     c.runtime.block_on(futures::future::try_join_all(make)).unwrap();
     let leader = || c.runtime.block_on(c.client.status()).unwrap();
-    let name = format!("m{}", leader().leader.unwrap() % 3 + 1);
+    let name = follower(&c);
     let addr = c.cluster.master_config(&name).unwrap().listen;
     until("the digest is not damaged", || {
         let digest = leader().digest;

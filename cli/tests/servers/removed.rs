@@ -5,7 +5,6 @@ use client::{Client, Config};
 use common::FileId;
 use common::wire::access::{Rights, Role};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 const PIECE: usize = 1 << 20;
 
@@ -19,11 +18,7 @@ fn a_removed_client_reads_no_more_and_others_notice_nothing() {
             let rights = Rights { root: FileId::ROOT, write: false, admin: false };
             let (who, file) = c.client.admit(name, Role::Client { rights, ms: None }).await.unwrap();
             // A client on the host of a store may go on reading the files that it has open.
-            let config = Config {
-                reads_here: false,
-                deadline: Duration::from_secs(5),
-                ..Config::of_file(&file).unwrap()
-            };
+            let config = Config { reads_here: false, ..Config::of_file(&file).unwrap() };
             let client = Client::connect(config).await.unwrap();
             (who, client.open(b"/file").await.unwrap())
         };

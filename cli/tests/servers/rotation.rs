@@ -2,6 +2,7 @@
 
 use crate::mounted_cluster::until;
 use crate::private_keys::private_keys_in;
+use crate::rare_problems::follower;
 use crate::test_cluster::{TestCluster, cairn};
 use client::ClientFile;
 use common::wire::Caller;
@@ -219,8 +220,7 @@ fn a_master_that_dies_just_before_the_end_of_a_rotation_comes_back() {
         panic!()
     };
     let renewed = before.renewed(trusted.iter().map(PublicKey::to_string).collect(), Some(&der));
-    let leader = c.runtime.block_on(c.client.status()).unwrap().leader.unwrap();
-    let late = all[leader as usize % 3];
+    let late = &*follower(&c);
     let pid = c.cluster.pid(late).unwrap();
     until("the rotation ends without this master", || {
         signal(pid, "STOP").unwrap();

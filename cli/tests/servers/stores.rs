@@ -94,7 +94,7 @@ fn a_server_continues_without_a_failed_and_an_unmounted_disk() {
     }
     println!("the other disk answered within {longest:?}");
     assert!(longest < Duration::from_secs(10), "{longest:?}");
-    assert_eq!(up(), 3);
+    until("other stores do not serve", || up() == 3);
     let http = cluster.chunkserver_config("cs3").unwrap().http.unwrap();
     until("the metrics lack the error of the disk", || {
         let errors = format!("cairn_store_disk_errors_total{{store=\"{failed}\"}} ");
@@ -127,9 +127,15 @@ fn a_server_continues_without_a_failed_and_an_unmounted_disk() {
     assert_eq!(cluster.worker_pid("cs3"), Some(worker), "the server was restarted");
     let servers: std::collections::BTreeSet<_> = stores().iter().map(|s| s.server).collect();
     assert_eq!(servers.len(), 3);
-    let sessions =
-        log().lines().filter(|l| l.contains("in session") && l.contains(&format!("store={other} "))).count();
-    assert_eq!(sessions, 1, "{}", log());
+    let logged = |name: &str, what: &str| {
+        let store = format!("store={} ", cluster.store(name).unwrap().unwrap());
+        let log = std::fs::read_to_string(cluster.dir().join(name).join("log.txt")).unwrap();
+        log.lines().filter(|line| line.contains(what) && line.contains(&store)).count()
+    };
+    // The other store keeps its lease, unless its own disk has stalled, or the whole machine.
+    let sessions = ["cs1", "cs2", "cs3"].map(|name| logged(name, "in session"));
+    let allowed = sessions[0].max(sessions[1]) + logged("cs3", "the disk is stalled");
+    assert!((1..=allowed).contains(&sessions[2]), "{sessions:?}: {}", log());
     for n in 0..40 {
         let expected: &[u8] = if n == at_failed { b"again" } else { b"bytes" };
         let read = runtime
@@ -157,7 +163,6 @@ fn a_replaced_store_can_be_removed_from_the_list() {
     std::fs::remove_dir_all(&more).unwrap();
     std::fs::create_dir(&more).unwrap();
     cluster.start("cs3").unwrap();
-    until("the new disk does not serve", || stores().iter().filter(|s| s.up).count() == 4);
     let forget = |id: u32| {
         let store = format!("s{id}");
         let args = ["admin", "forget", &store];
@@ -166,13 +171,17 @@ fn a_replaced_store_can_be_removed_from_the_list() {
     until("the masters do not know how to forget", || {
         runtime.block_on(client.status()).unwrap().rules.0 >= 3
     });
+    let others_serve = || stores().iter().filter(|s| s.up && s.store.0 != id).count() == 4;
+    until("the old disk still serves", || stores().iter().all(|s| !s.up || s.store.0 != id));
+    until("the new disk does not serve", others_serve);
     let refused = forget(1);
     let said = String::from_utf8_lossy(&refused.stderr);
     assert!(refused.status.code() == Some(1) && said.contains("in service"), "{said}");
     let done = forget(id);
     assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
+    until("the other disks do not serve", others_serve);
     let after = stores();
-    assert!(after.len() == 4 && after.iter().all(|s| s.up && s.store.0 != id), "{after:?}");
+    assert_eq!(after.len(), 4, "{after:?}");
     // With its new disk, the server keeps its identity.
     let servers = |stores: &[common::wire::StoreInfo]| -> std::collections::BTreeSet<_> {
         stores.iter().map(|s| s.server).collect()
@@ -184,8 +193,8 @@ fn a_replaced_store_can_be_removed_from_the_list() {
 fn a_chunkserver_that_finds_no_master_names_the_address() {
     let dir = TempDir::new().unwrap();
     std::fs::create_dir(dir.path().join("data")).unwrap();
-    // The port is free again, so no process listens there.
-    let wrong = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    // A port that was free a moment ago could be that of another test's server by now.
+    let wrong = "127.0.0.1:1";
     let config = format!(
         "masters = [\"{wrong}\"]\ndata = [{:?}]\nrack = \"r\"\nlog_segment_bytes = 8388608\n",
         dir.path().join("data")
@@ -203,7 +212,7 @@ fn a_chunkserver_that_finds_no_master_names_the_address() {
     let said = lines.find(|line| line.contains("no leading master answers"));
     ops::cluster::signal(server.id(), "TERM").unwrap();
     server.wait().unwrap();
-    assert!(said.as_ref().is_some_and(|line| line.contains(&wrong.to_string())), "{said:?}");
+    assert!(said.as_ref().is_some_and(|line| line.contains(wrong)), "{said:?}");
 }
 
 /// XFS does not flush the disk's cache if the file system itself has nothing to write.

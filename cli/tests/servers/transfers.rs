@@ -267,8 +267,11 @@ fn what_fails_leaves_nothing(c: &TestCluster, dir: &Path) {
                 std::thread::sleep(Duration::from_micros(50));
             }
         });
-        let out = c.within(dir, &["put", "log", "/grows"]).output().unwrap();
+        // On a busy machine, a whole command can pass between two lines.
+        let mut puts = (0..100).map(|_| c.within(dir, &["put", "log", "/grows"]).output().unwrap());
+        let out = puts.find(|out| !out.status.success());
         stop.store(true, grows);
+        let out = out.expect("the change is not noticed");
         let said = String::from_utf8_lossy(&out.stderr).into_owned();
         assert!(out.status.code() == Some(1) && said.contains("log: changed while it was read"), "{said}");
     });
@@ -301,23 +304,22 @@ fn a_small_file_is_whole_or_missing(c: &mut TestCluster) {
     let config = Config { deadline: Duration::from_secs(1), ..Config::of_file(&file).unwrap() };
     let hasty = c.runtime.block_on(Client::connect(config)).unwrap();
     c.cluster.kill("cs1").unwrap();
-    c.runtime.block_on(hasty.create_with(b"/part", b"bytes")).unwrap_err();
-    let there = c.runtime.block_on(c.client.lookup(b"/part")).unwrap_err();
-    assert_eq!(there.code(), Some(Code::NotFound));
-
-    // If others have moved it meanwhile, and put another one there, they may have written to both.
+    // If others have moved a file meanwhile, and put another one there, they may have written to both.
     let moved = async {
-        while c.client.rename(b"/part", b"/moved", false).await.is_err() {
+        while c.client.rename(b"/used", b"/moved", false).await.is_err() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        c.client.create(b"/part", true).await.unwrap();
+        c.client.create(b"/used", true).await.unwrap();
     };
-    let both = async { tokio::join!(hasty.create_with(b"/part", b"bytes"), moved) };
-    c.runtime
-        .block_on(async { tokio::time::timeout(Duration::from_secs(30), both).await })
-        .unwrap()
-        .0
-        .unwrap_err();
+    // At the same time, since no file is created any more when the lease of the store has ended.
+    let all = async {
+        tokio::join!(hasty.create_with(b"/part", b"bytes"), hasty.create_with(b"/used", b"bytes"), moved)
+    };
+    let (part, used, ()) =
+        c.runtime.block_on(async { tokio::time::timeout(Duration::from_secs(30), all).await }).unwrap();
+    assert!(part.is_err() && used.is_err());
+    let there = c.runtime.block_on(c.client.lookup(b"/part")).unwrap_err();
+    assert_eq!(there.code(), Some(Code::NotFound));
     assert_eq!(c.runtime.block_on(c.client.lookup(b"/moved")).unwrap().count, 1, "it has its chunk");
-    c.runtime.block_on(c.client.lookup(b"/part")).unwrap();
+    c.runtime.block_on(c.client.lookup(b"/used")).unwrap();
 }

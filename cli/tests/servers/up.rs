@@ -57,7 +57,7 @@ fn down_finds_a_cluster_by_the_same_names_as_other_commands() {
     let pid = std::fs::read_to_string(data.join("up.lock")).unwrap();
     let process = Path::new("/proc").join(pid.trim());
     assert_eq!(process.join("cwd").read_link().unwrap(), Path::new("/"));
-    std::fs::remove_dir_all(&data).unwrap();
+    until("its servers create files all the time", || std::fs::remove_dir_all(&data).is_ok());
     until("its servers still run", || !process.exists());
 }
 

@@ -1,5 +1,6 @@
 //! The dashboard, and the commands `doctor`, `top` and `slow`.
 
+use crate::mounted_cluster::until;
 use crate::test_cluster::TestCluster;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -39,13 +40,15 @@ fn the_dashboard_and_the_commands_show_a_cluster_and_names_stay_text() {
     }
 
     // Warnings and errors depend on the machine.
-    let checks = json(&c.cairn(&["--json", "admin", "doctor"]).stdout);
-    for expected in ["kernel", "io_uring", "LimitNOFILE", "file system", "disk", "space", "clock", "network"]
-    {
+    let mut checks = vec![];
+    // The command gives a store only a moment to accept its connection.
+    until("the network is not well", || {
+        checks = json(&c.cairn(&["--json", "admin", "doctor"]).stdout);
+        checks.iter().find(|check| check["check"] == "network").is_some_and(|check| check["level"] == "ok")
+    });
+    for expected in ["kernel", "io_uring", "LimitNOFILE", "file system", "disk", "space", "clock"] {
         assert!(checks.iter().any(|check| check["check"] == expected), "{expected} is not in {checks:?}");
     }
-    let network = checks.iter().find(|check| check["check"] == "network").unwrap();
-    assert_eq!(network["level"], "ok", "{network}");
     assert!(json(&c.ok(&["--json", "admin", "slow"])).iter().all(|slow| slow["server"].is_string()));
 
     // A store reports every five seconds, and two reports make a rate.

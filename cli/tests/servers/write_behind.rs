@@ -85,7 +85,7 @@ fn commands_snapshots_and_removals_include_the_latest_changes() {
         };
         (0..).find(fails).expect("it fails")
     });
-    until("the program does not begin", || fs::exists(mount.at("tree/6")).unwrap());
+    until("the program does not begin", || fs::exists(mount.at("tree/6/6")).unwrap());
     run(&["rm", "-r", "/tree"]);
     assert!(program.join().unwrap() > 6);
 }
