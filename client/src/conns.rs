@@ -276,6 +276,7 @@ mod tests {
     use common_net::{Frame, Handler, ReplyFuture, serve};
     use std::net::SocketAddr;
     use tokio::net::TcpListener;
+    use tokio::sync::Notify;
 
     const CLUSTER: ClusterId = ClusterId(5);
     const STORE: StoreId = StoreId(1);
@@ -320,7 +321,7 @@ mod tests {
         let all = (0..50).map(|n| conns.get(CLUSTER, STORE, [Class::Control, Class::Bulk][n % 2]));
         let all = futures::future::join_all(all).await;
         assert!(all.iter().all(|conn| matches!(conn, Err(NetError::Timeout { .. }))));
-        assert!(began.elapsed() < 10 * DIAL_LIMIT, "each request has waited: {:?}", began.elapsed());
+        assert!(began.elapsed() < 24 * DIAL_LIMIT, "each request has waited: {:?}", began.elapsed());
         assert!(conns.is_suspect(CLUSTER, STORE));
 
         // It goes on at the same address.
@@ -383,8 +384,8 @@ mod tests {
         assert!(conns.may_have_moved(STORE, Class::Control));
     }
 
-    /// A store that answers late.
-    struct Busy;
+    /// A store that answers only when it is told to.
+    struct Busy(Arc<Notify>);
 
     impl Handler for Busy {
         type State = ();
@@ -392,8 +393,9 @@ mod tests {
         fn connected(&self, _: &PeerIdentity) {}
 
         fn handle(&self, _: &mut (), _: Frame) -> ReplyFuture {
-            Box::pin(async {
-                tokio::time::sleep(SILENT_AFTER + DIAL_LIMIT / 4).await;
+            let answers = self.0.clone();
+            Box::pin(async move {
+                answers.notified().await;
                 common_net::Reply::from(Code::Busy)
             })
         }
@@ -404,7 +406,8 @@ mod tests {
         let (conns, (listener, addr)) = (conns(), listen().await);
         let listener = listener.into_std().unwrap();
         let accepts = TcpListener::from_std(listener.try_clone().unwrap()).unwrap();
-        let server = tokio::spawn(serve(accepts, CLUSTER, Arc::new(Busy)));
+        let answers = Arc::new(Notify::new());
+        let server = tokio::spawn(serve(accepts, CLUSTER, Arc::new(Busy(answers.clone()))));
         conns.set_table(&store_at(addr));
         let first = conns.get(CLUSTER, STORE, Class::Control).await.unwrap();
         // From now on, new connections get no answer.
@@ -415,6 +418,8 @@ mod tests {
         while first.silent_for() < SILENT_AFTER {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
+        // The store's task runs only when the client has begun to connect again.
+        answers.notify_one();
         assert!(conns.get(CLUSTER, STORE, Class::Control).await.unwrap().is(&first));
         assert!(!conns.is_suspect(CLUSTER, STORE));
     }

@@ -258,9 +258,10 @@ async fn a_truncation_and_a_write_do_not_outlive_their_lock() {
 #[tokio::test]
 async fn persistent_writes_go_on_when_their_time_limit_is_over() {
     for is_persistent in [true, false] {
-        let (file, fake) = start_within(1 << 26, Duration::from_millis(800)).await;
+        // The time limit is over with the first attempt.
+        let (file, fake) = start_within(1 << 26, crate::chunk::WRITE_LIMIT).await;
         let persistent = is_persistent.then(|| file.persist());
-        fake.0.lock().unwrap().unanswered = 2;
+        fake.0.lock().unwrap().unanswered = 1;
         file.write(0, b"old").await.unwrap();
         file.send_gathered().await.unwrap();
         // It has to wait for the first write, and must not be lost meanwhile.

@@ -615,17 +615,25 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join(LOCK), "1\n").unwrap();
         let looks = File::open(dir.path().join(LOCK)).unwrap();
-        looks.lock_shared().unwrap();
-        assert_eq!(running_pid(dir.path()).unwrap(), None, "a shared lock is only a check");
-        let home = dir.path().to_owned();
-        let starts = std::thread::spawn(move || lock(&home));
-        // The other thread tries the lock in this time, unless the machine is very busy.
-        std::thread::sleep(Duration::from_millis(50));
-        drop(looks);
-        let held = starts.join().unwrap().unwrap();
+        let mut stalls = 0..20;
+        let held = loop {
+            looks.lock_shared().unwrap();
+            assert_eq!(running_pid(dir.path()).unwrap(), None, "a shared lock is only a check");
+            let (home, began) = (dir.path().to_owned(), Instant::now());
+            let starts = std::thread::spawn(move || lock(&home));
+            // The other thread tries the lock in this time, unless the machine is very busy.
+            std::thread::sleep(Duration::from_millis(50));
+            looks.unlock().unwrap();
+            match starts.join().unwrap() {
+                Ok(held) => break held,
+                Err(_) if began.elapsed() > LOOKED_WITHIN => assert!(stalls.next().is_some()),
+                Err(error) => panic!("{error}"),
+            }
+        };
         assert_eq!(running_pid(dir.path()).unwrap(), Some(std::process::id()));
         assert!(lock(dir.path()).unwrap_err().to_string().contains("running"));
-        drop(held);
+        // A program that another test is about to start can have a copy of the open file.
+        held.unlock().unwrap();
         assert_eq!(running_pid(dir.path()).unwrap(), None);
     }
 }

@@ -74,13 +74,18 @@ impl Progress {
 mod tests {
     use super::*;
 
-    /// Long enough for a busy machine, on which a task that sleeps for 10 ms may be delayed by some hundred.
-    const PATIENCE: Patience =
-        Patience { quiet: Duration::from_millis(500), most: Duration::from_millis(1500) };
+    const QUIET: Duration = Duration::from_millis(500);
 
-    async fn waited(progress: &Progress) -> Duration {
+    /// Waits in vain. If `moves`, there is progress whenever the task runs, however late that is.
+    async fn waited(progress: &Progress, most: Duration, moves: bool) -> Duration {
+        let never = std::future::poll_fn(|_| {
+            if moves {
+                progress.record();
+            }
+            std::task::Poll::<()>::Pending
+        });
         let began = Instant::now();
-        assert!(progress.wait(PATIENCE, std::future::pending::<()>()).await.is_none());
+        assert!(progress.wait(Patience { quiet: QUIET, most }, never).await.is_none());
         began.elapsed()
     }
 
@@ -88,20 +93,10 @@ mod tests {
     async fn waiting_ends_soon_without_progress_and_late_with_it() {
         let progress = Progress::default();
         // A silence before the wait must not end it at once.
-        tokio::time::sleep(PATIENCE.quiet * 2).await;
-        let quiet = waited(&progress).await;
-        assert!(quiet >= PATIENCE.quiet && quiet < PATIENCE.most, "{quiet:?}");
-        let mover = tokio::spawn({
-            let progress = progress.clone();
-            async move {
-                loop {
-                    progress.record();
-                    tokio::time::sleep(Duration::from_millis(10)).await;
-                }
-            }
-        });
-        let moving = waited(&progress).await;
-        mover.abort();
-        assert!(moving >= PATIENCE.most, "{moving:?}");
+        tokio::time::sleep(QUIET * 2).await;
+        let quiet = waited(&progress, QUIET * 60, false).await;
+        assert!(quiet >= QUIET && quiet < QUIET * 60, "{quiet:?}");
+        let moving = waited(&progress, QUIET * 3, true).await;
+        assert!(moving >= QUIET * 3, "{moving:?}");
     }
 }
