@@ -3,11 +3,13 @@
 use crate::control::{Server, ask};
 use crate::last_scrub;
 use common::wire::chunk_master::StoreRequest;
+use common::wire::client_master::{MasterReply, MasterRequest};
 use common::wire::figures::FIGURES_MS;
+use common::wire::{LATE_FIELDS_RULES, Late};
 use common::{Code, SessionId, StoreId};
-use common_net::Unanswered;
+use common_net::{Masters, Unanswered, Wait};
 use std::convert::Infallible;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Pause between two reports.
 const EVERY: Duration = Duration::from_millis(FIGURES_MS);
@@ -18,7 +20,7 @@ const UNKNOWN_PAUSE: Duration = Duration::from_secs(60);
 
 /// Reports the load of a store as long as it has this lease. `index` is its position in the configuration.
 pub async fn report(server: &Server, index: usize, (store, session): (StoreId, SessionId)) -> Infallible {
-    let mut pause = EVERY;
+    let (mut pause, mut may_send_late) = (EVERY, false);
     loop {
         tokio::time::sleep(pause).await;
         pause = EVERY;
@@ -26,8 +28,10 @@ pub async fn report(server: &Server, index: usize, (store, session): (StoreId, S
             let dir = server.config.data[index].clone();
             tokio::task::spawn_blocking(move || last_scrub::record(&dir, at));
         }
+        may_send_late = may_send_late || accept_late_fields(&server.masters).await;
         let Some(figures) = server.monitor.figures(index, server.config.scrub_period_s) else { continue };
-        let request = StoreRequest::Figures { store, session, figures };
+        let scrub_per_mille = Late(server.monitor.scrub_per_mille(index).filter(|_| may_send_late));
+        let request = StoreRequest::Figures { store, session, figures, scrub_per_mille };
         let answer = ask(&server.masters, &request, LIMIT).await;
         if matches!(answer, Err(Unanswered::Refused(refusal)) if refusal.code == Code::BadBody) {
             pause = UNKNOWN_PAUSE;
@@ -39,4 +43,11 @@ pub async fn report(server: &Server, index: usize, (store, session): (StoreId, S
             let _ = ask(&server.masters, &StoreRequest::SlowRequests { store, requests }, LIMIT).await;
         }
     }
+}
+
+/// Whether all masters are known to accept late fields. Those of earlier builds would refuse the whole
+/// report.
+async fn accept_late_fields(masters: &Masters) -> bool {
+    let status = masters.ask(&MasterRequest::Status, Wait::Short, Instant::now() + LIMIT).await;
+    matches!(status, Ok(MasterReply::Status(status)) if status.rules.0 >= LATE_FIELDS_RULES)
 }

@@ -121,6 +121,11 @@ impl Monitor {
         view.report.map(|report| StoreFigures { scrubbed_ms, scrub_period_ms, ..figures(&report) })
     }
 
+    /// How much of the scrub's present pass is done, in thousandths, once the store has reported.
+    pub fn scrub_per_mille(&self, store: usize) -> Option<u16> {
+        self.0.lock().expect("never poisoned")[store].report.map(|report| report.stats.scrub_per_mille)
+    }
+
     /// The requests that took long and that no earlier call has returned.
     pub fn slow_requests(&self, store: usize) -> Vec<SlowRequest> {
         let mut stores = self.0.lock().expect("never poisoned");

@@ -2,7 +2,7 @@
 
 use crate::args::Admin;
 use crate::fs::{path, regular};
-use crate::output::{eprint_line, format_bytes, plural, print, printable};
+use crate::output::{eprint_line, format_bytes, print, printable};
 use crate::paths::follow;
 use crate::replica_commands::{self, Maintenance};
 use client::{Client, Policy, Quota};
@@ -47,8 +47,10 @@ pub async fn run(client: Client, command: Admin, json: bool) -> anyhow::Result<(
             show_policy(&policy, json);
             Ok(())
         }
-        Admin::Quota { path: p, entries, bytes, remove } => {
-            quota(&client, &follow(&client, &p).await?.0, Quota { entries, bytes }, remove, json).await
+        Admin::Quota { path: None, .. } => crate::quotas::list(&client, json).await,
+        Admin::Quota { path: Some(p), entries, bytes, remove } => {
+            let (dir, _) = follow(&client, &p).await?;
+            crate::quotas::show_or_set(&client, &dir, Quota { entries, bytes }, remove, json).await
         }
         Admin::Client { command } => crate::access::clients(&client, command, json).await,
         Admin::Token { master } => crate::access::token(&client, master, json).await,
@@ -113,25 +115,6 @@ async fn locks(client: &Client, json: bool) -> anyhow::Result<()> {
     if items.is_empty() && !json {
         println!("no file is locked");
     }
-    Ok(())
-}
-
-async fn quota(client: &Client, dir: &[u8], new: Quota, remove: bool, json: bool) -> anyhow::Result<()> {
-    let mut usage = client.usage(dir).await?;
-    if remove || new != Quota::default() {
-        let old = if remove { Quota::default() } else { usage.quota };
-        let quota = Quota { entries: new.entries.or(old.entries), bytes: new.bytes.or(old.bytes) };
-        usage = client.set_quota(dir, quota).await?;
-    }
-    let Quota { entries, bytes } = usage.quota;
-    if json {
-        print(&json!({"path": printable(dir), "entries": usage.entries, "bytes": usage.bytes,
-            "max_entries": entries, "max_bytes": bytes}));
-        return Ok(());
-    }
-    let of = |max: Option<String>| max.map_or("no limit".into(), |max| format!("of {max}"));
-    println!("{}, {}", plural(usage.entries, "entry", "entries"), of(entries.map(|n| n.to_string())));
-    println!("{}, {}", format_bytes(usage.bytes), of(bytes.map(format_bytes)));
     Ok(())
 }
 

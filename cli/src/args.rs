@@ -634,12 +634,12 @@ pub enum Admin {
     ///
     /// The role of a master is `leader`, `follower`, `voter` (it does not answer, or there is no leader) or `learner` (new,
     /// and does not vote yet). `applied`, `log` and `snapshot` are positions in the Raft log: a master that is far behind is
-    /// catching up.
+    /// catching up. The `version` of a master is `unknown` if its build is too old to tell it.
     ///
     /// JSON: `healthy`, `problems` (texts), `majority` (the masters have a leader), `leader`, `term`, `masters`
-    /// (`id`, `addr`, `votes`, `answers`, `applied`, `last_log`, `snapshot`, `rules`), `digests_agree`, `rules`,
-    /// `files`, `chunks`, `stores`, `stores_up`, `degraded` (as `lacking`), `security` (`open`, `permissive`,
-    /// `closed`; null: unknown), and the state of the replicas.
+    /// (`id`, `addr`, `votes`, `answers`, `applied`, `last_log`, `snapshot`, `rules`, `version`; null:
+    /// unknown), `digests_agree`, `rules`, `files`, `chunks`, `stores`, `stores_up`, `degraded` (as
+    /// `lacking`), `security` (`open`, `permissive`, `closed`; null: unknown), and the state of the replicas.
     ///
     /// State of the replicas: `replicas` (`want`, `live`, `chunks`: how many chunks want and have so many), `lacking`
     /// (chunks with too few live replicas), `lost` (chunks without any store left), `crowded` (chunks with several
@@ -662,8 +662,13 @@ pub enum Admin {
     /// The state of a store is `up`, `sick?` (suspected: others find it slow, or do not reach it), `drain` (its data moves to
     /// other servers), `down` (it does not answer the masters) or `gone` (declared lost).
     ///
+    /// The scrub compares all data of a store with its checksums, again and again. `scrub` estimates how much
+    /// of the present pass is done; a restart begins it anew. `scrubbed` is when the last pass ended, or when
+    /// the store was new. They are `?` for a store that is down or has not reported yet, which takes 5 s.
+    ///
     /// JSON, one object per store: `store`, `server`, `rack`, `addr`, `up`, `doubted` (suspected, and avoided),
-    /// `drained`, `given_up` (declared lost), `used`, `capacity`, `host`, `dir`, `disk`, `version`.
+    /// `drained`, `given_up` (declared lost), `used`, `capacity`, `host`, `dir`, `disk`, `version`,
+    /// `scrub_percent`, `scrubbed_ago_ms`, `scrub_period_ms` (null: unknown).
     Servers,
     /// Check this machine, its disks and its network, also before a cluster exists; exits with 1 if there is an error
     ///
@@ -792,23 +797,26 @@ pub enum Admin {
         #[arg(long, value_name = "on|off", value_parser = on_or_off)]
         trash: Option<bool>,
     },
-    /// Show or limit the entries and bytes below a directory
+    /// Show or limit the entries and bytes below a directory, or list all quotas
     ///
     /// A file with several names (hard links) counts once, in one of their directories.
     ///
-    /// JSON: `path`, `entries`, `bytes`, `max_entries`, `max_bytes` (null: no limit).
-    #[command(after_help = "Examples:\n  cairn admin quota /home/dev --bytes 100GiB --entries 1000000")]
+    /// JSON, one object per directory: `path`, `entries`, `bytes`, `max_entries`, `max_bytes` (null: no
+    /// limit).
+    #[command(
+        after_help = "Examples:\n  cairn admin quota /home/dev --bytes 100GiB --entries 1000000\n  cairn admin quota"
+    )]
     Quota {
-        /// Directory
-        path: OsString,
+        /// Directory [default: list all that have a quota]
+        path: Option<OsString>,
         /// Maximum number of files, directories and symbolic links
-        #[arg(long)]
+        #[arg(long, requires = "path")]
         entries: Option<u64>,
         /// Maximum total size of files: 500M, 10GiB (units are powers of 1024)
-        #[arg(long, value_parser = bytes)]
+        #[arg(long, value_parser = bytes, requires = "path")]
         bytes: Option<u64>,
         /// Remove the limits
-        #[arg(long, conflicts_with_all = ["entries", "bytes"])]
+        #[arg(long, requires = "path", conflicts_with_all = ["entries", "bytes"])]
         remove: bool,
     },
     /// Add, remove or move masters

@@ -1,7 +1,7 @@
 //! `cairn admin health`: one line for each problem of the cluster, with what to do about it.
 
 use crate::failures::AlreadyPrinted;
-use crate::output::{format_bytes, print, printable};
+use crate::output::{format_age, format_bytes, print, printable};
 use client::{Client, Config, HealthReport, Problem};
 use common::limits::REPLICATION_DEFAULT;
 use serde_json::{Value, json};
@@ -9,16 +9,6 @@ use std::collections::BTreeSet;
 
 /// A problem is marked as new for this time, in milliseconds: a restart ends by itself.
 const NEW_MS: u64 = 60_000;
-
-/// A time in the largest unit that fits: `90 s`, `5 min`, `3 h`, `2 days`.
-fn format_age(ms: u64) -> String {
-    match ms / 1000 {
-        seconds @ 0..120 => format!("{seconds} s"),
-        seconds @ 120..7200 => format!("{} min", seconds / 60),
-        seconds @ 7200..172_800 => format!("{} h", seconds / 3600),
-        seconds => format!("{} days", seconds / 86_400),
-    }
-}
 
 fn line(problem: &Problem) -> String {
     let Problem { code, severity, items, count, ms, remedy } = problem;
@@ -117,12 +107,6 @@ mod tests {
         assert!(line(&problem).contains("3 min: 30, such as /a\\nb, /c. "));
         problem.items.clear();
         assert!(line(&problem).contains("3 min: 30. Start"));
-    }
-
-    #[test]
-    fn ages_have_a_fitting_unit() {
-        let ages = [0, 119_999, 120_000, 7_200_000, 86_400_000 * 3].map(format_age);
-        assert_eq!(ages, ["0 s", "119 s", "2 min", "2 h", "3 days"]);
     }
 
     #[test]

@@ -30,6 +30,7 @@ mod own_clusters;
 mod parallel_files;
 mod paths;
 mod put;
+mod quotas;
 mod replica_commands;
 mod replicas;
 mod room;

@@ -68,6 +68,16 @@ pub fn format_bytes(bytes: u64) -> String {
     if unit == 0 { format!("{bytes} B") } else { format!("{value:.1} {}", UNITS[unit]) }
 }
 
+/// A time in the largest unit that fits: `90 s`, `5 min`, `3 h`, `2 days`.
+pub fn format_age(ms: u64) -> String {
+    match ms / 1000 {
+        seconds @ 0..120 => format!("{seconds} s"),
+        seconds @ 120..7200 => format!("{} min", seconds / 60),
+        seconds @ 7200..172_800 => format!("{} h", seconds / 3600),
+        seconds => format!("{} days", seconds / 86_400),
+    }
+}
+
 /// A number of things: `1 file`, `2 files`.
 pub fn plural(count: u64, one: &str, many: &str) -> String {
     format!("{count} {}", if count == 1 { one } else { many })
@@ -181,6 +191,12 @@ mod tests {
         assert_eq!(value["a_nanoseconds"], 123_456_789);
         assert_eq!((&value["b_seconds"], &value["b_nanoseconds"]), (&(-1).into(), &999_999_999.into()));
         assert_eq!(value["b_ns"], -1);
+    }
+
+    #[test]
+    fn ages_have_a_fitting_unit() {
+        let ages = [0, 119_999, 120_000, 7_200_000, 86_400_000 * 3].map(super::format_age);
+        assert_eq!(ages, ["0 s", "119 s", "2 min", "2 h", "3 days"]);
     }
 
     #[test]

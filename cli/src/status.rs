@@ -2,7 +2,7 @@
 //! leader. It exits with 0 only if there is a leader and every chunk has enough live replicas.
 
 use crate::masters::Findings;
-use crate::output::{plural, print};
+use crate::output::{plural, print, printable};
 use crate::replicas;
 use crate::security::{advice, name};
 use client::{Client, Config, HEALTH_RULES, Health, Security, Status};
@@ -26,6 +26,8 @@ type Row<'a> = (Option<u64>, String, bool, Option<&'a Status>);
 /// The answers of the masters.
 struct MasterAnswers {
     answers: BTreeMap<u64, Status>,
+    /// The version of each master that has told it.
+    versions: BTreeMap<u64, String>,
     findings: Findings,
     /// From the leader, which a majority follows.
     health: Option<Health>,
@@ -57,13 +59,13 @@ impl MasterAnswers {
         let client = Client::new(config.clone())?;
         let ask = |addr: String| {
             let client = &client;
-            async move { client.status_of(&addr).await }
+            async move { tokio::join!(client.status_of(&addr), client.version_of(&addr)) }
         };
         let all = async {
             let mut known = config.masters.clone();
             let mut asked: FuturesUnordered<_> = known.iter().cloned().map(ask).collect();
-            let mut answers = BTreeMap::new();
-            while let Some(answer) = asked.next().await {
+            let (mut answers, mut versions) = (BTreeMap::new(), BTreeMap::new());
+            while let Some((answer, version)) = asked.next().await {
                 let Some(status) = answer else { continue };
                 for (_, addr, _) in status.masters.iter().filter(|(id, ..)| *id != status.id) {
                     if !known.contains(addr) {
@@ -71,16 +73,17 @@ impl MasterAnswers {
                         asked.push(ask(addr.clone()));
                     }
                 }
+                versions.extend(version.map(|version| (status.id, version)));
                 answers.insert(status.id, status);
             }
             let members = latest(&answers).map_or(vec![], |s| s.masters.clone());
             let members =
                 members.into_iter().map(|(id, addr, votes)| (id, addr, votes, answers.get(&id).cloned()));
             let findings = crate::masters::compare(&client, &members.collect::<Vec<_>>()).await;
-            (answers, findings)
+            (answers, versions, findings)
         };
         let mut asked = std::pin::pin!(client.health());
-        let ((answers, findings), health) =
+        let ((answers, versions, findings), health) =
             tokio::join!(all, tokio::time::timeout(LEADER_WITHIN, &mut asked));
         let mut health = health.ok();
         if health.is_none() && elects(&answers) {
@@ -100,7 +103,7 @@ impl MasterAnswers {
             Some(_) => tokio::time::timeout(LEADER_WITHIN, client.security()).await.ok().and_then(Result::ok),
             None => None,
         };
-        Ok(MasterAnswers { answers, findings, health, security, refusal })
+        Ok(MasterAnswers { answers, versions, findings, health, security, refusal })
     }
 
     fn rows(&self, config: &Config) -> Vec<Row<'_>> {
@@ -189,7 +192,8 @@ pub async fn run(config: Config, json: bool) -> anyhow::Result<()> {
             .map(|(id, addr, votes, s)| {
                 json!({"id": id, "addr": addr, "votes": votes, "answers": s.is_some(),
                        "applied": s.map(|s| s.applied), "last_log": s.map(|s| s.last_log),
-                       "snapshot": s.map(|s| s.snapshot), "rules": s.map(|s| s.rules.1)})
+                       "snapshot": s.map(|s| s.snapshot), "rules": s.map(|s| s.rules.1),
+                       "version": s.and_then(|s| seen.versions.get(&s.id))})
             })
             .collect();
         let all_problems: Vec<String> = problems.iter().chain(&notes).cloned().collect();
@@ -205,7 +209,7 @@ pub async fn run(config: Config, json: bool) -> anyhow::Result<()> {
         }
         print(&all);
     } else {
-        show(&rows, leader, seen.refusal.is_some());
+        show(&rows, &seen.versions, leader, seen.refusal.is_some());
         notes.iter().for_each(|problem| println!("{problem}"));
         if let Some(s) = latest {
             println!(
@@ -233,10 +237,10 @@ pub async fn run(config: Config, json: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn show(rows: &[Row], leader: Option<u64>, is_refused: bool) {
+fn show(rows: &[Row], versions: &BTreeMap<u64, String>, leader: Option<u64>, is_refused: bool) {
     let silent = if is_refused { "gives no answer to this caller" } else { "does not answer" };
     println!(
-        "{:>6}  {:<22} {:<9} {:>10} {:>10} {:>10}",
+        "{:>6}  {:<22} {:<9} {:>10} {:>10} {:>10}  version",
         "master", "address", "role", "applied", "log", "snapshot"
     );
     for (id, addr, votes, s) in rows {
@@ -249,8 +253,11 @@ fn show(rows: &[Row], leader: Option<u64>, is_refused: bool) {
         let id = id.map_or("?".into(), |id| id.to_string());
         match s {
             Some(s) => println!(
-                "{id:>6}  {addr:<22} {role:<9} {:>10} {:>10} {:>10}",
-                s.applied, s.last_log, s.snapshot
+                "{id:>6}  {addr:<22} {role:<9} {:>10} {:>10} {:>10}  {}",
+                s.applied,
+                s.last_log,
+                s.snapshot,
+                versions.get(&s.id).map_or("unknown".into(), |version| printable(version.as_bytes()))
             ),
             None => println!("{id:>6}  {addr:<22} {role:<9} {silent}"),
         }
@@ -280,6 +287,7 @@ mod tests {
         };
         let seen = |leader: &Status| MasterAnswers {
             answers: [(1, leader.clone())].into(),
+            versions: BTreeMap::new(),
             findings: Findings { problems: vec![], notes: vec!["something to know".into()] },
             health: None,
             security: None,

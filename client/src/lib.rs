@@ -54,9 +54,10 @@ pub use common::Code;
 pub use common::wire::chunk_master::StoreDetails;
 pub use common::wire::client_master::{
     Attr, ChangedFiles, ChunkInfo, ChunkReport, DrainItem, Entry, FileKind, HEALTH_RULES, Health, LockItem,
-    Loss, MaintenanceItem, MasterChange, MasterIdentity, Owner, Policy, Quota, Remaining, RepairItem,
-    ReplicaCount, SetTime, SnapshotInfo, Space, Status, TrashEntry, Usage,
+    Loss, MaintenanceItem, MasterChange, MasterIdentity, Owner, Policy, Quota, QuotaItem, Remaining,
+    RepairItem, ReplicaCount, SetTime, SnapshotInfo, Space, Status, TrashEntry, Usage,
 };
+pub use common::wire::figures::StoreScrub;
 pub use common::wire::health::{HealthReport, Problem, Severity};
 pub use common_net::Credentials;
 pub use counts::RepeatedRequests;
@@ -616,6 +617,28 @@ impl Client {
         }
     }
 
+    /// All directories that have a quota, in the order of their paths. A client that is limited to a
+    /// directory gets those within it.
+    pub async fn quotas(&self) -> Result<Vec<QuotaItem>> {
+        let mut all: Vec<QuotaItem> = vec![];
+        loop {
+            let after = all.last().map_or(FileId(0), |item| item.directory);
+            match self.ask(MasterRequest::Quotas { after, limit: LIST_PAGE_MAX }).await {
+                Ok(MasterReply::Quotas(page)) if page.is_empty() => break,
+                Ok(MasterReply::Quotas(page)) => all.extend(page),
+                Ok(_) => return Err(Error::unexpected("quotas")),
+                Err(Error::Refused(refusal)) if refusal.code == Code::BadBody => {
+                    let about = "the leading master is of an earlier build, which cannot list quotas: name a \
+                                 directory, or upgrade the masters";
+                    return Err(Refusal::new(Code::UnknownVersion, about).into());
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        all.sort_by(|a, b| a.path.cmp(&b.path));
+        Ok(all)
+    }
+
     /// Sets the quota of a directory, including everything below it. An empty quota removes the limits.
     pub async fn set_quota(&self, path: &[u8], quota: Quota) -> Result<Usage> {
         match self.mutate(Mutation::SetQuota { path: path.into(), quota }).await? {
@@ -915,6 +938,11 @@ impl Client {
     /// The state of one master; `None` if it does not answer.
     pub async fn status_of(&self, addr: &str) -> Option<Status> {
         self.inner.masters.status_of(addr).await
+    }
+
+    /// The version of one master's build; `None` if it does not answer, or is of an earlier build.
+    pub async fn version_of(&self, addr: &str) -> Option<String> {
+        self.inner.masters.version_of(addr).await
     }
 
     /// The states of all masters that answer, by id. This needs no leader.

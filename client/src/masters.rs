@@ -326,6 +326,15 @@ impl Masters {
         }
     }
 
+    /// The version of the master at an address.
+    pub async fn version_of(&self, addr: &str) -> Option<String> {
+        let conn = self.masters.dial(addr).await.ok()?;
+        match conn.call::<_, MasterReply>(&MasterRequest::Version, 0, vec![], STATUS_LIMIT).await {
+            Ok((MasterReply::Version(version), _)) => Some(version),
+            _ => None,
+        }
+    }
+
     /// The identity of the master at an address, and what it knows of its group.
     pub async fn identity_of(&self, addr: &str) -> Option<MasterIdentity> {
         self.masters.dial(addr).await.ok()?.identify(STATUS_LIMIT).await.ok()

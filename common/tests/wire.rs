@@ -9,9 +9,9 @@ use common::wire::chunk_master::{
 };
 use common::wire::client_chunk::{Capability, ClientChunk, ClientChunkReply, LimitedRequest, SegmentRange};
 use common::wire::client_master::{
-    Attr, ChunkInfo, EntryPlus, FileKind, MasterReply, MasterRequest, Mutation,
+    Attr, ChunkInfo, EntryPlus, FileKind, MasterReply, MasterRequest, Mutation, Quota, QuotaItem, Usage,
 };
-use common::wire::figures::{StoreFigures, StoreHistory};
+use common::wire::figures::{StoreFigures, StoreHistory, StoreScrub};
 use common::wire::frame::{HEADER_BYTES, Header, Kind, Version};
 use common::wire::health::{HealthReport, Problem, Severity};
 use common::wire::slow::SlowRequest;
@@ -19,6 +19,7 @@ use common::wire::{self, Caller, ChunkConfig, Hello, HelloOk, Late, Message, Pie
 use common::*;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use std::any::Any;
 
 #[test]
 fn the_header_has_just_these_bytes() {
@@ -72,6 +73,11 @@ fn messages_have_just_these_bytes() {
     };
     assert_eq!(wire::encode(&apply), [2, 8, 1, 1, 2, 3, 4, 5, 5, 6, 7, 1, 1, 1, 7, 1, 252, 4, 3, 2, 1, 2, 0]);
     assert_eq!(wire::encode(&Hello::new(Caller::Store(StoreId(3)))), [1, 3, 2, 2]);
+    let (store, session, figures) = (StoreId(1), SessionId(2), StoreFigures::default());
+    let report =
+        |late| wire::encode(&StoreRequest::Figures { store, session, figures, scrub_per_mille: Late(late) });
+    assert_eq!(report(None)[1..], [&[1, 2][..], &wire::to_vec(&figures)].concat(), "as in earlier builds");
+    assert_eq!(report(Some(7)), [report(None), vec![1, 7]].concat());
     assert_eq!(wire::encode(&Refusal::new(Code::Busy, "x")), [65, 1, b'x']);
 }
 
@@ -112,9 +118,17 @@ fn cases() -> u64 {
     std::env::var("CASES").ok().and_then(|v| v.parse().ok()).unwrap_or(20_000)
 }
 
+/// Whether bytes after this message would be a late field that this build knows.
+fn lacks_late_field(message: &dyn Any) -> bool {
+    matches!(
+        message.downcast_ref::<StoreRequest>(),
+        Some(StoreRequest::Figures { scrub_per_mille: Late(None), .. })
+    )
+}
+
 /// Decodes random and mutated bytes. The result is an error, or a message that can be encoded and decoded
-/// again. Bytes after a message never make it another one.
-fn hostile<M: Message + PartialEq + std::fmt::Debug>(seeds: &[Vec<u8>]) {
+/// again. Bytes after all its fields never make it another one.
+fn hostile<M: Message + PartialEq + std::fmt::Debug + 'static>(seeds: &[Vec<u8>]) {
     let mut rng = StdRng::seed_from_u64(11);
     println!("seed 11, {} cases of {:?}", cases(), M::KIND);
     for _ in 0..cases() {
@@ -137,6 +151,9 @@ fn hostile<M: Message + PartialEq + std::fmt::Debug>(seeds: &[Vec<u8>]) {
         if let Ok(message) = wire::decode::<M>(&bytes) {
             let again = wire::encode(&message);
             assert_eq!(wire::decode::<M>(&again).as_ref(), Ok(&message));
+            if lacks_late_field(&message) {
+                continue;
+            }
             let longer = [again, vec![rng.random(); rng.random_range(1..4)]].concat();
             let expected = message.can_gain_fields().then_some(message);
             assert_eq!(wire::decode::<M>(&longer).ok(), expected);
@@ -184,6 +201,8 @@ fn hostile_bodies_do_no_harm() {
     let unclaim = Mutation::Unclaim { holder: ClientId(3), of, keep: ranges.clone(), recalled: true };
     let figures = StoreFigures { reads: 1 << 40, read_us: [9; 16], ..StoreFigures::default() };
     let history = StoreHistory { store: StoreId(1), samples: vec![(5, figures)] };
+    let scrub = StoreScrub { store: StoreId(1), scrubbed_ms: 5, period_ms: 1 << 30, per_mille: Some(999) };
+    let usage = Usage { entries: 1, bytes: 1 << 40, quota: Quota { entries: Some(2), bytes: None } };
     hostile::<Hello>(&[wire::encode(&Hello::new(Caller::Client))]);
     hostile::<HelloOk>(&[wire::encode(&HelloOk { cluster: ClusterId(1), version: 1 })]);
     hostile::<Refusal>(&[wire::encode(&Refusal::new(Code::Busy, "about"))]);
@@ -205,6 +224,13 @@ fn hostile_bodies_do_no_harm() {
         wire::encode(&MasterReply::EntriesPlus { entries: vec![looked], more: true }),
         wire::encode(&MasterReply::Backup(vec![7; 100])),
         wire::encode(&MasterReply::Figures(vec![history])),
+        wire::encode(&MasterReply::Scrubs(vec![scrub])),
+        wire::encode(&MasterReply::Quotas(vec![QuotaItem {
+            directory: FileId(5),
+            path: b"/q".into(),
+            usage,
+        }])),
+        wire::encode(&MasterReply::Version("0.1.0".into())),
         wire::encode(&MasterReply::Access(AccessReply::Certificate {
             who: server,
             der: vec![7; 100],
@@ -234,7 +260,12 @@ fn hostile_bodies_do_no_harm() {
         wire::encode(&StoreRequest::Join { store, handle, epoch, replica: StoreId(3), attempt: 5 }),
         wire::encode(&StoreRequest::Fork { store, handle, epoch }),
         wire::encode(&StoreRequest::Forked { store, handle, epoch, to: ChunkHandle(8), length: 9 }),
-        wire::encode(&StoreRequest::Figures { store, session: SessionId(3), figures }),
+        wire::encode(&StoreRequest::Figures {
+            store,
+            session: SessionId(3),
+            figures,
+            scrub_per_mille: Late(Some(999)),
+        }),
     ]);
     let renewal = Renewal {
         session_ms: 2200,

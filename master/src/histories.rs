@@ -1,7 +1,9 @@
 //! The load of each store within the last hour, for plots. It is not replicated: a new leader begins anew.
 
 use common::StoreId;
-use common::wire::figures::{FIGURES_KEPT_MS, FIGURES_MS, FIGURES_SAMPLES_MAX, StoreFigures, StoreHistory};
+use common::wire::figures::{
+    FIGURES_KEPT_MS, FIGURES_MS, FIGURES_SAMPLES_MAX, StoreFigures, StoreHistory, StoreScrub,
+};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -19,6 +21,8 @@ struct Sample {
     number: u64,
     at: Instant,
     figures: StoreFigures,
+    /// How much of the scrub's present pass was done. Stores of earlier builds do not report that.
+    scrub_per_mille: Option<u16>,
 }
 
 /// The reports of each store, oldest first.
@@ -27,7 +31,7 @@ pub struct Histories(Mutex<BTreeMap<StoreId, VecDeque<Sample>>>);
 
 impl Histories {
     /// Adds what a store has reported now.
-    pub fn add(&self, store: StoreId, figures: StoreFigures, now: Instant) {
+    pub fn add(&self, store: StoreId, figures: StoreFigures, scrub_per_mille: Option<u16>, now: Instant) {
         let mut stores = self.0.lock().expect("never poisoned");
         let samples = stores.entry(store).or_default();
         // A store that reports more often must not take more memory.
@@ -36,24 +40,25 @@ impl Histories {
             return;
         }
         let number = samples.back().map_or(0, |last| last.number + 1);
-        samples.push_back(Sample { number, at: now, figures });
+        samples.push_back(Sample { number, at: now, figures, scrub_per_mille });
         samples.retain(|sample| {
             let age = now.duration_since(sample.at);
             age < ALL_FOR || age < KEPT_FOR && sample.number.is_multiple_of(THINNED)
         });
     }
 
-    /// The last reports of these stores on their scrub: how long ago it had read all data, and in what time it
-    /// should.
-    pub fn scrubs(&self, now: Instant, is_asked: impl Fn(StoreId) -> bool) -> BTreeMap<StoreId, (u64, u64)> {
+    /// The last reports of these stores on their scrub.
+    pub fn scrubs(&self, now: Instant, is_asked: impl Fn(StoreId) -> bool) -> Vec<StoreScrub> {
         let stores = self.0.lock().expect("never poisoned");
         let last =
             stores.iter().filter(|(id, _)| is_asked(**id)).filter_map(|(id, all)| Some((*id, all.back()?)));
-        let scrub = |Sample { at, figures, .. }: &Sample| {
-            let age_ms = now.duration_since(*at).as_millis() as u64;
-            (figures.scrubbed_ms.saturating_add(age_ms), figures.scrub_period_ms)
+        let scrub = |(store, Sample { at, figures, scrub_per_mille, .. }): (StoreId, &Sample)| StoreScrub {
+            store,
+            scrubbed_ms: figures.scrubbed_ms.saturating_add(now.duration_since(*at).as_millis() as u64),
+            period_ms: figures.scrub_period_ms,
+            per_mille: *scrub_per_mille,
         };
-        last.map(|(id, sample)| (id, scrub(sample))).collect()
+        last.map(scrub).collect()
     }
 
     /// The latest reports that are older than this, at most `limit` of each store, and `FIGURES_SAMPLES_MAX` in all.
@@ -109,9 +114,9 @@ mod tests {
         let (every, store) = (Duration::from_millis(FIGURES_MS), StoreId(1));
         let now = began + every * 1500;
         for n in 0..=1500 {
-            histories.add(store, figures(n), began + every * n as u32);
+            histories.add(store, figures(n), None, began + every * n as u32);
             // It is too early for this one.
-            histories.add(store, figures(u64::MAX), began + every * n as u32 + every / 4);
+            histories.add(store, figures(u64::MAX), None, began + every * n as u32 + every / 4);
         }
         let found = histories.after(0, u32::MAX, now + every / 2, |_| true);
         let samples = &found[0].samples;
@@ -132,10 +137,13 @@ mod tests {
         let (histories, began) = (Histories::default(), Instant::now());
         for (store, scrubbed_ms) in [(1, 500), (2, 7)] {
             let figures = StoreFigures { scrubbed_ms, scrub_period_ms: 9, ..StoreFigures::default() };
-            histories.add(StoreId(store), figures, began);
+            histories.add(StoreId(store), figures, Some(40), began);
         }
         let found = histories.scrubs(began + Duration::from_secs(2), |id| id == StoreId(1));
-        assert_eq!(found, [(StoreId(1), (2500, 9))].into());
+        assert_eq!(
+            found,
+            [StoreScrub { store: StoreId(1), scrubbed_ms: 2500, period_ms: 9, per_mille: Some(40) }]
+        );
     }
 
     #[test]
@@ -143,7 +151,7 @@ mod tests {
         let (histories, began) = (Histories::default(), Instant::now());
         let (every, stores) = (Duration::from_millis(FIGURES_MS), 1 + FIGURES_SAMPLES_MAX as u32 / 100);
         for n in 0..110 {
-            (0..stores).for_each(|store| histories.add(StoreId(store), figures(1), began + every * n));
+            (0..stores).for_each(|store| histories.add(StoreId(store), figures(1), None, began + every * n));
         }
         let now = began + every * 110;
         let mut samples = 0;

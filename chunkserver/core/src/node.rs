@@ -175,6 +175,8 @@ pub struct Stats {
     pub scrubs: u64,
     /// Bytes that the scrub has read since the process started.
     pub scrubbed_bytes: u64,
+    /// How much of the scrub's present pass is done, in thousandths.
+    pub scrub_per_mille: u16,
     /// Checksum mismatches found on reads.
     pub corrupt: u64,
     /// Number of tombstones.
@@ -929,6 +931,7 @@ impl Node {
             defragmented_bytes: self.defragmented_bytes,
             scrubs: self.scrub.passes,
             scrubbed_bytes: self.scrub.bytes,
+            scrub_per_mille: self.scrub_per_mille(),
             corrupt: self.corrupt,
             tombstones: self.tombstones.all().len() as u64,
             writes: self.committed_writes.0,

@@ -37,6 +37,8 @@ const ASK_AGAIN_MS: u64 = 500;
 pub(crate) struct Scrub {
     /// The next byte to read.
     at: (ChunkHandle, u32),
+    /// Steps that the present pass has taken.
+    steps: u64,
     /// Chunks to read before all others, and the next byte of each.
     urgent: BTreeMap<ChunkHandle, u32>,
     /// Replicas that an earlier process found corrupt. Perhaps only a read had failed, so they are reported
@@ -69,8 +71,21 @@ impl Scrub {
         self.urgent.entry(handle).or_insert(0);
     }
 
+    /// How much of the present pass is done, in thousandths, if a whole one takes this many steps. Chunks
+    /// come and go meanwhile, so this is an estimate, and never says that all is done.
+    fn per_mille(&self, steps: u64) -> u16 {
+        (self.steps * 1000 / steps.max(1)).min(999) as u16
+    }
+
+    /// All chunks were read, and the next pass begins.
+    fn end_pass(&mut self) {
+        self.passes += 1;
+        (self.at, self.steps) = Default::default();
+    }
+
     /// The chunk was read up to this byte, or to its end.
     fn advance(&mut self, handle: ChunkHandle, upto: Option<u32>) {
+        self.steps += u64::from(!self.urgent.contains_key(&handle));
         match (self.urgent.get_mut(&handle), upto) {
             (Some(at), Some(upto)) => *at = upto,
             (Some(_), None) => {
@@ -101,16 +116,10 @@ impl Node {
             return;
         }
         let next = self.next_to_scrub();
-        // Each chunk can take two more steps: its last fragment may be short, and another step finds its end.
-        let steps = self.store.used_bytes() / PIECE_BYTES_MAX as u64 + 2 * self.chunks.len() as u64;
-        let pause = self.store.config().scrub_period_s.saturating_mul(1000) / steps.max(1);
+        let pause = self.store.config().scrub_period_s.saturating_mul(1000) / self.scrub_steps().max(1);
         let longest = if self.scrub.urgent.is_empty() { PAUSE_MS.1 } else { PAUSE_URGENT_MS };
         self.scrub.next = self.now + Span::from_ms(pause.clamp(PAUSE_MS.0, longest));
-        let Some((handle, from)) = next else {
-            self.scrub.passes += 1;
-            self.scrub.at = Default::default();
-            return;
-        };
+        let Some((handle, from)) = next else { return self.scrub.end_pass() };
         let chunk = &self.chunks[&handle];
         let state = chunk.state.clone();
         if from == 0 && chunk.primary_state.is_none() {
@@ -129,6 +138,17 @@ impl Node {
         if let Some(result) = self.store.finish_ready(job) {
             self.read_done(job, result, out);
         }
+    }
+
+    /// About how many steps a pass takes. Each chunk can take two more than it has whole fragments: its last
+    /// fragment may be short, and another step finds its end.
+    fn scrub_steps(&self) -> u64 {
+        self.store.used_bytes() / PIECE_BYTES_MAX as u64 + 2 * self.chunks.len() as u64
+    }
+
+    /// How much of the present pass is done, in thousandths.
+    pub(crate) fn scrub_per_mille(&self) -> u16 {
+        self.scrub.per_mille(self.scrub_steps())
     }
 
     /// The chunk to read, and from which byte on. `None` if all were read.
@@ -228,5 +248,26 @@ impl Node {
             self.timer(self.now + Span::from_ms(ASK_AGAIN_MS), Timer::Corrupt(handle));
             self.report_corrupt(handle, out);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_counts_the_steps_of_the_present_pass() {
+        let mut scrub = Scrub::default();
+        assert_eq!(scrub.per_mille(0), 0, "the store is empty");
+        scrub.advance(ChunkHandle(1), Some(100));
+        scrub.advance(ChunkHandle(1), None);
+        assert_eq!(scrub.per_mille(8), 250);
+        scrub.read_soon(ChunkHandle(9));
+        scrub.advance(ChunkHandle(9), Some(100));
+        scrub.advance(ChunkHandle(9), None);
+        assert_eq!(scrub.per_mille(8), 250, "the pass reads that chunk again");
+        assert_eq!(scrub.per_mille(1), 999, "chunks were deleted");
+        scrub.end_pass();
+        assert_eq!(scrub.per_mille(8), 0);
     }
 }

@@ -193,6 +193,8 @@ fn a_quota_holds_for_all_that_is_below_and_du_is_counted_as_it_changes() {
     let from = c.scratch().join("from");
     std::fs::write(&from, random(3 << 20, 1)).unwrap();
     c.ok(&["mkdir", "-p", "/q/sub"]);
+    assert_eq!(c.ok(&["admin", "quota"]), b"no directory has a quota\n");
+    assert_eq!(c.cairn(&["admin", "quota", "--remove"]).status.code(), Some(2), "that needs a directory");
     c.ok(&["admin", "quota", "/q", "--bytes", "8MiB"]);
     c.ok(&["admin", "quota", "/q", "--entries", "4"]);
     let put = |to: &str| c.cairn(&["put".as_ref(), from.as_os_str(), to.as_ref()]);
@@ -201,6 +203,14 @@ fn a_quota_holds_for_all_that_is_below_and_du_is_counted_as_it_changes() {
         |path: &str| -> serde_json::Value { serde_json::from_slice(&c.ok(&["--json", "du", path])).unwrap() };
     assert_eq!((&du("/q")["bytes"], &du("/q")["entries"]), (&(6 << 20).into(), &3.into()));
     assert_eq!(du("/q/sub")["quota"]["bytes"], serde_json::Value::Null);
+    c.ok(&["admin", "quota", "/q/sub", "--entries", "9"]);
+    let table = "     bytes      limit     entries      limit  directory
+   6.0 MiB    8.0 MiB           3          4  /q
+   3.0 MiB       none           1          9  /q/sub
+";
+    assert_eq!(String::from_utf8(c.ok(&["admin", "quota"])).unwrap(), table);
+    let each = ["/q", "/q/sub"].map(|path| c.ok(&["--json", "admin", "quota", path]));
+    assert_eq!(c.ok(&["--json", "admin", "quota"]), each.concat());
     let refused = put("/q/sub/3");
     let said = String::from_utf8(refused.stderr).unwrap();
     assert!(!refused.status.success() && said.contains("/q has room for 2.0 MiB"), "{said}");
@@ -653,6 +663,14 @@ fn the_scrub_finds_a_corrupt_replica_and_replaces_it() {
     };
     assert_eq!((problem.code.as_str(), problem.severity), ("CORRUPTION", client::Severity::Warning));
     assert!(problem.items[0].contains(" of cs1 (") && problem.remedy.starts_with("Nothing"), "{problem:?}");
+    // A report can come just when a pass begins, but hardly each report of three stores.
+    until("`admin servers` shows no progress of a scrub", || {
+        let stores = String::from_utf8(c.ok(&["--json", "admin", "servers"])).unwrap();
+        stores.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap()).any(|store| {
+            let has_begun = store["scrub_percent"].as_f64().is_some_and(|percent| percent > 0.0);
+            has_begun && store["scrubbed_ago_ms"].is_u64() && store["scrub_period_ms"] == 2000
+        })
+    });
     for name in ["cs2", "cs3"] {
         c.cluster.kill(name).unwrap();
     }

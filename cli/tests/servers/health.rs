@@ -82,6 +82,11 @@ fn status_and_repair_count_live_replicas_and_tell_when_there_is_no_majority() {
         assert!(Instant::now() < end, "{}", told(&c, &["admin", "status"]).1);
     }
 
+    until("`admin status` lacks the version of a master", || {
+        let said = told(&c, &["admin", "status"]).1;
+        said.lines().filter(|line| line.ends_with(common::VERSION)).count() == 3
+    });
+
     c.cluster.kill("m1").unwrap();
     c.cluster.kill("m3").unwrap();
     despite_stalls(|_| {
@@ -94,6 +99,11 @@ fn status_and_repair_count_live_replicas_and_tell_when_there_is_no_majority() {
         assert!(!is_well && said.contains("no majority: 1 of 3 masters answer"), "{said}");
         assert_eq!(said.lines().filter(|line| line.ends_with("does not answer")).count(), 2, "{said}");
         Ok(())
+    });
+    until("only the master that answers has a version", || {
+        let status: Value = serde_json::from_slice(&c.cairn(&["--json", "admin", "status"]).stdout).unwrap();
+        let masters = status["masters"].as_array().unwrap();
+        masters.iter().map(|master| master["version"].as_str()).eq([None, Some(common::VERSION), None])
     });
 }
 

@@ -4,7 +4,7 @@ use super::access::AccessList;
 use super::figures::StoreFigures;
 use super::frame::Kind;
 use super::slow::SlowRequest;
-use super::{ChunkConfig, FromMaster, Message, StoreInfo};
+use super::{ChunkConfig, FromMaster, Late, Message, StoreInfo};
 use crate::limits::{NAME_BYTES_MAX, TEXT_BYTES_MAX};
 use crate::{ChunkHandle, ClientNumber, Epoch, Refusal, Serial, ServerId, SessionId, StoreId};
 use bincode::{Decode, Encode};
@@ -347,6 +347,8 @@ pub enum StoreRequest {
         session: SessionId,
         /// Its load.
         figures: StoreFigures,
+        /// How much of the scrub's present pass is done, in thousandths.
+        scrub_per_mille: Late<Option<u16>>,
     },
     /// Reads and writes that took long. Each is reported once. Masters of earlier versions answer `BadBody`.
     SlowRequests {

@@ -5,7 +5,7 @@ use super::cache::{CacheReply, CacheRequest, CachedReply, CachedRequest};
 use super::chunk_master::StoreDetails;
 use super::client_chunk::Capability;
 use super::delegation::DelegationReply;
-use super::figures::StoreHistory;
+use super::figures::{StoreHistory, StoreScrub};
 use super::frame::Kind;
 use super::health::HealthReport;
 use super::objects::{ListObjects, ObjectReply, StatObject};
@@ -289,6 +289,20 @@ pub enum MasterRequest {
     ListObjects(ListObjects),
     /// All that is needed to read an object. The same holds for it.
     StatObject(StatObject),
+    /// A page of the directories that have a quota, in order of their ids. Masters of earlier versions answer
+    /// `BadBody`.
+    Quotas {
+        /// Begin after this directory; 0 requests the first page.
+        after: FileId,
+        /// Maximum number of entries; at most `LIST_PAGE_MAX`.
+        limit: u32,
+    },
+    /// The version of the master that answers. Any master answers. Masters of earlier versions answer
+    /// `BadBody`.
+    Version,
+    /// The scrub of each store that has a lease and has reported to the leading master. Masters of earlier
+    /// versions answer `BadBody`.
+    Scrubs,
 }
 
 impl MasterRequest {
@@ -462,6 +476,12 @@ pub enum MasterReply {
     Cached(CachedReply),
     /// Answer to a request about objects.
     Object(ObjectReply),
+    /// A page of quotas; empty after the last one.
+    Quotas(Vec<QuotaItem>),
+    /// The version of a master's build, as `cairn --version` prints it.
+    Version(String),
+    /// The scrubs of stores.
+    Scrubs(Vec<StoreScrub>),
 }
 
 impl MasterReply {

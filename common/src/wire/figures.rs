@@ -38,6 +38,19 @@ pub struct StoreFigures {
     pub scrub_period_ms: u64,
 }
 
+/// The scrub of a store, according to its last report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct StoreScrub {
+    /// The store.
+    pub store: StoreId,
+    /// How long ago the scrub had last read all data, in milliseconds. A new store counts as read.
+    pub scrubbed_ms: u64,
+    /// The time in which the scrub should read all data, in milliseconds.
+    pub period_ms: u64,
+    /// How much of the present pass is done, in thousandths. `None` if the store has not reported that.
+    pub per_mille: Option<u16>,
+}
+
 /// The load of a store over time.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct StoreHistory {

@@ -20,7 +20,7 @@ mod reply_types;
 pub mod s3_keys;
 pub mod slow;
 
-pub use late::Late;
+pub use late::{LATE_FIELDS_RULES, Late};
 
 use crate::limits::{BLOCK_BYTES, PIECE_BYTES_MAX};
 use crate::{ChunkHandle, ClusterId, Code, Epoch, Refusal, ServerId, StoreId};

@@ -290,6 +290,17 @@ pub struct Usage {
     pub quota: Quota,
 }
 
+/// A directory that has a quota.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct QuotaItem {
+    /// The directory.
+    pub directory: FileId,
+    /// Its present path.
+    pub path: PathBytes,
+    /// Its usage and its limits.
+    pub usage: Usage,
+}
+
 /// What would be lost if a store were declared lost.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Loss {

@@ -51,6 +51,9 @@ impl Metadata {
             MasterRequest::Snapshots { after, limit } => {
                 Ok(MasterReply::Snapshots(self.snapshots_for(by, after, entries(limit))))
             }
+            MasterRequest::Quotas { after, limit } => {
+                Ok(MasterReply::Quotas(self.quotas_for(by, after, entries(limit))))
+            }
             MasterRequest::ChangedByOthers { client, since_ns } => {
                 Ok(MasterReply::ChangedByOthers(self.changes_for(by, client, since_ns)))
             }

@@ -1,14 +1,16 @@
 //! Quotas, and the totals that they limit: the entries and bytes below each directory. Totals are updated
 //! with each change (`Tree::totals`), so reading them takes no time.
 
+use crate::access::Limits;
 use crate::inode::{Body, FileBody, NOWHERE};
 use crate::snapshots::PathTarget;
 use crate::tree::Tree;
-use crate::{Answer, Metadata};
+use crate::{Answer, Metadata, page};
 use bincode::{Decode, Encode};
 use common::limits::CHUNK_BYTES_UNIT;
-use common::wire::client_master::{MasterReply, Quota, Usage};
+use common::wire::client_master::{MasterReply, Quota, QuotaItem, Usage};
 use common::{Code, FileId, Refusal};
+use std::ops::Bound;
 
 /// The number of inodes, and the bytes of files. Holes count as bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -170,12 +172,28 @@ impl Metadata {
             PathTarget::Inode(id) => id,
             PathTarget::Snapshots(_) => return crate::tree::refuse(Code::ReadOnly, path),
         };
-        let (tree, inner) = self.view(id).expect("just found");
+        Ok(self.usage_of_inode(id))
+    }
+
+    /// A page of the directories that have a quota, without deleted ones. A limited client gets only those
+    /// within its root.
+    pub(crate) fn quotas_for(&self, by: Option<&Limits>, after: FileId, limit: usize) -> Vec<QuotaItem> {
+        let rest = self.quotas.range((Bound::Excluded(after), Bound::Unbounded)).map(|(id, _)| *id);
+        let is_shown =
+            |id: &FileId| self.tree.is_live(*id) && by.is_none_or(|by| self.is_within(by.root, *id));
+        let directories: Vec<FileId> = rest.filter(is_shown).take(limit).collect();
+        let item = |(directory, path)| QuotaItem { directory, path, usage: self.usage_of_inode(directory) };
+        page(self.tree.paths_of(&directories).map(item), limit, |item| item.path.len())
+    }
+
+    /// The totals and the quota of an inode that exists, in the live tree or in a snapshot.
+    fn usage_of_inode(&self, id: FileId) -> Usage {
+        let (tree, inner) = self.view(id).expect("the caller found it");
         let Totals { entries, bytes } = match tree.is_directory(inner) {
             true => tree.totals_of(inner),
             false => tree.weight(inner),
         };
         let quota = self.quotas.get(&id).copied().unwrap_or_default();
-        Ok(Usage { entries, bytes: bytes.try_into().unwrap_or(u64::MAX), quota })
+        Usage { entries, bytes: bytes.try_into().unwrap_or(u64::MAX), quota }
     }
 }

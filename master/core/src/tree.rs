@@ -12,6 +12,7 @@ use common::wire::client_master::Policy;
 use common::wire::path::Route;
 use common::{Code, FileId, Refusal};
 use imbl::OrdMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Directories, and the inodes that they name.
@@ -51,6 +52,11 @@ pub(crate) fn refuse<T>(code: Code, path: &[u8]) -> Answer<T> {
 /// Splits a path into its names, or refuses it.
 pub(crate) fn route(path: &[u8]) -> Answer<Route<'_>> {
     Route::of(path).or_else(|code| refuse(code, path))
+}
+
+/// The result of `Tree::path_from_top` as a whole path, if it begins at the root.
+fn from_root((top, path): (FileId, Vec<u8>)) -> Option<Vec<u8>> {
+    (top == ROOT).then(|| if path.is_empty() { b"/".to_vec() } else { path })
 }
 
 impl Tree {
@@ -299,13 +305,49 @@ impl Tree {
     /// contain, it is `...` and the last names. For each name, this searches a whole directory, so it is for
     /// administrators only, not for the data path.
     pub fn path_of(&self, id: FileId) -> Option<Vec<u8>> {
-        let (top, path) = self.path_from_top(id)?;
-        (top == ROOT).then(|| if path.is_empty() { b"/".to_vec() } else { path })
+        self.path_from_top(id).and_then(from_root)
+    }
+
+    /// Those of these directories that have a path, each with it. This searches each directory above them
+    /// only once, however many of them it contains.
+    pub fn paths_of(&self, directories: &[FileId]) -> impl Iterator<Item = (FileId, Vec<u8>)> {
+        let mut sought: BTreeMap<FileId, BTreeSet<FileId>> = BTreeMap::new();
+        for mut at in directories.iter().copied() {
+            for parent in self.above(at) {
+                if !sought.entry(parent).or_default().insert(at) {
+                    break;
+                }
+                at = parent;
+            }
+        }
+        let mut names = BTreeMap::new();
+        for (parent, children) in &sought {
+            names.extend(self.entries(*parent).filter(|(id, _)| children.contains(id)).take(children.len()));
+        }
+        directories.iter().filter_map(move |id| {
+            let path = self.path_by_names(*id, |_, child| names.get(&child).copied()).and_then(from_root)?;
+            Some((*id, path))
+        })
+    }
+
+    /// The inodes in a directory, and their names.
+    fn entries(&self, directory: FileId) -> impl Iterator<Item = (FileId, &[u8])> {
+        let rest = self.dentries.range((directory, Name::new(&[]))..);
+        rest.take_while(move |((at, _), _)| *at == directory).map(|((_, name), child)| (*child, name.bytes()))
     }
 
     /// The highest directory above an inode, which is not the root if it was deleted, and the path from there: empty
     /// for that directory itself.
     pub fn path_from_top(&self, id: FileId) -> Option<(FileId, Vec<u8>)> {
+        self.path_by_names(id, |parent, child| Some(self.entries(parent).find(|(id, _)| *id == child)?.1))
+    }
+
+    /// The same, where `name_in` finds the name that a directory has for an inode.
+    fn path_by_names<'a>(
+        &self,
+        id: FileId,
+        name_in: impl Fn(FileId, FileId) -> Option<&'a [u8]>,
+    ) -> Option<(FileId, Vec<u8>)> {
         let mut names: Vec<Vec<u8>> = vec![];
         let mut at = id;
         for parent in self.above(id) {
@@ -314,9 +356,7 @@ impl Tree {
                 names.reverse();
                 return Some((ROOT, names.join(&b'/')));
             }
-            let mut named =
-                self.dentries.range((parent, Name::new(&[]))..).take_while(|((p, _), _)| *p == parent);
-            names.push(named.find(|(_, child)| **child == at)?.0.1.bytes().to_vec());
+            names.push(name_in(parent, at)?.to_vec());
             at = parent;
         }
         names.push(vec![]);

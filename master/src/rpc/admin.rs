@@ -1,8 +1,9 @@
-//! Requests of administrators: status, drains, maintenance, and details of chunks and stores.
+//! Requests of administrators: status, drains, maintenance, quotas, and details of chunks and stores.
 
 use super::Rpc;
-use common::wire::client_master::{DrainItem, MaintenanceItem, MasterReply, Status};
+use common::wire::client_master::{DrainItem, MaintenanceItem, MasterReply, MasterRequest, Status};
 use common::{ChunkHandle, Code, ServerId, StoreId};
+use master_core::Limits;
 use openraft::async_runtime::watch::WatchReceiver;
 use std::collections::BTreeSet;
 
@@ -75,6 +76,18 @@ impl Rpc {
         match tokio::task::spawn_blocking(move || state.remaining_without(store)).await {
             Ok(Ok(remaining)) => MasterReply::Remaining(remaining),
             Ok(Err(refusal)) => MasterReply::refused(refusal.code, refusal.about),
+            Err(e) => MasterReply::refused(Code::Unavailable, e),
+        }
+    }
+
+    /// A page of the quotas. Finding their paths searches whole directories, so another thread does it.
+    pub(super) async fn quotas(&self, by: Option<Limits>, request: MasterRequest) -> MasterReply {
+        if let Err(e) = self.leader.ensure_linearizable().await {
+            return super::client::not_serving(e);
+        }
+        let state = self.leader.state.read().expect("never poisoned").clone();
+        match tokio::task::spawn_blocking(move || state.answer(by.as_ref(), request)).await {
+            Ok(answer) => answer.unwrap_or_else(super::client::refusal),
             Err(e) => MasterReply::refused(Code::Unavailable, e),
         }
     }

@@ -49,6 +49,8 @@ fn configs(reply: &MasterReply) -> Vec<&ChunkConfig> {
         | MasterReply::Refused { .. }
         | MasterReply::Usage(_)
         | MasterReply::Snapshots(_)
+        | MasterReply::Quotas(_)
+        | MasterReply::Version(_)
         | MasterReply::Xattrs(_)
         | MasterReply::Orphans(_)
         | MasterReply::Claimed { .. }
@@ -72,6 +74,7 @@ fn configs(reply: &MasterReply) -> Vec<&ChunkConfig> {
         | MasterReply::StoreDetails(_)
         | MasterReply::Health(_)
         | MasterReply::Figures(_)
+        | MasterReply::Scrubs(_)
         | MasterReply::SlowRequests(_)
         | MasterReply::Delegation(_)
         | MasterReply::Cache(_)

@@ -132,11 +132,11 @@ impl Rpc {
                 self.leader.observations.on_corruption(store, handle);
                 self.condemn((store, handle), epoch, true).await
             }
-            StoreRequest::Figures { store, session, figures } => {
+            StoreRequest::Figures { store, session, figures, scrub_per_mille } => {
                 let current = self.read(|state| Ok(state.store(store).and_then(|s| s.session()))).await;
                 match current {
                     Ok(current) if current == Some(session) => {
-                        self.histories.add(store, figures, Instant::now());
+                        self.histories.add(store, figures, scrub_per_mille.0, Instant::now());
                         StoreReply::Done
                     }
                     Ok(_) => refused(Refusal::new(Code::NotInSession, store)),

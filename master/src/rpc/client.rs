@@ -84,6 +84,7 @@ impl Rpc {
             MasterRequest::Mutate { request, lowest, mutation } => {
                 self.mutate(caller, (by, cache), request, lowest, mutation).await
             }
+            MasterRequest::Quotas { .. } => self.quotas(by, request).await,
             _ if answerer == Answerer::Names => self.look_up(caller, by, (asker, cache), request).await,
             _ if answerer == Answerer::State => self.query(|s| s.answer(by.as_ref(), request)).await,
             MasterRequest::SpaceExpected => {
@@ -102,6 +103,13 @@ impl Rpc {
                 self.query(|state| {
                     let is_listed = |store| state.store(store).is_some();
                     Ok(MasterReply::Figures(self.histories.after(after_ms, limit, Instant::now(), is_listed)))
+                })
+                .await
+            }
+            MasterRequest::Scrubs => {
+                self.query(|state| {
+                    let has_lease = |id| state.store(id).is_some_and(|store| store.session().is_some());
+                    Ok(MasterReply::Scrubs(self.histories.scrubs(Instant::now(), has_lease)))
                 })
                 .await
             }
@@ -148,6 +156,7 @@ impl Rpc {
                 self.change_masters_as_released(MasterChange::Lead { id }).await
             }
             MasterRequest::Identify => MasterReply::Identity(self.identity()),
+            MasterRequest::Version => MasterReply::Version(common::VERSION.into()),
             MasterRequest::SlowRequests => MasterReply::SlowRequests(self.slow.list()),
             MasterRequest::HasSpace => match self.disk_space.is_short() {
                 false => MasterReply::Done,

@@ -54,6 +54,7 @@ impl Rpc {
     pub(crate) async fn health_report(&self) -> Result<HealthReport, NotServing> {
         let (state, live) = self.live_stores().await?;
         let scrubs = self.histories.scrubs(Instant::now(), |id| live.contains(&id));
+        let scrubs = scrubs.iter().map(|scrub| (scrub.store, (scrub.scrubbed_ms, scrub.period_ms))).collect();
         let mut view = self.leader.observations.view(&self.leader, &state, &live, scrubs);
         for (id, master) in view.masters.iter_mut().filter(|(_, master)| master.silent_ms.is_some()) {
             master.refusal = self.peers.problem_of(*id);

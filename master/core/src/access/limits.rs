@@ -135,7 +135,7 @@ impl Metadata {
     }
 
     /// Changes a request so that it can only concern what lies within the root, or refuses it. The answers to
-    /// `Trash`, `Snapshots` and `ChangedByOthers` need a filter, too: `answer` has it.
+    /// `Trash`, `Snapshots`, `Quotas` and `ChangedByOthers` need a filter, too: `answer` has it.
     ///
     /// # Errors
     /// The client may not send this. What lies outside is refused as if it did not exist.

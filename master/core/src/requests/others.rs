@@ -43,6 +43,7 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         // These answers leave out what a limited client may not see.
         MasterRequest::Trash { .. }
         | MasterRequest::Snapshots { .. }
+        | MasterRequest::Quotas { .. }
         | MasterRequest::ChangedByOthers { .. } => reader(State),
         MasterRequest::Cache(_) => reader(LongPoll),
         MasterRequest::HealthReport => reader(Process),
@@ -74,7 +75,7 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         // The cluster.
         MasterRequest::Stores => reader(State),
         MasterRequest::SpaceExpected | MasterRequest::Health => reader(Process),
-        MasterRequest::Status | MasterRequest::Identify => {
+        MasterRequest::Status | MasterRequest::Identify | MasterRequest::Version => {
             unlimited(Need::Certificate).limited(Limited::Within)
         }
         MasterRequest::SlowRequests | MasterRequest::HasSpace => unlimited(Need::Certificate),
@@ -84,6 +85,7 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         | MasterRequest::Maintenance
         | MasterRequest::Loss { .. }
         | MasterRequest::Remaining { .. }
+        | MasterRequest::Scrubs
         | MasterRequest::Figures { .. } => admin_asks(Process),
         MasterRequest::Explain { handle } => admin_asks(Process).chunk(*handle, 0),
         MasterRequest::Condemn { handle, .. } => unlimited(Need::Admin).chunk(*handle, 0),

@@ -153,6 +153,7 @@ fn requests_reach_only_what_lies_within_the_root() {
         MasterRequest::ChangedByOthers { client: HOLDER, since_ns: 0 },
         MasterRequest::Trash { after: (0, FileId(0)), limit: 9 },
         MasterRequest::Snapshots { after: 0, limit: 9 },
+        MasterRequest::Quotas { after: FileId(0), limit: 9 },
         MasterRequest::Orphans { files: vec![inside.file] },
         MasterRequest::Stores,
         MasterRequest::SpaceExpected,
@@ -160,6 +161,7 @@ fn requests_reach_only_what_lies_within_the_root() {
         MasterRequest::Health,
         MasterRequest::HealthReport,
         MasterRequest::Identify,
+        MasterRequest::Version,
         access(AccessRequest::Certify),
     ];
     for mut request in free {
@@ -181,6 +183,7 @@ fn requests_reach_only_what_lies_within_the_root() {
         MasterRequest::Figures { after_ms: 0, limit: 2 },
         MasterRequest::SlowRequests,
         MasterRequest::HasSpace,
+        MasterRequest::Scrubs,
         MasterRequest::Backup { id: 1, from: 0 },
         MasterRequest::StoreDetails { after: StoreId(0), limit: 9 },
         access(AccessRequest::Admit { applicant: applicant.clone() }),
@@ -736,6 +739,37 @@ fn other_clients_hear_of_the_changes_of_a_limited_one() {
     assert_eq!(files(d.state.answer(None, changed(ClientId(1)))), [(file, false)]);
     assert_eq!(files(d.state.answer(None, changed(ClientId(9)))).len(), 2);
     assert_eq!(files(d.state.answer(Some(&by), changed(ClientId(9)))), [(file, false)]);
+}
+
+#[test]
+fn quotas_are_listed_in_pages_without_those_in_the_trash_or_outside_the_root() {
+    let (mut d, by) = world();
+    file(&mut d, "/x/deleted/below/a");
+    let quota = Quota { entries: Some(100), bytes: None };
+    for path in ["/", "/x", "/x/d", "/x/deleted", "/x/deleted/below", "/out", "/out/d"] {
+        d.mutate(Mutation::SetQuota { path: path.into(), quota });
+    }
+    d.mutate(unlink("/x/deleted"));
+    d.mutate(rename("/x/d", "/out/left"));
+    d.mutate(rename("/out/d", "/x/came"));
+    let listed = |by: Option<&Limits>, limit: u32| {
+        let (mut paths, mut after) = (vec![], FileId(0));
+        loop {
+            let reply = d.state.answer(by, MasterRequest::Quotas { after, limit });
+            let Ok(MasterReply::Quotas(page)) = reply else { panic!("{reply:?}") };
+            assert!(page.len() <= limit as usize);
+            let Some(last) = page.last() else { return paths };
+            after = last.directory;
+            for item in page {
+                assert_eq!(d.state.usage_of(&item.path), Ok(item.usage));
+                paths.push(String::from_utf8(item.path).unwrap());
+            }
+        }
+    };
+    for limit in [1, 2, 100] {
+        assert_eq!(listed(None, limit), ["/", "/x", "/out/left", "/out", "/x/came"]);
+        assert_eq!(listed(Some(&by), limit), ["/x", "/x/came"]);
+    }
 }
 
 #[test]

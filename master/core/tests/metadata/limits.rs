@@ -303,6 +303,13 @@ impl Run {
                 all.truncate(*limit as usize);
                 self.certain(Ok(MasterReply::Snapshots(all)))
             }
+            MasterRequest::Quotas { after, limit } => {
+                let all = copy.ask(None, &MasterRequest::Quotas { after: *after, limit: 1000 });
+                let Ok(MasterReply::Quotas(mut all)) = all else { panic!("{all:?}") };
+                all.retain(|quota| seen.has(quota.directory));
+                all.truncate(*limit as usize);
+                Ok(MasterReply::Quotas(all))
+            }
             MasterRequest::ChangedByOthers { client, since_ns } => {
                 let ChangedFiles { until_ns, files } = copy.state.changed_by_others(*client, *since_ns);
                 let files = files.map(|files| files.into_iter().filter(|(id, _)| seen.has(*id)));

@@ -415,6 +415,7 @@ pub fn request(s: &mut Source) -> MasterRequest {
             MasterRequest::ChangedByOthers { client, since_ns: if s.is(0.5) { since_ns } else { 0 } }
         }
         54 | 55 => MasterRequest::Trash { after: (0, FileId(0)), limit },
+        56 if s.is(0.5) => MasterRequest::Quotas { after: FileId(0), limit },
         56 => MasterRequest::Snapshots { after: s.below(3), limit },
         57 => {
             let (holder, of, range) = (holder(s), lockable(s), range(s));
