@@ -50,7 +50,9 @@ pub async fn serve(shared: &Arc<Shared>, listener: TcpListener, stop: impl Futur
                     let (shared, activity) = (shared.clone(), Activity::begin());
                     let connection =
                         Connection { shared, peer, activity: activity.clone(), has_unread_body: false.into() };
-                    places.add(connections.spawn(run(connection, stream, stopping.subscribe())), activity);
+                    // `places` keeps tasks that have ended. Unlike the rest of a task, a box is freed then.
+                    let task = Box::pin(run(connection, stream, stopping.subscribe()));
+                    places.add(connections.spawn(task), activity);
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a connection");
