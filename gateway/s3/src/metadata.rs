@@ -36,6 +36,8 @@ pub enum Note {
     PartSizes,
     /// The key that an upload is for.
     UploadKey,
+    /// The number of the S3 key that has begun an upload.
+    UploadBy,
     /// The kind of checksum that an upload was begun with.
     UploadChecksum,
 }
@@ -47,6 +49,7 @@ impl Note {
             Note::Sha => b"user.s3.sha",
             Note::PartSizes => b"user.s3.part-sizes",
             Note::UploadKey => b"user.s3.upload-key",
+            Note::UploadBy => b"user.s3.upload-by",
             Note::UploadChecksum => b"user.s3.upload-checksum",
         }
     }

@@ -105,6 +105,29 @@ def test_a_key_follows_its_directory_and_not_its_name(cluster, users):
     assert eve.get("eve-old/file") == b"eve"
 
 
+def test_uploads_do_not_go_to_the_next_owner_of_a_path(cluster, users):
+    def owner(name):
+        cluster.run("mkdir", "-p", "/homes/flat")
+        return users.admin.through(connect(cluster.url, cluster.add_key(name, "/homes/flat")))
+
+    def uploads(bucket):
+        return [item["UploadId"] for item in bucket.list_multipart_uploads(Prefix="flat/").get("Uploads", [])]
+
+    upload = Upload(owner("first"), "flat/big")
+    part = upload.part(1, b"secret")
+    assert uploads(owner("partner")) == [upload.id]
+    cluster.run("mv", "/homes/flat", "/homes/flat-old")
+    stranger = owner("next")
+    assert uploads(stranger) == [] and uploads(users.reader) == [upload.id]
+    for call in (
+        lambda: stranger.list_parts(**upload.names),
+        lambda: upload.complete([part], through=stranger),
+    ):
+        with refused(404, "NoSuchUpload"):
+            call()
+    users.admin.abort_multipart_upload(**upload.names)
+
+
 def test_a_key_that_has_deleted_all_its_objects_can_put_again(users):
     bob = users.bob
     for key in bob.listing(Prefix="bob/"):

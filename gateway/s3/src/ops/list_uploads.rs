@@ -80,10 +80,10 @@ async fn first_uploads(
 ) -> Result<BTreeSet<(String, Option<String>)>> {
     // An S3 key sees the uploads of the keys that it may list.
     call.bucket.list_page(query.prefix.as_bytes(), b"", true, 1).await?;
-    let keyed = uploads::all(&call.unrestricted()).map_ok(|(id, _)| with_key(call, id));
+    let keyed = uploads::all(&call.unrestricted()).map_ok(|(id, _)| with_key(call, query.prefix, id));
     let (mut keyed, mut page) = (pin!(keyed.try_buffered(ASKED_AT_ONCE)), BTreeSet::new());
     while let Some(upload) = keyed.try_next().await? {
-        let Some((key, id)) = upload.filter(|(key, _)| key.starts_with(query.prefix)) else { continue };
+        let Some((key, id)) = upload else { continue };
         let (key, id) = match group(&key, query.prefix, query.delimiter) {
             Some(group) => (group.to_owned(), None),
             None => (key, Some(id)),
@@ -100,11 +100,14 @@ async fn first_uploads(
     Ok(page)
 }
 
-/// Key and ID of an upload, unless it has just ended.
-async fn with_key(call: &Call, id: String) -> client::Result<Option<(String, String)>> {
-    match call.bucket.upload(&id).stat(b"").await {
-        Ok(directory) => Ok(Note::UploadKey.get(&directory.attributes).map(|key| (key.into(), id))),
-        Err(error) if error.code() == Some(Code::NoBucket) => Ok(None),
-        Err(error) => Err(error),
-    }
+/// Key and ID of an upload, unless it has just ended, or is not to be listed.
+async fn with_key(call: &Call, prefix: &str, id: String) -> client::Result<Option<(String, String)>> {
+    let upload = match call.bucket.upload(&id).stat(b"").await {
+        Err(error) if error.code() == Some(Code::NoBucket) => return Ok(None),
+        directory => directory?.attributes,
+    };
+    let Some(key) = Note::UploadKey.get(&upload).filter(|key| key.starts_with(prefix)) else {
+        return Ok(None);
+    };
+    Ok(uploads::is_shared(call, &upload).await?.then(|| (key.into(), id)))
 }

@@ -15,6 +15,7 @@ use client::Code;
 use client::objects::{
     Attributes, Bucket, Condition, Content, Deletion, Listed, ObjectInfo, Put, Staged, UPLOADS,
 };
+use common::ClientNumber;
 use futures::stream::{Stream, StreamExt, TryStreamExt};
 use hyper::StatusCode;
 use std::future::ready;
@@ -42,7 +43,7 @@ impl Upload {
         let (allowed, found) = tokio::join!(call.present(call.key()), directory.stat(b""));
         allowed?;
         let attributes = found.map_err(|error| of_upload(error.into()))?.attributes;
-        if Note::UploadKey.get(&attributes) != Some(call.key()) {
+        if Note::UploadKey.get(&attributes) != Some(call.key()) || !is_shared(call, &attributes).await? {
             return Err(no_upload());
         }
         let algorithm = Note::UploadChecksum.get(&attributes).and_then(|name| Algorithm::named(name).ok());
@@ -64,6 +65,27 @@ impl Upload {
             return Err(Kind::InvalidRequest.because(message));
         }
         Ok(files)
+    }
+}
+
+/// Whether the request's S3 key, which has a right to the key of this upload, may use the upload. An upload
+/// does not follow a renamed directory, so its key can now lead to a stranger. Hence the S3 key that has begun
+/// it must still have that right, too, unless the request's has one to the whole bucket.
+pub(super) async fn is_shared(call: &Call, upload: &Attributes) -> client::Result<bool> {
+    let by = Note::UploadBy.get(upload).and_then(|number| number.parse().ok()).map(ClientNumber);
+    if by == Some(call.s3_key.client) || may_list(&call.bucket, "").await? {
+        return Ok(true);
+    }
+    match by.zip(Note::UploadKey.get(upload)) {
+        Some((by, key)) => may_list(&call.bucket.for_s3_key(by), key).await,
+        None => Ok(false),
+    }
+}
+
+async fn may_list(bucket: &Bucket, prefix: &str) -> client::Result<bool> {
+    match bucket.list_page(prefix.as_bytes(), b"", true, 1).await {
+        Err(error) if matches!(error.code(), Some(Code::NoRight | Code::CredentialRemoved)) => Ok(false),
+        page => page.map(|_| true),
     }
 }
 
@@ -92,6 +114,7 @@ pub(super) async fn create(call: Call) -> Result<Answer> {
     let algorithm = call.head.header("x-amz-checksum-algorithm").map(Algorithm::named).transpose()?;
     let mut attributes = metadata::of_request(&call.head, key)?;
     Note::UploadKey.add(&mut attributes, Some(key));
+    Note::UploadBy.add(&mut attributes, Some(call.s3_key.client.0.to_string()));
     Note::UploadChecksum.add(&mut attributes, algorithm.map(Algorithm::name));
     call.bucket.stat_to_write(key.as_bytes()).await?;
     let random = rand::random::<u128>() >> (4 * TIME_DIGITS);
