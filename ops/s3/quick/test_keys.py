@@ -55,8 +55,12 @@ def test_a_bucket_is_deleted_with_its_uploads_but_not_with_keys(cluster, bucket)
     upload.part(1, b"part")
     with refused(409, "BucketNotEmpty"):
         bucket.delete_bucket()
-    assert len(bucket.list_parts(**upload.names)["Parts"]) == 1
     bucket.delete("a/b")
+    cluster.run("ln", "-s", "nowhere", f"{bucket.path}/link")
+    with refused(409, "BucketNotEmpty", "no objects"):
+        bucket.delete_bucket()
+    assert len(bucket.list_parts(**upload.names)["Parts"]) == 1
+    cluster.run("rm", f"{bucket.path}/link")
     bucket.delete_bucket()
     assert not cluster.has(bucket.path)
 

@@ -87,9 +87,16 @@ pub async fn delete(call: Call) -> Result<Answer> {
     if let Some(item) = list::page(&call.bucket, "", "/", "", 1).await?.0.first() {
         return Err(not_empty(&format!("objects, such as {:?}; delete them first", item.key)));
     }
-    uploads::end_all(&call.unrestricted(), i64::MAX).await.map_err(Error::of_change)?;
     let root = call.shared.root().for_s3_key(call.s3_key.client).with_trash(call.shared.trash);
-    let deleted = root.delete_one(Deletion::EmptyDirectory(name.as_bytes().into())).await;
+    let delete = || root.delete_one(Deletion::EmptyDirectory(name.as_bytes().into()));
+    let mut deleted = delete().await;
+    // Uploads end only if nothing else keeps the bucket.
+    if deleted.as_ref().is_err_and(|error| error.code() == Some(Code::NotEmpty))
+        && call.bucket.stat(b"").await?.attr.count <= 1
+    {
+        uploads::end_all(&call.unrestricted(), i64::MAX).await.map_err(Error::of_change)?;
+        deleted = delete().await;
+    }
     deleted.map(|()| Answer::new(StatusCode::NO_CONTENT)).map_err(|error| match error.code() {
         Some(Code::NotEmpty) => not_empty("new objects, or files that are no objects; `cairn ls` shows them"),
         Some(Code::NotFound) => Kind::NoSuchBucket.because(format!("there is no bucket {name:?}")),
