@@ -129,7 +129,8 @@ def test_each_read_is_one_whole_version_while_both_sides_replace_a_file(bucket, 
     at_once(by_mount, by_s3, lambda: read((mounted / "a").read_bytes), lambda: read(lambda: bucket.get("a")))
 
 
-def test_a_get_is_cut_off_if_a_mount_overwrites_the_file_in_place(cluster, bucket, mounted):
+@pytest.mark.parametrize("name", ["a", "renamed"])
+def test_a_get_is_cut_off_if_a_mount_overwrites_the_file_in_place(cluster, bucket, mounted, name):
     # More than the buffers between a store and this process take.
     length = 48 * MIB
     with (mounted / "a").open("wb") as file:
@@ -142,6 +143,7 @@ def test_a_get_is_cut_off_if_a_mount_overwrites_the_file_in_place(cluster, bucke
     with (mounted / "a").open("r+b") as file:
         file.write(b"new")
     wait_for("another ETag", lambda: bucket.head("a")["ETag"] != etag)
+    (mounted / "a").rename(mounted / name)
     with pytest.raises((IncompleteRead, ConnectionError)):
         answer.read()
     connection.close()

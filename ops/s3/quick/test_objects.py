@@ -38,11 +38,13 @@ def test_a_reader_keeps_an_object_that_is_replaced_and_deleted(bucket, twin, rng
     old = rng.randbytes(32 * MIB)
     bucket.put("a", old)
     body = bucket.get_object(Key="a")["Body"]
+    # A range has no checksum that would show that it is unchanged.
+    rest = bucket.get_object(Key="a", Range="bytes=1000-")["Body"]
     first = body.read(1000)
     twin.put("a", b"new")
     assert bucket.get("a") == b"new"
     twin.delete("a")
-    assert etag_of(first + body.read()) == etag_of(old)
+    assert etag_of(first + body.read()) == etag_of(first + rest.read()) == etag_of(old)
 
 
 def test_a_put_that_is_cut_off_changes_nothing(cluster, bucket):

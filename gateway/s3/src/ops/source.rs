@@ -9,6 +9,7 @@ use crate::request::Target;
 use bytes::Bytes;
 use client::objects::{Attributes, Bucket, ObjectInfo, ObjectReader};
 use common::wire::client_master::OVERWRITING;
+use common::wire::path::inode_path;
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use std::ops::Range;
 use std::sync::Arc;
@@ -58,14 +59,21 @@ impl Source {
     /// Fails if the data may have changed since it was opened. `is_suspect` says that it does not match its
     /// CRC.
     pub async fn check_unchanged(&self, is_suspect: bool) -> Result<()> {
-        let (then, now) = match self.bucket.stat(self.target.key.as_bytes()).await {
-            Ok(now) if now.info.version.file == self.looked_up.version.file => (self.looked_up, now),
+        let then = &self.looked_up;
+        let (is_same, attr) = match self.bucket.stat(self.target.key.as_bytes()).await {
+            Ok(now) if now.info.version.file == then.version.file => {
+                (has_same_data(then, &now.info), now.attr)
+            }
             Err(error) if !is_missing(&error) => return Err(error.into()),
-            _ => return Ok(()),
+            // The file has lost its key, which has changed its version. Only the other time can show a write.
+            _ => match self.bucket.client().lookup(&inode_path(then.version.file)).await {
+                Ok(attr) => (attr.mtime_ns == then.mtime_ns, attr),
+                // It is gone, or has left the gateway's directory.
+                Err(client::Error::Refused(_)) => return Ok(()),
+                Err(error) => return Err(error.into()),
+            },
         };
-        // The masters drop a tag when data changes, but not when attributes do.
-        let is_same = now.info.version == then.version || (then.tag.is_some() && now.info.tag == then.tag);
-        if !is_same || (is_suspect && now.attr.device & OVERWRITING != 0) {
+        if !is_same || (is_suspect && attr.device & OVERWRITING != 0) {
             return Err(Kind::SlowDown.because("a mount has changed the object while it was read; try again"));
         }
         Ok(())
@@ -83,6 +91,12 @@ impl Source {
         })
         .boxed()
     }
+}
+
+/// Whether a file still has the data that it had. The length does not count: masters can learn it after the
+/// file was closed. They drop a tag when data changes, but not when attributes do.
+fn has_same_data(then: &ObjectInfo, now: &ObjectInfo) -> bool {
+    now.version.ctime_ns == then.version.ctime_ns || (then.tag.is_some() && now.tag == then.tag)
 }
 
 struct Reading {
@@ -120,5 +134,21 @@ impl Reading {
             }
         }
         Ok(Some(data))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::conditions::tests::info;
+
+    #[test]
+    fn a_length_that_is_reported_late_is_no_change() {
+        let then = info(0);
+        let mut now = then;
+        now.version.length += 1;
+        assert!(has_same_data(&then, &now));
+        now.version.ctime_ns += 1;
+        assert!(!has_same_data(&then, &now));
     }
 }
