@@ -67,7 +67,14 @@ struct Escaped<'a>(&'a mut String);
 
 impl Write for Escaped<'_> {
     fn write_str(&mut self, text: &str) -> fmt::Result {
-        for c in text.chars() {
+        let is_plain = |byte: u8| matches!(byte, b' '..=b'~') && !matches!(byte, b'<' | b'>' | b'&' | b'"');
+        let mut rest = text;
+        loop {
+            // Copying each character by itself would take a fifth of the time of a listing.
+            let (plain, other) = rest.split_at(rest.bytes().take_while(|byte| is_plain(*byte)).count());
+            self.0.push_str(plain);
+            let Some(c) = other.chars().next() else { return Ok(()) };
+            rest = &other[c.len_utf8()..];
             match c {
                 '<' => self.0.push_str("&lt;"),
                 '>' => self.0.push_str("&gt;"),
@@ -81,7 +88,6 @@ impl Write for Escaped<'_> {
                 _ => self.0.push(c),
             }
         }
-        Ok(())
     }
 }
 
