@@ -83,8 +83,10 @@ pub struct CacheLeases {
     /// Which leases contain a directory.
     cached: BTreeSet<(FileId, u64)>,
     changes: BTreeMap<u64, Change>,
-    /// The changes that concern a directory.
+    /// The changes that concern a directory, other than by a path through it.
     changing: BTreeSet<(FileId, u64)>,
+    /// Those whose paths lead through it. Near the root, that is nearly all of them.
+    passing: BTreeSet<(FileId, u64)>,
     hot: HotDirectories,
     /// When others have waited for a mount.
     slow: BTreeMap<ClientId, Vec<Time>>,
@@ -147,6 +149,7 @@ impl CacheLeases {
             cached: BTreeSet::new(),
             changes: BTreeMap::new(),
             changing: BTreeSet::new(),
+            passing: BTreeSet::new(),
             hot: HotDirectories::new(bounds.hot_drops, (bounds.hot, bounds.hot_max)),
             slow: BTreeMap::new(),
             to_wake: BTreeSet::new(),
@@ -466,6 +469,10 @@ impl CacheLeases {
 
     // --- changes ---------------------------------------------------------------------------------
 
+    fn index_of(&mut self, place: &CachedPlace) -> &mut BTreeSet<(FileId, u64)> {
+        if place.kind == PlaceKind::Passed { &mut self.passing } else { &mut self.changing }
+    }
+
     fn changes_in(&self, directory: FileId) -> impl Iterator<Item = &Change> {
         let changes = self.changing.range((directory, 0)..=(directory, u64::MAX));
         // `advance` takes one out.
@@ -521,7 +528,7 @@ impl CacheLeases {
                     self.drop_place(now, state.clock_ns(), &mut change, &place, leases);
                 }
             }
-            self.changing.insert((place.directory, number));
+            self.index_of(&place).insert((place.directory, number));
             change.places.insert(place, was_asked);
         }
         let mut wait = ends.or_else(|| self.still_owed(now, &mut change));
@@ -576,7 +583,9 @@ impl CacheLeases {
                     || is_whole(other))
         };
         change.places.keys().any(|place| {
-            let others = self.changing.range((place.directory, 0)..=(place.directory, u64::MAX));
+            let here = (place.directory, 0)..=(place.directory, u64::MAX);
+            let passing = self.passing.range(here.clone()).take_while(|_| !is_passed(place));
+            let others = self.changing.range(here).chain(passing);
             let others = others.filter_map(|(_, other)| Some((*other, self.changes.get(other)?)));
             let before = others.filter(|(other, its)| {
                 its.is_proposed
@@ -669,7 +678,7 @@ impl CacheLeases {
         }
         let Some(change) = self.changes.remove(&number) else { return };
         for place in change.places.into_keys() {
-            self.changing.remove(&(place.directory, number));
+            self.index_of(&place).remove(&(place.directory, number));
         }
     }
 
