@@ -277,3 +277,18 @@ fn two_changes_of_one_name_are_not_in_the_log_together() {
     masters.caches.end_change(7, one);
     assert_eq!(masters.advance(other, 1, &unlink(b"/x", false)), None);
 }
+
+#[test]
+fn paths_share_a_directory_with_each_other_but_not_with_its_removal() {
+    let (inside, beside, removal) = (mkdir(b"/d/a"), mkdir(b"/d/b"), unlink(b"/d", true));
+    for (first, second, waits) in
+        [(&inside, &beside, false), (&inside, &removal, true), (&removal, &inside, true)]
+    {
+        let mut masters = Masters::new(CacheBounds::default());
+        let [one, other] = [(); 2].map(|()| masters.caches.begin_change(None));
+        assert_eq!(masters.advance(one, 0, first), None);
+        assert_eq!(masters.advance(other, 0, second).is_some(), waits, "{second:?} after {first:?}");
+        [one, other].into_iter().for_each(|change| masters.caches.end_change(7, change));
+        assert!(masters.caches.changing.is_empty() && masters.caches.passing.is_empty());
+    }
+}
