@@ -50,6 +50,12 @@ struct Comparison {
 
 const WITH_LIBRARY: Comparison =
     Comparison { names: ["client library", "S3 gateway"], base: "the rate of the client library" };
+const WITH_REMOTE: Comparison =
+    Comparison { base: "the rate of the client library over the network", ..WITH_LIBRARY };
+const WITH_BUSY: Comparison = Comparison {
+    names: ["beside a busy thread", "during S3 listings"],
+    base: "the rate beside a busy thread",
+};
 const WITH_QUIET: Comparison =
     Comparison { names: ["alone", "during S3 listings"], base: "the rate without listings" };
 
@@ -69,7 +75,9 @@ pub(crate) async fn run(
         format!("use {shown} as a bucket; --root and the S3 key must name the gateway's directory")
     })?;
     let loads = Loads { endpoint, name, dir, bucket: client.bucket(dir), job, plan };
-    let mut rows = loads.large().await?;
+    let remote = Client::connect(Config { reads_here: false, ..config.clone() }).await?;
+    let mut rows = loads.large(remote.bucket(dir)).await?;
+    remote.close().await;
     rows.extend(loads.small().await?);
     if let Some(keys) = job.keys {
         rows.extend(loads.listing(keys).await?);
@@ -78,6 +86,7 @@ pub(crate) async fn run(
     Ok(rows)
 }
 
+#[derive(Clone)]
 struct Loads<'a> {
     endpoint: Arc<Endpoint>,
     /// The name of the bucket, and its path in the cluster.
@@ -141,7 +150,8 @@ impl Loads<'_> {
         one_row(plan, workers).await
     }
 
-    async fn large(&self) -> anyhow::Result<Vec<Row>> {
+    /// `remote` is the bucket for a client that never reads the files of stores on its own machine.
+    async fn large(&self, remote: Bucket) -> anyhow::Result<Vec<Row>> {
         let (mib, plan) = (self.job.mib, LoadPlan::to_the_end(1));
         let large = [Objects { prefix: "work/large-".into(), block: noise(WRITE_BYTES_MAX, 0), blocks: mib }];
         let path = self.path(&large[0].key(0));
@@ -158,9 +168,15 @@ impl Loads<'_> {
         once(Side::Measured, true).await?;
         once(Side::Base, false).await?;
         let get = async |side| once(side, false).await;
-        let gets = self.compare(&format!("get an object of {mib} MiB"), WITH_LIBRARY, Row::mbs, get).await?;
+        let group = format!("get an object of {mib} MiB; the library reads stores on this machine directly");
+        let gets = self.compare(&group, WITH_LIBRARY, Row::mbs, get).await?;
+        let remote = Loads { bucket: remote, ..self.clone() };
+        let get = async |side| remote.transfer((side, false), &large, 0..1, &plan).await;
+        let group =
+            format!("get an object of {mib} MiB; the library reads over the network, as S3 clients do");
+        let remote_gets = self.compare(&group, WITH_REMOTE, Row::mbs, get).await?;
         free().await?;
-        Ok([puts, gets].concat())
+        Ok([puts, gets, remote_gets].concat())
     }
 
     async fn small(&self) -> anyhow::Result<Vec<Row>> {
@@ -204,7 +220,14 @@ impl Loads<'_> {
             }
         };
         let group = format!("create, look up and remove files, {} at a time", self.plan.clients);
-        Ok([pages, self.compare(&group, WITH_QUIET, Row::ops, metadata).await?].concat())
+        let with_quiet = self.compare(&group, WITH_QUIET, Row::ops, &metadata).await?;
+        // One listing after another keeps about one core busy. What is lost beyond that is due to the masters.
+        let beside_work = async |side| {
+            let _running = matches!(side, Side::Base).then(keep_a_thread_busy);
+            metadata(side).await
+        };
+        let group = format!("{group}, while other work takes a core");
+        Ok([pages, with_quiet, self.compare(&group, WITH_BUSY, Row::ops, beside_work).await?].concat())
     }
 
     async fn metadata(&self) -> anyhow::Result<Row> {
@@ -216,6 +239,18 @@ impl Loads<'_> {
         }
         one_row(self.plan, workers).await
     }
+}
+
+/// The thread ends when the result is dropped.
+fn keep_a_thread_busy() -> Arc<()> {
+    let running = Arc::new(());
+    let watched = Arc::downgrade(&running);
+    std::thread::spawn(move || {
+        while watched.strong_count() > 0 {
+            std::hint::spin_loop();
+        }
+    });
+    running
 }
 
 /// Runs a load with one kind of operation. The row has no names yet.
