@@ -221,7 +221,7 @@ impl Loads<'_> {
         };
         let group = format!("create, look up and remove files, {} at a time", self.plan.clients);
         let with_quiet = self.compare(&group, WITH_QUIET, Row::ops, &metadata).await?;
-        // One listing after another keeps about one core busy. What is lost beyond that is due to the masters.
+        // Listings without a pause keep about one core busy. What is lost beyond that is due to the masters.
         let beside_work = async |side| {
             let _running = matches!(side, Side::Base).then(keep_a_thread_busy);
             metadata(side).await

@@ -69,8 +69,8 @@ impl Upload {
 }
 
 /// Whether the request's S3 key, which has a right to the key of this upload, may use the upload. An upload
-/// does not follow a renamed directory, so its key can now lead to a stranger. Hence the S3 key that has begun
-/// it must still have that right, too, unless the request's has one to the whole bucket.
+/// does not follow a renamed directory, so its key can now lead to a stranger. Hence the S3 key that has
+/// begun it must still have that right, too, unless the request's has one to the whole bucket.
 pub(super) async fn is_shared(call: &Call, upload: &Attributes) -> client::Result<bool> {
     let by = Note::UploadBy.get(upload).and_then(|number| number.parse().ok()).map(ClientNumber);
     if by == Some(call.s3_key.client) || may_list(&call.bucket, "").await? {
