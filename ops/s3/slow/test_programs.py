@@ -1,5 +1,6 @@
 """Programs of Debian and of PyPI, with the manual and with one file of FILE_MIB."""
 
+import os
 import sys
 from pathlib import Path
 
@@ -30,6 +31,8 @@ def run(request, cluster, shell, bucket, rng):
         with (shell.directory / "docs/large").open("wb") as file:
             for _ in range(setting("FILE_MIB", 2048)):
                 file.write(rng.randbytes(MIB))
+            # Later, this would compete with the servers for the disk, which they could take for stalled.
+            os.fsync(file)
     yield run
     for key in bucket.listing():
         bucket.delete(key)
