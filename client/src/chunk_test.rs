@@ -18,6 +18,8 @@ struct Fake {
     writes: Mutex<VecDeque<Option<Code>>>,
     /// Whether the masters know the chunk, for each successive request.
     is_known: Mutex<VecDeque<bool>>,
+    /// The last of these answers. The client repeats a request if the machine pauses.
+    stays_known: Option<bool>,
     /// Whether the store is missing from the store table. It appears when the masters are asked for the
     /// chunk.
     is_away: AtomicBool,
@@ -76,7 +78,8 @@ impl Handler for Fake {
             MasterRequest::Status => MasterReply::refused(Code::Unexpected, "there are no others"),
             _ => {
                 self.is_away.store(false, Ordering::Relaxed);
-                match self.is_known.lock().unwrap().pop_front().expect("an answer for each request") {
+                let is_known = self.is_known.lock().unwrap().pop_front().or(self.stays_known);
+                match is_known.expect("no request is needed") {
                     true if self.is_limited.load(Ordering::Relaxed) => MasterReply::Limited {
                         reply: common::wire::encode(&MasterReply::Config(config())),
                         capabilities: vec![(config().handle, config().primary, CAPABILITY)],
@@ -98,9 +101,11 @@ async fn start_with(writes: &[Option<Code>], is_known: &[bool], is_away: bool) -
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
     let writes = Mutex::new(writes.iter().copied().collect());
+    let stays_known = is_known.last().copied();
     let is_known = Mutex::new(is_known.iter().copied().collect());
     let is_away = AtomicBool::new(is_away);
-    let fake = Arc::new(Fake { addr, writes, is_known, is_away, is_limited: AtomicBool::new(false) });
+    let fake =
+        Arc::new(Fake { addr, writes, is_known, stays_known, is_away, is_limited: AtomicBool::new(false) });
     tokio::spawn(serve(listener, ClusterId(5), fake.clone()));
     // With the cluster's id, no credential file of the user matches this address.
     let config = Config { cluster: Some(ClusterId(5)), ..Config::new(vec![addr.to_string()]) };

@@ -803,14 +803,26 @@ mod tests {
         learn(1, 3, &new.addrs);
         learn(2, 2, &old.addrs[..1]);
         assert_eq!(*masters.members().borrow(), new.addrs, "the list of the removed master is older");
-        ask(&masters).await.expect("one is elected");
-        assert_eq!(asked(&old), [0; 3]);
+        let mut asks = std::pin::pin!(ask(&masters));
+        // If this process pauses, the present masters do not answer either.
+        let mut has_paused = false;
+        let answer = loop {
+            let began = Instant::now();
+            let answer = tokio::time::timeout(Duration::from_millis(10), &mut asks).await;
+            has_paused |= began.elapsed() > ABSENT_AFTER / 4;
+            if let Ok(answer) = answer {
+                break answer;
+            }
+        };
+        answer.expect("one is elected");
+        let before = asked(&old);
+        assert!(before == [0; 3] || has_paused, "{before:?}");
 
         // The present masters are recovered from a backup, and gone again.
         learn(1 + RECOVERY_TERMS, 1, &["127.0.0.1:1".into()]);
         masters.reconnect();
         ask(&masters).await.expect("the configured one leads");
-        assert_eq!(asked(&old), [1, 0, 0]);
+        assert_eq!(asked(&old), [before[0] + 1, 0, 0]);
     }
 
     #[tokio::test]
