@@ -113,19 +113,22 @@ def test_uploads_do_not_go_to_the_next_owner_of_a_path(cluster, users):
     def uploads(bucket):
         return [item["UploadId"] for item in bucket.list_multipart_uploads(Prefix="flat/").get("Uploads", [])]
 
-    upload = Upload(owner("first"), "flat/big")
+    first = owner("first")
+    upload, of_admin = Upload(first, "flat/big"), Upload(users.admin, "flat/other")
     part = upload.part(1, b"secret")
-    assert uploads(owner("partner")) == [upload.id]
+    assert uploads(first) == [upload.id]
     cluster.run("mv", "/homes/flat", "/homes/flat-old")
     stranger = owner("next")
-    assert uploads(stranger) == [] and uploads(users.reader) == [upload.id]
+    assert uploads(stranger) == [] and uploads(users.reader) == [upload.id, of_admin.id]
     for call in (
         lambda: stranger.list_parts(**upload.names),
+        lambda: stranger.list_parts(**of_admin.names),
         lambda: upload.complete([part], through=stranger),
     ):
         with refused(404, "NoSuchUpload"):
             call()
-    users.admin.abort_multipart_upload(**upload.names)
+    for each in (upload, of_admin):
+        users.admin.abort_multipart_upload(**each.names)
 
 
 def test_a_key_that_has_deleted_all_its_objects_can_put_again(users):

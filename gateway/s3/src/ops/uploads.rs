@@ -69,21 +69,14 @@ impl Upload {
 }
 
 /// Whether the request's S3 key, which has a right to the key of this upload, may use the upload. An upload
-/// does not follow a renamed directory, so its key can now lead to a stranger. Hence the S3 key that has
-/// begun it must still have that right, too, unless the request's has one to the whole bucket.
+/// does not follow a renamed directory, so its key can now lead to a stranger. Hence it is only for the S3 key
+/// that has begun it, and for those that have a right to the whole bucket.
 pub(super) async fn is_shared(call: &Call, upload: &Attributes) -> client::Result<bool> {
     let by = Note::UploadBy.get(upload).and_then(|number| number.parse().ok()).map(ClientNumber);
-    if by == Some(call.s3_key.client) || may_list(&call.bucket, "").await? {
+    if by == Some(call.s3_key.client) {
         return Ok(true);
     }
-    match by.zip(Note::UploadKey.get(upload)) {
-        Some((by, key)) => may_list(&call.bucket.for_s3_key(by), key).await,
-        None => Ok(false),
-    }
-}
-
-async fn may_list(bucket: &Bucket, prefix: &str) -> client::Result<bool> {
-    match bucket.list_page(prefix.as_bytes(), b"", true, 1).await {
+    match call.bucket.list_page(b"", b"", true, 1).await {
         Err(error) if matches!(error.code(), Some(Code::NoRight | Code::CredentialRemoved)) => Ok(false),
         page => page.map(|_| true),
     }
