@@ -96,7 +96,9 @@ impl Source {
 /// Whether a file still has the data that it had. The length does not count: masters can learn it after the
 /// file was closed. They drop a tag when data changes, but not when attributes do.
 fn has_same_data(then: &ObjectInfo, now: &ObjectInfo) -> bool {
-    now.version.ctime_ns == then.version.ctime_ns || (then.tag.is_some() && now.tag == then.tag)
+    // A writer whose clock is behind changes only the modification time.
+    let times = |info: &ObjectInfo| (info.version.ctime_ns, info.mtime_ns);
+    times(now) == times(then) || (then.tag.is_some() && now.tag == then.tag)
 }
 
 struct Reading {
