@@ -12,7 +12,7 @@ use master_core::members::{Member, Members};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long a request waits. Then it is refused, and the caller repeats it.
+/// How long a request waits for its turn, and in its turn. Then it is refused, and the caller repeats it.
 const LIMIT: Duration = Duration::from_secs(4);
 /// After this time a majority is enough: one master that cannot write its file must not keep everybody out.
 const ALL_WITHIN: Duration = Duration::from_secs(2);
@@ -33,13 +33,14 @@ impl Acceptance {
     /// They do not yet, or this master leads no more.
     pub async fn wait(&self, rpc: &Rpc) -> Result<(), Refusal> {
         let why = "the masters have not followed the rotation yet; their logs say why";
-        let followed = tokio::time::timeout(LIMIT, self.until_followed(rpc)).await;
-        followed.unwrap_or_else(|_| Err(Refusal::new(Code::Unavailable, why)))
+        let late = |_| Refusal::new(Code::Unavailable, why);
+        // One request at a time calls the other masters, and has the whole time for that: otherwise none of
+        // a queue of them would last until `ALL_WITHIN`.
+        let mut followed = tokio::time::timeout(LIMIT, self.0.lock()).await.map_err(late)?;
+        tokio::time::timeout(LIMIT, Self::until_followed(rpc, &mut followed)).await.map_err(late)?
     }
 
-    async fn until_followed(&self, rpc: &Rpc) -> Result<(), Refusal> {
-        // One request at a time calls the other masters.
-        let mut followed = self.0.lock().await;
+    async fn until_followed(rpc: &Rpc, followed: &mut Vec<PublicKey>) -> Result<(), Refusal> {
         let began = Instant::now();
         loop {
             let trusted = super::trusted(rpc);

@@ -338,6 +338,10 @@ impl Rpc {
 
     /// Gives a member its number and signs its certificate.
     async fn certify(&self, command: AccessCommand) -> MasterReply {
+        // Also before the change: a member that gets no certificate would occupy its name.
+        if let Err(refused) = self.acceptance.wait(self).await {
+            return refusal(refused);
+        }
         match self.change_access(command).await {
             MasterReply::Access(AccessReply::Certificate { who, .. }) => self.certificate(who).await,
             refused => refused,
