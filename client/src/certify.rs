@@ -309,6 +309,11 @@ impl Client {
         matches!(self.principal(), Some(Principal::Client(_)))
     }
 
+    /// The authorities that the masters trust: two during a rotation, and otherwise one.
+    pub async fn trusted_authorities(&self) -> Result<Vec<PublicKey>> {
+        Ok(self.certify().await?.1)
+    }
+
     /// Gets the certificate for this client's key, and the authorities to trust.
     pub(crate) async fn certify(&self) -> Result<(Vec<u8>, Vec<PublicKey>)> {
         let request = MasterRequest::Access(AccessRequest::Certify);

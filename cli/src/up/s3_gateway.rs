@@ -7,11 +7,9 @@ use crate::s3_keys::env_file::{self, Pair};
 use crate::s3_keys::{need_certificates, unlimited};
 use anyhow::{Context, bail};
 use client::Client;
-use common::wire::Caller;
-use common::wire::access::{AccessReply, AccessRequest, Role};
-use common::wire::client_master::{MasterReply, MasterRequest};
+use common::wire::access::Role;
 use common::{FileId, Principal};
-use common_net::{Credential, Introduction, Masters, Wait};
+use common_net::Credential;
 use ops::cluster::{self, Ports};
 use ops::files::write_private;
 use ops::shell::word;
@@ -20,8 +18,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
@@ -37,8 +34,6 @@ const ENDPOINT: &str = "AWS_ENDPOINT_URL";
 const REGION: &str = "us-east-1";
 /// Time limit for the process to become ready.
 const READY_WITHIN: Duration = Duration::from_secs(45);
-/// Masters that have just answered the administrator accept a valid certificate within this time.
-const ACCEPTED_WITHIN: Duration = Duration::from_secs(15);
 /// How long running requests may take when the cluster stops.
 const STOP_WITHIN: Duration = Duration::from_secs(10);
 
@@ -204,25 +199,14 @@ async fn is_accepted(credential: &Path, client: &Client) -> anyhow::Result<bool>
         return Ok(true);
     }
     // Until the rotation ends, the old certificate is valid, and the gateway renews it.
-    if is_trusted(own, file.masters).await {
+    // A connection would not tell: masters that have just started accept an authority for a moment although
+    // its rotation has ended.
+    let trusted = client.trusted_authorities().await?;
+    if own.signer().is_some_and(|signer| trusted.contains(&signer)) {
         return Ok(true);
     }
     client.remove_member(member.who).await?;
     Ok(false)
-}
-
-/// Whether the masters name the authority of this certificate as a trusted one. A connection would not tell:
-/// masters that have just started accept an authority for a moment although its rotation has ended.
-async fn is_trusted(own: Arc<Credential>, masters: Vec<String>) -> bool {
-    let (cluster, signer, credentials) = (own.cluster(), own.signer(), Some(own).into());
-    let who = Introduction { caller: Caller::Client, cluster, credentials, snapshot: Arc::default() };
-    let request = MasterRequest::Access(AccessRequest::Certify);
-    match Masters::new_as(who, masters).ask(&request, Wait::Short, Instant::now() + ACCEPTED_WITHIN).await {
-        Ok(MasterReply::Access(AccessReply::Certificate { authorities, .. })) => {
-            signer.is_some_and(|signer| authorities.contains(&signer))
-        }
-        _ => false,
-    }
 }
 
 /// Each host of a cluster can have a gateway, and an interrupted start can leave a client behind.
