@@ -264,7 +264,7 @@ fn ordinary_users_of_a_client_have_only_their_own_rights(hosts: &Hosts) {
 fn joins_after_kills(hosts: &Hosts, token: &str) {
     // The address in the token is that of the first master, so another one leads.
     hosts.ok(1, "cairn admin master transfer 2");
-    let leader = ["host2", "host3"].map(|host| format!("{host}/cairn-data/m2/config.toml"));
+    let leader = [2, 3].map(|host| format!("{}/cairn-data/m2/config.toml", hosts.home(host).display()));
     let leader = processes_with(&leader[0]).into_iter().chain(processes_with(&leader[1])).next().unwrap().0;
     ops::cluster::signal(leader, "KILL").unwrap();
     let data = hosts.home(4).join("cairn-data");
