@@ -295,6 +295,12 @@ fn joins_after_kills(hosts: &Hosts, token: &str) {
 
 /// The chunkserver of host 4 is gone, but its disk works in host 3. The masters pass its store on.
 fn a_disk_moves_to_another_host(hosts: &Hosts) {
+    let is_up = || {
+        let stores = hosts.run(1, "cairn --json admin servers").1;
+        stores.lines().any(|line| line.contains("\"store\":4") && line.contains("\"up\":true"))
+    };
+    // A store that the masters have never seen would be a new one in host 3, with nothing to pass on.
+    until("the store of host 4 does not come", is_up);
     hosts.ok(4, "cairn down");
     hosts.ok(3, "cairn down");
     let servers = hosts.servers(3);
@@ -309,10 +315,7 @@ fn a_disk_moves_to_another_host(hosts: &Hosts) {
     let credential = |data: &str| fs::read_to_string(home.join(data).join("credential.toml")).unwrap();
     // This comes first, because the store counts as up until its lease from host 4 is over.
     until("the moved disk keeps its former credential", || credential("moved") == credential("data"));
-    until("the moved store does not come", || {
-        let stores = hosts.run(1, "cairn --json admin servers").1;
-        stores.lines().any(|line| line.contains("\"store\":4") && line.contains("\"up\":true"))
-    });
+    until("the moved store does not come", is_up);
 }
 
 fn a_chunkserver_without_its_credential_joins_again(hosts: &Hosts, token: &str) {
