@@ -284,7 +284,15 @@ fn joins_after_kills(hosts: &Hosts, token: &str) {
         joining.kill().unwrap();
         joining.wait().unwrap();
     }
-    hosts.ok(4, &typed);
+    until("host 4 does not start", || {
+        let (done, said) = hosts.run(4, &typed);
+        if !done {
+            // The last kill came after the command had started the process that stays in the background.
+            assert!(said.contains("is already running"), "{said}\n{}", hosts.logs(4));
+            hosts.run(4, "cairn down");
+        }
+        done
+    });
     assert_eq!(hosts.servers(4), ["cs4"]);
     assert!(!data.join("joining.tmp").exists());
     let members = hosts.ok(1, "cairn admin certs");
