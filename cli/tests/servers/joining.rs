@@ -122,7 +122,8 @@ fn processes_with(text: &str) -> Vec<(u32, String)> {
 
 /// The files below a directory that contain a text.
 fn files_with(secret: &str, dir: &Path) -> Vec<String> {
-    let found = Command::new("grep").args(["-rl", "--", secret]).arg(dir).output().unwrap();
+    // Without complaints about temporary files that are renamed meanwhile.
+    let found = Command::new("grep").args(["-rls", "--", secret]).arg(dir).output().unwrap();
     text(&found).lines().map(str::to_owned).collect()
 }
 
