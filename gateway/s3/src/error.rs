@@ -70,9 +70,12 @@ pub struct Error {
 impl Error {
     /// The error of a request to the masters that may have changed something.
     pub fn of_change(error: client::Error) -> Error {
+        // These come before a key changes. Refusals such as `OutsideWindow` say nothing about earlier copies
+        // of the request.
+        let has_changed_nothing =
+            matches!(error.code(), Some(Code::NoServers | Code::DiskFull | Code::MasterFull));
         let error = Error::from(error);
-        // Refusals such as `OutsideWindow` say nothing about earlier copies of the request.
-        if error.kind == Kind::InsufficientStorage { error } else { error.after_changes() }
+        if has_changed_nothing { error } else { error.after_changes() }
     }
 
     /// The same error for a request of which a part may have been done.
@@ -118,7 +121,9 @@ impl From<client::Error> for Error {
             Code::AttributesTooBig => Kind::MetadataTooLarge,
             Code::NoRight | Code::NotYours | Code::CredentialRemoved => Kind::AccessDenied,
             Code::QuotaExceeded => Kind::QuotaExceeded,
-            Code::NoServers | Code::DiskFull | Code::MasterFull => Kind::InsufficientStorage,
+            Code::DiskFull | Code::MasterFull => Kind::InsufficientStorage,
+            // The masters also say this of full stores, but the client library makes `DiskFull` of that.
+            Code::NoServers => Kind::ServiceUnavailable,
             Code::Busy => Kind::SlowDown,
             Code::Corrupt | Code::Lost => Kind::InternalError,
             _ => Kind::ServiceUnavailable,
@@ -144,9 +149,21 @@ mod tests {
         assert_eq!(Error::of_change(client::Error::Unexpected("put")).kind, Kind::NoAnswer);
         for code in Code::ALL {
             let kind = Error::of_change((*code).into()).kind;
-            let is_allowed = matches!(kind, Kind::NoAnswer | Kind::InsufficientStorage);
+            let is_allowed =
+                matches!(kind, Kind::NoAnswer | Kind::InsufficientStorage) || *code == Code::NoServers;
             assert!(kind.status().is_client_error() || is_allowed, "{code:?}");
         }
         assert_eq!(Error::of_change(Code::MasterFull.into()).after_changes().kind, Kind::NoAnswer);
+    }
+
+    #[test]
+    fn missing_servers_get_a_status_that_clients_repeat_and_missing_space_does_not() {
+        for (code, status) in [(Code::NoServers, 503), (Code::DiskFull, 507), (Code::MasterFull, 507)] {
+            let error = client::Error::from(code);
+            assert_eq!(Error::from(error.clone()).kind.status(), status, "{code:?}");
+            let error = Error::of_change(error);
+            assert_eq!(error.kind.status(), status, "{code:?}");
+            assert_eq!(error.after_changes().kind, Kind::NoAnswer);
+        }
     }
 }

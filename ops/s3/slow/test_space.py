@@ -1,9 +1,9 @@
-"""A cluster whose stores are full."""
+"""A cluster whose stores are full or down."""
 
 import signal
 
 from cluster import wait_for
-from sdk import MIB, Bucket, connect, status_of
+from sdk import MIB, Bucket, connect, refused, status_of
 
 
 def test_a_put_without_space_gets_507_until_objects_are_deleted(own_cluster, rng):
@@ -26,3 +26,18 @@ def test_a_put_without_space_gets_507_until_objects_are_deleted(own_cluster, rng
     for key in stored:
         bucket.delete(key)
     wait_for("space", lambda: status_of(lambda: bucket.put("again", data)) == 200)
+
+
+def test_a_put_without_chunkservers_gets_503_until_they_return(own_cluster):
+    cluster, servers = own_cluster, ("cs1", "cs2", "cs3")
+    bucket = Bucket(connect(cluster.url, cluster.key), "down")
+    bucket.create_bucket()
+    for server in servers:
+        cluster.signal(server, signal.SIGKILL)
+    wait_for("the end of all leases", lambda: not any(s["up"] for s in cluster.json("admin", "servers")))
+    with refused(503, "ServiceUnavailable", "too few chunkservers"):
+        bucket.put("a", b"x")
+    assert bucket.listing() == []
+    for server in servers:
+        cluster.restart(server)
+    wait_for("chunkservers", lambda: status_of(lambda: bucket.put("a", b"x")) == 200)
