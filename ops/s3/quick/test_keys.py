@@ -65,6 +65,17 @@ def test_a_bucket_is_deleted_with_its_uploads_but_not_with_keys(cluster, bucket)
     assert not cluster.has(bucket.path)
 
 
+def test_a_bucket_with_snapshots_keeps_its_uploads(cluster, bucket):
+    cluster.run("snapshot", "create", bucket.path, "monday")
+    upload = Upload(bucket, "big")
+    upload.part(1, b"part")
+    with refused(400, "InvalidRequest", "has snapshots"):
+        bucket.delete_bucket()
+    assert len(bucket.list_parts(**upload.names)["Parts"]) == 1
+    cluster.run("snapshot", "delete", bucket.path, "monday")
+    bucket.delete_bucket()
+
+
 def test_names_are_never_rewritten(cluster, bucket):
     for key in ODD_KEYS:
         bucket.put(key, key.encode())

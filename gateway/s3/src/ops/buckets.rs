@@ -11,6 +11,8 @@ use crate::time;
 use crate::xml::Xml;
 use client::Code;
 use client::objects::{Condition, Content, Deletion, Listed, Put};
+use common::Refusal;
+use common::wire::client_master::SNAPSHOT_DIR;
 use futures::{StreamExt, TryStreamExt};
 use hyper::StatusCode;
 
@@ -94,6 +96,10 @@ pub async fn delete(call: Call) -> Result<Answer> {
     if deleted.as_ref().is_err_and(|error| error.code() == Some(Code::NotEmpty))
         && call.bucket.stat(b"").await?.attr.count <= 1
     {
+        // The masters look for snapshots only when the directory is empty.
+        if call.bucket.below(SNAPSHOT_DIR).stat(b"").await?.attr.count > 0 {
+            return Err(client::Error::from(Refusal::new(Code::HasSnapshots, name)).into());
+        }
         uploads::end_all(&call.unrestricted(), i64::MAX).await.map_err(Error::of_change)?;
         deleted = delete().await;
     }
