@@ -7,7 +7,7 @@ use crate::master_state_file::MasterStateFile;
 use crate::now;
 use crate::shard::{LeaseNews, Report, ShardHandle, ToShard};
 use chunkserver_core::Stats;
-use chunkserver_core::health::Unfit;
+use chunkserver_core::health::{Health, Unfit};
 use chunkserver_core::io::Input;
 use chunkserver_core::renewal::{HeartbeatAnswer, Renewed};
 use common::limits::{DISK_HUNG_MS, HEARTBEAT_MS};
@@ -58,6 +58,7 @@ impl Lease<'_> {
     /// The disk has failed, or the chunkserver was removed from the cluster.
     pub async fn renew(mut self) -> anyhow::Result<()> {
         let (mut known, mut progress) = (Known::default(), Progress::default());
+        let mut fitness = Fitness(Ok(()));
         let mut ticks = interval(Duration::from_millis(HEARTBEAT_MS));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -79,8 +80,10 @@ impl Lease<'_> {
             if self.self_fence_if_late(&report).await {
                 return Ok(());
             }
-            if let Err(unfit) = report.health.may_renew() {
-                self.log_unfit(unfit, &report);
+            if let Some(news) = fitness.news(report.health) {
+                self.log_fitness(news, report.health);
+            }
+            if report.health.may_renew().is_err() {
                 continue;
             }
             progress.follow(self.store, &report.stats);
@@ -254,17 +257,29 @@ impl Lease<'_> {
         let _ = self.shard.to.send(ToShard::Node(input));
     }
 
-    fn log_unfit(&self, unfit: Unfit, report: &Report) {
+    fn log_fitness(&self, fitness: Result<(), Unfit>, health: Health) {
         let store = self.store;
-        match unfit {
-            Unfit::DiskStalled => {
-                tracing::warn!(%store, ms = report.health.oldest_disk_op_ms, "a disk operation is stalled")
+        match fitness {
+            Ok(()) => tracing::info!(%store, "the store works again, and sends heartbeats"),
+            Err(Unfit::DiskStalled) => {
+                tracing::warn!(%store, ms = health.oldest_disk_op_ms, "a disk operation is stalled")
             }
-            Unfit::NotAccepting => {
-                let ms = report.health.not_accepting_ms;
+            Err(Unfit::NotAccepting) => {
+                let ms = health.not_accepting_ms;
                 tracing::warn!(%store, ms, "cannot accept connections; raise LimitNOFILE")
             }
         }
+    }
+}
+
+/// Whether the store may renew its lease, as last logged. A late disk is checked 20 times a second.
+struct Fitness(Result<(), Unfit>);
+
+impl Fitness {
+    /// What to log: the present fitness, if it has changed.
+    fn news(&mut self, health: Health) -> Option<Result<(), Unfit>> {
+        let now = health.may_renew();
+        (std::mem::replace(&mut self.0, now) != now).then_some(now)
     }
 }
 
@@ -305,5 +320,19 @@ impl Progress {
             // A checkpoint has freed the memory of many small writes.
             tokio::task::spawn_blocking(crate::buf::trim_heap);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stall_is_logged_when_it_begins_and_when_it_ends() {
+        let mut fitness = Fitness(Ok(()));
+        let stall =
+            (0..100).map(|look| Health { oldest_disk_op_ms: look * DISK_HUNG_MS, not_accepting_ms: 0 });
+        let news: Vec<_> = stall.clone().chain(stall).filter_map(|health| fitness.news(health)).collect();
+        assert_eq!(news, [Err(Unfit::DiskStalled), Ok(()), Err(Unfit::DiskStalled)]);
     }
 }
