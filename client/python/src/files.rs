@@ -4,7 +4,7 @@
 use crate::session::InSession;
 use bytes::Bytes;
 use client::objects::{Bucket, Condition, Content, Object, ObjectReader, ObjectWriter, Put, Staged};
-use client::{Client, Code, Error, FileKind, Result};
+use client::{Attr, Client, Code, Error, FileKind, Result};
 use common::Refusal;
 use common::limits::WRITE_BYTES_MAX;
 use futures::TryStreamExt;
@@ -15,6 +15,8 @@ use std::os::unix::ffi::OsStrExt;
 
 /// How much of a write is copied out of Python's memory at a time.
 const STEP_BYTES: usize = 8 * WRITE_BYTES_MAX;
+/// The mode of new files. The masters give it to all that is put.
+const FILE_MODE: u32 = 0o644;
 
 /// A path as a key of a bucket.
 #[derive(Clone)]
@@ -74,6 +76,12 @@ impl Place {
             (Mode::Replace, _) => {}
             (Mode::Exclusive | Mode::Append, None) => put.condition = Condition::Absent,
             (Mode::Exclusive, Some(_)) => return Err(self.refusal(Code::Exists)),
+            // Only a put has a condition, and it keeps no mode.
+            (Mode::Append, Some(object)) if is_private(&object.attr) => {
+                let why =
+                    "an append would let all users read this file; read it, and write it with mode \"wb\"";
+                return Err(Refusal::new(Code::NoRight, why).into());
+            }
             (Mode::Append, Some(object)) => {
                 let reader = self.bucket.open(&object).await?;
                 writer.copy(&reader, 0..reader.len()).await?;
@@ -81,6 +89,18 @@ impl Place {
             }
         }
         Ok(Draft { place: self, put, data: Data::Open(Box::new(writer)) })
+    }
+
+    /// Puts a new file, or replaces the contents of the present one, which keeps its owner and mode. The
+    /// masters decide which, since the file can come or get another mode at any time.
+    async fn replace(&self, data: &Staged, put: Put) -> Result<()> {
+        let put = Put { condition: Condition::Absent, ..put };
+        match self.bucket.put(&self.key, Content::Staged(data), put).await {
+            Err(error) if matches!(error.code(), Some(Code::ConditionFailed | Code::Exists)) => {
+                data.rewrite(&self.path, FILE_MODE).await.map(drop)
+            }
+            done => done.map(drop),
+        }
     }
 
     /// Copies the file, by reference where it can.
@@ -92,6 +112,13 @@ impl Place {
         let put = Put { condition: Condition::Any, tag, attributes: object.attributes };
         Draft { place: to, put, data: Data::Open(Box::new(writer)) }.commit().await
     }
+}
+
+/// Whether some users may be unable to read a file, because of its mode or an access control list.
+fn is_private(file: &Attr) -> bool {
+    const ALL_READ: u32 = 0o444;
+    const HAS_ACL: u32 = 1;
+    file.mode & ALL_READ != ALL_READ || file.device & HAS_ACL != 0
 }
 
 /// Reads a range, or less at the end of the file.
@@ -185,8 +212,12 @@ impl Draft {
 
     async fn commit(self) -> Result<()> {
         let Draft { place, put, data } = self;
+        let data = data.finish().await?;
+        if put.condition == Condition::Any {
+            return place.replace(&data, put).await;
+        }
         let is_exclusive = put.condition == Condition::Absent;
-        match place.bucket.put(&place.key, Content::Staged(&data.finish().await?), put).await {
+        match place.bucket.put(&place.key, Content::Staged(&data), put).await {
             Err(error) if is_exclusive && error.code() == Some(Code::ConditionFailed) => {
                 Err(place.refusal(Code::Exists))
             }

@@ -81,6 +81,49 @@ def test_of_two_exclusive_or_appending_writers_one_fails(fs, top):
     assert fs.cat(path) == b"11"
 
 
+@pytest.fixture
+def make_private(cairn, tmp_path):
+    def make(path):
+        (tmp_path / "private").write_bytes(b"old")
+        (tmp_path / "private").chmod(0o600)
+        cairn("put", tmp_path / "private", path)
+
+    return make
+
+
+@pytest.mark.parametrize(
+    "replace",
+    [
+        pytest.param(lambda fs, path: fs.pipe_file(path, b"new"), id="pipe"),
+        pytest.param(lambda fs, path: fs.put_file(__file__, path), id="put"),
+        pytest.param(lambda fs, path: fs.cp_file(f"{path}.public", path), id="copy"),
+        pytest.param(lambda fs, path: fs.touch(path), id="empty"),
+    ],
+)
+def test_a_replaced_file_keeps_its_mode(fs, top, cairn, make_private, replace):
+    path = f"{top}/file"
+    make_private(path)
+    fs.pipe(f"{path}.public", b"public")
+    replace(fs, path)
+    assert fs.cat(path) != b"old"
+    assert [entry["mode"] for entry in fs.ls(top)] == [0o600, 0o644]
+    cairn("undelete", path, f"{top}/old")
+    assert fs.cat(f"{top}/old") == b"old"
+
+
+def test_a_file_that_comes_during_a_write_keeps_its_mode(fs, top, make_private):
+    with fs.open(f"{top}/file", "wb") as file:
+        file.write(LARGE)
+        make_private(f"{top}/file")
+    assert (fs.info(f"{top}/file")["mode"], fs.cat(f"{top}/file")) == (0o600, LARGE)
+
+
+def test_an_append_does_not_show_a_private_file(fs, top, make_private):
+    make_private(f"{top}/file")
+    with pytest.raises(PermissionError, match='mode "wb"'):
+        fs.open(f"{top}/file", "ab")
+
+
 def test_a_reader_keeps_a_replaced_file(fs, top):
     fs.pipe(f"{top}/file", LARGE)
     fs.copy(f"{top}/file", f"{top}/copy")

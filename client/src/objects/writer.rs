@@ -3,14 +3,17 @@
 use super::holds::Hold;
 use super::{Bucket, Deletion, ObjectReader};
 use crate::clones::may_clone;
-use crate::{FileWriter, Result};
+use crate::reports::nanos;
+use crate::{Attr, Error, FileWriter, Result};
 use bytes::Bytes;
+use common::wire::client_master::{KEEP_ATTRIBUTES, MasterReply, Mutation};
 use common::wire::objects::Source;
 use common::{Code, FileId, Refusal};
 use futures::TryStreamExt;
 use std::ops::Range;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::SystemTime;
 
 /// Writes the data of an object from its beginning. If it is dropped, the data is deleted.
 pub struct ObjectWriter {
@@ -100,6 +103,26 @@ impl Staged {
     /// Length in bytes.
     pub fn length(&self) -> u64 {
         self.length
+    }
+
+    /// Makes this the contents of the file at `path`, at once. Unlike with a put, the file keeps its owner,
+    /// mode, attributes and other names, and its old contents always go into the trash. If there is no file,
+    /// one is created with `mode`. The rights of this client alone apply, not those of an S3 key.
+    pub async fn rewrite(&self, path: &[u8], mode: u32) -> Result<Attr> {
+        let change = Mutation::Publish {
+            file: self.file,
+            path: path.into(),
+            length: self.length,
+            mode: mode | KEEP_ATTRIBUTES,
+            owner: self.bucket.client.owner(),
+            mtime_ns: nanos(SystemTime::now()),
+            parents: true,
+        };
+        let MasterReply::Attr(attr) = self.bucket.fenced(change).await? else {
+            return Err(Error::unexpected("replace the contents of a file"));
+        };
+        self.is_named();
+        Ok(attr)
     }
 
     pub(super) fn source(&self) -> Source {
