@@ -30,6 +30,18 @@ def test_pyarrow_reads_what_it_has_written(fs, top):
     assert by_id(pq.read_table(f"fsspec+cairn://{top}/t").to_pylist()) == ROWS
 
 
+def test_polars_reads_what_it_has_written_through_pyarrow(fs, top):
+    options = {"filesystem": fs, "partition_cols": ["part"]}
+    pl.DataFrame(ROWS).write_parquet(f"{top}/t", use_pyarrow=True, pyarrow_options=options)
+    assert fs.ls(f"{top}/t", detail=False) == [f"{top}/t/part={part}" for part in "abc"]
+    read = pl.read_parquet(f"{top}/t", use_pyarrow=True, pyarrow_options={"filesystem": fs})
+    assert by_id(read.to_dicts()) == ROWS
+
+    # It opens a URL as one file.
+    [file] = fs.find(f"{top}/t/part=b")
+    assert pl.read_parquet(f"cairn://{file}", use_pyarrow=True)["id"].to_list() == list(range(1, 3000, 3))
+
+
 def test_polars_uses_open_files_and_data_sets_of_pyarrow(fs, top):
     for (part,), rows in pl.DataFrame(ROWS).partition_by("part", as_dict=True, include_key=False).items():
         with fsspec.open(f"cairn://{top}/t/part={part}/0.parquet", "wb") as file:
