@@ -16,8 +16,8 @@ use tokio::time::timeout;
 /// Number of files that are remembered; beyond it, all are forgotten. A listing of a directory with
 /// attributes looks up as many at once.
 const LOOKS_MAX: usize = 4096;
-/// For how long `stat` may show a length. The kernel keeps it for up to 0.35 s more.
-const RECENT: Duration = Duration::from_millis(600);
+/// For how long `stat` may show a length. The kernel keeps it for up to 0.4 s more.
+const RECENT: Duration = Duration::from_millis(550);
 /// Longest wait for the lengths of further files.
 const AHEAD_WAIT: Duration = Duration::from_millis(200);
 

@@ -2,12 +2,13 @@
 //! carry it out: in directories that are not delegated, and for operations that are never delayed, such as hard links.
 
 use crate::early_reads::FirstRead;
+use crate::kernel_cache::Told;
 use crate::listing::What;
 use crate::mount_state::{Mount, Outcome};
 use crate::write_behind::{Behind, refused};
 use client::write_behind::{AttrChange, Found, Local, NewNode, Place};
 use client::{Attr, CachedStat, Changes, DirEntry, ExactStat, FileKind, Owner, SetTime};
-use common::FileId;
+use common::{FileId, Time};
 use fuser::{Errno, FopenFlags, INodeNo, OpenFlags};
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
@@ -123,22 +124,34 @@ impl Mount {
         self.with_open_file(attr).await.map(Some)
     }
 
-    pub async fn look_up_here(&self, parent: INodeNo, name: &[u8]) -> Outcome<Option<Attr>> {
+    /// Whether an inode is a directory that has been delegated to this mount since then, or a file in one.
+    pub fn is_delegated(&self, inode: FileId, since: Time) -> bool {
+        self.behind.as_ref().is_some_and(|behind| behind.core().holds_since(inode, since, behind.now()))
+    }
+
+    pub async fn look_up_here(&self, parent: INodeNo, name: &[u8]) -> Outcome<Option<Told>> {
         let Some(behind) = &self.behind else { return Ok(None) };
         self.name_in(parent, name)?;
-        let (directory, asked) = (self.id(parent), Instant::now());
+        let (directory, asked, since) = (self.id(parent), Instant::now(), behind.now());
         let found = behind.core().look_up(directory, name, behind.now());
         match found {
-            Found::Attr(attr) => return self.with_open_file(attr).await.map(Some),
+            Found::Attr(attr) => return Ok(Some(Told::exact(self.with_open_file(attr).await?, 0))),
             Found::Absent => return Err(Errno::ENOENT),
             Found::Inode(inode) => {
+                // A program that removes or renames a file needs only its name. Attributes that the kernel has
+                // got before must not be replaced by older ones, though: it would drop its pages.
+                let listed = behind.core().listed_attr(inode);
+                let is_new = self.moved_names.last(inode).is_none() && self.handles.get(inode).is_none();
+                if let Some(attr) = listed.filter(|_| is_new) {
+                    return Ok(Some(Told::rough(attr)));
+                }
                 behind.settle(&[inode]).await?;
                 match self.stat(inode).await {
                     Ok(attr) if attr.links > 0 => {
                         if attr.open.is_some() {
                             self.habit.looked(directory, asked);
                         }
-                        return Ok(Some(attr));
+                        return Ok(Some(Told::exact(attr, 0).read_under(self.is_delegated(inode, since))));
                     }
                     // The directory was returned meanwhile, and another client has removed or replaced the name.
                     Ok(_) | Err(Errno::ESTALE) => {}

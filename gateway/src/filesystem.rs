@@ -301,7 +301,7 @@ impl Filesystem for Gateway {
             let found = async move {
                 let id = here.id(ino);
                 if let Some(attr) = here.own_attr(id).await? {
-                    return Ok(Told { attr, read_ns: 0 });
+                    return Ok(Told::exact(attr, 0));
                 }
                 here.settle(ino).await?;
                 here.stat_for_kernel(id).await
@@ -536,7 +536,7 @@ impl Filesystem for Gateway {
             let (here, new) = (mount.clone(), place.clone());
             match CallingProcess(caller.0).finish(async move { here.link(ino, new).await }, drop).await {
                 // The kernel would keep attributes from here although others have changed them since.
-                Ok(attr) => mount.reply_entry(reply, place, &Told { attr, read_ns: 0 }, caller),
+                Ok(attr) => mount.reply_entry(reply, place, &Told::exact(attr, 0), caller),
                 Err(e) => reply.error(e),
             }
         });
@@ -917,10 +917,11 @@ impl Filesystem for Gateway {
                 Err(e) => return reply.error(e),
             };
             let (began, given, mut sent) = (Instant::now(), told.len(), vec![]);
-            for ((next, found), (told, may_keep)) in rest.iter().zip(told) {
+            for ((next, found), told) in rest.iter().zip(told) {
                 let (place, id) = ((ino, found.name.clone()), mount.ino(told.attr.file));
                 mount.kernel_inodes.tell(id);
-                let times = if may_keep { mount.kernel_times(Some(&place), &told) } else { Times::default() };
+                let times =
+                    if told.is_exact { mount.kernel_times(Some(&place), &told) } else { Times::default() };
                 let (time, attr) = (times.name.min(times.attr), mount.attr(&told.attr));
                 if reply.add(attr.ino, next + 2, OsStr::from_bytes(&place.1), &time, &attr, Generation(0)) {
                     mount.kernel_inodes.forget(id, 1);

@@ -36,8 +36,31 @@ pub struct Kernel {
 #[derive(Clone, Debug)]
 pub struct Told {
     pub attr: Attr,
-    /// The log time at which the masters have read them. 0 if they are known only here, or may be used only once.
+    /// The log time at which the masters have read them. With 0, the kernel keeps them only if their directory
+    /// is delegated.
     pub read_ns: u64,
+    /// Whether length and times are current. Otherwise the kernel has to ask again if it needs attributes.
+    pub is_exact: bool,
+}
+
+impl Told {
+    pub fn exact(attr: Attr, read_ns: u64) -> Told {
+        Told { attr, read_ns, is_exact: true }
+    }
+
+    pub fn rough(attr: Attr) -> Told {
+        Told { attr, read_ns: 0, is_exact: false }
+    }
+
+    /// Decides what keeps an answer of the masters right. No cache has a delegated directory, so there it is the
+    /// delegation, if it was held since before the question.
+    pub fn read_under(self, was_delegated: bool) -> Told {
+        match self.read_ns {
+            _ if was_delegated => Told { read_ns: 0, ..self },
+            0 if self.attr.file.snapshot_and_file().0 == 0 => Told::rough(self.attr),
+            _ => self,
+        }
+    }
 }
 
 /// For how long the kernel may keep a name, and the attributes of its inode.
@@ -144,7 +167,7 @@ impl Mount {
                 Times { name, attr: SNAPSHOT }
             }
         };
-        if self.cache == Cache::Strict && kind == FileKind::File {
+        if !told.is_exact || (self.cache == Cache::Strict && kind == FileKind::File) {
             // Only its primary knows the length.
             times.attr = Duration::ZERO;
         }
@@ -180,7 +203,6 @@ impl Mount {
         let (began, attr) = (Instant::now(), self.attr(&told.attr));
         self.kernel_inodes.tell(attr.ino);
         let times = self.kernel_times(Some(&place), told);
-        // Without a log time, the length may be missing.
         if times.attr.is_zero() && told.read_ns > 0 {
             self.same_call.tell(caller, told.clone());
         }

@@ -196,16 +196,21 @@ impl Mount {
         listed.map_err(|e| errno(&e))
     }
 
-    /// Entries of a directory from a position on; for each its attributes, and whether the kernel may keep them.
-    pub async fn entries(&self, listing: &Listing, place: u64) -> Outcome<(Rest, Vec<(Told, bool)>)> {
-        let asked = Instant::now();
+    /// Entries of a directory from a position on, and the attributes of each.
+    pub async fn entries(&self, listing: &Listing, place: u64) -> Outcome<(Rest, Vec<Told>)> {
+        let (asked, since) = (Instant::now(), client::boot_time());
         let rest = listing.now(self, place).await?;
         let looks = self.cache != Cache::Strict && (place > 0 || self.habit.looks(listing.directory, asked));
         let until = tokio::time::Instant::now() + LENGTHS_WAIT;
         let told: Vec<_> =
             rest.iter().map(|(_, found)| self.entry(listing.directory, found, asked, looks, until)).collect();
-        let told = stream::iter(told).buffered(LENGTHS_AT_ONCE).collect().await;
-        Ok((rest, told))
+        let told: Vec<Told> = stream::iter(told).buffered(LENGTHS_AT_ONCE).collect().await;
+        let has_names = self.is_delegated(listing.directory, since);
+        let checked = |told: Told| {
+            let was_delegated = has_names && self.is_delegated(told.attr.file, since);
+            told.read_under(was_delegated)
+        };
+        Ok((rest, told.into_iter().map(checked).collect()))
     }
 
     /// The attributes of one entry. The masters alone do not know the length of a file that is being written.
@@ -216,14 +221,14 @@ impl Mount {
         asked: Instant,
         looks: bool,
         until: tokio::time::Instant,
-    ) -> (Told, bool) {
+    ) -> Told {
         let mut attr = found.known.attr.clone();
         let is_open_here = self.handles.get(attr.file).is_some();
         if attr.open.is_none() || is_open_here || looks {
             if let Ok(Ok(seen)) = timeout_at(until, self.exact_stat(found.known.clone(), asked)).await {
                 let place = (self.ino(directory), found.name.clone());
                 self.moved_names.record(&seen.attr, place, None);
-                return (seen.into(), true);
+                return seen.into();
             }
             if let Some(length) = self.kernel_sizes.open_length(attr.file) {
                 // With a shorter length, the kernel would drop the pages behind it, including changes made
@@ -231,7 +236,7 @@ impl Mount {
                 attr.length = length.max(attr.length);
             }
         }
-        (Told { attr, read_ns: 0 }, false)
+        Told::rough(attr)
     }
 }
 

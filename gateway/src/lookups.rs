@@ -29,18 +29,24 @@ impl Mount {
 
     /// The same for the kernel, which may get a length that is up to a second old.
     pub async fn stat_for_kernel(&self, id: FileId) -> Outcome<Told> {
-        let asked = Instant::now();
+        let (asked, since) = (Instant::now(), client::boot_time());
         let mut known = self.client.look_up_inode(id).await.map_err(|e| errno(&e))?;
+        if known.attr.open.is_some()
+            && self.is_delegated(id, since)
+            && let Some((parent, _)) = self.moved_names.last(id)
+        {
+            self.habit.looked(self.id(parent), asked);
+        }
         if self.cache != Cache::Strict && !self.handles.is_written(id) {
             self.client.add_recent_length(&mut known);
         }
-        self.exact_stat(known, asked).await.map(Told::from)
+        Ok(Told::from(self.exact_stat(known, asked).await?).read_under(self.is_delegated(id, since)))
     }
 
     /// What is known of an inode without asking anybody. Only stores know the length of a file.
     pub fn known(&self, id: FileId) -> Option<Told> {
         let (attr, read_ns) = self.client.known_attr(id).filter(|_| self.behind.is_none())?;
-        (attr.kind != FileKind::File).then_some(Told { attr, read_ns })
+        (attr.kind != FileKind::File).then_some(Told::exact(attr, read_ns))
     }
 
     /// The same for a name. `None` inside it means that the name does not exist.
@@ -54,7 +60,7 @@ impl Mount {
             attr.kind != FileKind::File && !self.moved_names.is_suspicious(&attr, (parent, name), thread);
         is_plain.then(|| {
             self.moved_names.record(&attr, (parent, name.to_vec()), Some(thread));
-            Some(Told { attr, read_ns })
+            Some(Told::exact(attr, read_ns))
         })
     }
 
@@ -71,8 +77,8 @@ impl Mount {
 
     async fn look_up_name(&self, parent: INodeNo, name: &[u8]) -> Outcome<Told> {
         let directory = self.id(parent);
-        if let Some(attr) = self.look_up_here(parent, name).await? {
-            return Ok(Told { attr, read_ns: 0 });
+        if let Some(told) = self.look_up_here(parent, name).await? {
+            return Ok(told);
         }
         self.name_in(parent, name)?;
         let asked = Instant::now();
@@ -93,7 +99,7 @@ impl Mount {
         let Ok(seen) = tokio::time::timeout(LENGTH_WAIT, exact).await else {
             // With a shorter length, the kernel would drop the pages behind it, including changes made through `mmap`.
             attr.length = attr.length.max(self.kernel_length(file).unwrap_or(0));
-            return Ok(Told { attr, read_ns: 0 });
+            return Ok(Told::rough(attr));
         };
         let seen = seen?;
         if let Some(behind) = self.behind.as_ref().filter(|_| seen.attr.kind == FileKind::Directory) {
@@ -105,10 +111,8 @@ impl Mount {
     /// What the kernel gets for an inode that was just created or linked here.
     pub fn made(&self, place: EntryName, attr: Attr) -> Told {
         self.moved_names.record(&attr, place, None);
-        match self.client.known_attr(attr.file) {
-            Some((attr, read_ns)) => Told { attr, read_ns },
-            None => Told { attr, read_ns: 0 },
-        }
+        let (attr, read_ns) = self.client.known_attr(attr.file).unwrap_or((attr, 0));
+        Told::exact(attr, read_ns)
     }
 
     /// If the answer to a request that was sent at this time lacks attributes that were set here, asks again.
@@ -152,6 +156,6 @@ impl Mount {
 
 impl From<ExactStat> for Told {
     fn from(seen: ExactStat) -> Told {
-        Told { read_ns: seen.read_ns, attr: seen.attr }
+        Told::exact(seen.attr, seen.read_ns)
     }
 }

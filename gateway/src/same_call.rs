@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn answers_from_before_a_change_are_not_repeated() {
-        let (same_call, told) = (SameCall::default(), Told { attr: ATTR, read_ns: 1 });
+        let (same_call, told) = (SameCall::default(), Told::exact(ATTR, 1));
         let asked = Instant::now();
         same_call.tell((7, asked), told.clone());
         same_call.forget(ATTR.file);

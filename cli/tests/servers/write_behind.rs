@@ -300,6 +300,32 @@ fn a_tree_of_another_machine_can_be_deleted() {
 }
 
 #[test]
+fn the_first_look_at_a_file_shows_what_was_written_since_the_delegation() {
+    if !can_mount() {
+        return;
+    }
+    let mount = MountedCluster::start(1, 3, WRITE_BEHIND);
+    let other = mount.again("other", &[]);
+    for n in 0..5 {
+        let (here, there) = (mount.at(&format!("d{n}")), other.point.join(format!("d{n}")));
+        fs::create_dir(&there).unwrap();
+        let files = ["looked at", "read"].map(|name| File::create(there.join(name)).unwrap());
+        let write = |offset| {
+            for file in &files {
+                file.write_all_at(b"x", offset).unwrap();
+                file.sync_data().unwrap();
+            }
+        };
+        write(0);
+        // With the delegation, the mount gets the lengths that the masters know.
+        fs::create_dir(here.join("below")).unwrap();
+        write(1);
+        assert_eq!(fs::metadata(here.join("looked at")).unwrap().len(), 2);
+        assert_eq!(fs::read(here.join("read")).unwrap(), b"xx");
+    }
+}
+
+#[test]
 fn a_file_that_is_replaced_all_the_time_can_be_opened() {
     if !can_mount() {
         return;

@@ -272,6 +272,18 @@ impl WriteBehind {
         self.tables.usable(directory, now).map(|_| attr)
     }
 
+    /// The attributes of a file that this mount has not changed since the delegation. Other clients may have written to
+    /// it, so length and times can be old.
+    pub fn listed_attr(&self, inode: FileId) -> Option<Attr> {
+        self.tables.node(inode).filter(|node| node.is_as_listed).map(|node| node.attr.clone())
+    }
+
+    /// Whether the directory to which the attributes of an inode belong has been delegated since this time at least.
+    pub fn holds_since(&mut self, inode: FileId, since: Time, now: Time) -> bool {
+        let home = self.home(inode, now).and_then(|home| self.tables.directory(home));
+        home.is_some_and(|known| known.since <= since)
+    }
+
     /// The delegated directory to which the attributes of an inode belong.
     pub fn home(&mut self, inode: FileId, now: Time) -> Option<FileId> {
         let node = self.tables.node(inode)?;
@@ -718,7 +730,7 @@ fn apply(attr: &mut Attr, change: &AttrChange, time_ns: i64) {
 
 impl Node {
     fn exact(directory: FileId, attr: Attr) -> Node {
-        Node { directory, attr, is_exact: true }
+        Node { directory, attr, is_exact: true, is_as_listed: false }
     }
 }
 

@@ -42,6 +42,8 @@ pub(super) struct Directory {
     is_recalled: bool,
     /// Since when another client needs it.
     wanted: Option<Time>,
+    /// When the table was made.
+    pub since: Time,
     used: Time,
 }
 
@@ -53,6 +55,8 @@ pub(super) struct Node {
     pub attr: Attr,
     /// Whether no other client can have changed the attributes. Others may have an existing file open.
     pub is_exact: bool,
+    /// Whether they are from the masters' list, and only writes of other clients can have changed them since.
+    pub is_as_listed: bool,
 }
 
 /// The result of looking up a name in a table.
@@ -101,7 +105,14 @@ impl Tables {
         }
         self.directories.insert(
             directory,
-            Directory { entries: names, policy, is_recalled: wanted.is_some(), wanted, used: now },
+            Directory {
+                entries: names,
+                policy,
+                is_recalled: wanted.is_some(),
+                wanted,
+                since: now,
+                used: now,
+            },
         );
         // It may have got another name here since the masters answered.
         let known = self.nodes.get(&directory).map(|node| (node.directory, node.attr.ctime_ns));
@@ -119,7 +130,8 @@ impl Tables {
             _ => {
                 // Another client may have a file open, or work in a directory.
                 let is_exact = !is_file && attr.kind != FileKind::Directory;
-                self.nodes.insert(attr.file, Node { directory, attr, is_exact });
+                let is_as_listed = is_file && attr.links == 1;
+                self.nodes.insert(attr.file, Node { directory, attr, is_exact, is_as_listed });
             }
         }
     }
@@ -127,7 +139,14 @@ impl Tables {
     /// A new directory of this mount: nobody else knows it.
     pub fn add_child_directory(&mut self, parent: FileId, directory: FileId, now: Time) {
         let policy = self.directories[&parent].policy.clone();
-        let new = Directory { entries: BTreeMap::new(), policy, is_recalled: false, wanted: None, used: now };
+        let new = Directory {
+            entries: BTreeMap::new(),
+            policy,
+            is_recalled: false,
+            wanted: None,
+            since: now,
+            used: now,
+        };
         self.directories.insert(directory, new);
     }
 
@@ -197,8 +216,11 @@ impl Tables {
         self.nodes.get(&inode)
     }
 
+    /// For each change of an inode by this mount.
     pub fn node_mut(&mut self, inode: FileId) -> Option<&mut Node> {
-        self.nodes.get_mut(&inode)
+        let node = self.nodes.get_mut(&inode)?;
+        node.is_as_listed = false;
+        Some(node)
     }
 
     pub fn remove_node(&mut self, inode: FileId) {
@@ -303,14 +325,14 @@ impl Tables {
 
     /// An inode has got another name at the masters.
     pub fn linked(&mut self, inode: FileId) {
-        if let Some(node) = self.nodes.get_mut(&inode) {
+        if let Some(node) = self.node_mut(inode) {
             // Nobody knows here when it has only one again.
             (node.is_exact, node.attr.links) = (false, 0);
         }
     }
 
     pub fn forget_attr(&mut self, inode: FileId) {
-        if let Some(node) = self.nodes.get_mut(&inode) {
+        if let Some(node) = self.node_mut(inode) {
             node.is_exact = false;
         }
     }

@@ -49,6 +49,24 @@ fn done<T: std::fmt::Debug>(outcome: Local<T>) -> T {
 }
 
 #[test]
+fn listed_attributes_are_not_used_after_a_change_at_the_masters() {
+    for change in [WriteBehind::forget_attr, WriteBehind::linked, WriteBehind::opened_to_write] {
+        let (mut mount, old) = (mount(), FileId(7));
+        assert_eq!(mount.listed_attr(old).map(|attr| attr.file), Some(old));
+        change(&mut mount, old);
+        assert_eq!(mount.listed_attr(old), None);
+    }
+}
+
+#[test]
+fn a_delegation_does_not_vouch_for_what_was_asked_before_it() {
+    let mut mount = mount();
+    let new = done(mount.make(place(ROOT, "d"), NewNode::Directory, MODE, at(5), 5)).file;
+    assert!(mount.holds_since(FileId(7), at(4), at(6)) && mount.holds_since(new, at(5), at(6)));
+    assert!(!mount.holds_since(new, at(4), at(6)));
+}
+
+#[test]
 fn names_are_answered_here_as_the_masters_would() {
     let mut mount = mount();
     assert_eq!(mount.look_up(ROOT, b"new", at(1)), Found::Absent);
