@@ -10,9 +10,12 @@ use std::cell::RefCell;
 use std::ops::{Deref, DerefMut};
 use std::ptr::NonNull;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 /// Maximum number of buffers for whole fragments that a thread keeps for reuse.
 const POOLED_MAX: usize = 128;
+/// They are freed when none was needed for this long. Each of them can keep a whole area.
+const UNUSED_MAX: Duration = Duration::from_secs(5);
 /// A request for more bytes than this gets the buffer of a whole fragment.
 const POOLED_FROM: usize = PIECE_BYTES_MAX / 4 * 3;
 /// Smaller buffers are kept for reuse if they have at most this many blocks.
@@ -59,14 +62,19 @@ impl Area {
 
 impl Drop for Area {
     fn drop(&mut self) {
-        // SAFETY: allocated with this layout, and no buffer is left.
-        unsafe { dealloc(self.0.as_ptr(), AREA) }
+        // SAFETY: allocated with this layout, in whole pages, and no buffer is left. The allocator alone would keep the pages.
+        unsafe {
+            libc::madvise(self.0.as_ptr().cast(), AREA_BYTES, libc::MADV_DONTNEED);
+            dealloc(self.0.as_ptr(), AREA);
+        }
     }
 }
 
 /// Buffers that are kept for reuse.
 struct Pool {
     pieces: Vec<AlignedBuf>,
+    /// Since when none of them was needed, as far as `free_unused` has seen.
+    unused_since: Option<Instant>,
     /// The list at index `n` contains buffers of `n + 1` blocks.
     small: [Vec<AlignedBuf>; SMALL_BLOCKS],
 }
@@ -83,7 +91,7 @@ impl Pool {
 
 thread_local! {
     static POOL: RefCell<Pool> =
-        const { RefCell::new(Pool { pieces: vec![], small: [const { vec![] }; SMALL_BLOCKS] }) };
+        const { RefCell::new(Pool { pieces: vec![], unused_since: None, small: [const { vec![] }; SMALL_BLOCKS] }) };
 }
 
 /// Initialised memory that is aligned to a block.
@@ -107,6 +115,7 @@ impl AlignedBuf {
         let is_piece = capacity <= PIECE_BYTES_MAX && capacity > POOLED_FROM;
         let capacity = if is_piece { PIECE_BYTES_MAX } else { capacity };
         let kept = POOL.with_borrow_mut(|pool| {
+            pool.unused_since.take_if(|_| is_piece);
             let (list, _) = pool.of(capacity)?;
             if is_piece && list.is_empty() {
                 list.extend(Area::buffers());
@@ -205,9 +214,41 @@ impl Drop for Pooled {
     }
 }
 
+/// Frees this thread's buffers for whole fragments if they are not needed any more. Call it regularly.
+pub fn free_unused(now: Instant) {
+    POOL.with_borrow_mut(|pool| {
+        if now.duration_since(*pool.unused_since.get_or_insert(now)) >= UNUSED_MAX {
+            pool.pieces.clear();
+        }
+    });
+}
+
 /// Returns empty pages of the heap to the system. Freed memory of small writes lies between allocations that
 /// stay, and the allocator looks for empty pages there only on request.
 pub fn trim_heap() {
     // SAFETY: it takes no pointer, and any thread may call it at any time.
     unsafe { libc::malloc_trim(0) };
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_area_is_freed_when_no_buffer_was_needed_for_some_time() {
+        let use_one = || {
+            let buf = AlignedBuf::new(PIECE_BYTES_MAX);
+            let area = Arc::downgrade(buf.area.as_ref().unwrap());
+            buf.recycle();
+            area
+        };
+        let (area, start) = (use_one(), Instant::now());
+        free_unused(start);
+        use_one();
+        free_unused(start + UNUSED_MAX);
+        assert!(area.upgrade().is_some(), "it was used meanwhile");
+        AlignedBuf::new(1).recycle();
+        free_unused(start + 2 * UNUSED_MAX);
+        assert!(area.upgrade().is_none());
+    }
 }

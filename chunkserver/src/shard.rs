@@ -382,6 +382,7 @@ async fn run(
             }
             ToShard::Probe(answer) => {
                 let _ = answer.send(shard.report());
+                crate::buf::free_unused(std::time::Instant::now());
             }
             ToShard::ListChunks(after, answer) => {
                 let _ = answer.send(some_of(shard.node.borrow().chunks_after(after)));
