@@ -11,6 +11,8 @@ mod chunked;
 mod conditions;
 mod connections;
 mod dispatch;
+#[cfg(test)]
+mod edit;
 mod error;
 mod hashing;
 mod keys;

@@ -75,3 +75,5 @@ fn expired() -> Error {
 #[cfg(test)]
 #[path = "signature_test.rs"]
 pub mod tests;
+#[cfg(test)]
+mod url_test;

@@ -2,16 +2,36 @@
 
 use super::*;
 use crate::request::tests::head;
+use data_encoding::HEXLOWER;
 use proptest::prelude::*;
+use ring::{digest, hmac};
 
-const SECRET: &[u8] = b"wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY";
+pub const ID: &str = "AKIAIOSFODNN7EXAMPLE";
+pub const SECRET: &[u8] = b"wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY";
 const CREDENTIAL: &str = "AKIAIOSFODNN7EXAMPLE/20130524/us-east-1/s3/aws4_request";
 /// 20130524T000000Z.
-const NOW: u64 = 1_369_353_600;
+pub const NOW: u64 = 1_369_353_600;
 const HOST: (&str, &str) = ("host", "examplebucket.s3.amazonaws.com");
 const NO_BODY: (&str, &str) =
     ("x-amz-content-sha256", "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855");
 const V2_EXPIRES: u64 = 1_175_139_620;
+/// The signatures of the two requests of `chunked_example`.
+pub const CHUNKED_SIGNATURES: [&str; 2] = [
+    "4f232c4386841ef735655705268965c44a0e4690baa4adea153f7db9fa80a0a9",
+    "106e2a8a18243abcf37539882f36619c00e2dfc72633413f02d3b74544bfeb8e",
+];
+
+pub fn sha256(data: impl AsRef<[u8]>) -> String {
+    HEXLOWER.encode(digest::digest(&digest::SHA256, data.as_ref()).as_ref())
+}
+
+/// Signs with version 4, as a client does.
+pub fn sign(scope: &str, text: &str) -> String {
+    let step = |key: Vec<u8>, part: &str| {
+        hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), part.as_bytes()).as_ref().to_vec()
+    };
+    HEXLOWER.encode(&scope.split('/').chain([text]).fold([b"AWS4", SECRET].concat(), step))
+}
 
 fn verify(mut head: Head, now: u64) -> std::result::Result<Payload, Kind> {
     let verified = Target::of(&head, Some("s3.amazonaws.com"))
@@ -65,15 +85,14 @@ pub fn chunked_example(has_trailer: bool) -> Payload {
         ("x-amz-decoded-content-length", "66560"),
         ("x-amz-storage-class", "REDUCED_REDUNDANCY"),
     ];
-    let signature = if has_trailer {
+    if has_trailer {
         headers.push(("x-amz-content-sha256", "STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER"));
         headers.push(("x-amz-trailer", "x-amz-checksum-crc32c"));
-        "106e2a8a18243abcf37539882f36619c00e2dfc72633413f02d3b74544bfeb8e"
     } else {
         headers.push(("x-amz-content-sha256", "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"));
         headers.push(("content-length", "66824"));
-        "4f232c4386841ef735655705268965c44a0e4690baa4adea153f7db9fa80a0a9"
-    };
+    }
+    let signature = CHUNKED_SIGNATURES[usize::from(has_trailer)];
     verify(signed("PUT /examplebucket/chunkObject.txt", &headers, signature), NOW).unwrap()
 }
 
@@ -165,11 +184,12 @@ proptest! {
         let name = request.headers.keys().nth(which).unwrap().clone();
         let mut value = request.header(name.as_str()).unwrap().to_owned();
         let at = at % value.len();
-        // The ID only chooses the secret, and commas and spaces only separate fields.
-        let id = value.find("AKIA").map_or(0..0, |start| start - 1..start + 21);
-        prop_assume!(value[at..=at] != new && !id.contains(&at) && !new.contains(','));
+        // Commas and spaces only separate fields.
+        prop_assume!(value[at..=at] != new && !new.contains(','));
         value.replace_range(at..=at, &new);
         request.headers.insert(name, value.into_bytes().try_into().unwrap());
-        prop_assert!(refusal(request, NOW).is_some());
+        // The ID only chooses the secret.
+        let has_other_id = Claim::take(&mut request.clone(), NOW).is_ok_and(|claim| claim.key_id() != ID);
+        prop_assert!(has_other_id || refusal(request, NOW).is_some());
     }
 }

@@ -45,6 +45,11 @@ impl Claim {
         if let Some(name) = header.or(param) {
             return Err(too_weak(&shown(name)));
         }
+        // Values are signed without their encoding, so `a=1%26b=2` has the signature of `a=1&b=2`.
+        let mut inner = head.query.values().flat_map(|value| value.split('&').skip(1));
+        if inner.any(|pair| pair.split_once('=').is_some_and(|(name, _)| SIGNED_PARAMS.contains(&name))) {
+            return Err(too_weak("a parameter within the value of another"));
+        }
         Ok(Claim { key_id, expires, signature: BASE64.decode(signature.as_bytes()).map_err(|_| mismatch())? })
     }
 
