@@ -184,7 +184,8 @@ impl Hasher {
 /// The algorithm and the value of a request's header `x-amz-checksum-ALGORITHM`.
 pub fn in_header(head: &Head) -> Result<Option<(Algorithm, &str)>> {
     let mut found = None;
-    for header in head.headers.keys().map(|name| name.as_str()) {
+    // A name comes once for each of its lines.
+    for header in head.headers.iter().map(|(name, _)| name.as_str()) {
         let name =
             header.strip_prefix(HEADER_START).filter(|name| !["algorithm", "mode", "type"].contains(name));
         if let (Some(name), Some(value)) = (name, head.header(header))
@@ -262,9 +263,13 @@ impl Expected {
 #[cfg(test)]
 pub mod tests {
     use super::*;
+    use crate::edit::edit;
     use crate::request::tests::head;
     use data_encoding::HEXLOWER;
+    use proptest::collection::vec;
+    use proptest::option;
     use proptest::prelude::*;
+    use proptest::sample::select;
 
     pub fn checksum(algorithm: Algorithm, data: &[u8]) -> Checksum {
         let mut hasher = Hasher::new(algorithm);
@@ -300,7 +305,67 @@ pub mod tests {
         assert_eq!(check(&[("x-amz-checksum-other", "AAAA")], None), Err(Kind::InvalidRequest));
     }
 
+    /// The ends of the names of headers, with the kind and the length of their checksums.
+    const KINDS: &[(&str, Option<(Algorithm, usize)>)] = &[
+        ("crc32", Some((Algorithm::Crc32, 4))),
+        ("crc32c", Some((Algorithm::Crc32c, 4))),
+        ("CRC64nvme", Some((Algorithm::Crc64Nvme, 8))),
+        ("sha1", Some((Algorithm::Sha1, 20))),
+        ("sha256", Some((Algorithm::Sha256, 32))),
+        ("crc3", None),
+        ("", None),
+    ];
+
+    /// By how much a value is longer than it should be.
+    fn excess() -> impl Strategy<Value = isize> {
+        prop_oneof![4 => Just(0), 1 => -4..4isize]
+    }
+
     proptest! {
+        #[test]
+        fn a_checksum_is_read_from_its_base64_and_from_no_similar_text(
+            algorithm in select(&Algorithm::ALL[..]),
+            data: u32,
+            edit in edit(&["A", "B", "Q", "/", "+", "-", "_", "=", "==", " ", "\n", "é"]),
+        ) {
+            let sum = checksum(algorithm, &data.to_le_bytes());
+            prop_assert_eq!(Checksum::parse(algorithm, &sum.base64()), Ok(sum.clone()));
+            let text = edit.of(&sum.base64());
+            if let Ok(other) = Checksum::parse(algorithm, &text) {
+                prop_assert_eq!(other.bytes.len(), sum.bytes.len());
+                prop_assert_eq!(other == sum, text == sum.base64());
+            }
+        }
+
+        #[test]
+        fn a_request_can_name_one_known_checksum_and_an_md5_of_the_right_lengths(
+            sums in vec((select(KINDS), excess(), any::<u8>()), 0..3),
+            trailer in option::weighted(0.3, select(KINDS)),
+            md5 in option::of((excess(), any::<u8>())),
+            other in select(&["x-amz-checksum-mode", "x-amz-checksum-type", "x-amz-checksum-algorithm"][..]),
+        ) {
+            let base64 = |byte, length: usize, excess|
+                BASE64.encode(&vec![byte; length.strict_add_signed(excess)]);
+            let mut headers = vec![(other.to_owned(), "SHA1".to_owned())];
+            headers.extend(md5.map(|(excess, byte)| ("content-md5".into(), base64(byte, 16, excess))));
+            let announced = trailer.map(|(name, _)| format!("X-Amz-Checksum-{name}"));
+            headers.extend(announced.map(|name| ("x-amz-trailer".into(), name)));
+            // What each header says, unless it is wrong.
+            let mut named = Vec::from_iter(trailer.map(|(_, kind)| Some((Some(kind?.0), None))));
+            for ((name, kind), excess, byte) in sums {
+                let length = kind.map_or(4, |(_, length)| length);
+                headers.push((format!("x-amz-checksum-{name}"), base64(byte, length, excess)));
+                let kind = kind.filter(|_| excess == 0);
+                named.push(kind.map(|(kind, _)| (Some(kind), Some(vec![byte; length]))));
+            }
+            let sum = if named.len() > 1 { None } else { named.pop().unwrap_or(Some((None, None))) };
+            let md5 = md5.map_or(Some(None), |(excess, byte)| (excess == 0).then_some(Some([byte; 16])));
+            let headers: Vec<_> = headers.iter().map(|(name, value)| (&**name, &**value)).collect();
+            let found = Expected::of(&head("PUT /b/k", &headers)).ok();
+            let found = found.map(|found| (found.md5, (found.algorithm, found.value.map(|sum| sum.bytes))));
+            prop_assert_eq!(found, md5.zip(sum));
+        }
+
         #[test]
         fn crcs_of_parts_make_that_of_the_whole(a: Vec<u8>, b: Vec<u8>, kind in 0..3usize) {
             let of = |data: &[u8]| checksum(Algorithm::ALL[kind], data);

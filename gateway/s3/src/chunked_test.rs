@@ -1,10 +1,13 @@
-//! The signatures are those of the examples in the documentation of Amazon S3.
+//! The literal signatures are those of the examples in the documentation of Amazon S3.
 
 use super::*;
+use crate::edit::edit;
 use crate::signature::Payload;
-use crate::signature::tests::chunked_example;
+use crate::signature::tests::{CHUNKED_SIGNATURES, chunked_example, sha256, sign};
 use proptest::collection::vec;
 use proptest::prelude::*;
+use proptest::sample::Index;
+use std::sync::LazyLock;
 
 const LENGTH: usize = 66_560;
 const SIGNATURES: [[&str; 3]; 2] = [
@@ -47,9 +50,67 @@ fn decode(mut decoder: Decoder, body: &[u8], sizes: &[usize]) -> Result<Decoded>
     Ok((all, decoder.finish()?))
 }
 
+/// For a body of this length after one of the published requests.
+fn signed_decoder(length: usize, has_trailer: bool) -> Decoder {
+    static PAYLOADS: LazyLock<[Payload; 2]> = LazyLock::new(|| [false, true].map(chunked_example));
+    let Payload::Chunks { signer, has_trailer } = &PAYLOADS[usize::from(has_trailer)] else {
+        panic!("no chunks")
+    };
+    Decoder::new(length as u64, signer.clone(), *has_trailer)
+}
+
 fn decode_example(has_trailer: bool, body: &[u8], sizes: &[usize]) -> Result<Decoded> {
-    let Payload::Chunks { signer, has_trailer } = chunked_example(has_trailer) else { panic!("no chunks") };
-    decode(Decoder::new(LENGTH as u64, signer, has_trailer), body, sizes)
+    decode(signed_decoder(LENGTH, has_trailer), body, sizes)
+}
+
+/// A chunk or a line of the trailer.
+#[derive(Clone, PartialEq)]
+struct Frame {
+    bytes: Vec<u8>,
+    data_bytes: usize,
+}
+
+/// The chunks of a body, and the value of its trailing header if it has one.
+fn content() -> impl Strategy<Value = (Vec<Vec<u8>>, Option<u32>)> {
+    let byte = proptest::sample::select(&b"0a;\r\n\xff"[..]);
+    (vec(vec(byte, 1..20), 0..4), any::<Option<u32>>())
+}
+
+/// Signs a body as a client does. Also returns the signatures.
+fn signed(chunks: &[Vec<u8>], trailer: Option<u32>) -> (Vec<Frame>, Vec<String>) {
+    const SCOPE: &str = "20130524/us-east-1/s3/aws4_request";
+    let mut signatures = vec![CHUNKED_SIGNATURES[usize::from(trailer.is_some())].to_owned()];
+    let mut next = |part: &str, digests: String| {
+        let previous = signatures.last().unwrap();
+        let signature = sign(
+            SCOPE,
+            &format!("AWS4-HMAC-SHA256-{part}\n20130524T000000Z\n{SCOPE}\n{previous}\n{digests}"),
+        );
+        signatures.push(signature.clone());
+        signature
+    };
+    let mut frames = vec![];
+    for data in chunks.iter().map(Vec::as_slice).chain([&[][..]]) {
+        let signature = next("PAYLOAD", format!("{}\n{}", sha256(""), sha256(data)));
+        let line = format!("{:x};chunk-signature={signature}\r\n", data.len());
+        let end = if data.is_empty() { "" } else { "\r\n" };
+        frames
+            .push(Frame { bytes: [line.as_bytes(), data, end.as_bytes()].concat(), data_bytes: data.len() });
+    }
+    if let Some(value) = trailer {
+        let signature = next("TRAILER", sha256(format!("name:{value}\n")));
+        let lines = [format!("name:{value}\r\n"), format!("x-amz-trailer-signature:{signature}\r\n")];
+        frames.extend(lines.map(|line| Frame { bytes: line.into(), data_bytes: 0 }));
+    }
+    (frames, signatures.split_off(1))
+}
+
+fn body_of(frames: &[Frame]) -> Vec<u8> {
+    frames.iter().map(|frame| &frame.bytes[..]).chain([&b"\r\n"[..]]).collect::<Vec<_>>().concat()
+}
+
+fn decoded(chunks: &[Vec<u8>], trailer: Option<u32>) -> Decoded {
+    (chunks.concat(), trailer.map(|value| ("name".into(), value.to_string())))
 }
 
 #[test]
@@ -111,5 +172,40 @@ proptest! {
     ) {
         let in_pieces = |sizes: &[usize]| decode(Decoder::new(length, None, true), body.as_bytes(), sizes);
         prop_assert_eq!(in_pieces(&sizes), in_pieces(&[usize::MAX]));
+    }
+
+    #[test]
+    fn signed_chunks_give_their_data_unless_one_is_left_out_repeated_or_moved(
+        (chunks, trailer) in content(),
+        (change, a, b) in (0..4, any::<Index>(), any::<Index>()),
+        sizes in vec(1..200usize, 1..4),
+    ) {
+        let (frames, _) = signed(&chunks, trailer);
+        let (mut sent, a, b) = (frames.clone(), a.index(frames.len()), b.index(frames.len()));
+        match change {
+            0 => drop(sent.remove(a)),
+            1 => sent.insert(b, frames[a].clone()),
+            2 => sent.swap(a, b),
+            _ => {}
+        }
+        // The length fits, so that only the signatures can show the change.
+        let decoder = signed_decoder(sent.iter().map(|frame| frame.data_bytes).sum(), trailer.is_some());
+        let expected = (sent == frames).then(|| decoded(&chunks, trailer));
+        prop_assert_eq!(decode(decoder, &body_of(&sent), &sizes).ok(), expected);
+    }
+
+    #[test]
+    fn a_changed_signed_body_is_refused_unless_only_its_framing_differs(
+        (chunks, trailer) in content(),
+        edit in edit(&["0", "1", "a", "A", "+", " ", ";", ":", "\r", "\n", "\r\n", "a:b\r\n", "0\r\n", "é"]),
+        size in 1..400usize,
+    ) {
+        let (frames, signatures) = signed(&chunks, trailer);
+        let (body, expected) = (edit.of_bytes(&body_of(&frames)), decoded(&chunks, trailer));
+        if let Ok(found) = decode(signed_decoder(expected.0.len(), trailer.is_some()), &body, &[size]) {
+            prop_assert_eq!(found, expected);
+            let text = String::from_utf8_lossy(&body);
+            prop_assert!(signatures.iter().all(|signature| text.contains(signature)));
+        }
     }
 }

@@ -85,8 +85,12 @@ impl Wanted {
 #[cfg(test)]
 pub mod tests {
     use super::*;
+    use crate::edit::{edit, text};
     use crate::request::tests::head;
     use common::FileId;
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::sample::select;
 
     /// A file of a mount.
     pub fn info(ctime_ns: i64) -> ObjectInfo {
@@ -117,5 +121,36 @@ pub mod tests {
         assert_eq!(check(Some(info(1))), Ok(()));
         assert_eq!(check(Some(info(2))), Err(Kind::PreconditionFailed));
         assert_eq!(check(None), Err(Kind::NoSuchKey));
+    }
+
+    proptest! {
+        #[test]
+        fn a_list_matches_if_it_has_the_etag_or_a_star_and_weak_etags_only_save_a_read(
+            ctime_ns: i64,
+            items in vec(
+                (
+                    select(&["T", "\"T\"", "\"T\"", "W/\"T\"", "W/\"T\"", "*", "\"*\"", ""][..]),
+                    edit(&["0", "a", "A", "-", "*", "é"]),
+                    text(&[" ", "\t"], 2),
+                ),
+                1..4,
+            ),
+        ) {
+            let (info, mut list) = (info(ctime_ns), vec![]);
+            let (etag, mut has_strong, mut has_weak) = (etag("k", &info), false, false);
+            let own = etag.trim_matches('"');
+            for (form, edit, space) in items {
+                let tag = edit.of(own);
+                let matches = form == "*" || (form.contains('T') && tag == own);
+                *(if form.starts_with("W/") { &mut has_weak } else { &mut has_strong }) |= matches;
+                list.push([&*space, &form.replace('T', &tag), &space].concat());
+            }
+            let with = |name| head("GET /b/k", &[(name, &list.join(","))]);
+            let modified = |name| is_modified(&with(name), "", &etag, 0).ok();
+            prop_assert_eq!(modified("if-match"), has_strong.then_some(true));
+            prop_assert_eq!(modified("if-none-match"), Some(!has_strong && !has_weak));
+            let wanted = Wanted::of(&with("if-match")).unwrap();
+            prop_assert_eq!(wanted.check("k", Some(&info)).is_ok(), has_strong);
+        }
     }
 }

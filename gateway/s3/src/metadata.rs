@@ -138,7 +138,14 @@ pub fn headers(attributes: &Attributes, key: &str) -> HeaderMap {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::checksum::tests::checksum as checksum_of;
+    use crate::conditions::tests::info;
+    use crate::edit::{edit, text};
     use crate::request::tests::head;
+    use client::objects::{ContentTag, Crc};
+    use proptest::collection::{btree_map, vec};
+    use proptest::prelude::*;
+    use proptest::sample::select;
 
     #[test]
     fn headers_come_back_and_implied_ones_take_no_space() {
@@ -159,5 +166,87 @@ mod tests {
         let set = [("set-cookie", "a"), ("content-length", "1"), ("meta.a", "b\r\nc: d"), ("meta.a b", "c")];
         let attributes = set.map(|(name, value)| (format!("{START}{name}").into(), value.into())).to_vec();
         assert_eq!(headers(&attributes, "k").keys().collect::<Vec<_>>(), [CONTENT_TYPE]);
+    }
+
+    const NAMES: &[&str] =
+        &["expires", "cache-control", "x-amz-meta-", "x-amz-meta-a", "x-amz-meta-meta.a", "range"];
+    const CODINGS: &[&str] = &["gzip", " br", "aws-chunked", " AWS-Chunked ", "aws-chunked2"];
+    const IN_VALUE: &[&str] = &["a", " ", ",", "\t", "é", "aws-chunked", "text/plain"];
+
+    proptest! {
+        #[test]
+        fn headers_come_back_with_their_lines_joined_if_they_fit(
+            mut sent in btree_map(select(NAMES).prop_map(String::from), vec(text(IN_VALUE, 3), 1..3), 0..4),
+            name_bytes in prop_oneof![3 => 2..9usize, 1 => 241..245usize],
+            value_bytes in prop_oneof![0..9usize, 8100..8200usize],
+        ) {
+            sent.insert(format!("x-amz-meta-{}", "n".repeat(name_bytes)), vec!["v".repeat(value_bytes)]);
+            let (mut all, mut kept, mut bytes) = (HeaderMap::new(), HeaderMap::new(), 0);
+            for (name, lines) in &sent {
+                let (header, value) = (HeaderName::try_from(name).unwrap(), lines.join(","));
+                for line in lines {
+                    all.append(&header, line.as_bytes().try_into().unwrap());
+                }
+                if name.starts_with("x-amz-meta-") || (name != "range" && !value.is_empty()) {
+                    bytes += name.replace("x-amz-meta-", "meta.").len() + value.len();
+                    kept.insert(header, value.as_bytes().try_into().unwrap());
+                }
+            }
+            kept.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
+            let found = of_headers(&all, "k.txt").ok().map(|attributes| headers(&attributes, "k.txt"));
+            prop_assert_eq!(found, (bytes <= 8192 && name_bytes <= 242).then_some(kept));
+        }
+
+        #[test]
+        fn of_the_codings_of_a_request_only_that_of_its_chunks_is_dropped(
+            lines in vec(vec(select(CODINGS), 1..3), 1..3),
+        ) {
+            let texts: Vec<String> = lines.iter().map(|line| line.join(",")).collect();
+            let sent: Vec<_> = texts.iter().map(|text| ("content-encoding", &**text)).collect();
+            let found = headers(&of_request(&head("PUT /b/k", &sent), "k").unwrap(), "k");
+            let found = found.get("content-encoding").map(|value| value.to_str().unwrap());
+            let mut kept = lines.concat();
+            kept.retain(|coding| !["aws-chunked", " AWS-Chunked "].contains(coding));
+            let kept = kept.join(",");
+            prop_assert_eq!(found, Some(kept.trim()).filter(|kept| !kept.is_empty()));
+        }
+
+        #[test]
+        fn any_attribute_makes_at_most_a_header_that_a_put_could_have_set(
+            name in select(&["meta.a", "meta.", "expires", "content-type", "content-length", "sha"][..]),
+            edit in edit(&["A", ".", "-", ":", " ", "\r\n", "\0", "é", "meta."]),
+            value in text(&["a", ":", " ", "\r", "\n", "\0", "é"], 3),
+        ) {
+            let attribute = (edit.of_bytes(format!("user.s3.{name}").as_bytes()), value.into_bytes());
+            let mut found = headers(&vec![attribute.clone()], "k");
+            prop_assert!(found.contains_key(CONTENT_TYPE));
+            if found[CONTENT_TYPE] == implied_content_type("k") {
+                found.remove(CONTENT_TYPE);
+            }
+            for (name, value) in &found {
+                let name = name.as_str();
+                prop_assert!(name.starts_with("x-amz-meta-") || KEPT_HEADERS.contains(&name));
+                let source = format!("user.s3.{}", name.replace("x-amz-meta-", "meta."));
+                prop_assert!(attribute.0.eq_ignore_ascii_case(source.as_bytes()));
+                prop_assert_eq!(&attribute.1, value.as_bytes());
+                prop_assert!(!attribute.1.iter().any(|byte| b"\r\n\0".contains(byte)));
+            }
+        }
+
+        #[test]
+        fn the_note_of_a_sha_gives_it_back(
+            kind in 3..5usize,
+            data: u32,
+            parts in prop_oneof![Just(0), 1..=10_000usize],
+        ) {
+            let (sha, mut attributes) = (checksum_of(Algorithm::ALL[kind], &data.to_le_bytes()), vec![]);
+            Note::Sha.add(&mut attributes, Some(sha_note(&sha, parts)));
+            let tag = Some(ContentTag { md5: [0; 16], parts: parts as u16, crc: Crc::Crc32(0) });
+            let expected = match parts {
+                0 => (sha.algorithm, sha.base64(), "FULL_OBJECT"),
+                _ => (sha.algorithm, format!("{}-{parts}", sha.base64()), "COMPOSITE"),
+            };
+            prop_assert_eq!(checksum(&ObjectInfo { tag, ..info(0) }, &attributes), Some(expected));
+        }
     }
 }

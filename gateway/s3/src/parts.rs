@@ -65,7 +65,7 @@ fn md5_of(hex: &str) -> Option<[u8; 16]> {
 }
 
 /// A part as the request to complete an upload names it.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Chosen {
     number: u16,
     md5: [u8; 16],
@@ -181,7 +181,10 @@ mod tests {
     use super::*;
     use crate::checksum::tests::checksum;
     use crate::conditions::tests::info;
+    use crate::edit::edit;
+    use proptest::collection::{btree_map, vec};
     use proptest::prelude::*;
+    use proptest::sample::select;
 
     /// The file of a part whose digests are made of `data`.
     fn file(number: u16, length: u64, data: u8) -> Listed {
@@ -221,9 +224,70 @@ mod tests {
         assert_eq!(unused(&[(10_001, 1, "")]), Err(Kind::InvalidArgument));
     }
 
+    const IN_LIST: &[&str] =
+        &["0", "9", "f", "+", "=", "\"", " ", "<", ">", "/", "&", "é", "<Part/>", "<ETag/>", "<a/>"];
+
+    /// What a part's digests are made of, which checksums it names, and how its fields are written.
+    type Form = (u8, u8, &'static str, &'static str, usize);
+
+    fn form() -> impl Strategy<Value = Form> {
+        let quote = select(&["", "\"", "&quot;", "&#34;", "&amp;quot;"][..]);
+        (any::<u8>(), 0..32u8, quote, select(&["", " ", "\r\n\t"][..]), 0..7usize)
+    }
+
+    /// A request to complete an upload, and what it says.
+    fn request(parts: impl IntoIterator<Item = (u16, Form)>) -> (String, Vec<Chosen>) {
+        let (mut text, mut list) = (String::new(), vec![]);
+        for (number, (data, named, quote, space, first)) in parts {
+            let md5: [u8; 16] = Md5::digest([data]).into();
+            let hex = if data < 128 { HEXLOWER.encode(&md5) } else { HEXLOWER.encode(&md5).to_uppercase() };
+            let algorithms =
+                Algorithm::ALL.into_iter().filter(|algorithm| named >> *algorithm as u8 & 1 == 1);
+            let checksums: Vec<_> = algorithms.map(|algorithm| checksum(algorithm, &[data])).collect();
+            let field = |name: &str, value: String| format!("<{name}>{space}{value}{space}</{name}>{space}");
+            let mut fields =
+                vec![field("PartNumber", number.to_string()), field("ETag", [quote, &hex, quote].concat())];
+            fields.extend(checksums.iter().map(|sum| field(&sum.algorithm.element(), sum.base64())));
+            let first = first % fields.len();
+            fields.rotate_left(first);
+            text += &field("Part", fields.concat());
+            list.push(Chosen { number, md5, checksums });
+        }
+        (format!("<CompleteMultipartUpload>{text}</CompleteMultipartUpload>"), list)
+    }
+
+    fn is_valid(list: &[Chosen]) -> bool {
+        let numbers = [0].into_iter().chain(list.iter().map(|part| part.number)).chain([10_001]);
+        !list.is_empty() && numbers.is_sorted_by(|a, b| a < b)
+    }
+
     proptest! {
         #[test]
-        fn sizes_give_the_ranges_back(lengths in proptest::collection::vec(0..3u64, 1..30)) {
+        fn a_list_is_read_as_it_was_written_if_its_numbers_ascend(
+            mut parts in vec((prop_oneof![0..6u16, 9_997..10_002u16], form()), 0..4),
+            is_sorted: bool,
+        ) {
+            if is_sorted {
+                parts.sort_unstable();
+            }
+            let (text, list) = request(parts);
+            prop_assert_eq!(Chosen::parse_list(text.as_bytes()).ok(), is_valid(&list).then_some(list));
+        }
+
+        #[test]
+        fn a_change_in_a_list_is_refused_or_concerns_one_part(
+            parts in btree_map(1..=PARTS_MAX, form(), 1..3),
+            edit in edit(IN_LIST),
+        ) {
+            let (text, list) = request(parts);
+            if let Ok(found) = Chosen::parse_list(&edit.of_bytes(text.as_bytes())) {
+                prop_assert!(is_valid(&found) && found.len() == list.len());
+                prop_assert!(found.iter().zip(&list).filter(|(a, b)| a != b).count() <= 1);
+            }
+        }
+
+        #[test]
+        fn sizes_give_the_ranges_back(lengths in vec(0..3u64, 1..30)) {
             let parts: Vec<Part> = lengths.iter().map(|length| Part::of(&file(1, *length, 0)).unwrap()).collect();
             let (sizes, length) = (sizes(&parts).unwrap(), lengths.iter().sum());
             let found: Vec<u64> = ranges(&sizes, length).unwrap().iter().map(|r| r.end - r.start).collect();

@@ -188,7 +188,8 @@ pub mod tests {
     /// The head with a first line such as `GET /a?b`.
     pub fn head(line: &str, headers: &[(&str, &str)]) -> Head {
         let (method, uri) = line.split_once(' ').unwrap();
-        let headers = headers.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
+        let headers =
+            headers.iter().map(|(name, value)| (name.parse().unwrap(), value.as_bytes().try_into().unwrap()));
         Head::parse(method.parse().unwrap(), &uri.parse().unwrap(), headers.collect()).unwrap()
     }
 

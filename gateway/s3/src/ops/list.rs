@@ -161,3 +161,26 @@ pub async fn versions(call: Call) -> Result<Answer> {
     listing.xml.text("VersionIdMarker", "").optional("NextVersionIdMarker", next.map(|_| "null"));
     Ok(listing.finish("Version", &["<VersionId>null</VersionId><IsLatest>true</IsLatest>", OWNER]))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::edit::{edit, text};
+    use crate::request::tests::head;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn each_marker_has_one_token_which_needs_no_encoding_in_a_url(
+            marker in text(&["a", "/", "?", ">", "~", " ", "\0", "é", "\u{10ffff}"], 8),
+            edit in edit(&["A", "B", "w", "-", "_", "+", "/", "=", " ", "é"]),
+        ) {
+            let head = head(&format!("GET /b?token={}", token(&marker)), &[]);
+            let changed = edit.of(&token(&marker));
+            prop_assert_eq!(marker_of_token(head.param("token").unwrap()), Ok(marker));
+            if let Ok(other) = marker_of_token(&changed) {
+                prop_assert_eq!(token(&other), changed);
+            }
+        }
+    }
+}
