@@ -110,6 +110,25 @@ impl Keys {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use common::{ClientNumber, Secret};
+
+    #[tokio::test]
+    async fn a_list_that_is_older_than_30_seconds_refuses_every_request() {
+        let keys_of = |asked| {
+            let (name, id, secret) = ("name".into(), "known".into(), Secret(vec![]));
+            let key = S3Key { client: ClientNumber(1), name, id, secret, write: true };
+            let list = List { by_id: [(key.id.clone(), Arc::new(key))].into(), asked, failure: None };
+            Keys { list: watch::Sender::new(list), wanted: Notify::new() }
+        };
+        let old = keys_of(Instant::now() - Duration::from_millis(30_001));
+        for id in ["known", "unknown"] {
+            assert_eq!(old.get(id).await.unwrap_err().kind, Kind::ServiceUnavailable);
+        }
+        let asked = Instant::now() - Duration::from_secs(29);
+        let is_served = keys_of(asked).get("known").await.is_ok();
+        // On a busy machine, the last second can pass meanwhile.
+        assert!(is_served || asked.elapsed() > Duration::from_secs(30));
+    }
 
     #[tokio::test]
     async fn a_secret_in_the_place_of_an_id_is_not_repeated() {
