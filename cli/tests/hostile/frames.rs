@@ -72,7 +72,7 @@ impl Hostile {
         kinds[self.rng.random_range(0..kinds.len())]
     }
 
-    fn maybe(&mut self) -> Option<u64> {
+    pub fn maybe(&mut self) -> Option<u64> {
         if self.flag() { Some(self.number()) } else { None }
     }
 
@@ -87,7 +87,7 @@ impl Hostile {
         if handle == self.kept.1 { ChunkHandle::HOLE } else { handle }
     }
 
-    fn file(&mut self) -> FileId {
+    pub fn file(&mut self) -> FileId {
         if self.aims && self.flag() {
             return self.kept.0;
         }
@@ -101,7 +101,7 @@ impl Hostile {
         if self.aims { self.rng.random_range(1..5) } else { 1000 + self.number() as u32 % 1000 }
     }
 
-    fn path(&mut self) -> Vec<u8> {
+    pub fn path(&mut self) -> Vec<u8> {
         if self.aims && self.flag() {
             let by_number = format!("@{}", self.kept.0);
             let names = ["/", "/kept", "//kept", "/kept/", "/inside", "/inside/../kept", &by_number];
@@ -119,7 +119,7 @@ impl Hostile {
         path.into_bytes()
     }
 
-    fn text(&mut self) -> String {
+    pub fn text(&mut self) -> String {
         "n".repeat(*[0, 1, 255, 256, 1000].choose(&mut self.rng).unwrap())
     }
 
@@ -339,8 +339,9 @@ impl Hostile {
 
     pub fn master_request(&mut self) -> Vec<u8> {
         let path = self.path();
-        let msg = match self.rng.random_range(0..22) {
+        let msg = match self.rng.random_range(0..24) {
             _ if self.aims && self.rng.random_bool(0.1) => self.access_request(),
+            22 => self.object_request(),
             0 => MasterRequest::Stat { path },
             16 => MasterRequest::Recalls { holder: self.request().client },
             20 => MasterRequest::DelegationRecalls { holder: self.request().client },
@@ -455,7 +456,8 @@ impl Hostile {
     fn mutation(&mut self) -> Mutation {
         let (path, file, mode) = (self.path(), self.file(), self.number() as u32);
         let (near, index) = (self.text(), self.number() as u32);
-        match self.rng.random_range(0..39) {
+        match self.rng.random_range(0..45) {
+            39.. => self.object_mutation(),
             37 | 38 => Mutation::Delegation(self.delegation()),
             0 => Mutation::Mkdir { path, parents: self.flag(), mode, owner: self.owner() },
             29 => Mutation::BeginLocks { holder: self.request().client, name: self.text() },

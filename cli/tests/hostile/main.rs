@@ -10,6 +10,7 @@
 
 mod frames;
 mod members;
+mod objects;
 mod tunnel;
 
 use common::wire::client_chunk::ClientChunk;

@@ -171,6 +171,7 @@ fn members_do_no_harm_to_what_they_may_not_change() {
     }
     println!("{sent} frames sent, {judged} of them decoded and judged");
     assert_eq!(look(), before, "somebody has changed the file or its directory");
+    assert_eq!(runtime.block_on(client.list_s3_keys(None)).unwrap(), [], "somebody has added an S3 key");
     let now = runtime.block_on(client.stores()).unwrap();
     assert!(now.iter().all(|store| store.up || store.store == outsider.store), "{now:?}");
     let logs = logs(&servers);
