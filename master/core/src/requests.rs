@@ -10,6 +10,9 @@
 //! | Another `MasterRequest` | `requests/others.rs` | `Rpc::client` of the master |
 //! | `AccessRequest` | `requests/others.rs` | `Rpc::access` of the master |
 //!
+//! A new `MasterReply` must also enter the match of `configs` in `master/src/rpc/capabilities.rs`, which says
+//! what chunks it names. The compiler asks for that.
+//!
 //! A description depends only on the request, and is made several times for each. It is also used when a log
 //! entry is applied, so that of a released change must keep its effect.
 
