@@ -339,9 +339,15 @@ impl Hostile {
 
     pub fn master_request(&mut self) -> Vec<u8> {
         let path = self.path();
-        let msg = match self.rng.random_range(0..24) {
+        let msg = match self.rng.random_range(0..25) {
             _ if self.aims && self.rng.random_bool(0.1) => self.access_request(),
             22 => self.object_request(),
+            // With random numbers of requests, the masters would refuse most without looking at them.
+            23 | 24 => MasterRequest::Mutate {
+                request: RequestId { client: ClientId(self.rng.random()), seq: 1 },
+                lowest: 1,
+                mutation: self.object_mutation(),
+            },
             0 => MasterRequest::Stat { path },
             16 => MasterRequest::Recalls { holder: self.request().client },
             20 => MasterRequest::DelegationRecalls { holder: self.request().client },
@@ -456,8 +462,7 @@ impl Hostile {
     fn mutation(&mut self) -> Mutation {
         let (path, file, mode) = (self.path(), self.file(), self.number() as u32);
         let (near, index) = (self.text(), self.number() as u32);
-        match self.rng.random_range(0..45) {
-            39.. => self.object_mutation(),
+        match self.rng.random_range(0..39) {
             37 | 38 => Mutation::Delegation(self.delegation()),
             0 => Mutation::Mkdir { path, parents: self.flag(), mode, owner: self.owner() },
             29 => Mutation::BeginLocks { holder: self.request().client, name: self.text() },
