@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 /// Maximum number of buffers for whole fragments that a thread keeps for reuse.
 const POOLED_MAX: usize = 128;
-/// They are freed when none was needed for this long. Each of them can keep a whole area.
+/// Those that were not needed for this long are freed, since each can keep a whole area.
 const UNUSED_MAX: Duration = Duration::from_secs(5);
 /// A request for more bytes than this gets the buffer of a whole fragment.
 const POOLED_FROM: usize = PIECE_BYTES_MAX / 4 * 3;
@@ -73,8 +73,9 @@ impl Drop for Area {
 /// Buffers that are kept for reuse.
 struct Pool {
     pieces: Vec<AlignedBuf>,
-    /// Since when none of them was needed, as far as `free_unused` has seen.
-    unused_since: Option<Instant>,
+    /// How many of them, from the first on, were not needed since `counted`.
+    unused: usize,
+    counted: Option<Instant>,
     /// The list at index `n` contains buffers of `n + 1` blocks.
     small: [Vec<AlignedBuf>; SMALL_BLOCKS],
 }
@@ -91,7 +92,7 @@ impl Pool {
 
 thread_local! {
     static POOL: RefCell<Pool> =
-        const { RefCell::new(Pool { pieces: vec![], unused_since: None, small: [const { vec![] }; SMALL_BLOCKS] }) };
+        const { RefCell::new(Pool { pieces: vec![], unused: 0, counted: None, small: [const { vec![] }; SMALL_BLOCKS] }) };
 }
 
 /// Initialised memory that is aligned to a block.
@@ -115,7 +116,7 @@ impl AlignedBuf {
         let is_piece = capacity <= PIECE_BYTES_MAX && capacity > POOLED_FROM;
         let capacity = if is_piece { PIECE_BYTES_MAX } else { capacity };
         let kept = POOL.with_borrow_mut(|pool| {
-            pool.unused_since.take_if(|_| is_piece);
+            pool.unused = pool.unused.min(pool.pieces.len().saturating_sub(is_piece.into()));
             let (list, _) = pool.of(capacity)?;
             if is_piece && list.is_empty() {
                 list.extend(Area::buffers());
@@ -217,8 +218,9 @@ impl Drop for Pooled {
 /// Frees this thread's buffers for whole fragments if they are not needed any more. Call it regularly.
 pub fn free_unused(now: Instant) {
     POOL.with_borrow_mut(|pool| {
-        if now.duration_since(*pool.unused_since.get_or_insert(now)) >= UNUSED_MAX {
-            pool.pieces.clear();
+        if pool.counted.is_none_or(|then| now.duration_since(then) >= UNUSED_MAX) {
+            pool.pieces.drain(..pool.unused);
+            (pool.unused, pool.counted) = (pool.pieces.len(), Some(now));
         }
     });
 }
@@ -235,20 +237,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_area_is_freed_when_no_buffer_was_needed_for_some_time() {
-        let use_one = || {
-            let buf = AlignedBuf::new(PIECE_BYTES_MAX);
-            let area = Arc::downgrade(buf.area.as_ref().unwrap());
-            buf.recycle();
-            area
+    fn areas_are_freed_when_fewer_buffers_are_needed() {
+        let (start, per_area) = (Instant::now(), AREA_BYTES / PIECE_BYTES_MAX);
+        let use_at_once = |count| {
+            let buffers: Vec<_> = (0..count).map(|_| AlignedBuf::new(PIECE_BYTES_MAX)).collect();
+            let areas: Vec<_> =
+                buffers.iter().map(|buf| Arc::downgrade(buf.area.as_ref().unwrap())).collect();
+            buffers.into_iter().for_each(AlignedBuf::recycle);
+            areas
         };
-        let (area, start) = (use_one(), Instant::now());
-        free_unused(start);
-        use_one();
-        free_unused(start + UNUSED_MAX);
-        assert!(area.upgrade().is_some(), "it was used meanwhile");
-        AlignedBuf::new(1).recycle();
-        free_unused(start + 2 * UNUSED_MAX);
-        assert!(area.upgrade().is_none());
+        let areas = use_at_once(3 * per_area);
+        let left_after = |periods| {
+            free_unused(start + UNUSED_MAX * periods);
+            areas.iter().filter(|area| area.strong_count() > 0).count() / per_area
+        };
+        assert_eq!([left_after(0), left_after(0)], [3, 3]);
+        // As the scrub does.
+        use_at_once(1);
+        assert_eq!([left_after(1), left_after(2)], [1, 0]);
     }
 }
