@@ -38,8 +38,10 @@ const MARKS_MAX: usize = 8192;
 /// broke.
 const AWAY: Duration = Duration::from_secs(5);
 const BROKEN: Duration = Duration::from_millis(200);
-/// How long the client does not ask again for a range that the store could not locate at the moment.
+/// How long the client does not ask again for a range that the store could not locate: the first time, and at most. Small
+/// writes stay in the store's log for long, where nothing can be located.
 const NOT_NOW: Duration = Duration::from_millis(20);
+const NOT_NOW_MAX: Duration = Duration::from_secs(2);
 /// For reads of at least this many bytes, the client asks the store for the place at once. For smaller ones
 /// it does so at the second read.
 pub const LARGE_BYTES: usize = 64 * 1024;
@@ -112,8 +114,8 @@ pub(crate) struct LocatedRange {
 enum Mark {
     /// The range was read once.
     Once,
-    /// The store cannot locate the range. It is not asked again before this time.
-    Until(Instant),
+    /// The store cannot locate the range. It is not asked again before this time, the end of this pause.
+    Until(Instant, Duration),
 }
 
 /// The result of a direct read.
@@ -372,7 +374,7 @@ impl LocalStores {
             marks.clear();
         }
         match marks.get(&(handle, begin)) {
-            Some(Mark::Until(time)) if Instant::now() < *time => return None,
+            Some(Mark::Until(time, _)) if Instant::now() < *time => return None,
             None if len < LARGE_BYTES => {
                 marks.insert((handle, begin), Mark::Once);
                 return None;
@@ -387,9 +389,13 @@ impl LocalStores {
 
     /// Records that the store cannot locate a range at the moment.
     pub fn not_now(&self, handle: ChunkHandle, from: u32) {
-        let mark = Mark::Until(Instant::now() + NOT_NOW);
-        let begin = from - from % LOCATED_BYTES_MAX;
-        self.marks.lock().expect("never poisoned").insert((handle, begin), mark);
+        let range = (handle, from - from % LOCATED_BYTES_MAX);
+        let mut marks = self.marks.lock().expect("never poisoned");
+        let pause = match marks.get(&range) {
+            Some(Mark::Until(_, pause)) => (*pause * 2).min(NOT_NOW_MAX),
+            _ => NOT_NOW,
+        };
+        marks.insert(range, Mark::Until(Instant::now() + pause, pause));
     }
 
     /// Remembers the answer of a store.
@@ -592,6 +598,17 @@ mod tests {
         assert!(matches!(window.read(0, &mut out, Uncached::Wait), Err(Missed::Bad)), "nobody listens");
         window.store.segments.write().expect("never poisoned").insert(3, Arc::new(segment));
         assert!(window.read(0, &mut out, Uncached::Wait).is_ok() && out == [7; BLOCK_BYTES]);
+    }
+
+    #[test]
+    fn a_range_that_cannot_be_located_is_asked_for_ever_more_seldom() {
+        let local = LocalStores::default();
+        let pause = || {
+            local.not_now(ChunkHandle(1), BLOCK);
+            let Mark::Until(_, pause) = local.marks.lock().unwrap()[&(ChunkHandle(1), 0)] else { panic!() };
+            pause.as_millis()
+        };
+        assert_eq!([(); 9].map(|()| pause()), [20, 40, 80, 160, 320, 640, 1280, 2000, 2000]);
     }
 
     /// Buffers are reused. Their old content must not be returned as data of the file.
