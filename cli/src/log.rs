@@ -17,6 +17,8 @@ use tracing_subscriber::fmt::MakeWriter;
 
 /// Maximum of lines that wait to be written. Further ones are dropped and counted.
 const LINES_MAX: usize = 4096;
+/// The thread that writes the log pauses this long when it has nothing to do. Lines that come meanwhile need not wake it.
+const PAUSE: Duration = Duration::from_millis(1);
 /// How long a process that ends waits until its log is written.
 const END_LIMIT: Duration = Duration::from_secs(1);
 
@@ -64,7 +66,9 @@ fn write(lines: &Receiver<Vec<u8>>, counts: &Counts, mut to: impl Write) {
                 format!("{lost} log lines were dropped, because they could not be written fast enough\n");
             let _ = to.write_all(line.as_bytes());
         }
-        counts.waiting.fetch_sub(1, Ordering::AcqRel);
+        if counts.waiting.fetch_sub(1, Ordering::AcqRel) == 1 {
+            std::thread::sleep(PAUSE);
+        }
     }
 }
 
