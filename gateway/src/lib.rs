@@ -38,7 +38,6 @@ mod set_ids;
 mod write_behind;
 
 use client::{Client, FileKind};
-use common::limits::PIECE_BYTES_MAX;
 use common::wire::client_master::ACL_RULES;
 use common::wire::delegation::DELEGATION_RULES;
 use filesystem::Gateway;
@@ -161,12 +160,7 @@ pub async fn mount(
     let holding = tokio::spawn(extend_orphans(mount.clone()));
     let gateway = Gateway::new(mount.clone(), options.requests.clone())?;
     let mut config = Config::default();
-    config.mount_options = vec![
-        MountOption::FSName(options.source),
-        MountOption::DefaultPermissions,
-        // A server answers with one fragment, which needs no copy then.
-        MountOption::CUSTOM(format!("max_read={PIECE_BYTES_MAX}")),
-    ];
+    config.mount_options = vec![MountOption::FSName(options.source), MountOption::DefaultPermissions];
     if kernel::takes_subtype() {
         // `fuser` passes `MountOption::Subtype` to `fusermount3` only.
         config.mount_options.push(MountOption::CUSTOM("subtype=cairn".into()));

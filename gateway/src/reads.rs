@@ -122,7 +122,11 @@ impl Reads {
         let mount = self.mount.clone();
         match caller.finish(async move { mount.read(ino, offset, size).await }, drop).await {
             Ok(parts) if parts.len() == 1 => reply.data(&parts[0]),
-            Ok(parts) => reply.data(&parts.concat()),
+            Ok(parts) => BUFFER.with_borrow_mut(|buffer| {
+                buffer.clear();
+                parts.iter().for_each(|part| buffer.extend_from_slice(part));
+                reply.data(buffer);
+            }),
             Err(e) => reply.error(e),
         }
     }
