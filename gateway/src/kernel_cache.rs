@@ -184,6 +184,9 @@ impl Mount {
         if let Some((directory, name)) = place.filter(|(directory, _)| core.holds(*directory, now)) {
             self.client.tell_kernel(directory, Some(name), inode, until);
             times.name = left;
+        } else if place.is_some() {
+            // The name of a delegated directory can be in one that is not, and so in the cache.
+            times.name = duration(self.client.kernel_times(place, Some(inode), 0).name);
         }
         if let Some(home) = core.home(inode, now) {
             self.client.tell_kernel(home, None, inode, until);

@@ -326,6 +326,25 @@ fn the_first_look_at_a_file_shows_what_was_written_since_the_delegation() {
 }
 
 #[test]
+fn a_delegated_directory_loses_its_name_when_another_machine_renames_it() {
+    if !can_mount() {
+        return;
+    }
+    let mount = MountedCluster::start(1, 3, WRITE_BEHIND);
+    let other = mount.again("other", &[]);
+    for n in 0..5 {
+        let (old, new) = (format!("old{n}"), format!("new{n}"));
+        // The directory above is not delegated, so its names are in the cache.
+        fs::create_dir(other.point.join(&old)).unwrap();
+        fs::create_dir(mount.at(&old).join("below")).unwrap();
+        assert!(mount.at(&old).join("below").is_dir());
+        fs::rename(other.point.join(&old), other.point.join(&new)).unwrap();
+        assert_eq!(fs::metadata(mount.at(&old)).unwrap_err().kind(), ErrorKind::NotFound);
+        assert!(mount.at(&new).join("below").is_dir());
+    }
+}
+
+#[test]
 fn a_file_that_is_replaced_all_the_time_can_be_opened() {
     if !can_mount() {
         return;
