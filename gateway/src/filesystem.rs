@@ -197,28 +197,37 @@ impl Mount {
         if inherits { mode & 0o7777 } else { mode & !umask & 0o7777 }
     }
 
-    /// Which writes bypass the kernel's page cache.
+    /// Whether a new handle bypasses the kernel's page cache.
     ///
     /// - Appends. With the cache, the kernel would send two requests for a record that begins within a page
     ///   that is not cached, and others could append between them. It would also cache the record at what it
     ///   believes to be the end of the file.
     /// - Writes with `O_DIRECT`. Without this flag, the kernel truncates the file when such a write behind
     ///   the end fails: to the length that it knows, which removes what others have appended.
-    fn past_the_cache(&self, flags: i32) -> FopenFlags {
+    /// - Readers of a file that has such a writer. The kernel raises the length before it drops the last page,
+    ///   so they would find zeros in place of a write that is under way.
+    fn past_the_cache(&self, file: FileId, handle: FileHandle, flags: i32) -> FopenFlags {
         let drops = self.drops_direct.load(Ordering::Relaxed);
-        let bypasses = flags & libc::O_APPEND != 0 || flags & libc::O_DIRECT != 0 && drops;
         let writes = flags & libc::O_ACCMODE != libc::O_RDONLY;
-        if writes && bypasses { FopenFlags::FOPEN_DIRECT_IO } else { FopenFlags::empty() }
+        let bypasses = match writes {
+            true => flags & libc::O_APPEND != 0 || flags & libc::O_DIRECT != 0 && drops,
+            false => drops && self.handles.has_bypassing(file),
+        };
+        if writes && bypasses {
+            self.handles.add_bypassing(file, handle.0);
+        }
+        if bypasses { FopenFlags::FOPEN_DIRECT_IO } else { FopenFlags::empty() }
     }
 
     /// How the kernel treats the pages of a new file that was opened with these flags.
-    fn flags_of_new(&self, file: FileId, flags: i32) -> FopenFlags {
+    fn flags_of_new(&self, file: FileId, handle: FileHandle, flags: i32) -> FopenFlags {
         // The kernel needs no copy of data that the program cannot read.
         let only_writes = flags & libc::O_ACCMODE == libc::O_WRONLY;
         let direct = only_writes && self.drops_direct.load(Ordering::Relaxed);
         if !direct {
-            return self.past_the_cache(flags);
+            return self.past_the_cache(file, handle, flags);
         }
+        self.handles.add_bypassing(file, handle.0);
         self.opened_versions.lock().expect("never poisoned").remove(&file);
         FopenFlags::FOPEN_DIRECT_IO
     }
@@ -547,7 +556,7 @@ impl Filesystem for Gateway {
         // A handle that can only read has nothing to flush at its close, but the close also releases locks.
         let reads = flags.0 & libc::O_ACCMODE == libc::O_RDONLY && !self.mount.locks_everywhere;
         let close = if reads { FopenFlags::FOPEN_NOFLUSH } else { FopenFlags::empty() };
-        let (past, thread) = (self.mount.past_the_cache(flags.0), req.pid());
+        let thread = req.pid();
         self.spawn(timing, async move |mount| {
             let (opens, unused, handle) = (mount.clone(), mount.clone(), mount.new_handle(flags.0));
             let opened = async move {
@@ -562,7 +571,9 @@ impl Filesystem for Gateway {
                 unused.close(file, handle);
             };
             match CallingProcess(thread).finish(opened, close_unused).await {
-                Ok(flags) => reply.opened(handle, flags | close | past),
+                Ok(kept) => {
+                    reply.opened(handle, kept | close | mount.past_the_cache(mount.id(ino), handle, flags.0))
+                }
                 Err(e) => reply.error(e),
             }
         });
@@ -600,7 +611,7 @@ impl Filesystem for Gateway {
             };
             match CallingProcess(thread).finish(made, close).await {
                 Ok(Some((seen, kept))) => {
-                    let past = mount.flags_of_new(seen.attr.file, flags);
+                    let past = mount.flags_of_new(seen.attr.file, handle, flags);
                     return mount.reply_created(
                         reply,
                         (parent, name),
@@ -620,7 +631,7 @@ impl Filesystem for Gateway {
                         mount.deferred_attrs.on_created(seen.attr.clone(), place.clone(), thread);
                     }
                     let kept = mount.open_file(seen.clone(), None, true).await;
-                    let past = mount.flags_of_new(seen.attr.file, flags);
+                    let past = mount.flags_of_new(seen.attr.file, handle, flags);
                     mount.reply_created(reply, place, seen.attr, (handle, kept | past), caller);
                 }
                 Err(e) => reply.error(e),
