@@ -558,13 +558,19 @@ impl Client {
             return false;
         }
         let Some(from) = local.wants(handle, offset, len) else { return false };
-        // Only one task at a time asks for a range. The others wait for the answer.
-        let _turn = local.turn(handle, from).lock().await;
-        if !local.knows(handle, offset, len) {
-            let Some(from) = local.wants(handle, offset, len) else { return false };
-            self.locate(config, order, from).await;
-        }
-        local.knows(handle, offset, len)
+        // Only one task at a time asks for a range, and the others wait for the answer. So it must not be the
+        // caller's: a stream whose reader pauses would keep the turn.
+        let (client, config, order) = (self.clone(), config.clone(), order.to_vec());
+        let asked = tokio::spawn(async move {
+            let local = &client.inner.local;
+            let _turn = local.turn(handle, from).lock().await;
+            if !local.knows(handle, offset, len)
+                && let Some(from) = local.wants(handle, offset, len)
+            {
+                client.locate(&config, &order, from).await;
+            }
+        });
+        asked.await.is_ok() && local.knows(handle, offset, len)
     }
 
     /// Reads a range from the disk of a store on this host; `None` if that is not possible for the whole
