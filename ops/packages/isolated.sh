@@ -16,14 +16,39 @@ within() {
     done
 }
 
-# Makes a minimal Debian in a directory. It has the release of this machine, because the binary needs its glibc. It is in
-# memory, since some file systems take long to delete so many files. MIRROR names another source than that of mmdebstrap.
+# Prints the commands in a section of docs/deploy.md. Its configuration files become commands that write them.
+section() {
+    awk -v title="$1" '
+        /^```/ && language { if (wanted && language == "toml") print "EOF"; language = ""; next }
+        /^```/ { language = substr($0, 4); if (wanted && language == "toml") print "cat > " file " <<\"EOF\""; next }
+        language { if (wanted && language ~ /^(sh|toml)$/) print; next }
+        /^##/ { heading = $0; sub(/^#+ /, "", heading); wanted = heading == title }
+        match($0, /`[^`]*\.toml`/) { file = substr($0, RSTART + 1, RLENGTH - 2) }
+    ' docs/deploy.md
+}
+
+# Makes a minimal Debian in directory $1. It has release $2, by default that of this machine, because the binary needs its
+# glibc. It is in memory, since some file systems take long to delete so many files. MIRROR names another source than that
+# of mmdebstrap.
+#
+# The first test leaves a copy in target/debian-roots, which the others unpack. The copy is used for six hours, since its
+# lists of packages go out of date.
 make_debian() {
-    local release
-    release=$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)
-    mkdir "$1"
+    local release=${2:-$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)} command copy
+    command=(mmdebstrap --quiet --mode=root --variant=minbase --skip=cleanup/apt/lists "$release")
+    copy=target/debian-roots/$release-$(cksum <<< "${command[*]} ${MIRROR:-}" | cut -d ' ' -f 1).tar
+    mkdir -p "$1" "${copy%/*}"
     mount -t tmpfs -o mode=755 tmpfs "$1"
-    mmdebstrap --quiet --mode=root --variant=minbase --skip=cleanup/apt/lists "$release" "$1" ${MIRROR:+"$MIRROR"}
+    (
+        flock 9
+        if [ -n "$(find "$copy" -mmin -360 2> /dev/null)" ]; then
+            tar --extract --numeric-owner --file "$copy" --directory "$1"
+        else
+            "${command[@]}" "$1" ${MIRROR:+"$MIRROR"} 9>&-
+            tar --create --numeric-owner --one-file-system --file "$copy.partial" --directory "$1" .
+            mv "$copy.partial" "$copy"
+        fi
+    ) 9> "$copy.lock"
 }
 
 # Runs a command in such a directory. Processes that it leaves behind are ended.

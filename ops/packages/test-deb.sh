@@ -63,17 +63,6 @@ on() {
         bash -euo pipefail -c "trap 'echo \"host$1: failed: \$BASH_COMMAND\" >&2' ERR; $2"
 }
 
-# Prints the commands in a section of docs/deploy.md. Its configuration files become commands that write them.
-section() {
-    awk -v title="$1" '
-        /^```/ && language { if (wanted && language == "toml") print "EOF"; language = ""; next }
-        /^```/ { language = substr($0, 4); if (wanted && language == "toml") print "cat > " file " <<\"EOF\""; next }
-        language { if (wanted && language ~ /^(sh|toml)$/) print; next }
-        /^##/ { heading = $0; sub(/^#+ /, "", heading); wanted = heading == title }
-        match($0, /`[^`]*\.toml`/) { file = substr($0, RSTART + 1, RLENGTH - 2) }
-    ' docs/deploy.md
-}
-
 # Types the commands of sections of the page on host $1. All stores share one disk here, so they are small.
 deploy() {
     local typed part
