@@ -9,10 +9,10 @@ work=$top/target/python
 export CAIRN PATH=$work/venv/bin:$PATH PYTHONPYCACHEPREFIX=$work/pycache
 cd "$top/client/python"
 
-[ -x "$work/venv/bin/pip" ] || python3 -m venv "$work/venv"
+rm -rf "$work/wheel"
+WHEEL_PROFILE=dev ./wheel.sh "$work/wheel"
 pip install -q --disable-pip-version-check --no-compile -r tests/requirements.txt
-pip install -q --disable-pip-version-check --no-build-isolation --no-deps --force-reinstall \
-    --config-settings=build-args='--profile dev' .
+pip install -q --disable-pip-version-check --no-deps --force-reinstall "$work"/wheel/*.whl
 
 cargo fmt --check
 ruff check --cache-dir "$work/ruff"
