@@ -7,6 +7,8 @@ CAIRN=$(realpath "${CAIRN:-$top/target/debug/cairn}")
 [ -x "$CAIRN" ] || { echo "$CAIRN is missing: run \`cargo build\`, or set CAIRN" >&2; exit 1; }
 work=$top/target/python
 export CAIRN PATH=$work/venv/bin:$PATH PYTHONPYCACHEPREFIX=$work/pycache
+# With a cache of its own that it may not write, each Python would compile all of its modules again.
+unset PYTHONDONTWRITEBYTECODE
 cd "$top/client/python"
 
 rm -rf "$work/wheel"
