@@ -166,7 +166,7 @@ test_in_namespaces() {
     echo 'removal'
     on 3 'dpkg --purge cairn
         [ "$(systemctl is-active cairn-s3 || true)" = inactive ]
-        ! pidof cairn
+        if pidof cairn; then false; fi
         test -e /etc/cairn/master.toml
         test -e /var/lib/cairn/master/credential.toml
         test -e /srv/disk1/cairn/credential.toml'
