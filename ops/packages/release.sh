@@ -56,7 +56,7 @@ check_versions() {
         fail "client/python/Cargo.toml has version $wheel, but Cargo.toml has $version. Set the same version in both."
     [[ $stated_glibc =~ ^[0-9]+\.[0-9]+$ ]] ||
         fail "docs/deploy.md does not state the oldest glibc exactly once." \
-            "Give its table of requirements one row that begins like '| glibc | 2.34 or later'."
+            "Give its table of requirements one row that begins with '| glibc | X.Y or later'."
 }
 
 check_tag() {
