@@ -8,6 +8,7 @@ use crate::report::{TAKEN_COUNTS, steal_warning};
 use anyhow::{Context, bail};
 use client::{Client, Config};
 use common::limits::WRITE_BYTES_MAX;
+use futures::future::LocalBoxFuture;
 use ops::cluster::{Cluster, Security, Spec};
 use ops::net::{Links, Net};
 use rand::RngExt;
@@ -96,15 +97,22 @@ impl Experiment {
 
     /// Creates network, cluster and clients below `dir`, measures, prints the results, and removes
     /// everything. It must run in a network namespace of its own.
-    pub async fn run(&self, dir: &Path, binary: &Path, json: bool) -> anyhow::Result<()> {
-        let home = dir.join(format!("cairn-gfs-{:08x}", rand::random::<u32>()));
-        let asked = ops::shutdown::shutdown_signal()?;
-        let done = tokio::select! {
-            done = self.measure(&home, binary, json) => done,
-            _ = asked => Err(anyhow::anyhow!("interrupted")),
-        };
-        // Report the first error. A failure to remove files may only follow from it.
-        done.and(std::fs::remove_dir_all(&home).with_context(|| format!("remove {}", home.display())))
+    pub fn run<'a>(
+        &'a self,
+        dir: &'a Path,
+        binary: &'a Path,
+        json: bool,
+    ) -> LocalBoxFuture<'a, anyhow::Result<()>> {
+        Box::pin(async move {
+            let home = dir.join(format!("cairn-gfs-{:08x}", rand::random::<u32>()));
+            let asked = ops::shutdown::shutdown_signal()?;
+            let done = tokio::select! {
+                done = self.measure(&home, binary, json) => done,
+                _ = asked => Err(anyhow::anyhow!("interrupted")),
+            };
+            // Report the first error. A failure to remove files may only follow from it.
+            done.and(std::fs::remove_dir_all(&home).with_context(|| format!("remove {}", home.display())))
+        })
     }
 
     async fn measure(&self, home: &Path, binary: &Path, json: bool) -> anyhow::Result<()> {
@@ -240,59 +248,61 @@ pub struct Run {
 }
 
 /// Runs a part as one client: waits for a line of input, works, and prints the number of bytes.
-pub async fn part(config: Config, part: Part, run: Run) -> anyhow::Result<()> {
-    let Run { round, client: me, of, seconds } = run;
-    let client = Client::connect(config).await?;
-    println!("ready");
-    tokio::task::spawn_blocking(|| std::io::stdin().read_line(&mut String::new())).await??;
-    let (began, time) = (Instant::now(), Duration::from_secs(seconds));
-    let bytes = match part {
-        Part::Prepare => {
-            let block: bytes::Bytes = vec![7; WRITE_BYTES_MAX].into();
-            for n in (me..FILES).step_by(of as usize) {
-                let mut file = client.put(&read_path(n));
-                for _ in 0..FILE_MIB {
+pub fn part(config: Config, part: Part, run: Run) -> LocalBoxFuture<'static, anyhow::Result<()>> {
+    Box::pin(async move {
+        let Run { round, client: me, of, seconds } = run;
+        let client = Client::connect(config).await?;
+        println!("ready");
+        tokio::task::spawn_blocking(|| std::io::stdin().read_line(&mut String::new())).await??;
+        let (began, time) = (Instant::now(), Duration::from_secs(seconds));
+        let bytes = match part {
+            Part::Prepare => {
+                let block: bytes::Bytes = vec![7; WRITE_BYTES_MAX].into();
+                for n in (me..FILES).step_by(of as usize) {
+                    let mut file = client.put(&read_path(n));
+                    for _ in 0..FILE_MIB {
+                        file.write_block(block.clone()).await?;
+                    }
+                    file.finish(0o644, 0, false).await?;
+                }
+                FILE_MIB << 20
+            }
+            Part::Read => {
+                // Like in the paper, a client remembers where the chunks of a file are.
+                let mut files = vec![];
+                for n in 0..FILES {
+                    files.push(client.open(&read_path(n)).await?);
+                }
+                let mut bytes = 0;
+                while began.elapsed() < time {
+                    let file = &files[rand::random_range(0..FILES as usize)];
+                    let regions = (FILE_MIB << 20) / REGION_BYTES;
+                    let at = rand::rng().random_range(0..regions) * REGION_BYTES;
+                    bytes += file.read_at(at, REGION_BYTES).await?.len() as u64;
+                }
+                bytes
+            }
+            Part::Write => {
+                let mut file = client.put(format!("/gfs/write-{round}-{me}").as_bytes());
+                let block: bytes::Bytes = vec![me as u8; WRITE_BYTES_MAX].into();
+                while began.elapsed() < time {
                     file.write_block(block.clone()).await?;
                 }
-                file.finish(0o644, 0, false).await?;
+                file.finish(0o644, 0, false).await?.length
             }
-            FILE_MIB << 20
-        }
-        Part::Read => {
-            // Like in the paper, a client remembers where the chunks of a file are.
-            let mut files = vec![];
-            for n in 0..FILES {
-                files.push(client.open(&read_path(n)).await?);
+            Part::Append => {
+                let mut appender = client.appender(format!("/gfs/append-{round}").as_bytes()).await?;
+                let record = vec![me as u8; RECORD_BYTES];
+                let mut bytes = 0;
+                while began.elapsed() < time {
+                    appender.append(&record).await?;
+                    bytes += record.len() as u64;
+                }
+                bytes
             }
-            let mut bytes = 0;
-            while began.elapsed() < time {
-                let file = &files[rand::random_range(0..FILES as usize)];
-                let regions = (FILE_MIB << 20) / REGION_BYTES;
-                let at = rand::rng().random_range(0..regions) * REGION_BYTES;
-                bytes += file.read_at(at, REGION_BYTES).await?.len() as u64;
-            }
-            bytes
-        }
-        Part::Write => {
-            let mut file = client.put(format!("/gfs/write-{round}-{me}").as_bytes());
-            let block: bytes::Bytes = vec![me as u8; WRITE_BYTES_MAX].into();
-            while began.elapsed() < time {
-                file.write_block(block.clone()).await?;
-            }
-            file.finish(0o644, 0, false).await?.length
-        }
-        Part::Append => {
-            let mut appender = client.appender(format!("/gfs/append-{round}").as_bytes()).await?;
-            let record = vec![me as u8; RECORD_BYTES];
-            let mut bytes = 0;
-            while began.elapsed() < time {
-                appender.append(&record).await?;
-                bytes += record.len() as u64;
-            }
-            bytes
-        }
-    };
-    println!("{}", json!({"bytes": bytes, "seconds": began.elapsed().as_secs_f64()}));
-    client.close().await;
-    Ok(())
+        };
+        println!("{}", json!({"bytes": bytes, "seconds": began.elapsed().as_secs_f64()}));
+        client.close().await;
+        Ok(())
+    })
 }

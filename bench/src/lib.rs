@@ -21,6 +21,7 @@ mod workloads;
 
 use anyhow::Context;
 use client::Config;
+use futures::future::LocalBoxFuture;
 pub use load::LoadPlan;
 pub use s3::S3Job;
 use std::fs::File;
@@ -111,27 +112,34 @@ fn all() -> Vec<(Job, LoadPlan)> {
 }
 
 /// Runs the jobs and shows the results.
-pub async fn run(config: Config, job: Job, plan: LoadPlan, show: OutputOptions) -> anyhow::Result<()> {
-    let jobs = if let Job::All = job { all() } else { vec![(job, plan)] };
-    if let Some(path) = &show.report {
-        // Notice a wrong path now, and not after minutes of measuring. An existing report stays until there
-        // is a new one.
-        let open = File::options().append(true).create(true).open(path);
-        open.with_context(|| format!("write {}", path.display()))?;
-    }
-    let mut rows = vec![];
-    for (n, (job, plan)) in jobs.iter().enumerate() {
-        if std::io::stderr().is_terminal() {
-            eprintln!("{} of {}: {job:?}, {} clients", n + 1, jobs.len(), plan.clients);
+pub fn run(
+    config: Config,
+    job: Job,
+    plan: LoadPlan,
+    show: OutputOptions,
+) -> LocalBoxFuture<'static, anyhow::Result<()>> {
+    Box::pin(async move {
+        let jobs = if let Job::All = job { all() } else { vec![(job, plan)] };
+        if let Some(path) = &show.report {
+            // Notice a wrong path now, and not after minutes of measuring. An existing report stays until there
+            // is a new one.
+            let open = File::options().append(true).create(true).open(path);
+            open.with_context(|| format!("write {}", path.display()))?;
         }
-        rows.extend(workloads::run(&config, job, plan).await?);
-    }
-    let scratch = show.scratch;
-    let limits = tokio::task::spawn_blocking(move || limits::measure(&scratch)).await??;
-    report::print(&rows, &limits, show.json);
-    if let Some(path) = &show.report {
-        std::fs::write(path, page::render(&rows, &limits)?)
-            .with_context(|| format!("write {}", path.display()))?;
-    }
-    Ok(())
+        let mut rows = vec![];
+        for (n, (job, plan)) in jobs.iter().enumerate() {
+            if std::io::stderr().is_terminal() {
+                eprintln!("{} of {}: {job:?}, {} clients", n + 1, jobs.len(), plan.clients);
+            }
+            rows.extend(workloads::run(&config, job, plan).await?);
+        }
+        let scratch = show.scratch;
+        let limits = tokio::task::spawn_blocking(move || limits::measure(&scratch)).await??;
+        report::print(&rows, &limits, show.json);
+        if let Some(path) = &show.report {
+            std::fs::write(path, page::render(&rows, &limits)?)
+                .with_context(|| format!("write {}", path.display()))?;
+        }
+        Ok(())
+    })
 }

@@ -165,18 +165,20 @@ impl Client {
         self.write_as(&Requests::new(1), void, config, Some(offset), data).await
     }
 
-    async fn write_as(
-        &self,
-        requests: &Requests,
-        void: &AtomicBool,
-        config: &mut ChunkConfig,
+    fn write_as<'a>(
+        &'a self,
+        requests: &'a Requests,
+        void: &'a AtomicBool,
+        config: &'a mut ChunkConfig,
         offset: Option<u64>,
         data: Bytes,
-    ) -> Result<WritePlace> {
-        let open = requests.begin().await;
-        let (primary, handle) = (config.primary, config.handle);
-        let what = std::fmt::from_fn(move |f| write!(f, "{primary} to write to {handle}"));
-        self.inner.waits.on(what, self.write_until_answered(void, config, offset, data, &open)).await
+    ) -> BoxFuture<'a, Result<WritePlace>> {
+        Box::pin(async move {
+            let open = requests.begin().await;
+            let (primary, handle) = (config.primary, config.handle);
+            let what = std::fmt::from_fn(move |f| write!(f, "{primary} to write to {handle}"));
+            self.inner.waits.on(what, self.write_until_answered(void, config, offset, data, &open)).await
+        })
     }
 
     async fn write_until_answered(
@@ -433,78 +435,82 @@ impl Client {
 
     /// Asks the masters for the current configuration of a chunk. If `snapshot` is not 0, the result is the
     /// chunk with the data of that snapshot. `silent` reports that the primary could not be reached.
-    pub(crate) async fn refresh(
-        &self,
-        config: &mut ChunkConfig,
+    pub(crate) fn refresh<'a>(
+        &'a self,
+        config: &'a mut ChunkConfig,
         snapshot: u64,
         silent: bool,
         deadline: Instant,
-    ) -> Result<()> {
-        let (handle, before) = (config.handle, config.primary);
-        let request = match silent {
-            true => MasterRequest::PrimarySilent { handle, epoch: config.epoch },
-            false => MasterRequest::Config { handle, snapshot },
-        };
-        let mut answer = self.inner.masters.ask(&request, deadline).await;
-        if silent && snapshot > 0 && answer.is_ok() {
-            answer = self.inner.masters.ask(&MasterRequest::Config { handle, snapshot }, deadline).await;
-        }
-        match answer {
-            Ok(MasterReply::Config(now)) => {
-                let sealed = config.sealed.or(now.sealed);
-                *config = ChunkConfig { sealed, ..now };
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let (handle, before) = (config.handle, config.primary);
+            let request = match silent {
+                true => MasterRequest::PrimarySilent { handle, epoch: config.epoch },
+                false => MasterRequest::Config { handle, snapshot },
+            };
+            let mut answer = self.inner.masters.ask(&request, deadline).await;
+            if silent && snapshot > 0 && answer.is_ok() {
+                answer = self.inner.masters.ask(&MasterRequest::Config { handle, snapshot }, deadline).await;
             }
-            Ok(_) => return Err(Error::unexpected("config")),
-            // Too few replicas are live. They may return before the deadline.
-            Err(Error::Refused(r)) if r.code == Code::Frozen => {}
-            Err(e) => return Err(e),
-        }
-        if config.members.iter().any(|m| self.inner.conns.rack(*m).is_none()) || silent {
-            self.stores().await?;
-        }
-        if silent && config.primary == before {
-            self.inner.conns.needs(self.inner.masters.cluster(), before);
-        }
-        Ok(())
+            match answer {
+                Ok(MasterReply::Config(now)) => {
+                    let sealed = config.sealed.or(now.sealed);
+                    *config = ChunkConfig { sealed, ..now };
+                }
+                Ok(_) => return Err(Error::unexpected("config")),
+                // Too few replicas are live. They may return before the deadline.
+                Err(Error::Refused(r)) if r.code == Code::Frozen => {}
+                Err(e) => return Err(e),
+            }
+            if config.members.iter().any(|m| self.inner.conns.rack(*m).is_none()) || silent {
+                self.stores().await?;
+            }
+            if silent && config.primary == before {
+                self.inner.conns.needs(self.inner.masters.cluster(), before);
+            }
+            Ok(())
+        })
     }
 
     /// Reads a range of a chunk, or less if the chunk ends before. All data is verified. If `snapshot` is not
     /// 0, the data is that of the snapshot.
-    pub(crate) async fn read_chunk(
-        &self,
-        config: &ChunkConfig,
+    pub(crate) fn read_chunk<'a>(
+        &'a self,
+        config: &'a ChunkConfig,
         snapshot: u64,
         offset: u64,
         len: u32,
-    ) -> Result<Vec<Bytes>> {
-        let deadline = Instant::now() + self.inner.config.deadline;
-        let mut config = config.clone();
-        let mut pause = RETRY.0;
-        let mut tries = 0;
-        loop {
-            if self.reads_here() && snapshot == 0 {
-                let order = self.local_order(&config, offset, tries);
-                if let Some(data) = self.read_here(&config, &order, offset, len).await {
-                    return Ok(vec![data]);
+    ) -> BoxFuture<'a, Result<Vec<Bytes>>> {
+        Box::pin(async move {
+            let deadline = Instant::now() + self.inner.config.deadline;
+            let mut config = config.clone();
+            let mut pause = RETRY.0;
+            let mut tries = 0;
+            loop {
+                if self.reads_here() && snapshot == 0 {
+                    let order = self.local_order(&config, offset, tries);
+                    if let Some(data) = self.read_here(&config, &order, offset, len).await {
+                        return Ok(vec![data]);
+                    }
                 }
+                let order = self.remote_order(&config, offset, tries);
+                let last = match self.read_hedged(&config, &order, offset, len).await {
+                    Ok(data) => return Ok(data),
+                    Err(miss) => miss,
+                };
+                if Instant::now() + pause >= deadline {
+                    return Err(Error::Unreadable { what: config.handle.to_string(), last });
+                }
+                self.inner.counts.on_retry();
+                self.refresh(&mut config, snapshot, false, deadline).await?;
+                // No replica has answered. The servers may have restarted with other addresses.
+                self.stores().await?;
+                order.iter().for_each(|store| self.inner.conns.needs(self.inner.masters.cluster(), *store));
+                tokio::time::sleep(pause).await;
+                pause = (pause * 2).min(RETRY.1);
+                tries += 1;
             }
-            let order = self.remote_order(&config, offset, tries);
-            let last = match self.read_hedged(&config, &order, offset, len).await {
-                Ok(data) => return Ok(data),
-                Err(miss) => miss,
-            };
-            if Instant::now() + pause >= deadline {
-                return Err(Error::Unreadable { what: config.handle.to_string(), last });
-            }
-            self.inner.counts.on_retry();
-            self.refresh(&mut config, snapshot, false, deadline).await?;
-            // No replica has answered. The servers may have restarted with other addresses.
-            self.stores().await?;
-            order.iter().for_each(|store| self.inner.conns.needs(self.inner.masters.cluster(), *store));
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(RETRY.1);
-            tries += 1;
-        }
+        })
     }
 
     /// The replicas in the order of their turns for an offset, but those in the client's rack first.
@@ -729,31 +735,33 @@ impl Client {
 
     /// The committed length of an open chunk and its last sequence number, from its primary. For a sealed
     /// chunk the number is 0. `config` is updated if another store is the primary by now.
-    pub(crate) async fn chunk_length(
-        &self,
-        config: &mut ChunkConfig,
+    pub(crate) fn chunk_length<'a>(
+        &'a self,
+        config: &'a mut ChunkConfig,
         snapshot: u64,
-    ) -> Result<(u64, Serial)> {
-        let began = Instant::now();
-        let deadline = began + self.inner.config.deadline;
-        let mut pause = RETRY.0;
-        loop {
-            if let Some(sealed) = config.sealed {
-                return Ok((sealed, Serial(0)));
+    ) -> BoxFuture<'a, Result<(u64, Serial)>> {
+        Box::pin(async move {
+            let began = Instant::now();
+            let deadline = began + self.inner.config.deadline;
+            let mut pause = RETRY.0;
+            loop {
+                if let Some(sealed) = config.sealed {
+                    return Ok((sealed, Serial(0)));
+                }
+                let (last, silent) = match self.stat_replica(config, config.primary).await {
+                    Ok((length, view)) => return Ok((length, view.committed)),
+                    Err(miss) if miss.next == RetryAction::GiveUp => (miss.last, false),
+                    Err(miss) => (miss.last, miss.silent),
+                };
+                if Instant::now() + pause >= deadline {
+                    let action = format!("{ASK}for the length of {}", config.handle);
+                    return Err(Error::Unknown { action, ms: began.elapsed().as_millis() as u64, last });
+                }
+                self.refresh(config, snapshot, silent, deadline).await?;
+                tokio::time::sleep(pause).await;
+                pause = (pause * 2).min(RETRY.1);
             }
-            let (last, silent) = match self.stat_replica(config, config.primary).await {
-                Ok((length, view)) => return Ok((length, view.committed)),
-                Err(miss) if miss.next == RetryAction::GiveUp => (miss.last, false),
-                Err(miss) => (miss.last, miss.silent),
-            };
-            if Instant::now() + pause >= deadline {
-                let action = format!("{ASK}for the length of {}", config.handle);
-                return Err(Error::Unknown { action, ms: began.elapsed().as_millis() as u64, last });
-            }
-            self.refresh(config, snapshot, silent, deadline).await?;
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(RETRY.1);
-        }
+        })
     }
 
     pub(crate) async fn stat_replica(
@@ -770,21 +778,23 @@ impl Client {
     /// Asks the primary for the state of a chunk, and right after that for its first bytes. It answers in this order, so the
     /// bytes contain all writes up to the number in its first answer. `None` if that takes long: the connection is one for
     /// data, since small requests must not wait behind these bytes.
-    pub(crate) async fn stat_and_read(
-        &self,
-        config: &ChunkConfig,
+    pub(crate) fn stat_and_read<'a>(
+        &'a self,
+        config: &'a ChunkConfig,
         len: u32,
-    ) -> Option<((u64, ReplicaView), EarlyRead)> {
-        let (store, handle, began) = (config.primary, config.handle, Instant::now());
-        if self.inner.conns.waiting(store, Class::Bulk) > EARLY_WAITING_MAX {
-            return None;
-        }
-        let conn = self.conn(store, Class::Bulk).await.ok()?;
-        let send = async |msg| self.send_to_store(&conn, (config, store), msg, vec![], None).await.ok();
-        let asked = send(ClientChunk::Stat { handle }).await?;
-        let read = send(ClientChunk::Read { handle, offset: 0, len, stale: false }).await?;
-        let seen = state_in(conn.answer(asked, EARLY_LIMIT).await.ok()?.0, store).ok()?;
-        Some((seen, EarlyRead::new(conn, read, len, began)))
+    ) -> BoxFuture<'a, Option<((u64, ReplicaView), EarlyRead)>> {
+        Box::pin(async move {
+            let (store, handle, began) = (config.primary, config.handle, Instant::now());
+            if self.inner.conns.waiting(store, Class::Bulk) > EARLY_WAITING_MAX {
+                return None;
+            }
+            let conn = self.conn(store, Class::Bulk).await.ok()?;
+            let send = async |msg| self.send_to_store(&conn, (config, store), msg, vec![], None).await.ok();
+            let asked = send(ClientChunk::Stat { handle }).await?;
+            let read = send(ClientChunk::Read { handle, offset: 0, len, stale: false }).await?;
+            let seen = state_in(conn.answer(asked, EARLY_LIMIT).await.ok()?.0, store).ok()?;
+            Some((seen, EarlyRead::new(conn, read, len, began)))
+        })
     }
 
     pub(crate) async fn replica_view(&self, config: &ChunkConfig, store: StoreId) -> Result<ReplicaView> {

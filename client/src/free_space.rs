@@ -6,6 +6,7 @@ use common::limits::{CHUNK_BYTES_MAX, has_space};
 use common::wire::client_master::{MasterReply, MasterRequest, Mutation};
 use common::wire::path::inode_path;
 use common::{Code, FileId, Refusal};
+use futures::future::BoxFuture;
 use std::time::{Duration, Instant};
 
 /// Pause before the client asks again for space or for a server.
@@ -32,15 +33,17 @@ impl Client {
 
     /// Carries out a change that adds a chunk. If no server has space, it waits for the trash to be deleted.
     /// With `waits`, it also waits for servers that are down, and otherwise only for a moment.
-    pub(crate) async fn make_chunk(&self, mutation: Mutation, waits: bool) -> Result<MasterReply> {
-        let (deadline, mut for_leases) = (self.deadline(), 0..AGAIN_FOR_LEASES);
-        loop {
-            let refusal = match self.mutate(mutation.clone()).await {
-                Err(Error::Refused(r)) if r.code == Code::NoServers => r,
-                done => return done,
-            };
-            self.wait_for_room(refusal, waits || for_leases.next().is_some(), deadline).await?;
-        }
+    pub(crate) fn make_chunk(&self, mutation: Mutation, waits: bool) -> BoxFuture<'_, Result<MasterReply>> {
+        Box::pin(async move {
+            let (deadline, mut for_leases) = (self.deadline(), 0..AGAIN_FOR_LEASES);
+            loop {
+                let refusal = match self.mutate(mutation.clone()).await {
+                    Err(Error::Refused(r)) if r.code == Code::NoServers => r,
+                    done => return done,
+                };
+                self.wait_for_room(refusal, waits || for_leases.next().is_some(), deadline).await?;
+            }
+        })
     }
 
     /// Size at which a new chunk is full. The masters reported it when the file was opened, but the remaining

@@ -90,6 +90,7 @@ use common::wire::{Caller, StoreInfo};
 use common::{ChunkHandle, ClusterId, FileId, Refusal, Serial, ServerId, StoreId};
 use common_net::Introduction;
 use conns::Conns;
+use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use last_chunks::ReportedLength;
 use masters::Masters;
@@ -326,10 +327,12 @@ impl Client {
         Client::connect_with(config, Waits::told(tell)).await
     }
 
-    async fn connect_with(config: Config, waits: Waits) -> Result<Client> {
-        let client = Client::unconnected(config, waits)?;
-        client.stores().await?;
-        Ok(client)
+    fn connect_with(config: Config, waits: Waits) -> BoxFuture<'static, Result<Client>> {
+        Box::pin(async move {
+            let client = Client::unconnected(config, waits)?;
+            client.stores().await?;
+            Ok(client)
+        })
     }
 
     /// Creates a client that connects when it is first used. So it can also send requests that need no

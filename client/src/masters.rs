@@ -15,6 +15,7 @@ use common::wire::client_master::{MasterIdentity, MasterReply, MasterRequest, Mu
 use common::wire::slow::SlowRequest;
 use common::{ClientId, ClusterId, Code, wire};
 use common_net::{Introduction, Unanswered, Wait};
+use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -148,8 +149,7 @@ impl Masters {
             }
             attempts.begin(now)
         };
-        // On the heap, since the futures of all requests of a mount contain this one.
-        let mut answer = Box::pin(self.masters.ask_while(&may_send, sent, wait, deadline));
+        let mut answer = std::pin::pin!(self.masters.ask_while(&may_send, sent, wait, deadline));
         let answer = match tokio::time::timeout(SLOW, &mut answer).await {
             Ok(answer) => answer,
             Err(_) => {
@@ -186,61 +186,63 @@ impl Masters {
     }
 
     /// The same for a request that may have been sent before.
-    async fn ask_again(
-        &self,
-        request: &MasterRequest,
+    fn ask_again<'a>(
+        &'a self,
+        request: &'a MasterRequest,
         by: Option<CachedBy>,
         deadline: Instant,
-        attempts: &Mutex<Attempts>,
-    ) -> Result<(MasterReply, Option<ForCache>)> {
-        let introduced = self.introduced(request, by);
-        let both = (request, introduced.as_deref().unwrap_or(request));
-        let wait = wait_for(request);
-        let had_certificate = self.certificate.exists();
-        let mut answer = self.ask_leader(both, wait, deadline, attempts).await;
-        // The cluster may have been closed since this client started. A refused caller has changed nothing.
-        if matches!(&answer, Err(Unanswered::Refused(refusal)) if refusal.code == Code::UnknownVersion)
-            && !had_certificate
-            && matches!(
-                timeout_at(deadline.into(), self.certificate.look_again(self.cluster())).await,
-                Ok(true)
-            )
-        {
-            answer = self.ask_leader(both, wait, deadline, attempts).await;
-        }
-        let mut for_cache = None;
-        if let Ok(MasterReply::Cached(CachedReply { reply, read_ns, may, seen })) = answer {
-            for_cache = Some(ForCache { read_ns, may, seen });
-            answer = Ok(wire::decode(&reply)?);
-        }
-        if let Ok(MasterReply::Limited { reply, capabilities }) = answer {
-            self.capabilities.add(capabilities);
-            answer = Ok(wire::decode(&reply)?);
-        }
-        match answer {
-            // An absent name can be cached, too.
-            Ok(MasterReply::Refused { code, about, .. })
-                if for_cache.is_none()
-                    || !matches!(request, MasterRequest::Lookup { .. })
-                    || code != Code::NotFound =>
+        attempts: &'a Mutex<Attempts>,
+    ) -> BoxFuture<'a, Result<(MasterReply, Option<ForCache>)>> {
+        Box::pin(async move {
+            let introduced = self.introduced(request, by);
+            let both = (request, introduced.as_deref().unwrap_or(request));
+            let wait = wait_for(request);
+            let had_certificate = self.certificate.exists();
+            let mut answer = self.ask_leader(both, wait, deadline, attempts).await;
+            // The cluster may have been closed since this client started. A refused caller has changed nothing.
+            if matches!(&answer, Err(Unanswered::Refused(refusal)) if refusal.code == Code::UnknownVersion)
+                && !had_certificate
+                && matches!(
+                    timeout_at(deadline.into(), self.certificate.look_again(self.cluster())).await,
+                    Ok(true)
+                )
             {
-                Err(common::Refusal { code, about }.into())
+                answer = self.ask_leader(both, wait, deadline, attempts).await;
             }
-            Ok(reply) => Ok((reply, for_cache)),
-            Err(Unanswered::Refused(refusal)) => Err(refusal.into()),
-            Err(Unanswered::Late { ms, last }) => {
-                let action = match request {
-                    MasterRequest::Mutate { .. } | MasterRequest::Condemn { .. } => {
-                        "have the masters change metadata".into()
-                    }
-                    _ if matches!(wait, Wait::Change) => "change the group of masters".into(),
-                    _ => format!("{ASK}the masters"),
-                };
-                let is_old = attempts.lock().expect("never poisoned").are_over(boot_time());
-                let last = if is_old { FORGOTTEN.into() } else { last };
-                Err(Error::Unknown { action, ms, last })
+            let mut for_cache = None;
+            if let Ok(MasterReply::Cached(CachedReply { reply, read_ns, may, seen })) = answer {
+                for_cache = Some(ForCache { read_ns, may, seen });
+                answer = Ok(wire::decode(&reply)?);
             }
-        }
+            if let Ok(MasterReply::Limited { reply, capabilities }) = answer {
+                self.capabilities.add(capabilities);
+                answer = Ok(wire::decode(&reply)?);
+            }
+            match answer {
+                // An absent name can be cached, too.
+                Ok(MasterReply::Refused { code, about, .. })
+                    if for_cache.is_none()
+                        || !matches!(request, MasterRequest::Lookup { .. })
+                        || code != Code::NotFound =>
+                {
+                    Err(common::Refusal { code, about }.into())
+                }
+                Ok(reply) => Ok((reply, for_cache)),
+                Err(Unanswered::Refused(refusal)) => Err(refusal.into()),
+                Err(Unanswered::Late { ms, last }) => {
+                    let action = match request {
+                        MasterRequest::Mutate { .. } | MasterRequest::Condemn { .. } => {
+                            "have the masters change metadata".into()
+                        }
+                        _ if matches!(wait, Wait::Change) => "change the group of masters".into(),
+                        _ => format!("{ASK}the masters"),
+                    };
+                    let is_old = attempts.lock().expect("never poisoned").are_over(boot_time());
+                    let last = if is_old { FORGOTTEN.into() } else { last };
+                    Err(Error::Unknown { action, ms, last })
+                }
+            }
+        })
     }
 
     /// The id under which this client currently changes metadata.
@@ -249,14 +251,16 @@ impl Masters {
     }
 
     /// Carries out a change exactly once, however often the request has to be repeated.
-    pub async fn mutate(&self, mutation: Mutation, deadline: Instant) -> Result<MasterReply> {
-        let own = self.names.get().map(|names| names.begin_change(&mutation));
-        let by = own.as_ref().and_then(|own| own.by());
-        let done = self.mutate_again(mutation, by, deadline, Attempts::of_change()).await;
-        if let Some(own) = own {
-            own.end(&done).await;
-        }
-        done.map(|(reply, _)| reply)
+    pub fn mutate(&self, mutation: Mutation, deadline: Instant) -> BoxFuture<'_, Result<MasterReply>> {
+        Box::pin(async move {
+            let own = self.names.get().map(|names| names.begin_change(&mutation));
+            let by = own.as_ref().and_then(|own| own.by());
+            let done = self.mutate_again(mutation, by, deadline, Attempts::of_change()).await;
+            if let Some(own) = own {
+                own.end(&done).await;
+            }
+            done.map(|(reply, _)| reply)
+        })
     }
 
     async fn mutate_again(

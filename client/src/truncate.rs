@@ -12,6 +12,7 @@ use common::wire::ChunkConfig;
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::wire::client_master::{ChunkInfo, MasterReply, Mutation, PUNCH_CHUNKS_MAX, PUNCH_RULES};
 use common::{ChunkHandle, Code, FileId};
+use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use std::time::{Duration, Instant};
 
@@ -103,27 +104,29 @@ impl Client {
     }
 
     /// Seals a chunk at its present length.
-    pub(crate) async fn seal(&self, handle: ChunkHandle) -> Result<u64> {
-        let began = Instant::now();
-        let deadline = began + self.inner.config.deadline;
-        let mut config = self.config(handle).await?;
-        let mut pause = RETRY.0;
-        loop {
-            if let Some(sealed) = config.sealed {
-                return Ok(sealed);
+    pub(crate) fn seal(&self, handle: ChunkHandle) -> BoxFuture<'_, Result<u64>> {
+        Box::pin(async move {
+            let began = Instant::now();
+            let deadline = began + self.inner.config.deadline;
+            let mut config = self.config(handle).await?;
+            let mut pause = RETRY.0;
+            loop {
+                if let Some(sealed) = config.sealed {
+                    return Ok(sealed);
+                }
+                let miss = match self.end_at(&config, ClientChunk::Seal { handle }).await {
+                    Ok(length) => return Ok(length),
+                    Err(miss) => miss,
+                };
+                if Instant::now() + pause >= deadline {
+                    let (action, ms) = (format!("seal {handle}"), began.elapsed().as_millis() as u64);
+                    return Err(Error::Unknown { action, ms, last: miss.last });
+                }
+                self.refresh(&mut config, 0, miss.silent, deadline).await?;
+                tokio::time::sleep(pause).await;
+                pause = (pause * 2).min(RETRY.1);
             }
-            let miss = match self.end_at(&config, ClientChunk::Seal { handle }).await {
-                Ok(length) => return Ok(length),
-                Err(miss) => miss,
-            };
-            if Instant::now() + pause >= deadline {
-                let (action, ms) = (format!("seal {handle}"), began.elapsed().as_millis() as u64);
-                return Err(Error::Unknown { action, ms, last: miss.last });
-            }
-            self.refresh(&mut config, 0, miss.silent, deadline).await?;
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(RETRY.1);
-        }
+        })
     }
 
     /// Has the primary of a chunk seal it or confirm a truncation, and returns the chunk's length.

@@ -42,6 +42,7 @@ use common::wire::client_master::ACL_RULES;
 use common::wire::delegation::DELEGATION_RULES;
 use filesystem::Gateway;
 use fuser::{Config, MountOption, SessionACL};
+use futures::future::LocalBoxFuture;
 use mount_state::Mount;
 use std::future::Future;
 use std::io;
@@ -137,68 +138,85 @@ pub async fn mount(
     mounted: impl FnOnce(Unmounter),
     stop: impl Future<Output = ()>,
 ) -> io::Result<()> {
-    let root = client.lookup(&options.root).await.map_err(io::Error::other)?;
-    if root.kind != FileKind::Directory {
-        return Err(io::Error::new(io::ErrorKind::NotADirectory, "what is to be mounted is no directory"));
-    }
-    let name = kernel::name(point);
-    let mut mount = Mount::new(client, root, &options, name.clone());
-    // Masters of an earlier build refuse this at once. After a start they may need a moment to agree.
-    let agreed = tokio::time::timeout(AGREED_WITHIN, mount.client.wait_for_rules(ACL_RULES, |_| {})).await;
-    mount.acls = matches!(agreed, Ok(Ok(_))).then(Default::default);
-    if options.write_behind {
-        mount.behind = Some(begin_write_behind(&mount, name).await?);
-    }
-    let mount = Arc::new(mount);
-    mount.client.cache_names(kernel_cache::drops(Arc::downgrade(&mount)));
-    let locked = Arc::downgrade(&mount);
-    mount.client.look_before_sending(move || {
-        if let Some(mount) = locked.upgrade() {
-            mount.locks.notice_end();
+    serve(client, point, options, Box::new(mounted), Box::pin(stop)).await
+}
+
+/// Without generics, so that the mount is compiled in this crate and not in its caller.
+fn serve<'a>(
+    client: Client,
+    point: &'a Path,
+    options: Options,
+    mounted: Box<dyn FnOnce(Unmounter) + 'a>,
+    stop: LocalBoxFuture<'a, ()>,
+) -> LocalBoxFuture<'a, io::Result<()>> {
+    Box::pin(async move {
+        let root = client.lookup(&options.root).await.map_err(io::Error::other)?;
+        if root.kind != FileKind::Directory {
+            return Err(io::Error::new(
+                io::ErrorKind::NotADirectory,
+                "what is to be mounted is no directory",
+            ));
         }
-    });
-    let holding = tokio::spawn(extend_orphans(mount.clone()));
-    let gateway = Gateway::new(mount.clone(), options.requests.clone())?;
-    let mut config = Config::default();
-    config.mount_options = vec![MountOption::FSName(options.source), MountOption::DefaultPermissions];
-    if kernel::takes_subtype() {
-        // `fuser` passes `MountOption::Subtype` to `fusermount3` only.
-        config.mount_options.push(MountOption::CUSTOM("subtype=cairn".into()));
-    }
-    config.mount_options.extend(options.mount);
-    config.acl = if options.allow_other { SessionACL::All } else { SessionACL::Owner };
-    config.n_threads = Some(options.threads);
-    config.clone_fd = options.threads > 1;
-    let mut session = fuser::Session::new(gateway, point, &config)?;
-    if let Err(error) = kernel::read_ahead(point, options.read_ahead_kib) {
-        tracing::warn!(%error, "cannot set the read-ahead of the kernel; sequential reads are slower");
-    }
-    let kernel = kernel_cache::Kernel::new(session.notifier(), &session)?;
-    mount.kernel.get_or_init(|| kernel);
-    mounted(session.unmount_callable());
-    let served = tokio::select! {
-        served = tokio::task::spawn_blocking(move || session.run()) => served,
-        () = stop => Ok(Ok(())),
-    };
-    holding.abort();
-    // The kernel does not wait for the answer to its last request about a file (`release`), so data may be
-    // unwritten.
-    let sent = match &mount.behind {
-        Some(behind) => behind.end().await.map_err(|error| io::Error::from_raw_os_error(error.code())),
-        None => Ok(()),
-    };
-    // All at once, since each can wait for servers that do not answer.
-    let flush =
-        mount.handles.files().into_iter().filter_map(|file| mount.handles.get(file)).map(async |file| {
-            mount.send_deferred(file.file()).await;
-            let (synced, reported) = (file.sync().await, file.report().await);
-            synced.and(reported).and(file.end_emptying().await)
+        let name = kernel::name(point);
+        let mut mount = Mount::new(client, root, &options, name.clone());
+        // Masters of an earlier build refuse this at once. After a start they may need a moment to agree.
+        let agreed =
+            tokio::time::timeout(AGREED_WITHIN, mount.client.wait_for_rules(ACL_RULES, |_| {})).await;
+        mount.acls = matches!(agreed, Ok(Ok(_))).then(Default::default);
+        if options.write_behind {
+            mount.behind = Some(begin_write_behind(&mount, name).await?);
+        }
+        let mount = Arc::new(mount);
+        mount.client.cache_names(kernel_cache::drops(Arc::downgrade(&mount)));
+        let locked = Arc::downgrade(&mount);
+        mount.client.look_before_sending(move || {
+            if let Some(mount) = locked.upgrade() {
+                mount.locks.notice_end();
+            }
         });
-    let flushed: client::Result<()> = futures::future::join_all(flush).await.into_iter().collect();
-    let flushed = flushed.and(mount.client.send_reports().await);
-    mount.end_locks().await;
-    served.map_err(io::Error::other)??;
-    sent.and(flushed.map_err(io::Error::other))
+        let holding = tokio::spawn(extend_orphans(mount.clone()));
+        let gateway = Gateway::new(mount.clone(), options.requests.clone())?;
+        let mut config = Config::default();
+        config.mount_options = vec![MountOption::FSName(options.source), MountOption::DefaultPermissions];
+        if kernel::takes_subtype() {
+            // `fuser` passes `MountOption::Subtype` to `fusermount3` only.
+            config.mount_options.push(MountOption::CUSTOM("subtype=cairn".into()));
+        }
+        config.mount_options.extend(options.mount);
+        config.acl = if options.allow_other { SessionACL::All } else { SessionACL::Owner };
+        config.n_threads = Some(options.threads);
+        config.clone_fd = options.threads > 1;
+        let mut session = fuser::Session::new(gateway, point, &config)?;
+        if let Err(error) = kernel::read_ahead(point, options.read_ahead_kib) {
+            tracing::warn!(%error, "cannot set the read-ahead of the kernel; sequential reads are slower");
+        }
+        let kernel = kernel_cache::Kernel::new(session.notifier(), &session)?;
+        mount.kernel.get_or_init(|| kernel);
+        mounted(session.unmount_callable());
+        let served = tokio::select! {
+            served = tokio::task::spawn_blocking(move || session.run()) => served,
+            () = stop => Ok(Ok(())),
+        };
+        holding.abort();
+        // The kernel does not wait for the answer to its last request about a file (`release`), so data may be
+        // unwritten.
+        let sent = match &mount.behind {
+            Some(behind) => behind.end().await.map_err(|error| io::Error::from_raw_os_error(error.code())),
+            None => Ok(()),
+        };
+        // All at once, since each can wait for servers that do not answer.
+        let flush =
+            mount.handles.files().into_iter().filter_map(|file| mount.handles.get(file)).map(async |file| {
+                mount.send_deferred(file.file()).await;
+                let (synced, reported) = (file.sync().await, file.report().await);
+                synced.and(reported).and(file.end_emptying().await)
+            });
+        let flushed: client::Result<()> = futures::future::join_all(flush).await.into_iter().collect();
+        let flushed = flushed.and(mount.client.send_reports().await);
+        mount.end_locks().await;
+        served.map_err(io::Error::other)??;
+        sent.and(flushed.map_err(io::Error::other))
+    })
 }
 
 async fn begin_write_behind(mount: &Mount, name: String) -> io::Result<Arc<write_behind::Behind>> {

@@ -25,6 +25,7 @@ use anyhow::{Context, bail};
 use common::StoreId;
 pub use disk::{FileSystem, LoopDisk};
 use faults::{DrillKind, FaultContext, wait_until_repaired};
+use futures::future::LocalBoxFuture;
 use load::{Load, Puts, Report};
 pub use outcome::{Outcome, write_table};
 use rand::RngExt;
@@ -250,53 +251,55 @@ const POWER_DISK_BYTES: u64 = 24 << 30;
 /// Runs a drill `repeats` times on a new cluster below `dir`, whose directory is removed after a success. A
 /// signal ends the drill and all its processes; after Ctrl-C, the directory stays. `disks` is the file system
 /// of the disks that some drills create.
-pub async fn run(
+pub fn run<'a>(
     drill: &'static Drill,
     repeats: u32,
-    dir: &Path,
+    dir: &'a Path,
     disks: FileSystem,
-    binary: &Path,
-) -> anyhow::Result<Outcome> {
-    let home = dir.join(format!("cairn-drill-{}-{:08x}", drill.name, rand::random::<u32>()));
-    let course = async {
-        let mut outcome = Outcome::new(drill, repeats);
-        match drill.kind {
-            DrillKind::FullDisk => full_disk::run(&home, binary, repeats, disks, &mut outcome).await,
-            DrillKind::Away => away::run(&home, binary, repeats, &mut outcome).await,
-            DrillKind::Snapshots => snapshots::run(&home, binary, repeats, &mut outcome).await,
-            DrillKind::Files => files::run(&home, binary, repeats, &mut outcome).await,
-            DrillKind::Close => close::run(&home, binary, repeats, &mut outcome).await,
-            DrillKind::Mounted => mounted::run(&home, binary, repeats, &mut outcome).await,
-            DrillKind::Many => many::run(&home, binary, repeats, &mut outcome).await,
-            DrillKind::Crowd => crowd::run(&home, binary, repeats, &mut outcome).await,
-            DrillKind::Clients => clients::run(&home, binary, repeats, &mut outcome).await,
-            DrillKind::Storm => storm::run(&home, binary, repeats, &mut outcome).await,
-            _ => under_load(drill, &home, binary, repeats, disks, &mut outcome).await,
-        }
-        .with_context(|| format!("{}; its cluster is left in {}", drill.name, home.display()))?;
-        std::fs::remove_dir_all(&home).with_context(|| format!("remove {}", home.display()))?;
-        Ok(outcome)
-    };
-    let asked = crate::shutdown::shutdown_signal()?;
-    let signal = tokio::select! {
-        done = course => return done,
-        signal = asked => signal,
-    };
-    // All processes have ended, and the disks are unmounted.
-    if signal == SignalKind::interrupt() {
-        bail!("interrupted; the drill's directory is left in {}", home.display());
-    }
-    // The workers of chunkservers end slightly later than their parents, and may create files until then.
-    let end = Instant::now() + REMOVED_WITHIN;
-    while home.exists() {
-        match std::fs::remove_dir_all(&home) {
-            Err(e) if Instant::now() > end => {
-                return Err(e).with_context(|| format!("remove {}", home.display()));
+    binary: &'a Path,
+) -> LocalBoxFuture<'a, anyhow::Result<Outcome>> {
+    Box::pin(async move {
+        let home = dir.join(format!("cairn-drill-{}-{:08x}", drill.name, rand::random::<u32>()));
+        let course = async {
+            let mut outcome = Outcome::new(drill, repeats);
+            match drill.kind {
+                DrillKind::FullDisk => full_disk::run(&home, binary, repeats, disks, &mut outcome).await,
+                DrillKind::Away => away::run(&home, binary, repeats, &mut outcome).await,
+                DrillKind::Snapshots => snapshots::run(&home, binary, repeats, &mut outcome).await,
+                DrillKind::Files => files::run(&home, binary, repeats, &mut outcome).await,
+                DrillKind::Close => close::run(&home, binary, repeats, &mut outcome).await,
+                DrillKind::Mounted => mounted::run(&home, binary, repeats, &mut outcome).await,
+                DrillKind::Many => many::run(&home, binary, repeats, &mut outcome).await,
+                DrillKind::Crowd => crowd::run(&home, binary, repeats, &mut outcome).await,
+                DrillKind::Clients => clients::run(&home, binary, repeats, &mut outcome).await,
+                DrillKind::Storm => storm::run(&home, binary, repeats, &mut outcome).await,
+                _ => under_load(drill, &home, binary, repeats, disks, &mut outcome).await,
             }
-            _ => tokio::time::sleep(Duration::from_millis(10)).await,
+            .with_context(|| format!("{}; its cluster is left in {}", drill.name, home.display()))?;
+            std::fs::remove_dir_all(&home).with_context(|| format!("remove {}", home.display()))?;
+            Ok(outcome)
+        };
+        let asked = crate::shutdown::shutdown_signal()?;
+        let signal = tokio::select! {
+            done = course => return done,
+            signal = asked => signal,
+        };
+        // All processes have ended, and the disks are unmounted.
+        if signal == SignalKind::interrupt() {
+            bail!("interrupted; the drill's directory is left in {}", home.display());
         }
-    }
-    bail!("ended; the drill's directory is removed")
+        // The workers of chunkservers end slightly later than their parents, and may create files until then.
+        let end = Instant::now() + REMOVED_WITHIN;
+        while home.exists() {
+            match std::fs::remove_dir_all(&home) {
+                Err(e) if Instant::now() > end => {
+                    return Err(e).with_context(|| format!("remove {}", home.display()));
+                }
+                _ => tokio::time::sleep(Duration::from_millis(10)).await,
+            }
+        }
+        bail!("ended; the drill's directory is removed")
+    })
 }
 
 /// Runs a drill with the common load.

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use common::wire::frame::Kind;
 use common::wire::{self, Caller, Message};
 use common::{ClusterId, Code, PeerIdentity, Refusal};
+use futures::future::BoxFuture;
 use std::collections::HashMap;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -114,36 +115,37 @@ impl Conn {
 
     /// Connects by TLS if the caller has a credential, and then only to the `expected` server. Otherwise it is
     /// like `dial_after`.
-    pub async fn dial_as(
-        addr: &str,
-        who: &Introduction,
+    pub fn dial_as<'a>(
+        addr: &'a str,
+        who: &'a Introduction,
         expected: Expected,
         limit: Duration,
-    ) -> Result<Conn, NetError> {
-        let late = || NetError::Timeout { addr: addr.into(), ms: limit.as_millis() as u64 };
-        let shown = who.credentials.get();
-        // On the heap: the future of each request contains this one, and few have to connect.
-        let dialled = Box::pin(dial(addr, who, expected));
-        let dialled = tokio::time::timeout(limit, dialled).await.map_err(|_| late())??;
-        let Dialled { read, write, heard, cluster, identity, is_near } = dialled;
-        let shared = Arc::new(ConnState {
-            addr: addr.into(),
-            cluster,
-            identity,
-            is_near,
-            shown,
-            next: AtomicU64::new(1),
-            pending: Mutex::new(Some(HashMap::new())),
-            last_refusal: Mutex::new(None),
-            snapshot: who.snapshot.clone(),
-            heard,
-            asked: Progress::default(),
-            out: Out::new(write),
-        });
-        let (queue, rest) = mpsc::channel(QUEUE_FRAMES);
-        let reader = tokio::spawn(read_loop(read, shared.clone()));
-        tokio::spawn(write_loop(rest, shared.clone(), reader));
-        Ok(Conn { shared, queue })
+    ) -> BoxFuture<'a, Result<Conn, NetError>> {
+        Box::pin(async move {
+            let late = || NetError::Timeout { addr: addr.into(), ms: limit.as_millis() as u64 };
+            let shown = who.credentials.get();
+            let dialled =
+                tokio::time::timeout(limit, dial(addr, who, expected)).await.map_err(|_| late())??;
+            let Dialled { read, write, heard, cluster, identity, is_near } = dialled;
+            let shared = Arc::new(ConnState {
+                addr: addr.into(),
+                cluster,
+                identity,
+                is_near,
+                shown,
+                next: AtomicU64::new(1),
+                pending: Mutex::new(Some(HashMap::new())),
+                last_refusal: Mutex::new(None),
+                snapshot: who.snapshot.clone(),
+                heard,
+                asked: Progress::default(),
+                out: Out::new(write),
+            });
+            let (queue, rest) = mpsc::channel(QUEUE_FRAMES);
+            let reader = tokio::spawn(read_loop(read, shared.clone()));
+            tokio::spawn(write_loop(rest, shared.clone(), reader));
+            Ok(Conn { shared, queue })
+        })
     }
 
     /// The cluster on the other side.
@@ -451,6 +453,7 @@ mod tests {
     /// Threads write to the socket directly, while the connection's task writes for other tasks. Frames must
     /// stay whole, and those of one sender in order, also if the socket takes only a part.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "second tier: it takes long"]
     async fn frames_of_several_writers_stay_whole_and_in_order() {
         for by_tls in [false, true] {
             for near in [false, true] {

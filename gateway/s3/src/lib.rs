@@ -36,6 +36,7 @@ mod xml;
 use client::objects::Bucket;
 use client::{Client, Code, RepeatedRequests};
 use common::metrics::{CLIENT_HEDGED_READS, CLIENT_RETRIES, Page, S3_READY};
+use futures::future::BoxFuture;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -108,43 +109,52 @@ impl Shared {
 
 impl Gateway {
     /// Checks the masters' version, the root and the certificate, and fetches the S3 keys.
-    pub async fn start(client: Client, options: Options) -> Result<Gateway, StartError> {
-        let certificate = match options.tls {
-            Some(files) => Some(tls::Certificate::read(files).await.map_err(StartError::Certificate)?),
-            None => None,
-        };
-        client.wait_for_objects().await?;
-        let mut root = if options.root.is_empty() { client.directory().to_vec() } else { options.root };
-        while root.pop_if(|byte| *byte == b'/').is_some() {}
-        let shared = Arc::new(Shared {
-            keys: keys::Keys::fetch(&client).await?,
-            client,
-            root,
-            domain: options.domain.map(|domain| domain.trim_matches('.').to_ascii_lowercase()),
-            trash: options.trash,
-            certificate,
-            limits: limits::Limits::default(),
-            counts: Arc::default(),
-        });
-        shared.root().stat(b"").await.map_err(|error| match error.code() {
-            Some(Code::NoBucket) => StartError::NoRoot(String::from_utf8_lossy(&shared.root).into_owned()),
-            _ => error.into(),
-        })?;
-        let mut tasks = JoinSet::new();
-        let (for_keys, for_certificate) = (shared.clone(), shared.clone());
-        tasks.spawn(async move { for_keys.keys.follow(&for_keys.client).await });
-        tasks.spawn(async move {
-            if let Some(certificate) = &for_certificate.certificate {
-                certificate.follow().await;
-            }
-        });
-        tasks.spawn(sweep::end_old_uploads(shared.clone()));
-        Ok(Gateway { shared, _tasks: Arc::new(tasks) })
+    pub fn start(client: Client, options: Options) -> BoxFuture<'static, Result<Gateway, StartError>> {
+        Box::pin(async move {
+            let certificate = match options.tls {
+                Some(files) => Some(tls::Certificate::read(files).await.map_err(StartError::Certificate)?),
+                None => None,
+            };
+            client.wait_for_objects().await?;
+            let mut root = if options.root.is_empty() { client.directory().to_vec() } else { options.root };
+            while root.pop_if(|byte| *byte == b'/').is_some() {}
+            let shared = Arc::new(Shared {
+                keys: keys::Keys::fetch(&client).await?,
+                client,
+                root,
+                domain: options.domain.map(|domain| domain.trim_matches('.').to_ascii_lowercase()),
+                trash: options.trash,
+                certificate,
+                limits: limits::Limits::default(),
+                counts: Arc::default(),
+            });
+            shared.root().stat(b"").await.map_err(|error| match error.code() {
+                Some(Code::NoBucket) => {
+                    StartError::NoRoot(String::from_utf8_lossy(&shared.root).into_owned())
+                }
+                _ => error.into(),
+            })?;
+            let mut tasks = JoinSet::new();
+            let (for_keys, for_certificate) = (shared.clone(), shared.clone());
+            tasks.spawn(async move { for_keys.keys.follow(&for_keys.client).await });
+            tasks.spawn(async move {
+                if let Some(certificate) = &for_certificate.certificate {
+                    certificate.follow().await;
+                }
+            });
+            tasks.spawn(sweep::end_old_uploads(shared.clone()));
+            Ok(Gateway { shared, _tasks: Arc::new(tasks) })
+        })
     }
 
     /// Answers requests until `stop` completes, and then waits up to 30 s for those that run.
-    pub async fn serve(&self, listener: TcpListener, stop: impl Future<Output = ()>) {
-        server::serve(&self.shared, listener, stop).await;
+    pub async fn serve(&self, listener: TcpListener, stop: impl Future<Output = ()> + Send) {
+        self.serve_boxed(listener, Box::pin(stop)).await;
+    }
+
+    /// Without generics, so that the server is compiled in this crate and not in its caller.
+    fn serve_boxed<'a>(&'a self, listener: TcpListener, stop: BoxFuture<'a, ()>) -> BoxFuture<'a, ()> {
+        Box::pin(server::serve(&self.shared, listener, stop))
     }
 
     /// Why it cannot answer requests now, if so.
