@@ -8,13 +8,11 @@ cd "$(dirname "$0")/.."
 
 # Names, and settings of `[profile.release]` that differ from Cargo.toml.
 cases='present
-no-lto lto="off"
-local-lto lto=false
-16-units codegen-units=16
+thin-lto lto="thin" codegen-units=4
 local-lto-16-units lto=false codegen-units=16
 opt-2 opt-level=2
 line-tables debug="line-tables-only"
-fat-lto lto="fat" codegen-units=1'
+fat-lto lto="fat"'
 
 cargo fetch --quiet
 while read -r name settings; do
