@@ -317,11 +317,14 @@ mod tests {
         // The kernel accepts connections for a process that hangs.
         let (hangs, addr) = listen().await;
         conns.set_table(&store_at(addr));
-        let began = Instant::now();
         let all = (0..50).map(|n| conns.get(CLUSTER, STORE, [Class::Control, Class::Bulk][n % 2]));
         let all = futures::future::join_all(all).await;
         assert!(all.iter().all(|conn| matches!(conn, Err(NetError::Timeout { .. }))));
-        assert!(began.elapsed() < 24 * DIAL_LIMIT, "each request has waited: {:?}", began.elapsed());
+        // Each attempt to connect has waited for the time limit, and is still in the listener's queue.
+        let hangs = hangs.into_std().unwrap();
+        let attempts = hangs.incoming().map_while(Result::ok).count();
+        assert!((1..10).contains(&attempts), "{attempts} of 50 requests have waited");
+        let hangs = TcpListener::from_std(hangs).unwrap();
         assert!(conns.is_suspect(CLUSTER, STORE));
 
         // It goes on at the same address.
@@ -345,6 +348,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "second tier: it asserts a duration"]
     async fn a_store_that_was_needed_often_is_used_soon_after_its_return() {
         let (conns, (hangs, addr)) = (conns(), listen().await);
         conns.set_table(&store_at(addr));

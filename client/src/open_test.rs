@@ -301,6 +301,7 @@ async fn wait_for_report(fake: &Fake, length: u64) {
 }
 
 #[tokio::test]
+#[ignore = "second tier: it waits for a timer"]
 async fn what_a_program_has_written_is_sent_although_it_keeps_the_file_open() {
     let (file, fake) = start().await;
     let data = [7; 10];

@@ -40,11 +40,8 @@ fn addresses(count: usize) -> Vec<String> {
 fn config(dir: &Path, id: u64, listen: &str, initial: &[String]) -> Config {
     let item = |(n, addr): (usize, &String)| format!("{{ id = {}, addr = \"{addr}\" }}", n + 1);
     let initial: Vec<String> = initial.iter().enumerate().map(item).collect();
-    // Tests of several masters connect to the leader, so a stall of three seconds must not cause an election.
-    let time_scale = if initial.len() > 1 { 5 } else { 1 };
     let text = format!(
-        "id = {id}\ncluster = \"{CLUSTER}\"\nlisten = \"{listen}\"\ndir = \"{}\"\ninitial = [{}]\n\
-         time_scale = {time_scale}\n",
+        "id = {id}\ncluster = \"{CLUSTER}\"\nlisten = \"{listen}\"\ndir = \"{}\"\ninitial = [{}]\n",
         dir.display(),
         initial.join(", ")
     );

@@ -1,4 +1,6 @@
-//! Mounts that cache names and attributes, with many seeds. `SEEDS=n` sets their number, `SEED=s` runs a single one.
+//! Mounts that cache names and attributes, with many seeds.
+
+mod seeds;
 
 use sim::coherence::{Done, run};
 
@@ -6,11 +8,7 @@ const SEEDS: u64 = 150;
 
 #[test]
 fn every_mount_sees_each_finished_change() {
-    let number = |name| std::env::var(name).ok().and_then(|v| v.parse::<u64>().ok());
-    let seeds = match (number("SEED"), number("SEEDS")) {
-        (Some(seed), n) => seed..seed + n.unwrap_or(1),
-        (None, n) => 0..n.unwrap_or(SEEDS),
-    };
+    let seeds = seeds::seeds(SEEDS);
     let mut all = Done::default();
     for seed in seeds.clone() {
         match run(seed) {

@@ -1,6 +1,6 @@
 //! Checks all states of the stores' core within small bounds: one chunk with three replicas, appends, a crash
 //! of any replica at any moment, and the takeovers and repairs that follow. The larger bounds take minutes:
-//! `cargo test -p sim --test model -- --ignored --nocapture`.
+//! `cargo test --test model -- --ignored --nocapture`.
 
 use sim::model::{Bounds, check};
 
@@ -50,24 +50,25 @@ fn a_crash_and_a_lost_answer() {
 }
 
 #[test]
+#[ignore = "second tier: it takes long"]
 fn a_crash_between_two_appends() {
     all_states("two appends of one writer, a crash", Bounds { crashes: 1, writes: 2, ..ONE_WRITER });
 }
 
 #[test]
-#[ignore = "takes a minute"]
+#[ignore = "second tier: it takes a minute"]
 fn a_crash_and_slow_disks() {
     all_states("one writer, a crash, slow disks", Bounds { crashes: 1, disk: true, ..ONE_WRITER });
 }
 
 #[test]
-#[ignore = "takes five minutes"]
+#[ignore = "second tier: it takes five minutes"]
 fn a_crash_and_a_repair() {
     all_states("one writer, a crash, a repair", Bounds { crashes: 1, repair: true, ..ONE_WRITER });
 }
 
 #[test]
-#[ignore = "takes three minutes"]
+#[ignore = "second tier: it takes three minutes"]
 fn two_writers_and_a_crash() {
     all_states("two writers, a crash", Bounds { writers: 2, crashes: 1, ..ONE_WRITER });
 }

@@ -1,5 +1,5 @@
 //! Checks that the simulator finds each deliberate fault (`common::Mutant`) within a bounded number of runs.
-//! `cargo test -p sim --test mutants -- --ignored --nocapture` prints how many runs it took. `MUTANT=name`
+//! `cargo test --test mutants -- --ignored --nocapture` prints how many runs it took. `MUTANT=name`
 //! tries only one fault, `SCENARIO=name` only one scenario, and `RUNS=n` sets the number of runs. `SAVE=file`
 //! writes a reduced plan that finds the fault.
 #![cfg(debug_assertions)]
@@ -158,7 +158,7 @@ fn search(mutant: Mutant, runs: u64) -> Option<(String, u64, u64, String)> {
 }
 
 #[test]
-#[ignore = "takes half a minute"]
+#[ignore = "second tier: it takes half a minute"]
 fn every_known_mistake_is_found() {
     let variable = |name| std::env::var(name).ok();
     let runs = variable("RUNS").and_then(|v| v.parse().ok()).unwrap_or(RUNS);

@@ -1,17 +1,11 @@
-//! Runs the simulator with many seeds in each scenario. `SEEDS=n` sets their number, `SEED=s` runs a single
-//! one.
+//! Runs the simulator with many seeds in each scenario.
 
+mod seeds;
+
+use seeds::seeds;
 use sim::run::{RunStats, run};
 use sim::world::World;
 use sim::world::plan::{Plan, scenarios};
-
-fn seeds(default: u64) -> std::ops::Range<u64> {
-    let number = |name| std::env::var(name).ok().and_then(|v| v.parse::<u64>().ok());
-    match (number("SEED"), number("SEEDS")) {
-        (Some(seed), n) => seed..seed + n.unwrap_or(1),
-        (None, n) => 0..n.unwrap_or(default),
-    }
-}
 
 fn check(scenario: &str, default: u64) {
     let scenarios = scenarios();

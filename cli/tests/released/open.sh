@@ -27,8 +27,12 @@ sed -i "s|@DIR@|$dir/c|g" "$dir"/c/*/config.toml
 mkdir "$dir/mnt"
 mount_it() { "$cairn" --cluster "$dir/c" mount --detach --log "$dir/log" "$dir/mnt"; }
 compare() { "$here/manifest.sh" "$dir/mnt" | diff "$here/$version.manifest" -; }
+compare_objects() {
+    [ ! -e "$here/$version.objects" ] || "$here/objects.sh" "$dir/c/gateway/env" | diff "$here/$version.objects" -
+}
 mount_it
 compare
+compare_objects
 "$cairn" --cluster "$dir/c" admin security permissive
 compare
 # The mount has to find its certificate first.
@@ -45,4 +49,5 @@ umount "$dir/mnt"
 "$cairn" up --detach --dir "$dir/c"
 mount_it
 compare
+compare_objects
 echo "the data of $version is whole"

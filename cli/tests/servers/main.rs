@@ -1,64 +1,27 @@
-//! Tests with real processes: clusters, mounts, and the binary itself. They are one program, since each test
-//! program links all crates.
+//! The first tier of tests with real processes, which `cargo test` runs. They are one program, since each test program
+//! links all crates.
+//!
+//! A test belongs here if it needs no root, causes no fault, and asserts only what holds however slow the machine is:
+//! bytes, names, errors and output. All others belong to `system`.
 
-mod accept_failures;
-mod access;
-mod backups;
-mod browser;
-mod cached_names;
-mod clocks;
-mod clones;
-mod closing;
-mod cluster;
-mod coherence;
-mod coherent_names;
-mod completions;
-mod copies;
-mod dashboard;
-mod deploy;
-mod diag;
-mod disturbances;
-mod files;
-mod full_disks;
-mod health;
-mod holes;
-mod joining;
-mod killed;
-mod limited;
-mod listings;
-mod local;
-mod locks;
-mod masters;
-mod members;
-mod metrics;
+mod commands;
+mod library;
 mod mount;
-mod mounted_cluster;
-mod mounting;
-mod new_file_attributes;
-mod object_store;
-mod objects;
-mod places;
-mod private_keys;
-mod process;
-mod rare_problems;
-mod recorder;
-mod recovered;
-mod released;
-mod removed;
-mod replaced;
-mod rotation;
-mod s3_gateway;
-mod s3_keys;
-mod shared_files;
-mod stores;
-mod strangers;
-mod survivor;
-mod test_cluster;
-mod tokio_files;
-mod tour;
-mod transfers;
-mod truncations;
-mod up;
-mod watched;
-mod write_behind;
-mod write_errors;
+#[path = "../support/mod.rs"]
+#[expect(dead_code, reason = "each program uses a part of it")]
+mod support;
+
+use std::time::Duration;
+
+/// A condition that does not hold after this time never will. No test here measures speed.
+const HANG: Duration = Duration::from_secs(120);
+
+/// How many tests may run a cluster of their own at the same time, beside the shared one.
+fn clusters_max() -> usize {
+    std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2))
+}
+
+/// How often a test repeats something: a tenth of `all`, or with `ROUNDS=all`, as in the second tier, all of it.
+fn rounds(all: usize) -> usize {
+    if std::env::var("ROUNDS").is_ok_and(|rounds| rounds == "all") { all } else { all.div_ceil(10) }
+}

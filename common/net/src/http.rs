@@ -375,6 +375,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "second tier: it asserts a duration"]
     fn clients_that_send_nothing_do_not_keep_others_out() {
         let addr = started();
         let _silent: Vec<_> = (0..CONNS_MAX).map(|_| std::net::TcpStream::connect(addr).unwrap()).collect();

@@ -165,6 +165,7 @@ async fn a_frame_that_its_sender_may_not_send_is_refused_before_its_content_arri
 }
 
 #[tokio::test]
+#[ignore = "second tier: it asserts a duration"]
 async fn callers_without_a_certificate_do_not_keep_members_out() {
     let authority = Authority::new();
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");

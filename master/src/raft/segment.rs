@@ -215,6 +215,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "second tier: it takes long"]
     fn a_changed_bit_hides_nothing_but_the_last_batch() {
         // The first segment may be the oldest one that is left. The second one may have a single batch.
         for (first, last) in [(0, &[6..9, 9..10][..]), (57, &[6..9, 9..10]), (57, &[])] {

@@ -48,6 +48,7 @@ fn a_checkpoint_contains_what_has_changed() {
 }
 
 #[test]
+#[ignore = "second tier: it takes long"]
 fn a_store_with_corrupt_checkpoint_files_opens_with_the_right_data_or_not_at_all() {
     let small = |incarnation| StoreConfig { segments_max: 2, ..config(incarnation) };
     let (mut recovered, mut refused, mut older) = (0, 0, 0);

@@ -85,6 +85,7 @@ fn fragmented_data_is_moved_together_and_its_old_blocks_are_free_when_no_checkpo
 
 /// Whichever checkpoint is good, the recovered data must be right.
 #[test]
+#[ignore = "second tier: it takes long"]
 fn either_checkpoint_is_usable_after_defragmentation() {
     let small = |incarnation| StoreConfig { segments_max: 2, ..config(incarnation) };
     let (mut refused, mut recovered, mut gathered) = (0, 0, 0);

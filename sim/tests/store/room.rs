@@ -59,6 +59,7 @@ fn empty_segments_return_their_space() {
 }
 
 #[test]
+#[ignore = "second tier: it takes long"]
 fn a_crash_while_space_is_returned_loses_nothing() {
     let mut released = 0;
     for seed in 0..12 {

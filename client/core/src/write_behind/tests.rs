@@ -383,6 +383,7 @@ fn a_removed_file_still_awaits_its_bytes_if_its_name_was_left_to_the_masters() {
 }
 
 #[test]
+#[ignore = "second tier: it takes long"]
 fn the_largest_directory_is_returned_even_while_a_program_fills_it() {
     let mut mount = mount();
     let small = done(mount.make(place(ROOT, "small"), NewNode::Directory, MODE, at(1), 5)).file;

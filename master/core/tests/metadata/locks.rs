@@ -102,6 +102,7 @@ fn a_client_gets_the_whole_file_while_nobody_else_claims_a_part() {
 }
 
 #[test]
+#[ignore = "second tier: it takes long"]
 fn no_two_clients_have_conflicting_claims() {
     for seed in 0..200 {
         println!("seed {seed}");

@@ -150,6 +150,7 @@ fn expire(d: &mut Driver, budget: u32) {
 }
 
 #[test]
+#[ignore = "second tier: it takes long"]
 fn snapshots_never_change_whatever_happens_later() {
     for seed in 0..60 {
         println!("seed {seed}");

@@ -484,6 +484,7 @@ fn removals_come_before_deletions_which_do_not_delay_a_lease() {
 /// Files are deleted in another order than they were created, and have long paths. No page may omit an entry
 /// or exceed a frame.
 #[test]
+#[ignore = "second tier: it takes long"]
 fn the_trash_is_listed_page_by_page_in_the_order_of_deletion() {
     let mut d = Driver::new();
     let count = 3000;
@@ -552,6 +553,7 @@ fn layout_of(d: &Driver, file: FileId) -> Vec<ChunkHandle> {
 /// Totals of directories are correct (`check` counts them), and no sequence of changes exceeds a quota by
 /// more than the last chunks. A state that was encoded and decoded behaves the same.
 #[test]
+#[ignore = "second tier: it takes long"]
 fn quotas_hold_under_any_changes() {
     let seed: u64 = rand::random();
     println!("SEED={seed}");

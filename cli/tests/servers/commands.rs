@@ -1,0 +1,16 @@
+//! Commands, as people type them.
+
+mod completions;
+mod configurations;
+mod diag;
+mod everyday;
+mod files;
+mod places;
+mod process;
+mod replaced;
+mod s3_gateway;
+mod s3_keys;
+mod tour;
+mod transfers;
+mod up;
+mod watched;

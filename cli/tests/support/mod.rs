@@ -1,0 +1,24 @@
+//! What the test programs `servers` and `system` share. Each of them defines the constant `HANG` and the function
+//! `clusters_max`, which this module uses.
+
+pub mod files;
+pub mod local_cluster;
+pub mod mounted_cluster;
+pub mod needs;
+pub mod own_process;
+pub mod permit;
+pub mod shared_cluster;
+pub mod test_cluster;
+pub mod wait;
+
+use std::path::PathBuf;
+
+/// The binary under test.
+pub fn cairn() -> PathBuf {
+    PathBuf::from(env!("CARGO_BIN_EXE_cairn"))
+}
+
+/// A runtime for the clients of one test.
+pub fn runtime() -> tokio::runtime::Runtime {
+    tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap()
+}

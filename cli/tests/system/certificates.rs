@@ -1,0 +1,8 @@
+//! Who may use a cluster, while certificates are made, replaced and revoked.
+
+mod access;
+pub mod clocks;
+mod closing;
+mod limited;
+mod removed;
+mod rotation;

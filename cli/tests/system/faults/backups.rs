@@ -1,0 +1,181 @@
+//! Tests of masters that start from an older state than the last one: from a backup after all masters were
+//! lost, and by mistake from an old copy of a directory.
+
+use crate::faults::recovered::{recover, recover_with};
+use crate::support::cairn;
+use crate::support::test_cluster::{TestCluster, wait_for_latest_rules};
+use crate::support::wait::until;
+use crate::tools::private_keys::private_keys_in;
+use common::FileId;
+use common::wire::access::{Rights, Role};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Command;
+
+fn cat(c: &TestCluster, path: &str) -> String {
+    String::from_utf8(c.cairn(&["cat", path]).stdout).unwrap()
+}
+
+/// Stores a file that contains its own path.
+fn put(c: &TestCluster, path: &str) {
+    let local = c.cluster.dir().join("local");
+    std::fs::write(&local, path).unwrap();
+    c.ok(&["put", local.to_str().unwrap(), path]);
+}
+
+#[test]
+fn a_cluster_can_be_recovered_from_a_backup_of_its_masters() {
+    let mut c = TestCluster::start(3, 4);
+    let dir = c.cluster.dir().to_owned();
+    put(&c, "/old");
+    put(&c, "/deleted");
+    c.ok(&["append", "/log", "one "]);
+
+    let clients = ["kept", "removed"].map(|name| {
+        let rights = Rights { root: FileId::ROOT, write: false, admin: false };
+        let admitted = c.runtime.block_on(c.client.admit(name, Role::Client { rights, ms: None }));
+        let file = dir.join(name);
+        std::fs::write(&file, toml::to_string(&admitted.unwrap().1).unwrap()).unwrap();
+        file
+    });
+    let ls = |file: &Path| {
+        let out = Command::new(cairn()).arg("--cluster").arg(file).args(["ls", "/"]).output().unwrap();
+        (out.status.success(), String::from_utf8(out.stderr).unwrap())
+    };
+    assert!(clients.iter().all(|file| ls(file).0));
+
+    let backup = dir.join("masters.backup");
+    let note = dir.join("masters.backup.part");
+    std::fs::write(&note, "of the user").unwrap();
+    let file = backup.to_str().unwrap();
+    let said = String::from_utf8(c.ok(&["--json", "admin", "backup", file])).unwrap();
+    let attr = std::fs::metadata(&backup).unwrap();
+    assert!(said.contains(&format!("\"bytes\":{}", attr.len())), "{said}");
+    assert_eq!(attr.permissions().mode() & 0o777, 0o600, "it contains the names of all files");
+    let refused = c.cairn(&["admin", "backup", file]);
+    let said = String::from_utf8_lossy(&refused.stderr);
+    assert!(refused.status.code() == Some(1) && said.contains("--replace"), "{said}");
+    c.ok(&["admin", "backup", "--replace", file]);
+    assert_eq!(std::fs::read_to_string(note).unwrap(), "of the user");
+    assert!(!private_keys_in(&dir.join("m1/data")).is_empty(), "the masters' log has the authority's key");
+    assert!(private_keys_in(&backup).is_empty());
+    let mut files = std::fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().file_name());
+    assert!(!files.any(|name| name.to_string_lossy().starts_with('.')), "a part of a backup is left over");
+
+    // The backup lacks these changes: more data, a new file, a deletion, moved chunks, and a removed client.
+    c.ok(&["admin", "client", "remove", "removed"]);
+    c.ok(&["append", "/log", "two "]);
+    put(&c, "/after");
+    c.ok(&["rm", "/deleted"]);
+    c.ok(&["admin", "drain", "2", "--wait"]);
+    c.ok(&["append", "/log", "three "]);
+    // Nor does it know the authority by which the chunkservers now show who they are.
+    c.ok(&["admin", "certs", "rotate"]);
+    let trusted = |name: &str| {
+        let path = dir.join(name).join("data/credential.toml");
+        client::read_client_file(&path).unwrap().authority.len()
+    };
+    until("not all servers know the new authority", || {
+        ["m1", "m2", "m3", "cs1", "cs2", "cs3", "cs4"].iter().all(|name| trusted(name) == 2)
+    });
+    let client = c.cluster.client_file().unwrap();
+    let credential = dir.join("master.toml");
+    std::fs::copy(dir.join("m2/data/credential.toml"), &credential).unwrap();
+    for master in ["m1", "m2", "m3"] {
+        c.cluster.kill(master).unwrap();
+        std::fs::remove_dir_all(dir.join(master).join("data")).unwrap();
+    }
+
+    let home = dir.join("m4");
+    std::fs::create_dir(&home).unwrap();
+    let config = home.join("config.toml");
+    let write = |id: u32, cluster: &str| {
+        let (listen, data) = (&client.masters[0], home.join("data"));
+        let text = format!("id = {id}\ncluster = \"{cluster}\"\nlisten = \"{listen}\"\ndir = {data:?}\n");
+        std::fs::write(&config, text).unwrap();
+    };
+    let refused = |from: &Path, why: &str| {
+        let (done, said) = recover(&config, from);
+        assert!(!done && said.contains(why), "{said}");
+    };
+    write(4, "0123456789abcdef");
+    refused(&backup, "is of another cluster");
+    write(3, &client.cluster);
+    refused(&backup, "one that no master of this cluster had");
+    write(4, &client.cluster);
+    let half = dir.join("half");
+    let bytes = std::fs::read(&backup).unwrap();
+    std::fs::write(&half, &bytes[..bytes.len() / 2]).unwrap();
+    refused(&half, "damaged or incomplete");
+    refused(&backup, "--credential");
+    let (done, said) = recover_with(&config, &backup, Some(&credential));
+    println!("{said}");
+    assert!(done && said.contains("each now a file in /lost+found: 1\n"), "{said}");
+    c.cluster.start("m4").unwrap();
+
+    until("acknowledged data is missing", || cat(&c, "/log") == "one two three ");
+    let (served, said) = ls(&clients[0]);
+    assert!(served, "{said}");
+    let (served, said) = ls(&clients[1]);
+    assert!(!served && said.contains("not valid any more"), "{said}");
+    assert_eq!((cat(&c, "/old").as_str(), cat(&c, "/deleted").as_str()), ("/old", "/deleted"));
+    let found = String::from_utf8(c.ok(&["ls", "/lost+found"])).unwrap();
+    assert_eq!(cat(&c, &format!("/lost+found/{}", found.trim())), "/after");
+    put(&c, "/after");
+    c.ok(&["append", "/log", "four "]);
+    assert_eq!(cat(&c, "/log"), "one two three four ");
+
+    // Whoever has the disk of the lost master has its key, with which the new one began.
+    let key = |file: &Path| client::read_client_file(file).unwrap().key.unwrap();
+    let own = home.join("data/credential.toml");
+    assert_eq!(key(&own), key(&credential));
+    let finish = ["admin", "certs", "rotate", "--finish", "--force"];
+    until("the rotation does not end", || c.cairn(&finish).status.success());
+    until("the new master has no key of its own", || key(&own) != key(&credential));
+    assert_eq!(cat(&c, "/log"), "one two three four ");
+}
+
+#[test]
+fn stores_do_not_follow_a_master_that_was_started_from_an_old_copy_of_its_directory() {
+    let mut c = TestCluster::start(1, 3);
+    let dir = c.cluster.dir().to_owned();
+    let (data, copy, newest) = (dir.join("m1/data"), dir.join("copy"), dir.join("newest"));
+    let stores = ["cs1", "cs2", "cs3"];
+    let complaints = |store: &str| {
+        let log = std::fs::read_to_string(dir.join(store).join("log.txt")).unwrap();
+        log.matches("have forgotten what they told this store").count()
+    };
+    put(&c, "/before");
+    // From now on the stores compare the masters' log. They begin within five seconds, so perhaps with the old copy.
+    wait_for_latest_rules(&c.runtime, &c.client);
+    c.cluster.kill("m1").unwrap();
+    assert!(Command::new("cp").arg("-a").args([&data, &copy]).status().unwrap().success());
+    c.cluster.start("m1").unwrap();
+    until("the master does not continue", || cat(&c, "/before") == "/before");
+    put(&c, "/since");
+    // When this returns, every store has had an answer to a heartbeat.
+    c.ok(&["snapshot", "create", "/", "now"]);
+    assert!(stores.iter().all(|store| complaints(store) == 0));
+    let remembered = || std::fs::read_to_string(dir.join("cs1/data/masters.toml")).unwrap();
+    let before = remembered();
+
+    c.cluster.kill("m1").unwrap();
+    std::fs::rename(&data, &newest).unwrap();
+    std::fs::rename(&copy, &data).unwrap();
+    c.cluster.start("m1").unwrap();
+    until("a store follows the outdated master", || stores.iter().all(|store| complaints(store) > 0));
+    // The stores still know this after a restart.
+    until("a store does not save the state of the masters' log", || remembered() != before);
+    c.cluster.kill("cs1").unwrap();
+    let before = complaints("cs1");
+    c.cluster.start("cs1").unwrap();
+    until("after its restart, a store follows the outdated master", || complaints("cs1") > before);
+
+    c.cluster.kill("m1").unwrap();
+    std::fs::remove_dir_all(&data).unwrap();
+    std::fs::rename(&newest, &data).unwrap();
+    c.cluster.start("m1").unwrap();
+    until("the newest state is not followed", || cat(&c, "/since") == "/since");
+    put(&c, "/later");
+    assert_eq!(cat(&c, "/later"), "/later");
+}

@@ -1,0 +1,262 @@
+//! Tests of chunkservers with several stores, which fail independently.
+
+use crate::support::cairn;
+use crate::support::needs::{Need, require};
+use crate::support::permit::Permit;
+use crate::support::wait::until;
+use ops::cluster::{Cluster, Spec};
+use ops::drill::{FileSystem, LoopDisk};
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+use tempfile::TempDir;
+
+/// A cluster of three chunkservers. The last one also uses these directories.
+fn with_more_disks(dir: &Path, more: &[&Path]) -> Cluster {
+    let cluster = Cluster::open(&dir.join("c"), &Spec::small(1, 3), &cairn()).unwrap();
+    let config = cluster.config_of("cs3");
+    let text = std::fs::read_to_string(&config).unwrap();
+    let first = "data = [\"data\"";
+    assert!(text.contains(first), "{text}");
+    let all = more.iter().fold(first.to_owned(), |all, path| format!("{all}, {path:?}"));
+    std::fs::write(&config, text.replace(first, &all)).unwrap();
+    cluster
+}
+
+#[test]
+fn a_server_continues_without_a_failed_and_an_unmounted_disk() {
+    let _permit = Permit::take();
+    if !require(&[Need::LoopDisks]) {
+        return;
+    }
+    let dir = TempDir::new().unwrap();
+    // Declared before the cluster, so that it is dropped after it.
+    let disk = LoopDisk::new(&dir.path().join("disk"), 8 << 30, FileSystem::Ext4).unwrap();
+    let (failing, missing) = (disk.path().join("cairn"), dir.path().join("missing"));
+    std::fs::create_dir(&failing).unwrap();
+    let mut cluster = with_more_disks(dir.path(), &[&failing, &missing]);
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+    cluster.start_all().unwrap();
+    let client = runtime.block_on(cluster.wait_until_healthy()).unwrap();
+    let log = || std::fs::read_to_string(cluster.dir().join("cs3/log.txt")).unwrap();
+    let stores = || runtime.block_on(client.stores()).unwrap();
+    let up = || stores().iter().filter(|s| s.up).count();
+    until("the disks that are there do not serve", || up() == 4);
+    until("the masters do not know where they are", || {
+        runtime.block_on(client.store_details()).unwrap().len() == 4
+    });
+    assert!(log().contains("the directory does not exist"), "{}", log());
+    let worker = cluster.worker_pid("cs3").unwrap();
+
+    let meta = std::fs::read_to_string(failing.join("meta.toml")).unwrap();
+    let id = meta.lines().find_map(|line| line.strip_prefix("store = ")).unwrap().parse().unwrap();
+    let [failed, other] = [true, false].map(|is_failed| {
+        let of_server = cluster.store("cs3").unwrap().unwrap();
+        if is_failed { common::StoreId(id) } else { of_server }
+    });
+    // Create chunks on both stores.
+    let places = |n: u32| {
+        let path = format!("/f{n}");
+        runtime.block_on(async {
+            client.create_with(path.as_bytes(), b"bytes").await.unwrap();
+            let attr = client.lookup(path.as_bytes()).await.unwrap();
+            client.layout(attr.file).await.unwrap().chunks()[0].config.clone()
+        })
+    };
+    let chunks: Vec<_> = (0..40).map(places).collect();
+    let at_other = chunks.iter().find(|chunk| chunk.members.contains(&other)).unwrap().clone();
+    let at_failed = chunks.iter().position(|chunk| chunk.members.contains(&failed)).unwrap();
+
+    disk.pull().unwrap();
+    let (mut longest, mut n) = (Duration::ZERO, 0);
+    loop {
+        // Write to the failed disk, and measure how soon the other one answers meanwhile.
+        runtime.block_on(async {
+            client.write_at(format!("/f{at_failed}").as_bytes(), 0, b"again").await.unwrap();
+            let began = Instant::now();
+            client.replica(&at_other, other).await.unwrap();
+            longest = longest.max(began.elapsed());
+        });
+        if !stores().iter().any(|s| s.store == failed && s.up) {
+            break;
+        }
+        n += 1;
+        assert!(n < 10_000, "the failed store stays in service");
+    }
+    println!("the other disk answered within {longest:?}");
+    assert!(longest < Duration::from_secs(10), "{longest:?}");
+    until("other stores do not serve", || up() == 3);
+    let http = cluster.chunkserver_config("cs3").unwrap().http.unwrap();
+    until("the metrics lack the error of the disk", || {
+        let errors = format!("cairn_store_disk_errors_total{{store=\"{failed}\"}} ");
+        let (_, page) = crate::faults::metrics::get(&http, "/metrics").unwrap();
+        page.lines().any(|line| line.strip_prefix(&errors).is_some_and(|errors| errors != "0"))
+    });
+
+    // The list of servers shows its host and directory.
+    let cairn_said = |args: &[&str]| {
+        let out = Command::new(cairn()).arg("--cluster").arg(cluster.dir()).args(args).output().unwrap();
+        assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
+        String::from_utf8(out.stdout).unwrap()
+    };
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
+    let place = format!("{}:{} (/dev/loop", host.trim(), failing.display());
+    let table = cairn_said(&["admin", "servers"]);
+    let line = table
+        .lines()
+        .find(|line| line.contains(&place))
+        .unwrap_or_else(|| panic!("{place} is not in {table}"));
+    assert!(line.contains(&format!(" {failed} ")) && line.contains(" down "), "{line}");
+    let json = cairn_said(&["--json", "admin", "servers"]);
+    let dirs = json.lines().filter(|line| line.contains(&format!("\"dir\":{failing:?}"))).count();
+    assert_eq!(dirs, 1, "{json}");
+
+    // A disk that returns is used again without a restart of the server.
+    std::fs::create_dir(&missing).unwrap();
+    disk.plug().unwrap();
+    until("the disks do not come back", || up() == 5);
+    assert_eq!(cluster.worker_pid("cs3"), Some(worker), "the server was restarted");
+    let servers: std::collections::BTreeSet<_> = stores().iter().map(|s| s.server).collect();
+    assert_eq!(servers.len(), 3);
+    let logged = |name: &str, what: &str| {
+        let store = format!("store={} ", cluster.store(name).unwrap().unwrap());
+        let log = std::fs::read_to_string(cluster.dir().join(name).join("log.txt")).unwrap();
+        log.lines().filter(|line| line.contains(what) && line.contains(&store)).count()
+    };
+    // The other store keeps its lease, unless its own disk has stalled, or the whole machine.
+    let sessions = ["cs1", "cs2", "cs3"].map(|name| logged(name, "in session"));
+    let allowed = sessions[0].max(sessions[1]) + logged("cs3", "the disk is stalled");
+    assert!((1..=allowed).contains(&sessions[2]), "{sessions:?}: {}", log());
+    for n in 0..40 {
+        let expected: &[u8] = if n == at_failed { b"again" } else { b"bytes" };
+        let read = runtime
+            .block_on(async { client.open(format!("/f{n}").as_bytes()).await.unwrap().read_at(0, 10).await });
+        assert_eq!(read.unwrap(), expected);
+    }
+}
+
+/// A disk was replaced, and its old store is removed from the list.
+#[test]
+fn a_replaced_store_can_be_removed_from_the_list() {
+    let _permit = Permit::take();
+    let dir = TempDir::new().unwrap();
+    let more = dir.path().join("more");
+    std::fs::create_dir(&more).unwrap();
+    let mut cluster = with_more_disks(dir.path(), &[&more]);
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+    cluster.start_all().unwrap();
+    let client = runtime.block_on(cluster.wait_until_healthy()).unwrap();
+    let stores = || runtime.block_on(client.stores()).unwrap();
+    until("four stores do not come", || stores().iter().filter(|s| s.up).count() == 4);
+    let before = stores();
+    cluster.stop_server("cs3").unwrap();
+    let text = std::fs::read_to_string(more.join("meta.toml")).unwrap();
+    let id: u32 = text.lines().find_map(|line| line.strip_prefix("store = ")).unwrap().parse().unwrap();
+    std::fs::remove_dir_all(&more).unwrap();
+    std::fs::create_dir(&more).unwrap();
+    cluster.start("cs3").unwrap();
+    let forget = |id: u32| {
+        let store = format!("s{id}");
+        let args = ["admin", "forget", &store];
+        Command::new(cairn()).arg("--cluster").arg(cluster.dir()).args(args).output().unwrap()
+    };
+    until("the masters do not know how to forget", || {
+        runtime.block_on(client.status()).unwrap().rules.0 >= 3
+    });
+    let others_serve = || stores().iter().filter(|s| s.up && s.store.0 != id).count() == 4;
+    until("the old disk still serves", || stores().iter().all(|s| !s.up || s.store.0 != id));
+    until("the new disk does not serve", others_serve);
+    let refused = forget(1);
+    let said = String::from_utf8_lossy(&refused.stderr);
+    assert!(refused.status.code() == Some(1) && said.contains("in service"), "{said}");
+    let done = forget(id);
+    assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
+    until("the other disks do not serve", others_serve);
+    let after = stores();
+    assert_eq!(after.len(), 4, "{after:?}");
+    // With its new disk, the server keeps its identity.
+    let servers = |stores: &[common::wire::StoreInfo]| -> std::collections::BTreeSet<_> {
+        stores.iter().map(|s| s.server).collect()
+    };
+    assert_eq!(servers(&after), servers(&before));
+}
+
+#[test]
+fn a_chunkserver_that_finds_no_master_names_the_address() {
+    let _permit = Permit::take();
+    let dir = TempDir::new().unwrap();
+    std::fs::create_dir(dir.path().join("data")).unwrap();
+    // A port that was free a moment ago could be that of another test's server by now.
+    let wrong = "127.0.0.1:1";
+    let config = format!(
+        "masters = [\"{wrong}\"]\ndata = [{:?}]\nrack = \"r\"\nlog_segment_bytes = 8388608\n",
+        dir.path().join("data")
+    );
+    std::fs::write(dir.path().join("config.toml"), config).unwrap();
+    let mut server = Command::new(cairn())
+        .arg("chunkserver")
+        .arg("--config")
+        .arg(dir.path().join("config.toml"))
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut lines = BufReader::new(server.stderr.take().unwrap()).lines().map(Result::unwrap);
+    let said = lines.find(|line| line.contains("no leading master answers"));
+    ops::cluster::signal(server.id(), "TERM").unwrap();
+    server.wait().unwrap();
+    assert!(said.as_ref().is_some_and(|line| line.contains(wrong)), "{said:?}");
+}
+
+/// XFS does not flush the disk's cache if the file system itself has nothing to write.
+#[test]
+fn data_of_a_killed_server_is_flushed_before_it_is_used() {
+    let _permit = Permit::take();
+    if !require(&[Need::LoopDisks]) {
+        return;
+    }
+    let dir = TempDir::new().unwrap();
+    let disk = LoopDisk::new(&dir.path().join("disk"), 1 << 30, FileSystem::Xfs).unwrap();
+    let log = std::fs::File::create(disk.path().join("log")).unwrap();
+    log.set_len(4096).unwrap();
+    log.sync_all().unwrap();
+    let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap();
+    let mount = mounts.lines().find(|line| line.split(' ').nth(1) == disk.path().to_str()).unwrap();
+    let device = mount.split(' ').next().unwrap().trim_start_matches("/dev/");
+    let flushes = || -> u64 {
+        let stat = std::fs::read_to_string(format!("/sys/block/{device}/stat")).unwrap();
+        stat.split_whitespace().nth(15).unwrap().parse().unwrap()
+    };
+    // Wait until the file system has written its own data.
+    rustix::fs::syncfs(&log).unwrap();
+    let before = flushes();
+    chunkserver::dir::make_durable(&log).unwrap();
+    assert!(flushes() > before, "the data may still be only in the disk's cache");
+}
+
+#[test]
+fn a_disk_that_another_process_has_mounted_works_again_after_it_was_pulled() {
+    let _permit = Permit::take();
+    if !require(&[Need::LoopDisks]) {
+        return;
+    }
+    let dir = TempDir::new().unwrap();
+    let disk = LoopDisk::new(&dir.path().join("disk"), 1 << 30, FileSystem::Ext4).unwrap();
+    // It has a copy of all mounts.
+    let mut other = Command::new("unshare").args(["--mount", "cat"]).stdin(Stdio::piped()).spawn().unwrap();
+    let own = std::fs::read_link("/proc/self/ns/mnt").unwrap();
+    until("the process has no mounts of its own", || {
+        std::fs::read_link(format!("/proc/{}/ns/mnt", other.id())).unwrap() != own
+            && std::fs::read(format!("/proc/{}/comm", other.id())).unwrap() == b"cat\n"
+    });
+    let file = disk.path().join("file");
+    std::fs::write(&file, "synced").unwrap();
+    std::fs::File::open(&file).unwrap().sync_all().unwrap();
+    disk.pull().unwrap();
+    disk.plug().unwrap();
+    assert_eq!(std::fs::read(&file).unwrap(), b"synced");
+    std::fs::write(&file, "changed").unwrap();
+    drop(other.stdin.take());
+    other.wait().unwrap();
+}

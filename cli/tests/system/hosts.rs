@@ -1,0 +1,6 @@
+//! Clusters as they are deployed, restarted and upgraded.
+
+mod deploy;
+pub mod joining;
+mod released;
+mod restarts;

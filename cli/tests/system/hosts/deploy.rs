@@ -1,0 +1,188 @@
+//! Runs the commands of `docs/deploy.md` on three simulated machines. Each has its own file system on top of
+//! this machine's, and one of its addresses.
+
+use crate::support::cairn;
+use crate::support::needs::{Need, require};
+use crate::support::permit::Permit;
+use crate::support::wait::until;
+use std::fmt::Write;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+use tempfile::TempDir;
+
+/// What a page types on a machine, by section: shell commands, and commands that write its configuration
+/// files.
+#[derive(Default)]
+struct Page(Vec<(String, String)>);
+
+/// The file of the first administrator on that page.
+const ADMINISTRATOR: &str = "/var/lib/cairn/master/admin.toml";
+
+impl Page {
+    /// Reads the commands of each section, and configuration files with the name from the line before them.
+    fn read(text: &str) -> Page {
+        let mut page = Page::default();
+        let mut file = String::new();
+        let mut lines = text.lines();
+        let mut section = String::new();
+        while let Some(line) = lines.next() {
+            if let Some(title) = line.strip_prefix("## ").or_else(|| line.strip_prefix("### ")) {
+                section = title.to_owned();
+            }
+            let block: String = match line {
+                "```sh" | "```toml" => {
+                    lines.by_ref().take_while(|l| *l != "```").fold(String::new(), |all, l| all + l + "\n")
+                }
+                _ => {
+                    let quoted = line.split('`').skip(1).step_by(2).find(|word| word.ends_with(".toml"));
+                    file = quoted.map_or(file, str::to_owned);
+                    continue;
+                }
+            };
+            let typed = match line {
+                "```sh" => block,
+                _ => format!("cat > {file} <<'EOF'\n{block}EOF\n"),
+            };
+            page.0.push((section.clone(), typed));
+        }
+        page
+    }
+
+    fn section(&self, title: &str) -> String {
+        self.0.iter().filter(|(section, _)| section == title).map(|(_, typed)| typed.as_str()).collect()
+    }
+}
+
+/// Replaces scp: copies a file to machine 2.
+const SCP: &str = r#"#!/bin/bash
+install -D -m 600 "$1" "/machine/upper${2#*:}/$(basename "$1")"
+"#;
+
+/// Simulated machines. Their services end with the test.
+struct Machines {
+    dir: TempDir,
+    /// The first three numbers of their addresses, with a dot at the end.
+    net: String,
+}
+
+/// Replaces systemctl: starts the service of a unit as its user, with its limits.
+const SYSTEMCTL: &str = r#"#!/bin/bash
+unit=/etc/systemd/system/$3.service
+[ "$1 $2" = "enable --now" ] && [ -e "$unit" ] || { echo "systemctl: $*: not here" >&2; exit 1; }
+value() { sed -n "s/^$1=//p" "$unit"; }
+ulimit -n "$(value LimitNOFILE)"
+ulimit -l unlimited
+setsid runuser -u "$(value User)" -- $(value ExecStart) < /dev/null > "/machine/$3.log" 2>&1 &
+echo $! >> /machine/pids
+"#;
+
+impl Machines {
+    fn new() -> Machines {
+        let net = format!("127.{}.{}.", rand::random_range(1..255), rand::random_range(0..255));
+        let dir = TempDir::new().unwrap();
+        // Imitates the checkout in which the commands are typed.
+        std::fs::create_dir_all(dir.path().join("target/release")).unwrap();
+        std::os::unix::fs::symlink(cairn(), dir.path().join("target/release/cairn")).unwrap();
+        let ops = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("ops");
+        std::os::unix::fs::symlink(ops, dir.path().join("ops")).unwrap();
+        Machines { dir, net }
+    }
+
+    fn home(&self, n: usize) -> PathBuf {
+        self.dir.path().join(format!("machine{n}"))
+    }
+
+    /// Runs commands as root on a machine.
+    fn type_on(&self, n: usize, typed: &str) -> Output {
+        let home = self.home(n);
+        let mut script = String::from("set -e\n");
+        for part in ["etc", "usr/local", "var/lib", "srv"] {
+            let (upper, work) = (home.join("upper").join(part), home.join("work").join(part));
+            std::fs::create_dir_all(&upper).unwrap();
+            std::fs::create_dir_all(&work).unwrap();
+            let dirs = format!("lowerdir=/{part},upperdir={},workdir={}", upper.display(), work.display());
+            writeln!(script, "mount -t overlay overlay -o {dirs} /{part}").unwrap();
+        }
+        let bin = home.join("bin");
+        std::fs::create_dir_all(&bin).unwrap();
+        std::fs::write(bin.join("systemctl"), SYSTEMCTL.replace("/machine", home.to_str().unwrap())).unwrap();
+        std::fs::write(bin.join("scp"), SCP.replace("/machine", self.home(2).to_str().unwrap())).unwrap();
+        writeln!(script, "chmod 755 {0}/*\nexport PATH={0}:/usr/local/bin:$PATH\n{typed}", bin.display())
+            .unwrap();
+        let typed = script.replace("10.0.0.", &self.net);
+        Command::new("unshare")
+            .args(["--mount", "bash", "-c", &typed])
+            .current_dir(self.dir.path())
+            .output()
+            .unwrap()
+    }
+}
+
+impl Drop for Machines {
+    fn drop(&mut self) {
+        for n in 1..=3 {
+            let pids = std::fs::read_to_string(self.home(n).join("pids")).unwrap_or_default();
+            for pid in pids.lines() {
+                ops::cluster::signal(pid.parse().unwrap(), "TERM").unwrap();
+                until("a service does not end", || !Path::new("/proc").join(pid).exists());
+            }
+        }
+    }
+}
+
+#[test]
+fn the_commands_of_the_deployment_page_make_a_cluster() {
+    if !require(&[Need::Root]) {
+        return;
+    }
+    let _permit = Permit::take();
+    let page = Page::read(include_str!("../../../../docs/deploy.md"));
+    let machines = Machines::new();
+    let ok = |n: usize, typed: &str| {
+        let out = machines.type_on(n, typed);
+        let said = String::from_utf8([out.stdout, out.stderr].concat()).unwrap();
+        assert!(out.status.success(), "machine {n}: {typed}\n{said}");
+        said
+    };
+    let mut token = String::new();
+    for n in 1..=3 {
+        let masters = if n == 1 { "The first master" } else { "The other masters" };
+        for section in ["Every machine", "Masters", masters, "Chunkservers"] {
+            let typed = page.section(section);
+            assert!(!typed.is_empty(), "{section}");
+            // The values that differ between machines, according to the comments on the page. Here all stores
+            // share one disk.
+            let typed = typed.replace("\"r1\"", &format!("\"r{n}\"")).replace("TOKEN", &token);
+            let typed = ["listen = \"10.0.0.", "bind = \"10.0.0."]
+                .iter()
+                .fold(typed, |typed, own| typed.replace(&format!("{own}1"), &format!("{own}{n}")));
+            let small = "segment_bytes = 33554432\nlog_segment_bytes = 8388608\nport = 7100";
+            let said = ok(n, &typed.replace("port = 7100", small));
+            if section == "The first master" {
+                let is_token = |line: &&str| line.starts_with(&machines.net) && line.contains('/');
+                token = said.lines().find(is_token).unwrap().to_owned();
+            }
+        }
+    }
+    let up = |what: &str| {
+        let said = machines.type_on(1, &format!("CAIRN_CLUSTER={ADMINISTRATOR} cairn admin {what}"));
+        String::from_utf8_lossy(&said.stdout).into_owned()
+    };
+    until("six stores do not come", || up("servers").matches(" up ").count() == 6);
+    until("three masters do not vote", || up("status").matches("follower").count() == 2);
+    ok(1, &page.section("Clients"));
+    let client = page.section("On the client");
+    ok(2, &client);
+    let read = machines.type_on(2, &client.replace("cairn put /etc/hostname", "cairn cat"));
+    assert!(read.status.success(), "{read:?}");
+    assert_eq!(
+        String::from_utf8(read.stdout).unwrap().lines().last(),
+        std::fs::read_to_string("/etc/hostname").unwrap().lines().last()
+    );
+    // Only the server's own user may read its files.
+    for dir in ["var/lib/cairn", "srv/disk1/cairn"] {
+        use std::os::unix::fs::PermissionsExt;
+        let mode = machines.home(1).join("upper").join(dir).metadata().unwrap().permissions().mode();
+        assert_eq!(mode & 0o777, 0o700);
+    }
+}

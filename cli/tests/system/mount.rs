@@ -1,0 +1,14 @@
+//! Mounts that need root or fail, and the ways that their data takes.
+
+mod clones;
+mod ending;
+mod failures;
+mod jobs;
+mod killed;
+mod listings;
+mod lost_changes;
+mod lost_locks;
+mod new_file_attributes;
+mod strangers;
+mod users;
+mod write_errors;

@@ -1,0 +1,195 @@
+//! How mounts end or fail: by `umount`, by signals, and without masters.
+
+use crate::support::cairn;
+use crate::support::mounted_cluster::{MountedCluster, is_mounted, unmount};
+use crate::support::needs::{Need, require};
+use crate::support::own_process::has_run_in_own_process;
+use crate::support::permit::Permit;
+use crate::support::wait::until;
+use ops::cluster::signal;
+use std::fs::{self, File};
+use std::io::{Read, Write};
+use std::os::unix::fs::symlink;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant, SystemTime};
+
+fn run(program: &str, args: &[&std::ffi::OsStr]) {
+    let status = Command::new(program).args(args).status().unwrap();
+    assert!(status.success(), "{program} {args:?}: {status}");
+}
+
+#[test]
+fn umount_removes_only_the_mount() {
+    if !require(&[Need::Root, Need::Fuse]) {
+        return;
+    }
+    let mut m = MountedCluster::start(1, 1, &[]);
+
+    // Times before 1970 can have a fraction, too, which counts forward.
+    let before = SystemTime::UNIX_EPOCH - Duration::from_millis(250);
+    let file = File::create(m.at("old")).unwrap();
+    file.set_modified(before).unwrap();
+    drop(file);
+    assert_eq!(fs::metadata(m.at("old")).unwrap().modified().unwrap(), before);
+
+    // A file system that was mounted there before is visible again after `umount`.
+    let point = m.point.with_extension("below");
+    fs::create_dir(&point).unwrap();
+    run(
+        "mount",
+        &["-t", "tmpfs", "below"]
+            .map(AsRef::as_ref)
+            .into_iter()
+            .chain([point.as_os_str()])
+            .collect::<Vec<_>>(),
+    );
+    fs::write(point.join("below"), "").unwrap();
+    let mut above = m.mount_at(&point, &[]);
+    until("the cluster is not mounted", || !point.join("below").exists());
+    unmount(&point);
+    until("the mount does not end after umount", || above.try_wait().unwrap().is_some());
+    let is_there = is_mounted(&point) && point.join("below").exists();
+    if is_mounted(&point) {
+        unmount(&point);
+    }
+    assert!(is_there, "the file system below is gone, too");
+    m.end();
+}
+
+/// Waits until a program ends by itself.
+fn ends(mut program: Child, what: &str) {
+    let end = Instant::now() + Duration::from_secs(30);
+    while program.try_wait().unwrap().is_none() {
+        if Instant::now() > end {
+            program.kill().unwrap();
+            panic!("{what}: it does not end");
+        }
+        std::thread::sleep(Duration::from_millis(5));
+    }
+}
+
+#[test]
+fn signals_end_mounts_and_options_count() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let mut m = MountedCluster::start(1, 1, &[]);
+    // There is one chunkserver, and by default a file needs two.
+    let policy = client::Policy { replication: Some(1), ..Default::default() };
+    m.runtime.block_on(m.client.set_policy(b"/", policy)).unwrap();
+    let impatient = m.again("impatient", &["-o", "relatime,users,x-systemd.automount,wait=3"]);
+    fs::write(m.at("f"), b"kept").unwrap();
+    let length = |path: &str| {
+        let seen = m.runtime.block_on(m.client.stat(path.as_bytes()));
+        seen.map_or(0, |attr| attr.length)
+    };
+    let mut log = File::create(m.at("log")).unwrap();
+    log.write_all(b"a line").unwrap();
+
+    // One signal unmounts, and has written data sent. A file that is open can still be read until it is closed.
+    for signals in 1..=2 {
+        let once = m.point.with_extension(format!("once{signals}"));
+        fs::create_dir(&once).unwrap();
+        let mut process = m.mount_at(&once, &[]);
+        until("the cluster is not mounted", || is_mounted(&once));
+        let mut file = File::open(once.join("f")).unwrap();
+        let mut written = File::create(once.join("written")).unwrap();
+        written.write_all(&[7; 10]).unwrap();
+        signal(process.id(), ["HUP", "TERM"][signals - 1]).unwrap();
+        until("the cluster is still mounted", || !is_mounted(&once));
+        until("written data is not sent", || length("/written") == 10);
+        if signals == 1 {
+            written.write_all(&[7; 10]).unwrap();
+            until("later data is not sent", || length("/written") == 20);
+            drop(written);
+            let mut bytes = vec![];
+            file.read_to_end(&mut bytes).unwrap();
+            assert!(bytes == b"kept" && process.try_wait().unwrap().is_none());
+            drop(file);
+        } else {
+            // A second signal ends this.
+            signal(process.id(), "INT").unwrap();
+        }
+        ends(process, "a mount");
+    }
+
+    // What a program writes to a file that it keeps open is sent, too.
+    until("the log is not seen elsewhere", || length("/log") == 6);
+
+    // An existing log is continued.
+    let (point, log) = (m.point.with_extension("logged"), m.cluster.dir().join("notes"));
+    fs::create_dir(&point).unwrap();
+    fs::write(&log, "a note\n").unwrap();
+    let mut mounts = m.mount_at(&point, &["--detach", "--log", log.to_str().unwrap()]);
+    assert!(mounts.wait().unwrap().success() && is_mounted(&point));
+    // `cairn down` finds it by its source.
+    let source = m.cluster.dir().display().to_string();
+    assert!(gateway::mounts().unwrap().contains(&(point.clone(), source)));
+    assert!(fs::read_to_string(&log).unwrap().starts_with("a note\n"));
+    unmount(&point);
+
+    // Without masters, a call waits as long as the option says.
+    m.cluster.kill("m1").unwrap();
+    let began = Instant::now();
+    let error = fs::read_dir(&impatient.point).and_then(|mut all| all.next().unwrap()).unwrap_err();
+    assert_eq!(error.raw_os_error(), Some(libc::EIO));
+    assert!(began.elapsed() < Duration::from_secs(25), "the option limits the wait to three seconds");
+    unmount(&impatient.point);
+    m.cluster.start("m1").unwrap();
+}
+
+#[test]
+fn a_failed_mount_tells_the_reason() {
+    let _permit = Permit::take();
+    let dir = tempfile::TempDir::new().unwrap();
+    let (point, log, helper) = (dir.path().join("m"), dir.path().join("log"), dir.path().join("mount.cairn"));
+    fs::create_dir(&point).unwrap();
+    fs::write(&log, "a note\n").unwrap();
+    // No process listens there.
+    let nobody = "127.0.0.1:1";
+    let mut mounts = Command::new(cairn());
+    mounts.args(["--cluster", nobody, "mount", "--detach", "--log"]).arg(&log).arg(&point);
+    let mut mounts = mounts.stderr(Stdio::piped()).spawn().unwrap();
+    let (began, mut said) = (Instant::now(), [0; 200]);
+    let len = mounts.stderr.take().unwrap().read(&mut said).unwrap();
+    let (said, after) = (String::from_utf8_lossy(&said[..len]).into_owned(), began.elapsed());
+    mounts.kill().unwrap();
+    mounts.wait().unwrap();
+    assert!(said.contains(nobody) && after < Duration::from_secs(25), "{said} after {after:?}");
+
+    // As mount(8) calls the helper.
+    symlink(cairn(), &helper).unwrap();
+    let out = Command::new(&helper).arg(nobody).arg(&point).args(["-o", "nonsense"]).output().unwrap();
+    assert_eq!(out.status.code(), Some(32), "{out:?}");
+    assert!(String::from_utf8_lossy(&out.stderr).contains("nonsense"));
+    assert_eq!(fs::read_to_string(&log).unwrap(), "a note\n");
+}
+
+#[test]
+fn closing_many_files_without_masters_does_not_wait_for_each() {
+    if !require(&[Need::Fuse]) || has_run_in_own_process() {
+        return;
+    }
+    let mut m = MountedCluster::start(1, 3, &[]);
+    let files: Vec<File> = (0..8)
+        .map(|n| {
+            let mut file = File::create(m.at(&format!("log{n}"))).unwrap();
+            file.write_all(b"durable").unwrap();
+            file.sync_all().unwrap();
+            file.write_all(b", too").unwrap();
+            file.sync_data().unwrap();
+            file
+        })
+        .collect();
+    m.cluster.kill("m1").unwrap();
+    let began = Instant::now();
+    drop(files);
+    let took = began.elapsed();
+    m.cluster.start("m1").unwrap();
+    // One wait of `--wait` (30 s) for each file would be four minutes.
+    assert!(took < Duration::from_secs(100), "{took:?}");
+    for n in 0..8 {
+        assert_eq!(fs::read(m.at(&format!("log{n}"))).unwrap(), b"durable, too");
+    }
+    m.end();
+}

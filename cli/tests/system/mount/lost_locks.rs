@@ -1,0 +1,106 @@
+//! Locks whose masters or mounts fail.
+
+use crate::faults::masters::leader_of;
+use crate::support::mounted_cluster::MountedCluster;
+use crate::support::needs::{Need, require};
+use crate::support::own_process::has_run_in_own_process;
+use rustix::process::{Pid, Signal, kill_process};
+use std::fs::{self, File, OpenOptions, TryLockError};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+/// Everything that must happen happens within this time.
+const LIMIT: Duration = Duration::from_secs(60);
+
+fn open(path: &Path) -> File {
+    OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path).unwrap()
+}
+
+fn is_locked(outcome: Result<(), TryLockError>) -> bool {
+    match outcome {
+        Ok(()) => false,
+        Err(TryLockError::WouldBlock) => true,
+        Err(TryLockError::Error(e)) => panic!("cannot tell: {e}"),
+    }
+}
+
+/// A stopped process. It continues when this is dropped, also after a failed assertion: closing a file on a stopped mount
+/// waits for ever.
+struct Stopped(Pid);
+
+impl Stopped {
+    fn new(process: Pid) -> Stopped {
+        kill_process(process, Signal::STOP).unwrap();
+        Stopped(process)
+    }
+}
+
+impl Drop for Stopped {
+    fn drop(&mut self) {
+        let _ = kill_process(self.0, Signal::CONT);
+    }
+}
+
+#[test]
+fn locks_outlive_a_leader_and_end_with_their_machine() {
+    if !require(&[Need::Fuse]) || has_run_in_own_process() {
+        return;
+    }
+    let mut m = MountedCluster::start(3, 3, &[]);
+    let (mut dies, sleeps) = (m.again("dies", &[]), m.again("sleeps", &[]));
+    let open_both = |dir: &Path| (open(&dir.join("d")), open(&dir.join("s")));
+    let (d, _) = open_both(&dies.point);
+    let (_, s) = open_both(&sleeps.point);
+    let (here_d, here_s) = open_both(&m.point);
+    d.lock().unwrap();
+    s.lock().unwrap();
+    assert!(is_locked(here_d.try_lock()) && is_locked(here_s.try_lock()));
+
+    let leader = leader_of(&m.runtime, &m.client);
+    m.cluster.kill(&format!("m{leader}")).unwrap();
+    assert!(is_locked(here_d.try_lock()) && is_locked(here_s.try_lock()), "the next leader knows the locks");
+    s.write_all_at(b"mine", 0).unwrap();
+    s.sync_all().unwrap();
+    assert_eq!(fs::read(m.at("s")).unwrap(), b"mine");
+    // The mount accepts this data, but does not send it yet. From here on, the test must not start a child
+    // process: that would close its copies of our files first, which sends the data, and waits for a mount
+    // that is stopped.
+    s.write_all_at(b"older", 0).unwrap();
+
+    // One mount is killed, one is stopped for a while. Their locks are released when their lease has ended.
+    let began = Instant::now();
+    dies.process.kill().unwrap();
+    dies.process.wait().unwrap();
+    let stopped = Stopped::new(Pid::from_child(&sleeps.process));
+    assert!(is_locked(here_d.try_lock()) && is_locked(here_s.try_lock()), "the masters do not know yet");
+    here_d.lock().unwrap();
+    here_s.lock().unwrap();
+    let after = began.elapsed();
+    println!("free after {} ms", after.as_millis());
+    let lease = Duration::from_millis(common::limits::LOCK_LEASE_MS);
+    // The lease begins when the masters last heard from the mount, which may be some time before its end.
+    assert!(lease / 2 < after && after < LIMIT, "{after:?}");
+    // After a stall, the mount may have sent the data by itself before it was stopped.
+    let found = fs::read(m.at("s")).unwrap();
+    assert!([&b"mine"[..], b"older"].contains(&&found[..]), "{found:?}");
+    here_s.write_all_at(b"newer", 0).unwrap();
+    here_s.sync_all().unwrap();
+
+    // The mount that returns has lost its lock, and its program gets an error. After the program has opened
+    // the file again, it can lock it again.
+    drop(stopped);
+    let failed = |e: std::io::Result<()>| e.unwrap_err().raw_os_error() == Some(libc::EIO);
+    assert!(failed(s.write_all_at(b"late", 0)), "the lock was lost under which this is written");
+    assert!(failed(s.lock()) && failed(s.sync_all()));
+    drop(s);
+    assert_eq!(
+        fs::read(sleeps.point.join("s")).unwrap(),
+        b"newer",
+        "data written under the lost lock has arrived late"
+    );
+    let again = open(&sleeps.point.join("s"));
+    assert!(is_locked(again.try_lock()));
+    here_s.unlock().unwrap();
+    assert!(!is_locked(again.try_lock()));
+}

@@ -1,0 +1,42 @@
+//! Tests that each program learns of a write that has failed after it had returned.
+
+use crate::support::mounted_cluster::MountedCluster;
+use crate::support::needs::{Need, require};
+use client::Quota;
+use std::fs::{self, File, OpenOptions};
+use std::os::unix::fs::FileExt;
+use std::process::Command;
+
+/// On local file systems, too, `fsync` returns an error once for each open file.
+#[test]
+fn a_program_that_reads_does_not_take_the_error_of_the_one_that_writes() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let m = MountedCluster::start(1, 3, &[]);
+    let none = Quota { bytes: Some(0), ..Default::default() };
+    for (name, options) in [("all", &[][..]), ("local", &["--local-locks"]), ("behind", &["--write-behind"])]
+    {
+        let mount = m.again(name, options);
+        let (directory, file) = (mount.point.join(name), mount.point.join(name).join("f"));
+        fs::create_dir(directory).unwrap();
+        fs::write(&file, b"x").unwrap();
+        m.runtime.block_on(m.client.set_quota(format!("/{name}").as_bytes(), none)).unwrap();
+        let open = || OpenOptions::new().read(true).write(true).open(&file).unwrap();
+        let is_told = |file: &File| match file.sync_all() {
+            Ok(()) => false,
+            Err(error) => error.raw_os_error() == Some(libc::EDQUOT),
+        };
+        let (writer, other) = (open(), open());
+        // The mount accepts these bytes. They need another chunk, which the quota forbids.
+        writer.write_all_at(b"lost", 1 << 30).unwrap();
+        assert_eq!(fs::read(&file).unwrap()[0], b'x');
+        // A program that is started closes its copies of open files.
+        assert!(Command::new("true").stdin(writer.try_clone().unwrap()).status().unwrap().success());
+        assert!(is_told(&writer), "{name}: the writer");
+        assert!(!is_told(&writer), "{name}: the writer was told");
+        assert!(!is_told(&open()), "{name}: a program that opens the file now");
+        assert!(is_told(&other), "{name}: another program that had the file open");
+        assert!(!is_told(&other), "{name}: the other one was told");
+    }
+}

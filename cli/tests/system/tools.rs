@@ -1,0 +1,6 @@
+//! What only the tests of this program need.
+
+pub mod browser;
+pub mod private_keys;
+pub mod recorder;
+pub mod stalls;
