@@ -1,0 +1,83 @@
+# shellcheck shell=bash
+# The checks of .ci/run that are more than one command. They run in the top directory.
+
+# Runs a program of conda-forge, at this version. It is installed into target/tools first.
+conda_tool() {
+    local name=$1 version=$2 prefix=$PWD/target/tools/$1-$2
+    if [ ! -x "$prefix/bin/$name" ]; then
+        command -v micromamba > /dev/null || { echo "$name is installed by micromamba: put that into PATH" >&2; return 1; }
+        micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge "$name=$version" || return 1
+    fi
+    "$prefix/bin/$name" "${@:3}"
+}
+
+# Runs programs on a mount, as `ops/programs.sh` does, except those that take minutes.
+programs() {
+    local dir strict remount rc=0 cairn=$PWD/target/debug/cairn
+    dir=$(mktemp -d)
+    mkdir "$dir"/{mnt,other,spare,strict,strict.too}
+    "$cairn" up --detach --dir "$dir/c" --chunkservers 3 || return 1
+    "$cairn" --cluster "$dir/c" mount --detach --allow-other --log "$dir/log" "$dir/mnt" || return 1
+    "$cairn" --cluster "$dir/c" mount --detach --allow-other --log "$dir/log.other" "$dir/other" || return 1
+    for strict in "$dir"/strict{,.too}; do
+        "$cairn" --cluster "$dir/c" mount --detach --strict --allow-other --log "$dir/log.${strict##*/}" "$strict" || return 1
+    done
+    remount="'$cairn' --cluster '$dir/c' mount --detach --allow-other --log '$dir/log.spare' '$dir/spare'"
+    bash -c "$remount" && mkdir "$dir/mnt/full" && "$cairn" --cluster "$dir/c" admin quota /full --bytes 4MiB || return 1
+    chmod 755 "$dir" "$dir/mnt"
+    FULL=$dir/mnt/full SPARE=$dir/spare REMOUNT="umount -l '$dir/spare'; $remount" \
+        ALIKE_SEEDS=1 SHARED_SEEDS=1 OTHER=$dir/other STRICT="$dir/strict $dir/strict.too" TOOLS=$PWD/target/tools/bin ops/programs.sh "$dir/mnt" "$@" || rc=1
+    umount "$dir"/{mnt,other,spare,strict,strict.too} && "$cairn" down --dir "$dir/c" && rm -rf "$dir" || rc=1
+    return $rc
+}
+
+# Kills a mount while programs change files. No name may be missing whose change had returned; with write-behind, only the last
+# changes, with bytes and modes. (Without it, the mode of a new file is sent a little later than its name.) The limit is higher
+# than the second that the manual promises, since the servers here can stall for longer.
+prefix() {
+    local dir mount option check seed rc=0 cairn=$PWD/target/debug/cairn
+    dir=$(mktemp -d)
+    ops/prefix.py "$dir" --self-test || return 1
+    "$cairn" up --detach --dir "$dir/c" --chunkservers 3 || return 1
+    for option in "--threads 1" --write-behind; do
+        [ "$option" = --write-behind ] && check=(--limit 20) || check=(--limit 0 --names-only)
+        mkdir "$dir/mnt"
+        mount="'$cairn' --cluster '$dir/c' mount --detach --log '$dir/log' $option '$dir/mnt'"
+        bash -c "$mount" || return 1
+        for seed in $RANDOM $RANDOM $RANDOM; do
+            ops/prefix.py "$dir/mnt" --seed "$seed" "${check[@]}" --pid "$(pgrep -f "mount .*--log $dir/log")" \
+                --remount "umount -l '$dir/mnt'; $mount" || { rc=1; break; }
+        done
+        umount "$dir/mnt" && rmdir "$dir/mnt" || rc=1
+    done
+    "$cairn" down --dir "$dir/c" && rm -rf "$dir" || rc=1
+    return $rc
+}
+
+# Checks the Python programs that have types. Earlier ones have none.
+typed_python() {
+    local tools=$PWD/target/tools/python
+    local programs=(ops/prefix{,_calls,_check}.py ops/shared{,_calls}.py bench/peers/{trees,shared_tree}.py)
+    [ -x "$tools/bin/mypy" ] || { python3 -m venv "$tools" && "$tools/bin/pip" install -q ruff==0.17.8 mypy==2.5.0; } || return 1
+    "$tools/bin/ruff" check "${programs[@]}" ops/s3 client/python && "$tools/bin/mypy" --strict "${programs[@]}" || return 1
+    # boto3 has no types.
+    "$tools/bin/mypy" --strict --ignore-missing-imports ops/s3/{checksums,cluster,programs,proxy,sdk,wire}.py
+}
+
+# Checks the alerts, and that Prometheus can read the dashboard's expressions.
+monitoring() {
+    local promtool=$PWD/target/tools/prometheus/usr/bin/promtool expressions=$PWD/target/ci/dashboard.yml
+    if [ ! -x "$promtool" ]; then
+        # The package is only unpacked, since its installation would start a server.
+        mkdir -p target/tools/prometheus
+        (cd target/tools && apt-get update -q && apt-get download -q prometheus && dpkg-deb -x prometheus_*.deb prometheus) || return 1
+    fi
+    "$promtool" check rules ops/monitoring/alerts.yml && "$promtool" test rules ops/monitoring/alerts_test.yml || return 1
+    # A text in JSON is one in YAML, too.
+    {
+        echo 'groups: [{name: dashboard, rules: ['
+        sed -n 's/^ *"expr": \(".*"\),\{0,1\}$/\1/p' ops/monitoring/dashboard.json | awk '{ print "{record: panel_" NR ", expr: " $0 "}," }'
+        echo ']}]'
+    } > "$expressions"
+    "$promtool" check rules "$expressions"
+}

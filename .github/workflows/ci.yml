@@ -1,0 +1,47 @@
+# Only calls the stages of .ci/run, and the script that builds a release. Both also run on any Debian machine.
+name: CI
+
+on:
+  push:
+    branches: [main]
+    tags: ["v*"]
+  pull_request:
+
+permissions:
+  contents: read
+
+jobs:
+  check:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        stages: [lint clippy doc, tests system, clients packages, drills simulator]
+    container:
+      image: rust:1.95-bookworm
+      # The tests mount file systems, and create loop devices and namespaces.
+      options: --privileged --init --volume /dev:/dev --volume /tmp
+    steps:
+      - uses: actions/checkout@v4
+      - uses: mamba-org/setup-micromamba@v2
+        if: contains(matrix.stages, 'lint')
+      - run: rustup component add clippy rustfmt
+      - run: bash .ci/run ${{ matrix.stages }}
+
+  release:
+    if: github.ref_type == 'tag'
+    needs: check
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    permissions:
+      contents: write
+    # The binary needs the glibc of the system on which it is built.
+    container: rust:1.95-bookworm
+    steps:
+      - uses: actions/checkout@v4
+      - run: apt-get update -q && apt-get install -q -y gh python3-venv
+      - run: ops/packages/release.sh --tag "$GITHUB_REF_NAME" target/dist/release
+      - run: gh release create "$GITHUB_REF_NAME" --draft --repo "$GITHUB_REPOSITORY" target/dist/release/*
+        env:
+          GH_TOKEN: ${{ github.token }}
