@@ -3,8 +3,9 @@
 #
 #   programs.sh DIRECTORY [NAME...]     the names are listed in `all` below; default: all
 #
-# A program that is not installed is reported as missing, which is no failure. Needs root for postgres, which
-# runs as the user `postgres`. All files are removed at the end, unless a program fails.
+# A program that is not installed is reported as missing, which is a failure only with CAIRN_NO_SKIPS=1.
+# Needs root for postgres, which runs as the user `postgres`.
+# All files are removed at the end, unless a program fails.
 #
 # Environment variables:
 #   REPO           a git repository to clone; by default a new one is created
@@ -426,6 +427,7 @@ for name in $names; do
     case $program in locks | shared | alike) program=python3 ;; sqlite) program=sqlite3 ;; postgres) program=pg_ctlcluster ;; esac
     if ! has "$program"; then
         printf '%-16s missing\n' "$name"
+        [ -z "${CAIRN_NO_SKIPS:-}" ] || failed=1
         continue
     fi
     mkdir -p "$work"

@@ -68,7 +68,7 @@ fn a_crash_and_a_repair() {
 }
 
 #[test]
-#[ignore = "second tier: it takes three minutes"]
+#[ignore = "it takes three minutes, and is run before a release"]
 fn two_writers_and_a_crash() {
     all_states("two writers, a crash", Bounds { writers: 2, crashes: 1, ..ONE_WRITER });
 }

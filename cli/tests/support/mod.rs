@@ -22,3 +22,9 @@ pub fn cairn() -> PathBuf {
 pub fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap()
 }
+
+/// What a command has printed, without the notices by which it says what it waits for when it takes a second.
+pub fn without_waits(printed: &[u8]) -> String {
+    let text = String::from_utf8_lossy(printed);
+    text.split_inclusive('\n').filter(|line| !line.starts_with("cairn: waiting for ")).collect()
+}

@@ -8,6 +8,7 @@ pub mod corruption;
 mod dashboard;
 mod failed_transfers;
 mod full_disks;
+mod hang_ups;
 pub mod health;
 mod local;
 pub mod masters;

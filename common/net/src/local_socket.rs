@@ -201,12 +201,11 @@ mod tests {
     /// Any user can listen under the abstract name of an address. Only a listener of root or of our own user
     /// is trusted.
     #[test]
+    #[ignore = "second tier: it needs root"]
     fn another_user_that_listens_is_not_the_server() {
         use std::os::unix::process::CommandExt;
         use std::process::{Command, Stdio};
-        if !rustix::process::geteuid().is_root() {
-            return println!("skipped: needs root");
-        }
+        assert!(rustix::process::geteuid().is_root(), "only root can start a program as another user");
         const NOBODY: u32 = 65534;
         const SCRIPT: &str = "use Socket; socket(S, AF_UNIX, SOCK_STREAM, 0) or die; \
             bind(S, pack('Sa*', AF_UNIX, qq(\\0$ARGV[0]))) or die; listen(S, 5) or die; syswrite(STDOUT, 'x'); <STDIN>;";

@@ -1,9 +1,10 @@
 //! Tests of what `put`, `get` and `cp` keep, skip and refuse, all with one small cluster.
 
-use crate::support::cairn;
 use crate::support::files::scratch;
+use crate::support::needs::{Need, require};
 use crate::support::test_cluster::{TestCluster, wait_for_latest_rules};
 use crate::support::wait::until;
+use crate::support::{cairn, without_waits};
 use client::Client;
 use common::Code;
 use serde_json::Value;
@@ -122,7 +123,7 @@ fn directories_above_a_target_are_named(c: &TestCluster, dir: &Path) {
     let said = |args: &[&str]| {
         let out = c.within(dir, args).output().unwrap();
         assert!(out.status.success() && out.stdout.is_empty(), "{args:?}: {out:?}");
-        String::from_utf8(out.stderr).unwrap()
+        without_waits(&out.stderr)
     };
     assert_eq!(said(&["put", "p", "/typo/new/p"]), "cairn: made the missing directories /typo, /typo/new\n");
     assert_eq!(said(&["put", "p", "/typo/new/p2"]), "");
@@ -172,6 +173,9 @@ fn refusals_name_what_the_user_typed(c: &TestCluster, dir: &Path) {
 }
 
 fn a_terminal_shows_the_end_of_a_long_trash(c: &TestCluster, dir: &Path) {
+    if !require(&[Need::Program("script")]) {
+        return;
+    }
     let paths: Vec<String> = (0..21).map(|n| format!("/temporary{n}")).collect();
     for command in ["touch", "rm"] {
         c.done(dir, &[&[command], &paths.iter().map(String::as_str).collect::<Vec<_>>()[..]].concat());
@@ -179,7 +183,7 @@ fn a_terminal_shows_the_end_of_a_long_trash(c: &TestCluster, dir: &Path) {
     let all = String::from_utf8(c.done(dir, &["undelete"])).unwrap().lines().count();
     let typed = format!("{} --cluster {} undelete", cairn().display(), c.cluster.dir().display());
     let out = std::process::Command::new("script").args(["-qec", &typed, "/dev/null"]).output().unwrap();
-    let said = String::from_utf8(out.stdout).unwrap();
+    let said = without_waits(&out.stdout);
     assert!(all > 20 && said.lines().count() == 21, "{all} entries: {said}");
     assert!(said.contains(&format!("\nand {} deleted before; ", all - 20)), "{said}");
 }

@@ -96,7 +96,7 @@ fn a_local_cluster_begins_with_one_chunkserver_and_grows() {
     assert!(done, "{said}");
     down();
     assert!(!up("2").contains("replicas"), "only a new cluster warns about this");
-    assert_eq!(servers().matches(" up ").count(), 2, "{}", servers());
+    until("there are not two servers up", || servers().matches(" up ").count() == 2);
     let config =
         |name: &str| std::fs::read_to_string(dir.path().join("cairn-data").join(name).join("config.toml"));
     for name in ["cs1", "cs2"] {

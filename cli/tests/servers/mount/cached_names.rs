@@ -58,7 +58,7 @@ fn after_a_wait_for_a_lock_a_program_sees_that_the_file_was_deleted() {
 
 #[test]
 fn a_name_leads_to_the_file_that_replaced_the_old_one_elsewhere() {
-    if !require(&[Need::Fuse]) {
+    if !require(&[Need::Fuse, Need::Program("perl")]) {
         return;
     }
     let two = Two::new(&[]);

@@ -1,9 +1,9 @@
 //! What `cairn mount` accepts and says.
 
-use crate::support::cairn;
 use crate::support::mounted_cluster::{MountedCluster, is_mounted, unmount};
 use crate::support::needs::{Need, require};
 use crate::support::wait::until;
+use crate::support::{cairn, without_waits};
 use std::fs::{self};
 use std::io::ErrorKind;
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -14,15 +14,13 @@ use std::process::{Command, Stdio};
 fn mount_detached(m: &MountedCluster, point: &Path) -> (String, String) {
     let mut command = Command::new(cairn());
     command.arg("--cluster").arg(m.cluster.dir()).args(["mount", "--detach"]).arg(point);
-    // The mount of an ordinary user warns that it cannot set the kernel's read-ahead.
-    let out = command.env("CAIRN_LOG", "error").output().unwrap();
+    if !rustix::process::geteuid().is_root() {
+        // The mount of an ordinary user warns that it cannot set the kernel's read-ahead.
+        command.env("CAIRN_LOG", "error");
+    }
+    let out = command.output().unwrap();
     assert!(out.status.success(), "{out:?}");
-    // Any command that takes a second says what it waits for.
-    let text = |bytes| {
-        let text = String::from_utf8(bytes).unwrap();
-        text.split_inclusive('\n').filter(|line| !line.starts_with("cairn: waiting for ")).collect()
-    };
-    (text(out.stdout), text(out.stderr))
+    (without_waits(&out.stdout), without_waits(&out.stderr))
 }
 
 #[test]

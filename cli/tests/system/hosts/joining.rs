@@ -1,11 +1,11 @@
 //! Several hosts become one cluster, by the commands in the manual. Each host is a network namespace with a
 //! directory of its own.
 
-use crate::support::cairn;
 use crate::support::needs::{Need, require};
 use crate::support::permit::Permit;
 use crate::support::test_cluster::TestCluster;
 use crate::support::wait::until;
+use crate::support::{cairn, without_waits};
 use crate::tools::recorder::{Record, shows};
 use ops::net::{Net, enter_namespace};
 use std::fs;
@@ -77,10 +77,7 @@ impl Hosts {
         let out = fs::File::create(&log).unwrap();
         // To a file: background servers would keep a pipe open.
         let done = self.command(host, typed).stdout(out.try_clone().unwrap()).stderr(out).status().unwrap();
-        // Any command that takes a second says what it waits for.
-        let said = String::from_utf8_lossy(&fs::read(log).unwrap()).into_owned();
-        let lines = said.split_inclusive('\n').filter(|line| !line.starts_with("cairn: waiting for "));
-        (done.success(), lines.collect())
+        (done.success(), without_waits(&fs::read(log).unwrap()))
     }
 
     fn ok(&self, host: usize, typed: &str) -> String {

@@ -56,7 +56,8 @@ fn a_deep_tree_that_was_deleted_from_below_can_be_listed_and_restored() {
     let mut d = Driver::new();
     d.apply(Command::Rules { number: RULES });
     let (mut at, mut above) = (FileId::ROOT, vec![]);
-    for _ in 0..2000 {
+    // Deeper than a path can be.
+    for _ in 0..common::limits::PATH_BYTES_MAX * 3 / 4 {
         let path = entry_path(at, b"x");
         at = attr(&d.mutate(mkdir(str::from_utf8(&path).unwrap()))).file;
         above.push(path);
