@@ -16,6 +16,7 @@ static CLUSTER: LazyLock<(PathBuf, Config)> = LazyLock::new(|| {
     // Servers end with the thread that has started them, so this one lives as long as the program.
     std::thread::spawn(move || {
         let dir = TempDir::new().unwrap().keep();
+        #[expect(clippy::zombie_processes, reason = "it ends after this program")]
         let _remover = remove_at_exit(&dir);
         let mut cluster = Cluster::open(&dir.join("c"), &Spec::small(1, 3), &cairn()).unwrap();
         let runtime = runtime();

@@ -4,7 +4,6 @@ use crate::support::cairn;
 use crate::support::local_cluster::run;
 use crate::support::permit::Permit;
 use crate::support::wait::until;
-use std::io::Read;
 use std::net::TcpListener;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;

@@ -7,7 +7,6 @@ use common::wire::client_master::Policy;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::fs::{self, File, OpenOptions};
-use std::io::Write;
 
 const MIB: usize = 1 << 20;
 
