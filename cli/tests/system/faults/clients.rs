@@ -11,7 +11,6 @@ use common::{ClientId, ClusterId, Code, RequestId};
 use common_net::{Introduction, Masters, Wait};
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, Instant};
 
 /// A client that opens a file again sees what others have changed meanwhile.

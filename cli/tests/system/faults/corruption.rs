@@ -6,8 +6,6 @@ use crate::support::files::seeded;
 use crate::support::test_cluster::TestCluster;
 use crate::support::wait::{ensure, until, within};
 use common::StoreId;
-use std::io::{Read, Write};
-use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::Duration;
 

@@ -8,8 +8,6 @@ use crate::support::wait::{ensure, until, within};
 use crate::tools::stalls::repeat_after_stall;
 use common::{Code, StoreId};
 use ops::cluster::Spec;
-use std::io::{Read, Write};
-use std::os::unix::ffi::OsStrExt;
 use std::process::Command;
 use std::time::{Duration, Instant};
 

@@ -8,7 +8,7 @@ use crate::support::wait::until;
 use common::limits::{CHUNK_BYTES_MAX, has_space};
 use ops::cluster::Spec;
 use std::fs::{self, File, OpenOptions};
-use std::io::{Read, Write};
+use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
