@@ -24,12 +24,16 @@ pub use late::{LATE_FIELDS_RULES, Late};
 
 use crate::limits::{BLOCK_BYTES, PIECE_BYTES_MAX};
 use crate::{ChunkHandle, ClusterId, Code, Epoch, Refusal, ServerId, StoreId};
+use bincode::de::read::{Reader, SliceReader};
+use bincode::de::{Decoder, DecoderImpl};
 use bincode::{Decode, Encode};
 use frame::{HEADER_BYTES, Header, Kind};
 use std::net::SocketAddr;
 
 /// Memory that decoding one body may use, in bytes; more than any `Kind::body_bytes_max`.
 const DECODE_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// A stored value may use this much more memory for each of its bytes. No type expands further when it is decoded.
+const DECODE_BYTES_PER_BYTE: usize = 64;
 
 /// A message that a frame can carry in its body.
 pub trait Message: Encode + Decode<()> {
@@ -60,8 +64,8 @@ pub fn decode<M: Message>(body: &[u8]) -> Result<M, Code> {
     if body.len() > M::KIND.body_bytes_max() {
         return Err(Code::TooLong);
     }
-    let (message, used) = from_start::<M>(body)?;
-    if used == body.len() || message.can_gain_fields() { Ok(message) } else { Err(Code::BadBody) }
+    let (message, is_all) = from_start::<M>(body, DECODE_BYTES_MAX)?;
+    if is_all || message.can_gain_fields() { Ok(message) } else { Err(Code::BadBody) }
 }
 
 /// Encodes any value. Messages and files on disk use the same bincode configuration.
@@ -77,16 +81,22 @@ pub fn encoded_len<T: Encode>(value: &T) -> usize {
     size.bytes_written
 }
 
-/// Decodes a value that `to_vec` has encoded. Its memory is bounded, and trailing bytes are refused.
+/// Decodes a value that `to_vec` has encoded, whatever its size. Trailing bytes are refused. A wrong length in the
+/// bytes cannot take more memory than a right value of this size could.
 pub fn from_slice<T: Decode<()>>(bytes: &[u8]) -> Result<T, Code> {
-    let (value, used) = from_start(bytes)?;
-    if used == bytes.len() { Ok(value) } else { Err(Code::BadBody) }
+    let (value, is_all) = from_start(bytes, DECODE_BYTES_MAX + DECODE_BYTES_PER_BYTE * bytes.len())?;
+    if is_all { Ok(value) } else { Err(Code::BadBody) }
 }
 
-/// The value with which `bytes` begin, and its length.
-fn from_start<T: Decode<()>>(bytes: &[u8]) -> Result<(T, usize), Code> {
-    let config = bincode::config::standard().with_limit::<DECODE_BYTES_MAX>();
-    bincode::decode_from_slice(bytes, config).map_err(|_| Code::BadBody)
+/// The value with which `bytes` begin, if it needs at most this much memory, and whether nothing follows it.
+fn from_start<T: Decode<()>>(bytes: &[u8], memory: usize) -> Result<(T, bool), Code> {
+    // bincode's limit is a constant, so all of it but `memory` is used up in advance.
+    const LIMIT: usize = usize::MAX / 2;
+    let config = bincode::config::standard().with_limit::<LIMIT>();
+    let mut decoder = DecoderImpl::new(SliceReader::new(bytes), config, ());
+    decoder.claim_bytes_read(LIMIT - memory).map_err(|_| Code::BadBody)?;
+    let value = T::decode(&mut decoder).map_err(|_| Code::BadBody)?;
+    Ok((value, decoder.reader().peek_read(1).is_none()))
 }
 
 /// Header and body of a frame. The payload is sent after them.

@@ -9,9 +9,7 @@ use bincode::{Decode, Encode};
 use common::checksum::crc32c;
 use common::{ClusterId, Code};
 
-const MAGIC: &[u8; 8] = b"CRNBACK1";
-/// Most bytes of one record.
-const RECORD_BYTES_MAX: usize = 64 * 1024 * 1024;
+pub(crate) const MAGIC: &[u8; 8] = b"CRNBACK1";
 
 /// Says which state a backup contains.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -56,7 +54,8 @@ impl std::fmt::Display for Invalid {
 
 impl std::error::Error for Invalid {}
 
-/// Reads the next bytes of a backup: exactly this many, or fewer only at its end.
+/// Reads the next bytes of a backup: exactly this many, or fewer only at its end. The number can be that of a damaged
+/// record, so memory should be taken only for bytes that exist.
 pub type Read<'a> = dyn FnMut(usize) -> Result<Vec<u8>, String> + 'a;
 
 impl Description {
@@ -77,7 +76,7 @@ impl Description {
 }
 
 /// The checksum of a record, where `chain` is that of the record before it.
-fn next(chain: u32, bytes: &[u8]) -> u32 {
+pub(crate) fn next(chain: u32, bytes: &[u8]) -> u32 {
     crc32c(&[chain.to_le_bytes(), crc32c(bytes).to_le_bytes()].concat())
 }
 
@@ -98,11 +97,7 @@ impl Records<'_, '_> {
     fn record(&mut self) -> Result<Vec<u8>, Invalid> {
         let head = self.exactly(8)?;
         let number = |at: usize| u32::from_le_bytes(head[at..at + 4].try_into().expect("4 bytes"));
-        let len = number(0) as usize;
-        if len > RECORD_BYTES_MAX {
-            return Err(Invalid::Damaged);
-        }
-        let bytes = self.exactly(len)?;
+        let bytes = self.exactly(number(0) as usize)?;
         self.chain = next(self.chain, &bytes);
         if self.chain == number(4) { Ok(bytes) } else { Err(Invalid::Damaged) }
     }

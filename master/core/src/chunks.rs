@@ -216,9 +216,8 @@ impl Metadata {
         chunk.sealed |= sealed;
         let file = chunk.file;
         self.put_chunk(handle, chunk);
-        if let Some(mut inode) = self.tree.inodes.get(&file).cloned() {
-            inode.set_length(handle, length, sealed);
-            self.tree.put_file(file, inode);
+        if self.tree.inodes.contains_key(&file) {
+            self.tree.change_file(file, |inode| inode.set_length(handle, length, sealed));
         }
     }
 

@@ -113,9 +113,7 @@ impl Metadata {
     }
 
     pub(crate) fn push_part(&mut self, id: FileId, handle: ChunkHandle, length: u64) {
-        let mut inode = self.tree.inodes[&id].clone();
-        inode.push(handle, length);
-        self.tree.put_file(id, inode);
+        self.tree.change_file(id, |inode| inode.push(handle, length));
     }
 
     /// Checks that a file may grow by `more`. For a file without a name, quotas are checked when it gets one.

@@ -1,5 +1,14 @@
 //! Encodes the whole state, for Raft snapshots and backups, and decodes it. Encoding works on a clone, in the
 //! background.
+//!
+//! The state is a sequence of parts, each with some rows of one table. A row can have any size: that of a file lists all
+//! its chunks. So parts are bounded by bytes (`parts.rs`), and decoded whatever their size.
+
+mod parts;
+#[cfg(test)]
+mod tests;
+
+pub use parts::{PART_BYTES_MAX, bounded_parts};
 
 use crate::access::{AuthorityKey, ClientRecord, MemberRecord, S3KeyRecord, Token};
 use crate::changes::RecentChanges;
@@ -26,6 +35,7 @@ use common::{
 };
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
+use parts::{Fragments, owned_parts, parts};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -37,9 +47,6 @@ enum Version {
     /// read.
     V2 = 2,
 }
-
-/// Entries per part, so that each part can be decoded under a size limit.
-const PART_ENTRIES: usize = 64;
 
 #[derive(Encode, Decode)]
 struct Head {
@@ -134,13 +141,18 @@ enum Part {
     /// `Tree::tags`. Empty before `OBJECT_RULES`, because earlier builds cannot decode these parts.
     Tags(Vec<(FileId, ContentTag)>),
     OtherTags(Vec<(FileId, Option<ContentTag>)>),
+    /// Some bytes of another part that is longer than `PART_BYTES_MAX`. Earlier builds can decode neither.
+    Fragment {
+        bytes: Vec<u8>,
+        is_last: bool,
+    },
 }
 
 impl Metadata {
-    /// Encodes the state as a sequence of parts, each small enough to be decoded under a size limit. Stops at
-    /// the first error of `emit`.
+    /// Encodes the state as a sequence of parts, each of at most `PART_BYTES_MAX` bytes. Stops at the first error of
+    /// `emit`.
     pub fn encode<E>(&self, mut emit: impl FnMut(Vec<u8>) -> Result<(), E>) -> Result<(), E> {
-        let mut out = |part: Part| emit(common::wire::to_vec(&part));
+        let mut out = |part: Part| bounded_parts(common::wire::to_vec(&part)).try_for_each(&mut emit);
         out(Part::Head(Head {
             version: Version::V2 as u16,
             clock_ns: self.clock_ns,
@@ -265,8 +277,11 @@ impl Metadata {
         };
         // The snapshot whose tree is being decoded.
         let mut latest: Option<u64> = None;
+        let mut fragments = Fragments::default();
         for part in parts {
-            match common::wire::from_slice::<Part>(part.as_ref())? {
+            let Some(part) = fragments.decode(part.as_ref())? else { continue };
+            match part {
+                Part::Fragment { .. } => return Err(Code::BadBody),
                 Part::Head(head) if head.version != Version::V2 as u16 => return Err(Code::UnknownVersion),
                 Part::Head(head) => {
                     headed = true;
@@ -385,7 +400,7 @@ impl Metadata {
         // Replica sets and policies come after what refers to them, so references are checked at the end.
         let sound = state.chunks.values().all(|c| state.sets.contains_key(&c.set))
             && policies.iter().all(|policy| state.file_policies.contains_key(policy));
-        if !headed || !sound {
+        if !headed || !sound || !fragments.is_empty() {
             return Err(Code::BadBody);
         }
         state.chunk_index = ChunkIndex::of(state.chunks.iter());
@@ -461,31 +476,5 @@ fn make_like<K: Ord + Clone, V: Clone>(
             Some(value) => map.insert(key, value),
             None => map.remove(&key),
         };
-    }
-}
-
-fn parts<'a, K, V: Clone + 'a, E>(
-    entries: impl Iterator<Item = (K, &'a V)>,
-    part: fn(Vec<(K, V)>) -> Part,
-    out: &mut impl FnMut(Part) -> Result<(), E>,
-) -> Result<(), E> {
-    owned_parts(entries.map(|(key, value)| (key, value.clone())), part, out)
-}
-
-fn owned_parts<K, V, E>(
-    entries: impl Iterator<Item = (K, V)>,
-    part: fn(Vec<(K, V)>) -> Part,
-    out: &mut impl FnMut(Part) -> Result<(), E>,
-) -> Result<(), E> {
-    let mut list = vec![];
-    for entry in entries {
-        list.push(entry);
-        if list.len() == PART_ENTRIES {
-            out(part(std::mem::take(&mut list)))?;
-        }
-    }
-    match list.is_empty() {
-        true => Ok(()),
-        false => out(part(list)),
     }
 }

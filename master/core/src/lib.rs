@@ -64,6 +64,7 @@ pub use decisions::Decision;
 pub use delegations::{Asker, DelegationConflict};
 pub use failure_detector::{FailureDetector, FailureReport, StoreLiveness, Verdict};
 pub use health::{COPIES_FIRST, CORRUPTION_MS, LeaderView, MasterView, OLD_COPY_DOWN, REPLICA_DOWN};
+pub use image::{PART_BYTES_MAX, bounded_parts};
 pub use inode::{Body, Inode};
 pub use locks::LockConflict;
 pub use repair::{Repair, RepairCursor};
@@ -87,7 +88,7 @@ use tree::Tree;
 /// state, placement included, and what the reply is. To change that, increase this number, and keep the old
 /// behaviour for entries before (`Metadata::rules`): masters with different builds, and masters that start
 /// from Raft snapshots of different age, must reach the same state.
-pub const RULES: u16 = 9;
+pub const RULES: u16 = 10;
 
 /// The requested value, or a refusal.
 pub type Answer<T> = Result<T, Refusal>;

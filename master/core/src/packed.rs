@@ -55,6 +55,13 @@ impl<K: Number, V: Clone> Packed<K, V> {
         there.then(|| &block.values[at])
     }
 
+    pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
+        let key = key.number();
+        let block = self.blocks.get_mut(&(key / KEYS))?;
+        let (at, there) = block.place(key);
+        there.then(|| &mut Arc::make_mut(block).values[at])
+    }
+
     pub fn contains_key(&self, key: &K) -> bool {
         self.get(key).is_some()
     }

@@ -251,9 +251,7 @@ impl Tree {
 
     /// Changes an inode, but nothing that the totals count.
     pub fn change(&mut self, id: FileId, how: impl FnOnce(&mut Inode)) {
-        let mut inode = self.inodes[&id].clone();
-        how(&mut inode);
-        self.inodes.insert(id, inode);
+        how(self.inodes.get_mut(&id).expect("the inode exists"));
         self.changed.push((id, false));
     }
 
@@ -268,10 +266,15 @@ impl Tree {
 
     /// Stores a changed file, and updates the totals.
     pub fn put_file(&mut self, id: FileId, inode: Inode) {
-        let (before, parent) = (self.weight(id), inode.parent);
-        self.inodes.insert(id, inode);
+        self.change_file(id, |old| *old = inode);
+    }
+
+    /// Changes the contents of a file in place, which takes no longer for a large file, and updates the totals.
+    pub fn change_file(&mut self, id: FileId, how: impl FnOnce(&mut Inode)) {
+        let before = self.weight(id);
+        self.change(id, how);
         self.tags.set(id, None);
-        self.changed.push((id, false));
+        let parent = self.inodes[&id].parent;
         if parent != NOWHERE {
             self.weigh(parent, before, self.weight(id));
         }
@@ -331,7 +334,7 @@ impl Tree {
     }
 
     /// The inodes in a directory, and their names.
-    fn entries(&self, directory: FileId) -> impl Iterator<Item = (FileId, &[u8])> {
+    pub fn entries(&self, directory: FileId) -> impl Iterator<Item = (FileId, &[u8])> {
         let rest = self.dentries.range((directory, Name::new(&[]))..);
         rest.take_while(move |((at, _), _)| *at == directory).map(|((_, name), child)| (*child, name.bytes()))
     }

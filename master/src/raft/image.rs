@@ -22,8 +22,6 @@ use std::time::SystemTime;
 
 /// First bytes of the file. The last digit is the version.
 const MAGIC: &[u8; 8] = b"CRNSNAP2";
-/// Most bytes of one part.
-const PART_BYTES_MAX: u32 = 64 * 1024 * 1024;
 /// Bytes of a file that are read at a time.
 const READ_BYTES: usize = 1024 * 1024;
 /// Beginning of the names of images that are being received from another master.
@@ -61,7 +59,7 @@ impl Image {
         let mut magic = [0; MAGIC.len()];
         fill(&mut file, &mut magic)?;
         match magic == *MAGIC {
-            true => Ok(Parts { file, ended: false }),
+            true => Ok(Parts { file, file_len: self.file.metadata()?.len(), ended: false }),
             false => Err(bad("it is no image, or of another version of Cairn")),
         }
     }
@@ -128,6 +126,7 @@ impl Read for From {
 /// The parts of an image, in order. An error ends them.
 pub struct Parts {
     file: io::BufReader<From>,
+    file_len: u64,
     ended: bool,
 }
 
@@ -137,7 +136,8 @@ impl Parts {
         fill(&mut self.file, &mut head)?;
         let len = u32::from_le_bytes(head[..4].try_into().expect("4 bytes"));
         let crc = u32::from_le_bytes(head[4..].try_into().expect("4 bytes"));
-        if len > PART_BYTES_MAX {
+        // Earlier builds have saved parts of any length, so only the size of the file limits a damaged one.
+        if u64::from(len) > self.file_len {
             return Err(bad("a part is too long"));
         }
         let mut part = vec![0; len as usize];

@@ -23,6 +23,7 @@ use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::io;
+use std::iter::Peekable;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -226,7 +227,7 @@ impl RaftClient {
             tracing::warn!(%error, to, "cannot read the Raft snapshot that another master needs");
             RPCError::Unreachable(Unreachable::new(&error))
         };
-        let mut parts = snapshot.snapshot.parts().map_err(unreadable)?.skip(1);
+        let mut parts = bounded(snapshot.snapshot.parts().map_err(unreadable)?.skip(1));
         let _: () = self.call(RaftCall::SnapshotBegin, &(vote, snapshot.meta), SNAPSHOT_LIMIT).await?;
         loop {
             let read = tokio::task::spawn_blocking(move || {
@@ -244,13 +245,25 @@ impl RaftClient {
     }
 }
 
-/// The parts that are sent together; none at the end.
-fn batch(parts: &mut impl Iterator<Item = io::Result<Vec<u8>>>) -> io::Result<Vec<serde_bytes::ByteBuf>> {
+/// The parts of a Raft snapshot, each short enough for one call.
+fn bounded(
+    parts: impl Iterator<Item = io::Result<Vec<u8>>>,
+) -> Peekable<impl Iterator<Item = io::Result<Vec<u8>>>> {
+    let split = |part: io::Result<Vec<u8>>| match part {
+        Ok(part) => master_core::bounded_parts(part).map(Ok).collect(),
+        Err(error) => vec![Err(error)],
+    };
+    parts.flat_map(split).peekable()
+}
+
+/// The parts that are sent together; none at the end. A long one is sent alone.
+fn batch(
+    parts: &mut Peekable<impl Iterator<Item = io::Result<Vec<u8>>>>,
+) -> io::Result<Vec<serde_bytes::ByteBuf>> {
     const BYTES: usize = 4 * 1024 * 1024;
-    let mut batch: Vec<serde_bytes::ByteBuf> = vec![];
-    let mut bytes = 0;
-    while bytes < BYTES
-        && let Some(part) = parts.next().transpose()?
+    let (mut batch, mut bytes) = (vec![], 0);
+    while let Some(part) =
+        parts.next_if(|part| bytes == 0 || part.as_ref().map_or(0, Vec::len) + bytes <= BYTES).transpose()?
     {
         bytes += part.len();
         batch.push(part.into());
@@ -565,6 +578,19 @@ fn ready(reply: Reply) -> common_net::ReplyFuture {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn parts_of_any_length_are_sent_in_calls_that_fit_a_frame() {
+        let lengths = [10, 3 << 20, master_core::PART_BYTES_MAX, 10, 17 << 20, 10];
+        let (mut parts, mut sent) = (bounded(lengths.into_iter().map(|len| Ok(vec![7; len]))), 0);
+        for batch in
+            std::iter::repeat_with(|| batch(&mut parts).unwrap()).take_while(|batch| !batch.is_empty())
+        {
+            assert!(to_bytes(&batch).len() <= Kind::Raft.payload_bytes_max());
+            sent += batch.iter().map(|part| part.len()).sum::<usize>();
+        }
+        assert!(sent >= lengths.iter().sum());
+    }
 
     #[test]
     fn a_quorum_is_a_recent_majority_of_every_group_in_this_term() {

@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::mpsc;
 
-/// Minimum length of a piece in bytes, except for the last one.
+/// Minimum length of a piece in bytes, except for the last one. None is twice as long.
 const PIECE_BYTES: usize = 512 * 1024;
 /// Pieces that are encoded in advance.
 const PIECES: usize = 2;
@@ -99,11 +99,14 @@ fn begin((description, state): (Description, Metadata)) -> std::io::Result<Arc<t
         crate::raft::state_machine::be_nice();
         let mut piece = Vec::with_capacity(PIECE_BYTES);
         let sent = description.encode(&state, |bytes| {
-            piece.extend_from_slice(bytes);
-            match piece.len() < PIECE_BYTES {
-                true => Ok(()),
-                false => out.blocking_send(std::mem::take(&mut piece)),
-            }
+            // A part of the state can be longer than a reply.
+            bytes.chunks(PIECE_BYTES).try_for_each(|bytes| {
+                piece.extend_from_slice(bytes);
+                match piece.len() < PIECE_BYTES {
+                    true => Ok(()),
+                    false => out.blocking_send(std::mem::take(&mut piece)),
+                }
+            })
         });
         // If the client has left, nobody needs to know.
         let _ = sent.and_then(|()| out.blocking_send(piece));

@@ -1,0 +1,76 @@
+//! Divides the rows of the state into parts, so that each part fits into a message between masters.
+
+use super::Part;
+use bincode::Encode;
+use common::Code;
+use common::wire::frame::Kind;
+use common::wire::{encoded_len, from_slice, to_vec};
+
+/// Most bytes of an encoded part. The rest of the message is for the length of the part.
+pub const PART_BYTES_MAX: usize = Kind::Raft.payload_bytes_max() - 64;
+/// Most rows of a part.
+const PART_ROWS: usize = 64;
+/// Most bytes of the rows of a part that has several, and of a fragment.
+const PART_BYTES: usize = 1024 * 1024;
+
+pub(super) fn parts<'a, K: Encode, V: Encode + Clone + 'a, E>(
+    rows: impl Iterator<Item = (K, &'a V)>,
+    part: fn(Vec<(K, V)>) -> Part,
+    out: &mut impl FnMut(Part) -> Result<(), E>,
+) -> Result<(), E> {
+    owned_parts(rows.map(|(key, value)| (key, value.clone())), part, out)
+}
+
+pub(super) fn owned_parts<R: Encode, E>(
+    rows: impl Iterator<Item = R>,
+    part: fn(Vec<R>) -> Part,
+    out: &mut impl FnMut(Part) -> Result<(), E>,
+) -> Result<(), E> {
+    let (mut list, mut bytes) = (vec![], 0);
+    for row in rows {
+        let len = encoded_len(&row);
+        if list.len() == PART_ROWS || !list.is_empty() && bytes + len > PART_BYTES {
+            out(part(std::mem::take(&mut list)))?;
+            bytes = 0;
+        }
+        list.push(row);
+        bytes += len;
+    }
+    match list.is_empty() {
+        true => Ok(()),
+        false => out(part(list)),
+    }
+}
+
+/// An encoded part as parts of at most `PART_BYTES_MAX` bytes: itself, or its fragments. Earlier builds have saved
+/// parts of any length.
+pub fn bounded_parts(part: Vec<u8>) -> impl Iterator<Item = Vec<u8>> {
+    let (whole, long) = if part.len() <= PART_BYTES_MAX { (Some(part), vec![]) } else { (None, part) };
+    let fragments = (0..long.len()).step_by(PART_BYTES).map(move |from| {
+        let to = long.len().min(from + PART_BYTES);
+        to_vec(&Part::Fragment { bytes: long[from..to].to_vec(), is_last: to == long.len() })
+    });
+    whole.into_iter().chain(fragments)
+}
+
+/// The fragments of a part that have been read so far.
+#[derive(Default)]
+pub(super) struct Fragments(Vec<u8>);
+
+impl Fragments {
+    /// Decodes the next part. Returns `None` if it is a fragment, and not the last one.
+    pub fn decode(&mut self, encoded: &[u8]) -> Result<Option<Part>, Code> {
+        match from_slice(encoded)? {
+            Part::Fragment { bytes, is_last } => {
+                self.0.extend(bytes);
+                is_last.then(|| from_slice(&std::mem::take(&mut self.0))).transpose()
+            }
+            part if self.is_empty() => Ok(Some(part)),
+            _ => Err(Code::BadBody),
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}

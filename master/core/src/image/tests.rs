@@ -1,0 +1,159 @@
+//! States with the largest rows. They are built directly, since the requests for them would take hours.
+
+use super::*;
+use crate::ROOT;
+use crate::backup::{self, Description};
+use common::limits::{
+    CHUNK_BYTES_MAX, CLAIM_RANGES_MAX, LINKS_MAX, NAME_BYTES_MAX, PATH_BYTES_MAX, XATTR_BYTES_MAX,
+};
+use common::wire::objects::UPLOADS;
+use common::wire::to_vec;
+use common::{ClusterId, LockRange, LockRanges};
+use std::convert::Infallible;
+
+/// So many rows of each kind are side by side.
+const ROWS: u64 = 64;
+
+fn encoded(state: &Metadata) -> Vec<Vec<u8>> {
+    let mut parts = vec![];
+    let Ok::<_, Infallible>(()) = state.encode(|part| {
+        parts.push(part);
+        Ok(())
+    });
+    parts
+}
+
+/// A file with this many chunks and holes, in turn.
+fn file(state: &mut Metadata, parts: u64) -> Inode {
+    let mut inode = Inode::file(0o644, 0, state.intern_policy(Policy::default()));
+    for n in 0..parts {
+        inode.push(
+            if n % 2 == 0 { ChunkHandle(u64::MAX - 1 - n) } else { ChunkHandle::HOLE },
+            CHUNK_BYTES_MAX,
+        );
+    }
+    inode
+}
+
+fn add(state: &mut Metadata, parent: FileId, name: &[u8], inode: Inode) -> FileId {
+    let id = state.new_inode(inode);
+    state.tree.link(parent, name.to_vec(), id, 0);
+    id
+}
+
+/// Adds files of 2 TiB with all the names, attributes and locks that they can have, in the trash under long paths.
+fn add_largest_rows(state: &mut Metadata) {
+    let large = file(state, 32_768);
+    // Short names make the most attributes.
+    let names = (0..XATTR_BYTES_MAX as u32 / 2).map(|n| (n as u16).to_be_bytes().to_vec());
+    let extra = Arc::new(Extra {
+        atime_ns: Some(i64::MAX),
+        names: (0..LINKS_MAX).map(|n| (FileId(n.into()), 1)).collect(),
+        xattrs: names.map(|name| (name, vec![])).collect(),
+    });
+    let mut ranges = LockRanges::default();
+    for first in (0..CLAIM_RANGES_MAX as u64).map(|n| (1 << 60) + 2 * n) {
+        ranges.lock(LockRange { first, last: first, exclusive: true });
+    }
+    for n in 0..ROWS {
+        let id = add(state, ROOT, format!("{n:0NAME_BYTES_MAX$}").as_bytes(), large.clone());
+        state.tree.extras.insert(id, extra.clone());
+        state.put_trash((n + 1, id), Trashed { path: vec![b'x'; PATH_BYTES_MAX], deleted_ns: 0 });
+        state.holders.insert(ClientId(n.into()), Holder { name: "m".repeat(NAME_BYTES_MAX), claims: 1 });
+        let claim = Claim { ranges: ranges.clone(), wide: false };
+        state.restore_claims(vec![((Lockable { file: id, flock: false }, ClientId(n.into())), claim)]);
+    }
+}
+
+/// Adds an upload whose parts have the greatest length that S3 allows, 5 GiB.
+fn add_upload(state: &mut Metadata) {
+    let (part, uploads) = (file(state, 80), add(state, ROOT, UPLOADS.as_bytes(), Inode::directory(0o700, 0)));
+    let upload = add(state, uploads, b"upload", Inode::directory(0o700, 0));
+    for n in 0..ROWS {
+        add(state, upload, n.to_string().as_bytes(), part.clone());
+    }
+}
+
+#[track_caller]
+fn assert_same(read: &Metadata, state: &Metadata) {
+    let same = |a: &Tree, b: &Tree| a.inodes.iter().eq(b.inodes.iter()) && a.extras == b.extras;
+    assert!(same(&read.tree, &state.tree) && read.trash == state.trash && read.claims == state.claims);
+    assert!(read.snapshots.keys().eq(state.snapshots.keys()));
+    assert!(state.snapshots.iter().all(|(n, snapshot)| same(&read.snapshots[n].tree, &snapshot.tree)));
+}
+
+#[test]
+#[ignore = "second tier: it encodes many megabytes"]
+fn the_largest_rows_of_each_kind_are_decoded_side_by_side() {
+    let mut state = Metadata::new();
+    add_largest_rows(&mut state);
+    add_upload(&mut state);
+    for n in 0..ROWS {
+        state.take_snapshot(b"/", format!("{n:0NAME_BYTES_MAX$}").as_bytes(), 0).unwrap();
+    }
+    // The snapshots are encoded as differences. The files' rows and attributes are there now.
+    for id in (ROOT.0 + 1..=ROOT.0 + ROWS).map(FileId) {
+        state.tree.change(id, |inode| inode.mtime_ns += 1);
+        state.tree.extras.remove(&id);
+    }
+    let parts = encoded(&state);
+    let longest = parts.iter().map(Vec::len).max().unwrap();
+    assert!(longest < 2 << 20, "earlier builds cannot decode a part of {longest} bytes");
+    assert_same(&Metadata::decode(parts.iter()).unwrap(), &state);
+}
+
+#[test]
+#[ignore = "second tier: it encodes many megabytes"]
+fn a_row_that_is_longer_than_a_message_is_encoded_in_fragments() {
+    let mut state = Metadata::new();
+    let huge = file(&mut state, 2_000_000);
+    assert!(common::wire::encoded_len(&huge) > PART_BYTES_MAX);
+    add(&mut state, ROOT, b"huge", huge);
+    let parts = encoded(&state);
+    assert!(parts.iter().all(|part| part.len() <= PART_BYTES_MAX));
+    assert_same(&Metadata::decode(parts.iter()).unwrap(), &state);
+    // The head, the version and the root come before the fragments.
+    let (first, others) = (&parts[..4], &parts[parts.len() - 1..]);
+    assert_eq!(Metadata::decode(first.iter()).err(), Some(Code::BadBody));
+    assert_eq!(Metadata::decode(first.iter().chain(others)).err(), Some(Code::BadBody));
+}
+
+/// Earlier builds put 64 rows of any size into a part.
+#[test]
+#[ignore = "second tier: it encodes many megabytes"]
+fn a_long_part_of_an_earlier_build_is_read_from_a_backup_and_sent_in_fragments() {
+    let mut state = Metadata::new();
+    let link = Inode::symlink(&vec![b'x'; 1100 * 1024], 0);
+    let (large, mut rows) = (file(&mut state, 1_100_000), vec![]);
+    let mut parts = encoded(&state);
+    for inode in std::iter::repeat_n(link, ROWS as usize - 1).chain([large]) {
+        rows.push((state.new_inode(inode.clone()), inode));
+    }
+    let long = to_vec(&Part::Inodes(rows));
+    assert!(long.len() > 64 << 20);
+
+    let sent = parts.iter().cloned().chain(bounded_parts(long.clone()));
+    assert_same(
+        &Metadata::decode(sent.inspect(|part| assert!(part.len() <= PART_BYTES_MAX))).unwrap(),
+        &state,
+    );
+
+    parts.push(long);
+    let description = Description {
+        cluster: ClusterId(1),
+        wall_ns: 0,
+        term: 1,
+        index: 1,
+        masters: vec![],
+        build: "0".into(),
+    };
+    let (mut bytes, mut chain) = (backup::MAGIC.to_vec(), 0);
+    for record in [to_vec(&description)].iter().chain(&parts).chain(&[vec![]]) {
+        chain = backup::next(chain, record);
+        bytes.extend_from_slice(&[(record.len() as u32).to_le_bytes(), chain.to_le_bytes()].concat());
+        bytes.extend_from_slice(record);
+    }
+    let mut rest = &bytes[..];
+    let (_, read) = backup::decode(&mut |len| Ok(rest.split_off(..len).unwrap().to_vec())).unwrap();
+    assert_same(&read, &state);
+}
