@@ -135,6 +135,7 @@ pub async fn store(
     let early = Arc::new(Notify::new());
     let share = shard.share.clone();
     let trust = follow_trust(&server.own, shard.to.clone());
+    let files = crate::known_files::watch(shard.path.clone(), shard.to.clone());
     let mut newest = MasterStateFile::open(&shard.path, &server.config.masters);
     let session = async {
         let from = std::mem::replace(&mut shard.from, mpsc::unbounded_channel().1);
@@ -156,6 +157,7 @@ pub async fn store(
                 None => Err(anyhow::anyhow!("the store's thread has ended; see the log")),
             },
             never = share.watch() => match never {},
+            never = files => match never {},
             never = trust => match never {},
         }
     };

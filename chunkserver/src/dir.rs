@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 pub const FORMAT: u16 = 2;
 
 /// Subdirectories with the files that a running store writes.
-const SUBDIRECTORIES: [&str; 3] = ["log", "extents", "checkpoint"];
+pub(crate) const SUBDIRECTORIES: [&str; 3] = ["log", "extents", "checkpoint"];
 /// File with the uuid of the server to which the directory belongs. It is not in `meta.toml`, since earlier
 /// builds refuse unknown keys there.
 const SERVER: &str = "server";

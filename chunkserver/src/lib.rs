@@ -15,6 +15,7 @@ mod disk;
 mod enrolment;
 mod files;
 mod heartbeat;
+mod known_files;
 mod last_scrub;
 mod links;
 mod load;

@@ -92,6 +92,8 @@ pub enum Input {
         /// The response holds for snapshots up to this number.
         snapshot: u64,
     },
+    /// A file of the store is no longer in its directory, as this text says. The store fails as if its disk had.
+    FileLost(String),
     /// A disk operation is complete.
     Disk(DiskDone),
     /// The process is about to stop. A checkpoint now makes the next start quick.

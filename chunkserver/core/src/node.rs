@@ -344,6 +344,7 @@ impl Node {
             Input::HeartbeatAnswered(answer) => self.on_heartbeat_answer(answer, out),
             Input::EndSession => self.leave_session(out),
             Input::SelfFenced => self.self_fence(out),
+            Input::FileLost(why) => self.store.fail(why),
             Input::Fork { handle, number, epoch, to, snapshot } => {
                 if self.close_query(handle, number) {
                     self.on_fork_reply(handle, epoch, to, snapshot, out);
@@ -650,12 +651,16 @@ impl Node {
         // The response is older than the removal or deletion that set the tombstone.
         let tombstone = self.tombstones.of(handle);
         let is_late = |config: &ChunkConfig| config.epoch < tombstone && !Mutant::LateAnswer.on();
-        let answer = match answer {
+        let mut answer = match answer {
             Ok(config) if is_late(&config) => Err(Refusal::new(Code::StaleEpoch, handle)),
             answer => answer,
         };
-        if let Err(refusal) = &answer {
+        if let Err(refusal) = &mut answer {
             self.join_refused(handle, refusal.code, out);
+            // Waiting clients get the refusal, too. The end of a repair is no reason for them to give up.
+            if refusal.code == Code::RepairVoid {
+                refusal.code = Code::Reconfiguring;
+            }
         }
         let epoch = self.chunks.get(&handle).map(|chunk| chunk.config().epoch);
         let left = match &answer {

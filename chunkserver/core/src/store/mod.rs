@@ -277,6 +277,11 @@ impl Store {
         self.failed.as_deref()
     }
 
+    /// Gives up the disk, for this reason.
+    pub fn fail(&mut self, why: String) {
+        self.failed.get_or_insert(why);
+    }
+
     /// Whether no further extent segment can be allocated.
     pub fn is_full(&self) -> bool {
         self.full.is_some() || self.alloc.present() >= self.config.segments_max
@@ -630,7 +635,7 @@ impl Store {
         };
         if let Err(why) = done.result {
             // Never repeat a failed write or flush, because it is unknown what is durable.
-            self.failed.get_or_insert(why);
+            self.fail(why);
         }
         if self.failed.is_some() {
             return vec![];

@@ -1,9 +1,11 @@
 //! Tests of chunkservers with several stores, which fail independently.
 
+use crate::faults::health::reported;
 use crate::support::cairn;
 use crate::support::needs::{Need, require};
 use crate::support::permit::Permit;
-use crate::support::wait::until;
+use crate::support::test_cluster::TestCluster;
+use crate::support::wait::{ensure, until, within};
 use ops::cluster::{Cluster, Spec};
 use ops::drill::{FileSystem, LoopDisk};
 use std::io::{BufRead, BufReader};
@@ -137,6 +139,30 @@ fn a_server_continues_without_a_failed_and_an_unmounted_disk() {
 }
 
 /// A disk was replaced, and its old store is removed from the list.
+#[test]
+fn a_store_whose_files_are_deleted_fails_and_its_replicas_are_replaced() {
+    let c = TestCluster::start(1, 4);
+    c.ok(&["append", "/file", "data"]);
+    let file = c.runtime.block_on(c.client.lookup(b"/file")).unwrap().file;
+    let replicas = || c.runtime.block_on(c.client.layout(file)).unwrap().chunks()[0].config.members.clone();
+    let store_of = |name: &str| c.cluster.store(name).unwrap().unwrap();
+    let name = ["cs1", "cs2"].into_iter().find(|name| replicas().contains(&store_of(name))).unwrap();
+    let store = store_of(name);
+    for sub in ["log", "extents", "checkpoint"] {
+        std::fs::remove_dir_all(c.cluster.dir().join(name).join("data").join(sub)).unwrap();
+    }
+    until("health does not report the store", || reported(&c).contains_key("DISK_FAILED"));
+    assert!(c.log(name).contains("was deleted, moved or replaced"), "{}", c.log(name));
+    c.ok(&["append", "/file", "more"]);
+    within(Duration::from_millis(common::limits::DEAD_MS) + crate::HANG, || {
+        let replicas = replicas();
+        ensure(replicas.len() == 3 && !replicas.contains(&store), || {
+            format!("{store} is not replaced: {replicas:?}")
+        })
+    });
+    assert_eq!(c.ok(&["cat", "/file"]), b"datamore");
+}
+
 #[test]
 fn a_replaced_store_can_be_removed_from_the_list() {
     let _permit = Permit::take();
