@@ -480,9 +480,16 @@ impl World {
             world.servers.push(server);
             world.restart(n as usize);
         }
-        if options.losses_unsaid || options.damages > 0 || options.uploads > 0 {
-            world.apply(Command::Rules { number: master_core::RULES });
-        }
+        // Saved plans repeat their runs only if a random number is drawn here with just these options.
+        let is_drawn = options.losses_unsaid || options.damages > 0 || options.uploads > 0;
+        let salt = if is_drawn { world.rng.random() } else { 0 };
+        let command = Command::Rules { number: master_core::RULES };
+        world.masters.state.apply(&master_core::LogCommand {
+            stamp_ns: world.now.0,
+            wall_ns: 0,
+            salt,
+            command,
+        });
         let policy = Policy { replication: Some(options.replicas), ..Default::default() };
         world.mutate(Mutation::SetPolicy { path: b"/".to_vec(), policy });
         let mut configs = vec![];

@@ -138,6 +138,12 @@ fn plans_that_failed_once() {
         include_str!("plans/member-unknowing.json"),
         include_str!("plans/gone-taken-over.json"),
         include_str!("plans/copied-twice.json"),
+        include_str!("plans/fork-of-a-restarted-primary.json"),
+        include_str!("plans/fork-of-a-replaced-primary.json"),
+        include_str!("plans/fork-of-an-earlier-epoch.json"),
+        include_str!("plans/read-behind-a-refused-join.json"),
+        include_str!("plans/read-behind-a-late-join.json"),
+        include_str!("plans/read-behind-a-refused-report.json"),
     ] {
         let plan: Plan = serde_json::from_str(text).unwrap();
         plan.check().unwrap();

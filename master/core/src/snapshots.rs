@@ -20,6 +20,9 @@ use common::wire::client_master::{Attr, FileKind, MasterReply, SNAPSHOT_DIR, Sna
 use common::wire::path::Route;
 use common::{ChunkHandle, Code, Epoch, FileId, Refusal, StoreId};
 
+/// Since this version, the deletion of a snapshot drops the unfinished forks that only it needed.
+const ABANDONED_FORKS_RULES: u16 = 10;
+
 /// A snapshot of a directory.
 #[derive(Clone, Debug)]
 pub(crate) struct Snapshot {
@@ -134,6 +137,13 @@ impl Metadata {
         let root = self.tree.resolve(path)?;
         let number = self.find_snapshot(root, name).map_or_else(|| refuse(Code::NotFound, name), Ok)?;
         self.snapshots.remove(&number);
+        if self.rules >= ABANDONED_FORKS_RULES {
+            // A primary that has restarted or was replaced does not return to its fork before the next write.
+            let unneeded = self.forking.keys().copied().filter(|handle| self.needed_by(*handle).is_none());
+            for handle in unneeded.collect::<Vec<_>>() {
+                self.abandon_fork(handle);
+            }
+        }
         Ok(MasterReply::Done)
     }
 

@@ -3,6 +3,7 @@
 use super::{AckedWrite, World};
 use bytes::Bytes;
 use chunkserver_core::io::Input;
+use client_core::{RetryAction, next_after};
 use common::limits::{MIN_REPLICAS, PIECE_BYTES_MAX};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::{ChunkHandle, Code, Span, StoreId};
@@ -48,14 +49,7 @@ impl World {
                 self.next();
             }
             match self.caught.take() {
-                Some(Err(
-                    code @ (Code::Reconfiguring
-                    | Code::Busy
-                    | Code::StaleEpoch
-                    | Code::UnknownEpoch
-                    | Code::NotInSession
-                    | Code::Unavailable),
-                )) => {
+                Some(Err(code)) if matches!(next_after(code), RetryAction::Refresh | RetryAction::Wait) => {
                     refused = Some(code);
                     // Like a client that wants to write, this makes a restarted primary take over its chunk.
                     let primary = self.config(handle).primary;
