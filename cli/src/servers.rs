@@ -9,7 +9,7 @@ use chunkserver::parent;
 use common::{ClientNumber, Principal, StoreId};
 use master::config::Config;
 use master::founding::Founding;
-use master::{AcceptedLoss, Awaited, FOUND, Recovered, Source};
+use master::{AcceptedLoss, Awaited, FOUND, FoundUpload, Recovered, Source};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::process::Command;
@@ -153,6 +153,11 @@ fn recover_master(
     if done.unnamed > 0 {
         println!("files that had no name yet, now in {FOUND}: {}", done.unnamed);
     }
+    if !done.uploads.is_empty() {
+        let both = |upload: &FoundUpload| [&upload.object[..], b" has its parts in ", &upload.parts].concat();
+        let uploads: Vec<_> = done.uploads.iter().map(both).collect();
+        println!("{}", list("multipart uploads, which may have been completed since", &uploads));
+    }
     if done.left > 0 {
         println!("chunks of unknown files that could not be put there: {}", done.left);
     }
@@ -199,6 +204,10 @@ fn recovered_json(config: &Config, done: &Recovered, accepted: &AcceptedLoss) ->
         "moved": done.moved,
         "found": done.found,
         "unnamed": done.unnamed,
+        "uploads": Vec::from_iter(done.uploads.iter().map(|upload| json!({
+            "object": String::from_utf8_lossy(&upload.object),
+            "parts": String::from_utf8_lossy(&upload.parts),
+        }))),
         "left": done.left,
         "missing": paths(&done.missing),
         "outdated": paths(&done.outdated),

@@ -35,7 +35,7 @@ use config::Config;
 pub use directory::{ADMINISTRATOR, init, prepare};
 pub(crate) use directory::{identity, identity_in, is_its_own};
 use master_core::RULES;
-pub use master_core::recovery::{FOUND, Recovered};
+pub use master_core::recovery::{FOUND, FoundUpload, Recovered};
 use raft::RaftNode;
 use raft::deferred_followers::Followers;
 use raft::disk_space::DiskSpace;

@@ -28,6 +28,9 @@ pub const LEFT_OUT_MAX: usize = 2000;
 /// The directory in a bucket that has one directory for each upload in parts. Listings skip it.
 pub const UPLOADS: &str = ".cairn-uploads";
 
+/// The extended attribute of an upload's directory that has the key of its object.
+pub const UPLOAD_KEY_XATTR: &[u8] = b"user.s3.upload-key";
+
 /// Names and values of extended attributes.
 pub type Attributes = Vec<(Vec<u8>, Vec<u8>)>;
 

@@ -48,7 +48,7 @@ impl Note {
             Note::Invocation => b"user.s3.invocation",
             Note::Sha => b"user.s3.sha",
             Note::PartSizes => b"user.s3.part-sizes",
-            Note::UploadKey => b"user.s3.upload-key",
+            Note::UploadKey => common::wire::objects::UPLOAD_KEY_XATTR,
             Note::UploadBy => b"user.s3.upload-by",
             Note::UploadChecksum => b"user.s3.upload-checksum",
         }

@@ -14,7 +14,8 @@ use common::wire::ChunkConfig;
 use common::wire::access::AccessList;
 use common::wire::chunk_master::{Register, ReportedChunk};
 use common::wire::client_master::{MasterReply, Mutation, Owner};
-use common::wire::path::inode_path;
+use common::wire::objects::{UPLOAD_KEY_XATTR, UPLOADS};
+use common::wire::path::{entry_path, inode_path};
 use common::{ChunkHandle, Code, Epoch, FileId, Mutant, PublicKey, Refusal, ServerId, SessionId, StoreId};
 use imbl::OrdMap;
 use std::collections::{BTreeMap, BTreeSet};
@@ -127,6 +128,15 @@ impl Survey {
     }
 }
 
+/// A multipart upload that a recovery has ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FoundUpload {
+    /// The path that its object has if it was completed.
+    pub object: Vec<u8>,
+    /// The directory with its parts. It is in `FOUND`, unless that was impossible.
+    pub parts: Vec<u8>,
+}
+
 /// The result of a recovery.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
@@ -138,6 +148,8 @@ pub struct Recovered {
     pub left: u64,
     /// Files that had no name yet, and have data. They are in `FOUND` now.
     pub unnamed: u64,
+    /// Multipart uploads that had parts. They may have been completed since.
+    pub uploads: Vec<FoundUpload>,
     /// Files with a chunk that cannot be read: deleted since, or lost with their stores.
     pub missing: Vec<Vec<u8>>,
     /// Files with a chunk of which only outdated copies are left. They are used if the survey accepts them.
@@ -175,7 +187,7 @@ impl Metadata {
         for store in lost {
             self.declare_lost(*store)?;
         }
-        let mut done = Recovered::default();
+        let mut done = Recovered { uploads: self.rescue_uploads(wall_ns), ..Recovered::default() };
         let mut unnamed = BTreeSet::new();
         for handle in self.chunks.iter().map(|(handle, _)| handle).collect::<Vec<_>>() {
             let copies = chunks.remove(&handle).unwrap_or_default();
@@ -399,6 +411,35 @@ impl Metadata {
     fn change(&mut self, mutation: &Mutation, wall_ns: i64) -> MasterReply {
         let command = Command::Rules { number: self.rules };
         self.mutate(&LogCommand { stamp_ns: self.clock_ns, wall_ns, salt: 0, command }, mutation, None)
+    }
+
+    /// Moves all uploads with parts to `FOUND`. Their parts may be the only copy of an object that was completed since,
+    /// and gateways delete old uploads.
+    fn rescue_uploads(&mut self, wall_ns: i64) -> Vec<FoundUpload> {
+        let of_buckets =
+            self.tree.dentries.iter().filter(|((_, name), _)| name.bytes() == UPLOADS.as_bytes());
+        let of_buckets: Vec<_> = of_buckets.map(|((bucket, _), uploads)| (*bucket, *uploads)).collect();
+        let mut found = vec![];
+        for (bucket, uploads) in of_buckets {
+            // A bucket in the trash has no path, and no gateway looks at it.
+            let Some(path) = self.tree.path_of(bucket) else { continue };
+            let path = path.strip_suffix(b"/").unwrap_or(&path);
+            let with_parts =
+                self.tree.entries(uploads).filter(|(id, _)| self.tree.entries(*id).next().is_some());
+            for (id, name) in with_parts.map(|(id, name)| (id, name.to_vec())).collect::<Vec<_>>() {
+                let mut xattrs = self.tree.extras.get(&id).into_iter().flat_map(|extra| &extra.xattrs);
+                let key = xattrs.find(|(name, _)| name == UPLOAD_KEY_XATTR).map(|(_, key)| &key[..]);
+                let object = [path, key.unwrap_or_default()].join(&b'/');
+                let to = format!("{FOUND}/upload-{id}").into_bytes();
+                let rename =
+                    Mutation::Rename { from: entry_path(uploads, &name), to: to.clone(), replace: false };
+                let is_moved = self.parent_of(&to, true, wall_ns).is_ok()
+                    && !matches!(self.change(&rename, wall_ns), MasterReply::Refused { .. });
+                let parts = if is_moved { to } else { [path, UPLOADS.as_bytes(), &name].join(&b'/') };
+                found.push(FoundUpload { object, parts });
+            }
+        }
+        found
     }
 
     /// Gives a name to a file that has none yet.

@@ -3,6 +3,7 @@
 use super::*;
 use common::wire::chunk_master::StoreReply;
 use master_core::Reply;
+use master_core::recovery::{FOUND, FoundUpload, Survey};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -217,4 +218,25 @@ fn time_of_the_largest_upload_with_the_most_snapshots() {
     let began = std::time::Instant::now();
     o.put_from("k", source).unwrap();
     println!("{} chunks in {:?}", o.attr("/b/k").unwrap().count, began.elapsed());
+}
+
+#[test]
+fn a_recovery_takes_the_parts_of_uploads_away_from_the_gateways_that_would_delete_them() {
+    let mut o = Objects::new();
+    let versions = o.upload("u", &[10, 20]);
+    o.upload("empty", &[]);
+    o.other(set_xattr("/b/.cairn-uploads/u", UPLOAD_KEY_XATTR, b"x/big"));
+    o.mkdir("/archive");
+    o.rename("/b", "/archive/b");
+    let done = o.d.state.recover(Survey::default(), &[], 7).unwrap();
+    o.d.state.check();
+    let [FoundUpload { object, parts }] = &done.uploads[..] else { panic!("{done:?}") };
+    let parts = std::str::from_utf8(parts).unwrap();
+    assert!(object == b"/archive/b/x/big" && parts.starts_with(FOUND), "{done:?}");
+    assert_eq!(
+        ["00000", "00001"].map(|name| o.id(&format!("{parts}/{name}"))),
+        [0, 1].map(|n| versions[n].file)
+    );
+    assert_eq!(o.attr(parts).unwrap().mode, 0o700);
+    assert!(o.attr("/archive/b/.cairn-uploads/u").is_none());
 }
