@@ -22,6 +22,9 @@ use std::ops::Bound;
 /// is found by its old path after the directory was deleted, too.
 pub(crate) const NAMES_RULES: u16 = 8;
 
+/// Since this version, a limited client finds what was deleted in its directory by a path that began above it.
+const PATH_FROM_ABOVE_RULES: u16 = 10;
+
 /// How many deletions above each other are searched for a path. `rm -r` on a mount deletes a directory after what is
 /// in it, so a deep tree has many.
 const DELETIONS_MAX: usize = 100;
@@ -251,10 +254,10 @@ impl Metadata {
     ) -> Vec<TrashEntry> {
         let visible = self.visible_trash(after).filter(|(key, t)| self.may_see_trashed(by, **key, t));
         // Entries that were in one directory differ only in their names, so its path is looked up once.
-        let mut above: BTreeMap<FileId, Option<Vec<u8>>> = BTreeMap::new();
+        let mut known = BTreeMap::new();
         let entry = |((log_ns, file), t): (&(u64, FileId), &Trashed)| TrashEntry {
             file: *file,
-            path: t.path_before(|from| above.entry(from).or_insert_with(|| self.path_for(by, from)).clone()),
+            path: self.trashed_path(by, t, &mut known),
             deleted_ns: t.deleted_ns,
             log_ns: *log_ns,
         };
@@ -272,12 +275,36 @@ impl Metadata {
         self.may_see(by, key.1) && (by.is_none() || !self.is_spare_name(key) || self.may_see(by, directory()))
     }
 
-    /// The path of a directory, if the client may see that: the present one, or the one that it had when it was
-    /// deleted.
-    fn path_for(&self, by: Option<&Limits>, directory: FileId) -> Option<Vec<u8>> {
-        self.path_within(by, directory, DELETIONS_MAX)
+    /// The path that an entry of the trash had, as far as the client may see that. `known` remembers the paths of
+    /// directories: for this client, and for one without a limit.
+    fn trashed_path(
+        &self,
+        by: Option<&Limits>,
+        trashed: &Trashed,
+        known: &mut BTreeMap<(FileId, bool), Option<Vec<u8>>>,
+    ) -> Vec<u8> {
+        let mut path_for = |by: Option<&Limits>, from| {
+            known
+                .entry((from, by.is_some()))
+                .or_insert_with(|| self.path_within(by, from, DELETIONS_MAX))
+                .clone()
+        };
+        // The path of an object begins at its bucket, of which the client may see only a part.
+        if let Some(limits) = by.filter(|_| self.rules >= PATH_FROM_ABOVE_RULES)
+            && let Ok(route) = Route::of(&trashed.path)
+            && self.tree.above(limits.root).any(|directory| directory == route.from)
+            && let Some(own) = path_for(by, limits.root)
+        {
+            let whole = trashed.path_before(|from| path_for(None, from));
+            if whole.strip_prefix(&own[..]).is_some_and(|rest| rest.starts_with(b"/")) {
+                return whole;
+            }
+        }
+        trashed.path_before(|from| path_for(by, from))
     }
 
+    /// The path of a directory, if the client may see that: the present one, or the one that it had when it was
+    /// deleted, through at most this many deletions.
     fn path_within(&self, by: Option<&Limits>, directory: FileId, deletions: usize) -> Option<Vec<u8>> {
         if !self.may_see(by, directory) {
             return None;
@@ -304,7 +331,8 @@ impl Metadata {
             let known = Route::of(&t.path);
             // Compare the names first: they usually differ, and finding the path of a directory takes long.
             known.is_ok_and(|known| known.names.last() == route.names.last())
-                && Route::of(&t.path_before(|from| self.path_for(by, from))).is_ok_and(|known| known == route)
+                && Route::of(&self.trashed_path(by, t, &mut BTreeMap::new()))
+                    .is_ok_and(|known| known == route)
         };
         let mut newest_first = self.visible_trash((0, FileId(0))).rev();
         let newest = newest_first.find(|(key, t)| same(t) && self.may_see_trashed(by, **key, t));
