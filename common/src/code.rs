@@ -177,7 +177,9 @@ impl Refusal {
 
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.about.as_str() {
+        // It can be a name that somebody else has chosen, which must not add a line or control a terminal.
+        let escaped = |c: char| if c.is_control() { c.escape_debug().to_string() } else { c.to_string() };
+        match self.about.chars().map(escaped).collect::<String>().as_str() {
             "" => write!(f, "{} [{}]", self.code, self.code as u16),
             // The text of the code would contradict the cause, or follow its remedy.
             cause if self.names_cause() => write!(f, "{cause} [{}]", self.code as u16),
@@ -197,6 +199,12 @@ impl From<Code> for Refusal {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_refusal_is_one_line_of_plain_text() {
+        let said = Refusal::new(Code::Exists, "/é\n\x1b[31m\u{9b}").to_string();
+        assert!(said.starts_with(r"/é\n\u{1b}[31m\u{9b}: "), "{said:?}");
+    }
 
     #[test]
     fn a_cause_replaces_the_general_text_of_a_code_with_several_causes() {
