@@ -1,10 +1,14 @@
 """Open files."""
 
+import contextlib
 import dis
+import errno
 import inspect
+import io
 import os
-import sys
+import weakref
 from collections.abc import Callable
+from types import FrameType
 from typing import Any
 
 from fsspec.spec import AbstractBufferedFile, AbstractFileSystem
@@ -14,18 +18,36 @@ from cairnfs._native import Cluster, Reader
 _CALLS_EXIT_WITH_EXCEPTION = dis.opmap.get("WITH_EXCEPT_START")
 
 
-def _is_with_block_failing() -> bool:
-    """Whether a `with` statement has called us, however indirectly, because its block has raised.
+def _is_closed_by_failing_with(frame: FrameType | None) -> bool:
+    """Whether a file is closed by a `with` statement that manages it, because its block has raised.
 
-    Text mode, compression and `fsspec.open` wrap a file, and their `__exit__` only calls its `close`. That
-    there is a current exception is not enough: a program may well close a good file in an `except` clause.
+    Text mode, compression and `fsspec.open` wrap a file, and their `__exit__` only calls `close`. So this
+    follows the calls of `close` up to that statement. A program that closes a file by itself keeps it,
+    whichever exception it handles.
     """
-    frame = inspect.currentframe() if sys.exc_info()[1] is not None else None
+    closed = None
     while frame is not None:
         if frame.f_code.co_code[frame.f_lasti] == _CALLS_EXIT_WITH_EXCEPTION:
+            # The wrapper's `__exit__` is written in C, and so has no frame.
             return True
-        frame = frame.f_back
+        if frame.f_code.co_name == "__exit__":
+            return _has_passed_exception(frame, closed)
+        if frame.f_code.co_name not in ("close", "__del__"):
+            return False
+        closed, frame = frame.f_locals.get("self"), frame.f_back
     return False
+
+
+def _has_passed_exception(frame: FrameType, closed: object) -> bool:
+    """Whether this `__exit__` has an exception for the wrapper that it closes."""
+    _, more_arguments, _, variables = inspect.getargvalues(frame)
+    manager = variables.get("self")
+    if isinstance(manager, contextlib.ExitStack):
+        # Another of its context managers may have suppressed the exception. Python 3.12 renamed the variable.
+        return variables.get("exc", variables["exc_details"][1]) is not None
+    arguments = [*variables.values(), *variables.get(more_arguments or "", ())]
+    is_wrapper = manager is closed or isinstance(manager, contextlib.closing)
+    return is_wrapper and any(isinstance(argument, BaseException) for argument in arguments)
 
 
 class ReadFile(AbstractBufferedFile):
@@ -61,11 +83,17 @@ class WriteFile(AbstractBufferedFile):
         self._pid = os.getpid()
         self._writer = client.create(path, mode)
         self._is_discarded = False
-        # A context manager may write a report about the exception that ends it.
-        self._was_opened_in_failure = _is_with_block_failing()
+        self._sent_buffer: weakref.ref[io.BytesIO] | None = None
         super().__init__(fs, path, mode, **options)
 
     def _upload_chunk(self, final: bool = False) -> bool:
+        # A signal handler can raise anywhere before fsspec has replaced the buffer that was sent.
+        if self._sent_buffer is not None and self._sent_buffer() is self.buffer:
+            self._writer.discard()
+            raise OSError(
+                errno.EIO, "a write was interrupted, so the file is not stored; write it again", self.path
+            )
+        self._sent_buffer = weakref.ref(self.buffer)
         self._writer.write(self.buffer.getvalue())
         if final and self.autocommit:
             self._writer.commit()
@@ -86,7 +114,7 @@ class WriteFile(AbstractBufferedFile):
         self._writer.discard()
 
     def close(self) -> None:
-        if not self.closed and not self._was_opened_in_failure and _is_with_block_failing():
+        if not self.closed and _is_closed_by_failing_with(inspect.currentframe()):
             self.discard()
         super().close()
 

@@ -1,5 +1,6 @@
 """When files appear, what readers see, and which errors come."""
 
+import contextlib
 import errno
 import random
 
@@ -23,6 +24,7 @@ def test_a_file_appears_when_it_is_closed(fs, top, cairn):
         pytest.param(lambda fs, path: fs.open(path, "wb"), LARGE, id="bytes"),
         pytest.param(lambda fs, path: fs.open(path, "ab"), b"new", id="append"),
         pytest.param(lambda fs, path: fs.open(path, "w"), "new", id="text"),
+        pytest.param(lambda fs, path: contextlib.closing(fs.open(path, "w")), "new", id="closing"),
         pytest.param(lambda fs, path: fs.open(path, "wb", compression="gzip"), b"new", id="gzip"),
         pytest.param(lambda fs, path: fsspec.open(f"cairn://{path}", "wb"), b"new", id="url"),
         pytest.param(
@@ -56,6 +58,58 @@ def test_an_exception_elsewhere_discards_nothing(fs, top):
         log.write("handled")
         log.close()
     assert fs.cat(f"{top}/*") == {f"{top}/log": b"handled", f"{top}/report": b"failed"}
+
+
+@pytest.mark.parametrize("mode", ["wb", "w"])
+def test_a_file_that_another_context_manager_closes_is_stored(fs, top, mode):
+    class Job:
+        def __enter__(self):
+            pass
+
+        def __exit__(self, *exception):
+            log.close()
+            return True
+
+    log = fs.open(f"{top}/log", mode)
+    log.write(b"stopped" if mode == "wb" else "stopped")
+    with Job():
+        raise TimeoutError
+    assert fs.cat(f"{top}/log") == b"stopped"
+
+
+@pytest.mark.parametrize(
+    "opener",
+    [
+        pytest.param(lambda fs, path: fs.open(path, "wb"), id="bytes"),
+        pytest.param(lambda fs, path: fs.open(path, "w"), id="text"),
+        pytest.param(lambda fs, path: fs.open(path, "wb", compression="gzip"), id="gzip"),
+        pytest.param(lambda fs, path: fsspec.open(f"cairn://{path}", "w"), id="url"),
+    ],
+)
+def test_an_exit_stack_stores_a_file_unless_the_exception_reaches_it(fs, top, opener):
+    for name, suppressed in [("kept", EOFError), ("discarded", KeyError)]:
+        with contextlib.suppress(EOFError), contextlib.ExitStack() as stack:
+            stack.enter_context(opener(fs, f"{top}/{name}"))
+            stack.enter_context(contextlib.suppress(suppressed))
+            raise EOFError
+    assert fs.ls(top, detail=False) == [f"{top}/kept"]
+
+
+def test_a_block_is_not_stored_twice_after_an_interrupt(fs, top):
+    file = fs.open(f"{top}/file", "wb")
+    upload = file._upload_chunk
+
+    def interrupted(final):
+        del file._upload_chunk
+        upload(final)
+        raise KeyboardInterrupt
+
+    file._upload_chunk = interrupted
+    with pytest.raises(KeyboardInterrupt):
+        file.write(LARGE)
+    with pytest.raises(OSError, match="interrupted"):
+        file.close()
+    assert fs.ls(top) == []
 
 
 def test_the_files_of_a_transaction_appear_at_its_end(fs, top):
