@@ -47,7 +47,10 @@ impl KnownFiles {
 fn list(dir: &Path, inodes: &mut BTreeMap<PathBuf, u64>) -> io::Result<()> {
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
-        inodes.insert(entry.path(), entry.metadata()?.ino());
+        // The store's own files have numbers as names. Other programs may leave files here for a while.
+        if entry.file_name().as_encoded_bytes().iter().all(u8::is_ascii_digit) {
+            inodes.insert(entry.path(), entry.metadata()?.ino());
+        }
     }
     Ok(())
 }
@@ -94,6 +97,11 @@ mod tests {
                 fs::write(dir.path().join(new), "").unwrap();
                 assert_eq!(known.missing().unwrap(), None);
             }
+            let foreign = dir.path().join("extents/.notes.swp");
+            fs::write(&foreign, "").unwrap();
+            assert_eq!(known.missing().unwrap(), None);
+            fs::remove_file(foreign).unwrap();
+            assert_eq!(known.missing().unwrap(), None);
             harm(&dir.path().join(name));
             for _ in 0..2 {
                 assert_eq!(known.missing().unwrap(), Some(dir.path().join(name)));
