@@ -1,5 +1,6 @@
 """Open files."""
 
+import codecs
 import contextlib
 import dis
 import errno
@@ -16,6 +17,8 @@ from fsspec.spec import AbstractBufferedFile, AbstractFileSystem
 from cairnfs._native import Cluster, Reader
 
 _CALLS_EXIT_WITH_EXCEPTION = dis.opmap.get("WITH_EXCEPT_START")
+# Wrappers whose `__exit__` closes the file directly, and not by their own `close`.
+_DIRECT_WRAPPERS = (contextlib.closing, codecs.StreamWriter, codecs.StreamReaderWriter)
 
 
 def _is_closed_by_failing_with(frame: FrameType | None) -> bool:
@@ -25,28 +28,34 @@ def _is_closed_by_failing_with(frame: FrameType | None) -> bool:
     follows the calls of `close` up to that statement. A program that closes a file by itself keeps it,
     whichever exception it handles.
     """
-    closed = None
+    called = None
     while frame is not None:
         if frame.f_code.co_code[frame.f_lasti] == _CALLS_EXIT_WITH_EXCEPTION:
             # The wrapper's `__exit__` is written in C, and so has no frame.
             return True
         if frame.f_code.co_name == "__exit__":
-            return _has_passed_exception(frame, closed)
-        if frame.f_code.co_name not in ("close", "__del__"):
+            return called is not None and _has_passed_exception(frame, called)
+        if frame.f_code.co_name not in ("close", "__del__", "<lambda>") and not _is_generator(frame):
             return False
-        closed, frame = frame.f_locals.get("self"), frame.f_back
+        called, frame = frame, frame.f_back
     return False
 
 
-def _has_passed_exception(frame: FrameType, closed: object) -> bool:
-    """Whether this `__exit__` has an exception for the wrapper that it closes."""
+def _is_generator(frame: FrameType) -> bool:
+    return bool(frame.f_code.co_flags & inspect.CO_GENERATOR)
+
+
+def _has_passed_exception(frame: FrameType, called: FrameType) -> bool:
+    """Whether this `__exit__` has an exception for the wrapper that it closes by that call."""
     _, more_arguments, _, variables = inspect.getargvalues(frame)
     manager = variables.get("self")
     if isinstance(manager, contextlib.ExitStack):
         # Another of its context managers may have suppressed the exception. Python 3.12 renamed the variable.
         return variables.get("exc", variables["exc_details"][1]) is not None
+    closes_itself = manager is called.f_locals.get("self")
+    # A generator is that of `contextlib.contextmanager`, into which the exception was thrown.
+    is_wrapper = closes_itself or isinstance(manager, _DIRECT_WRAPPERS) or _is_generator(called)
     arguments = [*variables.values(), *variables.get(more_arguments or "", ())]
-    is_wrapper = manager is closed or isinstance(manager, contextlib.closing)
     return is_wrapper and any(isinstance(argument, BaseException) for argument in arguments)
 
 

@@ -1,5 +1,6 @@
 """When files appear, what readers see, and which errors come."""
 
+import codecs
 import contextlib
 import errno
 import random
@@ -18,6 +19,15 @@ def test_a_file_appears_when_it_is_closed(fs, top, cairn):
     assert cairn("cat", f"{top}/new/file") == LARGE
 
 
+@contextlib.contextmanager
+def opened_by_generator(fs, path):
+    file = fs.open(path, "wb")
+    try:
+        yield file
+    finally:
+        file.close()
+
+
 @pytest.mark.parametrize(
     ("opener", "data"),
     [
@@ -25,6 +35,9 @@ def test_a_file_appears_when_it_is_closed(fs, top, cairn):
         pytest.param(lambda fs, path: fs.open(path, "ab"), b"new", id="append"),
         pytest.param(lambda fs, path: fs.open(path, "w"), "new", id="text"),
         pytest.param(lambda fs, path: contextlib.closing(fs.open(path, "w")), "new", id="closing"),
+        pytest.param(lambda fs, path: fs.open(path, "wb", compression="zip"), b"new", id="zip"),
+        pytest.param(lambda fs, path: codecs.getwriter("utf-8")(fs.open(path, "wb")), "new", id="codecs"),
+        pytest.param(opened_by_generator, b"new", id="generator"),
         pytest.param(lambda fs, path: fs.open(path, "wb", compression="gzip"), b"new", id="gzip"),
         pytest.param(lambda fs, path: fsspec.open(f"cairn://{path}", "wb"), b"new", id="url"),
         pytest.param(
