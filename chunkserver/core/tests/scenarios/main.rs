@@ -3,7 +3,7 @@
 //!
 //! To write one, add a file. A line that begins with `> ` is a command (`script.rs` lists them), other lines
 //! are prose.
-//! `UPDATE=1 cargo test -p chunkserver-core --test scenarios` writes the output below the commands; read it
+//! `UPDATE=1 cargo test --test scenarios` writes the output below the commands; read it
 //! before you commit it. If a `Mutant` breaks the rule that the scenario shows, add both to `BROKEN`.
 //!
 //! Nothing moves by itself: messages wait for `deliver`, timers for `wait`, queries for the masters' answer.

@@ -81,8 +81,8 @@ impl Machines {
         let net = format!("127.{}.{}.", rand::random_range(1..255), rand::random_range(0..255));
         let dir = TempDir::new().unwrap();
         // Imitates the checkout in which the commands are typed.
-        std::fs::create_dir_all(dir.path().join("target/release")).unwrap();
-        std::os::unix::fs::symlink(cairn(), dir.path().join("target/release/cairn")).unwrap();
+        std::fs::create_dir_all(dir.path().join("target/dist")).unwrap();
+        std::os::unix::fs::symlink(cairn(), dir.path().join("target/dist/cairn")).unwrap();
         let ops = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("ops");
         std::os::unix::fs::symlink(ops, dir.path().join("ops")).unwrap();
         Machines { dir, net }
