@@ -79,7 +79,8 @@ mod tests {
 
     #[test]
     fn a_file_is_missed_if_it_is_deleted_moved_or_replaced() {
-        let harms: [(&str, fn(&Path)); 5] = [
+        type Harm = fn(&Path);
+        let harms: [(&str, Harm); 5] = [
             ("extents/000001", |path| fs::remove_file(path).unwrap()),
             ("meta.toml", |path| fs::remove_file(path).unwrap()),
             ("log", |path| fs::remove_dir_all(path).unwrap()),
