@@ -483,7 +483,7 @@ impl World {
         // Saved plans repeat their runs only if a random number is drawn here with just these options.
         let is_drawn = options.losses_unsaid || options.damages > 0 || options.uploads > 0;
         let salt = if is_drawn { world.rng.random() } else { 0 };
-        let command = Command::Rules { number: master_core::RULES };
+        let command = Command::Rules { number: world.plan.rules.unwrap_or(master_core::RULES) };
         world.masters.state.apply(&master_core::LogCommand {
             stamp_ns: world.now.0,
             wall_ns: 0,

@@ -254,6 +254,10 @@ pub struct Plan {
     pub scenario: String,
     /// Seed for everything except the faults: delays, sizes, and which replicas are read.
     pub seed: u64,
+    /// The state machine version of the masters, if it is not the latest. With another one, a saved plan may not meet the
+    /// case for which it was saved.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rules: Option<u16>,
     /// Size of the cluster, and number of faults of each kind.
     pub options: Options,
     /// The faults.
@@ -809,7 +813,7 @@ impl Plan {
             faults.push(Fault { at_us, what: FaultKind::Kill { store, power, told: true, back_ms: 1000 } });
         }
         faults.sort_by_key(|f| f.at_us);
-        Plan { scenario: scenario.into(), seed, options, faults }
+        Plan { scenario: scenario.into(), seed, rules: None, options, faults }
     }
 
     /// Why the plan is invalid, if so. It may come from a file.
