@@ -411,7 +411,7 @@ impl Client {
     ) -> std::result::Result<Result<WritePlace>, FailedAttempt> {
         let Ticket { request, lowest } = open.ticket();
         let payload = if inline.is_some() { vec![data.clone()] } else { vec![] };
-        let create = (config.epoch.number() == 1 && config.sealed.is_none()).then(|| config.clone());
+        let create = config.sealed.is_none().then(|| config.clone());
         let msg = ClientChunk::Write {
             request,
             lowest,

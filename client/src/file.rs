@@ -650,7 +650,11 @@ async fn overwrite(client: &Client, file: FileId, layout: &Layout, at: u64, rest
             return Ok(at);
         }
         let (now, later) = rest.split_at(span.len as usize);
-        client.write_chunk(&mut config, Some(span.offset), Bytes::copy_from_slice(now)).await?;
+        match client.write_chunk(&mut config, Some(span.offset), Bytes::copy_from_slice(now)).await {
+            // Another client has sealed the chunk since the masters answered.
+            Err(error) if error.code() == Some(Code::Sealed) => return Ok(at),
+            written => written?,
+        };
         *rest = later;
         at += span.len;
     }

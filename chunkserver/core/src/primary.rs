@@ -195,7 +195,8 @@ impl Node {
     /// Gives a write its sequence number and sends it to all replicas. Answers it at once if it was committed
     /// before, and refuses or parks it if it cannot be admitted now.
     fn admit(&mut self, ask: ClientRequest, out: &mut Outbox) {
-        let ClientChunk::Write { request, lowest, handle, offset, len, inline, .. } = ask.msg.clone() else {
+        let ClientChunk::Write { request, lowest, handle, offset, len, inline, create } = ask.msg.clone()
+        else {
             unreachable!()
         };
         if let Some(answer) = self.answered(handle, request).filter(|_| !Mutant::NoAnswers.on()) {
@@ -230,6 +231,8 @@ impl Node {
             _ if !primary.sealing.is_empty() => Some(Code::Sealed),
             (Some(_), None) => Some(Code::Sealed),
             (Some(sealed), Some(_)) if end > sealed => Some(Code::BeyondEnd),
+            // The writer takes the chunk for open, so it would not report this write, and readers would keep old data.
+            (Some(_), Some(_)) if create.is_some_and(|config| config.sealed.is_none()) => Some(Code::Sealed),
             _ if end > CHUNK_BYTES_MAX => Some(Code::ChunkFull),
             _ if chunk.state.tail.len() >= CHUNK_WINDOW || no_room => Some(Code::Busy),
             // The chunk has no space to remember the answer, so a later retry would be applied again. An
