@@ -550,6 +550,7 @@ impl OpenFile {
         {
             let mut state = self.state.lock().await;
             (state.keeps_time, state.made) = (true, None);
+            state.emptied.iter_mut().for_each(|emptied| emptied.mtime_ns = None);
         }
         self.client.forget_mtime(self.file).await;
     }

@@ -1,16 +1,17 @@
 //! Files that are truncated to zero and then written, such as by `echo new > state`, while the cluster may be
 //! full. The first write gets a chunk before its data is taken, so that a program gets the error from
 //! `write`, and not from `close`, which most programs do not check. The masters learn of the truncation only
-//! when there is space. If nothing can be written, the file keeps its old data.
+//! when there is space. If nothing can be written, the file keeps its old data. So it does if another client changes it
+//! meanwhile: that change came after the truncation, and must stay.
 
 use super::{OpenFile, State, has_chunk_changed};
 use crate::chunk::locks_are_lost;
 use crate::truncate::has_no_room;
-use crate::{Client, Error, ExactStat, RETRY, Result};
+use crate::{Error, ExactStat, RETRY, Result};
 use client_core::Layout;
-use common::Code;
 use common::wire::client_master::ChunkInfo;
 use common::wire::path::inode_path;
+use common::{Code, Serial};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
@@ -23,6 +24,13 @@ pub(super) struct Emptied {
     pub(super) is_refused: bool,
     /// Set when the masters must not learn of it any more.
     void: Arc<AtomicBool>,
+    /// The data that the truncation is meant for: its length, and the last sequence number of an open chunk.
+    length: u64,
+    serial: Serial,
+    /// Its modification time, by which writes to a sealed chunk show; `None` once a program here has set that.
+    pub(super) mtime_ns: Option<i64>,
+    /// Why there was no space.
+    refusal: Error,
 }
 
 /// The layout of an empty file.
@@ -39,17 +47,23 @@ impl State {
 }
 
 impl OpenFile {
-    /// Empties a file with at most one chunk that will be written to again. `None` if it has other chunks.
+    /// Empties a file with at most one chunk that will be written to again. `None` if it has other chunks, or no data to keep.
     pub(super) async fn empty_for_more(
         &self,
         state: &mut State,
         chunks: Vec<ChunkInfo>,
     ) -> Result<Option<ExactStat>> {
         match self.client.empty(self.file, &chunks, true).await {
-            Err(e) if has_no_room(&e) => {
-                let mut attr = self.client.lookup(&inode_path(self.file)).await?;
+            Err(refusal) if has_no_room(&refusal) => {
+                let ExactStat { mut attr, serial, .. } =
+                    self.client.stat_with_layout(&inode_path(self.file)).await?;
+                if attr.length == 0 {
+                    return Ok(None);
+                }
+                let (length, mtime_ns, void) = (attr.length, Some(attr.mtime_ns), self.void());
+                state.emptied =
+                    Some(Emptied { chunks, is_refused: false, void, length, serial, mtime_ns, refusal });
                 (attr.length, attr.count, attr.open) = (0, 0, None);
-                state.emptied = Some(Emptied { chunks, is_refused: false, void: self.void() });
                 self.start_timer(state);
                 Ok(Some(attr.into()))
             }
@@ -72,19 +86,12 @@ impl OpenFile {
         let deadline = self.client.deadline();
         while let Some(emptied) = &mut state.emptied {
             emptied.is_refused = true;
-            let seen = match self.client.empty(self.file, &emptied.chunks, true).await {
-                Err(Error::Refused(r)) if r.code == Code::NoServers => {
-                    self.client.wait_for_room(r, true, deadline).await?;
-                    continue;
+            match self.empty_if_unchanged(state, true).await {
+                Err(Error::Refused(r)) if r.code == Code::NoServers && state.emptied.is_some() => {
+                    self.client.wait_for_room(r, true, deadline).await?
                 }
                 done => done?,
-            };
-            let seen = match seen {
-                Some(seen) => seen,
-                // Another client has written to the file since then.
-                None => self.client.truncate(&inode_path(self.file), 0).await?,
-            };
-            self.is_emptied(state, seen);
+            }
         }
         loop {
             match self.place(state, offset).await {
@@ -105,18 +112,38 @@ impl OpenFile {
         if !state.emptied.as_ref().is_some_and(|emptied| emptied.void.load(Ordering::Acquire)) {
             return Ok(());
         }
-        (state.emptied, state.layout) = (None, None);
-        state.moves_on();
-        let error = Error::from(locks_are_lost());
-        self.failures.add(error.clone());
-        Err(error)
+        Err(self.keep_data(state, locks_are_lost().into()))
     }
 
-    fn is_emptied(&self, state: &mut State, seen: ExactStat) {
+    /// Gives the truncation up. `sync` returns the error, too.
+    fn keep_data(&self, state: &mut State, error: Error) -> Error {
+        (state.emptied, state.layout) = (None, None);
+        state.moves_on();
+        self.failures.add(error.clone());
+        error
+    }
+
+    /// Has the masters carry out the truncation, with `again` as in `Client::empty`.
+    async fn empty_if_unchanged(&self, state: &mut State, again: bool) -> Result<()> {
+        let Some(emptied) = &mut state.emptied else { return Ok(()) };
+        let ExactStat { attr, serial, .. } = self.client.stat_with_layout(&inode_path(self.file)).await?;
+        let mut is_same = (attr.length, serial) == (emptied.length, emptied.serial)
+            && emptied.mtime_ns.is_none_or(|mtime_ns| mtime_ns == attr.mtime_ns);
+        if let Some(handle) = attr.open.filter(|_| is_same) {
+            // From here on, an append needs another chunk, which the masters notice.
+            is_same = self.client.seal(handle).await? == emptied.length;
+            emptied.serial = Serial(0);
+        }
+        let seen = if is_same { self.client.empty(self.file, &emptied.chunks, again).await? } else { None };
+        let Some(seen) = seen else {
+            let refusal = emptied.refusal.clone();
+            return Err(self.keep_data(state, refusal));
+        };
         state.emptied = None;
         state.layout = seen.layout.map(Arc::new);
         state.made = Some(Instant::now());
         state.moves_on();
+        Ok(())
     }
 
     /// Called when the program that emptied the file closes it. The masters are informed now, unless a write
@@ -133,10 +160,6 @@ impl OpenFile {
     /// Informs the masters that the file was emptied, if they do not know it yet.
     pub(super) async fn empty_now(&self, state: &mut State) -> Result<()> {
         self.keep_if_locks_are_lost(state)?;
-        if state.emptied.is_some() {
-            let seen = Client::truncate(&self.client, &inode_path(self.file), 0).await?;
-            self.is_emptied(state, seen);
-        }
-        Ok(())
+        self.empty_if_unchanged(state, false).await
     }
 }
