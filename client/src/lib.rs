@@ -47,6 +47,7 @@ pub use access::Security;
 pub use backup::Backup;
 pub use begin::begin;
 pub use boot_time::boot_time;
+pub use client_core::file_view;
 pub use client_core::names::{KernelDrop, KernelTimes};
 pub use client_core::write_behind;
 pub use clones::Copied;

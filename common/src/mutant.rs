@@ -179,6 +179,18 @@ mutants! {
     /// Two changes of one name are written to the log together, although the first one can give the name to an inode that
     /// nobody was asked to drop.
     SameNameTogether,
+    /// The kernel gets a length although a later one is known.
+    OlderLengthTold,
+    /// The kernel gets a greater length of an open file before it has dropped its last page.
+    LengthBeforeDrop,
+    /// A write past the kernel's pages is answered before the kernel has dropped its last page.
+    WriteBeforeDrop,
+    /// A program opens a changed file, and the kernel keeps its pages.
+    OldPagesKept,
+    /// A program opens a file that has grown, and the kernel gets the length only in answers.
+    EndNotStored,
+    /// The last byte of a file is stored in the kernel although a program can have changed it there.
+    StoreOverWrite,
     /// The chunks of an upload's parts become one file although a snapshot holds the parts (I9).
     NeededPartsMoved,
 }

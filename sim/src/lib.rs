@@ -5,6 +5,7 @@ pub mod coherence;
 pub mod disk;
 pub mod fingerprint;
 pub mod jsonl;
+pub mod lengths;
 pub mod model;
 pub mod run;
 pub mod world;

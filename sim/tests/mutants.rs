@@ -6,10 +6,10 @@
 
 use common::Mutant;
 use common::mutant::switch;
-use sim::coherence;
 use sim::run::{run, shrink};
 use sim::world::plan::{Options, Plan, scenarios};
 use sim::write_behind;
+use sim::{coherence, lengths};
 
 /// Maximum number of runs for one fault: over all scenarios in turn, or in the scenario that suits it.
 const RUNS: u64 = 4000;
@@ -111,6 +111,19 @@ fn is_about_caches(mutant: Mutant) -> bool {
     )
 }
 
+/// Whether a fault concerns the lengths and pages of a file on a mount.
+fn is_about_lengths(mutant: Mutant) -> bool {
+    matches!(
+        mutant,
+        Mutant::OlderLengthTold
+            | Mutant::LengthBeforeDrop
+            | Mutant::WriteBeforeDrop
+            | Mutant::OldPagesKept
+            | Mutant::EndNotStored
+            | Mutant::StoreOverWrite
+    )
+}
+
 /// Searches a run that finds the fault. Returns its scenario, its seed, the number of runs, and the broken
 /// guarantee.
 fn find(mutant: Mutant, runs: u64) -> Option<(String, u64, u64, String)> {
@@ -128,6 +141,10 @@ fn find(mutant: Mutant, runs: u64) -> Option<(String, u64, u64, String)> {
             let seed = made_for(mutant).map_or(0, |(_, first)| first) + n;
             let failure = coherence::run(seed).err()?;
             Some(("cached names".into(), seed, n + 1, failure.what))
+        }),
+        None if is_about_lengths(mutant) => (0..runs).find_map(|seed| {
+            let failure = lengths::run(seed).err()?;
+            Some(("lengths".into(), seed, seed + 1, failure.what))
         }),
         None => search(mutant, runs),
     };

@@ -2,6 +2,7 @@
 //! hedged reads, timeouts, and the number of requests in flight. The crate contains no I/O, so it knows nothing
 //! of connections.
 
+pub mod file_view;
 mod hedge;
 mod in_flight_limit;
 mod layout;

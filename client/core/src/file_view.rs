@@ -1,0 +1,286 @@
+//! What the kernel of a mount knows of one file: its length, its pages, and its cached attributes. Every length that the
+//! kernel gets comes from here, and so does every notification about the file's data. The caller asks the servers,
+//! answers the kernel, and notifies it.
+//!
+//! The rules follow from how Linux treats a FUSE file:
+//!
+//! | The kernel | So |
+//! |---|---|
+//! | Discards the pages behind a shorter length, also changed ones | A length is replaced only by one that was measured later |
+//! | Fills the last page with zeros, and raises the length before it drops that page | Pages are dropped first, and the length follows |
+//! | Ignores an answer if anything else has happened to the file since it asked | A program that must find the end gets it by a *store* of the last byte, which the kernel never ignores |
+//! | Copies a stored byte over what programs have written there | While programs can write, only a byte behind the kernel's end is stored |
+//!
+//! Nothing here waits. Notifications wait for the locks of pages, which reads, buffered writes and truncations hold or
+//! block until they are answered. So these three never notify.
+
+mod pages;
+mod showing;
+
+use common::{Mutant, Span, Time};
+use pages::Pages;
+pub use pages::Version;
+pub use showing::{Action, Showing};
+use std::ops::Range;
+
+/// A length from a cache of the mount is at most this old.
+pub const RECENT: Span = Span::from_ms(550);
+
+/// When a length was measured. The times are those at which the mount began to ask.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Age {
+    /// At any time.
+    Unknown,
+    /// Up to `RECENT` before this time, or after it.
+    Recent(Time),
+    /// After this time.
+    Fresh(Time),
+}
+
+/// What the mount has found out about a file, with the writes of its own programs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Measured {
+    /// In bytes.
+    pub length: u64,
+    /// Modification time and change time, in nanoseconds since 1970.
+    pub times: (i64, i64),
+    /// When the length was right.
+    pub age: Age,
+}
+
+/// The length in an answer to the kernel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Answer {
+    /// In bytes.
+    pub length: u64,
+    /// Whether the kernel may cache the answer. Otherwise it has to ask again.
+    pub may_keep: bool,
+}
+
+/// How the data of a write passes the kernel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WritePath {
+    /// Through its pages, which have the data before the mount does.
+    Buffered,
+    /// Past its pages.
+    Direct,
+}
+
+/// How a measured length compares with the known one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Order {
+    /// It is the known length now.
+    Current,
+    /// It is shorter, and a program here has extended the file since the kernel asked.
+    Overtaken,
+    /// It differs, and can be the older one.
+    Unknown,
+}
+
+/// The attributes that the kernel may have cached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Cached {
+    Nothing,
+    /// A length, and the two times.
+    One(u64, (i64, i64)),
+    /// It got different ones, and may have ignored the later.
+    Several,
+}
+
+/// The owner of one file's length and version on a mount. It lives as long as the kernel knows the file.
+#[derive(Debug)]
+pub struct FileView {
+    /// The latest known length. Reads must find that many bytes. It was right at some time within `measured`.
+    length: u64,
+    measured: Range<Time>,
+    /// The length in answers, at most `length`. While the file is open, it grows only by showings and writes, so no page
+    /// has zeros in place of data before it.
+    visible: u64,
+    /// The kernel has at least this length, whichever answers it has ignored. At most `visible`.
+    least: u64,
+    /// How often `length` has gone down.
+    cuts: u64,
+    /// Whether a byte is on its way to the kernel.
+    is_storing: bool,
+    cached: Cached,
+    pages: Pages,
+    /// Open handles, and those of them through which programs can change data.
+    handles: u32,
+    writers: u32,
+    /// Writes in progress, and the greatest end of a write since there was none.
+    writes: u32,
+    reach: u64,
+    /// When a write last made the file longer.
+    extended: Time,
+}
+
+impl FileView {
+    /// For a file that the kernel is about to get with this length.
+    pub fn new(length: u64) -> FileView {
+        FileView {
+            length,
+            measured: Time(0)..Time(0),
+            visible: length,
+            least: length,
+            cuts: 0,
+            is_storing: false,
+            cached: Cached::Nothing,
+            pages: Pages::default(),
+            handles: 0,
+            writers: 0,
+            writes: 0,
+            reach: 0,
+            extended: Time(0),
+        }
+    }
+
+    /// The latest known length.
+    pub fn length(&self) -> u64 {
+        self.length
+    }
+
+    /// Whether the kernel may have pages of the file.
+    pub fn has_pages(&self) -> bool {
+        self.pages.has_any()
+    }
+
+    /// Whether it has ever had any.
+    pub fn has_had_pages(&self) -> bool {
+        self.pages.mark() > 0
+    }
+
+    // --- lengths -----------------------------------------------------------------------------------
+
+    /// Takes a length for a call that began at this time. If it returns `false`, the call must measure again.
+    pub fn learn(&mut self, now: Time, began: Time, found: &Measured) -> bool {
+        self.order(now, found.length, found.age) != Order::Unknown || self.measured.start >= began
+    }
+
+    /// The length for an answer that the kernel gets now. Call `learn` and carry out a `Showing` before, unless the
+    /// kernel can ask again.
+    pub fn answer(&mut self, now: Time, found: &Measured) -> Answer {
+        let order = self.order(now, found.length, found.age);
+        let is_told = order == Order::Overtaken || order == Order::Unknown && Mutant::OlderLengthTold.on();
+        let length = if is_told { found.length } else { self.visible };
+        let may_keep = order == Order::Current && found.age != Age::Unknown && !self.is_behind();
+        if may_keep {
+            let told = Cached::One(length, found.times);
+            self.cached = if [Cached::Nothing, told].contains(&self.cached) { told } else { Cached::Several };
+        }
+        Answer { length, may_keep }
+    }
+
+    /// Whether the kernel must be notified before it gets the latest length, or is being notified.
+    pub fn is_behind(&self) -> bool {
+        self.visible < self.length || self.is_storing
+    }
+
+    fn order(&mut self, now: Time, length: u64, age: Age) -> Order {
+        let (asked, known) = match age {
+            Age::Unknown => (Time(0), self.measured.end.max(self.extended)),
+            Age::Recent(at) => (at - RECENT, self.measured.end.max(self.extended)),
+            Age::Fresh(at) => (at, self.measured.end),
+        };
+        if length != self.length && asked < known {
+            return Order::Unknown;
+        }
+        if length < self.length && asked > Time(0) && asked <= self.extended {
+            // The kernel ignores this length, or raises it again when the write returns.
+            self.least = self.least.min(length);
+            return Order::Overtaken;
+        }
+        if asked > self.measured.start {
+            self.measured = asked..now;
+        }
+        self.set_length(length);
+        Order::Current
+    }
+
+    fn set_length(&mut self, length: u64) {
+        self.cuts += u64::from(length < self.length);
+        (self.length, self.visible, self.least) = (length, self.visible.min(length), self.least.min(length));
+        if self.visible < length && (!self.is_open() || Mutant::LengthBeforeDrop.on()) {
+            self.visible = length;
+            self.pages.forget_version();
+        }
+    }
+
+    /// A program here has truncated the file since this time. The kernel always takes the answer to that.
+    pub fn truncated(&mut self, now: Time, began: Time, length: u64) {
+        if length == 0 && self.least > 0 {
+            self.pages.dropped(self.pages.mark());
+        }
+        self.cuts += 1;
+        (self.length, self.visible, self.least) = (length, length, length);
+        (self.measured, self.cached) = (began..now, Cached::Nothing);
+    }
+
+    // --- handles -----------------------------------------------------------------------------------
+
+    /// A program opens the file. Carry out a `Showing` next, and then call `add_writer` if the handle can write.
+    pub fn add_handle(&mut self) {
+        self.handles += 1;
+    }
+
+    /// The handle that was added last can change data.
+    pub fn add_writer(&mut self) {
+        self.writers += 1;
+    }
+
+    /// The kernel has released a handle.
+    pub fn remove_handle(&mut self, is_writer: bool) {
+        self.handles -= 1;
+        self.writers -= u32::from(is_writer);
+    }
+
+    /// Whether a program has the file open.
+    pub fn is_open(&self) -> bool {
+        self.handles > 0
+    }
+
+    // --- reads and writes --------------------------------------------------------------------------
+
+    /// The kernel reads data into its pages.
+    pub fn begin_fill(&mut self) {
+        self.pages.fill();
+    }
+
+    /// A read has ended before `length`, although the servers were asked anew at this time. They had this length then.
+    /// The kernel takes the end of a read for that of the file.
+    pub fn ended_early(&mut self, now: Time, asked: Time, length: u64) {
+        self.order(now, length, Age::Fresh(asked));
+        self.least = self.least.min(length);
+    }
+
+    /// A program begins to write up to this offset.
+    pub fn begin_write(&mut self, end: u64, path: WritePath) {
+        (self.writes, self.reach) = (self.writes + 1, self.reach.max(end));
+        if path == WritePath::Buffered {
+            self.pages.fill();
+        }
+    }
+
+    /// Reads find the data of a write now. Returns the range whose pages the kernel has to drop before `end_write`.
+    pub fn written(&mut self, now: Time, range: Range<u64>, path: WritePath) -> Option<Range<u64>> {
+        if range.end > self.length {
+            (self.length, self.extended) = (range.end, now);
+        }
+        let is_outdated = path == WritePath::Direct && self.has_pages() && !Mutant::WriteBeforeDrop.on();
+        Some(range.start.min(self.visible)..range.end).filter(|stale| is_outdated && !stale.is_empty())
+    }
+
+    /// The kernel gets the answer to a write that has reached this offset, or has failed.
+    pub fn end_write(&mut self, end: Option<u64>) {
+        self.writes -= 1;
+        if self.writes == 0 {
+            self.reach = 0;
+        }
+        if let Some(end) = end.map(|end| end.min(self.length)) {
+            (self.visible, self.least) = (self.visible.max(end), self.least.max(end));
+            self.cached = Cached::Nothing;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,120 @@
+use super::*;
+use common::Serial;
+
+fn at(ms: u64) -> Time {
+    Time(0) + Span::from_ms(10_000 + ms)
+}
+
+fn found(length: u64, age: Age) -> Measured {
+    Measured { length, times: (1, 1), age }
+}
+
+fn version(length: u64) -> Option<Version> {
+    Some(Version { times: (1, 1), length, serial: Serial(length) })
+}
+
+fn actions(view: &mut FileView, mut showing: Showing) -> Vec<Action> {
+    std::iter::from_fn(|| view.advance(&mut showing)).collect()
+}
+
+/// A program opens or locks the file, and has measured this length within a millisecond from this time on.
+fn catch_up(view: &mut FileView, ms: u64, length: u64) -> Vec<Action> {
+    let found = found(length, Age::Fresh(at(ms)));
+    assert!(view.learn(at(ms + 1), at(ms), &found));
+    actions(view, Showing::of_version(found, version(length)))
+}
+
+/// A file that a program has opened for writing, and has read.
+fn read_file(length: u64) -> FileView {
+    let mut view = FileView::new(length);
+    view.add_handle();
+    assert_eq!(catch_up(&mut view, 0, length), []);
+    view.add_writer();
+    view.begin_fill();
+    view
+}
+
+#[test]
+fn a_length_is_replaced_only_by_one_that_was_measured_later() {
+    let mut view = read_file(100);
+    for age in [Age::Unknown, Age::Recent(at(50)), Age::Fresh(at(0))] {
+        assert_eq!(view.answer(at(60), &found(0, age)), Answer { length: 100, may_keep: false }, "{age:?}");
+        assert!(!view.learn(at(60), at(50), &found(0, age)), "{age:?}");
+    }
+    assert!(
+        view.learn(at(60), at(0), &found(0, Age::Fresh(at(0)))),
+        "the known length is new enough for this call"
+    );
+    assert_eq!(view.answer(at(60), &found(7, Age::Fresh(at(50)))), Answer { length: 7, may_keep: true });
+}
+
+#[test]
+fn pages_are_dropped_before_the_length_grows() {
+    let mut view = read_file(100);
+    let longer = found(150, Age::Fresh(at(10)));
+    assert_eq!(view.answer(at(11), &longer), Answer { length: 100, may_keep: false }, "a lookup cannot wait");
+    let wanted = [Action::DropPages, Action::ReadByte(149), Action::StoreByte(149)];
+    assert_eq!(actions(&mut view, Showing::of_length()), wanted);
+    assert_eq!(view.answer(at(12), &longer), Answer { length: 150, may_keep: true });
+}
+
+#[test]
+fn an_unchanged_file_costs_no_notification() {
+    let mut view = read_file(100);
+    view.answer(at(5), &found(100, Age::Recent(at(4))));
+    assert_eq!(catch_up(&mut view, 10, 100), []);
+}
+
+#[test]
+fn attributes_that_the_kernel_may_have_kept_are_dropped() {
+    let mut view = read_file(100);
+    view.answer(at(5), &Measured { times: (0, 0), ..found(100, Age::Fresh(at(4))) });
+    view.answer(at(7), &found(100, Age::Fresh(at(6))));
+    assert_eq!(catch_up(&mut view, 10, 100), [Action::DropAttributes]);
+    assert_eq!(catch_up(&mut view, 20, 100), []);
+}
+
+#[test]
+fn the_first_open_stores_a_length_that_the_kernel_may_have_ignored() {
+    let mut view = FileView::new(0);
+    assert_eq!(view.answer(at(1), &found(6, Age::Fresh(at(0)))), Answer { length: 6, may_keep: true });
+    view.add_handle();
+    assert_eq!(catch_up(&mut view, 10, 6), [Action::ReadByte(5), Action::StoreByte(5)]);
+}
+
+#[test]
+fn no_byte_is_stored_that_a_program_here_may_have_written() {
+    let mut view = read_file(100);
+    view.begin_write(200, WritePath::Buffered);
+    assert_eq!(catch_up(&mut view, 10, 200), [Action::DropPages]);
+}
+
+#[test]
+fn no_byte_is_stored_after_a_truncation() {
+    let (mut view, mut showing) = (read_file(100), Showing::of_length());
+    view.answer(at(11), &found(150, Age::Fresh(at(10))));
+    assert_eq!(view.advance(&mut showing), Some(Action::DropPages));
+    assert_eq!(view.advance(&mut showing), Some(Action::ReadByte(149)));
+    view.truncated(at(13), at(12), 20);
+    assert_eq!(view.advance(&mut showing), None);
+    assert_eq!(view.answer(at(14), &found(150, Age::Fresh(at(10)))).length, 20);
+}
+
+#[test]
+fn a_direct_write_drops_the_page_at_the_old_end() {
+    let mut view = read_file(100);
+    view.begin_write(9000, WritePath::Direct);
+    assert_eq!(view.written(at(10), 8000..9000, WritePath::Direct), Some(100..9000));
+    assert_eq!(view.answer(at(11), &found(9000, Age::Fresh(at(10)))).length, 100, "the page is still there");
+    view.end_write(Some(9000));
+    assert_eq!(view.answer(at(13), &found(9000, Age::Fresh(at(12)))).length, 9000);
+}
+
+#[test]
+fn stat_shows_a_truncation_by_others_while_a_program_appends() {
+    let mut view = read_file(100);
+    view.begin_write(110, WritePath::Direct);
+    view.written(at(11), 100..110, WritePath::Direct);
+    view.end_write(Some(110));
+    assert_eq!(view.answer(at(12), &found(10, Age::Fresh(at(10)))), Answer { length: 10, may_keep: false });
+}

@@ -1,0 +1,184 @@
+//! Simulates one file on a mount while another machine writes to it: the real `FileView`, around it what the mount's
+//! process does, and a model of the kernel's pages, length and attributes.
+//!
+//! No program may read a zero, since nobody writes one. `open` finds what was written before it began, and a change
+//! through a mapping stays. Two races that FUSE leaves open are not modelled, and `docs/mount.md` names them: others never
+//! shorten the file, and the kernel takes the answer to `chmod` at once.
+
+mod kernel;
+mod mount;
+
+use crate::run::{Failure, quietly};
+use crate::write_behind::scheduler::Scheduler;
+use common::{Span, Time};
+use kernel::Kernel;
+use mount::Mount;
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+/// Length of a run.
+const LENGTH: Span = Span::from_ms(1500);
+/// What writers append, and what a program writes through its mapping.
+const APPENDED: u8 = 1;
+const MAPPED: u8 = 2;
+/// The file begins with this many bytes. The first one counts overwrites, and has a page of its own.
+const FIRST_BYTES: usize = kernel::PAGE + 1;
+
+struct World {
+    tasks: Scheduler,
+    /// The file, as the servers have it.
+    data: RefCell<Vec<u8>>,
+    /// The number of writes to it.
+    serial: Cell<u64>,
+    kernel: Kernel,
+    mount: Mount,
+    /// How many bytes programs have checked.
+    checked: Cell<u64>,
+}
+
+impl World {
+    /// A message travels, or a thread waits for a processor.
+    async fn delay(&self) {
+        let most = if self.tasks.chance(0.1) { 8_000_000 } else { 200_000 };
+        self.tasks.sleep(Span(self.tasks.random(1..most))).await;
+    }
+
+    /// Waits until a lock is free. The caller takes it without another wait.
+    async fn until(&self, is_free: impl Fn() -> bool) {
+        while !is_free() {
+            self.tasks.sleep(Span(self.tasks.random(20_000..200_000))).await;
+        }
+    }
+
+    async fn rest(&self, most_ms: u64) {
+        self.tasks.sleep(Span(self.tasks.random(0..most_ms * 1_000_000))).await;
+    }
+
+    fn length(&self) -> u64 {
+        self.data.borrow().len() as u64
+    }
+
+    fn change(&self, how: impl FnOnce(&mut Vec<u8>)) {
+        how(&mut self.data.borrow_mut());
+        self.serial.set(self.serial.get() + 1);
+    }
+
+    /// Checks a byte that a program has read.
+    fn check(&self, offset: u64, byte: Option<u8>) {
+        assert_ne!(byte, Some(0), "a program reads a zero at {offset}");
+        self.checked.set(self.checked.get() + u64::from(byte.is_some()));
+    }
+}
+
+/// A program on another machine.
+async fn write_elsewhere(world: Rc<World>, pause_ms: u64) {
+    loop {
+        world.rest(pause_ms).await;
+        match world.tasks.random(0..4) as usize {
+            0 => world.change(|data| data[0] = data[0].saturating_add(1)),
+            count => world.change(|data| data.extend(vec![APPENDED; count])),
+        }
+    }
+}
+
+/// Like `tail -f`, or a server that uses `sendfile`.
+async fn follow(world: Rc<World>, pause_ms: u64) {
+    world.open(false).await;
+    let (asks, mut offset) = (world.tasks.chance(0.5), 0);
+    loop {
+        if asks {
+            world.stat().await;
+        }
+        let byte = world.read(offset).await;
+        world.check(offset, byte);
+        match byte {
+            Some(_) => offset += 1,
+            None => world.rest(pause_ms.div_ceil(10)).await,
+        }
+    }
+}
+
+/// Opens the file again and again, and looks for its end.
+async fn reopen(world: Rc<World>, pause_ms: u64) {
+    loop {
+        world.rest(pause_ms).await;
+        let (length, first, writes) = (world.length(), world.data.borrow()[0], world.tasks.chance(0.5));
+        let is_appending = world.kernel.is_locked();
+        world.open(writes).await;
+        world.stat().await;
+        // An append of this machine shows its data only when it returns.
+        let is_excused = is_appending || world.kernel.is_locked();
+        let found = world.kernel.length();
+        assert!(found >= length || is_excused, "`open` finds the end at {found} instead of {length}");
+        let read = world.read(0).await;
+        assert!(read >= Some(first), "`open` finds {read:?} in the first byte instead of {first}");
+        world.check(found - 1, world.read(found - 1).await);
+        world.mount.close(writes);
+    }
+}
+
+/// Looks the name up, asks for attributes, and sets the mode.
+async fn look(world: Rc<World>, pause_ms: u64) {
+    loop {
+        world.rest(pause_ms).await;
+        match world.tasks.random(0..4) {
+            0 => world.look_up().await,
+            1 => world.set_mode().await,
+            // The masters have the mount drop the attributes.
+            2 => world.kernel.drop_attributes(),
+            _ => drop(world.stat().await),
+        }
+    }
+}
+
+/// Changes the last byte through a mapping.
+async fn map(world: Rc<World>, pause_ms: u64) {
+    world.open(true).await;
+    loop {
+        let last = world.stat().await - 1;
+        world.write_mapped(last, MAPPED).await;
+        world.rest(pause_ms).await;
+        assert_eq!(world.read(last).await, Some(MAPPED), "a write through a mapping at {last} is undone");
+    }
+}
+
+/// Appends past the kernel's pages.
+async fn append(world: Rc<World>, pause_ms: u64) {
+    world.open(true).await;
+    loop {
+        world.rest(pause_ms).await;
+        world.append(world.tasks.random(1..4)).await;
+    }
+}
+
+/// Runs one seed to its end. Returns how many bytes programs have checked.
+///
+/// # Errors
+/// A guarantee is broken.
+pub fn run(seed: u64) -> Result<u64, Failure> {
+    let world = Rc::new(World {
+        tasks: Scheduler::new(seed),
+        data: RefCell::new(vec![APPENDED; FIRST_BYTES]),
+        serial: Cell::new(0),
+        kernel: Kernel::new(FIRST_BYTES as u64),
+        mount: Mount::new(FIRST_BYTES as u64),
+        checked: Cell::new(0),
+    });
+    let outcome = quietly(|| {
+        let tasks = &world.tasks;
+        let pause_ms = || [3, 30, 300][tasks.random(0..3) as usize];
+        tasks.spawn(0, write_elsewhere(world.clone(), pause_ms()));
+        (0..tasks.random(0..3)).for_each(|_| tasks.spawn(0, follow(world.clone(), pause_ms())));
+        (0..tasks.random(1..4)).for_each(|_| tasks.spawn(0, reopen(world.clone(), pause_ms())));
+        (0..tasks.random(0..3)).for_each(|_| tasks.spawn(0, look(world.clone(), pause_ms())));
+        // With both, a program could write to a byte that another machine has written, too.
+        match tasks.random(0..3) {
+            0 => tasks.spawn(0, map(world.clone(), pause_ms())),
+            1 => tasks.spawn(0, append(world.clone(), pause_ms())),
+            _ => {}
+        }
+        tasks.run(Time(0) + LENGTH);
+        world.checked.get()
+    });
+    outcome.map_err(|what| Failure { what, trace: vec![] })
+}

@@ -1,0 +1,185 @@
+//! A model of what Linux keeps of a FUSE file, and of its part in the calls of programs.
+
+use super::World;
+use client_core::file_view::Answer;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Bytes in a page.
+pub const PAGE: usize = 4;
+
+#[derive(Default)]
+struct Page {
+    bytes: [u8; PAGE],
+    is_locked: bool,
+    /// The bytes that a program has changed through a mapping.
+    dirty: BTreeSet<usize>,
+}
+
+pub struct Kernel {
+    length: Cell<u64>,
+    /// Counts what has happened to the attributes. An answer is ignored if this has changed since its request.
+    events: Cell<u64>,
+    has_attributes: Cell<bool>,
+    /// The lock of the inode, which writes and changes of attributes hold.
+    is_locked: Cell<bool>,
+    pages: RefCell<BTreeMap<u64, Page>>,
+}
+
+fn place(offset: u64) -> (u64, usize) {
+    (offset / PAGE as u64, offset as usize % PAGE)
+}
+
+impl Kernel {
+    pub fn new(length: u64) -> Kernel {
+        Kernel {
+            length: Cell::new(length),
+            events: Cell::new(0),
+            has_attributes: Cell::new(false),
+            is_locked: Cell::new(false),
+            pages: RefCell::default(),
+        }
+    }
+
+    pub fn length(&self) -> u64 {
+        self.length.get()
+    }
+
+    pub fn is_locked(&self) -> bool {
+        self.is_locked.get()
+    }
+
+    pub fn drop_attributes(&self) {
+        self.events.set(self.events.get() + 1);
+        self.has_attributes.set(false);
+    }
+
+    fn raise(&self, length: u64) {
+        self.length.set(self.length().max(length));
+        self.drop_attributes();
+    }
+
+    fn is_free(&self, index: u64) -> bool {
+        self.pages.borrow().get(&index).is_none_or(|page| !page.is_locked)
+    }
+
+    /// Takes attributes. Returns whether the length has changed.
+    fn take(&self, answer: Answer) -> bool {
+        self.drop_attributes();
+        self.has_attributes.set(answer.may_keep);
+        let (last, within) = place(answer.length);
+        let mut pages = self.pages.borrow_mut();
+        if answer.length < self.length() {
+            pages.retain(|index, page| *index <= last || page.is_locked);
+            pages.entry(last).and_modify(|page| page.dirty.retain(|at| *at < within));
+        }
+        self.length.replace(answer.length) != answer.length
+    }
+}
+
+impl World {
+    // --- notifications -----------------------------------------------------------------------------
+
+    /// Drops the pages from this offset on, one after another. Changed bytes are written back.
+    pub async fn drop_pages(&self, from: u64) {
+        let indexes: Vec<u64> =
+            self.kernel.pages.borrow().range(place(from).0..).map(|(at, _)| *at).collect();
+        for index in indexes {
+            self.until(|| self.kernel.is_free(index)).await;
+            let page = self.kernel.pages.borrow_mut().remove(&index).unwrap_or_default();
+            for within in page.dirty {
+                self.change(|data| data[index as usize * PAGE + within] = page.bytes[within]);
+            }
+        }
+    }
+
+    pub async fn store(&self, offset: u64, byte: u8) {
+        if offset >= self.kernel.length() {
+            self.kernel.raise(offset + 1);
+        }
+        let (index, within) = place(offset);
+        self.until(|| self.kernel.is_free(index)).await;
+        self.kernel.pages.borrow_mut().entry(index).and_modify(|page| page.bytes[within] = byte);
+    }
+
+    // --- calls of programs -------------------------------------------------------------------------
+
+    /// Waits for attributes, and returns their length. If it is another one, the kernel drops its pages afterwards.
+    async fn ask(&self, answer: impl Future<Output = Answer>) -> u64 {
+        let events = self.kernel.events.get();
+        self.delay().await;
+        let answer = answer.await;
+        self.delay().await;
+        if events == self.kernel.events.get() && self.kernel.take(answer) {
+            self.delay().await;
+            self.drop_pages(0).await;
+        }
+        answer.length
+    }
+
+    /// The length that `stat` returns. `read` and a search for the end ask in the same way, but use the kernel's length.
+    pub async fn stat(&self) -> u64 {
+        match self.kernel.has_attributes.get() {
+            true => self.kernel.length(),
+            false => self.ask(self.on_getattr()).await,
+        }
+    }
+
+    pub async fn look_up(&self) {
+        self.ask(self.on_lookup()).await;
+    }
+
+    pub async fn set_mode(&self) {
+        self.until(|| !self.kernel.is_locked()).await;
+        if self.kernel.take(self.on_setattr()) {
+            self.delay().await;
+            self.drop_pages(0).await;
+        }
+    }
+
+    /// Reads a byte through the pages. `None` at the end of the file.
+    pub async fn read(&self, offset: u64) -> Option<u8> {
+        let (kernel, (index, within)) = (&self.kernel, place(offset));
+        if offset >= kernel.length() {
+            return None;
+        }
+        self.until(|| kernel.is_free(index)).await;
+        if !kernel.pages.borrow().contains_key(&index) {
+            kernel.pages.borrow_mut().insert(index, Page { is_locked: true, ..Page::default() });
+            let (events, start) = (kernel.events.get(), index * PAGE as u64);
+            self.delay().await;
+            let data = self.on_read(start).await;
+            self.delay().await;
+            let mut page = Page::default();
+            page.bytes[..data.len()].copy_from_slice(&data);
+            kernel.pages.borrow_mut().insert(index, page);
+            let end = start + data.len() as u64;
+            if data.len() < PAGE && end < kernel.length() && events == kernel.events.get() {
+                kernel.length.set(end);
+            }
+        }
+        (offset < kernel.length()).then(|| kernel.pages.borrow()[&index].bytes[within])
+    }
+
+    pub async fn write_mapped(&self, offset: u64, byte: u8) {
+        assert!(self.read(offset).await.is_some(), "a mapping ends before {offset}");
+        let (index, within) = place(offset);
+        let mut pages = self.kernel.pages.borrow_mut();
+        let page = pages.get_mut(&index).expect("it was just read");
+        page.bytes[within] = byte;
+        page.dirty.insert(within);
+    }
+
+    /// The kernel takes its own length for the place of the record.
+    pub async fn append(&self, count: u64) {
+        self.until(|| !self.kernel.is_locked()).await;
+        self.kernel.is_locked.set(true);
+        let range = self.kernel.length()..self.kernel.length() + count;
+        self.drop_pages(range.start).await;
+        self.delay().await;
+        self.on_append(range.clone()).await;
+        self.delay().await;
+        self.kernel.raise(range.end);
+        self.kernel.is_locked.set(false);
+    }
+}

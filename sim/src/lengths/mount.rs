@@ -1,0 +1,157 @@
+//! What the process of a mount does around `FileView`: it asks the servers, answers the kernel, and notifies it.
+
+use super::kernel::PAGE;
+use super::{APPENDED, World};
+use client_core::file_view::{Action, Age, Answer, FileView, Measured, RECENT, Showing, Version, WritePath};
+use common::{Serial, Span, Time};
+use std::cell::{Cell, RefCell, RefMut};
+use std::ops::Range;
+
+/// The clock of the machine begins here.
+const BOOT: Span = Span::from_ms(60_000);
+
+pub struct Mount {
+    view: RefCell<FileView>,
+    /// The length in the layout of the open file. Reads end there.
+    layout: Cell<u64>,
+    /// A length in the cache of the client, and when it was asked for.
+    recent: Cell<(u64, Time)>,
+    is_showing: Cell<bool>,
+}
+
+impl Mount {
+    pub fn new(length: u64) -> Mount {
+        Mount {
+            view: RefCell::new(FileView::new(length)),
+            layout: Cell::new(length),
+            recent: Cell::new((length, Time(0))),
+            is_showing: Cell::new(false),
+        }
+    }
+
+    pub fn close(&self, is_writer: bool) {
+        self.view.borrow_mut().remove_handle(is_writer);
+    }
+}
+
+impl World {
+    fn now(&self) -> Time {
+        self.tasks.now() + BOOT
+    }
+
+    fn view(&self) -> RefMut<'_, FileView> {
+        self.mount.view.borrow_mut()
+    }
+
+    /// Asks the servers.
+    async fn measure(&self) -> (Measured, Option<Version>) {
+        let asked = self.now();
+        self.delay().await;
+        let (length, serial, times) = (self.length(), Serial(self.serial.get()), (0, 0));
+        self.delay().await;
+        (Measured { length, times, age: Age::Fresh(asked) }, Some(Version { times, length, serial }))
+    }
+
+    /// The same, unless the cache has an answer. It gets only those of this function, so it is often outdated.
+    async fn measure_roughly(&self) -> Measured {
+        let began = self.now();
+        if began.since(self.mount.recent.get().1) >= RECENT {
+            self.mount.recent.set((self.measure().await.0.length, began));
+        }
+        Measured { length: self.mount.recent.get().0, times: (0, 0), age: Age::Recent(began) }
+    }
+
+    /// Carries out a showing. The caller has the file's turn until it waits again.
+    async fn show(&self, mut showing: Showing) {
+        self.until(|| !self.mount.is_showing.get()).await;
+        self.mount.is_showing.set(true);
+        let mut byte = 0;
+        loop {
+            let Some(action) = self.view().advance(&mut showing) else { break };
+            self.delay().await;
+            match action {
+                Action::DropPages => self.notify(0).await,
+                Action::ReadByte(offset) => byte = self.data.borrow()[offset as usize],
+                Action::StoreByte(offset) => {
+                    self.store(offset, byte).await;
+                    self.notify(offset).await;
+                }
+                Action::DropAttributes => self.kernel.drop_attributes(),
+            }
+            self.delay().await;
+        }
+        self.mount.is_showing.set(false);
+    }
+
+    async fn notify(&self, from: u64) {
+        self.kernel.drop_attributes();
+        self.drop_pages(from).await;
+    }
+
+    pub async fn open(&self, writes: bool) {
+        let began = self.now();
+        let (mut found, mut version) = self.measure().await;
+        while !self.view().learn(self.now(), began, &found) {
+            (found, version) = self.measure().await;
+        }
+        self.view().add_handle();
+        self.show(Showing::of_version(found, version)).await;
+        if writes {
+            self.view().add_writer();
+        }
+        self.delay().await;
+    }
+
+    pub async fn on_getattr(&self) -> Answer {
+        let began = self.now();
+        let mut found = self.measure_roughly().await;
+        while !self.view().learn(self.now(), began, &found) {
+            found = self.measure().await.0;
+        }
+        if self.view().is_behind() {
+            self.show(Showing::of_length()).await;
+        }
+        self.view().answer(self.now(), &found)
+    }
+
+    pub async fn on_lookup(&self) -> Answer {
+        let found =
+            if self.tasks.chance(0.5) { self.measure().await.0 } else { self.measure_roughly().await };
+        self.view().answer(self.now(), &found)
+    }
+
+    /// The masters know only the length that was reported to them.
+    pub fn on_setattr(&self) -> Answer {
+        let found = Measured { length: super::FIRST_BYTES as u64, times: (0, 0), age: Age::Unknown };
+        Answer { may_keep: false, ..self.view().answer(self.now(), &found) }
+    }
+
+    pub async fn on_read(&self, start: u64) -> Vec<u8> {
+        self.view().begin_fill();
+        let read = async || {
+            let end = self.mount.layout.get().clamp(start, start + PAGE as u64);
+            self.delay().await;
+            self.data.borrow()[start as usize..end as usize].to_vec()
+        };
+        let data = read().await;
+        if data.len() == PAGE || start + data.len() as u64 >= self.view().length() {
+            return data;
+        }
+        let length = self.measure().await.0.length;
+        self.mount.layout.set(length.max(self.mount.layout.get()));
+        read().await
+    }
+
+    pub async fn on_append(&self, range: Range<u64>) {
+        self.view().begin_write(range.end, WritePath::Direct);
+        self.delay().await;
+        self.change(|data| data.extend(range.clone().map(|_| APPENDED)));
+        self.delay().await;
+        let stale = self.view().written(self.now(), range.clone(), WritePath::Direct);
+        if let Some(stale) = stale {
+            self.delay().await;
+            self.notify(stale.start).await;
+        }
+        self.view().end_write(Some(range.end));
+    }
+}
