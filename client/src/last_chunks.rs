@@ -17,7 +17,7 @@ use tokio::time::timeout;
 /// attributes looks up as many at once.
 const LOOKS_MAX: usize = 4096;
 /// For how long `stat` may show a length. The kernel keeps it for up to 0.4 s more.
-const RECENT: Duration = Duration::from_millis(550);
+const RECENT: Duration = Duration::from_nanos(client_core::file_view::RECENT.0);
 /// Longest wait for the lengths of further files.
 const AHEAD_WAIT: Duration = Duration::from_millis(200);
 
@@ -58,10 +58,12 @@ impl LastChunks {
         self.0.lock().expect("never poisoned").get(&file).map(|known| known.config.clone())
     }
 
-    /// The primary was asked at this time.
+    /// The primary was asked at this time. The answer to a later question stays.
     pub fn set_length(&self, file: FileId, chunk: &ChunkInfo, length: ReportedLength, asked: Instant) {
         self.remember(file, Some(chunk));
-        if let Some(known) = self.0.lock().expect("never poisoned").get_mut(&file) {
+        if let Some(known) = self.0.lock().expect("never poisoned").get_mut(&file)
+            && known.length.is_none_or(|(_, last)| last <= asked)
+        {
             known.length = Some((length, asked));
         }
     }
@@ -144,7 +146,7 @@ impl Client {
         let Some(then) = self.inner.last_chunks.config(file) else {
             return self.lookup_with_chunk(path).await;
         };
-        let mut said = None;
+        let (mut said, began) = (None, Instant::now());
         let mut asked = std::pin::pin!(self.stat_replica(&then, then.primary));
         let mut look = std::pin::pin!(self.lookup_with_chunk(path));
         let mut known = loop {
@@ -159,14 +161,15 @@ impl Client {
             now.sealed.is_none()
                 && (now.handle, now.epoch, now.primary) == (then.handle, then.epoch, then.primary)
         };
-        if known.chunk.as_ref().is_some_and(holds) {
+        if let Some(chunk) = known.chunk.clone().filter(holds) {
             let answer = match said {
                 Some(answer) => answer,
                 None => asked.await,
             };
             // If there was no answer, `exact_stat` repeats the request.
-            known.reported_length =
-                answer.map(|(length, view)| ReportedLength { length, serial: view.committed }).ok();
+            if let Ok(seen) = answer {
+                self.set_length(&mut known, &chunk, seen, began);
+            }
         }
         Ok(known)
     }

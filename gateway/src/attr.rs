@@ -52,6 +52,11 @@ pub fn nanos(time: SystemTime) -> i64 {
     exact_nanos(time).unwrap_or(if time > SystemTime::UNIX_EPOCH { i64::MAX } else { -i64::MAX })
 }
 
+/// Modification time and change time, in nanoseconds since 1970.
+pub fn times(attr: &Attr) -> (i64, i64) {
+    (attr.mtime_ns, attr.ctime_ns)
+}
+
 /// The reported number of 512-byte blocks, never fewer than the file uses. A hole counts as one chunk,
 /// however long it is. Programs that copy a sparse file only look for its holes if it has fewer blocks than
 /// its length needs.

@@ -71,6 +71,15 @@ fn is_proc_ours() -> bool {
     })
 }
 
+/// The number of the system call in a line of `/proc/PID/syscall`, which ends with the stack pointer and the program counter.
+/// A thread of io_uring has no stack, and shows a call of the thread that started it. A 32-bit program has other numbers.
+fn native_call(line: &str) -> Option<i64> {
+    let mut words = line.split_whitespace();
+    let number = words.next()?.parse().ok()?;
+    let stack = u64::from_str_radix(words.nth_back(1)?.strip_prefix("0x")?, 16).ok()?;
+    (stack > u32::MAX.into()).then_some(number)
+}
+
 impl CallingProcess {
     /// A file of the thread in `/proc`; none if the thread is in another PID namespace, or this process may
     /// not read the file.
@@ -88,7 +97,6 @@ impl CallingProcess {
         match self.system_call() {
             Some(libc::SYS_flock) => LockKind::Flock,
             Some(libc::SYS_fcntl) => LockKind::Fcntl,
-            // Programs for another architecture have other numbers.
             _ => LockKind::Unknown,
         }
     }
@@ -103,12 +111,20 @@ impl CallingProcess {
         Some(is_first || [libc::SYS_renameat, libc::SYS_renameat2].contains(&call))
     }
 
+    /// Whether this is one of its supplementary groups, as far as that can be seen.
+    pub async fn is_in(self, group: u32) -> bool {
+        let status =
+            tokio::task::spawn_blocking(move || self.look("status")).await.ok().flatten().unwrap_or_default();
+        let groups = status.lines().find_map(|line| line.strip_prefix("Groups:")).unwrap_or("");
+        groups.split_whitespace().any(|its| its.parse() == Ok(group))
+    }
+
     /// The number of its present system call.
     fn system_call(self) -> Option<i64> {
         for _ in 0..LOOKS {
             let line = self.look("syscall")?;
             if !line.starts_with("running") {
-                return line.split(' ').next()?.parse().ok();
+                return native_call(&line);
             }
             std::thread::sleep(LOOKS_APART);
         }
@@ -373,6 +389,13 @@ mod tests {
         assert_eq!(caller.kind_of_lock(0, i64::MAX as u64), LockKind::Unknown, "the thread has ended");
         assert_eq!(CallingProcess(0).kind_of_lock(0, i64::MAX as u64), LockKind::Unknown);
         std::fs::remove_file(path).unwrap();
+    }
+
+    #[test]
+    fn calls_of_io_uring_and_of_32_bit_programs_are_unknown() {
+        let line = |end: &str| native_call(&format!("82 0x1 0x2 0x3 0x4 0x5 0x6 {end}\n"));
+        let calls = [line("0x7ffd5c3a1f08 0x7f2b1c0e4a5d"), line("0x0 0x0"), line("0xffd1c2a8 0xf7f4e579")];
+        assert_eq!(calls, [Some(82), None, None]);
     }
 
     /// Signals as in `/proc/PID/status`. A program that exits has no memory there.

@@ -4,123 +4,78 @@ use crate::Cache;
 use crate::caller::{check_wanted, while_wanted};
 use crate::early_reads::{EARLY_BYTES, FirstRead};
 use crate::errno::errno;
-use crate::kernel_sizes::times;
 use crate::mount_state::{Mount, Outcome};
 use bytes::Bytes;
-use client::{Attr, ExactStat, FileKind, Gathered, KnownErrors, LocalRead, OpenFile, Uncached};
-use common::FileId;
+use client::file_view::Age;
+use client::{Attr, ExactStat, FileKind, Gathered, KnownErrors, LocalRead, OpenFile, Uncached, boot_time};
 use common::wire::path::inode_path;
+use common::{FileId, Time};
 use fuser::{Errno, FileHandle, FopenFlags, INodeNo, OpenFlags};
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-
-/// How long `open` waits for the last byte of a file that has grown elsewhere.
-const END_SHOWN_WITHIN: Duration = Duration::from_secs(1);
+use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 impl Mount {
-    /// Whether a file is as this mount last saw it at an `open` or lock, so that the kernel's pages are current.
-    fn is_unchanged(&self, seen: &ExactStat) -> bool {
-        let mut versions = self.opened_versions.lock().expect("never poisoned");
-        // Writes that are not reported yet do not count: others may have written before them, and report that later.
-        let Some(times) = seen.version() else {
-            versions.remove(&seen.attr.file);
-            return false;
-        };
-        let now = (times, seen.attr.length, seen.serial);
-        versions.insert(seen.attr.file, now) == Some(now)
+    /// How the kernel treats its pages for a new handle. It keeps them, since the mount drops those that are outdated.
+    /// These handles bypass them:
+    ///
+    /// - Appends. With the cache, the kernel would send two requests for a record that begins within a page
+    ///   that is not cached, and others could append between them. It would also cache the record at what it
+    ///   believes to be the end of the file.
+    /// - Handles that can only write. The kernel needs no copy of their data, and `fcntl` can make them append.
+    /// - Writes with `O_DIRECT`. Without this flag, the kernel truncates the file when such a write behind
+    ///   the end fails: to the length that it knows, which removes what others have appended.
+    pub fn page_flags(&self, flags: i32) -> FopenFlags {
+        let (mode, drops) = (flags & libc::O_ACCMODE, self.drops_direct.load(Ordering::Relaxed));
+        let is_direct =
+            flags & libc::O_APPEND != 0 || drops && (mode == libc::O_WRONLY || flags & libc::O_DIRECT != 0);
+        match self.cache == Cache::Strict || mode != libc::O_RDONLY && is_direct {
+            true => FopenFlags::FOPEN_KEEP_CACHE | FopenFlags::FOPEN_DIRECT_IO,
+            false => FopenFlags::FOPEN_KEEP_CACHE,
+        }
     }
 
-    /// Opens a file that was just looked up. `open` is the object that it had before the lookup, if it was
-    /// open here.
-    pub async fn open_file(&self, seen: ExactStat, open: Option<Arc<OpenFile>>, is_new: bool) -> FopenFlags {
-        self.open_with(seen, open, is_new, None).await
+    /// Opens a file that was just created.
+    pub async fn open_new(&self, seen: &ExactStat, handle: FileHandle) {
+        let open = self.handles.open(&self.client, seen, true, None);
+        // Others can have written to it since.
+        self.add_handle((seen, Time(0)), handle, open).await;
     }
 
-    /// The same, with the first read of the file, which was sent already.
-    pub async fn open_with(
+    /// Opens a file that was looked up at this time, with its first read if that was sent already. `before` is the object that
+    /// it had before the lookup, if it was open here.
+    pub async fn open_seen(
         &self,
-        seen: ExactStat,
-        open: Option<Arc<OpenFile>>,
-        is_new: bool,
+        (seen, asked): (&ExactStat, Time),
+        handle: FileHandle,
+        before: Option<Arc<OpenFile>>,
         early: Option<FirstRead>,
-    ) -> FopenFlags {
-        let completed = open;
-        let open = self.handles.open(&self.client, &seen, is_new, early);
-        let attr = &seen.attr;
-        self.kernel_sizes.opened(attr.file, attr.length);
-        let is_unchanged = self.is_unchanged(&seen);
-        if self.kernel_sizes.differs(attr.file, attr.length, times(attr), Instant::now())
-            && let Some(kernel) = self.kernel.get()
-            // An error is harmless: the kernel may have forgotten the file.
-            && let Err(error) = kernel.notifier.inval_inode(INodeNo(attr.file.0), -1, 0)
-        {
-            tracing::debug!(%error, file = %attr.file, "the kernel had dropped this entry already");
-        }
-        if let Some(file) = open
-            && !completed.is_some_and(|completed| Arc::ptr_eq(&completed, &file))
-        {
-            // Another thread has opened it since, perhaps with an older answer.
-            file.revalidate(None).await;
-        }
-        if self.cache != Cache::Strict && self.kernel_sizes.is_shorter(attr.file, attr.length) {
-            // A program can open a file whose stores do not answer.
-            let _ = tokio::time::timeout(END_SHOWN_WITHIN, self.show_end(attr.file, attr.length)).await;
-        }
-        match self.cache {
-            Cache::Strict => FopenFlags::FOPEN_DIRECT_IO,
-            Cache::CloseToOpen if is_unchanged => FopenFlags::FOPEN_KEEP_CACHE,
-            Cache::CloseToOpen => FopenFlags::empty(),
-        }
+    ) {
+        let open = self.handles.open(&self.client, seen, false, early);
+        let other = open.filter(|open| !before.is_some_and(|before| Arc::ptr_eq(&before, open)));
+        self.add_handle((seen, asked), handle, other).await;
     }
 
-    /// A file that is open here was locked. Others may have changed it before, so programs must see its
-    /// current state.
-    pub async fn refresh_locked_file(&self, id: FileId) -> Outcome<()> {
-        if self.handles.get(id).is_none() {
-            return Ok(());
+    /// `other` is the open file if another thread has opened it since the lookup, perhaps with an older answer.
+    async fn add_handle(
+        &self,
+        (seen, asked): (&ExactStat, Time),
+        handle: FileHandle,
+        other: Option<Arc<OpenFile>>,
+    ) {
+        self.kernel_inodes.add_handle(self.ino(seen.attr.file), seen.attr.length);
+        if let Some(other) = other {
+            other.revalidate(None).await;
         }
-        self.handles.early_reads.forget(id);
-        let seen = self.stat_with_layout(id).await?;
-        let is_unchanged = self.is_unchanged(&seen);
-        let believes = self.kernel_sizes.differs(id, seen.attr.length, times(&seen.attr), Instant::now());
-        let ino = self.ino(id);
-        let Some(last) = seen.attr.length.checked_sub(1) else {
-            self.notify_kernel(move |kernel| kernel.inval_inode(ino, 0, 0)).await;
-            return Ok(());
-        };
-        // The attributes are dropped in any case, the pages only if they may be outdated. The kernel first writes
-        // back what programs have changed in them through mappings.
-        let pages_from = if !is_unchanged || believes { 0 } else { last as i64 };
-        self.notify_kernel(move |kernel| kernel.inval_inode(ino, pages_from, 0)).await;
-        self.show_end(id, seen.attr.length).await;
-        Ok(())
-    }
-
-    /// Has the kernel know that an open file has at least this length, which is not 0. It ignores new attributes if
-    /// anything else happens to the file while it asks for them, for example because this mount learns of another change.
-    /// Then a program would find the end where it was before. So this stores the last byte.
-    async fn show_end(&self, id: FileId, length: u64) {
-        let (Some(file), ino, last) = (self.handles.get(id), self.ino(id), length - 1) else { return };
-        if let Ok(byte) = file.read(last, 1).await {
-            self.notify_kernel(move |kernel| {
-                let stored = kernel.store(ino, last, &byte.concat());
-                // A program here can have written to that byte in the meantime.
-                kernel.inval_inode(ino, last as i64, 0).and(stored)
-            })
-            .await;
-        }
-    }
-
-    /// The greatest length that the kernel may assume for an open file.
-    pub fn kernel_length(&self, file: FileId) -> Option<u64> {
-        self.kernel_sizes.open_length(file)
+        self.learn(asked, &seen.attr, Age::Fresh(asked));
+        self.show_version(seen, asked, Mount::is_writer(handle)).await;
     }
 
     /// Removes a handle of a file.
     pub fn close(&self, file: FileId, handle: FileHandle) {
         self.handles.close(file, handle.0);
-        self.kernel_sizes.closed(file, || self.handles.is_used(file));
+        self.kernel_inodes.remove_handle(self.ino(file), Mount::is_writer(handle));
     }
 
     pub fn get_open_file(&self, ino: INodeNo) -> Outcome<Arc<OpenFile>> {
@@ -128,13 +83,19 @@ impl Mount {
     }
 
     /// Opens a file for a thread of a program.
-    pub async fn open(self: &Arc<Self>, ino: INodeNo, flags: OpenFlags, thread: u32) -> Outcome<FopenFlags> {
+    pub async fn open(
+        self: &Arc<Self>,
+        ino: INodeNo,
+        handle: FileHandle,
+        flags: OpenFlags,
+        thread: u32,
+    ) -> Outcome<()> {
         let id = self.id(ino);
         self.recreated.opened(thread);
-        if let Some(opened) = self.open_here(id, flags).await? {
-            return Ok(opened);
+        if self.open_here(id, handle).await?.is_some() {
+            return Ok(());
         }
-        let open = self.handles.get(id);
+        let (open, began) = (self.handles.get(id), boot_time());
         let mut first = None;
         let seen = match flags.0 & libc::O_ACCMODE == libc::O_RDONLY {
             true => {
@@ -158,7 +119,9 @@ impl Mount {
         if seen.attr.kind != FileKind::File {
             return Err(Errno::EINVAL);
         }
-        Ok(self.open_with(seen, open, false, first).await)
+        let (seen, asked) = self.settled_stat(began, seen).await?;
+        self.open_seen((&seen, asked), handle, open, first.filter(|_| asked == began)).await;
+        Ok(())
     }
 
     /// Whether a program that opens a file will probably request its first bytes: it is small, and the kernel has no pages
@@ -166,16 +129,19 @@ impl Mount {
     fn will_be_read(&self, attr: &Attr) -> bool {
         self.cache != Cache::Strict
             && attr.length <= EARLY_BYTES.into()
-            && !self.opened_versions.lock().expect("never poisoned").contains_key(&attr.file)
+            && self.kernel_inodes.view(self.ino(attr.file), |view| view.has_pages()) != Some(true)
+    }
+
+    /// Whether a file is known to be longer than this. The kernel takes a short read for the end of the file.
+    fn is_longer(&self, ino: INodeNo, length: u64) -> bool {
+        self.kernel_inodes.view(ino, |view| view.length() > length) == Some(true)
     }
 
     /// Reads from the disk of a store on this machine, on the calling thread.
     pub fn read_here(&self, ino: INodeNo, offset: u64, out: &mut [u8], uncached: Uncached) -> LocalRead {
         match self.get_open_file(ino) {
             Ok(file) if self.cache != Cache::Strict => match file.try_read(offset, out, uncached) {
-                LocalRead::Read(len)
-                    if len < out.len() && self.kernel_sizes.is_longer(self.id(ino), offset + len as u64) =>
-                {
+                LocalRead::Read(len) if len < out.len() && self.is_longer(ino, offset + len as u64) => {
                     LocalRead::Not
                 }
                 here => here,
@@ -200,7 +166,7 @@ impl Mount {
         let read = async || file.read(offset, len.into()).await.map_err(|e| errno(&e));
         let ends_early = |parts: &[Bytes]| {
             let found: usize = parts.iter().map(Bytes::len).sum();
-            found < len as usize && self.kernel_sizes.is_longer(id, offset + found as u64)
+            found < len as usize && self.is_longer(ino, offset + found as u64)
         };
         let early = match offset {
             0 => self.handles.early_reads.take(id),
@@ -215,11 +181,13 @@ impl Mount {
             None => read().await?,
         };
         if ends_early(&parts) {
-            // The file has grown since it was opened here, and the kernel knows the new length.
+            // The file has grown since its layout was fetched, or was truncated.
+            let asked = boot_time();
             file.revalidate(None).await;
             parts = read().await?;
             if ends_early(&parts) {
-                self.kernel_sizes.ends_before(id, Instant::now());
+                let length = file.length().await.map_err(|e| errno(&e))?;
+                self.kernel_inodes.view(ino, |view| view.ended_early(boot_time(), asked, length));
             }
         }
         Ok(parts)
@@ -239,7 +207,6 @@ impl Mount {
             {
                 let gathered = file.try_gather(offset, data);
                 if !matches!(gathered, Gathered::Not) {
-                    self.kernel_sizes.written(file.file(), offset + data.len() as u64);
                     self.on_written(file.file(), offset + data.len() as u64);
                 }
                 gathered
@@ -277,7 +244,6 @@ impl Mount {
             false => file.write(offset, data).await,
         };
         written.map_err(|e| errno(&e))?;
-        self.kernel_sizes.written(file.file(), offset.saturating_add(data.len() as u64));
         self.on_written(file.file(), offset.saturating_add(data.len() as u64));
         if flags.0 & (libc::O_SYNC | libc::O_DSYNC) != 0 || self.cache == Cache::Strict {
             self.sync(ino, handle).await?;
@@ -301,17 +267,15 @@ impl Mount {
             from.revalidate(None).await;
             to.revalidate(None).await;
         }
-        let cloned = to.clone_range(&from, range, at).await.map_err(|e| errno(&e))?;
-        self.kernel_sizes.written(to.file(), at.saturating_add(cloned));
-        Ok(cloned)
+        to.clone_range(&from, range, at).await.map_err(|e| errno(&e))
     }
 
     /// The errors of writes that `close` need not return: those that `fsync` has returned. A program that only
     /// reads would not know what to do with any.
     pub fn errors_before_close(&self, file: FileId, handle: FileHandle) -> KnownErrors {
-        match handle.0 % 2 {
-            0 => self.handles.known_errors(file, handle.0),
-            _ => KnownErrors::ALL,
+        match Mount::is_writer(handle) {
+            true => self.handles.known_errors(file, handle.0),
+            false => KnownErrors::ALL,
         }
     }
 
@@ -373,9 +337,7 @@ impl Mount {
             }
         };
         self.same_call.forget(id);
-        let seen = cut.map_err(|e| errno(&e))?;
-        self.kernel_sizes.on_truncated(id, length);
-        Ok(seen)
+        cut.map_err(|e| errno(&e))
     }
 
     pub async fn allocate(
@@ -403,7 +365,6 @@ impl Mount {
         }
         if !keep_size {
             file.extend(end).await.map_err(|e| errno(&e))?;
-            self.kernel_sizes.written(file.file(), end);
         }
         if self.cache == Cache::Strict {
             self.sync(ino, handle).await?;

@@ -6,7 +6,6 @@
 
 use crate::attr::nanos;
 use crate::errno::errno;
-use crate::kernel_sizes::KERNEL_CACHE_TIME;
 use crate::mount_state::{EntryName, Mount, Outcome, written_at};
 use client::{Attr, Changes, SetTime};
 use common::FileId;
@@ -24,6 +23,8 @@ const LATE: Duration = Duration::from_millis(10);
 const MOMENT: Duration = Duration::from_millis(100);
 /// Maximum of new files that are open. For further ones, each change is sent at once.
 const NEW_MAX: usize = 1024;
+/// The time at which attributes were sent is remembered for this long, since an older answer can still arrive.
+const SENT_KEPT: Duration = Duration::from_secs(2);
 /// Times at which attributes were sent are removed when they are old, each time that this many were added.
 const SENT_CLEANUP_EVERY: usize = 1024;
 
@@ -150,9 +151,9 @@ impl DeferredAttrs {
         self.files.lock().expect("never poisoned").get(&file).cloned()
     }
 
-    /// The mode of a new file, as the kernel was told it.
-    pub async fn mode(&self, file: FileId) -> Option<u32> {
-        Some(self.get(file)?.state.lock().await.attr.mode)
+    /// The attributes of a new file, as the kernel was told them, but without its length.
+    pub async fn attr(&self, file: FileId) -> Option<Attr> {
+        Some(self.get(file)?.state.lock().await.attr.clone())
     }
 
     /// Whether there are changes of a file that the masters have not got.
@@ -171,7 +172,7 @@ impl DeferredAttrs {
     fn record_sent(&self, file: FileId, now: Instant) {
         let mut sent_at = self.sent_at.lock().expect("never poisoned");
         if sent_at.len() >= SENT_CLEANUP_EVERY && sent_at.len().is_multiple_of(SENT_CLEANUP_EVERY) {
-            sent_at.retain(|_, at| now.duration_since(*at) < KERNEL_CACHE_TIME);
+            sent_at.retain(|_, at| now.duration_since(*at) < SENT_KEPT);
         }
         sent_at.insert(file, now);
     }
@@ -333,8 +334,7 @@ mod tests {
         given.record_sent(FileId(7), told);
         assert!(given.is_newer(FileId(7), asked) && !given.is_newer(FileId(8), asked));
         assert!(!given.is_newer(FileId(7), told + MOMENT));
-        (0..3 * SENT_CLEANUP_EVERY as u64)
-            .for_each(|n| given.record_sent(FileId(100 + n), told + KERNEL_CACHE_TIME));
+        (0..3 * SENT_CLEANUP_EVERY as u64).for_each(|n| given.record_sent(FileId(100 + n), told + SENT_KEPT));
         assert!(!given.is_newer(FileId(7), asked) && given.is_newer(FileId(100), asked));
     }
 

@@ -9,7 +9,7 @@ use crate::write_behind::{Behind, refused};
 use client::write_behind::{AttrChange, Found, Local, NewNode, Place};
 use client::{Attr, CachedStat, Changes, DirEntry, ExactStat, FileKind, Owner, SetTime};
 use common::{FileId, Time};
-use fuser::{Errno, FopenFlags, INodeNo, OpenFlags};
+use fuser::{Errno, FileHandle, INodeNo};
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 use tokio::sync::RwLockReadGuard;
@@ -208,7 +208,8 @@ impl Mount {
         &self,
         (parent, name): (INodeNo, &[u8]),
         (mode, owner): (u32, Owner),
-    ) -> Outcome<Option<(ExactStat, FopenFlags)>> {
+        handle: FileHandle,
+    ) -> Outcome<Option<Attr>> {
         if !self.handles.expects_bytes() {
             let made = self.make_here((parent, name), NewNode::File, (mode, owner)).await?;
             let Some(attr) = made else { return Ok(None) };
@@ -216,8 +217,8 @@ impl Mount {
                 behind.contents.created(attr.file);
             }
             let seen = ExactStat::of_new(attr, None);
-            let flags = self.open_file(seen.clone(), None, true).await;
-            return Ok(Some((seen, flags)));
+            self.open_new(&seen, handle).await;
+            return Ok(Some(seen.attr));
         }
         let directory = self.id(parent);
         let Some(behind) = self.queue_for(directory).await? else { return Ok(None) };
@@ -230,7 +231,7 @@ impl Mount {
         behind.remember_chunk(reserved.file, chunk.clone());
         behind.contents.created(reserved.file);
         let seen = ExactStat::of_new(attr, Some(chunk));
-        let flags = self.open_file(seen.clone(), None, true).await;
+        self.open_new(&seen, handle).await;
         // It stays open until it has its name: until then only this mount knows its data.
         self.handles.pin(reserved.file);
         if !behind.core().is_uncreated(reserved.file) {
@@ -238,7 +239,7 @@ impl Mount {
             self.handles.unpin(reserved.file);
         }
         behind.changed();
-        Ok(Some((seen, flags)))
+        Ok(Some(seen.attr))
     }
 
     pub async fn unlink_here(&self, parent: INodeNo, name: &[u8], is_directory: bool) -> Outcome<Option<()>> {
@@ -311,8 +312,9 @@ impl Mount {
     }
 
     /// Opens a file of which this mount knows the exact state.
-    pub async fn open_here(&self, file: FileId, flags: OpenFlags) -> Outcome<Option<FopenFlags>> {
+    pub async fn open_here(&self, file: FileId, handle: FileHandle) -> Outcome<Option<()>> {
         let Some(behind) = &self.behind else { return Ok(None) };
+        let asked = behind.now();
         let attr = match self.own_attr(file).await? {
             Some(attr) if attr.kind == FileKind::File => attr,
             _ => {
@@ -321,7 +323,7 @@ impl Mount {
             }
         };
         let chunk = behind.chunk(file, attr.length, attr.chunk_bytes);
-        if flags.0 & libc::O_ACCMODE != libc::O_RDONLY {
+        if Mount::is_writer(handle) {
             behind.core().opened_to_write(file);
             behind.forget_chunk(file);
         }
@@ -330,9 +332,10 @@ impl Mount {
             None => ExactStat::from(attr),
         };
         let open = self.handles.get(file);
-        let is_unused = flags.0 & libc::O_ACCMODE == libc::O_RDONLY && !self.handles.is_used(file);
+        let is_unused = !Mount::is_writer(handle) && !self.handles.is_used(file);
         let contents = if is_unused { behind.contents.get(file, seen.attr.length) } else { None };
-        Ok(Some(self.open_with(seen, open, false, contents.map(FirstRead::Known)).await))
+        self.open_seen((&seen, asked), handle, open, contents.map(FirstRead::Known)).await;
+        Ok(Some(()))
     }
 
     /// A program changes a file in another way than by writing it from beginning to end.
@@ -349,7 +352,7 @@ impl Mount {
     }
 
     fn is_small(&self, file: FileId) -> bool {
-        self.kernel_length(file).is_none_or(|length| length <= DELAYED_BYTES_MAX)
+        self.kernel_inodes.view(self.ino(file), |view| view.length() <= DELAYED_BYTES_MAX).unwrap_or(true)
     }
 
     fn has_small_unsent_file(&self, file: FileId) -> bool {

@@ -1,6 +1,6 @@
 //! The first reads of files that were just opened.
 
-use crate::kernel_sizes::{Times, times};
+use crate::attr::times;
 use bytes::Bytes;
 use client::{Attr, EarlyRead};
 use common::FileId;
@@ -31,7 +31,7 @@ impl FirstRead {
 }
 
 /// The times and length of a file when its first read was sent.
-type Version = (Times, u64);
+type Version = ((i64, i64), u64);
 
 /// Those that no program has requested yet, the oldest first.
 #[derive(Default)]

@@ -3,17 +3,19 @@
 use crate::attr::{dot_attr, exact_nanos, file_type, kind_of};
 use crate::caller::{CallingProcess, LockKind, check_wanted, while_wanted};
 use crate::errno::errno;
-use crate::kernel_cache::{Times, Told};
+use crate::file_views::Writing;
+use crate::kernel_cache::Told;
 use crate::locks::LockRequest;
 use crate::mount_state::{EntryName, Mount, Outcome, refuse};
 use crate::reads::{self, Reads};
 use crate::requests::{Op, Requests, TimedReply, Timing};
 use crate::{BACKGROUND_MAX, Cache, REQUEST_BYTES_MAX};
+use client::file_view::{Age, FileView, WritePath};
 use client::write_behind::NewNode;
-use client::{Attr, Changes, ExactStat, FileKind, Gathered, KnownErrors, Owner, SetTime, begin};
+use client::{Attr, Changes, FileKind, Gathered, KnownErrors, Owner, SetTime, begin, boot_time};
 use common::wire::client_master::{ACL_XATTRS, ExpectedKind};
 use common::wire::path::inode_path;
-use common::{Code, FileId, LockRange, Lockable};
+use common::{Code, LockRange, Lockable};
 use fuser::{
     BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags, Generation, INodeNo,
     InitFlags, KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
@@ -175,6 +177,16 @@ fn give(reply: ReplyEmpty, outcome: Outcome<()>) {
     }
 }
 
+async fn give_written(reply: ReplyWrite, writing: Option<Writing>, len: Outcome<u32>) {
+    if let Some(writing) = writing.filter(|_| len.is_ok()) {
+        writing.finish().await;
+    }
+    match len {
+        Ok(len) => reply.written(len),
+        Err(e) => reply.error(e),
+    }
+}
+
 fn give_xattr(reply: ReplyXattr, size: u32, value: Outcome<Vec<u8>>) {
     match value {
         Err(e) => reply.error(e),
@@ -195,41 +207,6 @@ impl Mount {
     fn new_mode(&self, parent: INodeNo, mode: u32, umask: u32) -> u32 {
         let inherits = self.acls.as_ref().is_some_and(|acls| acls.are_inherited(self.id(parent)));
         if inherits { mode & 0o7777 } else { mode & !umask & 0o7777 }
-    }
-
-    /// Whether a new handle bypasses the kernel's page cache.
-    ///
-    /// - Appends. With the cache, the kernel would send two requests for a record that begins within a page
-    ///   that is not cached, and others could append between them. It would also cache the record at what it
-    ///   believes to be the end of the file.
-    /// - Writes with `O_DIRECT`. Without this flag, the kernel truncates the file when such a write behind
-    ///   the end fails: to the length that it knows, which removes what others have appended.
-    /// - Readers of a file that has such a writer. The kernel raises the length before it drops the last page,
-    ///   so they would find zeros in place of a write that is under way.
-    fn past_the_cache(&self, file: FileId, handle: FileHandle, flags: i32) -> FopenFlags {
-        let drops = self.drops_direct.load(Ordering::Relaxed);
-        let writes = flags & libc::O_ACCMODE != libc::O_RDONLY;
-        let bypasses = match writes {
-            true => flags & libc::O_APPEND != 0 || flags & libc::O_DIRECT != 0 && drops,
-            false => drops && self.handles.has_bypassing(file),
-        };
-        if writes && bypasses {
-            self.handles.add_bypassing(file, handle.0);
-        }
-        if bypasses { FopenFlags::FOPEN_DIRECT_IO } else { FopenFlags::empty() }
-    }
-
-    /// How the kernel treats the pages of a new file that was opened with these flags.
-    fn flags_of_new(&self, file: FileId, handle: FileHandle, flags: i32) -> FopenFlags {
-        // The kernel needs no copy of data that the program cannot read.
-        let only_writes = flags & libc::O_ACCMODE == libc::O_WRONLY;
-        let direct = only_writes && self.drops_direct.load(Ordering::Relaxed);
-        if !direct {
-            return self.past_the_cache(file, handle, flags);
-        }
-        self.handles.add_bypassing(file, handle.0);
-        self.opened_versions.lock().expect("never poisoned").remove(&file);
-        FopenFlags::FOPEN_DIRECT_IO
     }
 }
 
@@ -289,7 +266,6 @@ impl Filesystem for Gateway {
     fn forget(&self, _req: &Request, ino: INodeNo, nlookup: u64) {
         self.mount.kernel_inodes.forget(ino, nlookup);
         let id = self.mount.id(ino);
-        self.mount.opened_versions.lock().expect("never poisoned").remove(&id);
         self.mount.set_ids.forget(id);
         if let Some(acls) = &self.mount.acls {
             acls.forget(id);
@@ -300,22 +276,15 @@ impl Filesystem for Gateway {
         let (timing, id) = (self.time(req, Op::Getattr), self.mount.id(ino));
         // The length of a file to which a program here writes changes all the time.
         let again = self.mount.same_call.next(req.pid(), Some(id));
-        let again = again.filter(|_| !self.mount.handles.is_written(id));
+        let again = again
+            .filter(|told| !self.mount.handles.is_written(id) && self.mount.has_kernel_length(&told.attr));
         if let Some(told) = again.or_else(|| self.mount.known(id)) {
             return self.mount.reply_attr(reply, &told);
         }
         let caller = CallingProcess(req.pid());
         self.spawn(timing, async move |mount| {
             let here = mount.clone();
-            let found = async move {
-                let id = here.id(ino);
-                if let Some(attr) = here.own_attr(id).await? {
-                    return Ok(Told::exact(attr, 0));
-                }
-                here.settle(ino).await?;
-                here.stat_for_kernel(id).await
-            };
-            let found = caller.finish(found, drop);
+            let found = caller.finish(async move { here.stat_for_kernel(ino).await }, drop);
             let found = match ino {
                 INodeNo::ROOT => timeout(ROOT_WAIT, found).await,
                 _ => Ok(found.await),
@@ -325,7 +294,7 @@ impl Filesystem for Gateway {
                 Ok(Err(e)) if ino != INodeNo::ROOT || e != Errno::EIO => reply.error(e),
                 _ => {
                     let last = mount.root_attr.lock().expect("never poisoned").clone();
-                    reply.attr(&Duration::ZERO, &mount.attr(&last));
+                    reply.attr(&Duration::ZERO, &mount.answer(None, &Told::rough(last)).0);
                 }
             }
         });
@@ -356,15 +325,18 @@ impl Filesystem for Gateway {
             (Err(e), _) | (_, Err(e)) => return reply.error(e),
         };
         let changes = Changes { mode, uid, gid, atime, mtime };
-        let (has_right, thread) = (!kill_suid_gid, req.pid());
+        let (has_right, thread, began) = (!kill_suid_gid, req.pid(), boot_time());
         self.spawn(timing, async move |mount| {
             let (here, caller) = (mount.clone(), CallingProcess(thread));
             let set = async move { here.set_attr(ino, size, changes, has_right, thread).await };
             let set = caller.finish(set, drop).await;
             mount.same_call.forget(mount.id(ino));
+            if let Some(size) = size.filter(|_| set.is_ok()) {
+                mount.kernel_inodes.view(ino, |view| view.truncated(boot_time(), began, size));
+            }
             match set {
                 // Older kernels would keep attributes from here although others have changed them since.
-                Ok(attr) => reply.attr(&Duration::ZERO, &attr),
+                Ok(attr) => reply.attr(&Duration::ZERO, &mount.answer(None, &Told::rough(attr)).0),
                 Err(e) => reply.error(e),
             }
         });
@@ -542,10 +514,10 @@ impl Filesystem for Gateway {
         let timing = self.time(req, Op::Link);
         let (place, caller) = ((newparent, newname.as_bytes().to_vec()), (req.pid(), Instant::now()));
         self.spawn(timing, async move |mount| {
-            let (here, new) = (mount.clone(), place.clone());
+            let (here, new, age) = (mount.clone(), place.clone(), Age::Fresh(boot_time()));
             match CallingProcess(caller.0).finish(async move { here.link(ino, new).await }, drop).await {
                 // The kernel would keep attributes from here although others have changed them since.
-                Ok(attr) => mount.reply_entry(reply, place, &Told::exact(attr, 0), caller),
+                Ok(attr) => mount.reply_entry(reply, place, &Told::exact(attr, 0).aged(age), caller),
                 Err(e) => reply.error(e),
             }
         });
@@ -560,20 +532,13 @@ impl Filesystem for Gateway {
         self.spawn(timing, async move |mount| {
             let (opens, unused, handle) = (mount.clone(), mount.clone(), mount.new_handle(flags.0));
             let opened = async move {
-                let opened = opens.open(ino, flags, thread).await?;
+                opens.open(ino, handle, flags, thread).await?;
                 opens.handles.knows_errors(opens.id(ino), handle.0);
-                Ok(opened)
+                Ok(())
             };
-            let close_unused = move |_| {
-                let file = unused.id(ino);
-                // The kernel has not dropped its pages.
-                unused.opened_versions.lock().expect("never poisoned").remove(&file);
-                unused.close(file, handle);
-            };
-            match CallingProcess(thread).finish(opened, close_unused).await {
-                Ok(kept) => {
-                    reply.opened(handle, kept | close | mount.past_the_cache(mount.id(ino), handle, flags.0))
-                }
+            match CallingProcess(thread).finish(opened, move |()| unused.close(unused.id(ino), handle)).await
+            {
+                Ok(()) => reply.opened(handle, close | mount.page_flags(flags.0)),
                 Err(e) => reply.error(e),
             }
         });
@@ -598,27 +563,20 @@ impl Filesystem for Gateway {
         let caller = (thread, Instant::now());
         self.spawn(timing, async move |mount| {
             let (here, unused, place) = (mount.clone(), mount.clone(), name.clone());
-            let handle = mount.new_handle(flags);
+            let (handle, began) = (mount.new_handle(flags), boot_time());
+            let opened = (handle, mount.page_flags(flags));
             let made = async move {
-                match here.make_file_here((parent, &place), (mode, owner)).await {
+                match here.make_file_here((parent, &place), (mode, owner), handle).await {
                     // Another client has created it since the kernel looked.
                     Err(Errno::EEXIST) if !exclusive => Ok(None),
                     made => made,
                 }
             };
-            let close = move |made: Option<(ExactStat, FopenFlags)>| {
-                made.into_iter().for_each(|(seen, _)| unused.close(seen.attr.file, handle));
-            };
+            let close =
+                move |made: Option<Attr>| made.into_iter().for_each(|attr| unused.close(attr.file, handle));
             match CallingProcess(thread).finish(made, close).await {
-                Ok(Some((seen, kept))) => {
-                    let past = mount.flags_of_new(seen.attr.file, handle, flags);
-                    return mount.reply_created(
-                        reply,
-                        (parent, name),
-                        seen.attr,
-                        (handle, kept | past),
-                        caller,
-                    );
+                Ok(Some(attr)) => {
+                    return mount.reply_created(reply, (parent, name), (attr, began), opened, caller);
                 }
                 Ok(None) => {}
                 Err(e) => return reply.error(e),
@@ -630,9 +588,8 @@ impl Filesystem for Gateway {
                     if mount.cache != Cache::Strict {
                         mount.deferred_attrs.on_created(seen.attr.clone(), place.clone(), thread);
                     }
-                    let kept = mount.open_file(seen.clone(), None, true).await;
-                    let past = mount.flags_of_new(seen.attr.file, handle, flags);
-                    mount.reply_created(reply, place, seen.attr, (handle, kept | past), caller);
+                    mount.open_new(&seen, handle).await;
+                    mount.reply_created(reply, place, (seen.attr, began), opened, caller);
                 }
                 Err(e) => reply.error(e),
             }
@@ -647,12 +604,16 @@ impl Filesystem for Gateway {
         offset: u64,
         size: u32,
         _flags: OpenFlags,
-        _lock_owner: Option<LockOwner>,
+        lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
         let timing = self.time(req, Op::Read);
         if let Err(e) = self.mount.locks.check(fh.0) {
             return reply.error(e);
+        }
+        // The kernel names a lock owner only if the data goes straight to a program.
+        if lock_owner.is_none() {
+            self.mount.kernel_inodes.view(ino, FileView::begin_fill);
         }
         let wanted = reads::ReadRequest { ino, offset, size, caller: CallingProcess(req.pid()) };
         self.reads.answer(wanted, TimedReply(reply, timing));
@@ -667,7 +628,7 @@ impl Filesystem for Gateway {
         data: &[u8],
         write_flags: WriteFlags,
         flags: OpenFlags,
-        _lock_owner: Option<LockOwner>,
+        lock_owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
         let timing = self.time(req, Op::Write);
@@ -680,6 +641,13 @@ impl Filesystem for Gateway {
             let offset = if flags.0 & libc::O_APPEND == 0 { offset } else { u64::MAX };
             behind.contents.written(self.mount.id(ino), offset, data);
         }
+        // The kernel names a lock owner only if the data comes straight from a program. What it writes back from mappings
+        // changes nothing that it knows.
+        let path = if lock_owner.is_some() { WritePath::Direct } else { WritePath::Buffered };
+        let writing = match write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) {
+            true => None,
+            false => self.mount.begin_write(ino, offset..offset.saturating_add(len.into()), path),
+        };
         let has_right = !write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
         let gathered =
             match has_right || self.mount.set_ids.mode_without_set_ids(self.mount.id(ino)).is_none() {
@@ -687,12 +655,16 @@ impl Filesystem for Gateway {
                 false => Gathered::Not,
             };
         match gathered {
-            Gathered::Taken => reply.written(len),
+            Gathered::Taken => match writing.and_then(Writing::written) {
+                None => reply.written(len),
+                Some(dropped) => self.spawn(timing, async move |_| {
+                    dropped.await;
+                    reply.written(len);
+                }),
+            },
             Gathered::Full => self.spawn(timing, async move |mount| {
-                match caller.finish(async move { mount.send_gathered(ino).await }, drop).await {
-                    Ok(()) => reply.written(len),
-                    Err(e) => reply.error(e),
-                }
+                let sent = caller.finish(async move { mount.send_gathered(ino).await }, drop).await;
+                give_written(reply, writing, sent.map(|()| len)).await;
             }),
             Gathered::Not => {
                 let data = data.to_vec();
@@ -702,10 +674,7 @@ impl Filesystem for Gateway {
                         let written = mount.write(ino, fh, offset, &data, flags).await;
                         written.inspect_err(|_| mount.forget_contents(mount.id(ino)))
                     };
-                    match caller.finish(written, drop).await {
-                        Ok(()) => reply.written(len),
-                        Err(e) => reply.error(e),
-                    }
+                    give_written(reply, writing, caller.finish(written, drop).await.map(|()| len)).await;
                 });
             }
         }
@@ -931,9 +900,8 @@ impl Filesystem for Gateway {
             for ((next, found), told) in rest.iter().zip(told) {
                 let (place, id) = ((ino, found.name.clone()), mount.ino(told.attr.file));
                 mount.kernel_inodes.tell(id);
-                let times =
-                    if told.is_exact { mount.kernel_times(Some(&place), &told) } else { Times::default() };
-                let (time, attr) = (times.name.min(times.attr), mount.attr(&told.attr));
+                let (attr, times) = mount.answer(told.is_exact.then_some(&place), &told);
+                let time = times.name.min(times.attr);
                 if reply.add(attr.ino, next + 2, OsStr::from_bytes(&place.1), &time, &attr, Generation(0)) {
                     mount.kernel_inodes.forget(id, 1);
                     break;
@@ -1004,8 +972,11 @@ impl Filesystem for Gateway {
         if !self.mount.has_xattr(&name) {
             return reply.error(Errno::EOPNOTSUPP);
         }
-        let thread = req.pid();
+        let (thread, gid, has_right) = (req.pid(), req.gid(), keeps_set_ids(req));
         self.empty(timing, req, reply, async move |mount| {
+            if name == ACL_XATTRS[0] && !has_right {
+                mount.clear_foreign_set_gid(ino, thread, gid).await?;
+            }
             if mount.set_mode_for_acl(ino, &name, &value, thread).await? {
                 mount.same_call.forget(mount.id(ino));
                 return Ok(());
@@ -1090,10 +1061,21 @@ impl Filesystem for Gateway {
         if let Err(e) = self.mount.locks.check(fh.0) {
             return reply.error(e);
         }
-        let has_right = keeps_set_ids(req);
-        self.empty(timing, req, reply, async move |mount| {
-            mount.clear_set_ids(ino, has_right).await?;
-            mount.allocate(ino, fh, offset, length, mode).await
+        let (has_right, caller, end) =
+            (keeps_set_ids(req), CallingProcess(req.pid()), offset.saturating_add(length));
+        self.spawn(timing, async move |mount| {
+            // The kernel itself drops the pages of what is filled with zeros.
+            let extends = mode & libc::FALLOC_FL_KEEP_SIZE == 0;
+            let writing = extends.then(|| mount.begin_write(ino, end..end, WritePath::Direct)).flatten();
+            let allocated = async move {
+                mount.clear_set_ids(ino, has_right).await?;
+                mount.allocate(ino, fh, offset, length, mode).await
+            };
+            let allocated = caller.finish(allocated, drop).await;
+            if let Some(writing) = writing.filter(|_| allocated.is_ok()) {
+                writing.finish().await;
+            }
+            give(reply, allocated);
         });
     }
 
@@ -1117,16 +1099,19 @@ impl Filesystem for Gateway {
         let range = offset_in..offset_in.saturating_add(len.min(CLONE_BYTES_MAX));
         let (has_right, caller) = (keeps_set_ids(req), CallingProcess(req.pid()));
         self.spawn(timing, async move |mount| {
+            let target = offset_out..offset_out.saturating_add(range.end - range.start);
+            let writing = mount.begin_write(ino_out, target, WritePath::Direct);
             let cloned = async move {
                 mount.clear_set_ids(ino_out, has_right).await?;
                 mount.clone_range(ino_in, range, ino_out, offset_out).await
             };
-            match caller.finish(cloned, drop).await {
-                // The kernel then copies the data itself, through its page cache.
-                Ok(0) => reply.error(Errno::EOPNOTSUPP),
-                Ok(len) => reply.written(len as u32),
-                Err(e) => reply.error(e),
-            }
+            // After `EOPNOTSUPP` the kernel copies the data itself, through its page cache.
+            let len = caller
+                .finish(cloned, drop)
+                .await
+                .and_then(|len| if len > 0 { Ok(len) } else { Err(Errno::EOPNOTSUPP) });
+            let writing = writing.map(|writing| writing.ended_at(offset_out + len.unwrap_or(0)));
+            give_written(reply, writing, len.map(|len| len as u32)).await;
         });
     }
 

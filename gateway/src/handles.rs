@@ -4,7 +4,7 @@ use crate::early_reads::{EarlyReads, FirstRead};
 use crate::listing::Listing;
 use client::{Client, ExactStat, KnownErrors, OpenFile};
 use common::FileId;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicI32, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -26,8 +26,6 @@ struct Open {
     handles: usize,
     /// The errors of writes that each handle knows, if there are any.
     known_errors: HashMap<u64, KnownErrors>,
-    /// The handles whose writes bypass the kernel's page cache.
-    bypassing: HashSet<u64>,
     /// Whether the mount itself needs the file.
     is_pinned: bool,
     /// Whether the first handle created the file.
@@ -50,7 +48,6 @@ impl Handles {
             file: Arc::new(open(client, seen)),
             handles: 0,
             known_errors: HashMap::new(),
-            bypassing: HashSet::new(),
             is_pinned: false,
             is_new,
         };
@@ -75,18 +72,6 @@ impl Handles {
                 open.known_errors.insert(handle, known);
             }
         }
-    }
-
-    /// The writes of a new handle bypass the kernel's page cache.
-    pub fn add_bypassing(&self, file: FileId, handle: u64) {
-        if let Some(open) = self.files.lock().expect("never poisoned").get_mut(&file) {
-            open.bypassing.insert(handle);
-        }
-    }
-
-    /// Whether a file has such a handle.
-    pub fn has_bypassing(&self, file: FileId) -> bool {
-        self.files.lock().expect("never poisoned").get(&file).is_some_and(|open| !open.bypassing.is_empty())
     }
 
     /// Keeps a file open until `unpin`, also when no program uses it any more.
@@ -132,7 +117,6 @@ impl Handles {
         let mut files = self.files.lock().expect("never poisoned");
         let Some(open) = files.get_mut(&file) else { return };
         open.known_errors.remove(&handle);
-        open.bypassing.remove(&handle);
         open.handles = open.handles.saturating_sub(1);
         if open.handles > 0 {
             return;

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 /// Maximum length of a mount's name in characters: with up to 4 bytes each, it fits into the 255 bytes that
 /// the masters accept.
@@ -15,9 +16,20 @@ pub fn is_mounted(point: &Path) -> io::Result<bool> {
 /// Whether the kernel can show a mount as `fuse.cairn`, by which programs tell it from others. Earlier ones refuse the
 /// option.
 pub(crate) fn takes_subtype() -> bool {
+    release() >= (5, 4)
+}
+
+/// Whether the kernel drops an absent name when it is told to. Some releases from 6.19 to 7.1 ignore that.
+pub(crate) fn drops_absent_names() -> bool {
+    static DROPS: LazyLock<bool> = LazyLock::new(|| !((6, 19)..=(7, 1)).contains(&release()));
+    *DROPS
+}
+
+/// The first two numbers of the kernel's release.
+fn release() -> (u32, u32) {
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-    let mut numbers = release.split('.').map(|number| number.parse().unwrap_or(0));
-    (numbers.next(), numbers.next()) >= (Some(5), Some(4))
+    let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(|number| number.parse().unwrap_or(0));
+    (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
 }
 
 /// Where clusters are mounted on this machine, and the source of each mount.

@@ -1,7 +1,9 @@
 //! What the kernel may keep of this mount's answers, and how it drops that when another client is about to change it.
 
 use crate::Cache;
+use crate::attr::file_attr;
 use crate::mount_state::{EntryName, Mount};
+use client::file_view::Age;
 use client::{Attr, DropInKernel, FileKind, KernelDrop};
 use common::limits::CACHE_MS;
 use common::{FileId, Span, Time};
@@ -23,6 +25,8 @@ const DELEGATED: Span = Span::from_ms(CACHE_MS);
 /// If an answer has taken longer than this to reach the kernel, it drops what the answer contains: it would keep that for
 /// too long.
 const LATE: Duration = Duration::from_millis(25);
+/// Shortest wait for the lock of a directory. A program that waits for a processor can use a name after its time.
+const LOCK_WAIT_MIN: Duration = Duration::from_millis(2);
 /// How often to look whether the kernel knows an inode by now.
 const LOOK_AGAIN: Duration = Duration::from_micros(200);
 
@@ -41,15 +45,21 @@ pub struct Told {
     pub read_ns: u64,
     /// Whether length and times are current. Otherwise the kernel has to ask again if it needs attributes.
     pub is_exact: bool,
+    /// When the length of a file was measured.
+    pub age: Age,
 }
 
 impl Told {
     pub fn exact(attr: Attr, read_ns: u64) -> Told {
-        Told { attr, read_ns, is_exact: true }
+        Told { attr, read_ns, is_exact: true, age: Age::Unknown }
     }
 
     pub fn rough(attr: Attr) -> Told {
-        Told { attr, read_ns: 0, is_exact: false }
+        Told { attr, read_ns: 0, is_exact: false, age: Age::Unknown }
+    }
+
+    pub fn aged(self, age: Age) -> Told {
+        Told { age, ..self }
     }
 
     /// Decides what keeps an answer of the masters right. No cache has a delegated directory, so there it is the
@@ -57,7 +67,7 @@ impl Told {
     pub fn read_under(self, was_delegated: bool) -> Told {
         match self.read_ns {
             _ if was_delegated => Told { read_ns: 0, ..self },
-            0 if self.attr.file.snapshot_and_file().0 == 0 => Told::rough(self.attr),
+            0 if self.attr.file.snapshot_and_file().0 == 0 => Told { is_exact: false, ..self },
             _ => self,
         }
     }
@@ -110,8 +120,9 @@ fn duration(span: Span) -> Duration {
 }
 
 impl Mount {
-    async fn drop_in_kernel(self: Arc<Self>, KernelDrop { names, inodes, until, .. }: KernelDrop) {
-        let left = duration(until.since(client::boot_time()));
+    async fn drop_in_kernel(self: Arc<Self>, drop: KernelDrop) {
+        let KernelDrop { names, inodes, expired, expire_from, until, .. } = drop;
+        let left = duration(until.since(client::boot_time())).max(LOCK_WAIT_MIN);
         let mount = self.clone();
         // The kernel may have to write pages of an inode that it is about to forget, and this mount has to answer that.
         let attrs = tokio::task::spawn_blocking(move || {
@@ -128,8 +139,37 @@ impl Mount {
         });
         // Each waits for the lock of its directory, but not longer than the kernel uses the name.
         let names = names.into_iter().map(|(directory, name)| self.drop_name(self.ino(directory), name));
-        let names = tokio::time::timeout(left, futures::future::join_all(names));
-        let (_, _) = tokio::join!(attrs, names);
+        let names = futures::future::join(
+            futures::future::join_all(names),
+            self.expire_all(expired, expire_from, until),
+        );
+        let (_, _) = tokio::join!(attrs, tokio::time::timeout(left, names));
+    }
+
+    /// Has the kernel ask again for names from this time on. A kernel that cannot do that uses them until `until`.
+    async fn expire_all(self: &Arc<Self>, names: Vec<(FileId, Vec<u8>)>, from: Time, until: Time) {
+        if names.is_empty() {
+            return;
+        }
+        let mount = self.clone();
+        let expired = tokio::task::spawn_blocking(move || {
+            let Some(kernel) = mount.kernel.get() else { return true };
+            std::thread::sleep(duration(from.since(client::boot_time())));
+            names.iter().all(|(directory, name)| {
+                let expired = kernel.notifier.expire_entry(mount.ino(*directory), OsStr::from_bytes(name));
+                !expired.is_err_and(|error| error.raw_os_error() == Some(libc::ENOTSUP))
+            })
+        });
+        if !expired.await.unwrap_or(false) {
+            tokio::time::sleep(duration(until.since(client::boot_time()))).await;
+        }
+    }
+
+    /// Has the kernel drop the attributes of a file that a program is using. That never waits.
+    pub fn drop_attr_of_open(&self, ino: INodeNo) {
+        if let Some(kernel) = self.kernel.get() {
+            kernel.drop_attr(ino);
+        }
     }
 
     /// Has the kernel drop a name that leads elsewhere now. It waits for the lock of the directory, also if this is cancelled.
@@ -150,9 +190,26 @@ impl Mount {
         .await;
     }
 
-    /// For how long the kernel may keep an answer that it gets now.
-    pub fn kernel_times(&self, place: Option<&EntryName>, told: &Told) -> Times {
+    /// The attributes for an answer that the kernel gets now, and for how long it may keep them and their name.
+    pub fn answer(&self, place: Option<&EntryName>, told: &Told) -> (FileAttr, Times) {
+        if told.attr.kind == FileKind::File {
+            self.handles.early_reads.check(&told.attr);
+        }
+        if told.attr.kind != FileKind::Directory {
+            self.set_ids.record_mode(told.attr.file, told.attr.mode);
+        }
+        if let Some(acls) = &self.acls {
+            acls.record_sent(&told.attr);
+        }
+        let told = self.with_kernel_length(told.clone());
+        (FileAttr { ino: self.ino(told.attr.file), ..file_attr(&told.attr) }, self.kernel_times(place, &told))
+    }
+
+    fn kernel_times(&self, place: Option<&EntryName>, told: &Told) -> Times {
         let Attr { file, kind, .. } = told.attr;
+        if place.is_none() && !told.is_exact {
+            return Times::default();
+        }
         let directory = place.map(|(directory, name)| (self.id(*directory), &name[..]));
         let mut times = match (file.snapshot_and_file().0, told.read_ns) {
             (0, 0) => self.times_of_own(directory, file),
@@ -203,9 +260,9 @@ impl Mount {
         told: &Told,
         caller: (u32, Instant),
     ) {
-        let (began, attr) = (Instant::now(), self.attr(&told.attr));
-        self.kernel_inodes.tell(attr.ino);
-        let times = self.kernel_times(Some(&place), told);
+        let began = Instant::now();
+        self.kernel_inodes.tell(self.ino(told.attr.file));
+        let (attr, times) = self.answer(Some(&place), told);
         if times.attr.is_zero() && told.read_ns > 0 {
             self.same_call.tell(caller, told.clone());
         }
@@ -218,14 +275,13 @@ impl Mount {
         self: &Arc<Self>,
         reply: ReplyCreate,
         place: EntryName,
-        attr: Attr,
+        (attr, asked): (Attr, Time),
         (handle, flags): (FileHandle, FopenFlags),
         caller: (u32, Instant),
     ) {
-        let (began, told) = (Instant::now(), self.made(place.clone(), attr));
-        let attr = self.attr(&told.attr);
-        self.kernel_inodes.tell(attr.ino);
-        let times = self.kernel_times(Some(&place), &told);
+        let (began, told) = (Instant::now(), self.made(place.clone(), attr).aged(Age::Fresh(asked)));
+        self.kernel_inodes.tell(self.ino(told.attr.file));
+        let (attr, times) = self.answer(Some(&place), &told);
         let time = times.name.min(times.attr);
         if time.is_zero() {
             self.same_call.tell(caller, told.clone());
@@ -239,8 +295,8 @@ impl Mount {
         if told.attr.file == self.root {
             self.root_attr.lock().expect("never poisoned").clone_from(&told.attr);
         }
-        let (began, times) = (Instant::now(), self.kernel_times(None, told));
-        reply.attr(&times.attr, &self.attr(&told.attr));
+        let (began, (attr, times)) = (Instant::now(), self.answer(None, told));
+        reply.attr(&times.attr, &attr);
         self.expire_late(began, None, Some(&told.attr));
     }
 
@@ -249,7 +305,7 @@ impl Mount {
         let directory = self.id(place.0);
         let began = Instant::now();
         let time = duration(self.client.kernel_times(Some((directory, &place.1)), None, 0).name);
-        if time.is_zero() {
+        if time.is_zero() || !crate::kernel::drops_absent_names() {
             return reply.error(fuser::Errno::ENOENT);
         }
         let nothing = FileAttr { ino: INodeNo(0), ..crate::attr::dot_attr(INodeNo(0)) };

@@ -1,32 +1,116 @@
-//! The inodes that the kernel knows, or will know when an answer reaches it.
+//! The inodes that the kernel knows, or will know when an answer reaches it, and what it knows of those that are files.
 
+use client::file_view::FileView;
 use fuser::INodeNo;
 use std::collections::HashMap;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex, MutexGuard};
 
-/// How many answers with each inode the kernel has got since it last forgot all of them.
+/// Whoever holds it may notify the kernel of changes that others have made to a file.
+pub type Turn = Arc<tokio::sync::Mutex<()>>;
+
+/// An inode stays until the kernel has forgotten it, and has released its handles.
 #[derive(Default)]
-pub struct KernelInodes(Mutex<HashMap<u64, u64>>);
+pub struct KernelInodes(Mutex<HashMap<u64, Inode>>);
+
+#[derive(Default)]
+struct Inode {
+    /// How many answers with it the kernel has got since it last forgot all of them.
+    answers: u64,
+    view: Option<Box<FileView>>,
+    /// For an open file.
+    turn: Option<Turn>,
+}
+
+impl Inode {
+    fn is_open(&self) -> bool {
+        self.view.as_ref().is_some_and(|view| view.is_open())
+    }
+}
 
 impl KernelInodes {
+    fn all(&self) -> MutexGuard<'_, HashMap<u64, Inode>> {
+        self.0.lock().expect("never poisoned")
+    }
+
     /// The kernel is about to get an answer with this inode.
     pub fn tell(&self, ino: INodeNo) {
-        *self.0.lock().expect("never poisoned").entry(ino.0).or_default() += 1;
+        self.all().entry(ino.0).or_default().answers += 1;
     }
 
     /// The kernel has forgotten so many of these answers.
     pub fn forget(&self, ino: INodeNo, answers: u64) {
-        let mut inodes = self.0.lock().expect("never poisoned");
-        if let Some(count) = inodes.get_mut(&ino.0) {
-            *count = count.saturating_sub(answers);
-            if *count == 0 {
-                inodes.remove(&ino.0);
-            }
-        }
+        self.let_go(ino, |inode| inode.answers = inode.answers.saturating_sub(answers));
     }
 
     /// Whether the kernel can know an inode, now or soon.
     pub fn contains(&self, ino: INodeNo) -> bool {
-        ino == INodeNo::ROOT || self.0.lock().expect("never poisoned").contains_key(&ino.0)
+        ino == INodeNo::ROOT || self.all().get(&ino.0).is_some_and(|inode| inode.answers > 0)
+    }
+
+    /// Uses the view of a file, if the kernel knows it.
+    pub fn view<T>(&self, ino: INodeNo, how: impl FnOnce(&mut FileView) -> T) -> Option<T> {
+        self.all().get_mut(&ino.0)?.view.as_deref_mut().map(how)
+    }
+
+    /// The same for a file that the kernel gets with this length if it does not know it yet. Call `tell` first.
+    pub fn view_or_new<T>(
+        &self,
+        ino: INodeNo,
+        length: u64,
+        how: impl FnOnce(&mut FileView) -> T,
+    ) -> Option<T> {
+        Some(how(self.all().get_mut(&ino.0)?.view.get_or_insert_with(|| Box::new(FileView::new(length)))))
+    }
+
+    /// A program opens a file. If it has just created it, the kernel will get it with this length.
+    pub fn add_handle(&self, ino: INodeNo, length: u64) {
+        let mut inodes = self.all();
+        let inode = inodes.entry(ino.0).or_default();
+        inode.view.get_or_insert_with(|| Box::new(FileView::new(length))).add_handle();
+        inode.turn.get_or_insert_default();
+    }
+
+    pub fn remove_handle(&self, ino: INodeNo, is_writer: bool) {
+        self.let_go(ino, |inode| inode.view.iter_mut().for_each(|view| view.remove_handle(is_writer)));
+    }
+
+    /// The turn of a file, if it is open.
+    pub fn turn(&self, ino: INodeNo) -> Option<Turn> {
+        self.all().get(&ino.0)?.turn.clone()
+    }
+
+    fn let_go(&self, ino: INodeNo, how: impl FnOnce(&mut Inode)) {
+        let mut inodes = self.all();
+        let Some(inode) = inodes.get_mut(&ino.0) else { return };
+        how(inode);
+        if inode.is_open() {
+            return;
+        }
+        // A turn that somebody holds must be the one of the next handle, too.
+        inode.turn.take_if(|turn| Arc::strong_count(turn) == 1);
+        if inode.answers == 0 {
+            inodes.remove(&ino.0);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_view_stays_while_the_kernel_knows_the_file_or_has_it_open() {
+        let (inodes, ino) = (KernelInodes::default(), INodeNo(7));
+        let length = || inodes.view(ino, |view| view.length());
+        inodes.add_handle(ino, 5);
+        inodes.tell(ino);
+        assert_eq!(inodes.view_or_new(ino, 9, |view| view.length()), Some(5));
+        inodes.forget(ino, 1);
+        assert_eq!((length(), inodes.contains(ino)), (Some(5), false));
+        inodes.tell(ino);
+        inodes.remove_handle(ino, false);
+        assert_eq!((length(), inodes.turn(ino).is_some()), (Some(5), false));
+        inodes.forget(ino, 1);
+        assert!(inodes.all().is_empty());
     }
 }

@@ -18,13 +18,13 @@ mod delayed;
 mod early_reads;
 mod early_requests;
 mod errno;
+mod file_views;
 mod filesystem;
 mod handles;
 mod holes;
 mod kernel;
 mod kernel_cache;
 mod kernel_inodes;
-mod kernel_sizes;
 mod listing;
 mod locks;
 mod lookups;
@@ -175,6 +175,8 @@ fn serve<'a>(
             }
         });
         let holding = tokio::spawn(extend_orphans(mount.clone()));
+        let watching =
+            (options.cache == Cache::Strict).then(|| tokio::spawn(mount.clone().watch_paged_files()));
         let gateway = Gateway::new(mount.clone(), options.requests.clone())?;
         let mut config = Config::default();
         config.mount_options = vec![MountOption::FSName(options.source), MountOption::DefaultPermissions];
@@ -198,6 +200,7 @@ fn serve<'a>(
             () = stop => Ok(Ok(())),
         };
         holding.abort();
+        watching.inspect(|watching| watching.abort());
         // The kernel does not wait for the answer to its last request about a file (`release`), so data may be
         // unwritten.
         let sent = match &mount.behind {

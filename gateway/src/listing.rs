@@ -7,6 +7,7 @@ use crate::errno::errno;
 use crate::kernel_cache::Told;
 use crate::mount_state::{Mount, Outcome};
 use client::DirEntry;
+use client::file_view::Age;
 use common::FileId;
 use common::limits::LIST_PAGE_MAX;
 use common::wire::path::inode_path;
@@ -208,7 +209,8 @@ impl Mount {
         let has_names = self.is_delegated(listing.directory, since);
         let checked = |told: Told| {
             let was_delegated = has_names && self.is_delegated(told.attr.file, since);
-            told.read_under(was_delegated)
+            let age = if told.is_exact { Age::Fresh(since) } else { Age::Unknown };
+            told.aged(age).read_under(was_delegated)
         };
         Ok((rest, told.into_iter().map(checked).collect()))
     }
@@ -222,19 +224,14 @@ impl Mount {
         looks: bool,
         until: tokio::time::Instant,
     ) -> Told {
-        let mut attr = found.known.attr.clone();
+        let attr = found.known.attr.clone();
         let is_open_here = self.handles.get(attr.file).is_some();
-        if attr.open.is_none() || is_open_here || looks {
-            if let Ok(Ok(seen)) = timeout_at(until, self.exact_stat(found.known.clone(), asked)).await {
-                let place = (self.ino(directory), found.name.clone());
-                self.moved_names.record(&seen.attr, place, None);
-                return seen.into();
-            }
-            if let Some(length) = self.kernel_sizes.open_length(attr.file) {
-                // With a shorter length, the kernel would drop the pages behind it, including changes made
-                // through `mmap`.
-                attr.length = length.max(attr.length);
-            }
+        if (attr.open.is_none() || is_open_here || looks)
+            && let Ok(Ok(seen)) = timeout_at(until, self.exact_stat(found.known.clone(), asked)).await
+        {
+            let place = (self.ino(directory), found.name.clone());
+            self.moved_names.record(&seen.attr, place, None);
+            return seen.into();
         }
         Told::rough(attr)
     }

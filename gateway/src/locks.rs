@@ -452,8 +452,8 @@ impl crate::mount_state::Mount {
         let asked = self.client.claim(holder, of, wanted.range, waits).await;
         match asked {
             Ok((ranges, wide)) => {
-                let seen = self.refresh_locked_file(of.file).await;
-                // Stored even if `refresh_locked_file` failed: a claim that is not known here would never be
+                let seen = self.catch_up(of.file).await;
+                // Stored even if `catch_up` failed: a claim that is not known here would never be
                 // returned.
                 self.locks.claimed(holder, of, ranges, wide);
                 // No other task can return the claim before the program has its lock, since that needs the

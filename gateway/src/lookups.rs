@@ -4,6 +4,7 @@ use crate::Cache;
 use crate::errno::errno;
 use crate::kernel_cache::Told;
 use crate::mount_state::{EntryName, Mount, Outcome, written_at};
+use client::file_view::Age;
 use client::{Attr, CachedStat, ExactStat, FileKind};
 use common::FileId;
 use common::wire::path::inode_path;
@@ -28,7 +29,22 @@ impl Mount {
     }
 
     /// The same for the kernel, which may get a length that is up to a second old.
-    pub async fn stat_for_kernel(&self, id: FileId) -> Outcome<Told> {
+    pub async fn stat_for_kernel(&self, ino: INodeNo) -> Outcome<Told> {
+        let began = client::boot_time();
+        let mut told = self.measure(ino, self.cache != Cache::Strict).await?;
+        while !self.learn(began, &told.attr, told.age) {
+            told = self.measure(ino, false).await?;
+        }
+        self.show_length(told.attr.file).await;
+        Ok(told)
+    }
+
+    async fn measure(&self, ino: INodeNo, may_be_recent: bool) -> Outcome<Told> {
+        let (id, began) = (self.id(ino), client::boot_time());
+        if let Some(attr) = self.own_attr(id).await? {
+            return Ok(Told::exact(attr, 0).aged(Age::Fresh(began)));
+        }
+        self.settle(ino).await?;
         let (asked, since) = (Instant::now(), client::boot_time());
         let mut known = self.client.look_up_inode(id).await.map_err(|e| errno(&e))?;
         if known.attr.open.is_some()
@@ -37,10 +53,14 @@ impl Mount {
         {
             self.habit.looked(self.id(parent), asked);
         }
-        if self.cache != Cache::Strict && !self.handles.is_written(id) {
+        let mut age = Age::Fresh(since);
+        if may_be_recent && !self.handles.is_written(id) {
             self.client.add_recent_length(&mut known);
+            age = Age::Recent(since);
         }
-        Ok(Told::from(self.exact_stat(known, asked).await?).read_under(self.is_delegated(id, since)))
+        Ok(Told::from(self.exact_stat(known, asked).await?)
+            .aged(age)
+            .read_under(self.is_delegated(id, since)))
     }
 
     /// What is known of an inode without asking anybody. Only stores know the length of a file.
@@ -76,9 +96,9 @@ impl Mount {
     }
 
     async fn look_up_name(&self, parent: INodeNo, name: &[u8]) -> Outcome<Told> {
-        let directory = self.id(parent);
+        let (directory, began) = (self.id(parent), client::boot_time());
         if let Some(told) = self.look_up_here(parent, name).await? {
-            return Ok(told);
+            return Ok(if told.is_exact { told.aged(Age::Fresh(began)) } else { told });
         }
         self.name_in(parent, name)?;
         let asked = Instant::now();
@@ -89,23 +109,20 @@ impl Mount {
         let (known, asked) = self.with_own_attrs(known, asked).await?;
         // The kernel holds the lock of the directory, for which changes by others may have to wait. So this does not wait long
         // for chunkservers: the kernel asks again for attributes that it needs.
-        let (file, mut attr, mut known) = (known.attr.file, known.attr.clone(), known);
+        let (attr, mut known) = (known.attr.clone(), known);
+        let may_be_recent = self.cache != Cache::Strict && self.handles.get(attr.file).is_none();
         let exact = async {
-            if self.cache != Cache::Strict && self.handles.get(file).is_none() {
+            if may_be_recent {
                 self.client.add_length(directory, name, &mut known).await;
             }
             self.exact_stat(known, asked).await
         };
-        let Ok(seen) = tokio::time::timeout(LENGTH_WAIT, exact).await else {
-            // With a shorter length, the kernel would drop the pages behind it, including changes made through `mmap`.
-            attr.length = attr.length.max(self.kernel_length(file).unwrap_or(0));
-            return Ok(Told::rough(attr));
-        };
+        let Ok(seen) = tokio::time::timeout(LENGTH_WAIT, exact).await else { return Ok(Told::rough(attr)) };
         let seen = seen?;
         if let Some(behind) = self.behind.as_ref().filter(|_| seen.attr.kind == FileKind::Directory) {
             behind.early().found(&seen.attr, directory);
         }
-        Ok(seen.into())
+        Ok(Told::from(seen).aged(if may_be_recent { Age::Recent(began) } else { Age::Fresh(began) }))
     }
 
     /// What the kernel gets for an inode that was just created or linked here.

@@ -1,15 +1,13 @@
 //! The state that all requests of a mount share, and changes of names and attributes.
 
 use crate::acls::Acls;
-use crate::attr::file_attr;
-use crate::caller::{check_wanted, while_wanted};
+use crate::caller::{CallingProcess, check_wanted, while_wanted};
 use crate::create::Recreated;
 use crate::deferred_attrs::DeferredAttrs;
 use crate::errno::errno;
 use crate::handles::Handles;
 use crate::kernel_cache::Kernel;
 use crate::kernel_inodes::KernelInodes;
-use crate::kernel_sizes::{KernelSizes, times};
 use crate::listing::Habit;
 use crate::locks::Locks;
 use crate::moved_names::MovedNames;
@@ -17,14 +15,13 @@ use crate::same_call::SameCall;
 use crate::set_ids::SetIds;
 use crate::write_behind::Behind;
 use crate::{Cache, Options};
-use client::{Attr, Changes, Client, Error, FileKind, SetTime};
+use client::{Attr, Changes, Client, Error, SetTime};
 use common::acl::Acl;
 use common::time::after_write;
 use common::wire::client_master::ACL_XATTRS;
 use common::wire::path::{entry_path, inode_path};
-use common::{Code, FileId, Refusal, Serial};
-use fuser::{Errno, FileAttr, FileHandle, INodeNo, Notifier, RenameFlags};
-use std::collections::HashMap;
+use common::{Code, FileId, Refusal};
+use fuser::{Errno, FileHandle, INodeNo, Notifier, RenameFlags};
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -49,12 +46,9 @@ pub struct Mount {
     pub locks_everywhere: bool,
     /// The name of this mount in the masters' lists of locks.
     pub name: String,
-    /// For each file, the version of its data when the kernel last opened it.
-    pub opened_versions: Mutex<HashMap<FileId, Version>>,
     /// `None` if the masters are of an earlier build, which does not know them.
     pub acls: Option<Acls>,
     pub habit: Habit,
-    pub kernel_sizes: KernelSizes,
     pub moved_names: MovedNames,
     pub recreated: Recreated,
     pub set_ids: SetIds,
@@ -68,10 +62,6 @@ pub struct Mount {
     /// With write-behind: the changes that the masters do not know yet.
     pub behind: Option<Arc<Behind>>,
 }
-
-/// Modification time and change time, length, and the last sequence number of an open last chunk. Each change
-/// of the data changes the version.
-pub type Version = ((i64, i64), u64, Serial);
 
 pub type Outcome<T> = Result<T, Errno>;
 
@@ -101,10 +91,8 @@ impl Mount {
             next_handle: AtomicU64::new(2),
             locks_everywhere: !options.local_locks,
             name,
-            opened_versions: Mutex::default(),
             acls: None,
             habit: Habit::default(),
-            kernel_sizes: KernelSizes::default(),
             moved_names: MovedNames::default(),
             recreated: Recreated::default(),
             set_ids: SetIds::default(),
@@ -123,27 +111,17 @@ impl Mount {
         FileHandle(self.next_handle.fetch_add(2, Ordering::Relaxed) | u64::from(only_reads))
     }
 
+    /// Whether programs can change data through a handle.
+    pub fn is_writer(handle: FileHandle) -> bool {
+        handle.0.is_multiple_of(2)
+    }
+
     pub fn id(&self, ino: INodeNo) -> FileId {
         if ino == INodeNo::ROOT { self.root } else { FileId(ino.0) }
     }
 
     pub fn ino(&self, id: FileId) -> INodeNo {
         if id == self.root { INodeNo::ROOT } else { INodeNo(id.0) }
-    }
-
-    pub fn attr(&self, attr: &Attr) -> FileAttr {
-        let attr_of = file_attr(attr);
-        if attr.kind == FileKind::File {
-            self.handles.early_reads.check(attr);
-            self.kernel_sizes.record_sent(attr.file, attr.length, times(attr), Instant::now());
-        }
-        if attr.kind != FileKind::Directory {
-            self.set_ids.record_mode(attr.file, attr.mode);
-        }
-        if let Some(acls) = &self.acls {
-            acls.record_sent(attr);
-        }
-        FileAttr { ino: self.ino(attr.file), ..attr_of }
     }
 
     pub fn name_in(&self, dir: INodeNo, name: &[u8]) -> Outcome<Vec<u8>> {
@@ -170,13 +148,13 @@ impl Mount {
         {
             self.send_deferred(id).await;
             let changes = Changes { mode: Some(left), ..Changes::default() };
-            if self.set_attr_here(id, changes).await?.is_some() {
-                self.set_ids.record_mode(id, left);
-                return Ok(());
+            if self.set_attr_here(id, changes).await?.is_none() {
+                let _at_masters = self.at_masters(&[], &[ino]).await?;
+                while_wanted(self.client.change(inode_path(id), changes)).await.map_err(|e| errno(&e))?;
             }
-            let _at_masters = self.at_masters(&[], &[ino]).await?;
-            while_wanted(self.client.change(inode_path(id), changes)).await.map_err(|e| errno(&e))?;
             self.set_ids.record_mode(id, left);
+            // After a write past its pages, the kernel would keep the mode.
+            self.drop_attr_of_open(ino);
         }
         Ok(())
     }
@@ -213,6 +191,40 @@ impl Mount {
         Ok(())
     }
 
+    /// The attributes of an inode whose changes this mount may delay. The length does not count.
+    async fn unsent_attr(&self, id: FileId) -> Outcome<Option<Attr>> {
+        match self.own_attr(id).await? {
+            Some(attr) => Ok(Some(attr)),
+            None => Ok(self.deferred_attrs.attr(id).await),
+        }
+    }
+
+    /// A user who is not root sets the access control list of an inode. As with `chmod`, the set-group-ID bit goes unless
+    /// the user is in the inode's group. Otherwise anybody could make a program of a foreign group.
+    pub async fn clear_foreign_set_gid(
+        self: &Arc<Self>,
+        ino: INodeNo,
+        thread: u32,
+        gid: Option<u32>,
+    ) -> Outcome<()> {
+        let id = self.id(ino);
+        let attr = match self.unsent_attr(id).await? {
+            Some(attr) => attr,
+            None => {
+                self.settle(ino).await?;
+                self.client.look_up_inode(id).await.map_err(|e| errno(&e))?.attr
+            }
+        };
+        if attr.mode & libc::S_ISGID == 0
+            || gid == Some(attr.gid)
+            || CallingProcess(thread).is_in(attr.gid).await
+        {
+            return Ok(());
+        }
+        let changes = Changes { mode: Some(attr.mode & !libc::S_ISGID), ..Changes::default() };
+        self.set_attr(ino, None, changes, true, thread).await.map(drop)
+    }
+
     /// `cp -a` and `rsync -A` give each new file an access control list that says no more than permission bits. Changes
     /// the mode instead, which can be deferred. Returns `false` if the masters have to take the list.
     pub async fn set_mode_for_acl(
@@ -227,11 +239,7 @@ impl Mount {
         let Some(acl) = Acl::parse(value).filter(|acl| has_none && !acl.names_others()) else {
             return Ok(false);
         };
-        let known = match self.own_attr(id).await? {
-            Some(attr) => Some(attr.mode),
-            None => self.deferred_attrs.mode(id).await,
-        };
-        let Some(mode) = known else { return Ok(false) };
+        let Some(Attr { mode, .. }) = self.unsent_attr(id).await? else { return Ok(false) };
         let changes = Changes { mode: Some((mode & 0o7000) | u32::from(acl.mode())), ..Changes::default() };
         self.set_attr(ino, None, changes, true, thread).await.map(|_| true)
     }
@@ -253,7 +261,7 @@ impl Mount {
         mut changes: Changes,
         has_right: bool,
         thread: u32,
-    ) -> Outcome<FileAttr> {
+    ) -> Outcome<Attr> {
         let id = self.id(ino);
         self.clear_set_ids(ino, has_right || size.is_none()).await?;
         // `chown` to -1 and -1 changes no owner, but removes the bits, too. It arrives as a change of
@@ -267,7 +275,7 @@ impl Mount {
         } else if !changes.is_nothing()
             && let Some(changed) = self.set_attr_here(id, changes).await?
         {
-            return Ok(self.attr(&changed));
+            return Ok(changed);
         }
         let cut = match size {
             Some(size) => {
@@ -289,16 +297,15 @@ impl Mount {
         }
         let _at_masters = at_masters;
         if changes.is_nothing() {
-            let attr = match cut {
-                Some(seen) => seen.attr,
-                None => self.stat(id).await?,
+            return match cut {
+                Some(seen) => Ok(seen.attr),
+                None => self.stat(id).await,
             };
-            return Ok(self.attr(&attr));
         }
         if cut.is_none()
             && let Some(attr) = self.defer_attrs(id, changes, thread).await?
         {
-            return Ok(self.attr(&attr));
+            return Ok(attr);
         }
         self.send_deferred(id).await;
         if changes.mtime != SetTime::Keep {
@@ -309,7 +316,7 @@ impl Mount {
         }
         let asked = Instant::now();
         let known = while_wanted(self.client.change(inode_path(id), changes)).await.map_err(|e| errno(&e))?;
-        Ok(self.attr(&self.exact_stat(known, asked).await?.attr))
+        Ok(self.exact_stat(known, asked).await?.attr)
     }
 
     pub async fn rename(

@@ -41,7 +41,7 @@ pub struct Reads {
     mount: Arc<Mount>,
     runtime: Handle,
     /// Threads that may wait for a disk. They have a runtime of their own, since other blocking tasks of a
-    /// mount (`Mount::refresh_locked_file`) can wait for reads: in a common pool, they could occupy all
+    /// mount (`Mount::notify_kernel`) can wait for reads: in a common pool, they could occupy all
     /// threads that these reads need.
     readers: Option<Runtime>,
 }

@@ -26,8 +26,6 @@ use std::rc::Rc;
 
 /// Length of the trace.
 const TRACE: usize = 200;
-/// The times and size of a directory that changes often can be this old: `CACHE_MS` by a clock that is 5 % slow.
-const HOT_AGE: Span = Span::from_ms(422);
 
 /// What can happen in a run.
 struct Plan {
@@ -73,8 +71,6 @@ struct World {
     positions: RefCell<BTreeMap<RequestId, usize>>,
     /// The latest position that a finished call has seen.
     seen: Cell<usize>,
-    /// Directories that change often, and when that was last so.
-    hot: RefCell<BTreeMap<FileId, Time>>,
     /// When a kernel last had to wait for the lock of a directory before it could drop a name.
     blocked: Cell<Time>,
     /// Processes without a network, until this time.
@@ -201,18 +197,8 @@ impl World {
 
     fn check_attr(&self, call: Call, own: &BTreeSet<usize>, inode: FileId, attr: Option<&Attr>, by: &str) {
         let path = inode_path(inode);
-        let is_hot =
-            self.hot.borrow().get(&inode).is_some_and(|at| call.began.since(*at) < Span(3 * HOT_AGE.0));
         let what = || format!("{by} reads attributes of {inode}");
-        let mut first = call.seen;
-        if is_hot {
-            let rights = |attr: &Attr| (attr.mode, attr.uid, attr.gid);
-            let at = |state: &Metadata| state.stat(&path).ok().as_ref().map(rights);
-            self.check((first, own), &attr.map(rights), at, what);
-            let states = self.states.borrow();
-            first = first.min(states.partition_point(|(at, _)| *at + HOT_AGE < call.began).saturating_sub(1));
-        }
-        self.check((first, own), &attr.cloned(), |state| state.stat(&path).ok(), what);
+        self.check((call.seen, own), &attr.cloned(), |state| state.stat(&path).ok(), what);
     }
 }
 
@@ -258,7 +244,6 @@ pub fn run(seed: u64) -> Result<Done, Failure> {
         states: RefCell::default(),
         positions: RefCell::default(),
         seen: Cell::new(0),
-        hot: RefCell::default(),
         blocked: Cell::new(Time(0)),
         cut: RefCell::default(),
         done: Cell::default(),

@@ -76,8 +76,12 @@ pub struct KernelDrop {
     /// The number of the drop, and the lease for which it counts.
     pub number: u64,
     lease: Option<CacheLease>,
-    /// Names that the kernel knows.
+    /// Names that the kernel knows, and that change. It unmounts what is mounted on them.
     pub names: Vec<NameIn>,
+    /// Names for which it has to ask again. They may still be right, so programs must not notice it.
+    pub expired: Vec<NameIn>,
+    /// An answer that arrives after the expiry of its name makes that valid again. All have arrived by this time.
+    pub expire_from: Time,
     /// Inodes whose attributes it has to drop. If the kernel does not know an inode before this time, the answer about it is
     /// still on its way.
     pub inodes: Vec<(FileId, Time)>,
@@ -278,8 +282,9 @@ impl Names {
 
     /// What the kernel has to drop before other clients can change a directory.
     pub fn told_in(&self, now: Time, directory: FileId) -> KernelDrop {
-        let (names, inodes) = self.told.in_directory(directory);
-        self.told.drop(now, 0, names, inodes)
+        let mut drop = self.told.drop(now, 0, vec![], vec![]);
+        self.told.add_directory(&mut drop, directory);
+        drop
     }
 
     /// A request is about to be sent.
@@ -312,16 +317,13 @@ impl Names {
             let inode = known.as_ref().map(|known| known.attr.file);
             self.tables.add_name(key, (directory, name), inode, read_ns);
         }
-        if let Some((known, home)) = known.zip(may.attr)
+        // The masters do not tell when the times of a directory change that changes all the time.
+        if let Some((known, home)) = known.zip(may.attr).filter(|_| !may.is_hot)
             && self.may_add(now, asked, home)
         {
             // Nobody is told when a name is deleted for good that was in a removed directory.
             let is_linked = known.attr.kind != FileKind::Directory && known.attr.links > 1;
-            let until = match () {
-                () if may.is_hot => asked.at + LEASE,
-                () if is_linked => asked.at + LINKS,
-                () => Time::NEVER,
-            };
+            let until = if is_linked { asked.at + LINKS } else { Time::NEVER };
             self.tables.add_node(key, home, known, until);
         }
         self.trim(now);
@@ -589,9 +591,6 @@ impl Names {
         let from_ns = drop.sent_ns + 1;
         let (mut names, mut inodes) = (vec![], vec![*directory]);
         if drop.is_all {
-            let (all, attrs) = self.told.in_directory(*directory);
-            names.extend(all);
-            inodes.extend(attrs);
             self.leave(*directory);
         }
         self.tables.changed(*directory, None, from_ns);
@@ -615,7 +614,11 @@ impl Names {
         if !Mutant::ConfirmBeforeKernel.on() {
             self.unfinished.insert(drop.number);
         }
-        Some(KernelDrop { lease: self.lease, ..self.told.drop(now, drop.number, names, inodes) })
+        let mut kernel = self.told.drop_late(now, drop.number, names, inodes);
+        if drop.is_all {
+            self.told.add_directory(&mut kernel, *directory);
+        }
+        Some(KernelDrop { lease: self.lease, ..kernel })
     }
 
     /// The kernel has dropped this. The next poll tells the masters.

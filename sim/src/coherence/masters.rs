@@ -113,9 +113,6 @@ impl World {
         masters.serves(now)?;
         let found = masters.state.cacheable(&path)?;
         let may = masters.caches.may_cache(now, lease, &masters.state, &found);
-        if let Some(inode) = found.inode.filter(|inode| masters.caches.is_hot(*inode, now)) {
-            self.hot.borrow_mut().insert(inode, now);
-        }
         let (attr, read_ns) = (masters.state.stat(&path).ok(), masters.state.clock_ns());
         self.note(|| {
             let (path, inode) = (String::from_utf8_lossy(&path), attr.as_ref().map(|attr| attr.file));
@@ -224,11 +221,7 @@ impl World {
                 let states = self.states.borrow();
                 let is_old = Mutant::OwnAnswerOfEntry.on();
                 let state = if is_old { &states[position].1 } else { &masters.state };
-                let seen = masters.caches.seen_after(now, by.and_then(|by| by.lease), state, &places);
-                let hot =
-                    seen.after.iter().filter(|after| after.may.is_hot).filter_map(|after| after.may.attr);
-                self.hot.borrow_mut().extend(hot.map(|directory| (directory, now)));
-                seen
+                masters.caches.seen_after(now, by.and_then(|by| by.lease), state, &places)
             }
             _ => ChangeSeen::default(),
         };

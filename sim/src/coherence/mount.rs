@@ -286,6 +286,15 @@ impl Mount {
                 self.kernel.unlock(place.0);
             }
         }
+        if !drop.expired.is_empty() {
+            self.world.tasks.sleep(self.real(drop.expire_from).since(self.world.tasks.now())).await;
+        }
+        for place in &drop.expired {
+            if self.kernel.lock(&self.world, place.0, true, until).await {
+                self.kernel.names.borrow_mut().entry(place.clone()).and_modify(|name| name.until = Time(0));
+                self.kernel.unlock(place.0);
+            }
+        }
         for (inode, on_its_way) in &drop.inodes {
             while !self.kernel.drop_attr(&self.world, *inode) && self.now() < *on_its_way {
                 self.world.tasks.sleep(Span(100_000)).await;

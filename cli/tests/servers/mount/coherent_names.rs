@@ -225,3 +225,17 @@ fn a_snapshot_that_was_deleted_and_taken_again_can_be_read_at_once() {
     }
     cases.end();
 }
+
+/// Programs keep a listing for as long as the time of its directory stays the same.
+#[test]
+fn a_directory_that_changes_all_the_time_shows_each_change() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let two = Two::new(&[]);
+    fs::create_dir(two.a("busy")).unwrap();
+    for n in 0..100 {
+        fs::create_dir(two.a(&format!("busy/{n}"))).unwrap();
+        assert_eq!(std::os::unix::fs::MetadataExt::nlink(&fs::metadata(two.b("busy")).unwrap()), n + 3);
+    }
+}

@@ -155,3 +155,74 @@ fn a_program_that_has_locked_a_file_finds_its_end() {
     let count = fs::read_to_string(&paths[0]).unwrap().lines().count();
     assert_eq!(count, 2 * records, "records were written over others");
 }
+
+/// While a quota is used up, the masters learn of a truncation only later.
+#[test]
+fn a_delayed_truncation_keeps_what_others_have_written_since() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let m = MountedDirectory::new(&[]);
+    let other = m.again("other", &[]);
+    let limit = |bytes| {
+        let quota = client::Quota { bytes: Some(bytes), ..Default::default() };
+        m.runtime.block_on(m.client.set_quota(&m.path("d"), quota)).unwrap();
+    };
+    fs::create_dir(m.at("d")).unwrap();
+    File::create(m.at("d/large")).unwrap().set_len(3 << 20).unwrap();
+    for (name, old) in [("d/empty", ""), ("d/log", "old\n")] {
+        fs::write(m.at(name), old).unwrap();
+        limit(1 << 20);
+        let emptied = File::create(m.at(name)).unwrap();
+        limit(1 << 30);
+        OpenOptions::new().append(true).open(other.point.join(name)).unwrap().write_all(b"new\n").unwrap();
+        let synced = emptied.sync_all().map_err(|error| error.kind());
+        let found = fs::read_to_string(other.point.join(name)).unwrap();
+        // On a slow machine, the mount has carried out the truncation before the append.
+        let right = [(Ok(()), "new\n".into()), (Err(ErrorKind::QuotaExceeded), format!("{old}new\n"))];
+        assert!(right.contains(&(synced, found.clone())), "{name}: {synced:?}, {found:?}");
+    }
+}
+
+#[test]
+fn appends_are_atomic_also_if_the_flag_is_set_after_the_open() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let (m, records) = (MountedDirectory::new(&[]), rounds(60));
+    let other = m.again("other", &[]);
+    fs::write(m.at("log"), "").unwrap();
+    thread::scope(|scope| {
+        for (point, letter) in [(&m.point, "a"), (&other.point, "b")] {
+            scope.spawn(move || {
+                let mut log = OpenOptions::new().write(true).open(point.join("log")).unwrap();
+                rustix::fs::fcntl_setfl(&log, OFlags::APPEND).unwrap();
+                (0..records).for_each(|_| log.write_all((letter.repeat(3000) + "\n").as_bytes()).unwrap());
+            });
+        }
+    });
+    let text = fs::read_to_string(m.at("log")).unwrap();
+    let whole = text.lines().filter(|line| *line == line[..1].repeat(3000));
+    assert_eq!(whole.count(), 2 * records);
+}
+
+#[test]
+fn with_strict_sendfile_sends_what_others_have_synced() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let m = MountedDirectory::new(&[]);
+    let other = m.again("other", &["--strict"]);
+    fs::write(m.at("page"), "old").unwrap();
+    let (served, (mut out, into)) = (File::open(other.point.join("page")).unwrap(), std::io::pipe().unwrap());
+    let mut send = || {
+        let mut sent = vec![0; rustix::fs::sendfile(&into, &served, Some(&mut 0), 100).unwrap()];
+        out.read_exact(&mut sent).unwrap();
+        sent
+    };
+    assert_eq!(send(), b"old");
+    for text in ["newer", "newest"] {
+        open(&m.at("page")).write_all(text.as_bytes()).unwrap();
+        until("`sendfile` sends old data", || send() == text.as_bytes());
+    }
+}

@@ -270,3 +270,24 @@ fn a_file_that_is_replaced_all_the_time_can_be_opened() {
     });
     assert_eq!(names(&mount.at("")), ["f"]);
 }
+
+/// The kernel marks a name as deleted when it is told to drop it, and unmounts what is mounted there.
+#[test]
+fn open_directories_keep_their_names_when_a_delegation_begins_or_ends() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let m = MountedDirectory::new(&["--write-behind"]);
+    let other = m.again("other", &[]);
+    let name_of = |open: &fs::File| {
+        fs::read_link(format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(open))).unwrap()
+    };
+    for (n, (works, disturbs)) in [(&other.point, &m.point), (&m.point, &other.point)].into_iter().enumerate()
+    {
+        let src = works.join(format!("project{n}/src"));
+        fs::create_dir_all(&src).unwrap();
+        let open = fs::File::open(&src).unwrap();
+        fs::write(disturbs.join(format!("project{n}/notes")), "").unwrap();
+        assert_eq!(name_of(&open), src);
+    }
+}

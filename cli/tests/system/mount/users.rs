@@ -225,3 +225,36 @@ fn a_new_owner_keeps_mode_and_times_and_concerns_the_file_that_has_the_name_now(
         assert_eq!(uid, 7, "the owner of the replaced file was changed");
     }
 }
+
+/// Otherwise a user could make a set-group-ID program of a foreign group.
+#[test]
+fn an_access_control_list_removes_the_set_group_id_bit_of_a_foreign_group() {
+    if !require(&[Need::Root, Need::Fuse, Need::Program("python3")]) {
+        return;
+    }
+    let m = MountedCluster::start(1, 3, &["--allow-other"]);
+    let script = "import os, struct, sys
+os.setgroups([int(sys.argv[2])]); os.setgid(4001); os.setuid(4001)
+entries = [(1, 7, 0), (2, 5, 4003), (4, 5, 0), (16, 5, 0), (32, 5, 0)] if sys.argv[3] else [(1, 7, 0), (4, 5, 0), (32, 5, 0)]
+value = struct.pack('<I', 2) + b''.join(struct.pack('<HHI', *entry) for entry in entries)
+os.setxattr(os.open(sys.argv[1], os.O_WRONLY | os.O_CREAT, 0o2644), 'system.posix_acl_access', value)";
+    fs::create_dir(m.at("shared")).unwrap();
+    chown(m.at("shared"), None, Some(4002)).unwrap();
+    fs::set_permissions(m.at("shared"), Permissions::from_mode(0o2777)).unwrap();
+    for (group, wanted) in [("4001", 0o755), ("4002", 0o2755)] {
+        for names_others in ["", "yes"] {
+            let path = m.at(&format!("shared/{group}{names_others}"));
+            let mut python = Command::new("python3");
+            assert!(
+                python
+                    .args(["-c", script])
+                    .arg(&path)
+                    .args([group, names_others])
+                    .status()
+                    .unwrap()
+                    .success()
+            );
+            assert_eq!(fs::metadata(&path).unwrap().mode() & 0o7777, wanted, "{}", path.display());
+        }
+    }
+}

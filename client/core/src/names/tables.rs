@@ -101,7 +101,7 @@ struct Node {
     /// The registered directory to which the attributes belong, and the number of its table.
     home: (FileId, u64),
     known: Known,
-    /// The times and size of a directory that changes often are right until then.
+    /// The number of names of a file is right until then.
     until: Time,
 }
 

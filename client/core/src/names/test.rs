@@ -111,6 +111,15 @@ fn a_drop_is_confirmed_when_the_kernel_has_carried_it_out() {
 }
 
 #[test]
+fn what_a_slow_program_may_have_got_late_is_dropped_after_its_time() {
+    let mut names = names();
+    tell(&mut names, 20, b"a");
+    drop_name(&mut names, 300, 1, b"b");
+    let drop = drop_name(&mut names, 600, 2, b"a").remove(0);
+    assert_eq!((drop.names, drop.expired), (vec![], vec![(DIRECTORY, b"a".to_vec())]));
+}
+
+#[test]
 fn an_answer_that_can_be_older_than_a_change_is_not_cached() {
     let mut names = names();
     drop_name(&mut names, 21, 1, b"b");
@@ -185,7 +194,8 @@ fn a_directory_that_another_client_gets_is_dropped_with_everything_in_it() {
     let drop =
         CacheDrop { number: 1, sent_ns: 6, directory, name, inode, is_all: true, is_hot: false, own: None };
     let drops = receive(&mut names, 21, drop);
-    assert_eq!((&drops[0].names[..], drops[0].inodes.len()), (&[(DIRECTORY, b"a".to_vec())][..], 1));
+    assert_eq!((&drops[0].expired[..], drops[0].inodes.len()), (&[(DIRECTORY, b"a".to_vec())][..], 1));
+    assert_eq!((drops[0].names.len(), drops[0].expire_from), (0, at(70)), "the name stays right");
     names.on_answer(at(22), &asked, (DIRECTORY, Some(b"a")), (None, 9), &MAY);
     assert_eq!(
         names.look_up(at(23), DIRECTORY, b"a"),

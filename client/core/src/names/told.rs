@@ -9,6 +9,10 @@ const TOLD_MIN: usize = 1024;
 /// An answer has reached the kernel after this time, unless the whole machine stands still.
 const ON_ITS_WAY: Span = Span::from_ms(50);
 
+/// The kernel counts the time of an answer from when the program that asked runs again. So answers are remembered for this
+/// much longer.
+const SLOW_PROGRAM: Span = Span::from_ms(2000);
+
 /// The last answer to the kernel about a name or an inode.
 #[derive(Clone, Copy, Debug)]
 struct Answer {
@@ -33,8 +37,8 @@ impl Told {
     fn answer(&mut self, now: Time, until: Time) -> Option<Answer> {
         self.last += 1;
         if self.names.len() + self.inodes.len() >= TOLD_MIN.max(2 * self.left) {
-            self.names.retain(|_, answer| answer.until > now);
-            self.inodes.retain(|_, (_, answer)| answer.until > now);
+            self.names.retain(|_, answer| answer.until + SLOW_PROGRAM > now);
+            self.inodes.retain(|_, (_, answer)| answer.until + SLOW_PROGRAM > now);
             let inodes = &self.inodes;
             self.homes.retain(|(_, inode)| inodes.contains_key(inode));
             self.left = self.names.len() + self.inodes.len();
@@ -71,8 +75,16 @@ impl Told {
 
     /// What the kernel has to drop of these names and inodes.
     pub fn drop(&self, now: Time, number: u64, names: Vec<NameIn>, inodes: Vec<FileId>) -> KernelDrop {
-        let mut drop =
-            KernelDrop { number, lease: None, names: vec![], inodes: vec![], until: now, last: self.last };
+        let mut drop = KernelDrop {
+            number,
+            lease: None,
+            names: vec![],
+            expired: vec![],
+            expire_from: now,
+            inodes: vec![],
+            until: now,
+            last: self.last,
+        };
         for place in names {
             if let Some(answer) = self.names.get(&place).filter(|answer| answer.until > now) {
                 drop.until = drop.until.max(answer.until);
@@ -88,16 +100,37 @@ impl Told {
         drop
     }
 
-    /// All names in a directory, and all inodes whose attributes are cached with it.
-    pub fn in_directory(&self, directory: FileId) -> (Vec<NameIn>, Vec<FileId>) {
-        let names = self.names.range((directory, vec![])..(FileId(directory.0 + 1), vec![]));
-        let inodes = self.homes.range((directory, FileId(0))..=(directory, FileId(u64::MAX)));
-        (names.map(|(place, _)| place.clone()).collect(), inodes.map(|(_, inode)| *inode).collect())
+    /// The same for a change by others, with what a slow program may have received only now. The kernel holds the lock of the
+    /// directory until then, so the expiry of the name waits for it.
+    pub fn drop_late(&self, now: Time, number: u64, names: Vec<NameIn>, inodes: Vec<FileId>) -> KernelDrop {
+        let mut drop = self.drop(now, number, names.clone(), vec![]);
+        drop.expired = names.into_iter().filter(|place| !drop.names.contains(place)).collect();
+        inodes.into_iter().for_each(|inode| self.add_inode(&mut drop, inode));
+        drop
+    }
+
+    fn add_inode(&self, drop: &mut KernelDrop, inode: FileId) {
+        if let Some((_, answer)) = self.inodes.get(&inode) {
+            drop.until = drop.until.max(answer.until);
+            drop.inodes.push((inode, answer.at + ON_ITS_WAY));
+        }
+    }
+
+    /// Adds all names in a directory, which stay right for now, and all inodes whose attributes are cached with it.
+    pub fn add_directory(&self, drop: &mut KernelDrop, directory: FileId) {
+        for (place, answer) in self.names.range((directory, vec![])..(FileId(directory.0 + 1), vec![])) {
+            drop.until = drop.until.max(answer.until);
+            drop.expire_from = drop.expire_from.max(answer.at + ON_ITS_WAY);
+            drop.expired.push(place.clone());
+        }
+        for (_, inode) in self.homes.range((directory, FileId(0))..=(directory, FileId(u64::MAX))) {
+            self.add_inode(drop, *inode);
+        }
     }
 
     /// The kernel has dropped this. It may have got a later answer since.
     pub fn dropped(&mut self, drop: &KernelDrop) {
-        for place in &drop.names {
+        for place in drop.names.iter().chain(&drop.expired) {
             if self.names.get(place).is_some_and(|answer| answer.number <= drop.last) {
                 self.names.remove(place);
             }

@@ -1,0 +1,190 @@
+//! Carries out what `client::file_view` decides: the lengths in answers to the kernel, and the notifications about the
+//! data of files.
+
+use crate::attr::times;
+use crate::kernel_cache::Told;
+use crate::mount_state::{Mount, Outcome};
+use client::file_view::{Action, Age, FileView, Measured, Showing, Version, WritePath};
+use client::{Attr, ExactStat, FileKind, boot_time};
+use common::{FileId, Time};
+use fuser::INodeNo;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a call waits for the last byte of a file that has grown elsewhere. A program can open a file whose stores do
+/// not answer.
+const BYTE_WAIT: Duration = Duration::from_secs(1);
+/// With `--strict`, files that the kernel reads into its pages are looked at this often.
+const WATCH_EVERY: Duration = Duration::from_millis(500);
+
+fn measured(attr: &Attr, age: Age) -> Measured {
+    Measured { length: attr.length, times: times(attr), age }
+}
+
+/// A change of a file's data by a program here, until the kernel gets the answer.
+pub struct Writing {
+    mount: Arc<Mount>,
+    ino: INodeNo,
+    range: Range<u64>,
+    path: WritePath,
+    is_written: bool,
+}
+
+impl Writing {
+    /// It has ended at this offset, before the end that was planned.
+    pub fn ended_at(mut self, end: u64) -> Writing {
+        self.range.end = end;
+        self
+    }
+
+    /// Reads find the data now. If this returns a future, the kernel must get its answer only after that.
+    pub fn written(mut self) -> Option<impl Future<Output = ()> + Send> {
+        let written = |view: &mut FileView| view.written(boot_time(), self.range.clone(), self.path);
+        let stale = self.mount.kernel_inodes.view(self.ino, written).flatten();
+        self.is_written = true;
+        let (ino, Range { start, end }) = (self.ino, stale?);
+        Some(async move {
+            self.mount
+                .notify_kernel(move |kernel| kernel.inval_inode(ino, start as i64, (end - start) as i64))
+                .await;
+            drop(self);
+        })
+    }
+
+    /// The same for a caller that can wait.
+    pub async fn finish(self) {
+        if let Some(dropped) = self.written() {
+            dropped.await;
+        }
+    }
+}
+
+impl Drop for Writing {
+    fn drop(&mut self) {
+        let end = self.is_written.then_some(self.range.end);
+        self.mount.kernel_inodes.view(self.ino, |view| view.end_write(end));
+    }
+}
+
+impl Mount {
+    /// A program begins to change this range of an open file.
+    pub fn begin_write(
+        self: &Arc<Self>,
+        ino: INodeNo,
+        range: Range<u64>,
+        path: WritePath,
+    ) -> Option<Writing> {
+        self.kernel_inodes.view(ino, |view| view.begin_write(range.end, path))?;
+        Some(Writing { mount: self.clone(), ino, range, path, is_written: false })
+    }
+
+    /// Gives attributes the length that the kernel gets now.
+    pub fn with_kernel_length(&self, mut told: Told) -> Told {
+        if told.attr.kind == FileKind::File {
+            let (ino, found) = (self.ino(told.attr.file), measured(&told.attr, told.age));
+            let answer =
+                self.kernel_inodes.view_or_new(ino, found.length, |view| view.answer(boot_time(), &found));
+            if let Some(answer) = answer {
+                (told.attr.length, told.is_exact) = (answer.length, told.is_exact && answer.may_keep);
+            }
+        }
+        told
+    }
+
+    /// Whether the kernel can get these attributes as they are.
+    pub fn has_kernel_length(&self, attr: &Attr) -> bool {
+        let agrees = |view: &mut FileView| view.length() == attr.length && !view.is_behind();
+        self.kernel_inodes.view(self.ino(attr.file), agrees).unwrap_or(true)
+    }
+
+    /// Takes the length of a file for a call that began at this time. If it returns `false`, the call must ask again.
+    pub fn learn(&self, began: Time, attr: &Attr, age: Age) -> bool {
+        let learn = |view: &mut FileView| view.learn(boot_time(), began, &measured(attr, age));
+        self.kernel_inodes.view(self.ino(attr.file), learn).unwrap_or(true)
+    }
+
+    /// The state of a file for a program that opens or locks it, and when it was asked for. `seen` was asked for when the
+    /// call began.
+    pub async fn settled_stat(&self, began: Time, mut seen: ExactStat) -> Outcome<(ExactStat, Time)> {
+        let mut asked = began;
+        while !self.learn(began, &seen.attr, Age::Fresh(asked)) {
+            asked = boot_time();
+            seen = self.stat_with_layout(seen.attr.file).await?;
+        }
+        Ok((seen, asked))
+    }
+
+    /// Has the kernel know the latest length of a file, before `stat` is answered.
+    pub async fn show_length(&self, file: FileId) {
+        if self.kernel_inodes.view(self.ino(file), |view| view.is_behind()) == Some(true) {
+            self.show(file, Showing::of_length(), false).await;
+        }
+    }
+
+    /// Has programs find this state of an open file, or a later one. With `adds_writer`, a handle can change it from then on.
+    pub async fn show_version(&self, seen: &ExactStat, asked: Time, adds_writer: bool) {
+        let version =
+            seen.version().map(|times| Version { times, length: seen.attr.length, serial: seen.serial });
+        let showing = Showing::of_version(measured(&seen.attr, Age::Fresh(asked)), version);
+        self.show(seen.attr.file, showing, adds_writer).await;
+    }
+
+    async fn show(&self, file: FileId, mut showing: Showing, adds_writer: bool) {
+        let ino = self.ino(file);
+        let Some(turn) = self.kernel_inodes.turn(ino) else { return };
+        let _turn = turn.lock().await;
+        let mut byte = 0;
+        while let Some(action) = self.kernel_inodes.view(ino, |view| view.advance(&mut showing)).flatten() {
+            match action {
+                Action::DropPages => self.notify_kernel(move |kernel| kernel.inval_inode(ino, 0, 0)).await,
+                Action::ReadByte(offset) => match self.byte_at(file, offset).await {
+                    Some(found) => byte = found,
+                    None => showing.lacks_byte(),
+                },
+                Action::StoreByte(offset) => {
+                    let store = move |kernel: fuser::Notifier| {
+                        let stored = kernel.store(ino, offset, &[byte]);
+                        kernel.inval_inode(ino, offset as i64, 1).and(stored)
+                    };
+                    self.notify_kernel(store).await;
+                }
+                Action::DropAttributes => self.drop_attr_of_open(ino),
+            }
+        }
+        if adds_writer {
+            self.kernel_inodes.view(ino, FileView::add_writer);
+        }
+    }
+
+    async fn byte_at(&self, file: FileId, offset: u64) -> Option<u8> {
+        let open = self.handles.get(file)?;
+        let parts = tokio::time::timeout(BYTE_WAIT, open.read(offset, 1)).await.ok()?.ok()?;
+        parts.iter().find_map(|part| part.first().copied())
+    }
+
+    /// Others may have changed a file that is open here, and programs must see that: one of them has locked it.
+    pub async fn catch_up(&self, file: FileId) -> Outcome<()> {
+        if self.handles.get(file).is_none() {
+            return Ok(());
+        }
+        self.handles.early_reads.forget(file);
+        let began = boot_time();
+        let (seen, asked) = self.settled_stat(began, self.stat_with_layout(file).await?).await?;
+        self.show_version(&seen, asked, false).await;
+        Ok(())
+    }
+
+    /// For `--strict`. `sendfile`, `splice` and `mmap` use the kernel's pages and length all the same, and ask for nothing.
+    pub async fn watch_paged_files(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(WATCH_EVERY).await;
+            let is_paged = |file: &FileId| {
+                self.kernel_inodes.view(self.ino(*file), |view| view.has_had_pages()) == Some(true)
+            };
+            let looks = self.handles.files().into_iter().filter(is_paged).map(|file| self.catch_up(file));
+            // The next look repeats one that has failed.
+            futures::future::join_all(looks).await;
+        }
+    }
+}
