@@ -16,7 +16,10 @@ programs() {
     local dir strict remount rc=0 cairn=$PWD/target/debug/cairn
     dir=$(mktemp -d)
     mkdir "$dir"/{mnt,other,spare,strict,strict.too}
-    "$cairn" up --detach --dir "$dir/c" --chunkservers 3 || return 1
+    "$cairn" up --detach --dir "$dir/c" --chunkservers 3 --s3 127.0.0.1:0 || return 1
+    local -x AWS_ENDPOINT_URL AWS_REGION AWS_DEFAULT_REGION AWS_ACCESS_KEY_ID AWS_SECRET_ACCESS_KEY
+    # shellcheck source=/dev/null
+    . "$dir/c/gateway/env" || return 1
     "$cairn" --cluster "$dir/c" mount --detach --allow-other --log "$dir/log" "$dir/mnt" || return 1
     "$cairn" --cluster "$dir/c" mount --detach --allow-other --log "$dir/log.other" "$dir/other" || return 1
     for strict in "$dir"/strict{,.too}; do
@@ -25,7 +28,7 @@ programs() {
     remount="'$cairn' --cluster '$dir/c' mount --detach --allow-other --log '$dir/log.spare' '$dir/spare'"
     bash -c "$remount" && mkdir "$dir/mnt/full" && "$cairn" --cluster "$dir/c" admin quota /full --bytes 4MiB || return 1
     chmod 755 "$dir" "$dir/mnt"
-    FULL=$dir/mnt/full SPARE=$dir/spare REMOUNT="umount -l '$dir/spare'; $remount" \
+    S3=$AWS_ENDPOINT_URL FULL=$dir/mnt/full SPARE=$dir/spare REMOUNT="umount -l '$dir/spare'; $remount" \
         ALIKE_SEEDS=1 SHARED_SEEDS=1 OTHER=$dir/other STRICT="$dir/strict $dir/strict.too" TOOLS=$PWD/target/tools/bin ops/programs.sh "$dir/mnt" "$@" || rc=1
     umount "$dir"/{mnt,other,spare,strict,strict.too} && "$cairn" down --dir "$dir/c" && rm -rf "$dir" || rc=1
     return $rc
@@ -57,7 +60,7 @@ prefix() {
 # Checks the Python programs that have types. Earlier ones have none.
 typed_python() {
     local tools=$PWD/target/tools/python
-    local programs=(ops/prefix{,_calls,_check}.py ops/shared{,_calls}.py bench/peers/{trees,shared_tree}.py)
+    local programs=(ops/prefix{,_calls,_check}.py ops/shared{,_calls,_races}.py bench/peers/{trees,shared_tree}.py)
     [ -x "$tools/bin/mypy" ] || { python3 -m venv "$tools" && "$tools/bin/pip" install -q ruff==0.17.8 mypy==2.5.0; } || return 1
     "$tools/bin/ruff" check "${programs[@]}" ops/s3 client/python && "$tools/bin/mypy" --strict "${programs[@]}" || return 1
     # boto3 has no types.

@@ -13,6 +13,7 @@
 #                  program is killed. What it breaks must work again in the next round.
 #   OTHER          a second mount of the same file system, as on another machine. Locks hold between both.
 #   STRICT         one or more mounts of it with --strict
+#   S3             its address at an S3 gateway, whose key is in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
 #   FULL           a directory that accepts no more than 4 MiB, in one of the mounts
 #   SPARE          one more mount, which may be killed; REMOUNT is the command that then mounts it again
 #   CARGO_WHOLE=1  build REPO instead of a small package
@@ -400,6 +401,7 @@ run_shared() {
     [ -z "${FULL:-}" ] || options+=(--full "$FULL")
     for seed in ${SHARED_SEEDS:-1 $RANDOM}; do
         mkdir "$work/$seed" "$logs/$seed"
+        [ -z "${S3:-}" ] || options+=(--s3 "$S3/${work##*/}/$seed")
         [ -z "${SPARE:-}" ] || options+=(--crash "$SPARE/${work##*/}/$seed" "$REMOUNT")
         "$(dirname "$0")/shared.py" "${options[@]}" "$seed" "${SHARED_SECONDS:-25}" "$logs/$seed" "$work/$seed" \
             "$(other "$seed")/$seed" "${strict[@]/%//${work##*/}/$seed}" || return 1

@@ -22,6 +22,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from multiprocessing.connection import Connection
 
+import shared_races
 from shared_calls import (
     FALLOC_FL_KEEP_SIZE,
     FALLOC_FL_PUNCH_HOLE,
@@ -440,6 +441,15 @@ class Run:
     # --- races -------------------------------------------------------------------------------------------------
 
     def race(self, rng: random.Random) -> None:
+        if rng.random() < 0.3:
+            return self.race_for_records(rng)
+        run, rounds = rng.choices(list(shared_races.RACES), list(shared_races.RACES.values()))[0], rng.randrange(1, ROUNDS)
+        name = os.path.join(self.directory, f"race{len(self.log)}")
+        here, there = (os.path.join(mount, name) for mount in rng.sample(self.options.mounts * 2, 2))
+        self.log.append(f"{run.__name__}: {rounds} rounds with {here} and {there}")
+        run(shared_races.Race(rng, rounds, here, there, self.options.s3 and f"{self.options.s3}/{name}"))
+
+    def race_for_records(self, rng: random.Random) -> None:
         """All programs use a file at the same time, and some of them add records. None may be missing."""
         writers, rounds = rng.randrange(2, PROGRAMS), rng.randrange(1, ROUNDS)
         kind, keeps_open = rng.choice(["append", *LOCKS]), rng.random() < 0.5
@@ -518,6 +528,7 @@ def main() -> int:
     parser.add_argument("mounts", metavar="MOUNT", nargs="+")
     parser.add_argument("--without", action="append", default=[], choices=WITHOUT, help="leave out a known fault")
     parser.add_argument("--full", metavar="DIR", help="a directory on one of the mounts, with a quota of 4 MiB")
+    parser.add_argument("--s3", metavar="URL", help="the same directory at an S3 gateway, whose key is in the environment")
     parser.add_argument(
         "--crash",
         nargs=2,

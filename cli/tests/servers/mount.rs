@@ -10,5 +10,6 @@ mod locks;
 mod mounting;
 mod new_files;
 mod programs;
+mod races;
 mod shared_files;
 mod write_behind;

@@ -1,0 +1,47 @@
+//! The races of `ops/shared_races.py` between two machines, with fixed seeds.
+
+use crate::rounds;
+use crate::support::mounted_cluster::Two;
+use crate::support::needs::{Need, require};
+use std::process::Command;
+
+fn race(name: &str, seeds: usize, args: &[&str]) {
+    if !require(&[Need::Fuse, Need::Program("python3")]) {
+        return;
+    }
+    let two = Two::new(args);
+    for seed in 0..seeds {
+        let mut python = Command::new("python3");
+        python.args(["-B", concat!(env!("CARGO_MANIFEST_DIR"), "/../ops/shared_races.py"), name]);
+        let output =
+            python.args([seed.to_string(), "12".into()]).arg(two.a("")).arg(two.b("")).output().unwrap();
+        let said = [output.stdout, output.stderr].concat();
+        assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&said));
+    }
+}
+
+#[test]
+fn an_open_finds_the_end_although_an_earlier_length_was_just_seen() {
+    race("open_after_stat", 1, &[]);
+    race("open_after_stat", 1, &["--write-behind"]);
+}
+
+#[test]
+fn a_follower_of_a_growing_file_reads_no_zeros() {
+    race("follow", rounds(24).max(4), &[]);
+}
+
+#[test]
+fn locks_and_changes_of_attributes_leave_what_was_written_through_a_mapping() {
+    race("map_beside_attributes", rounds(9).max(2), &[]);
+}
+
+#[test]
+fn a_late_chmod_of_a_new_file_leaves_what_was_written_through_a_mapping() {
+    race("set_mode_late", 1, &[]);
+}
+
+#[test]
+fn all_programs_that_open_a_file_together_see_the_last_write() {
+    race("open_together", rounds(9).max(2), &[]);
+}
