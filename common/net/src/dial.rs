@@ -8,6 +8,7 @@ use crate::{
 use common::wire::frame::{Kind, MAGIC};
 use common::wire::{self, Caller, Hello, HelloOk};
 use common::{ClusterId, Code, PeerIdentity, Refusal};
+use socket2::SockRef;
 use std::io;
 use std::net::TcpStream;
 use std::sync::Arc;
@@ -57,9 +58,18 @@ fn failed(addr: &str) -> impl Fn(io::Error) -> NetError {
 }
 
 /// Connects to the server at `addr`, which must be the `expected` one if the caller has a credential.
-///
-/// This is the only place where a process with a credential connects without TLS, and only with `Plain::Used`.
 pub(crate) async fn dial(addr: &str, who: &Introduction, expected: Expected) -> Result<Dialled, NetError> {
+    let dialled = dial_by_credential(addr, who, expected).await?;
+    if who.caller == Caller::Client && matches!(expected, Expected::Master) {
+        // Otherwise the kernel would go on sending the changes of a process that has died, and they could undo
+        // what others have done since. Sockets that lack the option have no such queue.
+        let _ = SockRef::from(dialled.read.get_ref().socket()).set_linger(Some(Duration::ZERO));
+    }
+    Ok(dialled)
+}
+
+/// This is the only place where a process with a credential connects without TLS, and only with `Plain::Used`.
+async fn dial_by_credential(addr: &str, who: &Introduction, expected: Expected) -> Result<Dialled, NetError> {
     let Some(credential) = who.credentials.get() else {
         return dial_plain(addr, who).await;
     };
