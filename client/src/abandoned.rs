@@ -99,6 +99,7 @@ mod tests {
                 MasterRequest::Mutate { .. } | MasterRequest::Lookup { .. } => {
                     MasterReply::AttrAndChunk { attr, chunk: None }
                 }
+                MasterRequest::Time => MasterReply::refused(Code::BadBody, "it knows no deadlines"),
                 MasterRequest::Stores => MasterReply::Stores { version: 1, stores: vec![] },
                 // The client asks for the addresses of other masters.
                 _ => MasterReply::refused(Code::Unexpected, "there are no others"),

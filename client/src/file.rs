@@ -1,7 +1,7 @@
 //! Reads and writes files: as a stream, at an offset, and by appending records.
 
 use crate::local::{LocalRead, Uncached};
-use crate::reports::{GATHER_APPENDS, nanos};
+use crate::reports::{GATHER_APPENDS, is_described, nanos};
 use crate::{Attr, Client, Error, Result};
 use bytes::{Bytes, BytesMut};
 use client_core::{ChunkRange, InFlightLimit, Layout};
@@ -419,7 +419,7 @@ impl FileWriter {
         // Without an answer, the file may have its name already. After a refusal, a late copy of the request can
         // still give it one. Then the masters delete its data if that has not happened within an hour.
         self.file = None;
-        match self.client.mutate(mutation).await {
+        match self.client.mutate_in_time(mutation).await {
             Ok(MasterReply::Attr(attr)) => Ok(attr),
             Ok(_) => Err(Error::unexpected("publish")),
             Err(error) => {
@@ -512,6 +512,9 @@ impl Appender {
         };
         match client.make_chunk(mutation, false).await? {
             MasterReply::AttrAndChunk { attr, chunk } => {
+                if is_described(&attr) {
+                    client.begin_write(attr.file).await?;
+                }
                 let appender = Appender::at_end(client, attr.file, chunk, attr.chunk_bytes);
                 Ok(Appender { reports: true, ..appender })
             }
@@ -617,6 +620,9 @@ impl Appender {
 /// Writes at an offset of an existing file.
 pub(crate) async fn write_at(client: &Client, path: &[u8], offset: u64, data: &[u8]) -> Result<()> {
     let attr = client.lookup(path).await?;
+    if is_described(&attr) && !data.is_empty() {
+        client.begin_write(attr.file).await?;
+    }
     let mut at = offset;
     let mut rest = data;
     let mut overwrote = false;

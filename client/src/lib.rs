@@ -38,6 +38,7 @@ mod reports;
 mod requests;
 mod rules;
 mod s3_keys;
+mod timed;
 mod tokio_file;
 mod truncate;
 mod waits;
@@ -189,6 +190,8 @@ pub(crate) struct Inner {
     pub uploads: abandoned::Uploads,
     /// Files that must stay although they have no name.
     pub holds: objects::Holds,
+    /// For the deadlines of changes.
+    pub leader_clock: timed::LeaderClock,
     /// Reports long waits to the user.
     pub waits: waits::Waits,
 }
@@ -370,6 +373,7 @@ impl Client {
             holds: Default::default(),
             last_chunks: Default::default(),
             reports: Default::default(),
+            leader_clock: Default::default(),
             waits,
             config,
         };
@@ -560,7 +564,7 @@ impl Client {
 
     /// Renames a file or directory, atomically.
     pub async fn rename(&self, from: &[u8], to: &[u8], replace: bool) -> Result<()> {
-        self.mutate(Mutation::Rename { from: from.into(), to: to.into(), replace }).await.map(drop)
+        self.mutate_in_time(Mutation::Rename { from: from.into(), to: to.into(), replace }).await.map(drop)
     }
 
     /// Renames a file or directory atomically. A file that is replaced goes into the trash, if all masters
@@ -569,13 +573,13 @@ impl Client {
         if self.status().await?.rules.0 < REPLACE_RULES {
             return self.rename(from, to, true).await;
         }
-        self.mutate(Mutation::Replace { from: from.into(), to: to.into() }).await.map(drop)
+        self.mutate_in_time(Mutation::Replace { from: from.into(), to: to.into() }).await.map(drop)
     }
 
     /// Moves a file or directory into the trash.
     pub async fn unlink(&self, path: &[u8], recursive: bool) -> Result<()> {
         let (path, only) = (path.into(), ExpectedKind::Anything);
-        self.mutate(Mutation::Unlink { path, recursive, only }).await.map(drop)
+        self.mutate_in_time(Mutation::Unlink { path, recursive, only }).await.map(drop)
     }
 
     /// Restores the newest entry of the trash that had this path.

@@ -3,6 +3,7 @@
 
 mod content_type;
 mod holds;
+mod lengths;
 mod parts;
 mod reader;
 mod writer;
@@ -13,7 +14,7 @@ pub use common::wire::objects::{
 };
 pub use content_type::implied_content_type;
 pub(crate) use holds::Holds;
-pub use reader::ObjectReader;
+pub use reader::{DataState, ObjectReader};
 pub use writer::{ObjectWriter, Staged};
 
 use crate::{Client, Error, Result};
@@ -101,23 +102,25 @@ impl Bucket {
         [&self.at.path[..], b"/", key].concat()
     }
 
-    /// The object with this key, or the bucket's directory for an empty key.
+    /// The object with this key, or the bucket's directory for an empty key. Its length includes all that a mount
+    /// has synced or closed, as in listings and conditions.
     ///
     /// # Errors
     /// `NotFound` if there is no such object, `NoBucket` if there is no bucket.
     pub async fn stat(&self, key: &[u8]) -> Result<Object> {
-        self.stat_for(key, false).await
+        self.measure(self.look_up(key, false).await?).await
     }
 
     /// Checks that this key may be written, before data is sent. Returns the object that has it now.
     pub async fn stat_to_write(&self, key: &[u8]) -> Result<Option<Object>> {
-        match self.stat_for(key, true).await {
+        match self.look_up(key, true).await {
             Err(error) if error.code() == Some(Code::NotFound) => Ok(None),
-            found => found.map(Some),
+            found => self.measure(found?).await.map(Some),
         }
     }
 
-    async fn stat_for(&self, key: &[u8], to_write: bool) -> Result<Object> {
+    /// An object as the masters know it.
+    async fn look_up(&self, key: &[u8], to_write: bool) -> Result<Object> {
         if !key.is_empty() {
             names_of_key(key)?;
         }
@@ -141,7 +144,17 @@ impl Bucket {
         let cut = |text: &[u8]| text[..text.len().min(2 * KEY_BYTES_MAX)].to_vec();
         let (bucket, prefix, after) = (self.at.clone(), cut(prefix), cut(after));
         let request = ListObjects { bucket, prefix, after, delimited, limit };
-        match self.client.ask(MasterRequest::ListObjects(request)).await? {
+        let reply = match self.client.ask(MasterRequest::ListObjectsPlus(request.clone())).await {
+            // Masters of earlier builds do not tell which files are open.
+            Err(error) if error.code() == Some(Code::BadBody) => {
+                self.client.ask(MasterRequest::ListObjects(request)).await
+            }
+            reply => reply,
+        };
+        match reply? {
+            MasterReply::Object(ObjectReply::PagePlus(mut page, open)) => {
+                self.measure_page(&mut page, open).await.map(|()| page)
+            }
             MasterReply::Object(ObjectReply::Page(page)) => Ok(page),
             _ => Err(Error::unexpected("list objects")),
         }
@@ -190,6 +203,7 @@ impl Bucket {
         if encoded_len(&attributes) > ATTRIBUTES_BYTES_MAX {
             return Err(Refusal::new(Code::AttributesTooBig, String::from_utf8_lossy(key)).into());
         }
+        self.report_length(key, condition).await?;
         let (bucket, key, trash) = (self.at.clone(), key.into(), self.trash);
         let put = PutObject { bucket, key, source, condition, tag, attributes, trash };
         match self.fenced(Mutation::PutObject(Box::new(put))).await? {
@@ -220,6 +234,11 @@ impl Bucket {
         let mut results = Vec::with_capacity(deletions.len());
         for batch in batches(deletions) {
             let count = batch.len();
+            for deletion in &batch {
+                if let Deletion::Key { key, condition } = deletion {
+                    self.report_length(key, *condition).await?;
+                }
+            }
             match self.fenced(Mutation::DeleteObjects(self.deleting(batch))).await? {
                 MasterReply::Object(ObjectReply::Deleted(codes)) if codes.len() == count => {
                     results.extend(codes)
@@ -245,9 +264,9 @@ impl Bucket {
         });
     }
 
-    /// Waits for the answer to a change. If none comes, or the caller stops waiting, the change can still be on its
-    /// way, and could undo what the caller does next. So an empty change follows: it tells the masters that this
-    /// client has given up the earlier one, and they refuse that from then on.
+    /// Waits for the answer to a change. If the caller stops waiting before its deadline, or the masters know no
+    /// deadlines, it can still arrive, and undo what the caller does next. So an empty change follows: it tells
+    /// the masters that this client has given up the earlier one, and they refuse that from then on.
     async fn fenced(&self, change: Mutation) -> Result<MasterReply> {
         struct Fence<'a>(Option<&'a Bucket>);
         impl Drop for Fence<'_> {
@@ -258,7 +277,7 @@ impl Bucket {
             }
         }
         let mut fence = Fence(Some(self));
-        let answer = Box::pin(self.client.mutate(change)).await;
+        let answer = Box::pin(self.client.mutate_in_time(change)).await;
         if !matches!(answer, Err(Error::Unknown { .. })) {
             fence.0 = None;
         }
@@ -267,14 +286,23 @@ impl Bucket {
 }
 
 /// Refuses a key that no file can have, or with which no listing would show it. Directories of uploads pass, and
-/// parts have these as their bucket.
-fn check_new_key(key: &[u8]) -> Result<()> {
+/// parts have these as their bucket. Existing keys can be read and deleted even if they do not pass.
+pub fn check_new_key(key: &[u8]) -> Result<()> {
     let (names, is_directory) = names_of_key(key)?;
+    if let Some(bad) = String::from_utf8_lossy(key).chars().find(|c| c.is_control() || is_outside_xml(*c)) {
+        let about = format!("a new key cannot contain the character U+{:04X}", u32::from(bad));
+        return Err(Refusal::new(Code::BadName, about).into());
+    }
     if !is_directory && names.contains(&UPLOADS.as_bytes()) {
         let about = format!("the part {UPLOADS:?} of the key is reserved for uploads in parts");
         return Err(Refusal::new(Code::BadName, about).into());
     }
     Ok(())
+}
+
+/// Whether this is one of the characters that the name of a file can have in a key, but XML cannot express.
+pub fn is_outside_xml(c: char) -> bool {
+    matches!(c, '\u{fffe}' | '\u{ffff}')
 }
 
 /// The key or name that a deletion is about.

@@ -9,7 +9,7 @@ mod timer;
 use crate::chunk::locks_are_lost;
 use crate::file::{Appender, are_placed, read_here, read_spans};
 use crate::local::{LocalRead, Uncached};
-use crate::reports::nanos;
+use crate::reports::{is_described, nanos};
 use crate::{CachedStat, Changes, Client, Error, ExactStat, RETRY, Result, begin};
 use bytes::{Bytes, BytesMut};
 use client_core::{InFlightLimit, Layout};
@@ -117,8 +117,11 @@ struct State {
     keeps_time: bool,
     /// When the masters created or truncated the file, unless its time was set since.
     made: Option<Instant>,
-    /// Whether sealed chunks were written to. Other clients learn of that only from the report to the
-    /// masters.
+    /// Whether the file had a content tag or the metadata of an object when it was opened, and was not written
+    /// to since.
+    was_described: bool,
+    /// Whether sealed chunks were written to, or data was replaced after the file's time was set. Other clients
+    /// learn of that only from the report to the masters.
     overwrote: bool,
     /// When `sync` last told the masters of such writes.
     overwrites_told: Option<Instant>,
@@ -180,7 +183,9 @@ impl OpenFile {
 
     fn opened(client: &Client, seen: &ExactStat, made: Option<Instant>) -> OpenFile {
         let layout = seen.layout.clone().map(Arc::new);
-        let state = State { made, ..State::new(layout, seen.attr.chunk_bytes, seen.version()) };
+        let was_described = is_described(&seen.attr);
+        let state =
+            State { made, was_described, ..State::new(layout, seen.attr.chunk_bytes, seen.version()) };
         OpenFile(Arc::new(Shared {
             client: client.clone(),
             file: seen.attr.file,
@@ -346,7 +351,7 @@ impl OpenFile {
     /// Collects data that follows the last write, if this is possible at once.
     pub fn try_gather(&self, offset: u64, data: &[u8]) -> Gathered {
         let Ok(mut state) = self.state.try_lock() else { return Gathered::Not };
-        if state.lacks_room() {
+        if state.lacks_room() || state.is_described() {
             return Gathered::Not;
         }
         if state.gathered.is_empty() {
@@ -382,6 +387,7 @@ impl OpenFile {
         if state.lacks_room() && !data.is_empty() {
             self.make_room(&mut state, offset).await?;
         }
+        self.begin_write(&mut state).await?;
         self.is_written(&mut state);
         let mut at = offset;
         while !data.is_empty() {
@@ -436,6 +442,7 @@ impl OpenFile {
         if state.emptied.is_some() {
             self.make_room(&mut state, 0).await?;
         }
+        self.begin_write(&mut state).await?;
         self.is_written(&mut state);
         let deadline = self.client.deadline();
         let (appender, offset) = loop {
@@ -522,6 +529,15 @@ impl OpenFile {
         }
     }
 
+    /// Has the masters drop what describes the old data, if anything does.
+    async fn begin_write(&self, state: &mut State) -> Result<()> {
+        if state.is_described() {
+            Box::pin(self.client.begin_write(self.file)).await?;
+        }
+        state.was_described = false;
+        Ok(())
+    }
+
     fn is_written(&self, state: &mut State) {
         state.moves_on();
         state.written = Some(SystemTime::now());
@@ -549,6 +565,7 @@ impl OpenFile {
     pub async fn forget_time(&self) {
         {
             let mut state = self.state.lock().await;
+            state.was_described = state.is_described();
             (state.keeps_time, state.made) = (true, None);
             state.emptied.iter_mut().for_each(|emptied| emptied.mtime_ns = None);
         }
@@ -717,6 +734,8 @@ impl OpenFile {
         let last = layout.chunks().last();
         let open = last.filter(|c| c.config.sealed.is_none() && at >= c.start);
         if let Some(chunk) = open.filter(|c| at - c.start < state.chunk_bytes) {
+            // The report will have no time, so the new data would keep the version of the old.
+            state.overwrote |= at < layout.len() && state.keeps_time && state.made.is_none();
             let within = at - chunk.start;
             return Ok(Some((chunk.config.clone(), within, state.chunk_bytes - within)));
         }
@@ -832,12 +851,18 @@ impl State {
             written: None,
             keeps_time: false,
             made: None,
+            was_described: false,
             overwrote: false,
             overwrites_told: None,
             appender: None,
             emptied: None,
             due: None,
         }
+    }
+
+    /// Whether the masters still have a description of the old data. A truncation drops it, too.
+    fn is_described(&self) -> bool {
+        self.was_described && self.made.is_none()
     }
 
     fn moves_on(&mut self) {

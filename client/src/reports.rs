@@ -3,8 +3,8 @@
 //! file waits until its time is reported (`OpenFile::report`), together with those of others.
 
 use crate::boot_time::boot_time;
-use crate::{Client, Error};
-use common::wire::client_master::{Mutation, OVERWRITING_MS, REPORT_FILES_MAX, WriteReport};
+use crate::{Attr, Client, Error, FileKind};
+use common::wire::client_master::{DESCRIBED, Mutation, OVERWRITING_MS, REPORT_FILES_MAX, WriteReport};
 use common::{FileId, Span, Time};
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -28,6 +28,11 @@ const FILES_MAX: usize = 8 * REPORT_FILES_MAX;
 /// Nanoseconds since 1970, as in reports; 0 for earlier times.
 pub(crate) fn nanos(time: SystemTime) -> i64 {
     time.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_nanos() as i64)
+}
+
+/// Whether `Client::begin_write` must come before a write to this file.
+pub(crate) fn is_described(attr: &Attr) -> bool {
+    attr.kind == FileKind::File && attr.device & DESCRIBED != 0
 }
 
 /// The reports of a client.
@@ -183,6 +188,12 @@ impl Client {
                 }
             }
         }
+    }
+
+    /// Has the masters drop the content tag and the metadata of an object, before its data changes. A report
+    /// afterwards would leave them with the wrong data for a while, and for ever if this client dies.
+    pub(crate) async fn begin_write(&self, file: FileId) -> Result<(), Error> {
+        self.mutate(Mutation::BeginWrite { file, mtime_ns: nanos(SystemTime::now()) }).await.map(drop)
     }
 
     /// Tells the masters that a file will be overwritten again and again, so that not each write needs a report.

@@ -57,12 +57,21 @@ impl fmt::Display for Span {
 /// masters use it, and so does a mount that has not reported the write to them yet, so both get the same
 /// result.
 ///
-/// The modification time never goes back, whatever the writer's clock says. Otherwise a program that compares
-/// times could miss the change. The exception is a modification time later than the change time: it was set
-/// to a time in the future, and the write replaces it.
+/// The modification time becomes that of the write. If it is less than a second ahead of the write already,
+/// the writer's clock is a little behind that of another machine, and it advances by 1 ns instead, so that
+/// it keeps its order with the times of other files. That does not apply to a modification time later than
+/// the change time, which a program has set.
+///
+/// The change time always advances, because versions and ETags consist of it. Only a write that the times
+/// include already changes nothing.
 pub fn after_write(mtime_ns: i64, ctime_ns: i64, at_ns: i64) -> (i64, i64) {
-    let mtime_ns = if mtime_ns > at_ns && mtime_ns <= ctime_ns { mtime_ns + 1 } else { at_ns };
-    (mtime_ns, ctime_ns.max(mtime_ns))
+    const SKEW_NS_MAX: i64 = 1_000_000_000;
+    if mtime_ns == at_ns {
+        return (mtime_ns, ctime_ns.max(mtime_ns));
+    }
+    let is_just_ahead = (1..SKEW_NS_MAX).contains(&mtime_ns.saturating_sub(at_ns)) && mtime_ns <= ctime_ns;
+    let mtime_ns = if is_just_ahead { mtime_ns.saturating_add(1) } else { at_ns };
+    (mtime_ns, ctime_ns.saturating_add(1).max(mtime_ns))
 }
 
 #[cfg(test)]
@@ -70,11 +79,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_write_moves_times_forward_and_counts_once() {
+    fn a_write_changes_both_times_and_counts_once() {
         assert_eq!(after_write(5, 7, 9), (9, 9));
         assert_eq!(after_write(9, 9, 9), (9, 9), "it was reported already");
-        assert_eq!(after_write(5, 20, 9), (9, 20), "its mode was changed since");
-        assert_eq!(after_write(15, 20, 9), (16, 20), "the clock of the machine is behind");
+        assert_eq!(after_write(5, 20, 9), (9, 21), "its mode was changed since");
+        assert_eq!(after_write(15, 20, 9), (16, 21), "the clock of the machine is a little behind");
+        assert_eq!(after_write(2 << 30, 2 << 30, 9), (9, (2 << 30) + 1), "another clock was far ahead");
         assert_eq!(after_write(99, 7, 9), (9, 9), "it was set to the future");
     }
 }

@@ -1,6 +1,7 @@
 //! Programs that use the client libraries.
 
 mod object_store;
+mod object_versions;
 mod objects;
 mod tokio_files;
 mod truncations;

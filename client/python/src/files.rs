@@ -55,11 +55,8 @@ impl Place {
     }
 
     pub async fn open(&self) -> Result<(Object, ObjectReader)> {
-        match self.bucket.stat(&self.key).await {
-            Ok(object) if object.attr.kind == FileKind::File => {
-                let reader = self.bucket.open(&object).await?;
-                Ok((object, reader))
-            }
+        match self.bucket.get(&self.key).await {
+            Ok((object, reader)) if object.attr.kind == FileKind::File => Ok((object, reader)),
             Err(error) if error.code() != Some(Code::NotFound) => Err(error),
             _ => Err(self.why_no_object().await),
         }
@@ -108,8 +105,7 @@ impl Place {
         let (object, reader) = self.open().await?;
         let mut writer = to.bucket.writer(&to.key);
         writer.copy(&reader, 0..reader.len()).await?;
-        let tag = object.info.tag.filter(|_| reader.len() == object.info.version.length);
-        let put = Put { condition: Condition::Any, tag, attributes: object.attributes };
+        let put = self.bucket.describe_copy(&self.key, object).await?;
         Draft { place: to, put, data: Data::Open(Box::new(writer)) }.commit().await
     }
 }

@@ -2,7 +2,9 @@
 
 use super::{Bucket, Listed, ObjectInfo, Put, Staged, UPLOADS, Version};
 use crate::{Error, Result};
-use common::wire::objects::{LEFT_OUT_MAX, Source};
+use common::wire::client_master::{MasterReply, MasterRequest};
+use common::wire::objects::{BucketRef, LEFT_OUT_MAX, ObjectReply, Source};
+use common::wire::path::inode_path;
 use common::{Code, FileId, Refusal};
 
 impl Bucket {
@@ -12,6 +14,24 @@ impl Bucket {
         let mut parts = self.below(format!("{UPLOADS}/{upload}").as_bytes()).with_trash(false);
         parts.at.s3_key = None;
         parts
+    }
+
+    /// The directories below this one, at any depth, that have a directory `UPLOADS`. `None` if the masters are of
+    /// an earlier version that cannot tell.
+    pub async fn buckets_with_uploads(&self) -> Result<Option<Vec<(FileId, Bucket)>>> {
+        let mut all: Vec<FileId> = vec![];
+        loop {
+            let (below, after) = (self.at.clone(), all.last().copied().unwrap_or(FileId(0)));
+            match self.client.ask(MasterRequest::BucketsWithUploads { below, after }).await {
+                Ok(MasterReply::Object(ObjectReply::Buckets(page))) if page.is_empty() => break,
+                Ok(MasterReply::Object(ObjectReply::Buckets(page))) => all.extend(page),
+                Ok(_) => return Err(Error::unexpected("look for uploads")),
+                Err(error) if error.code() == Some(Code::BadBody) => return Ok(None),
+                Err(error) => return Err(error),
+            }
+        }
+        let at = |id| BucketRef { path: inode_path(id), s3_key: self.at.s3_key };
+        Ok(Some(all.into_iter().map(|id| (id, Bucket { at: at(id), ..self.clone() })).collect()))
     }
 
     /// Puts an object that consists of parts of an upload, and removes the upload, both at once. `used` are these

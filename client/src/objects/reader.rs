@@ -1,10 +1,14 @@
 //! Reads an object, also after another one has taken its key.
 
 use super::holds::Hold;
-use super::{Bucket, Object};
-use crate::{CachedStat, FileKind, FileReader, Result};
+use super::lengths::{known, set_length};
+use super::{Bucket, Object, ObjectInfo, Put};
+use crate::{Error, FileKind, FileReader, Result};
 use bytes::Bytes;
 use client_core::Layout;
+use common::wire::client_master::OVERWRITING;
+use common::wire::path::inode_path;
+use common::{Code, Refusal};
 use futures::{Stream, StreamExt};
 use std::sync::Arc;
 
@@ -15,20 +19,73 @@ pub struct ObjectReader {
     hold: Arc<Hold>,
 }
 
+/// What has become of the data of an object since it was looked up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DataState {
+    /// The masters know of no write.
+    Same,
+    /// The same, but a program overwrites the file without reporting each write.
+    Overwriting,
+    /// It may have changed.
+    Changed,
+}
+
 impl Bucket {
+    /// Looks up an object, and opens it. Its version has the length of the reader.
+    ///
+    /// # Errors
+    /// Those of `stat`.
+    pub async fn get(&self, key: &[u8]) -> Result<(Object, ObjectReader)> {
+        let mut object = self.look_up(key, false).await?;
+        let reader = self.open(&object).await?;
+        set_length(&mut object.info, reader.len());
+        Ok((object, reader))
+    }
+
+    /// Whether a mount has written to an object that had this key. One that was only replaced keeps its data.
+    pub async fn data_state(&self, key: &[u8], then: &ObjectInfo) -> Result<DataState> {
+        let is_missing = |code| matches!(code, Code::NotFound | Code::NotADirectory | Code::IsADirectory);
+        let (is_same, attr) = match self.look_up(key, false).await {
+            Ok(now) if now.info.version.file == then.version.file => {
+                (has_same_data(then, &now.info), now.attr)
+            }
+            Err(error) if !error.code().is_some_and(is_missing) => return Err(error),
+            // The file has lost its key, which has changed its version. Only the other time can show a write.
+            _ => match self.client.lookup(&inode_path(then.version.file)).await {
+                Ok(attr) => (attr.mtime_ns == then.mtime_ns, attr),
+                // It is gone, or has left the directory of this client.
+                Err(Error::Refused(_)) => return Ok(DataState::Same),
+                Err(error) => return Err(error),
+            },
+        };
+        Ok(match (is_same, attr.device & OVERWRITING != 0) {
+            (false, _) => DataState::Changed,
+            (true, true) => DataState::Overwriting,
+            (true, false) => DataState::Same,
+        })
+    }
+
+    /// The tag and attributes for a copy of an object from `get`. Call this when all its data is copied.
+    ///
+    /// # Errors
+    /// `Busy` if they may not describe that data.
+    pub async fn describe_copy(&self, key: &[u8], source: Object) -> Result<Put> {
+        let Object { info, attributes, .. } = source;
+        let is_described = info.tag.is_some() || !attributes.is_empty();
+        if is_described && self.data_state(key, &info).await? == DataState::Changed {
+            let about = format!("{} was changed while it was copied", String::from_utf8_lossy(key));
+            return Err(Refusal::new(Code::Busy, about).into());
+        }
+        Ok(Put { tag: info.tag, attributes, ..Put::default() })
+    }
+
     /// Opens an object that was just looked up. One with a single sealed chunk needs no further request.
     pub async fn open(&self, object: &Object) -> Result<ObjectReader> {
         let (client, attr) = (&self.client, object.attr.clone());
         let hold = Arc::new(Hold::new(client, attr.file));
         let layout = match attr.kind {
             FileKind::File if attr.count == 1 => {
-                let known = CachedStat {
-                    attr: attr.clone(),
-                    chunk: object.chunk.clone(),
-                    reported_length: None,
-                    read_ns: 0,
-                };
-                client.exact_stat(known).await?.layout
+                client.exact_stat(known(attr.clone(), object.chunk.clone())).await?.layout
             }
             FileKind::File if attr.count > 1 => None,
             _ => Some(Layout::default()),
@@ -39,6 +96,14 @@ impl Bucket {
         };
         Ok(ObjectReader { file: FileReader::new(client.clone(), attr, layout), hold })
     }
+}
+
+/// Whether a file still has the data that it had. The length does not count: masters can learn it after the
+/// file was closed. They drop a tag when data changes, but not when attributes do.
+fn has_same_data(then: &ObjectInfo, now: &ObjectInfo) -> bool {
+    // Before state machine version 10, a writer whose clock is behind changes only the modification time.
+    let times = |info: &ObjectInfo| (info.version.ctime_ns, info.mtime_ns);
+    times(now) == times(then) || (then.tag.is_some() && now.tag == then.tag)
 }
 
 impl ObjectReader {
@@ -58,5 +123,23 @@ impl ObjectReader {
         self.file.stream(offset, len).inspect(move |_| {
             let _keep = &hold;
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::objects::Version;
+    use common::FileId;
+
+    #[test]
+    fn a_length_that_is_reported_late_is_no_change() {
+        let version = Version { file: FileId(7), ctime_ns: 0, length: 1 };
+        let then = ObjectInfo { version, mtime_ns: 0, tag: None };
+        let mut now = then;
+        now.version.length += 1;
+        assert!(has_same_data(&then, &now));
+        now.version.ctime_ns += 1;
+        assert!(!has_same_data(&then, &now));
     }
 }

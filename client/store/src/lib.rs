@@ -72,8 +72,12 @@ impl CairnStore {
         found.map_err(|error| about(path, error))
     }
 
-    async fn read(&self, path: &Path, object: &Object) -> Result<ObjectReader> {
-        self.bucket.open(object).await.map_err(|error| about(path, error))
+    async fn read(&self, path: &Path) -> Result<(Object, ObjectReader)> {
+        let found = match self.bucket.get(key(path)).await {
+            Ok((object, _)) if object.attr.kind != FileKind::File => Err(Code::NotFound.into()),
+            found => found,
+        };
+        found.map_err(|error| about(path, error))
     }
 
     async fn put_payload(&self, path: &Path, payload: PutPayload, put: Put) -> client::Result<PutResult> {
@@ -162,16 +166,15 @@ impl ObjectStore for CairnStore {
             let source = format!("{path}: objects have no versions; read it in a snapshot").into();
             return Err(Error::NotSupported { source });
         }
-        let object = self.stat(path).await?;
-        let mut meta = meta::of_object(path.clone(), &object.info);
+        let (object, reader) = match options.head {
+            true => (self.stat(path).await?, None),
+            false => self.read(path).await.map(|(object, reader)| (object, Some(reader)))?,
+        };
+        let meta = meta::of_object(path.clone(), &object.info);
         options.check_preconditions(&meta)?;
-        // Only the primary of an open last chunk knows the exact length.
-        let needs_chunks = !options.head || object.attr.open.is_some();
-        let reader = if needs_chunks { Some(self.read(path, &object).await?) } else { None };
-        meta.size = reader.as_ref().map_or(meta.size, ObjectReader::len);
         let range = options.range.map_or(Ok(0..meta.size), |range| range.as_range(meta.size));
         let range = range.map_err(generic)?;
-        let data = match reader.filter(|_| !options.head) {
+        let data = match reader {
             Some(reader) => stream_of(path, &reader, &range),
             None => stream::empty().boxed(),
         };
@@ -182,7 +185,7 @@ impl ObjectStore for CairnStore {
 
     /// Looks the object up once, so that all ranges are of the same version.
     async fn get_ranges(&self, path: &Path, ranges: &[Range<u64>]) -> Result<Vec<Bytes>> {
-        let reader = self.read(path, &self.stat(path).await?).await?;
+        let (_, reader) = self.read(path).await?;
         let within = |range: &Range<u64>| GetRange::Bounded(range.clone()).as_range(reader.len());
         let ranges: Vec<_> = ranges.iter().map(within).collect::<Result<_, _>>().map_err(generic)?;
         let read = |range: Range<u64>| {
@@ -228,14 +231,12 @@ impl ObjectStore for CairnStore {
             CopyMode::Overwrite => Condition::Any,
             CopyMode::Create => Condition::Absent,
         };
-        let object = self.stat(from).await?;
-        let reader = self.read(from, &object).await?;
-        let tag = object.info.tag.filter(|_| reader.len() == object.info.version.length);
-        let put = Put { condition, tag, attributes: object.attributes };
+        let (object, reader) = self.read(from).await?;
         let copy = async {
             names_of_key(key(to))?;
             let mut writer = self.bucket.writer(key(to));
             writer.copy(&reader, 0..reader.len()).await?;
+            let put = Put { condition, ..self.bucket.describe_copy(key(from), object).await? };
             self.bucket.put(key(to), Content::Staged(&writer.finish().await?), put).await
         };
         copy.await.map(drop).map_err(|error| of_change(to, condition, error))

@@ -8,7 +8,7 @@ use super::delegation::DelegationReply;
 use super::figures::{StoreHistory, StoreScrub};
 use super::frame::Kind;
 use super::health::HealthReport;
-use super::objects::{ListObjects, ObjectReply, StatObject};
+use super::objects::{BucketRef, ListObjects, ObjectReply, StatObject};
 use super::path::PathBytes;
 use super::slow::SlowRequest;
 use super::{ChunkConfig, FromMaster, Message, StoreInfo};
@@ -303,6 +303,19 @@ pub enum MasterRequest {
     /// The scrub of each store that has a lease and has reported to the leading master. Masters of earlier
     /// versions answer `BadBody`.
     Scrubs,
+    /// Like `ListObjects`, but the answer is `ObjectReply::PagePlus`. Masters of earlier versions answer `BadBody`.
+    ListObjectsPlus(ListObjects),
+    /// A page of the directories that have an entry `UPLOADS`, in order of their ids. The answer is
+    /// `ObjectReply::Buckets`. Masters of earlier versions answer `BadBody`.
+    BucketsWithUploads {
+        /// Only those below this directory, at any depth.
+        below: BucketRef,
+        /// Begin after this directory; 0 requests the first page.
+        after: FileId,
+    },
+    /// The clock of the leading master, for `Mutation::Timed`. It is refused with `UnknownVersion` before state
+    /// machine version `TIMED_RULES`. Masters of earlier versions answer `BadBody`.
+    Time,
 }
 
 impl MasterRequest {
@@ -482,6 +495,8 @@ pub enum MasterReply {
     Version(String),
     /// The scrubs of stores.
     Scrubs(Vec<StoreScrub>),
+    /// The time by the clock of the leading master, in nanoseconds since 1970.
+    Time(i64),
 }
 
 impl MasterReply {

@@ -6,6 +6,9 @@ use super::path::PathBytes;
 use super::reply_types::{FileKind, Quota};
 use crate::limits::{NAME_BYTES_MAX, REPLICATION_MAX};
 use crate::{ChunkHandle, ClientId, FileId, LockRange, LockRanges, Lockable, ServerId, StoreId};
+use bincode::de::Decoder;
+use bincode::de::read::Reader;
+use bincode::error::DecodeError;
 use bincode::{Decode, Encode};
 
 /// A change of metadata.
@@ -389,7 +392,55 @@ pub enum Mutation {
     PutObject(Box<PutObject>),
     /// Deletes objects. Masters accept it from the same version on.
     DeleteObjects(DeleteObjects),
+    /// A client is about to write to a file whose attributes have `DESCRIBED`. The file loses its content tag and
+    /// its attributes as an object, and gets the times of a write. Deleted files are ignored. Masters accept it
+    /// from state machine version `DESCRIBED_RULES` on.
+    BeginWrite {
+        /// The file.
+        file: FileId,
+        /// Time of the write, in nanoseconds since 1970.
+        mtime_ns: i64,
+    },
+    /// Another change, which is refused with `Busy` if it comes too late. Masters accept it from state machine
+    /// version `TIMED_RULES` on.
+    Timed(Timed),
 }
+
+impl Mutation {
+    /// The change itself, without a deadline.
+    pub fn untimed(&self) -> &Mutation {
+        match self {
+            Mutation::Timed(timed) => &timed.change,
+            change => change,
+        }
+    }
+}
+
+/// A change with a deadline.
+#[derive(Clone, Debug, PartialEq, Eq, Encode)]
+pub struct Timed {
+    /// It must enter the log before this time, in nanoseconds since 1970 by the clock of the leading master
+    /// (`MasterRequest::Time`).
+    pub before_ns: i64,
+    /// `PutObject`, `DeleteObjects`, `Publish`, `Rename`, `Replace` or `Unlink`.
+    pub change: Box<Mutation>,
+}
+
+impl<Context> Decode<Context> for Timed {
+    /// Refuses nested deadlines before it decodes them: enough of them would overflow the stack.
+    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Timed, DecodeError> {
+        /// The number of `Mutation::Timed`.
+        const TIMED: u8 = 46;
+        /// A greater first byte begins a longer form of a number, which could be the same one.
+        const SHORT_MAX: u8 = 250;
+        let before_ns = Decode::decode(decoder)?;
+        if decoder.reader().peek_read(1).is_some_and(|next| next[0] == TIMED || next[0] > SHORT_MAX) {
+            return Err(DecodeError::Other("a change has two deadlines"));
+        }
+        Ok(Timed { before_ns, change: Decode::decode(decoder)? })
+    }
+}
+bincode::impl_borrow_decode!(Timed);
 
 /// A change that can remove a name of another user's file.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -442,8 +493,18 @@ pub const OVERWRITING_MS: u64 = 2_000;
 /// data for current that they have read before.
 pub const OVERWRITING: u32 = 1 << 2;
 
-/// A bit of the mode in `Publish`: if there is a file with this name, the new one gets its owner, mode, attributes and all
-/// names. Masters ignore the bit before state machine version 8.
+/// A bit of `Attr::device` of a file: it has a content tag, or attributes as an object. They describe its present
+/// data, so a writer sends `BeginWrite` first.
+pub const DESCRIBED: u32 = 1 << 3;
+
+/// First state machine version with which the masters set `DESCRIBED`, and accept `BeginWrite`.
+pub const DESCRIBED_RULES: u16 = 10;
+
+/// First state machine version with which the masters accept `Timed`.
+pub const TIMED_RULES: u16 = 10;
+
+/// A bit of the mode in `Publish`: if there is a file with this name, the new one gets its owner, mode, all names, and
+/// the attributes that do not describe its data. Masters ignore the bit before state machine version 8.
 pub const KEEP_ATTRIBUTES: u32 = 1 << 31;
 
 /// First state machine version with which the masters know what is in the attributes of `ACL_XATTRS`.

@@ -50,7 +50,7 @@ pub struct Version {
     pub file: FileId,
     /// Its change time, in nanoseconds since 1970.
     pub ctime_ns: i64,
-    /// Its length in bytes, as the masters know it; 0 for a directory.
+    /// Its length in bytes; 0 for a directory. The masters know only what was reported of an open chunk.
     pub length: u64,
 }
 
@@ -246,6 +246,17 @@ pub struct ObjectPage {
     pub next: Option<Vec<u8>>,
 }
 
+/// A listed file whose last chunk is open. Only the primary of that chunk knows its length.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct OpenItem {
+    /// Its index in `ObjectPage::items`.
+    pub index: u32,
+    /// Its attributes.
+    pub attr: Attr,
+    /// Its last chunk, unless the file is in a snapshot.
+    pub chunk: Option<ChunkInfo>,
+}
+
 /// An object with all that is needed to read it.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Object {
@@ -270,6 +281,10 @@ pub enum ObjectReply {
     Page(ObjectPage),
     /// An object.
     Object(Box<Object>),
+    /// A page of a listing, and those of its files that can be longer than it says.
+    PagePlus(ObjectPage, Vec<OpenItem>),
+    /// Directories with uploads. The last page is empty.
+    Buckets(Vec<FileId>),
 }
 
 /// An S3 key, as gateways get it.

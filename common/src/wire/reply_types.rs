@@ -56,8 +56,8 @@ pub struct Attr {
     pub ctime_ns: i64,
     /// Number of names. For a directory: 2, and 1 more for each directory in it.
     pub links: u32,
-    /// Device number of a device file. For a file or directory: a bit for each of `ACL_XATTRS` that it has, and
-    /// `OVERWRITING`.
+    /// Device number of a device file. For a file or directory: a bit for each of `ACL_XATTRS` that it has,
+    /// `OVERWRITING` and `DESCRIBED`.
     pub device: u32,
 }
 

@@ -127,9 +127,12 @@ fn is_missing(error: &client::Error) -> bool {
     matches!(error.code(), Some(Code::NotFound | Code::NotADirectory | Code::IsADirectory))
 }
 
+fn of_lookup(error: client::Error, key: &str) -> Error {
+    if is_missing(&error) { Error::no_such_key(key) } else { error.into() }
+}
+
 async fn stat(bucket: &Bucket, key: &str) -> Result<Object> {
-    let found = bucket.stat(key.as_bytes()).await;
-    found.map_err(|error| if is_missing(&error) { Error::no_such_key(key) } else { error.into() })
+    bucket.stat(key.as_bytes()).await.map_err(|error| of_lookup(error, key))
 }
 
 fn contended() -> Error {

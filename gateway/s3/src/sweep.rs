@@ -3,8 +3,8 @@
 use crate::ops::uploads;
 use crate::request::is_bucket_name;
 use crate::{Shared, time};
+use client::objects::{Bucket, Listed};
 use futures::TryStreamExt;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,14 +25,24 @@ pub async fn end_old_uploads(shared: Arc<Shared>) {
 
 async fn sweep(shared: &Shared) -> client::Result<()> {
     let before_ns = time::now().saturating_sub(UPLOAD_AGE_MAX).as_nanos() as i64;
-    let mut entries = pin!(shared.root().list(b"", b"", true));
-    while let Some(entry) = entries.try_next().await? {
-        let Some(bucket) = entry.key.strip_suffix('/').filter(|name| is_bucket_name(name)) else { continue };
-        match uploads::end_all(&shared.bucket(bucket), before_ns).await {
+    for (bucket, directory) in buckets(shared).await? {
+        match uploads::end_all(&directory, before_ns).await {
             Ok(0) => {}
             Ok(uploads) => tracing::info!(bucket, uploads, "ended uploads that got no part for 7 days"),
             Err(error) => tracing::warn!(bucket, %error, "cannot end old uploads"),
         }
     }
     Ok(())
+}
+
+/// The directories that can have uploads, each with a name for the log. A bucket takes its uploads along when it
+/// is moved, and only masters of earlier builds cannot tell where it is.
+async fn buckets(shared: &Shared) -> client::Result<Vec<(String, Bucket)>> {
+    let root = shared.root();
+    if let Some(found) = root.buckets_with_uploads().await? {
+        return Ok(found.into_iter().map(|(id, bucket)| (format!("@{id}"), bucket)).collect());
+    }
+    let entries: Vec<Listed> = root.list(b"", b"", true).try_collect().await?;
+    let names = entries.iter().filter_map(|entry| entry.key.strip_suffix('/'));
+    Ok(names.filter(|name| is_bucket_name(name)).map(|name| (name.into(), shared.bucket(name))).collect())
 }

@@ -1,6 +1,7 @@
 //! Writes the documents of answers, and reads those of requests.
 
 use crate::error::{Error, Kind, Result};
+use client::objects::is_outside_xml;
 use quick_xml::Reader;
 use quick_xml::escape::resolve_xml_entity;
 use quick_xml::events::Event;
@@ -82,9 +83,11 @@ impl Write for Escaped<'_> {
                 '"' => self.0.push_str("&quot;"),
                 // Parsers change or refuse these. As references, they are at least never taken for another
                 // key.
-                '\0'..='\x1f' | '\u{85}' | '\u{2028}' | '\u{fffe}' | '\u{ffff}' => {
+                '\0'..='\x1f' | '\u{7f}'..='\u{9f}' | '\u{2028}' => {
                     write!(self.0, "&#x{:x};", u32::from(c))?;
                 }
+                // Parsers refuse even references to these. Listings leave such keys out, unless they are encoded.
+                _ if is_outside_xml(c) => self.0.push(char::REPLACEMENT_CHARACTER),
                 _ => self.0.push(c),
             }
         }
@@ -203,6 +206,13 @@ mod tests {
     }
 
     #[test]
+    fn characters_that_xml_cannot_express_are_replaced() {
+        let mut xml = Xml::new("D");
+        xml.text("K", "\u{9b}\u{fffe}\u{ffff}");
+        assert!(xml.finish().contains("<K>&#x9b;\u{fffd}\u{fffd}</K>"));
+    }
+
+    #[test]
     fn other_shapes_are_refused() {
         let wrong =
             ["", "<D/>", "<E><O/></E>", "<D><O/><O/><O/><O/></D>", "<D><O/></D><D/>", "<D><O/>", "</D>"];
@@ -216,7 +226,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_stays_text_and_no_beginning_is_a_document(key in "([^\\x00]|[<>&\"\r\n ])*", cut: usize) {
+        fn any_text_stays_text_and_no_beginning_is_a_document(key in "([^\\x00\\u{fffe}\\u{ffff}]|[<>&\"\r\n ])*", cut: usize) {
             let mut xml = Xml::new("D");
             xml.element("O", |xml| {
                 xml.text("K", &key);

@@ -64,6 +64,14 @@ impl Metadata {
             MasterRequest::ListObjects(request) => {
                 Ok(MasterReply::Object(ObjectReply::Page(self.list_objects(by, &request)?)))
             }
+            MasterRequest::ListObjectsPlus(request) => {
+                let page = self.list_objects(by, &request)?;
+                let open = self.open_items(&page);
+                Ok(MasterReply::Object(ObjectReply::PagePlus(page, open)))
+            }
+            MasterRequest::BucketsWithUploads { below, after } => {
+                Ok(MasterReply::Object(ObjectReply::Buckets(self.buckets_with_uploads(by, &below, after)?)))
+            }
             MasterRequest::StatObject(request) => {
                 Ok(MasterReply::Object(ObjectReply::Object(Box::new(self.stat_object(by, &request)?))))
             }

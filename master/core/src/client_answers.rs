@@ -38,6 +38,8 @@ impl Metadata {
         mutation: &Mutation,
         by: Option<&Limits>,
     ) -> MasterReply {
+        let is_late = matches!(mutation, Mutation::Timed(timed) if entry.wall_ns >= timed.before_ns);
+        let mutation = mutation.untimed();
         let mut client = match self.clients.get(&request.client) {
             Some(client) if client.lowest == FENCED && self.rules >= OBJECT_RULES => {
                 return MasterReply::refused(Code::Forgotten, request);
@@ -75,6 +77,9 @@ impl Metadata {
             return MasterReply::Done;
         }
         let reply = match by {
+            // This is remembered, too. So no other copy of the request is carried out, whatever clock the next
+            // leader has.
+            _ if is_late => MasterReply::refused(Code::Busy, "the change has reached the masters too late"),
             Some(by) => self.mutate_within(entry, mutation, by),
             None => self.mutate(entry, mutation, None),
         };

@@ -7,13 +7,15 @@ use crate::trash::UnnamedReason;
 use crate::tree::refuse;
 use crate::{Answer, Metadata};
 use common::limits::CHUNK_BYTES_MAX;
-use common::time::after_write;
 use common::wire::client_master::{KEEP_ATTRIBUTES, MasterReply, Owner, REPLACE_RULES, WriteReport};
 use common::{ChunkHandle, ClientId, Code, FileId, Refusal};
 
 /// Since this version, new contents for an existing file can leave its owner, mode, attributes and other names as
 /// they are.
 const KEEP_ATTRIBUTES_RULES: u16 = 8;
+
+/// Since this version, each write raises the change time, and replaces a modification time that is far ahead.
+const WRITE_TIMES_RULES: u16 = 10;
 
 impl Metadata {
     pub(crate) fn create(
@@ -113,6 +115,7 @@ impl Metadata {
     }
 
     pub(crate) fn push_part(&mut self, id: FileId, handle: ChunkHandle, length: u64) {
+        self.drop_description_of_put(id);
         self.tree.change_file(id, |inode| inode.push(handle, length));
     }
 
@@ -236,6 +239,7 @@ impl Metadata {
         });
         if let Some(xattrs) = self.tree.extras.get(&old).map(|extra| extra.xattrs.clone()) {
             self.tree.change_extra(file, |extra| extra.xattrs = xattrs);
+            self.drop_description(file);
         }
     }
 
@@ -308,10 +312,20 @@ impl Metadata {
             let _ = self.grow(handle, length);
         }
         if let Some(at_ns) = report.mtime_ns {
-            let (mtime_ns, later) = after_write(mtime_ns, ctime_ns, at_ns);
+            self.drop_description_of_put(report.file);
+            let (mtime_ns, later) = self.after_write(mtime_ns, ctime_ns, at_ns);
             let was_marked = self.overwriting.on_report(report.file, by, mtime_ns);
-            self.tree.touch(report.file, mtime_ns, later.max(ctime_ns + i64::from(was_marked)));
+            self.tree.touch(report.file, mtime_ns, later.max(ctime_ns.saturating_add(was_marked.into())));
         }
+    }
+
+    /// Modification and change time of a file after a write at `at_ns`.
+    pub(crate) fn after_write(&self, mtime_ns: i64, ctime_ns: i64, at_ns: i64) -> (i64, i64) {
+        if self.rules >= WRITE_TIMES_RULES {
+            return common::time::after_write(mtime_ns, ctime_ns, at_ns);
+        }
+        let mtime_ns = if mtime_ns > at_ns && mtime_ns <= ctime_ns { mtime_ns + 1 } else { at_ns };
+        (mtime_ns, ctime_ns.max(mtime_ns))
     }
 
     pub(crate) fn report_length(
@@ -383,6 +397,7 @@ impl Metadata {
         }
         self.tree.put_file(id, inode);
         self.tree.touch(id, now, now);
+        self.drop_description(id);
         for part in dropped.iter().filter(|p| p.handle != ChunkHandle::HOLE) {
             self.record_truncation(part.handle);
             self.release_chunk(part.handle);
@@ -440,6 +455,7 @@ impl Metadata {
         }
         self.tree.put_file(id, inode);
         self.tree.touch(id, now, now);
+        self.drop_description(id);
         if let Some(handle) = gone {
             self.record_truncation(handle);
             self.release_chunk(handle);

@@ -57,6 +57,7 @@ impl Metadata {
         let mut inode = self.tree.inodes[&id].clone();
         inode.file_mut().fill(index, handle, from - start, to - from);
         self.tree.inodes.insert(id, inode);
+        self.drop_description_of_put(id);
         self.tree.tags.set(id, None);
         let chunk = Chunk { length: to - from, sealed: true, ..self.chunks[&handle].clone() };
         self.put_chunk(handle, chunk);
@@ -77,6 +78,7 @@ impl Metadata {
         inode.file_mut().punch(&gone);
         self.tree.put_file(id, inode);
         self.tree.touch(id, now, now);
+        self.drop_description(id);
         for handle in gone {
             self.record_truncation(handle);
             self.release_chunk(handle);

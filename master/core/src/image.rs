@@ -18,6 +18,7 @@ use crate::delegations::DelegationHolder;
 use crate::inode::Extra;
 use crate::locks::{Claim, Holder};
 use crate::name::Name;
+use crate::objects::UploadIndex;
 use crate::overwriting::Mark;
 use crate::packed::Packed;
 use crate::quota::Totals;
@@ -404,6 +405,7 @@ impl Metadata {
             return Err(Code::BadBody);
         }
         state.chunk_index = ChunkIndex::of(state.chunks.iter());
+        state.tree.uploads = UploadIndex::of(&state.tree);
         state.access.count_roots();
         Ok(state)
     }

@@ -8,7 +8,7 @@ use crate::{Answer, Metadata, acl};
 use common::limits::{CHUNK_BYTES_MAX, LAYOUT_PAGE_MAX, LIST_PAGE_MAX, PAGE_BYTES_MAX};
 use common::wire::ChunkConfig;
 use common::wire::client_master::{
-    ACL_RULES, Attr, ChunkInfo, Entry as Listed, EntryPlus, FileKind, MasterReply, OVERWRITING,
+    ACL_RULES, Attr, ChunkInfo, DESCRIBED, Entry as Listed, EntryPlus, FileKind, MasterReply, OVERWRITING,
 };
 use common::{ChunkHandle, Code, Epoch, FileId, Refusal, StoreId};
 
@@ -54,6 +54,7 @@ impl Metadata {
         match &inode.body {
             Body::File(file) => {
                 attr.device |= if self.is_overwriting(id) { OVERWRITING } else { 0 };
+                attr.device |= if self.is_described(tree, inner) { DESCRIBED } else { 0 };
                 attr.length = file.length();
                 attr.count = file.parts().len() as u64;
                 let whole = self.file_policies[&inode.policy].chunk_bytes.unwrap_or(CHUNK_BYTES_MAX);

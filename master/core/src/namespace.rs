@@ -171,7 +171,11 @@ impl Metadata {
             Mutation::DeleteObjects(request) => {
                 Ok(MasterReply::Object(ObjectReply::Deleted(self.delete_objects(by, request, now)?)))
             }
-            Mutation::EndClient => unreachable!("`mutate_once` handles it"),
+            Mutation::BeginWrite { file, mtime_ns } => {
+                self.begin_write(*file, *mtime_ns, sender, now);
+                Ok(MasterReply::Done)
+            }
+            Mutation::EndClient | Mutation::Timed(_) => unreachable!("`mutate_once` handles it"),
         }
     }
 

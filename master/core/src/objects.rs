@@ -11,14 +11,17 @@
 
 mod concerns;
 mod delete;
+mod descriptions;
 mod list;
 mod parts;
 mod place;
 mod put;
 mod tags;
+mod uploads;
 
 pub(crate) use concerns::{keys_of_deletions, keys_of_put};
 pub(crate) use tags::Tags;
+pub(crate) use uploads::UploadIndex;
 
 use crate::access::Limits;
 use crate::inode::{Body, Inode, Origin};
@@ -140,6 +143,7 @@ impl Metadata {
 
     /// Panics if tags or origins contradict the inodes.
     pub(crate) fn check_objects(&self) {
+        assert_eq!(self.tree.uploads, UploadIndex::of(&self.tree), "the index of uploads is wrong");
         for (id, _) in self.tree.tags.iter() {
             let inode = self.tree.inodes.get(&id).unwrap_or_else(|| panic!("{id} is gone, and has a tag"));
             assert!(!inode.open, "{id} has a tag, and can grow without a report");

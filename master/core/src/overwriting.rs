@@ -2,7 +2,6 @@
 
 use crate::Metadata;
 use bincode::{Decode, Encode};
-use common::time::after_write;
 use common::wire::client_master::OVERWRITING_MS;
 use common::{ClientId, FileId};
 use imbl::OrdMap;
@@ -67,7 +66,8 @@ impl Metadata {
             return;
         };
         let (before, ctime_ns) = (inode.mtime_ns, inode.ctime_ns);
-        let (new, later) = mtime_ns.map_or((before, now), |at_ns| after_write(before, ctime_ns, at_ns));
+        let (new, later) = mtime_ns.map_or((before, now), |at_ns| self.after_write(before, ctime_ns, at_ns));
+        self.drop_description_of_put(file);
         self.tree.touch(file, new, later.max(ctime_ns + 1));
         let by = by.filter(|_| self.overwriting.all().get(&file).is_none_or(|mark| mark.by == by));
         let until_ns = self.clock_ns + OVERWRITING_MS * 1_000_000;

@@ -3,7 +3,7 @@
 
 use crate::inode::{Body, Extra, FileBody, Inode, NOWHERE};
 use crate::name::Name;
-use crate::objects::Tags;
+use crate::objects::{Tags, UploadIndex};
 use crate::packed::Packed;
 use crate::quota::Totals;
 use crate::{Answer, ROOT};
@@ -27,6 +27,8 @@ pub(crate) struct Tree {
     pub extras: OrdMap<FileId, Arc<Extra>>,
     /// Digests of the data of objects. Whatever may change the data of a file drops them.
     pub tags: Tags,
+    /// The directories with uploads in parts. Only that of the live tree is complete.
+    pub uploads: UploadIndex,
     /// Inodes that the present entry has changed, and whether they got or lost a name.
     pub changed: Vec<(FileId, bool)>,
 }
@@ -71,6 +73,7 @@ impl Tree {
             totals: OrdMap::new(),
             extras: OrdMap::new(),
             tags: Tags::new(),
+            uploads: UploadIndex::default(),
             changed: vec![],
         }
     }
@@ -138,6 +141,7 @@ impl Tree {
     pub fn link(&mut self, parent: FileId, name: Vec<u8>, child: FileId, now: i64) {
         let before = self.dentries.insert((parent, Name::new(&name)), child);
         assert!(before.is_none(), "the name was taken");
+        self.uploads.on_link(parent, &name);
         self.count_entry(parent, child, 1, now);
         let owning_dir = self.inodes[&child].parent;
         if owning_dir == NOWHERE {
@@ -158,6 +162,7 @@ impl Tree {
     pub fn unlink(&mut self, parent: FileId, name: &[u8], now: i64) -> (FileId, bool) {
         let child = self.dentries.remove(&(parent, Name::new(name)));
         let child = child.expect("the caller looked the name up");
+        self.uploads.on_unlink(parent, name);
         self.count_entry(parent, child, -1, now);
         self.change(child, |inode| inode.on_change(now));
         self.changed.push((child, true));

@@ -38,7 +38,12 @@ fn configs(reply: &MasterReply) -> Vec<&ChunkConfig> {
         MasterReply::Object(ObjectReply::Object(object)) => {
             object.chunk.iter().map(|chunk| &chunk.config).collect()
         }
+        MasterReply::Object(ObjectReply::PagePlus(_, open)) => {
+            open.iter().filter_map(|item| item.chunk.as_ref()).map(|chunk| &chunk.config).collect()
+        }
         MasterReply::Object(ObjectReply::Put(_) | ObjectReply::Deleted(_) | ObjectReply::Page(_))
+        | MasterReply::Object(ObjectReply::Buckets(_))
+        | MasterReply::Time(_)
         | MasterReply::Done
         | MasterReply::Attr(_)
         | MasterReply::Entries { .. }

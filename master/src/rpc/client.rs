@@ -3,11 +3,11 @@
 use super::Rpc;
 use super::caches::ForCache;
 use super::delegations::returns_directories;
-use crate::leader::NotServing;
+use crate::leader::{NotServing, wall_ns};
 use common::limits::SESSION_MS;
 use common::wire::chunk_master::{DETAILS_RULES, StoreReply};
 use common::wire::client_master::{
-    MasterChange, MasterReply, MasterRequest, Mutation, Remaining, SnapshotInfo,
+    MasterChange, MasterReply, MasterRequest, Mutation, Remaining, SnapshotInfo, TIMED_RULES,
 };
 use common::{ChunkHandle, Code, Epoch, PeerIdentity, Refusal, RequestId};
 use master_core::leader::WantedRange;
@@ -94,6 +94,13 @@ impl Rpc {
                 self.query(|s| match comes || s.has_reclaimable_space() {
                     true => Ok(MasterReply::Done),
                     false => Err(Code::DiskFull.into()),
+                })
+                .await
+            }
+            MasterRequest::Time => {
+                self.query(|state| match state.rules() >= TIMED_RULES {
+                    true => Ok(MasterReply::Time(wall_ns())),
+                    false => Err(Refusal::new(Code::UnknownVersion, "not all masters know it yet")),
                 })
                 .await
             }

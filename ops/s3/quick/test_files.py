@@ -44,6 +44,25 @@ def test_a_change_on_a_mount_changes_the_etag_even_with_the_old_time(bucket, mou
         etags.append(bucket.head("a")["ETag"])
 
 
+def test_a_closed_file_is_listed_with_its_length_and_meets_its_own_etag(bucket, mounted):
+    for key in (f"{n:02}" for n in range(20)):
+        (mounted / "new").write_bytes(b"x" * 100)
+        (mounted / "new").rename(mounted / key)
+        [listed] = bucket.list_objects_v2(Prefix=key)["Contents"]
+        assert (listed["Size"], listed["ETag"]) == (100, bucket.head(key)["ETag"])
+        bucket.put(key, b"", IfMatch=listed["ETag"])
+
+
+def test_a_copy_of_an_object_that_is_being_overwritten_has_nothing_of_the_old_data(bucket, mounted):
+    etag = bucket.put("a", bytes(4 * MIB), Metadata={"of": "zeros"})
+    with (mounted / "a").open("r+b", buffering=0) as file:
+        file.write(b"x" * (2 * MIB))
+        wait_for("new data", lambda: bucket.get_object(Key="a", Range="bytes=0-0")["Body"].read() == b"x")
+        bucket.copy("a", "copy")
+    head = bucket.head("copy")
+    assert head["ETag"] != etag and not head["Metadata"] and len(bucket.get("copy")) == 4 * MIB
+
+
 def test_chmod_keeps_the_etag(bucket, mounted):
     etag = bucket.put("a", b"x")
     (mounted / "a").chmod(0)

@@ -207,3 +207,17 @@ def test_each_deletion_has_its_own_result(bucket):
     assert len(answer["Deleted"]) == 999 and bucket.listing() == ["stays"]
     assert "Deleted" not in bucket.delete_objects(Delete={"Objects": [{"Key": "stays"}], "Quiet": True})
     assert bucket.listing() == []
+
+
+@pytest.mark.parametrize(("key", "is_xml"), [("a\uffff", False), ("a\ufffe", False), ("a\x9b", True)])
+def test_an_odd_character_is_refused_in_a_new_key_and_breaks_no_listing(cluster, bucket, key, is_xml):
+    for call in (lambda: bucket.put(key, b"x"), lambda: Upload(bucket, key)):
+        with refused(400, "InvalidArgument"):
+            call()
+    cluster.run("put", "-", f"{bucket.path}/{key}", data=b"old")
+    bucket.put("b", b"x")
+    plain = Request(cluster.url, cluster.key, "GET", bucket.path, query={"max-keys": "1"}).send()
+    assert ElementTree.fromstring(plain.body).findtext("{*}Contents/{*}Key") == (key if is_xml else "b")
+    assert bucket.listing() == [key, "b"] and bucket.get(key) == b"old"
+    bucket.delete(key)
+    assert bucket.listing() == ["b"]

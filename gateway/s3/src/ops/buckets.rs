@@ -86,7 +86,7 @@ pub async fn delete(call: Call) -> Result<Answer> {
     let name = &call.target.bucket;
     let not_empty = |what: &str| Kind::BucketNotEmpty.because(format!("the bucket {name:?} has {what}"));
     // An S3 key that may list all of the bucket also has a right to all uploads in it.
-    if let Some(item) = list::page(&call.bucket, "", "/", "", 1).await?.0.first() {
+    if let Some(item) = list::page(&call.bucket, "", "/", "", 1, |_| true).await?.0.first() {
         return Err(not_empty(&format!("objects, such as {:?}; delete them first", item.key)));
     }
     let root = call.shared.root().for_s3_key(call.s3_key.client).with_trash(call.shared.trash);

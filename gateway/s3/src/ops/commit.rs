@@ -6,7 +6,7 @@ use crate::conditions::{Wanted, failed};
 use crate::error::{Error, Result};
 use crate::metadata::Note;
 use client::Code;
-use client::objects::{Attributes, Condition, ContentTag, Object, ObjectInfo, Put};
+use client::objects::{Attributes, Condition, ContentTag, Object, ObjectInfo, Put, check_new_key};
 
 /// Longer values of `amz-sdk-invocation-id` are not kept. SDKs send a UUID.
 const INVOCATION_BYTES_MAX: usize = 64;
@@ -34,6 +34,7 @@ impl<'a> Commit<'a> {
 
     /// Refuses what would be refused in the end, before much data is moved.
     pub async fn check_early(&self) -> Result<()> {
+        check_new_key(self.call.key().as_bytes())?;
         match self.call.present(self.call.key()).await? {
             Some(object) if self.has_put(&object) => Ok(()),
             present => self.wanted.check(self.call.key(), present.as_ref().map(|object| &object.info)),

@@ -9,7 +9,7 @@ use crate::listing::{Item, Pager, Question};
 use crate::request::{Head, IN_PATH};
 use crate::time;
 use crate::xml::Xml;
-use client::objects::Bucket;
+use client::objects::{Bucket, is_outside_xml};
 use data_encoding::BASE64URL_NOPAD;
 use percent_encoding::utf8_percent_encode;
 use std::borrow::Cow;
@@ -56,17 +56,20 @@ impl<'a> Query<'a> {
     }
 }
 
-/// At most `most` items after `marker`, and whether more follow.
+/// At most `most` items after `marker`, and whether more follow. Keys that are not `is_shown` are left out.
 pub async fn page(
     bucket: &Bucket,
     prefix: &str,
     delimiter: &str,
     marker: &str,
     most: usize,
+    is_shown: impl Fn(&str) -> bool,
 ) -> Result<(Vec<Item>, bool)> {
     let mut pager = Pager::new(prefix, delimiter, marker, most);
     while let Some(Question { after, delimited, limit }) = pager.question() {
-        pager.on_page(bucket.list_page(prefix.as_bytes(), &after, delimited, limit).await?);
+        let mut page = bucket.list_page(prefix.as_bytes(), &after, delimited, limit).await?;
+        page.items.retain(|item| is_shown(&item.key));
+        pager.on_page(page);
     }
     Ok(pager.finish())
 }
@@ -93,8 +96,9 @@ struct Listing<'a> {
 impl<'a> Listing<'a> {
     async fn after(call: &'a Call, marker: &str, root: &'static str) -> Result<Listing<'a>> {
         let query = Query::of(&call.head, "max-keys")?;
+        let is_shown = |key: &str| query.is_encoded || key.is_ascii() || !key.contains(is_outside_xml);
         let (items, is_truncated) =
-            page(&call.bucket, query.prefix, query.delimiter, marker, query.most).await?;
+            page(&call.bucket, query.prefix, query.delimiter, marker, query.most, is_shown).await?;
         let next = items.last().filter(|_| is_truncated).map(|item| item.key.clone());
         let mut xml = Xml::new(root);
         xml.text("Name", &call.target.bucket).text("MaxKeys", query.most);

@@ -1,15 +1,13 @@
 //! An object that is being read. One that is replaced keeps its bytes, but a mount can overwrite them in
 //! place: so a read is only complete when the version, or the CRC, shows that nothing has changed.
 
-use super::{Call, is_missing, stat};
+use super::{Call, of_lookup};
 use crate::checksum::{Checksum, Hasher};
 use crate::error::{Kind, Result};
 use crate::record::Counts;
 use crate::request::Target;
 use bytes::Bytes;
-use client::objects::{Attributes, Bucket, ObjectInfo, ObjectReader};
-use common::wire::client_master::OVERWRITING;
-use common::wire::path::inode_path;
+use client::objects::{Attributes, Bucket, DataState, Object, ObjectInfo, ObjectReader};
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use std::ops::Range;
 use std::sync::Arc;
@@ -18,38 +16,22 @@ pub struct Source {
     bucket: Bucket,
     target: Target,
     counts: Arc<Counts>,
-    /// As the masters have it.
-    looked_up: ObjectInfo,
-    /// With the exact length.
     pub info: ObjectInfo,
     pub attributes: Attributes,
-    /// `None` if it has no data, or none is needed.
+    /// `None` if no data is needed.
     pub reader: Option<ObjectReader>,
 }
 
 impl Source {
     pub async fn open(call: &Call, target: &Target, needs_data: bool) -> Result<Source> {
-        let bucket = call.bucket_named(&target.bucket);
-        let object = stat(&bucket, &target.key).await?;
-        let mut info = object.info;
-        // Only the stores know the length of an open chunk.
-        let reader = match object.attr.open.is_some() || (needs_data && info.version.length > 0) {
-            true => Some(bucket.open(&object).await?),
-            false => None,
+        let (bucket, key) = (call.bucket_named(&target.bucket), &target.key);
+        let found = match needs_data {
+            true => bucket.get(key.as_bytes()).await.map(|(object, reader)| (object, Some(reader))),
+            false => bucket.stat(key.as_bytes()).await.map(|object| (object, None)),
         };
-        if let Some(reader) = reader.as_ref().filter(|reader| reader.len() != info.version.length) {
-            (info.version.length, info.tag) = (reader.len(), None);
-        }
+        let (Object { info, attributes, .. }, reader) = found.map_err(|error| of_lookup(error, key))?;
         let (target, counts) = (target.clone(), call.shared.counts.clone());
-        Ok(Source {
-            bucket,
-            target,
-            counts,
-            looked_up: object.info,
-            info,
-            attributes: object.attributes,
-            reader,
-        })
+        Ok(Source { bucket, target, counts, info, attributes, reader })
     }
 
     pub fn length(&self) -> u64 {
@@ -59,21 +41,8 @@ impl Source {
     /// Fails if the data may have changed since it was opened. `is_suspect` says that it does not match its
     /// CRC.
     pub async fn check_unchanged(&self, is_suspect: bool) -> Result<()> {
-        let then = &self.looked_up;
-        let (is_same, attr) = match self.bucket.stat(self.target.key.as_bytes()).await {
-            Ok(now) if now.info.version.file == then.version.file => {
-                (has_same_data(then, &now.info), now.attr)
-            }
-            Err(error) if !is_missing(&error) => return Err(error.into()),
-            // The file has lost its key, which has changed its version. Only the other time can show a write.
-            _ => match self.bucket.client().lookup(&inode_path(then.version.file)).await {
-                Ok(attr) => (attr.mtime_ns == then.mtime_ns, attr),
-                // It is gone, or has left the gateway's directory.
-                Err(client::Error::Refused(_)) => return Ok(()),
-                Err(error) => return Err(error.into()),
-            },
-        };
-        if !is_same || (is_suspect && attr.device & OVERWRITING != 0) {
+        let state = self.bucket.data_state(self.target.key.as_bytes(), &self.info).await?;
+        if state == DataState::Changed || (is_suspect && state == DataState::Overwriting) {
             return Err(Kind::SlowDown.because("a mount has changed the object while it was read; try again"));
         }
         Ok(())
@@ -81,7 +50,9 @@ impl Source {
 
     /// The data of a range. Its last bytes are held back until all of it is known to be right.
     pub fn read(self, range: Range<u64>) -> BoxStream<'static, Result<Bytes>> {
-        let Some(reader) = &self.reader else { return stream::empty().boxed() };
+        let Some(reader) = self.reader.as_ref().filter(|reader| !reader.is_empty()) else {
+            return stream::empty().boxed();
+        };
         let left = range.end - range.start;
         let crc = self.info.tag.filter(|_| left == self.length()).map(|tag| Checksum::from(tag.crc));
         let crc = crc.map(|crc| (Hasher::new(crc.algorithm), crc));
@@ -91,14 +62,6 @@ impl Source {
         })
         .boxed()
     }
-}
-
-/// Whether a file still has the data that it had. The length does not count: masters can learn it after the
-/// file was closed. They drop a tag when data changes, but not when attributes do.
-fn has_same_data(then: &ObjectInfo, now: &ObjectInfo) -> bool {
-    // A writer whose clock is behind changes only the modification time.
-    let times = |info: &ObjectInfo| (info.version.ctime_ns, info.mtime_ns);
-    times(now) == times(then) || (then.tag.is_some() && now.tag == then.tag)
 }
 
 struct Reading {
@@ -136,21 +99,5 @@ impl Reading {
             }
         }
         Ok(Some(data))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::conditions::tests::info;
-
-    #[test]
-    fn a_length_that_is_reported_late_is_no_change() {
-        let then = info(0);
-        let mut now = then;
-        now.version.length += 1;
-        assert!(has_same_data(&then, &now));
-        now.version.ctime_ns += 1;
-        assert!(!has_same_data(&then, &now));
     }
 }

@@ -13,7 +13,7 @@ use crate::xml::Xml;
 use crate::{parts, time};
 use client::Code;
 use client::objects::{
-    Attributes, Bucket, Condition, Content, Deletion, Listed, ObjectInfo, Put, Staged, UPLOADS,
+    Attributes, Bucket, Condition, Content, Deletion, Listed, ObjectInfo, Put, Staged, UPLOADS, check_new_key,
 };
 use common::ClientNumber;
 use futures::stream::{Stream, StreamExt, TryStreamExt};
@@ -104,6 +104,7 @@ fn of_upload(error: Error) -> Error {
 pub(super) async fn create(call: Call) -> Result<Answer> {
     let key = call.key();
     check_directory(key, 1)?;
+    check_new_key(key.as_bytes())?;
     let algorithm = call.head.header("x-amz-checksum-algorithm").map(Algorithm::named).transpose()?;
     let mut attributes = metadata::of_request(&call.head, key)?;
     Note::UploadKey.add(&mut attributes, Some(key));

@@ -172,6 +172,9 @@ impl Metadata {
     }
 
     fn judge_mutation(&self, by: &Limits, mutation: &mut Mutation, replaced: &mut Replaced) -> Answer<()> {
+        if let Mutation::Timed(timed) = mutation {
+            return self.judge_mutation(by, &mut timed.change, replaced);
+        }
         let description = describe_mutation(mutation);
         if let Limited::Mutation(judge) = description.limited {
             drop(description);

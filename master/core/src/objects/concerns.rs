@@ -58,8 +58,11 @@ impl Metadata {
         _: &mut Replaced,
     ) -> Answer<()> {
         match &*request {
-            MasterRequest::ListObjects(list) => {
+            MasterRequest::ListObjects(list) | MasterRequest::ListObjectsPlus(list) => {
                 self.limit_keys(by, &list.bucket, [(split_prefix(&list.prefix).0, Use::Enters)])
+            }
+            MasterRequest::BucketsWithUploads { below, .. } => {
+                self.limit_keys(by, below, [(vec![], Use::Enters)])
             }
             MasterRequest::StatObject(stat) if stat.key.is_empty() => {
                 self.limit_keys(by, &stat.bucket, [(vec![], Use::Enters)])

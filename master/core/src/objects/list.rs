@@ -8,7 +8,9 @@ use crate::inode::Body;
 use crate::name::Name;
 use crate::{Answer, Metadata};
 use common::limits::NAME_BYTES_MAX;
-use common::wire::objects::{KEY_BYTES_MAX, ListObjects, Listed, OBJECT_PAGE_MAX, ObjectPage, is_key_name};
+use common::wire::objects::{
+    KEY_BYTES_MAX, ListObjects, Listed, OBJECT_PAGE_MAX, ObjectPage, OpenItem, is_key_name,
+};
 use common::{Code, FileId, Refusal};
 use std::iter::Peekable;
 use std::ops::Bound;
@@ -58,6 +60,19 @@ impl Metadata {
             Listing::Page(page) => Ok(page),
             Listing::Delegated(directory) => Err(Refusal::new(Code::Delegated, directory)),
         }
+    }
+
+    /// The files of a page whose last chunks are open.
+    pub(crate) fn open_items(&self, page: &ObjectPage) -> Vec<OpenItem> {
+        // A file with a tag is never open, so most pages need no further lookup.
+        let untagged = (0..).zip(&page.items).filter(|(_, item)| item.info.tag.is_none());
+        let files = untagged.map(|(index, item)| (index, item.info.version.file));
+        files
+            .filter(|(_, file)| self.inode(*file).is_some_and(|inode| inode.open))
+            .map(|(index, file)| (index, self.attr(file)))
+            .filter(|(_, attr)| attr.open.is_some())
+            .map(|(index, attr)| OpenItem { index, chunk: self.last_chunk(&attr), attr })
+            .collect()
     }
 
     pub(super) fn listing(

@@ -7,8 +7,8 @@ use crate::{Metadata, Need};
 use common::FileId;
 use common::limits::{CLAIM_RANGES_MAX, NAME_BYTES_MAX, PATH_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
 use common::wire::client_master::{
-    ACL_XATTRS, EXTEND_RULES, Mutation, NameChange, ORPHANS_MAX, OVERWRITING_RULES, PUNCH_CHUNKS_MAX,
-    PUNCH_RULES, REPLACE_RULES, REPORT_FILES_MAX,
+    ACL_XATTRS, DESCRIBED_RULES, EXTEND_RULES, Mutation, NameChange, ORPHANS_MAX, OVERWRITING_RULES,
+    PUNCH_CHUNKS_MAX, PUNCH_RULES, REPLACE_RULES, REPORT_FILES_MAX, TIMED_RULES,
 };
 use common::wire::delegation::{DELEGATION_RULES, DelegationRequest};
 use common::wire::objects::{DELETIONS_MAX, KEY_BYTES_MAX, LEFT_OUT_MAX, OBJECT_RULES, Source};
@@ -47,6 +47,22 @@ fn unlink(path: &[u8], how: Use) -> Description<'_> {
 /// Describes a change.
 pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
     match mutation {
+        Mutation::Timed(timed) => {
+            let change = describe_mutation(&timed.change);
+            let rules = change.rules.max(TIMED_RULES);
+            // The leader keeps track of locks, delegations and stores by the changes that it sees itself.
+            let is_of_names = matches!(
+                *timed.change,
+                Mutation::PutObject(_)
+                    | Mutation::DeleteObjects(_)
+                    | Mutation::Publish { .. }
+                    | Mutation::Rename { .. }
+                    | Mutation::Replace { .. }
+                    | Mutation::Unlink { .. }
+            );
+            change.since(rules).invalid_if(!is_of_names, "this change cannot have a deadline")
+        }
+
         // Names and attributes.
         Mutation::Mkdir { path, parents, .. } => writer().path(path, Use::Ensures).parents(*parents),
         Mutation::Create { path, parents, near, .. } => {
@@ -125,6 +141,7 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
         Mutation::Truncate { file, .. } => writes(file).also_on_full_disk(),
         Mutation::Empty { file, near, .. } => writes(file).near(near).also_on_full_disk(),
         Mutation::Overwriting { file, .. } => writes(file).since(OVERWRITING_RULES).also_on_full_disk(),
+        Mutation::BeginWrite { file, .. } => writes(file).since(DESCRIBED_RULES).also_on_full_disk(),
         Mutation::Punch { file, chunks } => writes(file)
             .invalid_if(chunks.len() > PUNCH_CHUNKS_MAX, "at most 1000 chunks")
             .since(PUNCH_RULES)

@@ -46,12 +46,15 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         | MasterRequest::Quotas { .. }
         | MasterRequest::ChangedByOthers { .. } => reader(State),
         MasterRequest::Cache(_) => reader(LongPoll),
-        MasterRequest::HealthReport => reader(Process),
+        MasterRequest::HealthReport | MasterRequest::Time => reader(Process),
 
         // Objects. Their code judges each key, by the limits of the client and of an S3 key together.
-        MasterRequest::ListObjects(request) => reader(Names)
+        MasterRequest::ListObjects(request) | MasterRequest::ListObjectsPlus(request) => reader(Names)
             .limited(Limited::Request(Metadata::limit_object_request))
             .conflicts(|state, _| state.conflict_of_listing(request)),
+        MasterRequest::BucketsWithUploads { .. } => {
+            reader(State).limited(Limited::Request(Metadata::limit_object_request))
+        }
         MasterRequest::StatObject(request) => {
             let need = if request.to_write { Need::Write } else { Need::Read };
             Description { need, ..reader(Names) }

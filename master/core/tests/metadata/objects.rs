@@ -6,10 +6,12 @@ mod mounts;
 mod parts;
 mod rights;
 mod trash;
+mod writes;
 
 use crate::driver::{Driver, code, create, image, register};
 use common::wire::client_master::{
-    ACL_XATTRS, Attr, MasterReply, MasterRequest, Mutation, Owner, Policy, Quota, SetTime, WriteReport,
+    ACL_XATTRS, Attr, DESCRIBED, MasterReply, MasterRequest, Mutation, Owner, Policy, Quota, SetTime,
+    WriteReport,
 };
 use common::wire::objects::*;
 use common::*;
@@ -251,7 +253,7 @@ fn an_object_is_a_file_with_the_owner_and_lists_of_its_directory() {
     let info = o.put("x/y", 100).unwrap();
     let shown = |path| o.attr(path).map(|attr| (attr.mode, attr.uid, attr.gid, attr.length, attr.device));
     assert_eq!(shown("/b/x"), Some((0o2750, 42, 42, 0, 3)));
-    assert_eq!(shown("/b/x/y"), Some((0o640, 42, 42, 100, 1)));
+    assert_eq!(shown("/b/x/y"), Some((0o640, 42, 42, 100, 1 | DESCRIBED)));
     let object = o.stat("x/y").unwrap();
     assert_eq!((object.info, info.tag, object.attributes), (info, Some(TAG), vec![]));
     assert_eq!(object.chunk.map(|chunk| chunk.config.sealed), Some(Some(100)));

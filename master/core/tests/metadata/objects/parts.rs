@@ -240,3 +240,31 @@ fn a_recovery_takes_the_parts_of_uploads_away_from_the_gateways_that_would_delet
     assert_eq!(o.attr(parts).unwrap().mode, 0o700);
     assert!(o.attr("/archive/b/.cairn-uploads/u").is_none());
 }
+
+#[test]
+fn the_uploads_of_a_bucket_are_found_wherever_it_is_moved() {
+    let mut o = Objects::new();
+    let found = |o: &Objects, path: &str, after| {
+        let below = BucketRef { path: path.into(), s3_key: None };
+        match o.d.state.answer(o.by.as_ref(), MasterRequest::BucketsWithUploads { below, after })? {
+            MasterReply::Object(ObjectReply::Buckets(page)) => Answer::Ok(page),
+            other => panic!("{other:?}"),
+        }
+    };
+    o.put(".cairn-uploads/u/", 0).unwrap();
+    let (bucket, start) = (o.id("/b"), FileId(0));
+    o.mkdir("/archive/old");
+    o.mkdir("/other");
+    o.rename("/b", "/archive/old/b");
+    o.d.state = o.d.reread();
+    assert_eq!(found(&o, "/", start), Ok(vec![bucket]));
+    assert_eq!(found(&o, "/", bucket), Ok(vec![]));
+    o.use_client("/other");
+    assert_eq!(found(&o, "/other", start), Ok(vec![]));
+    assert_eq!(["/", "/archive"].map(|path| refusal(found(&o, path, start))), [Some(Code::NoRight); 2]);
+    o.use_client("/archive");
+    assert_eq!(found(&o, "/archive", start), Ok(vec![bucket]));
+    o.bucket.path = common::wire::path::inode_path(bucket);
+    assert_eq!(o.delete_one(Deletion::Upload("u".into())), None);
+    assert_eq!(found(&o, "/archive", start), Ok(vec![]));
+}

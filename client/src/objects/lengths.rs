@@ -1,0 +1,87 @@
+//! The lengths of files whose last chunk is open. The masters know only what writers have reported, which comes
+//! late, or never if the writer dies. The length is a part of the version, so listings, lookups and conditions
+//! all get it from the chunk's primary.
+
+use super::{Bucket, Condition, Object, ObjectInfo, ObjectPage};
+use crate::{Attr, CachedStat, Error, LENGTHS_AT_ONCE, Result};
+use common::Code;
+use common::wire::client_master::{ChunkInfo, Mutation, WriteReport};
+use common::wire::objects::OpenItem;
+use futures::stream::{self, StreamExt};
+
+/// Gives an object the length that its data really has.
+pub(super) fn set_length(info: &mut ObjectInfo, length: u64) {
+    if length != info.version.length {
+        (info.version.length, info.tag) = (length, None);
+    }
+}
+
+/// What `Client::exact_stat` needs.
+pub(super) fn known(attr: Attr, chunk: Option<ChunkInfo>) -> CachedStat {
+    CachedStat { chunk, ..attr.into() }
+}
+
+impl Bucket {
+    /// Corrects the length of an object that was just looked up.
+    pub(super) async fn measure(&self, mut object: Object) -> Result<Object> {
+        if object.attr.open.is_some() {
+            object.attr.length = self.length_of(known(object.attr.clone(), object.chunk.clone())).await?;
+            set_length(&mut object.info, object.attr.length);
+        }
+        Ok(object)
+    }
+
+    /// Corrects the lengths in a page. If a primary does not answer, the listing fails: programs copy as many bytes
+    /// as it names, and then delete the original.
+    pub(super) async fn measure_page(&self, page: &mut ObjectPage, open: Vec<OpenItem>) -> Result<()> {
+        let measure = |OpenItem { index, attr, chunk }| {
+            let bucket = self.clone();
+            async move { (index as usize, bucket.length_of(known(attr, chunk)).await) }
+        };
+        let mut lengths = stream::iter(open).map(measure).buffer_unordered(LENGTHS_AT_ONCE).boxed();
+        while let Some((index, length)) = lengths.next().await {
+            let item = page.items.get_mut(index).ok_or_else(|| Error::unexpected("list objects"))?;
+            set_length(&mut item.info, length?);
+        }
+        Ok(())
+    }
+
+    /// The length of a file. If nobody can read it any more, that which the masters had.
+    async fn length_of(&self, known: CachedStat) -> Result<u64> {
+        let reported = known.attr.length;
+        match Box::pin(self.client.exact_stat(known)).await {
+            Ok(seen) => Ok(seen.attr.length),
+            Err(Error::Refused(refusal))
+                if matches!(
+                    refusal.code,
+                    Code::NoSuchFileId | Code::NotFound | Code::NoRight | Code::Lost
+                ) =>
+            {
+                Ok(reported)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Tells the masters the length of an object, so that they judge a condition by it.
+    pub(super) async fn report_length(&self, key: &[u8], condition: Condition) -> Result<()> {
+        let Condition::Is(version) = condition else { return Ok(()) };
+        let object = match self.look_up(key, true).await {
+            Ok(object) => object,
+            // The change will be refused, too, and tell why.
+            Err(Error::Refused(_)) => return Ok(()),
+            Err(error) => return Err(error),
+        };
+        let (file, reported) = (object.attr.file, object.attr.length);
+        let (Some(handle), Some(chunk)) = (object.attr.open, &object.chunk) else { return Ok(()) };
+        if file != version.file {
+            return Ok(());
+        }
+        let length = self.length_of(known(object.attr.clone(), Some(chunk.clone()))).await?;
+        if length > reported {
+            let report = WriteReport { file, open: Some((handle, length - chunk.start)), mtime_ns: None };
+            self.client.mutate(Mutation::ReportWrites { files: vec![report] }).await?;
+        }
+        Ok(())
+    }
+}

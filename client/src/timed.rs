@@ -1,0 +1,95 @@
+//! Changes that have no effect after the client has given them up. A request can wait in the network for a
+//! minute, and would then undo what its caller has done since. So each carries a deadline, after which the
+//! masters refuse it, and the client reports an unknown outcome only after that.
+//!
+//! The deadline is a time by the clock of the leading master, which the client reads now and then. Its own time
+//! of day does not matter. If that clock is set back, or the next leader's is behind, by more than `MARGIN`,
+//! changes are accepted for so much longer.
+
+use crate::{Client, Error, RETRY, Result};
+use common::Code;
+use common::wire::client_master::{MasterReply, MasterRequest, Mutation, Timed};
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+/// The masters refuse a change this long before its client gives up, since their clocks differ.
+const MARGIN: Duration = Duration::from_secs(1);
+/// How long a reading of the leader's clock is used. Clocks drift by far less than `MARGIN` in this time.
+const READING_USED: Duration = Duration::from_secs(60);
+/// Masters that know no deadlines are asked again after this time.
+const ASK_AGAIN: Duration = Duration::from_secs(5);
+
+/// What a client knows of the leader's clock.
+#[derive(Default)]
+pub(crate) struct LeaderClock(Mutex<Option<Reading>>);
+
+#[derive(Clone, Copy)]
+struct Reading {
+    /// Nanoseconds since 1970; `None` if the masters know no deadlines.
+    time_ns: Option<i64>,
+    /// When the answer arrived. The leader has read its clock before, so estimates are early, never late.
+    at: Instant,
+}
+
+impl Reading {
+    fn is_fresh(&self) -> bool {
+        self.at.elapsed() < if self.time_ns.is_some() { READING_USED } else { ASK_AGAIN }
+    }
+
+    /// What the leader's clock shows at least at a later moment.
+    fn time_ns_at(&self, moment: Instant) -> Option<i64> {
+        let ahead_ns = i64::try_from(moment.saturating_duration_since(self.at).as_nanos());
+        Some(self.time_ns?.saturating_add(ahead_ns.unwrap_or(i64::MAX)))
+    }
+}
+
+impl LeaderClock {
+    fn get(&self) -> Option<Reading> {
+        self.0.lock().expect("never poisoned").filter(Reading::is_fresh)
+    }
+
+    fn set(&self, reading: Option<Reading>) {
+        *self.0.lock().expect("never poisoned") = reading;
+    }
+}
+
+impl Client {
+    /// Carries out a change that `Timed` allows. After `Error::Unknown` it is in the masters' log, before all
+    /// later changes, or never will be. Masters before `TIMED_RULES` get it without a deadline.
+    pub(crate) async fn mutate_in_time(&self, change: Mutation) -> Result<MasterReply> {
+        let (masters, deadline) = (&self.inner.masters, self.deadline());
+        let last = deadline - MARGIN.min(self.time_limit() / 4);
+        loop {
+            let Some(before_ns) = self.read_leader_clock(deadline).await?.time_ns_at(last) else {
+                return self.for_masters(masters.mutate(change, deadline)).await;
+            };
+            let timed = Mutation::Timed(Timed { before_ns, change: Box::new(change.clone()) });
+            match self.for_masters(masters.mutate(timed, deadline)).await {
+                // The leader's clock is ahead of the reading, or the masters were restored to an earlier version.
+                Err(Error::Refused(refusal))
+                    if matches!(refusal.code, Code::Busy | Code::UnknownVersion | Code::BadBody)
+                        && Instant::now() + RETRY.0 < last =>
+                {
+                    self.inner.leader_clock.set(None);
+                    tokio::time::sleep(RETRY.0).await;
+                }
+                done => return done,
+            }
+        }
+    }
+
+    async fn read_leader_clock(&self, deadline: Instant) -> Result<Reading> {
+        if let Some(reading) = self.inner.leader_clock.get() {
+            return Ok(reading);
+        }
+        let time_ns = match self.for_masters(self.inner.masters.ask(&MasterRequest::Time, deadline)).await {
+            Ok(MasterReply::Time(time_ns)) => Some(time_ns),
+            Ok(_) => return Err(Error::unexpected("read the clock of the masters")),
+            Err(error) if matches!(error.code(), Some(Code::BadBody | Code::UnknownVersion)) => None,
+            Err(error) => return Err(error),
+        };
+        let reading = Reading { time_ns, at: Instant::now() };
+        self.inner.leader_clock.set(Some(reading));
+        Ok(reading)
+    }
+}

@@ -1,0 +1,48 @@
+//! What describes the data of an object: its content tag, and its attributes `user.s3.*`. Other data must have
+//! neither.
+//!
+//! | Change | Tag | Attributes |
+//! |---|---|---|
+//! | `BeginWrite`, truncation, punched chunks, `Publish` | Goes | Go |
+//! | Added chunks and holes, reported writes | Goes | Go if there was a tag |
+//! | The modification time is set | Goes | Stay |
+//!
+//! A mount delays the changes of the second row, so they can arrive after attributes that a program has set for
+//! the new data, as `cp -a` does. But a file that still has its tag was written without `BeginWrite`.
+
+use super::ATTRIBUTE_PREFIX;
+use crate::Metadata;
+use crate::tree::Tree;
+use common::wire::client_master::{DESCRIBED_RULES, WriteReport};
+use common::{ClientId, FileId};
+
+impl Metadata {
+    /// Whether the attributes of a file in this tree have `DESCRIBED`.
+    pub(crate) fn is_described(&self, tree: &Tree, file: FileId) -> bool {
+        let mut xattrs = tree.extras.get(&file).into_iter().flat_map(|extra| &extra.xattrs);
+        self.rules >= DESCRIBED_RULES
+            && (tree.tags.get(file).is_some() || xattrs.any(|(name, _)| name.starts_with(ATTRIBUTE_PREFIX)))
+    }
+
+    /// Carries out `BeginWrite`.
+    pub(crate) fn begin_write(&mut self, file: FileId, mtime_ns: i64, by: Option<ClientId>, now: i64) {
+        if self.tree.file(file).is_some() {
+            self.drop_description(file);
+            self.written(&WriteReport { file, open: None, mtime_ns: Some(mtime_ns) }, by, now);
+        }
+    }
+
+    /// A file gets other data now.
+    pub(crate) fn drop_description(&mut self, file: FileId) {
+        if self.is_described(&self.tree, file) {
+            self.describe(file, vec![], None);
+        }
+    }
+
+    /// A file gets other data, which a program may have written some time ago. Call this while it has its tag.
+    pub(crate) fn drop_description_of_put(&mut self, file: FileId) {
+        if self.tree.tags.get(file).is_some() {
+            self.drop_description(file);
+        }
+    }
+}
