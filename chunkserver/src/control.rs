@@ -11,6 +11,7 @@ use crate::master_state_file::MasterStateFile;
 use crate::monitor::Monitor;
 use crate::moved_disk;
 use crate::now;
+use crate::position::PositionReports;
 use crate::shard::{FromShard, LeaseNews, ShardHandle, ToShard};
 use anyhow::Context;
 use chunkserver_core::registration::{Next, Obstacle, Registration};
@@ -137,6 +138,7 @@ pub async fn store(
     let trust = follow_trust(&server.own, shard.to.clone());
     let files = crate::known_files::watch(shard.path.clone(), shard.to.clone());
     let mut newest = MasterStateFile::open(&shard.path, &server.config.masters);
+    let mut positions = PositionReports::new(&shard);
     let session = async {
         let from = std::mem::replace(&mut shard.from, mpsc::unbounded_channel().1);
         let current = Arc::new(Mutex::new((StoreId(0), SessionId(0))));
@@ -149,7 +151,8 @@ pub async fn store(
             failed.clone(),
             early.clone(),
         );
-        let keeping = keep_session(server, &mut shard, &mut newest, news, current, failed.clone(), &early);
+        let remembered = (&mut newest, &mut positions);
+        let keeping = keep_session(server, &mut shard, remembered, news, current, failed.clone(), &early);
         tokio::select! {
             done = keeping => done,
             _ = answering => match failed.lock().expect("never poisoned").take() {
@@ -165,6 +168,9 @@ pub async fn store(
         done = session => done,
         _ = stopped.wait_for(|stop| *stop) => Ok(()),
     };
+    if outcome.is_ok() {
+        positions.close(&server.masters).await;
+    }
     // If the shard has ended by itself, nobody receives this.
     let _ = shard.to.send(ToShard::Stop);
     // A write to a disk that has failed may take for ever.
@@ -235,7 +241,7 @@ async fn answer_shard(
 async fn keep_session(
     server: &Server,
     shard: &mut ShardHandle,
-    newest: &mut MasterStateFile,
+    (newest, positions): (&mut MasterStateFile, &mut PositionReports),
     mut news: mpsc::UnboundedReceiver<LeaseNews>,
     current: Arc<Mutex<(StoreId, SessionId)>>,
     failed: Arc<Mutex<Option<String>>>,
@@ -255,7 +261,7 @@ async fn keep_session(
                 _ => tokio::time::sleep(LATE_LOOK).await,
             }
         };
-        let register = StoreRequest::Register(Register {
+        let register = Register {
             store: (shard.meta.store != 0).then_some(StoreId(shard.meta.store)),
             uuid: u128::from_str_radix(&shard.meta.uuid, 16)?,
             server_uuid: server.uuid,
@@ -266,15 +272,11 @@ async fn keep_session(
             addr: shard.addr,
             capacity: shard.share.capacity(&stats),
             used: stats.used_bytes,
-        });
-        let answer = server.log_if_unanswered(ask(masters, &register, BEAT_LIMIT).await);
+        };
+        let answer = positions.compare_and_register(server, stats.log_position, register).await?;
         registration.has_certificate = server.own.copy().is_some();
         registration.generation = shard.meta.generation;
-        let refused = |why| match why {
-            Unanswered::Refused(refusal) => Some(refusal),
-            Unanswered::Late { .. } => None,
-        };
-        let (store, session, next_chunk) = match registration.on_answer(now(), answer.map_err(refused)) {
+        let (store, session, next_chunk) = match registration.on_answer(now(), answer) {
             Next::Begin(store, session, next_chunk) => (store, session, next_chunk),
             Next::ReportChunks(after) => {
                 report_chunks(server, shard, after).await?;
@@ -331,6 +333,7 @@ async fn keep_session(
         tokio::select! {
             ended = lease.renew() => ended?,
             never = reports => match never {},
+            never = positions.follow(&server.masters, (store, session)) => match never {},
         }
         server.monitor.on_lapsed(shard.index);
         tracing::warn!(%store, %session, "the lease has expired; registering again");

@@ -285,8 +285,13 @@ impl Fitness {
 
 /// Requests a report of the shard. `None` if it does not answer in time.
 pub async fn probe(shard: &ShardHandle) -> Option<Report> {
+    probe_through(&shard.to).await
+}
+
+/// The same for a task that has only the shard's channel.
+pub async fn probe_through(to: &mpsc::UnboundedSender<ToShard>) -> Option<Report> {
     let (answer, report) = oneshot::channel();
-    shard.to.send(ToShard::Probe(answer)).ok()?;
+    to.send(ToShard::Probe(answer)).ok()?;
     timeout(Duration::from_millis(DISK_HUNG_MS), report).await.ok()?.ok()
 }
 

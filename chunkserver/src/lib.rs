@@ -27,6 +27,7 @@ mod net;
 pub mod parent;
 #[cfg(test)]
 mod port_test;
+mod position;
 mod renewal;
 #[cfg(test)]
 mod renewal_test;

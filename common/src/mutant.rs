@@ -125,6 +125,8 @@ mutants! {
     StampWithTail,
     /// The masters reduce a chunk to a single live replica, although others may return (I4).
     NoFloor,
+    /// A store serves although its log ends before the position that the masters have recorded (I1).
+    OldImageServes,
     /// After a recovery of the masters, a chunk continues with a copy that a later configuration had left
     /// out (I4).
     OutdatedRecovered,

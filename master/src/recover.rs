@@ -372,6 +372,9 @@ impl Handler for SurveyServer {
             Kind::StoreRequest if !self.is_chunkserver(caller) => Code::NoRight.into(),
             Kind::StoreRequest => match common::wire::decode(&frame.body) {
                 Ok(StoreRequest::Register(register)) => Reply::new(self.registers(register, by), vec![]),
+                Ok(StoreRequest::AskPosition { uuid }) => {
+                    Reply::new(StoreReply::Position(self.state.position_of(uuid)), vec![])
+                }
                 Ok(StoreRequest::ReportChunks { uuid, chunks, last }) => {
                     let by = by.map(|(server, _)| server);
                     Reply::new(self.holds(uuid, chunks, last, by), vec![])

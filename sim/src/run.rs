@@ -26,6 +26,8 @@ pub struct RunStats {
     pub clones: u64,
     /// Uploads whose chunks were moved to another file.
     pub uploads: u64,
+    /// Stores that were refused because they were set back to an earlier image.
+    pub refused: u64,
     /// Duration of the run in virtual milliseconds.
     pub ms: u64,
     /// Hash of the outputs of all stores, if requested.
@@ -44,6 +46,7 @@ impl std::ops::Add for RunStats {
             defragmented_bytes: self.defragmented_bytes + more.defragmented_bytes,
             clones: self.clones + more.clones,
             uploads: self.uploads + more.uploads,
+            refused: self.refused + more.refused,
             ms: self.ms + more.ms,
             fingerprint: self.fingerprint.wrapping_add(more.fingerprint),
         }
@@ -118,6 +121,7 @@ pub fn run_with(plan: &Plan, fingerprint: bool) -> Result<RunStats, Failure> {
             defragmented_bytes: gathered,
             clones: world.clones_made,
             uploads: world.uploads_completed,
+            refused: world.stores_refused,
             ms: world.ms(),
             fingerprint: world.fingerprint.as_ref().map_or(0, Fingerprint::value),
         }

@@ -4,13 +4,15 @@
 //! Fault model: A connection delivers its messages in order or breaks, and may delay them. Processes are
 //! killed or paused. Power fails, but a disk keeps what was flushed. Reads fail at times, but not twice.
 //! Disks and masters are slow at times. Clocks run at different rates. The masters' log never fails, because Raft
-//! has its own tests, but the leader changes, and its answers can be lost.
+//! has its own tests, but the leader changes, and its answers can be lost. A disk can be set back to an image
+//! from before the last position that its store has reported.
 
 mod check;
 mod clients;
 mod clones;
 mod damage;
 mod direct_reads;
+mod images;
 mod leases;
 mod masters;
 pub mod plan;
@@ -24,6 +26,7 @@ use crate::fingerprint::Fingerprint;
 use bytes::Bytes;
 use chunkserver_core::Node;
 use chunkserver_core::io::{DiskKind, DiskOp, FileRef, Input, MasterQuery, Output};
+use chunkserver_core::position::RecordedPosition;
 use chunkserver_core::renewal::HeartbeatAnswer;
 use chunkserver_core::store::checkpoint::first_checkpoint;
 use chunkserver_core::store::recover::{RecoverError, recover};
@@ -201,6 +204,11 @@ enum Event {
     GiveUp {
         store: usize,
     },
+    /// The image replaces the store's disk.
+    SetBack {
+        store: usize,
+        image: Box<images::DiskImage>,
+    },
     /// Another master continues, because all are lost.
     Recover,
 }
@@ -272,6 +280,10 @@ struct Server {
     validity_table: direct_reads::ValidityTable,
     /// The truncations of which it has heard.
     heard: TruncationCursor,
+    /// The position of its log that the masters have.
+    recorded: RecordedPosition,
+    /// Whether it is starting from an earlier image of its disk.
+    is_set_back: bool,
 }
 
 /// A connection that does not deliver.
@@ -372,6 +384,8 @@ pub struct World {
     pub clones_made: u64,
     /// Uploads whose chunks were moved to another file.
     pub uploads_completed: u64,
+    /// Stores that were refused because they were set back.
+    pub stores_refused: u64,
     /// When the last message on each connection arrives (sender, receiver, class). Connections deliver in
     /// order.
     last_arrival: BTreeMap<(usize, usize, bool), Time>,
@@ -443,6 +457,7 @@ impl World {
             chunks_lost: 0,
             clones_made: 0,
             uploads_completed: 0,
+            stores_refused: 0,
             last_arrival: BTreeMap::new(),
             unknown: vec![],
             acked: vec![],
@@ -476,6 +491,8 @@ impl World {
                 done: vec![],
                 validity_table: direct_reads::ValidityTable::default(),
                 heard: TruncationCursor::default(),
+                recorded: RecordedPosition::default(),
+                is_set_back: false,
             };
             world.servers.push(server);
             world.restart(n as usize);
@@ -666,6 +683,15 @@ impl World {
         }
     }
 
+    /// Kills a store for good. It is declared lost after this time, if the plan does that at all.
+    fn lose(&mut self, store: usize, told: bool, after: Span) {
+        self.kill(store, false, told);
+        self.servers[store].lost = true;
+        if !self.plan.options.losses_unsaid {
+            self.at(self.now + after, Event::GiveUp { store });
+        }
+    }
+
     fn inject(&mut self, what: FaultKind) {
         self.trace.push(format!("{} {what:?}", self.now.0));
         match what {
@@ -708,13 +734,8 @@ impl World {
                 self.drain(store, true);
                 self.at(self.now + Span::from_ms(ms), Event::Undrain { store });
             }
-            FaultKind::Lose { store, told, after_ms } => {
-                self.kill(store, false, told);
-                self.servers[store].lost = true;
-                if !self.plan.options.losses_unsaid {
-                    self.at(self.now + Span::from_ms(after_ms), Event::GiveUp { store });
-                }
-            }
+            FaultKind::Lose { store, told, after_ms } => self.lose(store, told, Span::from_ms(after_ms)),
+            FaultKind::SetBack { store, after_ms } => self.take_image(store, Span::from_ms(after_ms)),
             FaultKind::Election { ms } => self.election(ms),
             FaultKind::LoseMasters { behind_ms, stores } => self.lose_masters(behind_ms, &stores),
             FaultKind::Snapshot => self.take_snapshot(),
@@ -1002,6 +1023,7 @@ impl World {
             Event::SelfFence { store, .. } => self.self_fence(store),
             Event::Undrain { store } => self.drain(store, false),
             Event::GiveUp { store } => self.give_up(store),
+            Event::SetBack { store, image } => self.set_back(store, image),
             Event::Recover => self.recover_masters(),
         }
     }

@@ -19,6 +19,7 @@ pub mod io;
 mod local;
 pub mod master_state;
 mod node;
+pub mod position;
 mod primary;
 mod reads;
 pub mod registration;

@@ -158,6 +158,8 @@ pub struct Stats {
     pub segments_left: u32,
     /// Bytes of the log since the last checkpoint.
     pub log_bytes: u64,
+    /// Everything that the store has acknowledged is before this position of its log.
+    pub log_position: u64,
     /// Bytes of staged data.
     pub staged_bytes: u64,
     /// Number of the latest snapshot that the store knows of.
@@ -194,7 +196,8 @@ impl Stats {
     pub fn of(store: &Store) -> Stats {
         let (room_bytes, segments_left) = store.room();
         let (used_bytes, log_bytes, batches) = (store.used_bytes(), store.log.used(), store.log.batches);
-        Stats { used_bytes, room_bytes, segments_left, log_bytes, batches, ..Stats::default() }
+        let log_position = store.log.acknowledged();
+        Stats { used_bytes, room_bytes, segments_left, log_bytes, log_position, batches, ..Stats::default() }
     }
 }
 

@@ -10,6 +10,7 @@ mod failed_transfers;
 mod full_disks;
 mod hang_ups;
 pub mod health;
+mod images;
 mod local;
 pub mod masters;
 mod members;

@@ -357,6 +357,22 @@ pub enum StoreRequest {
         /// The requests.
         requests: Vec<SlowRequest>,
     },
+    /// Asks before each `Register` which position of its log a store has last reported. Masters of earlier versions
+    /// answer `BadBody`.
+    AskPosition {
+        /// The store's uuid.
+        uuid: u128,
+    },
+    /// Reports how far the log of a store is durable. The masters record that from state machine version 10 on.
+    /// Before, they answer `UnknownVersion` or `BadBody`.
+    RecordPosition {
+        /// The store.
+        store: StoreId,
+        /// Its lease.
+        session: SessionId,
+        /// Everything that the store has acknowledged is before this position of its log.
+        position: u64,
+    },
 }
 
 /// Master to chunkserver.
@@ -430,6 +446,8 @@ pub enum StoreReply {
         /// Which callers the store serves from now on, if the store's version of the list is another one.
         access: Option<AccessList>,
     },
+    /// Answer to `AskPosition`: the recorded position, or 0 if there is none.
+    Position(u64),
 }
 
 impl Message for StoreRequest {

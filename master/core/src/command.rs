@@ -204,6 +204,15 @@ pub enum Command {
         /// The client.
         holder: ClientId,
     },
+    /// A store reports how far its log is durable. Masters accept it from state machine version `POSITION_RULES` on.
+    StorePosition {
+        /// The store.
+        store: StoreId,
+        /// Its lease.
+        session: SessionId,
+        /// The position in its log.
+        position: u64,
+    },
 }
 
 impl Command {

@@ -1,4 +1,4 @@
-//! Decides requests of primaries, as far as the masters' state is sufficient.
+//! Decides requests of stores, as far as the masters' state is sufficient.
 
 use crate::{Answer, Command, Metadata, StoreState};
 use common::wire::ChunkConfig;
@@ -55,6 +55,13 @@ impl Metadata {
             // Only the log entry decides this, so that a refusal is final.
             StoreRequest::Join { handle, epoch, replica: learner, attempt, .. } => {
                 Ok(Decision::Propose(Command::Join { handle, epoch, replica: learner, attempt }))
+            }
+            StoreRequest::AskPosition { uuid } => {
+                Ok(Decision::Answer(StoreReply::Position(self.position_of(uuid))))
+            }
+            StoreRequest::RecordPosition { store, session, position } => {
+                self.may_record_position(store, session)?;
+                Ok(Decision::Propose(Command::StorePosition { store, session, position }))
             }
             _ => Ok(Decision::Count),
         }

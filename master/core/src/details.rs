@@ -75,6 +75,7 @@ impl Metadata {
         let server = known.server;
         self.stores.remove(&store);
         self.details.remove(&store);
+        self.positions.remove(store);
         // Its open instructions are dropped like those of stores that are declared lost.
         self.declared_lost.insert(store, ());
         if !self.stores.values().any(|other| other.server == server) {

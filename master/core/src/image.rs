@@ -147,6 +147,8 @@ enum Part {
         bytes: Vec<u8>,
         is_last: bool,
     },
+    /// Empty before `POSITION_RULES`, because earlier builds cannot decode it.
+    StorePositions(Vec<(StoreId, (SessionId, u64))>),
 }
 
 impl Metadata {
@@ -260,6 +262,7 @@ impl Metadata {
         parts(all(self.overwriting.all()), Part::Overwriting, &mut out)?;
         parts(all(&access.s3_keys), Part::S3Keys, &mut out)?;
         parts(all(&access.gateways), Part::Gateways, &mut out)?;
+        parts(all(self.positions.all()), Part::StorePositions, &mut out)?;
         Ok(())
     }
 
@@ -364,6 +367,9 @@ impl Metadata {
                 Part::Contended(list) => state.contended.extend(list),
                 Part::Clones(list) => state.clones.extend(list),
                 Part::StoreDetails(list) => state.details.extend(list),
+                Part::StorePositions(list) => {
+                    list.into_iter().for_each(|(id, at)| state.positions.put(id, at))
+                }
                 Part::Access(version, authorities, next_client) => {
                     let access = &mut state.access;
                     (access.version, access.authorities, access.next_client) =

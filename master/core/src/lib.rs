@@ -48,6 +48,7 @@ mod requests;
 mod snapshots;
 mod space;
 mod spread;
+mod store_positions;
 mod stores;
 mod totals;
 mod trash;
@@ -134,6 +135,8 @@ pub struct Metadata {
     stores: OrdMap<StoreId, StoreRecord>,
     /// What stores have reported of their hosts, directories and disks.
     details: OrdMap<StoreId, StoreDetails>,
+    /// How far their logs have come.
+    positions: store_positions::StorePositions,
     servers: OrdMap<u128, ServerId>,
     clients: OrdMap<ClientId, client_answers::ClientAnswers>,
     /// The entries of the trash by their files.
@@ -254,6 +257,7 @@ impl Metadata {
             partners: OrdMap::new(),
             stores: OrdMap::new(),
             details: OrdMap::new(),
+            positions: Default::default(),
             servers: OrdMap::new(),
             clients: OrdMap::new(),
             trash: OrdMap::new(),
@@ -356,6 +360,9 @@ impl Metadata {
                 Reply::Client(MasterReply::Done)
             }
             Command::StoreDetails { store: id, details } => store(self.know_details(*id, details)),
+            Command::StorePosition { store: id, session, position } => {
+                store(self.record_position(*id, *session, *position))
+            }
             Command::EndLocks { holder } => {
                 self.end_locks(*holder);
                 Reply::Client(MasterReply::Done)

@@ -162,6 +162,8 @@ impl Rpc {
             | StoreRequest::Join { .. }
             | StoreRequest::Fork { .. }
             | StoreRequest::Forked { .. }
+            | StoreRequest::AskPosition { .. }
+            | StoreRequest::RecordPosition { .. }
             | StoreRequest::Seal { .. } => self.decided(request).await,
         }
     }

@@ -139,6 +139,9 @@ impl World {
         if !self.masters_lead() || self.is_deaf(n) {
             return self.at(self.now + ASK_AGAIN, Event::Register { store: n, life });
         }
+        if !self.compare_position(n) {
+            return;
+        }
         let known = life > 1 || self.servers[n].session != SessionId(0);
         let register = register(n, known.then_some(id), life);
         let Reply::Store(StoreReply::Registered { store, session, next_chunk, .. }) =
@@ -170,6 +173,7 @@ impl World {
         if !self.masters_lead() || self.is_deaf(n) {
             return;
         }
+        self.report_position(n, session);
         let beat = StoreHeartbeat {
             store,
             session,

@@ -115,6 +115,9 @@ pub struct Options {
     /// How often an upload is completed. If at all, the files of all chunks are parts of uploads.
     #[serde(default)]
     pub uploads: u32,
+    /// Number of stores that are set back to an earlier image of their disk. Those that are refused count as lost.
+    #[serde(default)]
+    pub set_backs: u32,
 }
 
 /// A fault with its time.
@@ -207,6 +210,13 @@ pub enum FaultKind {
         /// Whether the masters learn at once that it died.
         told: bool,
         /// Time until it is declared lost, in milliseconds.
+        after_ms: u64,
+    },
+    /// An image of a store's disk is taken. Later the store is killed, and started from that image.
+    SetBack {
+        /// The store.
+        store: usize,
+        /// Least time until then, in milliseconds.
         after_ms: u64,
     },
     /// A snapshot of the root directory is taken.
@@ -303,6 +313,7 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
         recoveries: 0,
         recovery_losses: 0,
         uploads: 0,
+        set_backs: 0,
     };
     let repair = Options { stores: 5, writes: 40, span_ms: 800, kills: 8, checkpoints: 8, ..calm.clone() };
     let net = Options {
@@ -358,6 +369,7 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
                 recoveries: 0,
                 recovery_losses: 0,
                 uploads: 0,
+                set_backs: 1,
             },
         ),
         ("appends", calm.clone()),
@@ -614,6 +626,8 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
                 ..repair.clone()
             },
         ),
+        // A store comes back with an earlier image of its disk.
+        ("images", Options { chunks: 4, writers: 8, kills: 3, power: true, set_backs: 1, ..repair.clone() }),
     ]
 }
 
@@ -671,6 +685,12 @@ impl Options {
         // end.
         self.busy &= self.slow_links == 0;
         self.losses_unsaid &= self.losses < MIN_REPLICAS.min(self.replicas as usize) as u32;
+        // A store that is refused is one more lost store, so the same limits hold.
+        let mut losses_max = self.stores - self.replicas as u32;
+        if self.losses_unsaid {
+            losses_max = losses_max.min(MIN_REPLICAS.min(self.replicas as usize) as u32 - 1);
+        }
+        self.set_backs = rng.random_range(0..=self.set_backs).min(losses_max - self.losses);
         self
     }
 }
@@ -812,6 +832,12 @@ impl Plan {
             let store = others[rng.random_range(0..others.len())];
             faults.push(Fault { at_us, what: FaultKind::Kill { store, power, told: true, back_ms: 1000 } });
         }
+        // These are drawn last, so that the other faults of a seed do not depend on them.
+        for _ in 0..options.set_backs {
+            let at_us = rng.random_range(1000..options.span_ms * 1000);
+            let (store, after_ms) = (rng.random_range(0..stores), rng.random_range(0..=options.span_ms));
+            faults.push(Fault { at_us, what: FaultKind::SetBack { store, after_ms } });
+        }
         faults.sort_by_key(|f| f.at_us);
         Plan { scenario: scenario.into(), seed, rules: None, options, faults }
     }
@@ -830,7 +856,7 @@ impl Plan {
             return Err(format!("a delay can be doubled {DOUBLED_MAX} times at most"));
         }
         let lost = |fault: &Fault| match &fault.what {
-            FaultKind::Lose { store, .. } => vec![*store],
+            FaultKind::Lose { store, .. } | FaultKind::SetBack { store, .. } => vec![*store],
             FaultKind::LoseMasters { stores, .. } => stores.clone(),
             _ => vec![],
         };
@@ -851,6 +877,7 @@ impl Plan {
                 | FaultKind::Drain { store, .. }
                 | FaultKind::Island { store, .. }
                 | FaultKind::Lose { store, .. }
+                | FaultKind::SetBack { store, .. }
                 | FaultKind::Checkpoint { store } => *store < stores,
                 FaultKind::LoseMasters { stores: lost, .. } => lost.iter().all(|store| *store < stores),
                 FaultKind::Cut { from, to, .. } => *from < stores && *to < stores && from != to,

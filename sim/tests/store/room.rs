@@ -59,6 +59,15 @@ fn empty_segments_return_their_space() {
 }
 
 #[test]
+fn a_store_that_lacks_a_segment_with_data_is_refused() {
+    let mut one = fresh();
+    one.put(1, &bytes(1, 2 * MIB));
+    one.wait(100);
+    let disk = one.disk.with_file(FileRef::Extents(0), &[], 0);
+    assert_eq!(One::open(config(2), disk).err(), Some(RecoverError::SegmentMissing { segment: 0 }));
+}
+
+#[test]
 #[ignore = "second tier: it takes long"]
 fn a_crash_while_space_is_returned_loses_nothing() {
     let mut released = 0;

@@ -40,8 +40,10 @@ pub struct Log<T> {
     queued: u64,
     /// Number of queued records that somebody waits for.
     urgent: usize,
-    /// Tickets of the batch that is being written, and where it ends.
-    flight: Option<(Vec<T>, u64)>,
+    /// Tickets of the batch that is being written, and whether somebody waits for one of its records.
+    flight: Option<(Vec<T>, bool)>,
+    /// The end of the last durable batch that somebody has waited for, or that recovery has found.
+    acknowledged: u64,
     /// Numbers of records in the batches so far.
     pub batches: Histogram,
 }
@@ -83,6 +85,7 @@ impl<T> Log<T> {
             queued,
             urgent,
             flight,
+            acknowledged: head,
             batches: Histogram::default(),
         }
     }
@@ -115,6 +118,11 @@ impl<T> Log<T> {
     /// Position of the next batch. Everything durable is before it.
     pub fn head(&self) -> u64 {
         self.head
+    }
+
+    /// Everything that the store has acknowledged is before this position, and recovery gets at least so far.
+    pub fn acknowledged(&self) -> u64 {
+        self.acknowledged
     }
 
     /// Number of records that were ever queued, and how many of them are in batches, and so before the head.
@@ -203,7 +211,8 @@ impl<T> Log<T> {
             // again, so no data is copied before this check.
             return None;
         }
-        self.urgent -= next().filter(|q| q.later.is_none()).count();
+        let urgent = next().filter(|q| q.later.is_none()).count();
+        self.urgent -= urgent;
         let (records, tickets): (Vec<_>, Vec<_>) =
             self.queue.drain(..count).map(|q| (q.record, q.ticket)).unzip();
         self.queue_bytes -= records.iter().map(Vec::len).sum::<usize>();
@@ -218,7 +227,7 @@ impl<T> Log<T> {
         let header = BatchHeader { position, body_crc: crc32c(body), ..header };
         self.head = position + len;
         self.batches.add_size(tickets.len() as u64);
-        self.flight = Some((tickets, self.head));
+        self.flight = Some((tickets, urgent > 0));
         data[skip..body_at].copy_from_slice(&header.encode());
         data.resize(skip + len as usize, 0);
         let (file, offset) = locate(position, self.segment_bytes, self.segments);
@@ -232,7 +241,11 @@ impl<T> Log<T> {
 
     /// The current batch is durable. Returns its tickets.
     pub fn durable(&mut self) -> Vec<T> {
-        self.flight.take().expect("a batch is being written").0
+        let (tickets, is_awaited) = self.flight.take().expect("a batch is being written");
+        if is_awaited {
+            self.acknowledged = self.head;
+        }
+        tickets
     }
 }
 

@@ -66,6 +66,8 @@ impl Metadata {
         match request {
             // The log entry checks whose store it is.
             StoreRequest::Register(_) => Ok(()),
+            // The store may be new, or its disk may come from another chunkserver.
+            StoreRequest::AskPosition { .. } => Ok(()),
             StoreRequest::Exited { uuid, .. }
             | StoreRequest::Details { uuid, .. }
             | StoreRequest::ReportChunks { uuid, .. }
@@ -90,6 +92,7 @@ impl Metadata {
             | StoreRequest::Late { store, .. }
             | StoreRequest::Figures { store, .. }
             | StoreRequest::SlowRequests { store, .. }
+            | StoreRequest::RecordPosition { store, .. }
             | StoreRequest::CheckLog { store, .. } => self.is_own(server, *store),
             StoreRequest::Join { store, handle, epoch, .. }
             | StoreRequest::Forked { store, handle, epoch, .. } => {

@@ -291,6 +291,7 @@ fn a_chunkserver_speaks_only_for_its_own_stores() {
             StoreRequest::Fork { store, handle, epoch },
             StoreRequest::Late { store, session, ms: 1 },
             StoreRequest::CheckLog { store, last_known: None },
+            StoreRequest::RecordPosition { store, session, position: 4096 },
             StoreRequest::Join { store, handle, epoch, replica: store, attempt: 1 },
             StoreRequest::Forked { store, handle, epoch, to: handle, length: 1 },
         ]

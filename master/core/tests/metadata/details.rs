@@ -1,7 +1,7 @@
-//! What stores report of their hosts and directories, and removing stores from the list.
+//! What stores report of their hosts, directories and logs, and removing stores from the list.
 
 use crate::driver::{Driver, code, create, register};
-use common::wire::chunk_master::{StoreDetails, StoreReply};
+use common::wire::chunk_master::{StoreDetails, StoreReply, StoreRequest};
 use common::wire::client_master::{MasterReply, Mutation};
 use common::{ChunkHandle, Code, ServerId, StoreId};
 use master_core::{Command, RULES, Reply};
@@ -35,6 +35,31 @@ fn the_details_of_a_store_stay_known_while_it_is_down() {
     let read = d.reread();
     assert_eq!(read.list_details(StoreId(0), 10), [(StoreId(1), details)]);
     assert!(read.list_details(StoreId(1), 10).is_empty());
+}
+
+#[test]
+fn the_position_of_a_store_goes_back_only_in_a_later_lease() {
+    let mut d = Driver::new();
+    d.servers(&["r1", "r2"], |_| 0);
+    let store = StoreId(1);
+    let register = d.state.store(store).unwrap().register.clone();
+    let uuid = register.uuid;
+    let lease = |d: &Driver| d.state.store(store).unwrap().session().unwrap();
+    let report = |d: &mut Driver, session, position| {
+        refused(&d.apply(Command::StorePosition { store, session, position }))
+    };
+    let first = lease(&d);
+    d.apply(Command::Rules { number: 9 });
+    let request = StoreRequest::RecordPosition { store, session: first, position: 8192 };
+    assert!(d.state.decide(&request).is_err(), "masters with earlier builds could not decode the entry");
+    d.apply(Command::Rules { number: RULES });
+    assert_eq!((report(&mut d, first, 8192), report(&mut d, first, 4096)), (None, None));
+    d.apply(Command::Register(register));
+    assert_eq!(report(&mut d, first, 12288), Some(Code::NotInSession));
+    assert_eq!(d.reread().position_of(uuid), 8192);
+    let second = lease(&d);
+    assert_eq!(report(&mut d, second, 4096), None);
+    assert_eq!(d.state.position_of(uuid), 4096);
 }
 
 #[test]

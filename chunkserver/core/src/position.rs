@@ -1,0 +1,92 @@
+//! Recognises a store that was set back to an older image of its disk, or that is an older copy of its directory.
+//!
+//! Nothing on such a disk shows that, since it looks as after a power failure. So the masters record how far the store's
+//! log has come, and the store compares its log with that record before it registers. Until its first lease it answers
+//! nobody and adds nothing to its log, so further attempts end in the same way.
+//!
+//! No write waits for a report. So an image is not recognised if it lacks only what followed the last one.
+
+use common::wire::chunk_master::{StoreReply, StoreRequest};
+use common::{Code, Mutant, Refusal, SessionId, StoreId};
+
+/// A store whose log grows reports its position this often, in milliseconds. Each report is a change of the masters'
+/// state.
+pub const POSITION_EVERY_MS: u64 = 1000;
+
+/// The position that the masters have recorded for a store, as far as the store knows.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RecordedPosition(u64);
+
+/// The result of the comparison before a registration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Comparison {
+    /// The store has all that the masters know of, and may register.
+    Complete,
+    /// The store lacks records that it has acknowledged: its log had reached this position.
+    Behind(u64),
+    /// The masters have not told the position, so the store must not register yet.
+    Unanswered,
+}
+
+impl RecordedPosition {
+    /// Compares the position of the store's log with the answer to `StoreRequest::AskPosition`. An error contains the
+    /// refusal if all masters refuse the request.
+    pub fn compare(&mut self, position: u64, answer: &Result<StoreReply, Option<Refusal>>) -> Comparison {
+        self.0 = match answer {
+            Ok(StoreReply::Position(recorded)) => *recorded,
+            // Masters of earlier builds record nothing.
+            Err(Some(refusal)) if refusal.code == Code::BadBody => 0,
+            _ => return Comparison::Unanswered,
+        };
+        match position < self.0 && !Mutant::OldImageServes.on() {
+            true => Comparison::Behind(self.0),
+            false => Comparison::Complete,
+        }
+    }
+
+    /// The report of this position, unless the masters have it already.
+    pub fn report(&self, (store, session): (StoreId, SessionId), position: u64) -> Option<StoreRequest> {
+        (position != self.0).then_some(StoreRequest::RecordPosition { store, session, position })
+    }
+
+    /// The masters have answered the report of this position. Returns whether they have recorded it.
+    pub fn on_reply(&mut self, position: u64, reply: &StoreReply) -> bool {
+        let is_recorded = *reply == StoreReply::Done;
+        if is_recorded {
+            self.0 = position;
+        }
+        is_recorded
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn refused(code: Code) -> StoreReply {
+        StoreReply::Refused { refusal: code.into(), leader: None }
+    }
+
+    #[test]
+    fn a_store_registers_only_if_its_log_is_long_enough_or_the_masters_record_nothing() {
+        let compare = |position, answer| RecordedPosition::default().compare(position, &answer);
+        assert_eq!(compare(4096, Ok(StoreReply::Position(8192))), Comparison::Behind(8192));
+        assert_eq!(compare(8192, Ok(StoreReply::Position(8192))), Comparison::Complete);
+        assert_eq!(compare(8192, Ok(StoreReply::Position(4096))), Comparison::Complete);
+        assert_eq!(compare(0, Err(Some(Code::BadBody.into()))), Comparison::Complete);
+        for answer in [Err(None), Err(Some(Code::WrongCluster.into())), Ok(refused(Code::NoRight))] {
+            assert_eq!(compare(8192, answer), Comparison::Unanswered);
+        }
+    }
+
+    #[test]
+    fn a_position_is_reported_until_the_masters_have_it() {
+        let (mut recorded, lease) = (RecordedPosition::default(), (StoreId(1), SessionId(2)));
+        recorded.compare(4096, &Ok(StoreReply::Position(4096)));
+        assert_eq!(recorded.report(lease, 4096), None, "an idle store reports nothing");
+        assert!(!recorded.on_reply(8192, &refused(Code::UnknownVersion)));
+        assert!(recorded.report(lease, 8192).is_some());
+        assert!(recorded.on_reply(8192, &StoreReply::Done));
+        assert_eq!(recorded.report(lease, 8192), None);
+    }
+}

@@ -1,0 +1,127 @@
+//! Reports to the masters how far the log of a store has come, and asks them for that before the store registers. The
+//! core decides what follows from it (`chunkserver_core::position`).
+
+use crate::control::{ASK_LIMIT, BEAT_LIMIT, Server, ask};
+use crate::heartbeat::probe_through;
+use crate::shard::{ShardHandle, ToShard};
+use chunkserver_core::position::{Comparison, POSITION_EVERY_MS, RecordedPosition};
+use common::wire::chunk_master::{Register, StoreReply, StoreRequest};
+use common::wire::client_master::{MasterReply, MasterRequest};
+use common::{Refusal, SessionId, StoreId};
+use common_net::{Masters, Unanswered, Wait};
+use std::convert::Infallible;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+use tokio::sync::mpsc;
+
+/// With this file in its directory, a store registers although it lacks writes. It then deletes the file.
+const ACCEPT_LOSS_FILE: &str = "accept-loss";
+/// A store that stops waits this long for the masters to record its last position.
+const LAST_REPORT_LIMIT: Duration = Duration::from_millis(500);
+
+/// The reports of one store.
+pub struct PositionReports {
+    dir: PathBuf,
+    to: mpsc::UnboundedSender<ToShard>,
+    recorded: RecordedPosition,
+    /// The store's last lease.
+    lease: Option<(StoreId, SessionId)>,
+    /// Whether the directory has `ACCEPT_LOSS_FILE`.
+    accepts_loss: bool,
+}
+
+impl PositionReports {
+    /// The reports of a store that was just opened.
+    pub fn new(shard: &ShardHandle) -> PositionReports {
+        PositionReports {
+            dir: shard.path.clone(),
+            to: shard.to.clone(),
+            recorded: RecordedPosition::default(),
+            lease: None,
+            accepts_loss: shard.path.join(ACCEPT_LOSS_FILE).exists(),
+        }
+    }
+
+    /// Requests a lease if the store's log, which ends at `position`, has all that the masters know of. Returns their
+    /// last answer, as `Registration::on_answer` takes it.
+    ///
+    /// # Errors
+    /// The store lacks writes that it has acknowledged.
+    pub async fn compare_and_register(
+        &mut self,
+        server: &Server,
+        position: u64,
+        register: Register,
+    ) -> anyhow::Result<Result<StoreReply, Option<Refusal>>> {
+        let answer = ask_for_lease(server, StoreRequest::AskPosition { uuid: register.uuid }).await;
+        let path = self.dir.display();
+        match self.recorded.compare(position, &answer) {
+            Comparison::Complete => {}
+            Comparison::Behind(recorded) if self.accepts_loss => {
+                tracing::warn!(%path, position, recorded, "this store lacks writes that it has acknowledged, and serves because \
+                    of the file `{ACCEPT_LOSS_FILE}`; run `cairn admin audit`")
+            }
+            Comparison::Behind(recorded) => anyhow::bail!(
+                "the store in {path} lacks writes that it has acknowledged: its log ends at {position}, but had reached \
+                 {recorded}. Was its disk set back to an older image, or is this directory a copy? Start with the latest \
+                 directory. If that is lost, move this one away and start with an empty one: the data is copied from other \
+                 replicas. If there are none, see \"Restore a data directory\" in docs/operate.md"
+            ),
+            Comparison::Unanswered => {
+                if answer == Err(None) {
+                    find_leader(&server.sessions).await;
+                }
+                return Ok(answer);
+            }
+        }
+        Ok(ask_for_lease(server, StoreRequest::Register(register)).await)
+    }
+
+    /// Reports the position whenever it has changed, as long as the store has this lease.
+    pub async fn follow(&mut self, masters: &Masters, lease: (StoreId, SessionId)) -> Infallible {
+        self.lease = Some(lease);
+        loop {
+            let next = tokio::time::sleep(Duration::from_millis(POSITION_EVERY_MS));
+            if self.report(masters).await && std::mem::take(&mut self.accepts_loss) {
+                // The file must not cover a later loss.
+                let file = self.dir.join(ACCEPT_LOSS_FILE);
+                tokio::task::spawn_blocking(move || {
+                    if let Err(error) = std::fs::remove_file(&file) {
+                        tracing::error!(%error, path = %file.display(), "cannot delete this file; delete it by hand");
+                    }
+                });
+            }
+            next.await;
+        }
+    }
+
+    /// The store stops. Reports its last position, unless that takes long.
+    pub async fn close(mut self, masters: &Masters) {
+        let _ = tokio::time::timeout(LAST_REPORT_LIMIT, self.report(masters)).await;
+    }
+
+    /// Returns whether the masters have the present position now.
+    async fn report(&mut self, masters: &Masters) -> bool {
+        let Some(lease) = self.lease else { return false };
+        let Some(report) = probe_through(&self.to).await else { return false };
+        let position = report.stats.log_position;
+        let Some(request) = self.recorded.report(lease, position) else { return true };
+        ask(masters, &request, ASK_LIMIT).await.is_ok_and(|reply| self.recorded.on_reply(position, &reply))
+    }
+}
+
+/// Sends a request of the registration. An error contains the refusal if all masters refuse the request.
+async fn ask_for_lease(server: &Server, request: StoreRequest) -> Result<StoreReply, Option<Refusal>> {
+    let answer = server.log_if_unanswered(ask(&server.sessions, &request, BEAT_LIMIT).await);
+    answer.map_err(|why| match why {
+        Unanswered::Refused(refusal) => Some(refusal),
+        Unanswered::Late { .. } => None,
+    })
+}
+
+/// Connects to the leader by a request that all builds know. Masters of earlier builds refuse `AskPosition` whether they
+/// lead or not, so the search for the leader would wait in vain for one that is silent.
+async fn find_leader(masters: &Masters) {
+    let _: Result<MasterReply, _> =
+        masters.ask(&MasterRequest::Status, Wait::Short, Instant::now() + BEAT_LIMIT).await;
+}

@@ -1,0 +1,99 @@
+//! Simulates stores that are set back to an earlier image of their disk, and what `chunkserver/src/position.rs` does
+//! against that. A store that is refused counts as lost.
+
+use super::{Event, World, open, register};
+use crate::disk::MemDisk;
+use chunkserver_core::Stats;
+use chunkserver_core::position::Comparison;
+use common::wire::chunk_master::StoreRequest;
+use common::{SessionId, Span};
+use master_core::{Decision, LogCommand, Reply};
+
+/// Pause before it is checked again whether a store can be set back.
+const TRY_AGAIN: Span = Span::from_ms(20);
+
+/// What a disk had at one moment.
+pub(super) struct DiskImage {
+    disk: MemDisk,
+    /// Where its log ends.
+    position: u64,
+}
+
+impl World {
+    /// Takes an image of a store's disk, which replaces the disk after this time.
+    pub(super) fn take_image(&mut self, store: usize, after: Span) {
+        let server = &self.servers[store];
+        let mut disk = server.disk.clone();
+        disk.power_lost(&mut self.rng);
+        let recovered =
+            open(server.config.clone(), &mut disk).unwrap_or_else(|e| panic!("{}: {e}", server.id));
+        let image = Box::new(DiskImage { disk, position: Stats::of(&recovered.store).log_position });
+        self.faults_left += 1;
+        self.at(self.now + after, Event::SetBack { store, image });
+    }
+
+    /// Kills a store, and starts it from the image.
+    pub(super) fn set_back(&mut self, n: usize, image: Box<DiskImage>) {
+        if !self.servers[n].lost {
+            if !self.may_set_back(n, &image) {
+                return self.at(self.now + TRY_AGAIN, Event::SetBack { store: n, image });
+            }
+            self.kill(n, false, false);
+            self.trace.push(format!("{} set {n} back to {}", self.now.0, image.position));
+            (self.servers[n].disk, self.servers[n].is_set_back) = (image.disk, true);
+            self.restart(n);
+            self.servers[n].is_set_back = false;
+        }
+        self.faults_left -= 1;
+    }
+
+    /// An image that lacks only writes after the last report is beyond the fault model. The masters must also answer at
+    /// once, because a simulated store, unlike a real one, answers other stores before its first lease.
+    fn may_set_back(&self, n: usize, image: &DiskImage) -> bool {
+        let Some(position) = self.log_position(n) else { return false };
+        let recorded = self.masters.state.position_of(uuid(n));
+        (image.position < recorded || image.position >= position) && self.masters_lead() && !self.is_deaf(n)
+    }
+
+    fn log_position(&self, n: usize) -> Option<u64> {
+        self.servers[n].node.as_ref().map(|node| node.stats().log_position)
+    }
+
+    /// Compares a store's log with the masters' record, and returns whether it may register. If not, it ends for good.
+    pub(super) fn compare_position(&mut self, n: usize) -> bool {
+        let Some(position) = self.log_position(n) else { return true };
+        let Ok(Decision::Answer(reply)) =
+            self.masters.state.decide(&StoreRequest::AskPosition { uuid: uuid(n) })
+        else {
+            panic!("the masters do not tell a position");
+        };
+        let server = &mut self.servers[n];
+        let comparison = server.recorded.compare(position, &Ok(reply));
+        if comparison == Comparison::Complete {
+            return true;
+        }
+        assert!(server.is_set_back, "{} is refused with its own disk: {position}, {comparison:?}", server.id);
+        self.stores_refused += 1;
+        self.lose(n, false, Span(0));
+        false
+    }
+
+    /// A store reports its position. This draws no random number and adds no event, so that saved plans repeat their
+    /// runs.
+    pub(super) fn report_position(&mut self, n: usize, session: SessionId) {
+        // Damage to the last batch of its log would get the store refused, and it may have the last good copy of a chunk.
+        let Some(position) = self.log_position(n).filter(|_| !self.has_damage()) else { return };
+        let (server, state) = (&mut self.servers[n], &mut self.masters.state);
+        if let Some(request) = server.recorded.report((server.id, session), position)
+            && let Ok(Decision::Propose(command)) = state.decide(&request)
+            && let Reply::Store(reply) =
+                state.apply(&LogCommand { stamp_ns: 0, wall_ns: 0, salt: 0, command })
+        {
+            server.recorded.on_reply(position, &reply);
+        }
+    }
+}
+
+fn uuid(n: usize) -> u128 {
+    register(n, None, 0).uuid
+}
