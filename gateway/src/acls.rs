@@ -4,7 +4,7 @@
 
 use client::{Attr, FileKind};
 use common::FileId;
-use common::wire::client_master::{ACL_XATTRS, OVERWRITING};
+use common::wire::client_master::{ACL_XATTRS, DESCRIBED, OVERWRITING};
 use std::collections::HashMap;
 use std::sync::Mutex;
 
@@ -40,7 +40,7 @@ impl Acls {
     pub fn record_sent(&self, attr: &Attr) {
         let mut state = self.0.lock().expect("never poisoned");
         let file = attr.file;
-        match attr.device & !OVERWRITING {
+        match attr.device & !(OVERWRITING | DESCRIBED) {
             0 => drop(state.inodes.remove(&file)),
             bits if matches!(attr.kind, FileKind::File | FileKind::Directory) => {
                 state.inodes.insert(file, Lists { bits, is_let_go: false });

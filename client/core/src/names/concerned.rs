@@ -43,6 +43,7 @@ pub fn concerned(mutation: &Mutation) -> (Vec<NameIn>, Vec<FileId>) {
         | Mutation::Truncate { file, .. }
         | Mutation::Extend { file, .. }
         | Mutation::Overwriting { file, .. }
+        | Mutation::BeginWrite { file, .. }
         | Mutation::Empty { file, .. } => inodes.push(*file),
         Mutation::ReportWrites { files } => inodes.extend(files.iter().map(|report| report.file)),
         _ => {}
