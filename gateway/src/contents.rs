@@ -23,13 +23,14 @@ impl Mount {
     /// - Appends. With the cache, the kernel would send two requests for a record that begins within a page
     ///   that is not cached, and others could append between them. It would also cache the record at what it
     ///   believes to be the end of the file.
-    /// - Handles that can only write. The kernel needs no copy of their data, and `fcntl` can make them append.
-    /// - Writes with `O_DIRECT`. Without this flag, the kernel truncates the file when such a write behind
+    /// - Handles that create a file, and can only write: the kernel needs no copy of their data. With other files,
+    ///   a page that a program changes through a mapping could undo such a write.
+    /// - Writes with `O_DIRECT`. Without this flag, the kernel truncates the file when a synchronous write behind
     ///   the end fails: to the length that it knows, which removes what others have appended.
-    pub fn page_flags(&self, flags: i32) -> FopenFlags {
+    pub fn page_flags(&self, flags: i32, is_new: bool) -> FopenFlags {
         let (mode, drops) = (flags & libc::O_ACCMODE, self.drops_direct.load(Ordering::Relaxed));
-        let is_direct =
-            flags & libc::O_APPEND != 0 || drops && (mode == libc::O_WRONLY || flags & libc::O_DIRECT != 0);
+        let is_direct = flags & libc::O_APPEND != 0
+            || drops && (is_new && mode == libc::O_WRONLY || flags & libc::O_DIRECT != 0);
         match self.cache == Cache::Strict || mode != libc::O_RDONLY && is_direct {
             true => FopenFlags::FOPEN_KEEP_CACHE | FopenFlags::FOPEN_DIRECT_IO,
             false => FopenFlags::FOPEN_KEEP_CACHE,

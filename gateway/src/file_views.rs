@@ -8,9 +8,9 @@ use client::file_view::{Action, Age, FileView, Measured, Showing, Version, Write
 use client::{Attr, ExactStat, FileKind, boot_time};
 use common::{FileId, Time};
 use fuser::INodeNo;
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Semaphore;
 
 /// How long a call waits for the last byte of a file that has grown elsewhere. A program can open a file whose stores do
 /// not answer.
@@ -18,15 +18,19 @@ const BYTE_WAIT: Duration = Duration::from_secs(1);
 /// With `--strict`, files that the kernel reads into its pages are looked at this often.
 const WATCH_EVERY: Duration = Duration::from_millis(500);
 
+/// The writes whose answers wait until the kernel has dropped a page. Asynchronous ones count among its background requests,
+/// and so do the reads and write-backs for which a drop waits. So further writes are answered first.
+static WAITING_WRITES: Semaphore = Semaphore::const_new(crate::BACKGROUND_MAX as usize / 2);
+
 fn measured(attr: &Attr, age: Age) -> Measured {
-    Measured { length: attr.length, times: times(attr), age }
+    Measured { length: attr.length, times: times(attr), rights: (attr.mode, attr.uid, attr.gid), age }
 }
 
 /// A change of a file's data by a program here, until the kernel gets the answer.
 pub struct Writing {
     mount: Arc<Mount>,
     ino: INodeNo,
-    range: Range<u64>,
+    end: u64,
     path: WritePath,
     is_written: bool,
 }
@@ -34,21 +38,28 @@ pub struct Writing {
 impl Writing {
     /// It has ended at this offset, before the end that was planned.
     pub fn ended_at(mut self, end: u64) -> Writing {
-        self.range.end = end;
+        self.end = end;
         self
     }
 
     /// Reads find the data now. If this returns a future, the kernel must get its answer only after that.
     pub fn written(mut self) -> Option<impl Future<Output = ()> + Send> {
-        let written = |view: &mut FileView| view.written(boot_time(), self.range.clone(), self.path);
+        let written = |view: &mut FileView| view.written(boot_time(), self.end, self.path);
         let stale = self.mount.kernel_inodes.view(self.ino, written).flatten();
         self.is_written = true;
-        let (ino, Range { start, end }) = (self.ino, stale?);
+        let (mount, ino, stale) = (self.mount.clone(), self.ino, stale?);
+        let (start, len) = (stale.range.start as i64, (stale.range.end - stale.range.start) as i64);
+        let dropped = async move {
+            mount.notify_kernel(move |kernel| kernel.inval_inode(ino, start, len)).await;
+            mount.kernel_inodes.view(ino, |view| view.dropped(&stale));
+        };
+        let Ok(permit) = WAITING_WRITES.try_acquire() else {
+            tokio::spawn(dropped);
+            return None;
+        };
         Some(async move {
-            self.mount
-                .notify_kernel(move |kernel| kernel.inval_inode(ino, start as i64, (end - start) as i64))
-                .await;
-            drop(self);
+            dropped.await;
+            drop((self, permit));
         })
     }
 
@@ -62,21 +73,16 @@ impl Writing {
 
 impl Drop for Writing {
     fn drop(&mut self) {
-        let end = self.is_written.then_some(self.range.end);
+        let end = self.is_written.then_some(self.end);
         self.mount.kernel_inodes.view(self.ino, |view| view.end_write(end));
     }
 }
 
 impl Mount {
-    /// A program begins to change this range of an open file.
-    pub fn begin_write(
-        self: &Arc<Self>,
-        ino: INodeNo,
-        range: Range<u64>,
-        path: WritePath,
-    ) -> Option<Writing> {
-        self.kernel_inodes.view(ino, |view| view.begin_write(range.end, path))?;
-        Some(Writing { mount: self.clone(), ino, range, path, is_written: false })
+    /// A program begins to change an open file up to this offset.
+    pub fn begin_write(self: &Arc<Self>, ino: INodeNo, end: u64, path: WritePath) -> Option<Writing> {
+        self.kernel_inodes.view(ino, |view| view.begin_write(end, path))?;
+        Some(Writing { mount: self.clone(), ino, end, path, is_written: false })
     }
 
     /// Gives attributes the length that the kernel gets now.
@@ -116,8 +122,9 @@ impl Mount {
     }
 
     /// Has the kernel know the latest length of a file, before `stat` is answered.
-    pub async fn show_length(&self, file: FileId) {
-        if self.kernel_inodes.view(self.ino(file), |view| view.is_behind()) == Some(true) {
+    pub async fn show_length(&self, told: &Told) {
+        let (file, found) = (told.attr.file, measured(&told.attr, told.age));
+        if self.kernel_inodes.view(self.ino(file), |view| view.needs_showing(&found)) == Some(true) {
             self.show(file, Showing::of_length(), false).await;
         }
     }

@@ -538,7 +538,7 @@ impl Filesystem for Gateway {
             };
             match CallingProcess(thread).finish(opened, move |()| unused.close(unused.id(ino), handle)).await
             {
-                Ok(()) => reply.opened(handle, close | mount.page_flags(flags.0)),
+                Ok(()) => reply.opened(handle, close | mount.page_flags(flags.0, false)),
                 Err(e) => reply.error(e),
             }
         });
@@ -564,7 +564,7 @@ impl Filesystem for Gateway {
         self.spawn(timing, async move |mount| {
             let (here, unused, place) = (mount.clone(), mount.clone(), name.clone());
             let (handle, began) = (mount.new_handle(flags), boot_time());
-            let opened = (handle, mount.page_flags(flags));
+            let opened = (handle, mount.page_flags(flags, true));
             let made = async move {
                 match here.make_file_here((parent, &place), (mode, owner), handle).await {
                     // Another client has created it since the kernel looked.
@@ -646,7 +646,7 @@ impl Filesystem for Gateway {
         let path = if lock_owner.is_some() { WritePath::Direct } else { WritePath::Buffered };
         let writing = match write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) {
             true => None,
-            false => self.mount.begin_write(ino, offset..offset.saturating_add(len.into()), path),
+            false => self.mount.begin_write(ino, offset.saturating_add(len.into()), path),
         };
         let has_right = !write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
         let gathered =
@@ -1066,7 +1066,7 @@ impl Filesystem for Gateway {
         self.spawn(timing, async move |mount| {
             // The kernel itself drops the pages of what is filled with zeros.
             let extends = mode & libc::FALLOC_FL_KEEP_SIZE == 0;
-            let writing = extends.then(|| mount.begin_write(ino, end..end, WritePath::Direct)).flatten();
+            let writing = extends.then(|| mount.begin_write(ino, end, WritePath::Direct)).flatten();
             let allocated = async move {
                 mount.clear_set_ids(ino, has_right).await?;
                 mount.allocate(ino, fh, offset, length, mode).await
@@ -1099,8 +1099,8 @@ impl Filesystem for Gateway {
         let range = offset_in..offset_in.saturating_add(len.min(CLONE_BYTES_MAX));
         let (has_right, caller) = (keeps_set_ids(req), CallingProcess(req.pid()));
         self.spawn(timing, async move |mount| {
-            let target = offset_out..offset_out.saturating_add(range.end - range.start);
-            let writing = mount.begin_write(ino_out, target, WritePath::Direct);
+            let end = offset_out.saturating_add(range.end - range.start);
+            let writing = mount.begin_write(ino_out, end, WritePath::Direct);
             let cloned = async move {
                 mount.clear_set_ids(ino_out, has_right).await?;
                 mount.clone_range(ino_in, range, ino_out, offset_out).await

@@ -35,7 +35,7 @@ impl Mount {
         while !self.learn(began, &told.attr, told.age) {
             told = self.measure(ino, false).await?;
         }
-        self.show_length(told.attr.file).await;
+        self.show_length(&told).await;
         Ok(told)
     }
 

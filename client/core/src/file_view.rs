@@ -9,17 +9,21 @@
 //! | Discards the pages behind a shorter length, also changed ones | A length is replaced only by one that was measured later |
 //! | Fills the last page with zeros, and raises the length before it drops that page | Pages are dropped first, and the length follows |
 //! | Ignores an answer if anything else has happened to the file since it asked | A program that must find the end gets it by a *store* of the last byte, which the kernel never ignores |
+//! | Then also ignores the mode and owner in that answer, and checks the old ones | New rights are told before a new length |
 //! | Copies a stored byte over what programs have written there | While programs can write, only a byte behind the kernel's end is stored |
 //!
 //! Nothing here waits. Notifications wait for the locks of pages, which reads, buffered writes and truncations hold or
 //! block until they are answered. So these three never notify.
 
 mod pages;
+mod rights;
 mod showing;
 
 use common::{Mutant, Span, Time};
 use pages::Pages;
 pub use pages::Version;
+pub use rights::Rights;
+use rights::ToldRights;
 pub use showing::{Action, Showing};
 use std::ops::Range;
 
@@ -44,6 +48,8 @@ pub struct Measured {
     pub length: u64,
     /// Modification time and change time, in nanoseconds since 1970.
     pub times: (i64, i64),
+    /// Who may use the file.
+    pub rights: Rights,
     /// When the length was right.
     pub age: Age,
 }
@@ -64,6 +70,14 @@ pub enum WritePath {
     Buffered,
     /// Past its pages.
     Direct,
+}
+
+/// Pages that the kernel has to drop before it gets the answer to a write. Call `FileView::dropped` afterwards.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StalePages {
+    /// From the old end of the file to the new one.
+    pub range: Range<u64>,
+    mark: u64,
 }
 
 /// How a measured length compares with the known one.
@@ -104,6 +118,7 @@ pub struct FileView {
     is_storing: bool,
     cached: Cached,
     pages: Pages,
+    rights: ToldRights,
     /// Open handles, and those of them through which programs can change data.
     handles: u32,
     writers: u32,
@@ -126,6 +141,7 @@ impl FileView {
             is_storing: false,
             cached: Cached::Nothing,
             pages: Pages::default(),
+            rights: ToldRights::default(),
             handles: 0,
             writers: 0,
             writes: 0,
@@ -153,12 +169,14 @@ impl FileView {
 
     /// Takes a length for a call that began at this time. If it returns `false`, the call must measure again.
     pub fn learn(&mut self, now: Time, began: Time, found: &Measured) -> bool {
+        self.rights.on_request();
         self.order(now, found.length, found.age) != Order::Unknown || self.measured.start >= began
     }
 
     /// The length for an answer that the kernel gets now. Call `learn` and carry out a `Showing` before, unless the
     /// kernel can ask again.
     pub fn answer(&mut self, now: Time, found: &Measured) -> Answer {
+        self.rights.on_answer(found.rights);
         let order = self.order(now, found.length, found.age);
         let is_told = order == Order::Overtaken || order == Order::Unknown && Mutant::OlderLengthTold.on();
         let length = if is_told { found.length } else { self.visible };
@@ -173,6 +191,12 @@ impl FileView {
     /// Whether the kernel must be notified before it gets the latest length, or is being notified.
     pub fn is_behind(&self) -> bool {
         self.visible < self.length || self.is_storing
+    }
+
+    /// Whether a showing has to precede this answer to `stat`. If the kernel may lack its rights, it gets these first, with
+    /// the old length, and asks again.
+    pub fn needs_showing(&self, found: &Measured) -> bool {
+        self.is_behind() && self.rights.are_known(found.rights)
     }
 
     fn order(&mut self, now: Time, length: u64, age: Age) -> Order {
@@ -260,13 +284,19 @@ impl FileView {
         }
     }
 
-    /// Reads find the data of a write now. Returns the range whose pages the kernel has to drop before `end_write`.
-    pub fn written(&mut self, now: Time, range: Range<u64>, path: WritePath) -> Option<Range<u64>> {
-        if range.end > self.length {
-            (self.length, self.extended) = (range.end, now);
+    /// Reads find the data of a write now, which ends at this offset.
+    pub fn written(&mut self, now: Time, end: u64, path: WritePath) -> Option<StalePages> {
+        if end > self.length {
+            (self.length, self.extended) = (end, now);
         }
-        let is_outdated = path == WritePath::Direct && self.has_pages() && !Mutant::WriteBeforeDrop.on();
-        Some(range.start.min(self.visible)..range.end).filter(|stale| is_outdated && !stale.is_empty())
+        let is_padded = path == WritePath::Direct && end > self.visible && self.pages.may_have_last();
+        let stale = StalePages { range: self.visible..end, mark: self.pages.mark() };
+        (is_padded && !Mutant::WriteBeforeDrop.on()).then_some(stale)
+    }
+
+    /// The kernel has dropped the pages at the old end.
+    pub fn dropped(&mut self, stale: &StalePages) {
+        self.pages.dropped_last(stale.mark);
     }
 
     /// The kernel gets the answer to a write that has reached this offset, or has failed.

@@ -2,13 +2,17 @@
 
 use super::kernel::PAGE;
 use super::{APPENDED, World};
-use client_core::file_view::{Action, Age, Answer, FileView, Measured, RECENT, Showing, Version, WritePath};
+use client_core::file_view::{
+    Action, Age, Answer, FileView, Measured, RECENT, Rights, Showing, Version, WritePath,
+};
 use common::{Serial, Span, Time};
 use std::cell::{Cell, RefCell, RefMut};
 use std::ops::Range;
 
 /// The clock of the machine begins here.
 const BOOT: Span = Span::from_ms(60_000);
+/// They never change.
+const RIGHTS: Rights = (0o644, 0, 0);
 
 pub struct Mount {
     view: RefCell<FileView>,
@@ -49,7 +53,10 @@ impl World {
         self.delay().await;
         let (length, serial, times) = (self.length(), Serial(self.serial.get()), (0, 0));
         self.delay().await;
-        (Measured { length, times, age: Age::Fresh(asked) }, Some(Version { times, length, serial }))
+        (
+            Measured { length, times, rights: RIGHTS, age: Age::Fresh(asked) },
+            Some(Version { times, length, serial }),
+        )
     }
 
     /// The same, unless the cache has an answer. It gets only those of this function, so it is often outdated.
@@ -58,7 +65,7 @@ impl World {
         if began.since(self.mount.recent.get().1) >= RECENT {
             self.mount.recent.set((self.measure().await.0.length, began));
         }
-        Measured { length: self.mount.recent.get().0, times: (0, 0), age: Age::Recent(began) }
+        Measured { length: self.mount.recent.get().0, times: (0, 0), rights: RIGHTS, age: Age::Recent(began) }
     }
 
     /// Carries out a showing. The caller has the file's turn until it waits again.
@@ -108,7 +115,7 @@ impl World {
         while !self.view().learn(self.now(), began, &found) {
             found = self.measure().await.0;
         }
-        if self.view().is_behind() {
+        if self.view().needs_showing(&found) {
             self.show(Showing::of_length()).await;
         }
         self.view().answer(self.now(), &found)
@@ -122,7 +129,8 @@ impl World {
 
     /// The masters know only the length that was reported to them.
     pub fn on_setattr(&self) -> Answer {
-        let found = Measured { length: super::FIRST_BYTES as u64, times: (0, 0), age: Age::Unknown };
+        let found =
+            Measured { length: super::FIRST_BYTES as u64, times: (0, 0), rights: RIGHTS, age: Age::Unknown };
         Answer { may_keep: false, ..self.view().answer(self.now(), &found) }
     }
 
@@ -147,10 +155,11 @@ impl World {
         self.delay().await;
         self.change(|data| data.extend(range.clone().map(|_| APPENDED)));
         self.delay().await;
-        let stale = self.view().written(self.now(), range.clone(), WritePath::Direct);
+        let stale = self.view().written(self.now(), range.end, WritePath::Direct);
         if let Some(stale) = stale {
             self.delay().await;
-            self.notify(stale.start).await;
+            self.notify(stale.range.start).await;
+            self.view().dropped(&stale);
         }
         self.view().end_write(Some(range.end));
     }

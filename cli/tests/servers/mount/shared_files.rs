@@ -4,10 +4,11 @@ use crate::rounds;
 use crate::support::mounted_cluster::MountedDirectory;
 use crate::support::needs::{Need, require};
 use crate::support::wait::until;
-use rustix::fs::{FallocateFlags, FlockOperation, OFlags, fallocate, fcntl_lock};
+use rustix::fs::{Access, FallocateFlags, FlockOperation, OFlags, fallocate, fcntl_lock};
 use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Read, Seek, SeekFrom, Write};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -156,9 +157,9 @@ fn a_program_that_has_locked_a_file_finds_its_end() {
     assert_eq!(count, 2 * records, "records were written over others");
 }
 
-/// While a quota is used up, the masters learn of a truncation only later.
+/// While there is no space, the masters learn of a truncation only later, unless the file has no data to keep.
 #[test]
-fn a_delayed_truncation_keeps_what_others_have_written_since() {
+fn a_truncation_under_a_used_up_quota_keeps_what_others_write_later() {
     if !require(&[Need::Fuse]) {
         return;
     }
@@ -170,40 +171,51 @@ fn a_delayed_truncation_keeps_what_others_have_written_since() {
     };
     fs::create_dir(m.at("d")).unwrap();
     File::create(m.at("d/large")).unwrap().set_len(3 << 20).unwrap();
-    for (name, old) in [("d/empty", ""), ("d/log", "old\n")] {
-        fs::write(m.at(name), old).unwrap();
-        limit(1 << 20);
-        let emptied = File::create(m.at(name)).unwrap();
-        limit(1 << 30);
-        OpenOptions::new().append(true).open(other.point.join(name)).unwrap().write_all(b"new\n").unwrap();
-        let synced = emptied.sync_all().map_err(|error| error.kind());
-        let found = fs::read_to_string(other.point.join(name)).unwrap();
-        // On a slow machine, the mount has carried out the truncation before the append.
-        let right = [(Ok(()), "new\n".into()), (Err(ErrorKind::QuotaExceeded), format!("{old}new\n"))];
-        assert!(right.contains(&(synced, found.clone())), "{name}: {synced:?}, {found:?}");
-    }
+    fs::write(m.at("d/log"), "").unwrap();
+    limit(1 << 20);
+    let emptied = File::create(m.at("d/log")).unwrap();
+    limit(1 << 30);
+    OpenOptions::new()
+        .append(true)
+        .open(other.point.join("d/log"))
+        .unwrap()
+        .write_all(
+            b"new
+",
+        )
+        .unwrap();
+    emptied.sync_all().unwrap();
+    assert_eq!(
+        fs::read_to_string(other.point.join("d/log")).unwrap(),
+        "new
+"
+    );
 }
 
+/// The kernel ignores an answer if it is notified while it waits for it, and then checks permissions with the old mode.
 #[test]
-fn appends_are_atomic_also_if_the_flag_is_set_after_the_open() {
+fn a_mode_that_changes_together_with_the_length_of_an_open_file_holds_at_once() {
     if !require(&[Need::Fuse]) {
         return;
     }
-    let (m, records) = (MountedDirectory::new(&[]), rounds(60));
+    let m = MountedDirectory::new(&[]);
     let other = m.again("other", &[]);
-    fs::write(m.at("log"), "").unwrap();
-    thread::scope(|scope| {
-        for (point, letter) in [(&m.point, "a"), (&other.point, "b")] {
-            scope.spawn(move || {
-                let mut log = OpenOptions::new().write(true).open(point.join("log")).unwrap();
-                rustix::fs::fcntl_setfl(&log, OFlags::APPEND).unwrap();
-                (0..records).for_each(|_| log.write_all((letter.repeat(3000) + "\n").as_bytes()).unwrap());
-            });
-        }
-    });
-    let text = fs::read_to_string(m.at("log")).unwrap();
-    let whole = text.lines().filter(|line| *line == line[..1].repeat(3000));
-    assert_eq!(whole.count(), 2 * records);
+    let path = other.point.join("log");
+    fs::write(
+        m.at("log"),
+        "public
+",
+    )
+    .unwrap();
+    fs::set_permissions(m.at("log"), fs::Permissions::from_mode(0o755)).unwrap();
+    let mut reader = File::open(&path).unwrap();
+    reader.read_to_end(&mut vec![]).unwrap();
+    let writer = open(&m.at("log"));
+    writer.set_len(5000).unwrap();
+    writer.set_permissions(fs::Permissions::from_mode(0o644)).unwrap();
+    // Root, too, needs this bit. By the descriptor, no lookup of the name brings the mode first.
+    let by_descriptor = format!("/proc/self/fd/{}", reader.as_raw_fd());
+    assert_eq!(rustix::fs::access(by_descriptor, Access::EXEC_OK), Err(rustix::io::Errno::ACCESS));
 }
 
 #[test]

@@ -105,7 +105,7 @@ fn a_write_to_a_full_cluster_fails_and_keeps_the_old_data() {
     let policy = client::Policy { replication: Some(1), ..Default::default() };
     a.runtime.block_on(a.client.set_policy(b"/", policy)).unwrap();
     let two = Two::of(a, &[]);
-    for name in ["state", "log"] {
+    for name in ["state", "log", "shared"] {
         fs::write(two.a(name), "old\n").unwrap();
     }
     let fill = |n: u32| {
@@ -137,4 +137,9 @@ fn a_write_to_a_full_cluster_fails_and_keeps_the_old_data() {
     assert!(shell(": > log"));
     let lengths = || [two.a("log"), two.b("log")].map(|path| fs::read(path).unwrap().len());
     until("the file is not emptied", || lengths() == [0, 0]);
+    // A truncation that waits for space must not undo what another machine does after it.
+    let emptied = File::create(two.a("shared")).unwrap();
+    File::options().write(true).open(two.b("shared")).unwrap().set_len(2).unwrap();
+    assert_eq!(emptied.sync_all().unwrap_err().kind(), std::io::ErrorKind::StorageFull);
+    assert_eq!(fs::read_to_string(two.b("shared")).unwrap(), "ol");
 }

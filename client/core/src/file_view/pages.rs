@@ -21,6 +21,8 @@ pub(super) struct Pages {
     /// How many requests have filled pages, and how many of them came before the last complete drop.
     filled: u64,
     dropped: u64,
+    /// The same for the last drop of the page at the end.
+    dropped_last: u64,
     /// No page is older than this.
     version: Option<Version>,
 }
@@ -34,7 +36,16 @@ impl Pages {
         self.filled > self.dropped
     }
 
-    /// For `dropped`, when a drop of all pages begins.
+    /// Whether the kernel may have the page with the end of the file.
+    pub fn may_have_last(&self) -> bool {
+        self.filled > self.dropped.max(self.dropped_last)
+    }
+
+    pub fn dropped_last(&mut self, mark: u64) {
+        self.dropped_last = self.dropped_last.max(mark);
+    }
+
+    /// For `dropped` and `dropped_last`, when a drop begins.
     pub fn mark(&self) -> u64 {
         self.filled
     }

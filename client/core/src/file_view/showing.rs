@@ -60,6 +60,10 @@ impl Showing {
 impl FileView {
     /// The next action of a showing, after the last one was carried out.
     pub fn advance(&mut self, showing: &mut Showing) -> Option<Action> {
+        self.next_action(showing).inspect(|_| self.rights.on_notification())
+    }
+
+    fn next_action(&mut self, showing: &mut Showing) -> Option<Action> {
         match showing.stage {
             Stage::New => {
                 (showing.length, showing.cuts) = (self.length, self.cuts);

@@ -6,7 +6,7 @@ fn at(ms: u64) -> Time {
 }
 
 fn found(length: u64, age: Age) -> Measured {
-    Measured { length, times: (1, 1), age }
+    Measured { length, times: (1, 1), rights: (0o644, 0, 0), age }
 }
 
 fn version(length: u64) -> Option<Version> {
@@ -104,17 +104,31 @@ fn no_byte_is_stored_after_a_truncation() {
 fn a_direct_write_drops_the_page_at_the_old_end() {
     let mut view = read_file(100);
     view.begin_write(9000, WritePath::Direct);
-    assert_eq!(view.written(at(10), 8000..9000, WritePath::Direct), Some(100..9000));
+    assert_eq!(view.written(at(9), 50, WritePath::Direct), None, "the kernel drops what it overwrites");
+    let stale = view.written(at(10), 9000, WritePath::Direct).unwrap();
+    assert_eq!(stale.range, 100..9000);
     assert_eq!(view.answer(at(11), &found(9000, Age::Fresh(at(10)))).length, 100, "the page is still there");
+    view.dropped(&stale);
     view.end_write(Some(9000));
     assert_eq!(view.answer(at(13), &found(9000, Age::Fresh(at(12)))).length, 9000);
+    assert_eq!(view.written(at(14), 9100, WritePath::Direct), None, "nobody has read since");
+}
+
+#[test]
+fn new_rights_are_told_before_a_new_length() {
+    let mut view = read_file(100);
+    view.answer(at(5), &found(100, Age::Fresh(at(4))));
+    let secret = Measured { rights: (0, 0, 0), ..found(150, Age::Fresh(at(10))) };
+    assert!(view.learn(at(11), at(10), &secret) && !view.needs_showing(&secret));
+    assert_eq!(view.answer(at(11), &secret), Answer { length: 100, may_keep: false });
+    assert!(view.learn(at(12), at(10), &secret) && view.needs_showing(&secret));
 }
 
 #[test]
 fn stat_shows_a_truncation_by_others_while_a_program_appends() {
     let mut view = read_file(100);
     view.begin_write(110, WritePath::Direct);
-    view.written(at(11), 100..110, WritePath::Direct);
+    view.written(at(11), 110, WritePath::Direct);
     view.end_write(Some(110));
     assert_eq!(view.answer(at(12), &found(10, Age::Fresh(at(10)))), Answer { length: 10, may_keep: false });
 }
