@@ -29,7 +29,7 @@ fn made_for(mutant: Mutant) -> Option<(&'static str, u64)> {
         Mutant::SurvivorWithoutTail => Some(("survivor-snapshots", 255)),
         Mutant::CutMoves => Some(("checkpoints", 379)),
         Mutant::LedAsNew => Some(("cradles", 152)),
-        Mutant::ConfirmOnce => Some(("net-power", 188)),
+        Mutant::ConfirmOnce => Some(("net-power", 695)),
         Mutant::TailBeforeDurable => Some(("loss", 63)),
         Mutant::ForgetHold => Some(("cuts", 2)),
         Mutant::FreeUnderRead => Some(("checkpoints", 1)),
