@@ -146,17 +146,20 @@ def follow(race: Race) -> None:
     flags, sends = rng.choice([os.O_WRONLY | os.O_APPEND, os.O_WRONLY, os.O_RDWR]), rng.random() < 0.3
     os.mknod(race.here)
     out, into = os.pipe()
-    with opened(race.here, rng.choice([os.O_RDONLY, os.O_RDWR])) as fd, opened(writer, flags) as log:
-        with beside(lambda: write_and_sync(log, b"x" * size), *rng.sample(looks(race.here), 2)):
-            offset, end = 0, time.monotonic() + PATIENCE
-            while offset < race.rounds * size:
-                if sends:
-                    data = os.read(out, sent) if (sent := os.sendfile(into, fd, offset, 1 << 15)) else b""
-                else:
-                    data = os.pread(fd, 1 << 16, offset)
-                expect(data.count(0), 0, f"zeros from {offset} on")
-                expect(time.monotonic() < end, True, f"more data at {offset}")
-                offset += len(data)
+    with (
+        opened(race.here, rng.choice([os.O_RDONLY, os.O_RDWR])) as fd,
+        opened(writer, flags) as log,
+        beside(lambda: write_and_sync(log, b"x" * size), *rng.sample(looks(race.here), 2)),
+    ):
+        offset, end = 0, time.monotonic() + PATIENCE
+        while offset < race.rounds * size:
+            if sends:
+                data = os.read(out, sent) if (sent := os.sendfile(into, fd, offset, 1 << 15)) else b""
+            else:
+                data = os.pread(fd, 1 << 16, offset)
+            expect(data.count(0), 0, f"zeros from {offset} on")
+            expect(time.monotonic() < end, True, f"more data at {offset}")
+            offset += len(data)
     os.close(out)
     os.close(into)
 
