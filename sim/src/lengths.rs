@@ -2,8 +2,8 @@
 //! process does, and a model of the kernel's pages, length and attributes.
 //!
 //! No program may read a zero, since nobody writes one. `open` finds what was written before it began, and a change
-//! through a mapping stays. Two races that FUSE leaves open are not modelled, and `docs/mount.md` names them: others never
-//! shorten the file, and the kernel takes the answer to `chmod` at once.
+//! through a mapping stays. Two races that FUSE leaves open are not modelled: others never shorten the file, and the kernel
+//! takes the answer to `chmod` at once, before the file can grow again.
 
 mod kernel;
 mod mount;

@@ -4,13 +4,15 @@
 //!
 //! The rules follow from how Linux treats a FUSE file:
 //!
-//! | The kernel | So |
-//! |---|---|
-//! | Discards the pages behind a shorter length, also changed ones | A length is replaced only by one that was measured later |
-//! | Fills the last page with zeros, and raises the length before it drops that page | Pages are dropped first, and the length follows |
-//! | Ignores an answer if anything else has happened to the file since it asked | A program that must find the end gets it by a *store* of the last byte, which the kernel never ignores |
-//! | Then also ignores the mode and owner in that answer, and checks the old ones | New rights are told before a new length |
-//! | Copies a stored byte over what programs have written there | While programs can write, only a byte behind the kernel's end is stored |
+//! - It discards the pages behind a shorter length, also changed ones. So a length is replaced only by one that was
+//!   measured later.
+//! - It fills the last page with zeros, and raises the length before it drops that page. So the mount has it drop
+//!   pages first, and the length follows.
+//! - It ignores an answer if anything else has happened to the file since it asked. So a program that must find the end
+//!   gets it by a *store* of the last byte, which the kernel never ignores.
+//! - With such an answer it ignores the mode and owner, and checks the old ones. So new rights go before a new length.
+//! - It copies a stored byte over what programs have written there. So while programs can write, only a byte behind the
+//!   kernel's end is stored.
 //!
 //! Nothing here waits. Notifications wait for the locks of pages, which reads, buffered writes and truncations hold or
 //! block until they are answered. So these three never notify.
