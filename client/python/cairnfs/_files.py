@@ -7,6 +7,7 @@ import errno
 import inspect
 import io
 import os
+import sys
 import weakref
 from collections.abc import Callable
 from types import FrameType
@@ -21,12 +22,12 @@ _CALLS_EXIT_WITH_EXCEPTION = dis.opmap.get("WITH_EXCEPT_START")
 _DIRECT_WRAPPERS = (contextlib.closing, codecs.StreamWriter, codecs.StreamReaderWriter)
 
 
-def _is_closed_by_failing_with(frame: FrameType | None) -> bool:
+def _is_closed_by_failing_with(frame: FrameType | None, handled_at_open: BaseException | None) -> bool:
     """Whether a file is closed by a `with` statement that manages it, because its block has raised.
 
     Text mode, compression and `fsspec.open` wrap a file, and their `__exit__` only calls `close`. So this
     follows the calls of `close` up to that statement. A program that closes a file by itself keeps it,
-    whichever exception it handles.
+    whichever exception it handles. So does one that has opened the file while it handled that exception.
     """
     called = None
     while frame is not None:
@@ -34,15 +35,12 @@ def _is_closed_by_failing_with(frame: FrameType | None) -> bool:
             # The wrapper's `__exit__` is written in C, and so has no frame.
             return True
         if frame.f_code.co_name == "__exit__":
-            return called is not None and _has_passed_exception(frame, called)
-        if frame.f_code.co_name not in ("close", "__del__", "<lambda>") and not _is_generator(frame):
+            is_new = sys.exc_info()[1] is not handled_at_open
+            return is_new and called is not None and _has_passed_exception(frame, called)
+        if frame.f_code.co_name not in ("close", "__del__", "<lambda>"):
             return False
         called, frame = frame, frame.f_back
     return False
-
-
-def _is_generator(frame: FrameType) -> bool:
-    return bool(frame.f_code.co_flags & inspect.CO_GENERATOR)
 
 
 def _has_passed_exception(frame: FrameType, called: FrameType) -> bool:
@@ -53,8 +51,7 @@ def _has_passed_exception(frame: FrameType, called: FrameType) -> bool:
         # Another of its context managers may have suppressed the exception. Python 3.12 renamed the variable.
         return variables.get("exc", variables["exc_details"][1]) is not None
     closes_itself = manager is called.f_locals.get("self")
-    # A generator is that of `contextlib.contextmanager`, into which the exception was thrown.
-    is_wrapper = closes_itself or isinstance(manager, _DIRECT_WRAPPERS) or _is_generator(called)
+    is_wrapper = closes_itself or isinstance(manager, _DIRECT_WRAPPERS)
     arguments = [*variables.values(), *variables.get(more_arguments or "", ())]
     return is_wrapper and any(isinstance(argument, BaseException) for argument in arguments)
 
@@ -92,6 +89,7 @@ class WriteFile(AbstractBufferedFile):
         self._pid = os.getpid()
         self._writer = client.create(path, mode)
         self._is_discarded = False
+        self._handled_at_open = sys.exc_info()[1]
         self._sent_buffer: weakref.ref[io.BytesIO] | None = None
         super().__init__(fs, path, mode, **options)
 
@@ -123,7 +121,7 @@ class WriteFile(AbstractBufferedFile):
         self._writer.discard()
 
     def close(self) -> None:
-        if not self.closed and _is_closed_by_failing_with(inspect.currentframe()):
+        if not self.closed and _is_closed_by_failing_with(inspect.currentframe(), self._handled_at_open):
             self.discard()
         super().close()
 

@@ -21,11 +21,8 @@ def test_a_file_appears_when_it_is_closed(fs, top, cairn):
 
 @contextlib.contextmanager
 def opened_by_generator(fs, path):
-    file = fs.open(path, "wb")
-    try:
+    with fs.open(path, "w") as file:
         yield file
-    finally:
-        file.close()
 
 
 @pytest.mark.parametrize(
@@ -37,7 +34,7 @@ def opened_by_generator(fs, path):
         pytest.param(lambda fs, path: contextlib.closing(fs.open(path, "w")), "new", id="closing"),
         pytest.param(lambda fs, path: fs.open(path, "wb", compression="zip"), b"new", id="zip"),
         pytest.param(lambda fs, path: codecs.getwriter("utf-8")(fs.open(path, "wb")), "new", id="codecs"),
-        pytest.param(opened_by_generator, b"new", id="generator"),
+        pytest.param(opened_by_generator, "new", id="generator"),
         pytest.param(lambda fs, path: fs.open(path, "wb", compression="gzip"), b"new", id="gzip"),
         pytest.param(lambda fs, path: fsspec.open(f"cairn://{path}", "wb"), b"new", id="url"),
         pytest.param(
@@ -71,6 +68,35 @@ def test_an_exception_elsewhere_discards_nothing(fs, top):
         log.write("handled")
         log.close()
     assert fs.cat(f"{top}/*") == {f"{top}/log": b"handled", f"{top}/report": b"failed"}
+
+
+def test_files_that_context_managers_write_after_an_exception_are_stored(fs, top):
+    @contextlib.contextmanager
+    def job():
+        log = fs.open(f"{top}/log", "wb")
+        try:
+            yield
+        except TimeoutError:
+            log.write(b"stopped")
+            with fs.open(f"{top}/status", "w") as file:
+                file.write("failed")
+        log.close()
+
+    class Run:
+        def __enter__(self):
+            pass
+
+        def __exit__(self, *exception):
+            self.close()
+
+        def close(self):
+            with fs.open(f"{top}/checkpoint", "w") as file:
+                file.write("7")
+
+    with job(), Run():
+        raise TimeoutError
+    wanted = {"log": b"stopped", "status": b"failed", "checkpoint": b"7"}
+    assert fs.cat(f"{top}/*") == {f"{top}/{name}": data for name, data in wanted.items()}
 
 
 @pytest.mark.parametrize("mode", ["wb", "w"])
