@@ -496,6 +496,8 @@ pub struct Appender {
     reached: u64,
     /// Whether each record is reported to the masters soon. A mount makes its own reports.
     reports: bool,
+    /// Whether the masters must drop the metadata of an object before the first record.
+    is_described: bool,
 }
 
 impl Appender {
@@ -512,11 +514,8 @@ impl Appender {
         };
         match client.make_chunk(mutation, false).await? {
             MasterReply::AttrAndChunk { attr, chunk } => {
-                if is_described(&attr) {
-                    client.begin_write(attr.file).await?;
-                }
                 let appender = Appender::at_end(client, attr.file, chunk, attr.chunk_bytes);
-                Ok(Appender { reports: true, ..appender })
+                Ok(Appender { reports: true, is_described: is_described(&attr), ..appender })
             }
             _ => Err(Error::unexpected("open for append")),
         }
@@ -529,7 +528,16 @@ impl Appender {
         last: Option<ChunkInfo>,
         chunk_bytes: u64,
     ) -> Appender {
-        Appender { client, file, last, chunk_bytes, reached: 0, reports: false, void: Arc::default() }
+        Appender {
+            client,
+            file,
+            last,
+            chunk_bytes,
+            reached: 0,
+            reports: false,
+            is_described: false,
+            void: Arc::default(),
+        }
     }
 
     /// Appends a record, which is durable when this returns. Returns its offset in the file.
@@ -561,6 +569,12 @@ impl Appender {
                 chunk.config.sealed = Some(length);
                 chunk.length = length;
                 (self.last, self.reached) = (Some(chunk), 0);
+                continue;
+            }
+            if self.is_described {
+                self.last = Some(chunk);
+                self.client.begin_write(self.file).await?;
+                self.is_described = false;
                 continue;
             }
             let done = self.client.write_unless(&self.void, &mut chunk.config, None, data.clone()).await;
@@ -620,19 +634,24 @@ impl Appender {
 /// Writes at an offset of an existing file.
 pub(crate) async fn write_at(client: &Client, path: &[u8], offset: u64, data: &[u8]) -> Result<()> {
     let attr = client.lookup(path).await?;
-    if is_described(&attr) && !data.is_empty() {
-        client.begin_write(attr.file).await?;
-    }
+    let mut has_description = is_described(&attr);
     let mut at = offset;
     let mut rest = data;
     let mut overwrote = false;
     while !rest.is_empty() {
         let layout = client.layout(attr.file).await?;
         if at < layout.len() {
+            if std::mem::take(&mut has_description) {
+                client.begin_write(attr.file).await?;
+            }
             overwrote = true;
             at = overwrite(client, attr.file, &layout, at, &mut rest).await?;
         } else {
             at = extend(client, &attr, &layout, at, &mut rest).await?;
+            // Not before, since there may be no space. A content tag has gone with the new chunk.
+            if std::mem::take(&mut has_description) {
+                client.begin_write(attr.file).await?;
+            }
         }
     }
     if !overwrote {

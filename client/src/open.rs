@@ -117,8 +117,8 @@ struct State {
     keeps_time: bool,
     /// When the masters created or truncated the file, unless its time was set since.
     made: Option<Instant>,
-    /// Whether the file had a content tag or the metadata of an object when it was opened, and was not written
-    /// to since.
+    /// Whether the file had a content tag or the metadata of an object when it was last looked up, and was not
+    /// written to since.
     was_described: bool,
     /// Whether sealed chunks were written to, or data was replaced after the file's time was set. Other clients
     /// learn of that only from the report to the masters.
@@ -284,6 +284,9 @@ impl OpenFile {
         let mut seen = self.client.exact_stat(known).await?;
         if asked >= state.as_of {
             state.take_over(&seen);
+            if is_described(&seen.attr) && state.written.is_none() {
+                (state.was_described, state.made) = (true, None);
+            }
             (state.as_of, state.times) = (asked, seen.version());
         }
         seen.attr.length = seen.attr.length.max(state.written_to());
@@ -384,7 +387,11 @@ impl OpenFile {
     /// Writes at an offset. It returns when the data was taken, not when it is durable.
     pub async fn write(&self, offset: u64, mut data: &[u8]) -> Result<()> {
         let mut state = self.state.lock().await;
-        if state.lacks_room() && !data.is_empty() {
+        if data.is_empty() && state.is_described() {
+            return Ok(());
+        }
+        // A write that finds no space must leave the description of the data.
+        if (state.lacks_room() || state.is_described()) && !data.is_empty() {
             self.make_room(&mut state, offset).await?;
         }
         self.begin_write(&mut state).await?;
@@ -441,6 +448,9 @@ impl OpenFile {
         self.drain(&mut state).await?;
         if state.emptied.is_some() {
             self.make_room(&mut state, 0).await?;
+        } else if state.is_described() {
+            let end = self.layout(&mut state).await?.len();
+            self.make_room(&mut state, end).await?;
         }
         self.begin_write(&mut state).await?;
         self.is_written(&mut state);
@@ -735,7 +745,7 @@ impl OpenFile {
         let open = last.filter(|c| c.config.sealed.is_none() && at >= c.start);
         if let Some(chunk) = open.filter(|c| at - c.start < state.chunk_bytes) {
             // The report will have no time, so the new data would keep the version of the old.
-            state.overwrote |= at < layout.len() && state.keeps_time && state.made.is_none();
+            state.overwrote |= at < layout.len() && state.keeps_time;
             let within = at - chunk.start;
             return Ok(Some((chunk.config.clone(), within, state.chunk_bytes - within)));
         }

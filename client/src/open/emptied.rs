@@ -77,7 +77,7 @@ impl OpenFile {
         }
     }
 
-    /// Adds the first chunk of a file, so that there is space for its data.
+    /// Adds a chunk for data at this offset, unless the file has one there.
     ///
     /// # Errors
     /// There is no space, and nothing has changed.

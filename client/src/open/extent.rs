@@ -61,6 +61,7 @@ impl OpenFile {
             state.appender = None;
             self.ends(&mut state, length).await?;
             state.moves_on();
+            self.begin_write(&mut state).await?;
         }
         Ok(())
     }
@@ -158,6 +159,7 @@ impl OpenFile {
                 }
             }
             done += chunk.length;
+            self.begin_write(&mut state).await?;
         }
         Ok(done)
     }

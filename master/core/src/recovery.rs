@@ -421,8 +421,8 @@ impl Metadata {
         let of_buckets: Vec<_> = of_buckets.map(|((bucket, _), uploads)| (*bucket, *uploads)).collect();
         let mut found = vec![];
         for (bucket, uploads) in of_buckets {
-            // A bucket in the trash has no path, and no gateway looks at it.
-            let Some(path) = self.tree.path_of(bucket) else { continue };
+            // A bucket in the trash has no path, but it may have been restored since.
+            let path = self.tree.path_of(bucket).unwrap_or_else(|| inode_path(bucket));
             let path = path.strip_suffix(b"/").unwrap_or(&path);
             let with_parts =
                 self.tree.entries(uploads).filter(|(id, _)| self.tree.entries(*id).next().is_some());

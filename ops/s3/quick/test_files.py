@@ -63,6 +63,31 @@ def test_a_copy_of_an_object_that_is_being_overwritten_has_nothing_of_the_old_da
     assert head["ETag"] != etag and not head["Metadata"] and len(bucket.get("copy")) == 4 * MIB
 
 
+def test_a_header_that_is_patched_at_once_changes_the_etag(bucket, mounted):
+    for key in map(str, range(10)):
+        with (mounted / key).open("wb", buffering=0) as file:
+            file.write(b"0000 body")
+            os.pwrite(file.fileno(), b"HEAD", 0)
+            wait_for("data", lambda key=key: bucket.get(key))
+            before = bucket.get_object(Key=key)
+            old = before["Body"].read()
+        assert bucket.get(key) == b"HEAD body"
+        assert old == b"HEAD body" or bucket.head(key)["ETag"] != before["ETag"]
+
+
+def test_metadata_goes_with_its_data_also_if_the_file_was_open_or_only_grows(bucket, mounted):
+    (mounted / "open").write_bytes(b"old")
+    with (mounted / "open").open("rb"):
+        os.setxattr(mounted / "open", "user.s3.meta.of", b"old")
+        with (mounted / "open").open("r+b") as file:
+            file.write(b"new")
+    bucket.put("grown", b"old", Metadata={"of": "old"})
+    os.utime(mounted / "grown")
+    with (mounted / "grown").open("r+b") as file:
+        os.posix_fallocate(file.fileno(), 0, 100)
+    assert [bucket.head(key)["Metadata"] for key in ("open", "grown")] == [{}, {}]
+
+
 def test_chmod_keeps_the_etag(bucket, mounted):
     etag = bucket.put("a", b"x")
     (mounted / "a").chmod(0)

@@ -119,6 +119,30 @@ fn metadata_that_is_set_after_the_last_write_stays() {
 }
 
 #[test]
+fn a_write_that_finds_no_space_leaves_the_metadata() {
+    let c = SharedClient::new();
+    c.runtime.block_on(async {
+        let (bucket, path) = (c.client.bucket(&c.path("")), c.path("k"));
+        put_described(&bucket, Some(TAG)).await;
+        c.client
+            .set_quota(&c.path(""), client::Quota { bytes: Some(3), ..Default::default() })
+            .await
+            .unwrap();
+        for way in 0..4 {
+            let written = match way {
+                0 => open(&c.client, &path).await.write(3, b"new").await,
+                1 => open(&c.client, &path).await.append(b"new").await.map(drop),
+                2 => c.client.write_at(&path, 3, b"new").await,
+                _ => async { c.client.appender(&path).await?.append(b"new").await.map(drop) }.await,
+            };
+            assert_eq!(written.unwrap_err().code(), Some(Code::QuotaExceeded), "{way}");
+            let found = bucket.stat(b"k").await.unwrap();
+            assert_eq!((found.info.tag, found.attributes.len()), (Some(TAG), 1), "{way}");
+        }
+    });
+}
+
+#[test]
 fn data_that_is_sent_after_its_time_was_set_makes_another_version() {
     let c = SharedClient::new();
     c.runtime.block_on(async {
