@@ -10,7 +10,9 @@ import fcntl
 import mmap
 import multiprocessing
 import os
+import platform
 import random
+import struct
 import subprocess
 import sys
 import threading
@@ -180,6 +182,51 @@ def map_beside_attributes(race: Race) -> None:
     expect(content(race.there)[-1], value, "the last byte on the other machine")
 
 
+def map_beside_writes(race: Race) -> None:
+    """A page that one program changes through a mapping keeps what another one writes to its other bytes."""
+    length = race.rng.choice([200, PAGE + 200, (2 << 20) + 200])
+    with opened(race.here, os.O_WRONLY | os.O_CREAT) as fd:
+        os.write(fd, bytes(length))
+    with (
+        opened(race.here, os.O_RDWR) as fd,
+        mapped(fd, length) as memory,
+        opened(race.here, os.O_WRONLY) as writer,
+        beside(lambda: memory.__setitem__(-1, 7)),
+    ):
+        for number in range(race.rounds // 2 + 1):
+            data = bytes([number + 1]) * (length - 100)
+            os.pwrite(writer, data, 0)
+            os.fsync(writer)
+            expect(content(race.there)[len(data) - 100 : len(data)], data[-100:], f"the end of write {number}")
+
+
+def asynchronous_writes(race: Race) -> None:
+    """More asynchronous writes than the kernel sends at a time end, while another program reads the file's pages."""
+    setup, destroy, submit, wait = {"x86_64": (206, 207, 209, 208)}.get(platform.machine(), (0, 1, 2, 4))
+    count, page, queue = ctypes.c_long(128), mmap.mmap(-1, PAGE), ctypes.c_ulong()
+    address, offsets = ctypes.addressof(ctypes.c_char.from_buffer(page)), range(0, count.value * PAGE, PAGE)
+    with opened(race.here, os.O_WRONLY | os.O_CREAT) as fd:
+        os.write(fd, bytes(offsets.stop))
+    with (
+        opened(race.here, os.O_RDWR) as fd,
+        mapped(fd, offsets.stop) as memory,
+        opened(race.here, os.O_RDWR | os.O_DIRECT) as writer,
+        beside(lambda: memory[race.rng.choice(offsets)]),
+    ):
+        # Each is a `struct iocb` with IOCB_CMD_PWRITE.
+        packed = [struct.pack("16xHxxIQQq16x", 1, writer, address, PAGE, offset) for offset in offsets]
+        writes = [ctypes.create_string_buffer(write) for write in packed]
+        pointers = (ctypes.c_void_p * len(writes))(*map(ctypes.addressof, writes))
+        events, patience = ctypes.create_string_buffer(32 * len(writes)), (ctypes.c_long * 2)(PATIENCE, 0)
+        expect(libc.syscall(setup, count, ctypes.byref(queue)), 0, "io_setup")
+        for number in range(race.rounds):
+            page[:] = bytes([number % 250 + 1]) * PAGE
+            expect(libc.syscall(submit, queue, count, pointers), len(writes), "submitted writes")
+            expect(libc.syscall(wait, queue, count, count, events, patience), len(writes), "ended writes")
+        libc.syscall(destroy, queue)
+    expect(content(race.there), page[:] * len(writes), race.there)
+
+
 def set_mode_late(race: Race) -> None:
     """The creator of a file sets its mode after the mount has sent the data by itself."""
     with opened(race.here, os.O_RDWR | os.O_CREAT) as fd:
@@ -265,7 +312,16 @@ def s3_beside(race: Race) -> None:
 
 
 # How often each race is chosen.
-RACES = {open_after_stat: 10, follow: 20, map_beside_attributes: 10, set_mode_late: 1, open_together: 10, s3_beside: 10}
+RACES = {
+    open_after_stat: 10,
+    follow: 20,
+    map_beside_attributes: 10,
+    map_beside_writes: 5,
+    asynchronous_writes: 2,
+    set_mode_late: 1,
+    open_together: 10,
+    s3_beside: 10,
+}
 
 
 def main() -> int:

@@ -175,21 +175,9 @@ fn a_truncation_under_a_used_up_quota_keeps_what_others_write_later() {
     limit(1 << 20);
     let emptied = File::create(m.at("d/log")).unwrap();
     limit(1 << 30);
-    OpenOptions::new()
-        .append(true)
-        .open(other.point.join("d/log"))
-        .unwrap()
-        .write_all(
-            b"new
-",
-        )
-        .unwrap();
+    OpenOptions::new().append(true).open(other.point.join("d/log")).unwrap().write_all(b"new\n").unwrap();
     emptied.sync_all().unwrap();
-    assert_eq!(
-        fs::read_to_string(other.point.join("d/log")).unwrap(),
-        "new
-"
-    );
+    assert_eq!(fs::read_to_string(other.point.join("d/log")).unwrap(), "new\n");
 }
 
 /// The kernel ignores an answer if it is notified while it waits for it, and then checks permissions with the old mode.
@@ -201,12 +189,7 @@ fn a_mode_that_changes_together_with_the_length_of_an_open_file_holds_at_once() 
     let m = MountedDirectory::new(&[]);
     let other = m.again("other", &[]);
     let path = other.point.join("log");
-    fs::write(
-        m.at("log"),
-        "public
-",
-    )
-    .unwrap();
+    fs::write(m.at("log"), "public\n").unwrap();
     fs::set_permissions(m.at("log"), fs::Permissions::from_mode(0o755)).unwrap();
     let mut reader = File::open(&path).unwrap();
     reader.read_to_end(&mut vec![]).unwrap();
