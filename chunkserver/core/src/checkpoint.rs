@@ -504,7 +504,9 @@ impl Node {
                 // again later would count instead of the new one.
                 *left += 1;
                 self.checkpoint.pending += 1;
-                self.write_page(key, &Page::empty(key.1), out);
+                // Recovery refuses a page that has gone back to a lower version. This one is above all earlier ones.
+                let version = (self.store.config().incarnation << 32) + 2 * self.checkpoint.sequence;
+                self.write_page(key, &Page { version, ..Page::empty(key.1) }, out);
                 let first = self.store.crcs.cached(key).cloned().expect("it was just written");
                 self.write_page(key, &first, out);
             }
@@ -558,7 +560,10 @@ impl Node {
         self.checkpoint.next_block += 1;
         self.checkpoint.pending = 1;
         self.checkpoint.phase = CheckpointPhase::Index { done: last };
-        let block = checkpoint_block(self.checkpoint.sequence + 1, index, last, &entries);
+        let mut block = checkpoint_block(self.checkpoint.sequence + 1, index, last, &entries);
+        if last {
+            self.store.crcs.versions.add_to(&mut block, bytes);
+        }
         let file = FileRef::Checkpoint(self.checkpoint.file() as u32);
         self.store.checkpoint_write(file, index as u64 * CHECKPOINT_BLOCK_BYTES as u64, block.into(), out);
     }

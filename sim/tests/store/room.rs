@@ -68,6 +68,23 @@ fn a_store_that_lacks_a_segment_with_data_is_refused() {
 }
 
 #[test]
+fn a_segment_that_is_older_than_the_checkpoint_is_refused() {
+    let (mut one, file) = (fresh(), FileRef::Extents(0));
+    one.put(1, &bytes(1, 2 * MIB));
+    one.checkpoint();
+    let (len, older) = (one.disk.len(file), one.disk.read(file, 0, one.disk.len(file) as u32));
+    one.delete(1);
+    one.put(2, &bytes(2, 2 * MIB));
+    // Checkpoints that write no page, also those of later processes, name the versions again.
+    for incarnation in [2, 3] {
+        one.checkpoint();
+        let mixed = one.disk.clone().with_file(file, &older, len);
+        assert_eq!(One::open(config(9), mixed).err(), Some(RecoverError::SegmentOlder { segment: 0 }));
+        one = One::open(config(incarnation), one.disk).expect("it opens");
+    }
+}
+
+#[test]
 #[ignore = "second tier: it takes long"]
 fn a_crash_while_space_is_returned_loses_nothing() {
     let mut released = 0;

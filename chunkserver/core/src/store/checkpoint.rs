@@ -6,6 +6,7 @@ use super::format::{
     CHECKPOINT_BLOCK_BYTES, CHECKPOINT_HEAD_BYTES, CheckpointEntry, CheckpointHead, FormatVersion,
     encode_records,
 };
+use super::page_versions::PageVersions;
 use super::recover::{Reader, RecoverError};
 use crate::io::FileRef;
 use crate::state::ChunkState;
@@ -76,6 +77,7 @@ pub(super) struct Loaded {
     pub chunks: BTreeMap<ChunkHandle, ChunkState>,
     pub tombstones: BTreeMap<ChunkHandle, Epoch>,
     pub horizon: ChunkHandle,
+    pub pages: PageVersions,
     /// The chunk to which the next extents and uncommitted writes belong.
     of: ChunkHandle,
 }
@@ -117,6 +119,7 @@ impl Loaded {
 struct Block {
     head: CheckpointHead,
     entries: Vec<CheckpointEntry>,
+    pages: PageVersions,
 }
 
 /// The head of a checkpoint.
@@ -163,10 +166,10 @@ impl Reader<'_, '_> {
         let mut loaded: Option<Loaded> = None;
         let mut index = 0;
         for count in 0..most {
-            let Some(first) = self.block(slot, index)? else {
+            let Some(mut first) = self.block(slot, index)? else {
                 return Ok(loaded.ok_or(0));
             };
-            let mut head = first.head;
+            let (mut head, mut pages) = (first.head, std::mem::take(&mut first.pages));
             let Some((begin, mut entries)) = first.begin(self.config.tag)? else {
                 return Ok(loaded.ok_or(0));
             };
@@ -175,7 +178,17 @@ impl Reader<'_, '_> {
                 (None, None) => {
                     let (chunks, floors) = (BTreeMap::new(), BTreeMap::new());
                     let (horizon, of) = (ChunkHandle(0), ChunkHandle::HOLE);
-                    Loaded { sequence, by, position, segments, chunks, tombstones: floors, horizon, of }
+                    Loaded {
+                        sequence,
+                        by,
+                        position,
+                        segments,
+                        chunks,
+                        tombstones: floors,
+                        horizon,
+                        pages: PageVersions::default(),
+                        of,
+                    }
                 }
                 (Some(before), Some(since)) if since == before.sequence && by == before.by => {
                     let (floors, of) = (BTreeMap::new(), ChunkHandle::HOLE);
@@ -191,12 +204,13 @@ impl Reader<'_, '_> {
                 }
                 index += 1;
                 if head.last {
+                    next.pages = pages;
                     break;
                 }
                 let Some(block) = self.block(slot, index)?.filter(|b| b.head.sequence == sequence) else {
                     return Ok(Err(count));
                 };
-                (head, entries) = (block.head, block.entries);
+                (head, entries, pages) = (block.head, block.entries, block.pages);
             }
         }
         Ok(loaded.ok_or(0))
@@ -211,7 +225,8 @@ impl Reader<'_, '_> {
         };
         let body = &block[CHECKPOINT_HEAD_BYTES..CHECKPOINT_HEAD_BYTES + head.len as usize];
         let entries = (crc32c(body) == head.crc).then(|| split_entries(body)).flatten();
-        Ok(entries.map(|entries| Block { head, entries }))
+        let pages = PageVersions::of_block(&block, body.len()).unwrap_or_default();
+        Ok(entries.map(|entries| Block { head, entries, pages }))
     }
 }
 

@@ -2,6 +2,7 @@
 //! head of their segment. Pages that are on disk are cached up to a limit.
 
 use super::format::{PAGE_CRCS, Page};
+use super::page_versions::PageVersions;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of cached pages. Each covers 4 MiB of data.
@@ -37,6 +38,7 @@ pub struct CrcTable {
     cache: BTreeMap<PageKey, (Page, u64)>,
     by_use: BTreeSet<(u64, PageKey)>,
     tick: u64,
+    pub(crate) versions: PageVersions,
 }
 
 /// The page that contains the checksum of a block, and its slot there.
@@ -112,6 +114,7 @@ impl CrcTable {
         let mut page = base.clone();
         page.version += 1;
         dirty.written = page.version;
+        self.versions.on_write(key, page.version);
         for (slot, known) in dirty.known.iter().enumerate() {
             if *known {
                 page.crcs[slot] = dirty.crcs[slot];
@@ -141,6 +144,7 @@ impl CrcTable {
 
     /// The segment contains no data any more, so no checkpoint needs to write its checksums.
     pub fn forget(&mut self, segment: u32) {
+        self.versions.forget(segment);
         self.fresh.retain(|(of, _), _| *of != segment);
         self.cache.retain(|(of, _), _| *of != segment);
         self.by_use.retain(|(_, (of, _))| *of != segment);

@@ -321,6 +321,15 @@ impl Page {
         good.filter(|p| p.number == number).max_by_key(|p| p.version)
     }
 
+    /// The higher version of a pair, unless a copy is damaged. A copy of zeros was never written.
+    pub(super) fn version_of_intact(pair: &[u8], number: u32) -> Option<u64> {
+        let version = |copy: &[u8]| match copy.iter().all(|b| *b == 0) {
+            true => Some(0),
+            false => Page::decode(copy).filter(|p| p.number == number).map(|p| p.version),
+        };
+        pair.chunks_exact(BLOCK_BYTES).try_fold(0, |highest, copy| Some(version(copy)?.max(highest)))
+    }
+
     fn decode(bytes: &[u8]) -> Option<Page> {
         let (content, crc) = bytes.split_at(BLOCK_BYTES - 4);
         if crc32c(content) != u32::from_le_bytes(crc.try_into().expect("4 bytes")) {

@@ -8,6 +8,7 @@ mod disk_read;
 pub mod format;
 pub mod index;
 pub mod log;
+mod page_versions;
 pub mod read;
 pub mod recover;
 
