@@ -52,6 +52,12 @@ pub(crate) async fn ask(
     masters.ask(request, Wait::Short, Instant::now() + limit).await
 }
 
+/// The number that the kernel has drawn at the start of this machine; 0 if it is unknown.
+pub(crate) fn boot_id() -> u128 {
+    let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    u128::from_str_radix(&text.trim().replace('-', ""), 16).unwrap_or(0)
+}
+
 /// What the stores of a server share.
 pub struct Server {
     /// Its configuration.
@@ -247,8 +253,7 @@ async fn keep_session(
     failed: Arc<Mutex<Option<String>>>,
     early: &Notify,
 ) -> anyhow::Result<()> {
-    let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-    let boot_id = u128::from_str_radix(&boot_id.trim().replace('-', ""), 16).unwrap_or(0);
+    let boot_id = boot_id();
     let (config, masters) = (&server.config, &server.sessions);
     let mut local = tokio::task::JoinSet::new();
     let mut registration = Registration::default();

@@ -149,6 +149,16 @@ pub fn open(
         bail!("it has format {}, this build reads formats up to {FORMAT}", meta.format);
     }
     wait_for_writes(path)?;
+    // Recovery would take the missing part for the end of the log.
+    for slot in 0..LOG_SEGMENTS as u32 {
+        let len = std::fs::metadata(path_of(path, FileRef::Log(slot))).map_or(0, |file| file.len());
+        if len < meta.log_segment_bytes {
+            bail!(
+                "log/{slot:04} is missing or too short: put that very file back, never an older copy, or move the directory away \
+                 and start with an empty one"
+            );
+        }
+    }
     let log = path_of(path, FileRef::Log(0));
     let log =
         OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(&log).context("open the log")?;
@@ -158,7 +168,7 @@ pub fn open(
     make_durable(&log).context("flush the disk")?;
     // From now on, earlier builds refuse the directory, since they could not read it.
     meta.format = FORMAT;
-    meta.incarnation += 1;
+    meta.incarnation += crate::position::incarnations_of_start(path);
     write_meta(path, &meta)?;
     if let Err(error) = write_server(path, server) {
         // The server's other directories contain the uuid as well.
@@ -438,6 +448,15 @@ mod tests {
         let why = opened(dir.path(), &config).err().unwrap().to_string();
         assert!(why.contains("no meta.toml"), "{why}");
         assert_eq!(std::fs::read(dir.path().join("extents/000000")).unwrap(), b"data");
+    }
+
+    #[test]
+    fn a_directory_that_lacks_a_part_of_its_log_is_refused() {
+        let (dir, config) = small();
+        drop(opened(dir.path(), &config).unwrap());
+        std::fs::remove_file(dir.path().join("log/0002")).unwrap();
+        let why = opened(dir.path(), &config).err().unwrap().to_string();
+        assert!(why.contains("log/0002 is missing"), "{why}");
     }
 
     /// A disk that comes from another server brings that server's credential along.

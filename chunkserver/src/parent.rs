@@ -8,12 +8,14 @@ use crate::credential;
 use crate::dir::{read_meta, try_lock};
 use crate::disk::path_of;
 use chunkserver_core::io::FileRef;
-use common::ClusterId;
 use common::limits::SESSION_MS;
 use common::wire::chunk_master::StoreRequest;
+use common::{ClusterId, Code};
+use common_net::Unanswered;
 use rustix::process::{PidfdFlags, Signal};
 use std::io;
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus};
 use std::time::{Duration, Instant};
@@ -129,14 +131,22 @@ async fn report(masters: Vec<String>, dir: PathBuf) -> anyhow::Result<()> {
     let dead = move || {
         let meta = read_meta(&dir)?;
         anyhow::ensure!(meta.store != 0 && wait_for_lock(&dir), "there is nothing to report");
-        anyhow::Ok((meta, credential::read(&dir)?))
+        anyhow::Ok((meta, std::fs::metadata(&dir)?, credential::read(&dir)?))
     };
-    let (meta, copy) = tokio::task::spawn_blocking(dead).await??;
+    let (meta, stat, copy) = tokio::task::spawn_blocking(dead).await??;
     let cluster = ClusterId(u64::from_str_radix(&meta.cluster, 16).unwrap_or(0));
     let masters = credential::masters(cluster, copy.map(|copy| copy.latest.credential).into(), masters);
     let uuid = u128::from_str_radix(&meta.uuid, 16)?;
-    let request = StoreRequest::Exited { uuid, incarnation: meta.incarnation };
-    control::ask(&masters, &request, REPORT_LIMIT.saturating_sub(began.elapsed())).await?;
+    let (incarnation, boot_id, dev_ino) = (meta.incarnation, control::boot_id(), (stat.dev(), stat.ino()));
+    let ask =
+        async |request| control::ask(&masters, &request, REPORT_LIMIT.saturating_sub(began.elapsed())).await;
+    match ask(StoreRequest::ExitedFrom { uuid, incarnation, boot_id, dev_ino }).await {
+        // The masters are of an earlier build.
+        Err(Unanswered::Refused(refusal)) if refusal.code == Code::BadBody => {
+            ask(StoreRequest::Exited { uuid, incarnation }).await?
+        }
+        answer => answer?,
+    };
     Ok(())
 }
 

@@ -10,14 +10,22 @@ use common::wire::client_master::{MasterReply, MasterRequest};
 use common::{Refusal, SessionId, StoreId};
 use common_net::{Masters, Unanswered, Wait};
 use std::convert::Infallible;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
 /// With this file in its directory, a store registers although it lacks writes. It then deletes the file.
 const ACCEPT_LOSS_FILE: &str = "accept-loss";
+/// With that file, a start counts as this many. So the masters accept an image from many starts ago, and from then on refuse
+/// the directory that it has replaced, whose log may be longer.
+const ACCEPT_LOSS_INCARNATIONS: u64 = 4096;
 /// A store that stops waits this long for the masters to record its last position.
 const LAST_REPORT_LIMIT: Duration = Duration::from_millis(500);
+
+/// By how much the incarnation of the store in this directory rises when it starts.
+pub fn incarnations_of_start(dir: &Path) -> u64 {
+    if dir.join(ACCEPT_LOSS_FILE).exists() { ACCEPT_LOSS_INCARNATIONS } else { 1 }
+}
 
 /// The reports of one store.
 pub struct PositionReports {

@@ -373,6 +373,18 @@ pub enum StoreRequest {
         /// Everything that the store has acknowledged is before this position of its log.
         position: u64,
     },
+    /// Like `Exited`, but it ends no lease of a copy of the directory, which can have the same incarnation. Masters of
+    /// earlier versions answer `BadBody`.
+    ExitedFrom {
+        /// The store's uuid.
+        uuid: u128,
+        /// The incarnation that is dead.
+        incarnation: u64,
+        /// As in `Register`.
+        boot_id: u128,
+        /// As in `Register`.
+        dev_ino: (u64, u64),
+    },
 }
 
 /// Master to chunkserver.

@@ -109,7 +109,10 @@ impl Rpc {
                     Err(reply) => reply,
                 }
             }
-            StoreRequest::Exited { uuid, incarnation } => self.exited(uuid, incarnation).await,
+            StoreRequest::Exited { uuid, incarnation } => self.exited(uuid, incarnation, None).await,
+            StoreRequest::ExitedFrom { uuid, incarnation, boot_id, dev_ino } => {
+                self.exited(uuid, incarnation, Some((boot_id, dev_ino))).await
+            }
             StoreRequest::OutOfService { store, session } => {
                 let reply = self.propose(Command::StoreDown { store, session }, None).await;
                 self.leader.observations.on_out_of_service(store);
@@ -298,10 +301,12 @@ impl Rpc {
         }
     }
 
-    /// The parent of a chunkserver has seen it exit.
-    async fn exited(&self, uuid: u128, incarnation: u64) -> StoreReply {
+    /// The parent of a chunkserver has seen it exit. `place` is its machine's boot id, and its directory's device and inode.
+    async fn exited(&self, uuid: u128, incarnation: u64, place: Option<(u128, (u64, u64))>) -> StoreReply {
         let found = self.read(|state| {
             let found = state.store_by_uuid(uuid).filter(|(_, s)| s.register.incarnation == incarnation);
+            let found = found
+                .filter(|(_, s)| place.is_none_or(|place| place == (s.register.boot_id, s.register.dev_ino)));
             Ok(found.and_then(|(id, s)| s.session().map(|session| (id, session))))
         });
         match found.await {

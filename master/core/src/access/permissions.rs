@@ -69,6 +69,7 @@ impl Metadata {
             // The store may be new, or its disk may come from another chunkserver.
             StoreRequest::AskPosition { .. } => Ok(()),
             StoreRequest::Exited { uuid, .. }
+            | StoreRequest::ExitedFrom { uuid, .. }
             | StoreRequest::Details { uuid, .. }
             | StoreRequest::ReportChunks { uuid, .. }
             | StoreRequest::ReportAccess { uuid, .. } => match self.store_by_uuid(*uuid) {

@@ -279,6 +279,7 @@ fn a_chunkserver_speaks_only_for_its_own_stores() {
             StoreRequest::Heartbeat(beat.clone()),
             StoreRequest::HeartbeatSince { beat, heard: TruncationCursor::default() },
             StoreRequest::Exited { uuid, incarnation: 1 },
+            StoreRequest::ExitedFrom { uuid, incarnation: 1, boot_id: 1, dev_ino: (1, 1) },
             StoreRequest::Details { uuid, incarnation: 1, details: Default::default() },
             StoreRequest::ReportChunks { uuid, chunks: vec![], last: true },
             StoreRequest::OutOfService { store, session },
