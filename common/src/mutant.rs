@@ -127,6 +127,8 @@ mutants! {
     NoFloor,
     /// A store serves although its log ends before the position that the masters have recorded (I1).
     OldImageServes,
+    /// A replica from before a restart answers reads without a comparison with the others (I1).
+    ReadUncompared,
     /// After a recovery of the masters, a chunk continues with a copy that a later configuration had left
     /// out (I4).
     OutdatedRecovered,
@@ -217,9 +219,17 @@ pub mod switch {
 
     use super::Mutant;
     use std::cell::Cell;
+    use std::sync::LazyLock;
+
+    /// Each thread begins with the fault that `CAIRN_MUTANT` names, so that tests of real processes can be tried on it.
+    static NAMED: LazyLock<Option<Mutant>> = LazyLock::new(|| {
+        let name = std::env::var("CAIRN_MUTANT").ok()?;
+        let found = Mutant::ALL.iter().find(|mutant| format!("{mutant:?}") == name);
+        Some(*found.unwrap_or_else(|| panic!("CAIRN_MUTANT={name}: common/src/mutant.rs has no such fault")))
+    });
 
     thread_local! {
-        pub(super) static ON: Cell<Option<Mutant>> = const { Cell::new(None) };
+        pub(super) static ON: Cell<Option<Mutant>> = Cell::new(*NAMED);
     }
 
     /// Switches one fault on and all others off.

@@ -339,6 +339,7 @@ fn hostile_bodies_do_no_harm() {
         wire::encode(&Peer::CopyRefused { copy, code: Code::StaleEpoch }),
         wire::encode(&Peer::Fork { handle, epoch, point: committed, config }),
         wire::encode(&Peer::Forked { handle, epoch, to: ChunkHandle(8) }),
+        wire::encode(&Peer::LastRecord { handle, nonce: 3, last: Some(committed) }),
     ]);
 }
 

@@ -5,7 +5,7 @@
 //! killed or paused. Power fails, but a disk keeps what was flushed. Reads fail at times, but not twice.
 //! Disks and masters are slow at times. Clocks run at different rates. The masters' log never fails, because Raft
 //! has its own tests, but the leader changes, and its answers can be lost. A disk can be set back to an image
-//! from before the last position that its store has reported.
+//! from before the last position that its store has reported, or to any image if all other stores work.
 
 mod check;
 mod clients;
@@ -1065,5 +1065,6 @@ fn name(msg: &Peer) -> &'static str {
         Peer::CopyRefused { .. } => "CopyRefused",
         Peer::Fork { .. } => "Fork",
         Peer::Forked { .. } => "Forked",
+        Peer::LastRecord { .. } => "LastRecord",
     }
 }

@@ -57,6 +57,7 @@ fn made_for(mutant: Mutant) -> Option<(&'static str, u64)> {
         Mutant::CloneAdmits => Some(("clones", 452)),
         Mutant::CloneTwice => Some(("clones-power", 1132)),
         Mutant::OldImageServes => Some(("images", 0)),
+        Mutant::ReadUncompared => Some(("recent-images", 0)),
         Mutant::OutdatedRecovered => Some(("recovery-losses", 0)),
         Mutant::SameNameTogether => Some(("cached names", 1577)),
         Mutant::NeededPartsMoved => Some(("uploads-snapshots", 0)),

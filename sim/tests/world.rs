@@ -37,7 +37,9 @@ fn check(scenario: &str, default: u64) {
     if many {
         assert!(here > 0 || !is_calm, "no client has read a store's disk directly");
         assert!(all.uploads > 0 || options.uploads == 0, "no upload was ever completed");
-        assert!(all.refused > 0 || options.set_backs == 0, "no store was ever refused");
+        let refuses = options.set_backs > 0 && !options.positions_unreported;
+        assert!(all.refused > 0 || !refuses, "no store was ever refused");
+        assert!(repairs > 0 || !options.positions_unreported, "no incomplete replica was ever replaced");
         assert!(gathered > 0 || !options.small, "nothing was ever defragmented");
         assert!(options.kills == 0 || options.replicas == 1 || repairs > 0, "nothing was ever repaired");
     }
@@ -100,6 +102,7 @@ worlds! {
     the_masters_are_lost_with_most_replicas: "recovery-losses", 40;
     uploads_are_completed_while_snapshots_are_taken_and_stores_die: "uploads-snapshots", 20;
     a_store_is_set_back_to_an_earlier_image: "images", 40;
+    a_store_is_set_back_and_the_masters_do_not_notice: "recent-images", 40;
 }
 
 #[test]

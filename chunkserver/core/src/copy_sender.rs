@@ -1,6 +1,7 @@
 //! The primary's side of copying a chunk to a joining replica: sends the committed data, pauses writes for
 //! the last round, and asks the masters to add the replica.
 
+use crate::comparison::Completeness;
 use crate::io::{Outbox, Output, QueryKind};
 use crate::node::Node;
 use crate::reads::ReadFor;
@@ -81,6 +82,10 @@ impl Node {
         }
         if chunk.config().primary != self.id {
             self.refuse_copy(to, copy, Code::NotPrimary, out);
+            return false;
+        }
+        // The copy would lack acknowledged writes, too. The masters will choose another primary.
+        if chunk.completeness == Completeness::Incomplete {
             return false;
         }
         match &chunk.primary_state {

@@ -9,6 +9,7 @@
 mod answers;
 mod checkpoint;
 mod chunks;
+mod comparison;
 mod copy_receiver;
 mod copy_sender;
 mod copy_throttle;

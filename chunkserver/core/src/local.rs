@@ -72,8 +72,9 @@ impl Node {
     /// in extents.
     fn at_rest(&self, ask: &ClientRequest) -> Option<Vec<Extent>> {
         let ClientChunk::Locate { offset, len, .. } = ask.msg else { unreachable!() };
-        let state = &self.chunks[&handle_of(&ask.msg)].state;
-        if !state.tail.is_empty() && !Mutant::StampWithTail.on() {
+        let chunk = &self.chunks[&handle_of(&ask.msg)];
+        let state = &chunk.state;
+        if !(state.tail.is_empty() && chunk.is_settled() || Mutant::StampWithTail.on()) {
             return None;
         }
         let to = (offset + u64::from(len)).min(u64::from(state.length));

@@ -4,6 +4,7 @@
 use crate::answers::IdleClients;
 use crate::checkpoint::Checkpoint;
 use crate::chunks::Chunks;
+use crate::comparison::{Comparisons, Completeness};
 use crate::copy_receiver::IncomingCopy;
 use crate::copy_sender::CopyRequest;
 use crate::copy_throttle::{CopyThrottle, LatencyKind};
@@ -60,6 +61,8 @@ pub(crate) struct Replica {
     /// The lease under which the masters confirmed the configuration. The store serves reads only if this is
     /// its current lease.
     pub confirmed: Option<SessionId>,
+    /// Whether it has all writes from before this process.
+    pub completeness: Completeness,
     /// All records up to this one are durable on this store.
     pub durable: Serial,
     /// The highest commit point that is in the log or on its way there.
@@ -85,6 +88,7 @@ impl Replica {
             is_unwritten: false,
             has_unsaved_checksums: false,
             confirmed: None,
+            completeness: Completeness::Unchecked,
             primary_state: None,
             incoming: IncomingRecords::default(),
             open_query: None,
@@ -111,6 +115,11 @@ impl Replica {
             self.state.committed() >= primary.recovered_upto || Mutant::ReadUnresolved.on()
         };
         self.primary_state.as_ref().is_some_and(|primary| serving(primary) && resolved(primary))
+    }
+
+    /// Whether it is certain, without a question to the primary, that its committed data contains every acknowledged write.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.state.tail.is_empty() && self.completeness != Completeness::Doubtful || self.is_authoritative()
     }
 
     /// The last record that is durable on this store.
@@ -224,6 +233,7 @@ pub struct Node {
     pub(crate) tombstones: Tombstones,
     pub(crate) staged: StagedPieces,
     pub(crate) reads: BTreeMap<u64, ReadFor>,
+    pub(crate) comparisons: Comparisons,
     pub(crate) checkpoint: Checkpoint,
     pub(crate) defrag: Defrag,
     pub(crate) defragmented_bytes: u64,
@@ -295,6 +305,7 @@ impl Node {
             tombstones: Tombstones::recovered(recovered.tombstones, recovered.horizon),
             staged: StagedPieces::default(),
             reads: BTreeMap::new(),
+            comparisons: Comparisons::default(),
             checkpoint: Checkpoint::new(recovered.checkpoint),
             defragmented_bytes: 0,
             timers,
@@ -396,6 +407,7 @@ impl Node {
             Timer::FenceWait(handle) => self.on_fence_timer(handle, out),
             Timer::AskAgain(handle) => self.ask_again(handle, out),
             Timer::Read(handle) => self.reads_are_late(handle, out),
+            Timer::Compare(handle) => self.on_comparison_timer(handle, out),
             Timer::Copy(handle) => self.copy_is_late(handle, out),
             Timer::Fork(handle) => self.continue_fork(handle, out),
             Timer::SendAgain(handle) => self.send_again_to_full(handle, out),
@@ -867,7 +879,7 @@ impl Node {
             // A record is committed only after all replicas have acknowledged it. So this store has lost it:
             // its disk has not kept what was flushed, or recovery took damage to the last batch of the log
             // for a write that was never complete.
-            self.must_be_replaced(handle);
+            self.found_incomplete(handle);
         }
         let chunk = &self.chunks[&handle];
         // Only records that are durable on this store can count as committed here.

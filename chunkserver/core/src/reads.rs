@@ -1,6 +1,7 @@
 //! Reads: any replica with a lease returns committed data. If it has records that may not be committed, it
 //! first asks the primary.
 
+use crate::comparison::Completeness;
 use crate::copy_sender::CopyRequestId;
 use crate::copy_throttle::{LatencyKind, SMALL_READ_BYTES};
 use crate::io::{ConnId, Outbox, Output};
@@ -82,8 +83,7 @@ impl Node {
         };
         let handle = handle_of(&ask.msg);
         let chunk = &self.chunks[&handle];
-        if chunk.state.tail.is_empty() || chunk.is_authoritative() || stale || Mutant::ReadWithoutAsking.on()
-        {
+        if chunk.is_settled() || stale || Mutant::ReadWithoutAsking.on() {
             return self.read_now(ask, out);
         }
         if chunk.config().primary == self.id {
@@ -96,7 +96,7 @@ impl Node {
     }
 
     /// Returns the request if this store may serve reads of the chunk. Otherwise refuses it, or parks it
-    /// until the masters have confirmed the configuration.
+    /// until the masters have confirmed the configuration and the replica is compared with the others.
     pub(crate) fn may_serve(&mut self, ask: ClientRequest, out: &mut Outbox) -> Option<ClientRequest> {
         let handle = handle_of(&ask.msg);
         let session = self.in_session();
@@ -121,7 +121,7 @@ impl Node {
             self.query_masters(handle, crate::io::QueryKind::Confirm, out);
             return None;
         }
-        Some(ask)
+        self.require_compared(ask, out)
     }
 
     fn ask_commit(&mut self, ask: ClientRequest, out: &mut Outbox) {
@@ -144,9 +144,16 @@ impl Node {
         let Some(chunk) = self.chunks.get_mut(&handle) else {
             return;
         };
-        let (told, wait) = std::mem::take(&mut chunk.reads).into_iter().partition(|r| r.nonce <= nonce);
+        if chunk.completeness == Completeness::Incomplete {
+            return self.fail_reads(handle, Code::Reconfiguring, out);
+        }
+        let (told, wait): (Vec<_>, _) =
+            std::mem::take(&mut chunk.reads).into_iter().partition(|r| r.nonce <= nonce);
         chunk.reads = wait;
-        for read in Vec::<PendingRead>::from_iter(told) {
+        if chunk.completeness == Completeness::Doubtful && !told.is_empty() {
+            chunk.completeness = Completeness::Complete;
+        }
+        for read in told {
             self.read_now(read.ask, out);
         }
     }
@@ -297,7 +304,7 @@ impl Node {
         };
         let handle = handle_of(&ask.msg);
         let chunk = &self.chunks[&handle];
-        if chunk.config().primary != self.id || chunk.state.tail.is_empty() {
+        if chunk.config().primary != self.id || chunk.is_settled() {
             return self.stat_now(&ask, out);
         }
         if let Some(ask) = self.require_authoritative(ask, out) {

@@ -10,7 +10,7 @@ use crate::store::format::{Inline, Record, RecordPlace, Run};
 use crate::store::{OnDurable, OnWritten, SpaceClass};
 use bytes::Bytes;
 use common::limits::{BLOCK_BYTES, CHUNK_WINDOW, INLINE_BYTES_MAX, PIECE_BYTES_MAX};
-use common::wire::chunk_chunk::{Origin, Peer, WriteOp};
+use common::wire::chunk_chunk::{ASK_LAST_RECORD, Origin, Peer, WriteOp};
 use common::wire::{ChunkConfig, Piece};
 use common::{ChunkHandle, Code, Epoch, Mutant, RequestId, Serial, Span, StoreId, Time};
 use std::collections::VecDeque;
@@ -82,6 +82,10 @@ impl Node {
             Peer::Commit { handle, epoch, committed, nonce } => {
                 self.on_commit(from, handle, epoch, committed, nonce, out)
             }
+            Peer::AskCommit { handle, epoch: ASK_LAST_RECORD, nonce } => {
+                self.tell_last_record(from, handle, nonce, out)
+            }
+            Peer::LastRecord { handle, nonce, last } => self.on_last_record(from, (handle, nonce), last, out),
             Peer::AskCommit { handle, epoch, nonce } => self.on_ask_commit(from, handle, epoch, nonce, out),
             Peer::NewEpoch { config } => self.on_new_epoch(from, config, out),
             Peer::Tail { handle, epoch, committed, tail, last } => {

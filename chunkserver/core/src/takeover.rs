@@ -288,14 +288,14 @@ impl Node {
         let TakeoverPhase::Collecting { reports, durable_here } = &mut primary.phase else {
             return;
         };
-        if !*durable_here || reports.len() < others {
-            return;
-        }
         let committed = reports.values().map(|r| r.committed).max().unwrap_or_default();
         if committed > own.last.1 {
             // This store has lost a record, and the others have it no longer as one that can be fetched. So
             // the takeover cannot end, and another replica must become the primary.
-            return self.must_be_replaced(handle);
+            return self.found_incomplete(handle);
+        }
+        if !*durable_here || reports.len() < others {
+            return;
         }
         primary.progress = self.now;
         let reports = std::mem::take(reports);

@@ -16,6 +16,8 @@ pub(crate) enum Timer {
     AskAgain(ChunkHandle),
     /// The primary has not answered a read's request for the commit point.
     Read(ChunkHandle),
+    /// Other replicas have not told their last record.
+    Compare(ChunkHandle),
     /// The primary has not answered a copy's request for data.
     Copy(ChunkHandle),
     /// A request for data of a copy may be answered now.
@@ -44,6 +46,7 @@ impl Timer {
             Answers(_)
                 | IdleCommit(_)
                 | AskAgain(_)
+                | Compare(_)
                 | FenceWait(_)
                 | Fork(_)
                 | SendAgain(_)

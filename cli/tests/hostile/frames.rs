@@ -270,6 +270,7 @@ impl Hostile {
             4 => Peer::Applied { handle, epoch, serial },
             5 => Peer::ApplyRefused { handle, epoch, applied: serial, code },
             6 => Peer::Commit { handle, epoch, committed: serial, nonce: self.number() },
+            7 if self.flag() => Peer::LastRecord { handle, nonce, last: self.flag().then_some(committed) },
             7 => Peer::AskCommit { handle, epoch, nonce: self.number() },
             8 => Peer::NewEpoch { config: self.config() },
             9 => {

@@ -300,7 +300,19 @@ pub enum Peer {
         /// The fork.
         to: ChunkHandle,
     },
+    /// Answer to an `AskCommit` with `ASK_LAST_RECORD`.
+    LastRecord {
+        /// The chunk.
+        handle: ChunkHandle,
+        /// Number of the request that this answers.
+        nonce: u64,
+        /// The sender's last record, committed or not; `None` if it does not have the chunk.
+        last: Option<LogPoint>,
+    },
 }
+
+/// With this epoch, `AskCommit` asks any replica for its last record. Earlier builds ignore it.
+pub const ASK_LAST_RECORD: Epoch = Epoch(0);
 
 /// An attempt to add a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -377,7 +389,7 @@ impl Peer {
                     && config.invalid().is_none()
                     && config.sealed.is_some_and(|l| l <= CHUNK_BYTES_MAX)
             }
-            Peer::Forked { .. } => true,
+            Peer::Forked { .. } | Peer::LastRecord { .. } => true,
             Peer::CopyAnswers { .. } | Peer::CopyRefused { .. } => true,
             Peer::Forward { .. }
             | Peer::PieceStaged { .. }

@@ -47,12 +47,15 @@ impl World {
         self.faults_left -= 1;
     }
 
-    /// An image that lacks only writes after the last report is beyond the fault model. The masters must also answer at
-    /// once, because a simulated store, unlike a real one, answers other stores before its first lease.
+    /// An image that lacks only writes after the last report is beyond the fault model if other stores fail, too. The
+    /// masters must also answer at once, because a simulated store, unlike a real one, answers other stores before its first lease.
     fn may_set_back(&self, n: usize, image: &DiskImage) -> bool {
         let Some(position) = self.log_position(n) else { return false };
         let recorded = self.masters.state.position_of(uuid(n));
-        (image.position < recorded || image.position >= position) && self.masters_lead() && !self.is_deaf(n)
+        let is_alone = self.plan.options.positions_unreported;
+        (is_alone || image.position < recorded || image.position >= position)
+            && self.masters_lead()
+            && !self.is_deaf(n)
     }
 
     fn log_position(&self, n: usize) -> Option<u64> {
@@ -82,7 +85,8 @@ impl World {
     /// runs.
     pub(super) fn report_position(&mut self, n: usize, session: SessionId) {
         // Damage to the last batch of its log would get the store refused, and it may have the last good copy of a chunk.
-        let Some(position) = self.log_position(n).filter(|_| !self.has_damage()) else { return };
+        let reports = !self.has_damage() && !self.plan.options.positions_unreported;
+        let Some(position) = self.log_position(n).filter(|_| reports) else { return };
         let (server, state) = (&mut self.servers[n], &mut self.masters.state);
         if let Some(request) = server.recorded.report((server.id, session), position)
             && let Ok(Decision::Propose(command)) = state.decide(&request)

@@ -274,7 +274,8 @@ impl World {
     }
 
     fn on_corruption(&mut self, handle: ChunkHandle, store: StoreId, epoch: Epoch) -> StoreReply {
-        assert!(self.has_damage(), "{store} reports corrupt data of {handle}, although there is none");
+        let may_lack_data = self.has_damage() || self.plan.options.positions_unreported;
+        assert!(may_lack_data, "{store} reports corrupt data of {handle}, although there is none");
         self.damage_is_reported(handle, store);
         let Masters { state, leader, corrupt, .. } = &mut self.masters;
         corrupt.on_report(self.now, handle, store);

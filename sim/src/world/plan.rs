@@ -118,6 +118,9 @@ pub struct Options {
     /// Number of stores that are set back to an earlier image of their disk. Those that are refused count as lost.
     #[serde(default)]
     pub set_backs: u32,
+    /// Stores report no positions, so the masters recognise no earlier image.
+    #[serde(default)]
+    pub positions_unreported: bool,
 }
 
 /// A fault with its time.
@@ -314,6 +317,7 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
         recovery_losses: 0,
         uploads: 0,
         set_backs: 0,
+        positions_unreported: false,
     };
     let repair = Options { stores: 5, writes: 40, span_ms: 800, kills: 8, checkpoints: 8, ..calm.clone() };
     let net = Options {
@@ -370,6 +374,7 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
                 recovery_losses: 0,
                 uploads: 0,
                 set_backs: 1,
+                positions_unreported: false,
             },
         ),
         ("appends", calm.clone()),
@@ -628,6 +633,18 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
         ),
         // A store comes back with an earlier image of its disk.
         ("images", Options { chunks: 4, writers: 8, kills: 3, power: true, set_backs: 1, ..repair.clone() }),
+        // Only the other replicas know what it lacks.
+        (
+            "recent-images",
+            Options {
+                chunks: 4,
+                writers: 8,
+                kills: 0,
+                set_backs: 1,
+                positions_unreported: true,
+                ..repair.clone()
+            },
+        ),
     ]
 }
 

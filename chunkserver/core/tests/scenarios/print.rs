@@ -114,6 +114,9 @@ pub fn peer(msg: &Peer, bytes: &[u8]) -> String {
             format!("{}clone into {} at {}", of(*handle), chunk(new.handle), point.1)
         }
         Peer::Forked { handle, to, .. } => format!("{}{} is durable", of(*handle), chunk(*to)),
+        Peer::LastRecord { handle, last, .. } => {
+            format!("{}the last record is {}", of(*handle), last.map_or("none".into(), record))
+        }
     }
 }
 

@@ -83,17 +83,105 @@ fn a_store_from_an_older_image_is_refused_and_replaced() {
     });
 }
 
-/// The position that the masters of an open cluster have recorded for the store of `cs1`.
-fn recorded(c: &TestCluster) -> u64 {
+/// `accept-loss` has the effect of a crash before the next report of the position, and does not depend on time.
+#[test]
+fn an_older_image_that_the_masters_accept_serves_no_old_data_and_is_repaired() {
+    let mut c = TestCluster::start(1, 3);
+    let names: Vec<_> = (0..24).map(|n| format!("/f{n}")).collect();
+    let (old, new) = names.split_at(12);
+    for name in old {
+        c.runtime.block_on(c.client.create_with(name.as_bytes(), b"old")).unwrap();
+    }
+    let (image, store) = (take_image(&c, "cs3"), c.cluster.store("cs3").unwrap().unwrap());
+    for name in old {
+        c.runtime.block_on(c.client.write_at(name.as_bytes(), 0, name.as_bytes())).unwrap();
+    }
+    for name in new {
+        c.runtime.block_on(c.client.create_with(name.as_bytes(), name.as_bytes())).unwrap();
+    }
+    c.cluster.stop_all().unwrap();
+    set_back(&c, "cs3", image);
+    std::fs::write(data(&c, "cs3").join("accept-loss"), "").unwrap();
+    let before = ["cs1", "cs2", "cs3"].map(|name| (name, c.log(name).len()));
+    c.cluster.start("m1").unwrap();
+    for (name, before) in before {
+        c.cluster.start(name).unwrap();
+        until("a store gets no lease", || c.log(name)[before..].contains("in session"));
+    }
+    names.iter().for_each(|name| assert_eq!(c.ok(&["cat", name]), name.as_bytes()));
+
+    within(crate::HANG, || {
+        let is_complete = |name: &&String| {
+            c.runtime.block_on(async {
+                let attr = c.client.lookup(name.as_bytes()).await.unwrap();
+                let config = c.client.layout(attr.file).await.unwrap().chunks()[0].config.clone();
+                // A replica notices what it lacks when it is read.
+                let read = c.client.read_replica(&config, store, 0, 100).await;
+                read.is_ok_and(|data| data.concat() == name.as_bytes())
+            })
+        };
+        let incomplete: Vec<_> = names.iter().filter(|name| !is_complete(name)).collect();
+        ensure(incomplete.is_empty(), || format!("{store} still lacks writes to {incomplete:?}"))
+    });
+}
+
+/// Sends the masters of an open cluster a request that is made from the uuid and the incarnation of the store of `cs1`.
+fn ask(c: &TestCluster, request: impl FnOnce(u128, u64) -> StoreRequest) -> StoreReply {
     let meta = chunkserver::dir::read_meta(&data(c, "cs1")).unwrap();
-    let request = StoreRequest::AskPosition { uuid: u128::from_str_radix(&meta.uuid, 16).unwrap() };
+    let request = request(u128::from_str_radix(&meta.uuid, 16).unwrap(), meta.incarnation);
     c.runtime.block_on(async {
         let masters = Masters::new(Caller::Server, c.cluster.client_file().unwrap().masters, ClusterId(0));
-        match masters.ask(&request, Wait::Short, Instant::now() + crate::HANG).await.unwrap() {
-            StoreReply::Position(position) => position,
-            other => panic!("{other:?}"),
-        }
+        masters.ask(&request, Wait::Short, Instant::now() + crate::HANG).await.unwrap()
     })
+}
+
+/// The position that they have recorded for it.
+fn recorded(c: &TestCluster) -> u64 {
+    match ask(c, |uuid, _| StoreRequest::AskPosition { uuid }) {
+        StoreReply::Position(position) => position,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn the_end_of_a_copy_leaves_the_lease_of_the_original() {
+    let c = TestCluster::start_open(1, 1);
+    c.ok(&["admin", "policy", "/", "--replication", "1"]);
+    let exited =
+        |uuid, incarnation| StoreRequest::ExitedFrom { uuid, incarnation, boot_id: 1, dev_ino: (1, 1) };
+    assert_eq!(ask(&c, exited), StoreReply::Done);
+    c.runtime.block_on(c.client.create_with(b"/file", b"data")).unwrap();
+    assert_eq!(c.log("cs1").matches("in session").count(), 1, "{}", c.log("cs1"));
+}
+
+#[test]
+fn an_image_from_many_starts_ago_is_accepted_and_then_its_original_is_not() {
+    let mut c = TestCluster::start_open(1, 1);
+    c.ok(&["admin", "policy", "/", "--replication", "1"]);
+    c.runtime.block_on(c.client.create_with(b"/file", b"before")).unwrap();
+    let (image, original) = (take_image(&c, "cs1"), c.scratch().join("original"));
+    for _ in 0..3 {
+        c.cluster.kill("cs1").unwrap();
+        c.cluster.start("cs1").unwrap();
+        c.runtime.block_on(c.client.write_at(b"/file", 0, &[b'x'; 60_000])).unwrap();
+    }
+    c.cluster.kill("cs1").unwrap();
+    std::fs::rename(data(&c, "cs1"), &original).unwrap();
+    std::fs::rename(image, data(&c, "cs1")).unwrap();
+    std::fs::write(data(&c, "cs1").join("accept-loss"), "").unwrap();
+    c.cluster.start("cs1").unwrap();
+    c.runtime.block_on(c.client.create_with(b"/new", b"new")).unwrap();
+
+    // Its log is longer, but lacks the new file.
+    c.cluster.kill("cs1").unwrap();
+    set_back(&c, "cs1", original);
+    let before = c.log("cs1").len();
+    c.cluster.start("cs1").unwrap();
+    let has_said = |text| c.log("cs1")[before..].contains(text);
+    until("the store is neither refused nor accepted", || {
+        has_said("an older incarnation") || has_said("in session")
+    });
+    assert!(!has_said("in session"), "{}", &c.log("cs1")[before..]);
 }
 
 #[test]
