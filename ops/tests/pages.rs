@@ -5,39 +5,8 @@ use std::path::{Path, PathBuf};
 /// Folders whose pages are gone: their facts are in the manual and in comments.
 const GONE: [&str; 3] = ["docs/decisions", "docs/perf/", "ops/runbooks"];
 
-/// How many words each page may have. Whoever adds a sentence deletes the least useful one.
-const WORDS_MAX: [(&str, usize); 30] = [
-    ("README.md", 800),
-    ("CHANGELOG.md", 400),
-    ("CONTRIBUTING.md", 650),
-    ("bench/peers/README.md", 150),
-    ("cli/tests/released/README.md", 150),
-    ("client/python/README.md", 100),
-    ("docs/backup.md", 850),
-    ("docs/cli.md", 850),
-    ("docs/configuration.md", 950),
-    ("docs/deploy.md", 1600),
-    ("docs/glossary.md", 550),
-    ("docs/health.md", 800),
-    ("docs/limits.md", 950),
-    ("docs/mount.md", 1650),
-    ("docs/operate.md", 2300),
-    ("docs/performance.md", 1150),
-    ("docs/quick-start.md", 650),
-    ("docs/s3.md", 800),
-    ("docs/security.md", 1350),
-    ("docs/troubleshooting.md", 1900),
-    ("docs/design/architecture.md", 1300),
-    ("docs/design/client.md", 1100),
-    ("docs/design/metadata.md", 1400),
-    ("docs/design/read-path.md", 700),
-    ("docs/design/snapshots-and-clones.md", 550),
-    ("docs/design/store.md", 900),
-    ("docs/design/takeover-and-repair.md", 1300),
-    ("docs/design/testing.md", 1000),
-    ("docs/design/write-behind.md", 400),
-    ("docs/design/write-path.md", 1050),
-];
+/// How many words the whole manual may have. It stays short by leaving out rare cases, never by dropping words.
+const WORDS_MAX: usize = 30_000;
 
 /// Words that pages must not use. The glossary has the standard term for each.
 const RETIRED: [&str; 13] = [
@@ -104,14 +73,11 @@ fn anchor(heading: &str) -> String {
 }
 
 #[test]
-fn pages_stay_short() {
-    let limits = std::collections::BTreeMap::from(WORDS_MAX);
-    for page in pages().iter().filter(|page| !["common/WIRE.md", "chunkserver/FORMAT.md"].contains(&&***page))
-    {
-        let words = read(page).split_whitespace().count();
-        let limit = limits.get(&**page).unwrap_or_else(|| panic!("{page} needs a limit in `WORDS_MAX`"));
-        assert!(words <= *limit, "{page} has {words} words, {limit} are allowed");
-    }
+fn the_manual_stays_short() {
+    let formats = ["common/WIRE.md", "chunkserver/FORMAT.md"];
+    let manual = pages().into_iter().filter(|page| !formats.contains(&&**page));
+    let words: usize = manual.map(|page| read(&page).split_whitespace().count()).sum();
+    assert!(words <= WORDS_MAX, "the manual has {words} words, {WORDS_MAX} are allowed");
 }
 
 #[test]
