@@ -502,7 +502,8 @@ impl Client {
                     return Err(Error::Unreadable { what: config.handle.to_string(), last });
                 }
                 self.inner.counts.on_retry();
-                self.refresh(&mut config, snapshot, false, deadline).await?;
+                // The other replicas may need the primary's commit point. The masters replace it only if it is gone.
+                self.refresh(&mut config, snapshot, tries % 2 == 1, deadline).await?;
                 // No replica has answered. The servers may have restarted with other addresses.
                 self.stores().await?;
                 order.iter().for_each(|store| self.inner.conns.needs(self.inner.masters.cluster(), *store));
