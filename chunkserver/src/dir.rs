@@ -4,6 +4,7 @@ use crate::config::Config;
 use crate::credential::{self, CredentialCopy};
 use crate::disk::{allocate, own_file, path_of, space};
 use crate::files::Files;
+use crate::position;
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use chunkserver_core::io::FileRef;
@@ -168,7 +169,8 @@ pub fn open(
     make_durable(&log).context("flush the disk")?;
     // From now on, earlier builds refuse the directory, since they could not read it.
     meta.format = FORMAT;
-    meta.incarnation += crate::position::incarnations_of_start(path);
+    let accepts_loss = position::accepts_loss(path);
+    meta.incarnation += if accepts_loss { position::ACCEPT_LOSS_INCARNATIONS } else { 1 };
     write_meta(path, &meta)?;
     if let Err(error) = write_server(path, server) {
         // The server's other directories contain the uuid as well.
@@ -194,6 +196,7 @@ pub fn open(
     }
     let store = StoreConfig {
         tag: u128::from_str_radix(&meta.uuid, 16).context("uuid in meta.toml")? as u64,
+        accepts_loss,
         incarnation: meta.incarnation,
         log_segment_bytes: meta.log_segment_bytes,
         log_segments: LOG_SEGMENTS,

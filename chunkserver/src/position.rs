@@ -18,13 +18,13 @@ use tokio::sync::mpsc;
 const ACCEPT_LOSS_FILE: &str = "accept-loss";
 /// With that file, a start counts as this many. So the masters accept an image from many starts ago, and from then on refuse
 /// the directory that it has replaced, whose log may be longer.
-const ACCEPT_LOSS_INCARNATIONS: u64 = 4096;
+pub const ACCEPT_LOSS_INCARNATIONS: u64 = 4096;
 /// A store that stops waits this long for the masters to record its last position.
 const LAST_REPORT_LIMIT: Duration = Duration::from_millis(500);
 
-/// By how much the incarnation of the store in this directory rises when it starts.
-pub fn incarnations_of_start(dir: &Path) -> u64 {
-    if dir.join(ACCEPT_LOSS_FILE).exists() { ACCEPT_LOSS_INCARNATIONS } else { 1 }
+/// Whether an administrator has accepted that the store in this directory lacks writes.
+pub fn accepts_loss(dir: &Path) -> bool {
+    dir.join(ACCEPT_LOSS_FILE).exists()
 }
 
 /// The reports of one store.
@@ -46,7 +46,7 @@ impl PositionReports {
             to: shard.to.clone(),
             recorded: RecordedPosition::default(),
             lease: None,
-            accepts_loss: shard.path.join(ACCEPT_LOSS_FILE).exists(),
+            accepts_loss: accepts_loss(&shard.path),
         }
     }
 
@@ -67,13 +67,13 @@ impl PositionReports {
             Comparison::Complete => {}
             Comparison::Behind(recorded) if self.accepts_loss => {
                 tracing::warn!(%path, position, recorded, "this store lacks writes that it has acknowledged, and serves because \
-                    of the file `{ACCEPT_LOSS_FILE}`; run `cairn admin audit`")
+                    of the file `{ACCEPT_LOSS_FILE}`; check the files that were changed since its image was made")
             }
             Comparison::Behind(recorded) => anyhow::bail!(
                 "the store in {path} lacks writes that it has acknowledged: its log ends at {position}, but had reached \
                  {recorded}. Was its disk set back to an older image, or is this directory a copy? Start with the latest \
-                 directory. If that is lost, move this one away and start with an empty one: the data is copied from other \
-                 replicas. If there are none, see \"Restore a data directory\" in docs/operate.md"
+                 directory. If that is lost, move this one away and start with an empty one, into which you copy \
+                 credential.toml: the data is copied from other replicas. If there are none, see \"Restore a data directory\" in docs/operate.md"
             ),
             Comparison::Unanswered => {
                 if answer == Err(None) {

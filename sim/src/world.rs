@@ -53,6 +53,7 @@ use truncations::{Purpose, TRUNCATORS};
 /// Configuration of a store that is small enough for tests. Its log is soon full.
 pub fn small_store(tag: u64, incarnation: u64) -> StoreConfig {
     StoreConfig {
+        accepts_loss: false,
         tag,
         incarnation,
         log_segment_bytes: LOG_BATCH_BYTES_MAX as u64 + 64 * 1024,

@@ -18,6 +18,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The question is repeated this often, since connections to a store that has just started are still being made.
 const ASK_AGAIN: Span = Span::from_ms(APPLY_TIMEOUT_MS / 5);
 
+/// If no replica at all has answered, a store counts as silent for only this long. It may have been started since.
+const SILENCE_KNOWN: Span = Span::from_ms(2 * APPLY_TIMEOUT_MS);
+
 /// Whether a replica has all writes that were acknowledged before this process began.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Completeness {
@@ -34,7 +37,7 @@ pub(crate) enum Completeness {
 #[derive(Clone, Debug)]
 struct Question {
     nonce: u64,
-    until: Time,
+    began: Time,
     awaited: Vec<StoreId>,
     has_answer: bool,
 }
@@ -43,9 +46,9 @@ struct Question {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Comparisons {
     open: BTreeMap<ChunkHandle, Question>,
-    /// Stores that have not answered their last question: they are down, or of an earlier build. They are still asked,
-    /// but no read waits for them.
-    silent: BTreeSet<StoreId>,
+    /// Stores that have not answered their last question, and when that ended: they are down, or of an earlier build.
+    /// They are still asked, but reads do not wait for them.
+    silent: BTreeMap<StoreId, Time>,
 }
 
 impl Comparisons {
@@ -53,7 +56,10 @@ impl Comparisons {
     /// failed connections alone do not end the wait.
     fn awaits_answer(&self, handle: ChunkHandle, unreachable: &BTreeSet<StoreId>) -> bool {
         let Some(question) = self.open.get(&handle) else { return false };
-        let is_away = |peer| self.silent.contains(peer) || question.has_answer && unreachable.contains(peer);
+        let is_away = |peer| match self.silent.get(peer) {
+            Some(since) => question.has_answer || question.began < *since + SILENCE_KNOWN,
+            None => question.has_answer && unreachable.contains(peer),
+        };
         !question.awaited.iter().all(is_away)
     }
 }
@@ -75,8 +81,8 @@ impl Node {
         }
         let awaited: Vec<_> = chunk.config().members.iter().copied().filter(|m| *m != self.id).collect();
         if !awaited.is_empty() && !self.comparisons.open.contains_key(&handle) {
-            let (nonce, until) = (self.store.next_nonce(), self.now + Span::from_ms(APPLY_TIMEOUT_MS));
-            self.comparisons.open.insert(handle, Question { nonce, until, awaited, has_answer: false });
+            let (nonce, began) = (self.store.next_nonce(), self.now);
+            self.comparisons.open.insert(handle, Question { nonce, began, awaited, has_answer: false });
             self.ask_last_record(handle, out);
         }
         if !self.comparisons.awaits_answer(handle, &self.unreachable_peers) {
@@ -125,9 +131,9 @@ impl Node {
     /// Repeats a question, or ends it without the missing answers.
     pub(crate) fn on_comparison_timer(&mut self, handle: ChunkHandle, out: &mut Outbox) {
         let Some(question) = self.comparisons.open.get(&handle) else { return };
-        let is_over = self.now >= question.until;
+        let is_over = self.now >= question.began + Span::from_ms(APPLY_TIMEOUT_MS);
         if is_over {
-            self.comparisons.silent.extend(&question.awaited);
+            self.comparisons.silent.extend(question.awaited.iter().map(|peer| (*peer, self.now)));
         }
         if question.has_answer && !self.comparisons.awaits_answer(handle, &self.unreachable_peers) {
             self.end_comparison(handle, Completeness::Complete, out);

@@ -79,7 +79,15 @@ fn a_segment_that_is_older_than_the_checkpoint_is_refused() {
     for incarnation in [2, 3] {
         one.checkpoint();
         let mixed = one.disk.clone().with_file(file, &older, len);
-        assert_eq!(One::open(config(9), mixed).err(), Some(RecoverError::SegmentOlder { segment: 0 }));
+        assert_eq!(
+            One::open(config(9), mixed.clone()).err(),
+            Some(RecoverError::SegmentOlder { segment: 0 })
+        );
+        One::open(StoreConfig { accepts_loss: true, ..config(9) }, mixed).expect("the loss is accepted");
+        let mut zeroed = one.disk.read(file, 0, len as u32).to_vec();
+        zeroed[4096..8192].fill(0);
+        One::open(config(9), one.disk.clone().with_file(file, &zeroed, len))
+            .expect("that is damage to one page");
         one = One::open(config(incarnation), one.disk).expect("it opens");
     }
 }

@@ -321,13 +321,15 @@ impl Page {
         good.filter(|p| p.number == number).max_by_key(|p| p.version)
     }
 
-    /// The higher version of a pair, unless a copy is damaged. A copy of zeros was never written.
+    /// The higher version of a pair, unless a copy is damaged or the page was never written.
     pub(super) fn version_of_intact(pair: &[u8], number: u32) -> Option<u64> {
         let version = |copy: &[u8]| match copy.iter().all(|b| *b == 0) {
             true => Some(0),
             false => Page::decode(copy).filter(|p| p.number == number).map(|p| p.version),
         };
-        pair.chunks_exact(BLOCK_BYTES).try_fold(0, |highest, copy| Some(version(copy)?.max(highest)))
+        let (a, b) = (version(&pair[..BLOCK_BYTES])?, version(&pair[BLOCK_BYTES..])?);
+        // Only version 1 has a twin of zeros. Other zeros are damage, such as a replaced sector.
+        (a.min(b) > 0 || a.max(b) == 1).then_some(a.max(b))
     }
 
     fn decode(bytes: &[u8]) -> Option<Page> {

@@ -49,6 +49,8 @@ pub struct StoreConfig {
     /// Low bits of the directory's uuid. Each log batch contains them, so that the log of another store is
     /// recognised.
     pub tag: u64,
+    /// Whether an administrator has accepted that the store lacks writes. Recovery then also accepts older segments.
+    pub accepts_loss: bool,
     /// Counts the starts of this store.
     pub incarnation: u64,
     /// Bytes of a log segment.
@@ -75,6 +77,7 @@ impl Default for StoreConfig {
     fn default() -> Self {
         StoreConfig {
             tag: 0,
+            accepts_loss: false,
             incarnation: 1,
             log_segment_bytes: LOG_SEGMENT_BYTES,
             log_segments: LOG_SEGMENTS,
