@@ -149,6 +149,7 @@ fn plans_that_failed_once() {
         include_str!("plans/read-behind-a-refused-join.json"),
         include_str!("plans/read-behind-a-late-join.json"),
         include_str!("plans/read-behind-a-refused-report.json"),
+        include_str!("plans/clone-of-a-lost-chunk.json"),
     ] {
         let plan: Plan = serde_json::from_str(text).unwrap();
         plan.check().unwrap();

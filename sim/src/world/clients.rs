@@ -11,6 +11,7 @@ use common::wire::Piece;
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::{ChunkHandle, Code, Epoch, RequestId, Span, StoreId, Time};
 use rand::RngExt;
+use std::ops::Range;
 
 /// Probability that a message of a writer arrives late.
 const LATE: f64 = 0.01;
@@ -212,17 +213,30 @@ impl World {
     /// contain it, if the file still had the chunk when the write began.
     fn write_is_refused(&mut self, c: usize) {
         let handle = self.writers[c].config.handle;
-        let PendingWrite { offset, data, begun_at, .. } =
-            self.writers[c].wanted.take().expect("it is refused");
-        if self.is_dropped(handle) && self.length_in_file(handle, begun_at) > 0 {
-            let range = match offset {
-                Some(offset) => offset as usize..offset as usize + data.len(),
-                // An append can be anywhere behind what was acknowledged before it began.
-                None => self.end_of_acked(handle, begun_at)..usize::MAX,
-            };
-            self.unknown.push((handle, range));
+        let write = self.writers[c].wanted.take().expect("it is refused");
+        if self.is_dropped(handle) && self.length_in_file(handle, write.begun_at) > 0 {
+            self.unknown.push((handle, self.range_of(handle, &write)));
         }
         self.later(Event::Client { client: c });
+    }
+
+    /// The bytes of a chunk that writes without an answer may have changed: those that were given up after a truncation,
+    /// and those that can never be repeated because the chunk is lost.
+    pub(super) fn unknown_ranges(&self, handle: ChunkHandle) -> Vec<Range<usize>> {
+        let given_up = self.unknown.iter().filter(|(of, _)| *of == handle).map(|(_, range)| range.clone());
+        let stranded =
+            self.writers.iter().filter(|writer| writer.config.handle == handle && self.is_lost(handle));
+        given_up
+            .chain(stranded.filter_map(|writer| Some(self.range_of(handle, writer.wanted.as_ref()?))))
+            .collect()
+    }
+
+    fn range_of(&self, handle: ChunkHandle, write: &PendingWrite) -> Range<usize> {
+        match write.offset {
+            Some(offset) => offset as usize..offset as usize + write.data.len(),
+            // An append can be anywhere behind what was acknowledged before it began.
+            None => self.end_of_acked(handle, write.begun_at)..usize::MAX,
+        }
     }
 
     /// The end of everything that was acknowledged in a chunk before `then`.

@@ -95,7 +95,7 @@ impl World {
     /// Finds the sequence numbers up to which the acknowledged writes give exactly this content: the first
     /// and the last possible one. `None` if the chunk never had this content.
     pub(super) fn serials_if(&self, handle: ChunkHandle, bytes: &[u8], left: u64) -> Option<(u64, u64)> {
-        let unknown: Vec<_> = self.unknown.iter().filter(|(of, _)| *of == handle).map(|(_, r)| r).collect();
+        let unknown = self.unknown_ranges(handle);
         let longest = unknown.iter().map(|range| range.end).max().unwrap_or(0);
         let is_so = |model: &[u8]| {
             let fits = match left {
