@@ -201,30 +201,29 @@ def map_beside_writes(race: Race) -> None:
 
 
 def asynchronous_writes(race: Race) -> None:
-    """More asynchronous writes than the kernel sends at a time end, while another program reads the file's pages."""
+    """More asynchronous writes than the kernel sends at a time end, while another program changes their page."""
     setup, destroy, submit, wait = {"x86_64": (206, 207, 209, 208)}.get(platform.machine(), (0, 1, 2, 4))
     count, page, queue = ctypes.c_long(128), mmap.mmap(-1, PAGE), ctypes.c_ulong()
-    address, offsets = ctypes.addressof(ctypes.c_char.from_buffer(page)), range(0, count.value * PAGE, PAGE)
+    address, length = ctypes.addressof(ctypes.c_char.from_buffer(page)), 1 << 20
     with opened(race.here, os.O_WRONLY | os.O_CREAT) as fd:
-        os.write(fd, bytes(offsets.stop))
+        os.write(fd, bytes(length))
     with (
         opened(race.here, os.O_RDWR) as fd,
-        mapped(fd, offsets.stop) as memory,
+        mapped(fd, length) as memory,
         opened(race.here, os.O_RDWR | os.O_DIRECT) as writer,
-        beside(lambda: memory[race.rng.choice(offsets)]),
+        beside(lambda: memory.__setitem__(PAGE - 1, 1)),
     ):
         # Each is a `struct iocb` with IOCB_CMD_PWRITE.
-        packed = [struct.pack("16xHxxIQQq16x", 1, writer, address, PAGE, offset) for offset in offsets]
-        writes = [ctypes.create_string_buffer(write) for write in packed]
+        write = struct.pack("16xHxxIQQq16x", 1, writer, address, PAGE, 0)
+        writes = [ctypes.create_string_buffer(write) for _ in range(count.value)]
         pointers = (ctypes.c_void_p * len(writes))(*map(ctypes.addressof, writes))
         events, patience = ctypes.create_string_buffer(32 * len(writes)), (ctypes.c_long * 2)(PATIENCE, 0)
         expect(libc.syscall(setup, count, ctypes.byref(queue)), 0, "io_setup")
-        for number in range(race.rounds):
-            page[:] = bytes([number % 250 + 1]) * PAGE
+        for _ in range(race.rounds // 2 + 1):
             expect(libc.syscall(submit, queue, count, pointers), len(writes), "submitted writes")
             expect(libc.syscall(wait, queue, count, count, events, patience), len(writes), "ended writes")
+            expect({event[2] for event in struct.iter_unpack("QQqq", events.raw)}, {PAGE}, "their results")
         libc.syscall(destroy, queue)
-    expect(content(race.there), page[:] * len(writes), race.there)
 
 
 def set_mode_late(race: Race) -> None:

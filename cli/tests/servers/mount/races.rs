@@ -42,7 +42,7 @@ fn a_mapping_leaves_what_others_write_to_the_same_page() {
 }
 
 #[test]
-fn many_asynchronous_writes_end_while_their_pages_are_read() {
+fn many_asynchronous_writes_end_while_their_page_is_changed() {
     race("asynchronous_writes", 1, &[]);
 }
 
