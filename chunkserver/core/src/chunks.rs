@@ -63,6 +63,8 @@ pub(crate) struct Chunks {
     frozen: Option<FrozenChunks>,
     /// Number of chunks that were removed before the masters had answered a request about them.
     unanswered: u32,
+    /// Requests with numbers up to this one were made before the present lease.
+    before_lease: u32,
 }
 
 impl Chunks {
@@ -70,6 +72,17 @@ impl Chunks {
     /// number differs from that of any earlier request that is still unanswered.
     pub fn query_number(&self) -> NonZeroU32 {
         NonZeroU32::MIN.saturating_add(self.unanswered)
+    }
+
+    /// The store has a new lease. Further requests get other numbers than those in progress.
+    pub fn on_new_lease(&mut self) {
+        self.before_lease = self.query_number().get();
+        self.unanswered = self.before_lease;
+    }
+
+    /// Whether the request with this number was made before the present lease.
+    pub fn is_of_earlier_lease(&self, number: NonZeroU32) -> bool {
+        number.get() <= self.before_lease
     }
 
     /// The chunks that may have changed since the last call.

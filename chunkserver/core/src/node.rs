@@ -351,6 +351,12 @@ impl Node {
             Input::PeerUnreachable { peer } => self.on_peer_unreachable(peer, out),
             Input::Master { handle, number, answer } => {
                 if self.close_query(handle, number) {
+                    // Between two leases, the store may have been removed from the chunk without being told. So a
+                    // configuration from before counts as no answer.
+                    let answer = answer.and_then(|config| match self.chunks.is_of_earlier_lease(number) {
+                        true => Err(Refusal::new(Code::Unavailable, handle)),
+                        false => Ok(config),
+                    });
                     self.master_answers(handle, answer, out)
                 }
             }

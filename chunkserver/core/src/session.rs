@@ -17,6 +17,7 @@ impl Node {
         // other replicas still have theirs. So it becomes the primary of an older chunk only through a
         // takeover, even if it has nothing of the chunk.
         self.first_chunk.get_or_insert(next_chunk);
+        self.chunks.on_new_lease();
         self.lease.begin(session);
     }
 
