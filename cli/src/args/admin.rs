@@ -1,0 +1,386 @@
+//! The command lines of `cairn admin`, except those for security.
+
+use super::{
+    CertsCommand, ClientCommand, SecurityCommand, bytes, chunk_handle, master_address, master_id, on_or_off,
+    server_id, store_id,
+};
+use clap::Subcommand;
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+#[derive(Subcommand)]
+pub enum Admin {
+    /// Show the masters, and whether every chunk has its live replicas; exits with 1 if something is wrong
+    ///
+    /// That is so if the masters have no leader, if a master does not answer or has another state than the others, or
+    /// if a chunk has too few live replicas.
+    ///
+    /// The role of a master is `leader`, `follower`, `voter` (it does not answer, or there is no leader) or `learner` (new,
+    /// and does not vote yet). `applied`, `log` and `snapshot` are positions in the Raft log: a master that is far behind is
+    /// catching up. The `version` of a master is `unknown` if its build is too old to tell it.
+    ///
+    /// JSON: `healthy`, `problems` (texts), `majority` (the masters have a leader), `leader`, `term`, `masters`
+    /// (`id`, `addr`, `votes`, `answers`, `applied`, `last_log`, `snapshot`, `rules`, `version`; null:
+    /// unknown), `digests_agree`, `rules`, `files`, `chunks`, `stores`, `stores_up`, `degraded` (as
+    /// `lacking`), `security` (`open`, `permissive`, `closed`; null: unknown), and the state of the replicas.
+    ///
+    /// State of the replicas: `replicas` (`want`, `live`, `chunks`: how many chunks want and have so many), `lacking`
+    /// (chunks with too few live replicas), `lost` (chunks without any store left), `crowded` (chunks with several
+    /// replicas in one rack although another has space), `down` (stores).
+    Status,
+    /// Show problems of the cluster, and what to do about each; exits with 1 if there are any
+    ///
+    /// JSON, one object per problem: `code`, `severity` (`warning`, `critical`), `items` (the first that are
+    /// affected, at most ten), `count`, `ms` (for how long the leader has seen it), `remedy`.
+    #[command(
+        after_help = "Examples:\n  cairn admin health\n  cairn admin health --lasting 2    # for alerts: a restart is over by then"
+    )]
+    Health {
+        /// Only problems that have lasted for this many minutes
+        #[arg(long, value_name = "MINUTES", default_value_t = 0)]
+        lasting: u64,
+    },
+    /// Show the chunkservers and their stores
+    ///
+    /// The state of a store is `up`, `sick?` (suspected: others find it slow, or do not reach it), `drain` (its data moves to
+    /// other servers), `down` (it does not answer the masters) or `gone` (declared lost).
+    ///
+    /// The scrub compares all data of a store with its checksums, again and again. `scrub` estimates how much
+    /// of the present pass is done; a restart begins it anew. `scrubbed` is when the last pass ended, or when
+    /// the store was new. They are `?` for a store that is down or has not reported yet, which takes 5 s.
+    ///
+    /// JSON, one object per store: `store`, `server`, `rack`, `addr`, `up`, `doubted` (suspected, and avoided),
+    /// `drained`, `given_up` (declared lost), `used`, `capacity`, `host`, `dir`, `disk`, `version`,
+    /// `scrub_percent`, `scrubbed_ago_ms`, `scrub_period_ms` (null: unknown).
+    Servers,
+    /// Check this machine, its disks and its network, also before a cluster exists; exits with 1 if there is an error
+    ///
+    /// JSON, one object per check: `level` (`ok`, `warning`, `error`), `check`, `about` (directory, address or
+    /// store), `found`, `remedy`.
+    #[command(after_help = "Examples:\n  cairn admin doctor --config /etc/cairn/chunkserver.toml")]
+    Doctor {
+        /// Configuration of a server, can be repeated [default: those in /etc/cairn]
+        #[arg(long, value_name = "FILE")]
+        config: Vec<PathBuf>,
+    },
+    /// Collect health, load, slow requests, logs and configurations into an archive, for others who look for a problem
+    ///
+    /// It contains no keys. Check it before you publish it, since it names machines and clients.
+    ///
+    /// JSON: `file`, `parts` (names of the files in it).
+    Diag {
+        /// Archive [default: cairn-diag-TIME.tar.gz in the current directory]
+        file: Option<PathBuf>,
+        /// Also include names of files
+        #[arg(long)]
+        names: bool,
+    },
+    /// Show the load of each store, busiest first, until it is interrupted
+    ///
+    /// JSON, one object per store, again every 5 s: `store`, `server`, `host`, `up`, `reads_per_s`, `writes_per_s`,
+    /// `read_bytes_per_s`, `written_bytes_per_s`, `copied_bytes_per_s`, `p99_us` (of reads and writes, rounded up;
+    /// null: none, or above 10 s), `disk_oldest_ms` (age of the oldest disk operation). These figures are null if the
+    /// store has not reported lately.
+    Top {
+        /// Show it once
+        #[arg(long)]
+        once: bool,
+    },
+    /// Show requests that took longer than 100 ms, with the time of each step
+    ///
+    /// Masters and stores remember the last ones. Stores report theirs within some seconds.
+    ///
+    /// JSON, one object per request, the latest last: `server`, `kind`, `request` (its number, if it changes
+    /// something), `file`, `handle`, `ago_ms`, `steps` (`step`, `us`: microseconds since it was received).
+    Slow {
+        /// Show only this request: c12345678/9
+        request: Option<String>,
+    },
+    /// Show the chunks of a file, and the state of each replica
+    ///
+    /// JSON, one object per chunk: `index`, `handle`, `epoch`, `start`, `length`, `sealed`, `primary`, `replicas`
+    /// (`store`, `rack`, and `epoch`, `length`, `committed`, `applied` or `error`). For a hole: `index`, `hole`,
+    /// `start`, `length`.
+    Chunks {
+        /// File
+        path: OsString,
+    },
+    /// Show the file, the replicas and the pending repair of a chunk
+    ///
+    /// JSON: `handle`, `file`, `path`, `epoch`, `primary`, `want`, `live`, `length`, `sealed`, `replicas`, `target`
+    /// (receives a copy), `leaving` (stores to be removed from it), `old_copies` (stores with an outdated copy),
+    /// `unconfirmed` (removed stores that may still serve it: writes wait for at most `wait_ms`), `lacking_ms` (how
+    /// long it has had too few replicas), `why` (what its repair waits for), `kept_for`, `fork_of` and `forks`
+    /// (snapshots and copies that share its data).
+    Explain {
+        /// Chunk, as in `admin chunks`: ch_00042
+        #[arg(value_parser = chunk_handle)]
+        chunk: u64,
+    },
+    /// Compare the replicas of each chunk with each other, byte by byte
+    ///
+    /// The background scrub finds a replica that does not match its own checksums. This finds replicas that
+    /// match theirs, and differ.
+    ///
+    /// Exits with 1 if replicas differ or are damaged, or if a chunk could not be compared.
+    ///
+    /// JSON, one object per problem: `path`, `handle`, and `unread` (the reason) or `damaged` (stores whose data does
+    /// not match its checksums) or `at` (the first offset), `camps` (stores that agree), `wrong`, `made_anew` (the
+    /// store that gets a new copy). The last object: `files`, `chunks`, `bytes`, `differ`, `damaged`, `unread`,
+    /// `stopped_at` (for --from).
+    Audit {
+        /// File or directory. Files that exist only in snapshots are left out
+        #[arg(default_value = "/")]
+        path: OsString,
+        /// Path at which to continue an interrupted audit
+        #[arg(long)]
+        from: Option<OsString>,
+        /// MiB to read per second, from all replicas together. By default, 1 TB with three replicas takes 12 hours
+        #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..=65536))]
+        rate: u64,
+        /// Replace replicas that the majority disagrees with
+        #[arg(long)]
+        repair: bool,
+        /// Save each version of chunks that differ to a file in this directory, before any repair
+        #[arg(long, value_name = "DIR")]
+        save: Option<PathBuf>,
+    },
+    /// Show which stores hold a byte of a file
+    ///
+    /// JSON, one object per replica: `handle`, `offset_in_chunk`, `store`, `rack`, `addr`, `role`.
+    Locate {
+        /// File
+        path: OsString,
+        /// Offset of the byte
+        #[arg(default_value_t = 0)]
+        offset: u64,
+    },
+    /// Show the policy for new files in a directory, or change the settings that are named
+    ///
+    /// JSON: `replication`, `chunk_bytes`, `label`, `durability`, `trash`.
+    #[command(
+        after_help = "Examples:\n  cairn admin policy /scratch --replication 2 --trash off\n  cairn admin policy /scratch --inherit"
+    )]
+    Policy {
+        /// Directory
+        path: OsString,
+        /// Replicas of each chunk, 1 to 5
+        #[arg(long)]
+        replication: Option<u8>,
+        /// Remove the directory's own policy, so that it follows its parent again
+        #[arg(long, conflicts_with_all = ["replication", "chunk_mib", "label", "trash"])]
+        inherit: bool,
+        /// Maximum size of a chunk in MiB, 1 to 64
+        #[arg(long)]
+        chunk_mib: Option<u64>,
+        /// Use only racks whose name starts with this
+        #[arg(long)]
+        label: Option<String>,
+        /// Keep deleted files in the trash for a day
+        #[arg(long, value_name = "on|off", value_parser = on_or_off)]
+        trash: Option<bool>,
+    },
+    /// Show or limit the entries and bytes below a directory, or list all quotas
+    ///
+    /// A file with several names (hard links) counts once, in one of their directories.
+    ///
+    /// JSON, one object per directory: `path`, `entries`, `bytes`, `max_entries`, `max_bytes` (null: no
+    /// limit).
+    #[command(
+        after_help = "Examples:\n  cairn admin quota /home/dev --bytes 100GiB --entries 1000000\n  cairn admin quota"
+    )]
+    Quota {
+        /// Directory [default: list all that have a quota]
+        path: Option<OsString>,
+        /// Maximum number of files, directories and symbolic links
+        #[arg(long, requires = "path")]
+        entries: Option<u64>,
+        /// Maximum total size of files: 500M, 10GiB (units are powers of 1024)
+        #[arg(long, value_parser = bytes, requires = "path")]
+        bytes: Option<u64>,
+        /// Remove the limits
+        #[arg(long, requires = "path", conflicts_with_all = ["entries", "bytes"])]
+        remove: bool,
+    },
+    /// Add, remove or move masters
+    ///
+    /// JSON: `done`, `voters`, `client` (after `remove`: the administrator that the host of the master still has,
+    /// else null).
+    Master {
+        #[command(subcommand)]
+        command: MasterCommand,
+    },
+    /// Show chunks with too few live replicas, and what their repair waits for; exits with 1 if there are any
+    ///
+    /// JSON, one object per chunk: `handle`, `live`, `want`, `target` (the store that receives a copy), `ms` (how
+    /// long it has waited), `why` (what it waits for). The last object has the state of the replicas, as for `admin
+    /// status`; `lacking` also counts chunks that are only being moved.
+    Repair {
+        /// Return when every chunk has all its live replicas
+        #[arg(long)]
+        wait: bool,
+        /// List up to 1000 chunks instead of ten
+        #[arg(long)]
+        all: bool,
+    },
+    /// Move all data off a server, so that it can be removed; without a server, show those being drained
+    ///
+    /// JSON, one object per server: `server`, `addrs`, `chunks` and `copies` (still there), `safe` (can be stopped
+    /// for good).
+    #[command(after_help = "Examples:\n  cairn admin drain cs2 --wait")]
+    Drain {
+        /// Server, as in `admin servers`: cs2
+        #[arg(value_parser = server_id)]
+        server: Option<u32>,
+        /// Use the server again
+        #[arg(long, requires = "server")]
+        undo: bool,
+        /// Return when the server is empty
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Announce downtime of a server, so that its chunks are not copied elsewhere; without a server, list
+    /// announcements
+    ///
+    /// Refused if some chunks would have too few live replicas.
+    ///
+    /// JSON, one object per server: `server`, `left_ms`, `chunks`, `at_risk`, `safe` (can be stopped now), `up`.
+    #[command(
+        after_help = "Examples:\n  cairn admin maintenance cs2 --minutes 60\n  cairn admin maintenance cs2 --end"
+    )]
+    Maintenance {
+        /// Server, as in `admin servers`: cs2
+        #[arg(value_parser = server_id)]
+        server: Option<u32>,
+        /// Announce it even if some chunks would have too few live replicas
+        #[arg(long, requires = "server")]
+        force: bool,
+        /// Duration in minutes, at most a week
+        #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=10_080))]
+        minutes: u64,
+        /// End it now
+        #[arg(long, requires = "server")]
+        end: bool,
+    },
+    /// Save the metadata (all names, and where data is stored) to a file, for `cairn master --recover`
+    ///
+    /// JSON: `file`, `bytes`, `cluster`, `taken_ns`, `term`, `applied`.
+    #[command(after_help = "Examples:\n  cairn admin backup /backup/cairn-$(date +%F)")]
+    Backup {
+        /// File; it appears when the backup is complete
+        file: PathBuf,
+        /// Replace an existing file
+        #[arg(long)]
+        replace: bool,
+    },
+    /// Show which mounts hold file locks
+    ///
+    /// A mount that can lock any part of a file without asking the masters may hold no lock in it now.
+    ///
+    /// JSON, one object per lock: `file`, `path`, `kind`, `mount`, `holder`, `ranges` (`first`, `last`, `exclusive`),
+    /// `may_not_be_needed` (the mount may lock the file without asking the masters, and releases it on request).
+    Locks,
+    /// Declare a store lost for good, so that its chunks continue with the replicas that are left
+    ///
+    /// Without --yes it only shows what would be lost. A chunk is lost if all of its replicas are, even if another store has
+    /// an outdated copy: that can lack changes that programs have seen.
+    ///
+    /// JSON: `store`, `up`, `chunks`, `single` (chunks with one live replica left), `unreadable` (chunks without one
+    /// now), `lost`, `lost_chunks` (`handle`, `path`, `length`), `down`, `given_up`.
+    AcceptLoss {
+        /// Store, as in `admin servers`: s3
+        #[arg(value_parser = store_id)]
+        store: u32,
+        /// Declare it; this cannot be undone
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Remove a store from the list for good; it must be down, and no chunk may need it
+    Forget {
+        /// Store, as in `admin servers`: s3
+        #[arg(value_parser = store_id)]
+        store: u32,
+    },
+    /// Delete everything in the trash for good, without asking
+    EmptyTrash,
+    /// Give clients access to a cluster with certificates, or take it away
+    Client {
+        #[command(subcommand)]
+        command: ClientCommand,
+    },
+    /// Print a join token, with which another host becomes a chunkserver
+    ///
+    /// It is valid for one hour, for any number of hosts. Keep it secret.
+    ///
+    /// JSON: `token`.
+    Token {
+        /// Let it admit masters, too, until the cluster has three, or one more than now
+        #[arg(long)]
+        master: bool,
+    },
+    /// Show all members of a cluster with certificates, remove one, or replace all certificates
+    ///
+    /// JSON, one object per member: `member` (`m1`, `cs2`, `client3`), `name`, `key` (public), `write`, `admin`,
+    /// `root` (id of the directory to which it is limited, else null), `left_ms` (until its access ends),
+    /// `last_addr`, `last_use_ms` (how long ago), `outdated` (it has a certificate of an earlier authority),
+    /// `gateway`, `access_key_id` (of an S3 key in `admin client list`, else null).
+    Certs {
+        #[command(subcommand)]
+        command: Option<CertsCommand>,
+    },
+    /// Close an open cluster to everybody without a certificate, while it is in use
+    ///
+    /// First `permissive`, then `cairn admin client add` for each other client, and then `required`.
+    Security {
+        #[command(subcommand)]
+        command: SecurityCommand,
+    },
+}
+
+#[derive(Subcommand)]
+pub enum MasterCommand {
+    /// Add a new master, which was created with `cairn master --init` and is running
+    ///
+    /// It votes as soon as it has caught up. This is for clusters without certificates; in others, masters join with a
+    /// token. The configuration of the new master has an `id` that none had, the `cluster` of the others, and no
+    /// `initial`.
+    Add {
+        /// Master: 2 or m2
+        #[arg(value_parser = master_id)]
+        id: u64,
+        /// Address (host:port)
+        #[arg(value_parser = master_address)]
+        addr: String,
+        /// Add it even if no majority of live masters would remain
+        #[arg(long)]
+        force: bool,
+    },
+    /// Remove a master
+    Remove {
+        /// Master: 2 or m2
+        #[arg(value_parser = master_id)]
+        id: u64,
+        /// Remove it even if no majority of live masters would remain; the cluster then stops until others
+        /// return
+        #[arg(long)]
+        force: bool,
+    },
+    /// Record the new address of a master that already runs there
+    Move {
+        /// Master: 2 or m2
+        #[arg(value_parser = master_id)]
+        id: u64,
+        /// New address (host:port)
+        #[arg(value_parser = master_address)]
+        addr: String,
+        /// Record it even if no master answers there
+        #[arg(long)]
+        force: bool,
+    },
+    /// Make another master the leader
+    Transfer {
+        /// Master: 2 or m2
+        #[arg(value_parser = master_id)]
+        id: u64,
+    },
+}

@@ -1,0 +1,96 @@
+//! The command lines of `cairn admin security`, `client` and `certs`.
+
+use super::{member, s3};
+use clap::Subcommand;
+use std::path::PathBuf;
+
+#[derive(Subcommand)]
+pub enum SecurityCommand {
+    /// Give all servers certificates, and continue to serve callers without one
+    ///
+    /// Run this on the machine of a master, as a user who may write to its directory. It writes the credential file of
+    /// an administrator, admin.toml: into the directory of a cluster that `cairn up` made, else into the current one.
+    /// If it is interrupted, repeat it. In a closed cluster it lets callers without a certificate in again.
+    ///
+    /// JSON: `security`, `file` (the administrator's, if it is new).
+    #[command(
+        after_help = "Examples:\n  cairn --cluster /srv/cairn-data admin security permissive\n  cairn admin security permissive --config /etc/cairn/master.toml"
+    )]
+    Permissive {
+        /// Configuration file of the master on this machine, if `cairn up` did not make the cluster
+        #[arg(long)]
+        config: Option<PathBuf>,
+    },
+    /// Refuse callers without a certificate
+    ///
+    /// Lists such callers, and changes nothing while there are any. It cannot list those that are not connected now, such as
+    /// scripts that run once a day.
+    ///
+    /// JSON, one object per caller without a certificate: `addr`, `kind`, `idle_ms` (since its last request); per
+    /// chunkserver that does not run: `server`, `kind`. The last object: `security`.
+    Required {
+        /// Cut them off
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+#[derive(Subcommand)]
+pub enum ClientCommand {
+    /// Write a credential file for another client: NAME.toml in the current directory
+    ///
+    /// The file contains a private key. Copy it to the other machine over an encrypted connection, such as scp, and
+    /// name it there with --cluster, CAIRN_CLUSTER or in /etc/fstab.
+    ///
+    /// JSON: `member`, `name`, `file` (null with --from); with --s3 also `access_key_id`.
+    #[command(
+        after_help = "Examples:\n  cairn admin client add web1\n  cairn admin client add auditor --read-only --days 30\n  cairn admin client add build --path /build\n  cairn admin client add backup --s3 --path /backup"
+    )]
+    Add(s3::NewClient),
+    /// List the clients and S3 keys, with their rights and when each was last used
+    ///
+    /// JSON: as for `admin certs`.
+    List,
+    /// Remove a client; returns when no server serves it any more
+    ///
+    /// Gateways refuse a removed S3 key within 30 s. For a gateway, this lists the S3 keys whose secrets it
+    /// knew.
+    ///
+    /// JSON: `member`, `name`, `removed`; `s3_keys` (names) if it knew any.
+    Remove {
+        /// Name, as in `admin client list`
+        name: String,
+        /// Also if this command uses the file of that client, and can do nothing with it afterwards
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+#[derive(Subcommand)]
+pub enum CertsCommand {
+    /// Remove a member; returns when no server serves it any more
+    ///
+    /// JSON: `member`, `name`, `removed`.
+    Revoke {
+        /// Member, as in `admin certs`: m2, cs2, client3
+        #[arg(value_parser = member)]
+        member: common::Principal,
+    },
+    /// Replace all certificates, because somebody may have read a master's disk or a backup of its directory
+    ///
+    /// Servers and clients get new certificates by themselves, and write them into their files. Clients ask for them
+    /// when they start, and every hour. Then end the rotation with --finish.
+    ///
+    /// JSON: `rotation` (`begun`, `finished`).
+    #[command(
+        after_help = "Examples:\n  cairn admin certs rotate\n  cairn admin certs             # shows who still has an old certificate\n  cairn admin certs rotate --finish"
+    )]
+    Rotate {
+        /// Refuse the old certificates; refused while a chunkserver or client has no new one
+        #[arg(long)]
+        finish: bool,
+        /// With --finish: also if some have no new certificate; they need new files
+        #[arg(long, requires = "finish")]
+        force: bool,
+    },
+}
