@@ -161,3 +161,21 @@ impl Node {
         self.must_be_replaced(handle);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_store_waits_again_for_replicas_that_were_down_a_while_ago() {
+        let (handle, peers, gave_up) = (ChunkHandle(1), [StoreId(2), StoreId(3)], Time(1));
+        let waits = |began, has_answer| {
+            let question = Question { nonce: 1, began, awaited: peers.to_vec(), has_answer };
+            let silent = peers.map(|peer| (peer, gave_up)).into();
+            Comparisons { open: [(handle, question)].into(), silent }.awaits_answer(handle, &BTreeSet::new())
+        };
+        assert!(!waits(gave_up, false), "the only live replica serves reads");
+        assert!(waits(gave_up + SILENCE_KNOWN, false), "the others may have been started since");
+        assert!(!waits(gave_up + SILENCE_KNOWN, true), "one answer is enough");
+    }
+}

@@ -3,7 +3,7 @@
 use crate::support::test_cluster::{TestCluster, wait_for_latest_rules};
 use crate::support::wait::{ensure, until, within};
 use common::ClusterId;
-use common::limits::{APPLY_TIMEOUT_MS, DEAD_MS};
+use common::limits::DEAD_MS;
 use common::wire::Caller;
 use common::wire::chunk_master::{StoreReply, StoreRequest};
 use common_net::{Masters, Wait};
@@ -127,30 +127,6 @@ fn an_older_image_that_the_masters_accept_serves_no_old_data_and_is_repaired() {
         let incomplete: Vec<_> = names.iter().filter(|name| !is_complete(name)).collect();
         ensure(incomplete.is_empty(), || format!("{store} still lacks writes to {incomplete:?}"))
     });
-}
-
-#[test]
-fn a_store_waits_again_for_replicas_that_were_down_a_while_ago() {
-    let mut c = TestCluster::start(1, 3);
-    c.runtime.block_on(c.client.create_with(b"/same", b"same")).unwrap();
-    c.runtime.block_on(c.client.create_with(b"/changed", b"old")).unwrap();
-    let (image, store) = (take_image(&c, "cs3"), c.cluster.store("cs3").unwrap().unwrap());
-    c.runtime.block_on(c.client.write_at(b"/changed", 0, b"new")).unwrap();
-    let config = c.runtime.block_on(async {
-        let attr = c.client.lookup(b"/changed").await.unwrap();
-        c.client.layout(attr.file).await.unwrap().chunks()[0].config.clone()
-    });
-    c.cluster.stop_all().unwrap();
-    set_back(&c, "cs3", image);
-    std::fs::write(data(&c, "cs3").join("accept-loss"), "").unwrap();
-    ["m1", "cs3"].iter().for_each(|name| c.cluster.start(name).unwrap());
-    assert_eq!(c.ok(&["cat", "/same"]), b"same", "the only live replica serves reads");
-    // The last question ends after 0.5 s, and its result counts for another second.
-    let forgotten = Instant::now() + Duration::from_millis(4 * APPLY_TIMEOUT_MS);
-    start_and_wait(&mut c, &["cs1", "cs2"]);
-    std::thread::sleep(forgotten.saturating_duration_since(Instant::now()));
-    let read = c.runtime.block_on(c.client.read_replica(&config, store, 0, 3)).map(|data| data.concat());
-    assert!(!read.is_ok_and(|data| data == b"old"));
 }
 
 /// Sends the masters of an open cluster a request that is made from the uuid and the incarnation of the store of `cs1`.
