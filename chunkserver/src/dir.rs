@@ -152,7 +152,10 @@ pub fn open(
     wait_for_writes(path)?;
     // Recovery would take the missing part for the end of the log.
     for slot in 0..LOG_SEGMENTS as u32 {
-        let len = std::fs::metadata(path_of(path, FileRef::Log(slot))).map_or(0, |file| file.len());
+        let len = match std::fs::metadata(path_of(path, FileRef::Log(slot))) {
+            Err(e) if e.kind() == ErrorKind::NotFound => 0,
+            file => file.with_context(|| format!("look at log/{slot:04}"))?.len(),
+        };
         if len < meta.log_segment_bytes {
             bail!(
                 "log/{slot:04} is missing or too short: put that very file back, never an older copy, or move the directory away \
