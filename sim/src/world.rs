@@ -839,7 +839,7 @@ impl World {
                 let stamp = self.servers[n].node.as_ref().map_or(0, |node| node.snapshot());
                 let writer = &mut self.writers[conn as usize];
                 writer.stamp = writer.stamp.max(stamp);
-                self.on_write_reply(conn as usize, request, msg)
+                self.on_write_reply(conn as usize, n, request, msg)
             }
             Output::Master(ask) => {
                 let slow = self.rng.random_bool(SLOW);

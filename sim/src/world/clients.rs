@@ -143,7 +143,7 @@ impl World {
         self.later(Event::Step { store: n, life, input: Box::new(input) });
     }
 
-    pub(super) fn on_write_reply(&mut self, c: usize, request: u64, msg: ClientChunkReply) {
+    pub(super) fn on_write_reply(&mut self, c: usize, store: usize, request: u64, msg: ClientChunkReply) {
         let Some(wanted) = self.writers[c].wanted.as_mut().filter(|w| w.request.seq == request) else {
             return;
         };
@@ -201,7 +201,10 @@ impl World {
                     Code::NoSuchChunk => self.is_dropped(handle),
                     _ => false,
                 };
-                if for_good && self.is_truncated(handle) {
+                // A real client does not see the answer to an attempt that it has given up. The new primary may
+                // have admitted the write that the old one refuses.
+                let is_awaited = store == self.index(self.writers[c].config.primary);
+                if for_good && is_awaited && self.is_truncated(handle) {
                     self.write_is_refused(c);
                 }
             }

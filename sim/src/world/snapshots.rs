@@ -134,9 +134,13 @@ impl World {
         self.expire();
         let live = self.handles.iter().filter(|h| !self.is_dropped(**h)).count() + self.cloned().len();
         let live = live as u64;
+        // Readers get nothing to ask for. A store that has dropped its tombstones keeps a placeholder for each such
+        // read until the masters answer, and with late answers there is always one.
+        let acked = std::mem::take(&mut self.acked);
         self.run_until("chunks of deleted snapshots stay", |world| {
             let mut there = world.servers.iter().filter(|s| !s.lost);
             there.all(|s| s.node.as_ref().is_some_and(|n| n.stats().chunks <= live))
         });
+        self.acked = acked;
     }
 }
