@@ -111,6 +111,8 @@ mutants! {
     CutUnheard,
     /// A late write creates a chunk that a truncation removed before it existed on the store (I11).
     MadeAfterCut,
+    /// A store that is not the primary confirms that a truncation has removed a chunk (I11).
+    CutAtOtherStore,
     /// A primary admits writes to a chunk that the masters have deleted (I11).
     GoneAdmits,
     /// A store applies answers of the masters that are out of date (I6).

@@ -69,6 +69,7 @@ fn made_for(mutant: Mutant) -> Option<(&'static str, u64)> {
 fn plan_for(mutant: Mutant) -> Option<&'static str> {
     match mutant {
         Mutant::CopyStays => Some(include_str!("plans/copied-twice.json")),
+        Mutant::CutAtOtherStore => Some(include_str!("plans/truncation-at-a-new-primary.json")),
         Mutant::TakenOverUnasked => Some(include_str!("plans/gone-taken-over.json")),
         _ => None,
     }

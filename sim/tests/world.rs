@@ -132,6 +132,7 @@ fn runs_with_the_same_seed_are_equal() {
 /// - A chunk was copied to a store twice in the same epoch, since the masters had begun another attempt. After a
 ///   restart, the store had the uncommitted records of the first copy, whose blocks belonged to others.
 /// - A store got a configuration late, when it had a new lease and was no replica any more. It served the chunk as empty.
+/// - A new primary that had not taken over yet confirmed a truncation. The old one acknowledged another write.
 #[test]
 fn plans_that_failed_once() {
     for text in [
@@ -152,6 +153,9 @@ fn plans_that_failed_once() {
         include_str!("plans/read-behind-a-refused-report.json"),
         include_str!("plans/clone-of-a-lost-chunk.json"),
         include_str!("plans/answer-to-an-earlier-lease.json"),
+        include_str!("plans/truncation-at-a-new-primary.json"),
+        include_str!("plans/placeholders-of-readers.json"),
+        include_str!("plans/refusal-of-an-old-primary.json"),
     ] {
         let plan: Plan = serde_json::from_str(text).unwrap();
         plan.check().unwrap();

@@ -61,7 +61,8 @@ pub(crate) struct Chunks {
     /// contains although they are gone.
     unwritten: [BTreeSet<ChunkHandle>; 2],
     frozen: Option<FrozenChunks>,
-    /// Number of chunks that were removed before the masters had answered a request about them.
+    /// New requests to the masters get a higher number than this. It grows with each lease, and when a chunk is removed
+    /// before the masters have answered a request about it.
     unanswered: u32,
     /// Requests with numbers up to this one were made before the present lease.
     before_lease: u32,

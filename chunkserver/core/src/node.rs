@@ -753,7 +753,9 @@ impl Node {
     }
 
     fn master_refused(&mut self, handle: ChunkHandle, refusal: Refusal, out: &mut Outbox) {
-        let refusal = self.remember_early_truncation(handle, refusal);
+        if refusal.code == Code::NoSuchChunk {
+            self.answer_waiting_truncations(handle, out);
+        }
         self.refuse_waiting(handle, &refusal, out);
         let chunk = self.chunks.get_mut(&handle).expect("the caller found it");
         if chunk.config().epoch.number() == 0 {

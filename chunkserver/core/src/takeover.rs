@@ -193,6 +193,11 @@ impl Node {
         if epoch < tombstone || epoch < known {
             return refuse(Code::StaleEpoch, tombstone.max(known), out);
         }
+        if self.chunks.get(&handle).and_then(|c| c.primary_state.as_ref()).is_some_and(|p| p.is_deleted) {
+            // This store may have promised a client that no further write is acknowledged. The new primary gets no
+            // answer, turns to the masters, and learns there that the chunk is deleted.
+            return;
+        }
         let ticket = OnDurable::Config(handle, epoch);
         let config = ChunkConfig { wait_ms: 0, ..config };
         if known.number() == 0 && self.tombstones.may_be_forgotten(handle) {

@@ -90,21 +90,40 @@ impl Node {
         self.is_new(handle) && !self.tombstones.contains(handle)
     }
 
-    /// The masters refuse to give the configuration of a chunk. If a client has truncated its file, and the
-    /// chunk was deleted before this store had any of it, the store remembers that. Otherwise a writer with
-    /// the old layout could create the chunk, since the masters' instruction to delete it may arrive later.
-    pub(crate) fn remember_early_truncation(&mut self, handle: ChunkHandle, refusal: Refusal) -> Refusal {
-        let chunk = &self.chunks[&handle];
-        let is_here = chunk.config().epoch.number() > 0;
-        let is_cut = chunk.waiting.iter().any(|ask| matches!(ask.msg, ClientChunk::Truncated { .. }));
-        if is_here || !is_cut || refusal.code != Code::NoSuchChunk || Mutant::MadeAfterCut.on() {
-            return refusal;
+    /// The masters say that a chunk does not exist. Answers the clients that wait to report its truncation.
+    ///
+    /// They take `NoSuchChunk` as proof that no further write is acknowledged. Only the primary of the epoch that they
+    /// name can promise that: if this store has not taken over yet, or was replaced, another one still admits writes. The
+    /// clients then ask again, until this store is told to delete the chunk or all stores know of the truncation.
+    pub(crate) fn answer_waiting_truncations(&mut self, handle: ChunkHandle, out: &mut Outbox) {
+        let was_never_here = self.may_be_made(handle);
+        let chunk = self.chunks.get_mut(&handle).expect("the masters were asked about it");
+        let is_truncation = |ask: &mut ClientRequest| matches!(ask.msg, ClientChunk::Truncated { .. });
+        let asks: Vec<_> = chunk.waiting.extract_if(.., is_truncation).collect();
+        let (epoch, is_replica) = (chunk.config().epoch, !chunk.state.removed);
+        for ask in asks {
+            let is_unwritten = epoch.number() == 0 && was_never_here && ask.epoch.number() == 1;
+            let code = match is_unwritten {
+                true => self.remember_early_truncation(handle),
+                false if is_replica && ask.epoch == epoch || Mutant::CutAtOtherStore.on() => {
+                    Code::NoSuchChunk
+                }
+                false => Code::Reconfiguring,
+            };
+            refuse(&ask, code, out);
         }
+    }
+
+    /// Remembers that a chunk was deleted before its first write, and returns the answer for the client. Otherwise a
+    /// writer with the old layout could create the chunk, since the masters' instruction to delete it may arrive later.
+    fn remember_early_truncation(&mut self, handle: ChunkHandle) -> Code {
         if self.unconfirmed_lengths.len() >= UNCONFIRMED_LENGTHS_MAX {
-            return Refusal::new(Code::Busy, handle);
+            return Code::Busy;
         }
-        self.unconfirmed_lengths.insert(handle);
-        refusal
+        if !Mutant::MadeAfterCut.on() {
+            self.unconfirmed_lengths.insert(handle);
+        }
+        Code::NoSuchChunk
     }
 
     /// Whether the length of the chunk is up to date. If not, asks the masters for it.

@@ -24,6 +24,8 @@ const GONE: Span = Span::from_ms(CUT_KNOWN_MS);
 const TO_NOTHING: f64 = 0.2;
 /// Probability that a client dies before it has informed the primary.
 const DIE: f64 = 0.1;
+/// Probability that a client has not noticed that the chunk has another primary.
+const OUTDATED: f64 = 0.5;
 
 /// What a client does with the file of a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,7 +60,9 @@ impl World {
         if !self.masters_lead() || self.is_without_file(handle) {
             return;
         }
-        let config = self.config(handle);
+        let (current, remembered) = (self.config(handle), &self.remembered[chunk % self.handles.len()]);
+        let is_outdated = remembered.primary != current.primary && self.rng.random_bool(OUTDATED);
+        let config = if is_outdated { remembered.clone() } else { current };
         let file = self.masters.state.chunk(handle).expect("it has a file").file;
         let number = self.truncations.len();
         self.truncations.push(Truncation {

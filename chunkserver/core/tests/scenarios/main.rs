@@ -42,6 +42,7 @@ const BROKEN: &[(&str, Mutant)] = &[
     ("14-snapshot", Mutant::ForkEarly),
     ("15-clone", Mutant::CloneAdmits),
     ("17-corrupt-copy-of-a-dead-store", Mutant::CorruptBase),
+    ("18-truncation-at-a-new-primary", Mutant::CutAtOtherStore),
 ];
 
 fn is_update() -> bool {

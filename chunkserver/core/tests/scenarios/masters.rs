@@ -5,11 +5,13 @@ use chunkserver_core::io::{Input, MasterQuery, QueryKind};
 use common::wire::ChunkConfig;
 use common::wire::chunk_master::RepairInstruction;
 use common::{ChunkHandle, Code, Refusal, StoreId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
 pub struct Masters {
     pub chunks: BTreeMap<ChunkHandle, ChunkConfig>,
+    /// Those of them that are deleted. Clients still have their last configuration.
+    pub deleted: BTreeSet<ChunkHandle>,
     /// The last snapshot.
     pub snapshot: u64,
     /// The copy that this snapshot needs of a chunk.
@@ -31,7 +33,7 @@ impl Masters {
             let to = self.forks.get(&handle).cloned();
             return Input::Fork { handle, number, epoch, to, snapshot: self.snapshot };
         }
-        let config = self.chunks.get(&handle).cloned();
+        let config = self.chunks.get(&handle).filter(|_| !self.deleted.contains(&handle)).cloned();
         Input::Master { handle, number, answer: config.ok_or(Refusal::new(Code::NoSuchChunk, handle)) }
     }
 }

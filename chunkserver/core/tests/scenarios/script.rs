@@ -18,10 +18,12 @@
 //! - `masters: replicas s1 s2 s3`: a new epoch with these replicas; the first is the primary. The first such
 //!   command creates the chunk. With `wait 300` at its end, a removed store may serve reads for 300 ms more.
 //! - `masters: seal 10`: the chunk is sealed at 10 bytes, or truncated to them.
+//! - `masters: delete`: the file is emptied, and loses the chunk.
 //! - `masters: answer`: nothing changes.
 //! - `masters: snapshot c2`: a snapshot was taken. When the chunk is written to, `c2` is to become its copy.
 //! - `masters: add s4`: s4 is to become a replica. `masters: remove s3`: s3 is none any more, and deletes its
 //!   data.
+//! - `masters: tell s2`: s2 is to delete the chunk.
 //! - `masters: ignore s3`: the lease of s3 is not renewed any more.
 //!
 //! Clients. `A1` is request 1 of client A:
@@ -151,6 +153,10 @@ impl Script {
                 self.decide(config);
             }
             ["seal", length, ..] => self.decide(ChunkConfig { sealed: Some(number(length)), ..known_now() }),
+            ["delete", ..] => {
+                group.masters.deleted.insert(handle);
+                group.decide("the chunk is deleted");
+            }
             ["snapshot", copy] => {
                 let copy = ChunkConfig { handle: chunk(copy), epoch: Epoch::first(0), ..known_now() };
                 group.masters.snapshot += 1;
@@ -174,6 +180,10 @@ impl Script {
             }
             ["remove", id] => {
                 let order = ReplicaRemoval { handle, epoch: known_now().epoch, discard: true };
+                group.renew_with(store(id), print::removal(&order), vec![order]);
+            }
+            ["tell", id] => {
+                let order = ReplicaRemoval { handle, epoch: Epoch::DELETED, discard: true };
                 group.renew_with(store(id), print::removal(&order), vec![order]);
             }
             ["ignore", id] => group.renew_no_more(store(id)),
