@@ -51,7 +51,7 @@ fn made_for(mutant: Mutant) -> Option<(&'static str, u64)> {
         Mutant::NoStamp => Some(("snapshots-power", 64)),
         Mutant::NoFloor => Some(("loss", 44)),
         Mutant::ForkEarly => Some(("snapshots", 454)),
-        Mutant::CutAskedBefore => Some(("truncations", 1440)),
+        Mutant::CutAskedBefore => Some(("truncations", 4086)),
         Mutant::CutUnheard => Some(("truncations", 728)),
         Mutant::MadeAfterCut => Some(("emptyings", 3)),
         Mutant::CloneAdmits => Some(("clones", 452)),
