@@ -133,6 +133,7 @@ fn runs_with_the_same_seed_are_equal() {
 ///   restart, the store had the uncommitted records of the first copy, whose blocks belonged to others.
 /// - A store got a configuration late, when it had a new lease and was no replica any more. It served the chunk as empty.
 /// - A new primary that had not taken over yet confirmed a truncation. The old one acknowledged another write.
+/// - An old primary that took a chunk for deleted did not let the new one take over, although a snapshot needed it.
 #[test]
 fn plans_that_failed_once() {
     for text in [
@@ -154,6 +155,7 @@ fn plans_that_failed_once() {
         include_str!("plans/clone-of-a-lost-chunk.json"),
         include_str!("plans/answer-to-an-earlier-lease.json"),
         include_str!("plans/truncation-at-a-new-primary.json"),
+        include_str!("plans/takeover-for-a-snapshot.json"),
         include_str!("plans/placeholders-of-readers.json"),
         include_str!("plans/refusal-of-an-old-primary.json"),
     ] {

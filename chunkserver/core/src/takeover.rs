@@ -193,9 +193,11 @@ impl Node {
         if epoch < tombstone || epoch < known {
             return refuse(Code::StaleEpoch, tombstone.max(known), out);
         }
-        if self.chunks.get(&handle).and_then(|c| c.primary_state.as_ref()).is_some_and(|p| p.is_deleted) {
+        let primary = self.chunks.get(&handle).and_then(|chunk| chunk.primary_state.as_ref());
+        if primary.is_some_and(|primary| primary.is_deleted) && config.sealed.is_none() {
             // This store may have promised a client that no further write is acknowledged. The new primary gets no
-            // answer, turns to the masters, and learns there that the chunk is deleted.
+            // answer, turns to the masters, and learns there that the chunk is deleted. That of a sealed chunk asks
+            // them anyway, and must be able to take over, since a snapshot may still need the chunk.
             return;
         }
         let ticket = OnDurable::Config(handle, epoch);
