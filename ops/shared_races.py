@@ -184,13 +184,13 @@ def map_beside_attributes(race: Race) -> None:
 
 def map_beside_writes(race: Race) -> None:
     """A page that one program changes through a mapping keeps what another one writes to its other bytes."""
-    length = race.rng.choice([200, PAGE + 200, (2 << 20) + 200])
+    length, direct = race.rng.choice([200, PAGE + 200, (2 << 20) + 200]), race.rng.choice([0, os.O_DIRECT])
     with opened(race.here, os.O_WRONLY | os.O_CREAT) as fd:
         os.write(fd, bytes(length))
     with (
         opened(race.here, os.O_RDWR) as fd,
         mapped(fd, length) as memory,
-        opened(race.here, os.O_WRONLY) as writer,
+        opened(race.here, os.O_WRONLY | direct) as writer,
         beside(lambda: memory.__setitem__(-1, 7)),
     ):
         for number in range(race.rounds // 2 + 1):

@@ -4,10 +4,12 @@
 use crate::attr::times;
 use crate::kernel_cache::Told;
 use crate::mount_state::{Mount, Outcome};
-use client::file_view::{Action, Age, FileView, Measured, Showing, Version, WritePath};
+use bytes::Bytes;
+use client::file_view::{Action, Age, FileView, Measured, Overwrite, Showing, Version, WritePath};
 use client::{Attr, ExactStat, FileKind, boot_time};
 use common::{FileId, Time};
 use fuser::INodeNo;
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -78,7 +80,50 @@ impl Drop for Writing {
     }
 }
 
+/// A write past the kernel's pages that replaces data, until no mapping can undo it.
+pub struct Overwriting {
+    mount: Arc<Mount>,
+    ino: INodeNo,
+    offset: u64,
+    len: usize,
+    write: Overwrite,
+}
+
+impl Overwriting {
+    /// Has the kernel write back and drop its pages in the range of the write. Call it before and after the write.
+    pub async fn drop_pages(&mut self) {
+        let (ino, start, len) = (self.ino, self.offset as i64, self.len as i64);
+        if self.mount.kernel_inodes.view(ino, |view| view.must_drop_for(&mut self.write)) == Some(true)
+            && let Ok(_permit) = WAITING_WRITES.try_acquire()
+        {
+            self.mount.notify_kernel(move |kernel| kernel.inval_inode(ino, start, len)).await;
+        }
+    }
+}
+
+impl Drop for Overwriting {
+    fn drop(&mut self) {
+        self.mount.kernel_inodes.view(self.ino, |view| view.end_overwrite(&self.write));
+    }
+}
+
 impl Mount {
+    /// A program begins to write past the kernel's pages. Returns `None` if that replaces no data.
+    pub fn begin_overwrite(self: &Arc<Self>, ino: INodeNo, offset: u64, data: &Bytes) -> Option<Overwriting> {
+        let write = self.kernel_inodes.view(ino, |view| view.begin_overwrite(offset, data))??;
+        Some(Overwriting { mount: self.clone(), ino, offset, len: data.len(), write })
+    }
+
+    /// Whether the kernel may have pages that a direct write at this offset makes old.
+    pub fn has_pages_from(&self, ino: INodeNo, offset: u64) -> bool {
+        self.kernel_inodes.view(ino, |view| view.has_pages_from(offset)) == Some(true)
+    }
+
+    /// What to store of pages that the kernel writes back from a mapping.
+    pub fn written_back<'a>(&self, ino: INodeNo, offset: u64, pages: &'a [u8]) -> Cow<'a, [u8]> {
+        self.kernel_inodes.view(ino, |view| view.written_back(offset, pages)).unwrap_or(Cow::Borrowed(pages))
+    }
+
     /// A program begins to change an open file up to this offset.
     pub fn begin_write(self: &Arc<Self>, ino: INodeNo, end: u64, path: WritePath) -> Option<Writing> {
         self.kernel_inodes.view(ino, |view| view.begin_write(end, path))?;

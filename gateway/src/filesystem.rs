@@ -636,6 +636,8 @@ impl Filesystem for Gateway {
             return reply.error(e);
         }
         let (len, caller) = (data.len() as u32, CallingProcess(req.pid()));
+        let is_write_back = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
+        let data = &*if is_write_back { self.mount.written_back(ino, offset, data) } else { data.into() };
         if let Some(behind) = &self.mount.behind {
             // The masters choose the place of what is appended.
             let offset = if flags.0 & libc::O_APPEND == 0 { offset } else { u64::MAX };
@@ -644,16 +646,15 @@ impl Filesystem for Gateway {
         // The kernel names a lock owner only if the data comes straight from a program. What it writes back from mappings
         // changes nothing that it knows.
         let path = if lock_owner.is_some() { WritePath::Direct } else { WritePath::Buffered };
-        let writing = match write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) {
+        let writing = match is_write_back {
             true => None,
             false => self.mount.begin_write(ino, offset.saturating_add(len.into()), path),
         };
         let has_right = !write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
-        let gathered =
-            match has_right || self.mount.set_ids.mode_without_set_ids(self.mount.id(ino)).is_none() {
-                true => self.mount.gather(ino, offset, data, flags),
-                false => Gathered::Not,
-            };
+        let can_overwrite = path == WritePath::Direct && flags.0 & libc::O_APPEND == 0;
+        let must_wait = can_overwrite && self.mount.has_pages_from(ino, offset)
+            || !has_right && self.mount.set_ids.mode_without_set_ids(self.mount.id(ino)).is_some();
+        let gathered = if must_wait { Gathered::Not } else { self.mount.gather(ino, offset, data, flags) };
         match gathered {
             Gathered::Taken => match writing.and_then(Writing::written) {
                 None => reply.written(len),
@@ -667,11 +668,19 @@ impl Filesystem for Gateway {
                 give_written(reply, writing, sent.map(|()| len)).await;
             }),
             Gathered::Not => {
-                let data = data.to_vec();
+                let data = bytes::Bytes::copy_from_slice(data);
                 self.spawn(timing, async move |mount| {
                     let written = async move {
                         mount.clear_set_ids(ino, has_right).await?;
+                        let mut overwriting =
+                            can_overwrite.then(|| mount.begin_overwrite(ino, offset, &data)).flatten();
+                        if let Some(overwriting) = &mut overwriting {
+                            overwriting.drop_pages().await;
+                        }
                         let written = mount.write(ino, fh, offset, &data, flags).await;
+                        if let Some(overwriting) = &mut overwriting {
+                            overwriting.drop_pages().await;
+                        }
                         written.inspect_err(|_| mount.forget_contents(mount.id(ino)))
                     };
                     give_written(reply, writing, caller.finish(written, drop).await.map(|()| len)).await;

@@ -17,11 +17,14 @@
 //! Nothing here waits. Notifications wait for the locks of pages, which reads, buffered writes and truncations hold or
 //! block until they are answered. So these three never notify.
 
+mod overwrites;
 mod pages;
 mod rights;
 mod showing;
 
 use common::{Mutant, Span, Time};
+pub use overwrites::Overwrite;
+use overwrites::Overwrites;
 use pages::Pages;
 pub use pages::Version;
 pub use rights::Rights;
@@ -120,6 +123,7 @@ pub struct FileView {
     is_storing: bool,
     cached: Cached,
     pages: Pages,
+    overwrites: Overwrites,
     rights: ToldRights,
     /// Open handles, and those of them through which programs can change data.
     handles: u32,
@@ -143,6 +147,7 @@ impl FileView {
             is_storing: false,
             cached: Cached::Nothing,
             pages: Pages::default(),
+            overwrites: Overwrites::default(),
             rights: ToldRights::default(),
             handles: 0,
             writers: 0,

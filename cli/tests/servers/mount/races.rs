@@ -39,6 +39,7 @@ fn locks_and_changes_of_attributes_leave_what_was_written_through_a_mapping() {
 #[test]
 fn a_mapping_leaves_what_others_write_to_the_same_page() {
     race("map_beside_writes", rounds(6).max(3), &[]);
+    race("map_beside_writes", rounds(6).max(3), &["--strict"]);
 }
 
 #[test]

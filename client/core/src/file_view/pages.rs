@@ -50,6 +50,11 @@ impl Pages {
         self.filled
     }
 
+    /// The mark of the last complete drop.
+    pub fn dropped_mark(&self) -> u64 {
+        self.dropped
+    }
+
     pub fn dropped(&mut self, mark: u64) {
         self.dropped = self.dropped.max(mark);
     }

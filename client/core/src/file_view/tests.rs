@@ -132,3 +132,29 @@ fn stat_shows_a_truncation_by_others_while_a_program_appends() {
     view.end_write(Some(110));
     assert_eq!(view.answer(at(12), &found(10, Age::Fresh(at(10)))), Answer { length: 10, may_keep: false });
 }
+
+#[test]
+fn pages_that_are_written_back_during_a_direct_write_get_its_bytes() {
+    let mut view = read_file(8);
+    assert!(view.begin_overwrite(8, &"past".into()).is_none());
+    let first = view.begin_overwrite(1, &"abcd".into()).unwrap();
+    let second = view.begin_overwrite(4, &"XY".into()).unwrap();
+    assert_eq!(&*view.written_back(0, b"........"), b".abcXY..");
+    assert_eq!(&*view.written_back(2, b"."), b"b");
+    view.end_overwrite(&second);
+    assert_eq!(&*view.written_back(4, b"...."), b"d...");
+    view.end_overwrite(&first);
+    assert_eq!(&*view.written_back(0, b"........"), b"........");
+}
+
+#[test]
+fn a_direct_write_drops_pages_only_if_some_were_read() {
+    let mut view = FileView::new(8);
+    let mut write = view.begin_overwrite(0, &"abcd".into()).unwrap();
+    assert!(!view.has_pages_from(0) && !view.must_drop_for(&mut write));
+    view.begin_fill();
+    assert!(view.has_pages_from(0) && !view.has_pages_from(8));
+    assert_eq!([view.must_drop_for(&mut write), view.must_drop_for(&mut write)], [true, false]);
+    let mut next = view.begin_overwrite(4, &"efgh".into()).unwrap();
+    assert!(view.must_drop_for(&mut next), "only the range of the first write was dropped");
+}
