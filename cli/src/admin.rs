@@ -24,6 +24,7 @@ pub async fn run(client: Client, command: Admin, json: bool) -> anyhow::Result<(
         | Admin::Slow { .. } => {
             unreachable!("these make their own connections")
         }
+        Admin::AcceptSize { undo } => crate::health::accept_size(&client, undo, json).await,
         Admin::Servers => crate::stores::run(&client, json).await,
         Admin::Top { once } => crate::top::run(&client, once, json).await,
         Admin::Chunks { path: p } => chunks(&client, &follow(&client, &p).await?.0, json).await,

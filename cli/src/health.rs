@@ -10,6 +10,9 @@ use std::collections::BTreeSet;
 /// A problem is marked as new for this time, in milliseconds: a restart ends by itself.
 const NEW_MS: u64 = 60_000;
 
+/// The problems that an administrator can accept.
+const OF_SIZE: [&str; 2] = ["MASTERS_FEW", "REPLICAS_FEW"];
+
 fn line(problem: &Problem) -> String {
     let Problem { code, severity, items, count, ms, remedy } = problem;
     let named: Vec<String> = items.iter().map(|item| printable(item.as_bytes())).collect();
@@ -80,6 +83,25 @@ pub async fn run(config: Config, lasting: u64, json: bool) -> anyhow::Result<()>
     }
     if let Some(line) = possible_replicas(&client).await {
         println!("{line}");
+    }
+    Ok(())
+}
+
+/// `cairn admin accept-size`.
+pub async fn accept_size(client: &Client, undo: bool, json: bool) -> anyhow::Result<()> {
+    let before = client.health_report().await?.problems;
+    client.accept_size(!undo).await?;
+    let accepted = before.iter().filter(|problem| !undo && OF_SIZE.contains(&problem.code.as_str()));
+    let accepted: Vec<&str> = accepted.map(|problem| problem.code.as_str()).collect();
+    if json {
+        print(&json!({"accepted": !undo, "warnings": accepted}));
+    } else if undo {
+        println!("`cairn admin health` warns again if the cluster has too few masters or servers");
+    } else {
+        println!(
+            "the present size is accepted; `cairn admin health` warns again if the cluster gets smaller"
+        );
+        accepted.iter().for_each(|code| println!("{code} is no longer reported"));
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! The health of a cluster, also while its masters have no leader.
 
 use crate::{Client, Error, Result};
-use common::wire::client_master::{MasterReply, MasterRequest};
+use common::wire::client_master::{MasterReply, MasterRequest, Mutation, SIZE_RULES};
 use common::wire::health::HealthReport;
 use common::{Code, Refusal, no_leader};
 use std::pin::pin;
@@ -13,6 +13,17 @@ const LEADER_WITHIN: Duration = Duration::from_millis(6500);
 const LEADER_SOON: Duration = Duration::from_millis(1500);
 
 impl Client {
+    /// Declares that the cluster is small on purpose. Its health report then has no warning about too few masters or
+    /// servers, until there are fewer than now. `false` takes that back.
+    ///
+    /// # Errors
+    /// This client is no administrator, or a master is of an earlier version.
+    pub async fn accept_size(&self, is_accepted: bool) -> Result<()> {
+        self.wait_for_rules(SIZE_RULES, |what| tracing::info!("waiting for {what}")).await?;
+        let voters = self.status().await?.masters.iter().filter(|(_, _, votes)| *votes).count();
+        self.mutate(Mutation::AcceptSize { voters: is_accepted.then_some(voters as u32) }).await.map(drop)
+    }
+
     /// The problems of the cluster, each with what to do about it. If the masters have no leader, that is the
     /// only problem: no other one is known then.
     ///

@@ -5,6 +5,7 @@
 use crate::leader::Leader;
 use crate::rpc::Rpc;
 use common::{ChunkHandle, StoreId};
+use master_core::members::Member;
 use master_core::{CORRUPTION_MS, LeaderView, MasterView, Metadata};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -40,8 +41,8 @@ fn ms(since: &Instant) -> u64 {
 }
 
 /// For how long something has been the case for each item, in milliseconds.
-fn ages<T: Copy + Ord>(since: &Since<T>) -> BTreeMap<T, u64> {
-    since.iter().map(|(item, since)| (*item, ms(since))).collect()
+fn ages<T: Clone + Ord>(since: &Since<T>) -> BTreeMap<T, u64> {
+    since.iter().map(|(item, since)| (item.clone(), ms(since))).collect()
 }
 
 /// The observations of this master.
@@ -69,6 +70,8 @@ struct Observed {
     low_space: Option<Instant>,
     /// Replicas have to share racks.
     few_racks: Option<Instant>,
+    /// The problems that make the next failure costly, by their codes.
+    next_failure: Since<String>,
     /// Stores that went out of service because of their disk.
     out_of_service: BTreeSet<StoreId>,
     /// Copies that did not match their checksums.
@@ -111,6 +114,9 @@ impl Observations {
         update_one(&mut observed.mixed, state.has_mixed_versions(&down));
         update_one(&mut observed.low_space, state.is_space_low());
         update_one(&mut observed.few_racks, state.has_few_racks());
+        let view = LeaderView { masters: observed.voters(masters), ..LeaderView::default() };
+        let codes = state.cost_of_next_failure(&view).into_iter().map(|problem| problem.code);
+        update(&mut observed.next_failure, codes.collect());
         observed.forget_corruption(&state);
     }
 
@@ -171,13 +177,6 @@ impl Observations {
         let (repairs, _) = leader.repairs.lock().expect("never poisoned").clone();
         let observed = self.0.lock().expect("never poisoned");
         let down = state.all_stores().map(|(id, _)| id).filter(|id| !live.contains(id));
-        let master = |(id, member): (u64, master_core::members::Member)| {
-            let silent_ms = observed.silent.get(&id).map(ms);
-            let differs_ms = observed.different.get(&id).map(ms);
-            let clock = observed.clocks.get(&id).map(|(ahead_s, since)| (*ahead_s, ms(since)));
-            let full_ms = observed.full.get(&id).map(ms);
-            (id, MasterView { addr: member.addr, silent_ms, refusal: None, differs_ms, full_ms, clock })
-        };
         let corrupt = |(id, copies): (&StoreId, &BTreeMap<ChunkHandle, CorruptCopy>)| {
             (*id, (copies.len() as u64, copies.values().map(|copy| ms(&copy.found)).max().unwrap_or(0)))
         };
@@ -190,16 +189,29 @@ impl Observations {
             corrupt: observed.corrupt.iter().map(corrupt).collect(),
             still_corrupt: observed.still_corrupt(Instant::now()),
             scrubs,
-            masters: masters.into_iter().filter(|(_, member)| member.votes).map(master).collect(),
+            masters: observed.voters(masters),
             repairs,
             mixed_ms: observed.mixed.as_ref().map(ms),
             low_space_ms: observed.low_space.as_ref().map(ms),
             few_racks_ms: observed.few_racks.as_ref().map(ms),
+            next_failure_ms: ages(&observed.next_failure),
         }
     }
 }
 
 impl Observed {
+    /// What is known of the masters that vote.
+    fn voters(&self, masters: BTreeMap<u64, Member>) -> BTreeMap<u64, MasterView> {
+        let master = |(id, member): (u64, Member)| {
+            let silent_ms = self.silent.get(&id).map(ms);
+            let differs_ms = self.different.get(&id).map(ms);
+            let clock = self.clocks.get(&id).map(|(ahead_s, since)| (*ahead_s, ms(since)));
+            let full_ms = self.full.get(&id).map(ms);
+            (id, MasterView { addr: member.addr, silent_ms, refusal: None, differs_ms, full_ms, clock })
+        };
+        masters.into_iter().filter(|(_, member)| member.votes).map(master).collect()
+    }
+
     fn on_corruption(&mut self, store: StoreId, handle: ChunkHandle, now: Instant) {
         let copies = self.corrupt.entry(store).or_default();
         if copies.len() >= CORRUPT_MAX && !copies.contains_key(&handle) {

@@ -40,6 +40,17 @@ pub enum Admin {
         #[arg(long, value_name = "MINUTES", default_value_t = 0)]
         lasting: u64,
     },
+    /// Declare that the cluster is small on purpose, so that `health` warns only if it gets smaller
+    ///
+    /// A cluster with fewer than three masters or chunkservers does not survive the failure of each. `cairn up` accepts
+    /// the size that --masters or --chunkservers asks for.
+    ///
+    /// JSON: `accepted`, `warnings` (codes of the problems that are no longer reported).
+    AcceptSize {
+        /// Warn about the size again
+        #[arg(long)]
+        undo: bool,
+    },
     /// Show the chunkservers and their stores
     ///
     /// The state of a store is `up`, `sick?` (suspected: others find it slow, or do not reach it), `drain` (its data moves to

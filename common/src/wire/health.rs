@@ -50,6 +50,6 @@ pub struct HealthReport {
     pub problems: Vec<Problem>,
     /// Numbers of chunks: wanted replicas, live replicas, chunks.
     pub chunks: Vec<(u8, u8, u64)>,
-    /// Bytes that clients can still store, with all replicas on different racks.
+    /// Bytes that clients can still store, with all replicas on different servers.
     pub usable_free: u64,
 }

@@ -404,6 +404,12 @@ pub enum Mutation {
     /// Another change, which is refused with `Busy` if it comes too late. Masters accept it from state machine
     /// version `TIMED_RULES` on.
     Timed(Timed),
+    /// Accepts the present size of the cluster, so that its health has no warning about it. Masters accept it from state
+    /// machine version `SIZE_RULES` on.
+    AcceptSize {
+        /// The number of masters that vote. `None` takes the acceptance back.
+        voters: Option<u32>,
+    },
 }
 
 impl Mutation {
@@ -502,6 +508,9 @@ pub const DESCRIBED_RULES: u16 = 10;
 
 /// First state machine version with which the masters accept `Timed`.
 pub const TIMED_RULES: u16 = 10;
+
+/// First state machine version with which the masters accept `AcceptSize`.
+pub const SIZE_RULES: u16 = 10;
 
 /// A bit of the mode in `Publish`: if there is a file with this name, the new one gets its owner, mode, all names, and
 /// the attributes that do not describe its data. Masters ignore the bit before state machine version 8.

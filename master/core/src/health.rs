@@ -3,12 +3,17 @@
 //! (`chunk_index`). So the answer takes time by the number of sets, also right after a failure, and not by
 //! the number of chunks.
 
+mod next_failure;
+
+pub(crate) use next_failure::AcceptedSize;
+
 use crate::chunk_index::SetAndWant;
 use crate::{Metadata, ROOT};
 use common::limits::{MIN_REPLICAS, REPLICATION_DEFAULT};
 use common::wire::client_master::{Policy, RepairItem, ReplicaCount, Space};
 use common::wire::health::{HealthReport, PROBLEM_ITEMS_MAX, Problem, Severity};
 use common::{ChunkHandle, ServerId, StoreId};
+use next_failure::{has_majority_without, host_of, is_loopback};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -38,9 +43,6 @@ pub const COPIES_FIRST: &str = "the stores it could go to have enough to do";
 pub const REPLICA_DOWN: &str = "a member is down, and may be back soon";
 /// The same for a store with an old copy.
 pub const OLD_COPY_DOWN: &str = "a store that holds an old copy is down, and may be back soon";
-
-/// How to start a server that has ended in a cluster that was made by one command: that does not start it again.
-const OF_UP: &str = "in a cluster of `cairn up`: `cairn down`, then `cairn up --detach`";
 
 /// The leader's own observations of the cluster. Each age is the time for which this leader has seen something,
 /// in milliseconds.
@@ -73,6 +75,8 @@ pub struct LeaderView {
     pub low_space_ms: Option<u64>,
     /// How long replicas have had to share racks (`Metadata::has_few_racks`).
     pub few_racks_ms: Option<u64>,
+    /// Ages of the problems of `Metadata::cost_of_next_failure`, by their codes.
+    pub next_failure_ms: BTreeMap<String, u64>,
 }
 
 /// A master, as the leader sees it.
@@ -163,6 +167,24 @@ fn first_of<T: Display>(all: impl IntoIterator<Item = T>) -> String {
     }
 }
 
+/// How to start the servers of a kind that have ended on these hosts. `cairn up` does not start a single server again,
+/// and its restart also stops the master of the host.
+fn how_to_start(kind: &str, hosts: &BTreeSet<String>, view: &LeaderView) -> String {
+    let is_local = hosts.iter().all(|host| is_loopback(host) == Some(true));
+    let (place, there) = match hosts.len() {
+        _ if is_local => ("its host".into(), "on that host"),
+        1 => (format!("host {}", first_of(hosts)), "on that host"),
+        _ => (format!("hosts {}", first_of(hosts)), "on one of these hosts at a time"),
+    };
+    let cost = match view.masters.is_empty() || hosts.iter().all(|host| has_majority_without(host, view)) {
+        true => "",
+        false => "this stops the whole cluster for a moment: ",
+    };
+    format!(
+        "Start the {kind} on {place}. In a cluster of `cairn up`, {cost}type `cairn down` and then `cairn up --detach` {there}."
+    )
+}
+
 impl Metadata {
     /// The replica sets in use: their stores, how many replicas the chunks want, and the number of chunks.
     pub(crate) fn chunk_sets(&self) -> impl Iterator<Item = (&[StoreId], usize, u64)> {
@@ -203,6 +225,7 @@ impl Metadata {
         problems.extend(self.late_scrubs(view));
         problems.extend(self.mixed_versions(view));
         problems.extend(self.few_racks(view));
+        problems.extend(self.cost_of_next_failure(view));
         problems.sort_by_key(|problem| Reverse(problem.severity));
         let counts = self.replica_counts(|store| !view.down.contains_key(&store));
         let chunks = counts.into_iter().map(|c| (c.want, c.live, c.chunks)).collect();
@@ -316,8 +339,9 @@ impl Metadata {
         let lacks_disk = self.lacks_disk(view);
         let may_return = stores.iter().copied().filter(|id| !self.is_declared_lost(*id));
         let (disks, others): (Vec<StoreId>, Vec<StoreId>) = may_return.partition(|id| lacks_disk(*id));
-        let servers: BTreeSet<ServerId> =
-            others.iter().filter_map(|id| self.store(*id)).map(|store| store.server).collect();
+        let servers = others.iter().filter_map(|id| self.store(*id)).map(|store| store.server);
+        let (revoked, servers): (BTreeSet<ServerId>, BTreeSet<ServerId>) =
+            servers.partition(|server| self.is_revoked(*server));
         let place = |id: &StoreId| {
             let server = self.store(*id).map_or(String::new(), |store| format!(" on {}", store.server));
             format!("{id}{server}{}", self.place_of_store(*id))
@@ -326,7 +350,13 @@ impl Metadata {
         let disk = if disks.len() == 1 { "disk" } else { "disks" };
         let replace = (!disks.is_empty())
             .then(|| format!("return the {disk} of {}", first_of(disks.iter().map(place))));
-        start.into_iter().chain(replace).collect::<Vec<_>>().join(", and ")
+        let join = (!revoked.is_empty()).then(|| format!("let {} join again", first_of(&revoked)));
+        start.into_iter().chain(join).chain(replace).collect::<Vec<_>>().join(", and ")
+    }
+
+    /// Whether the certificate of a chunkserver was revoked, so that it cannot start.
+    fn is_revoked(&self, server: ServerId) -> bool {
+        self.access.removed_servers.contains_key(&server)
     }
 
     /// Where a store is, if it has reported that: ` (host:/data)`.
@@ -351,9 +381,12 @@ impl Metadata {
 
     /// Chunks that should have got new replicas long ago, although a live replica could be copied.
     fn stalled_repair(&self, view: &LeaderView) -> Option<Problem> {
+        // A chunk with a replica on every server waits because the cluster is small, which is another problem.
+        let (servers, wanted) = (self.servers_in_use(), self.most_replicas());
         let is_stalled = |item: &&RepairItem| {
+            let is_everywhere = servers < wanted && u64::from(item.live) >= servers;
             let continues = ["", COPIES_FIRST, REPLICA_DOWN, OLD_COPY_DOWN].contains(&&*item.why);
-            let waits = item.target.is_none() && !continues;
+            let waits = item.target.is_none() && !continues && !is_everywhere;
             waits && item.ms >= STALLED_MS && (1..item.want).contains(&item.live)
         };
         let mut stalled: Vec<&RepairItem> = view.repairs.iter().filter(is_stalled).collect();
@@ -429,6 +462,8 @@ impl Metadata {
         let lacks_disk = self.lacks_disk(view);
         let (failed, down): (Vec<_>, Vec<_>) =
             missed.map(|(id, ms)| (*id, *ms)).partition(|(id, _)| lacks_disk(*id));
+        let is_revoked = |id: StoreId| self.store(id).is_some_and(|store| self.is_revoked(store.server));
+        let (revoked, down): (Vec<_>, Vec<_>) = down.into_iter().partition(|(id, _)| is_revoked(*id));
         let slow =
             view.suspected.iter().filter(|(id, ms)| **ms >= LASTING_MS && !view.down.contains_key(*id));
         let slow: Vec<_> = slow.map(|(id, ms)| (*id, *ms)).collect();
@@ -437,9 +472,15 @@ impl Metadata {
             "Check the disk with `dmesg` and `smartctl`, and replace it. Its chunks get new replicas on other disks: after `cairn admin repair --wait`, `cairn admin forget {}` removes the store.",
             only_store(&failed)
         );
+        let hosts = down.iter().filter_map(|(id, _)| Some(self.store(*id)?.register.addr.ip().to_string()));
         let start = format!(
-            "Start the chunkserver ({OF_UP}); its log says why it ended. A process that still runs hangs, or cannot be reached. If it will not return, `cairn admin repair --wait` waits for new replicas, and `cairn admin forget {}` then removes the store.",
+            "{} Its log says why it ended. If its process is running, check whether it hangs or is cut off. If it will not return, `cairn admin repair --wait` waits for new replicas, and `cairn admin forget {}` then removes the store.",
+            how_to_start("chunkserver", &hosts.collect(), view),
             only_store(&down)
+        );
+        let forget = format!(
+            "The certificate of this chunkserver was revoked, so it cannot start. `cairn admin repair --wait` waits for new replicas, and `cairn admin forget {}` then removes the store. To use the server again, let it join with a token from `cairn admin token`.",
+            only_store(&revoked)
         );
         let check = format!(
             "Check the disk and the network of the server. If it stays slow, `cairn admin drain {}` moves its data away.",
@@ -448,6 +489,7 @@ impl Metadata {
         let problems = [
             problem_of("DISK_FAILED", Severity::Warning, self.named(failed.into_iter()), replace),
             problem_of("STORE_DOWN", Severity::Warning, self.named(down.into_iter()), start),
+            problem_of("STORE_DOWN", Severity::Warning, self.named(revoked.into_iter()), forget),
             problem_of("DISK_SLOW", Severity::Warning, self.named(slow.into_iter()), check),
         ];
         problems.into_iter().flatten()
@@ -500,7 +542,8 @@ impl Metadata {
         };
         let all = racks_of(&|_| true).len() as u64;
         let used = racks_of(&|id| !self.is_declared_lost(id) && !self.is_drained(id));
-        ((used.len() as u64) < wanted.min(all)).then_some(used)
+        let is_accepted = self.has_few_servers_on_purpose() && used.len() as u64 >= self.servers_in_use();
+        ((used.len() as u64) < wanted.min(all) && !is_accepted).then_some(used)
     }
 
     /// Whether replicas have to share racks, because fewer racks are in use than before.
@@ -546,8 +589,10 @@ fn master_problems(view: &LeaderView) -> impl Iterator<Item = Problem> {
         true => (Severity::Warning, ""),
         false => (Severity::Critical, " If one more ends, nothing can be read or changed."),
     };
+    let hosts = view.masters.values().filter(|master| master.silent_ms.is_some());
+    let start = how_to_start("master", &hosts.map(|master| host_of(&master.addr).into()).collect(), view);
     let start = format!(
-        "Start the master ({OF_UP}). If it has another address now, `cairn admin master move {silent_id} ADDRESS` tells the others. If its disk is lost, remove it with `cairn admin master remove {silent_id}`, and let another one join with `cairn admin token --master`.{then}"
+        "{start} If its disk is lost, remove it with `cairn admin master remove {silent_id}`, and let another one join with `cairn admin token --master`. If it has another address now, `cairn admin master move {silent_id} ADDRESS` tells the others.{then}"
     );
     let (differ, different_id) = list(|master| master.differs_ms);
     let (full, _) = list(|master| master.full_ms);
@@ -586,7 +631,7 @@ fn master_problems(view: &LeaderView) -> impl Iterator<Item = Problem> {
 }
 
 fn is_low(space: &Space) -> bool {
-    u128::from(space.free) * 100 < u128::from(space.total) * SPACE_LOW_PERCENT
+    space.free == 0 || u128::from(space.free) * 100 < u128::from(space.total) * SPACE_LOW_PERCENT
 }
 
 fn few_servers(few: FewServers, view: &LeaderView) -> Option<Problem> {
@@ -616,7 +661,14 @@ fn space_problem(space: &Space, is_full: bool, view: &LeaderView) -> Option<Prob
         false => ("SPACE_LOW", Severity::Warning),
     };
     let free = format!("{} of {} MiB free", space.free >> 20, space.total >> 20);
-    let remedy =
-        "Add a server or a disk, delete files or snapshots, or empty the trash: `cairn admin empty-trash`.";
+    let cost = match (is_full, space.free, space.total) {
+        (true, _, 0) => "The stores are too small for any chunk. ",
+        (true, ..) => "No new chunk can be stored. ",
+        (false, 0, _) => "New chunks get fewer replicas than they want. ",
+        _ => "",
+    };
+    let remedy = format!(
+        "{cost}Add a server or a disk, delete files or snapshots, or empty the trash: `cairn admin empty-trash`."
+    );
     Some(problem(code, severity, (1, view.low_space_ms.unwrap_or(0)), vec![free], remedy))
 }

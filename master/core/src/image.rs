@@ -15,6 +15,7 @@ use crate::changes::RecentChanges;
 use crate::chunk_index::ChunkIndex;
 use crate::clones::Cloning;
 use crate::delegations::DelegationHolder;
+use crate::health::AcceptedSize;
 use crate::inode::Extra;
 use crate::locks::{Claim, Holder};
 use crate::name::Name;
@@ -149,6 +150,8 @@ enum Part {
     },
     /// Empty before `POSITION_RULES`, because earlier builds cannot decode it.
     StorePositions(Vec<(StoreId, (SessionId, u64))>),
+    /// Missing before `SIZE_RULES`, because earlier builds cannot decode it.
+    AcceptedSize(AcceptedSize),
 }
 
 impl Metadata {
@@ -263,6 +266,7 @@ impl Metadata {
         parts(all(&access.s3_keys), Part::S3Keys, &mut out)?;
         parts(all(&access.gateways), Part::Gateways, &mut out)?;
         parts(all(self.positions.all()), Part::StorePositions, &mut out)?;
+        self.accepted_size.map(Part::AcceptedSize).map_or(Ok(()), &mut out)?;
         Ok(())
     }
 
@@ -360,6 +364,7 @@ impl Metadata {
                 Part::Forking(list) => state.forking.extend(list),
                 Part::ForkingAt(list) => state.forking_at.extend(list),
                 Part::Maintained(list) => state.maintained.extend(list),
+                Part::AcceptedSize(size) => state.accepted_size = Some(size),
                 Part::GivenUp(list) => state.declared_lost.extend(list),
                 Part::EmptiedNs(ns) => state.emptied_ns = ns,
                 Part::Holders(list) => state.holders.extend(list),

@@ -157,6 +157,8 @@ pub struct Metadata {
     draining: OrdMap<ServerId, ()>,
     /// Servers in maintenance, and the log time at which that ends.
     maintained: OrdMap<ServerId, u64>,
+    /// The size of a cluster that is small on purpose.
+    accepted_size: Option<health::AcceptedSize>,
     /// Quotas of directories.
     quotas: OrdMap<FileId, Quota>,
     /// Stores that never come back: declared lost, or removed from the list.
@@ -268,6 +270,7 @@ impl Metadata {
             removed: OrdMap::new(),
             draining: OrdMap::new(),
             maintained: OrdMap::new(),
+            accepted_size: None,
             declared_lost: OrdMap::new(),
             quotas: OrdMap::new(),
             moving: OrdMap::new(),

@@ -155,6 +155,7 @@ impl Metadata {
             Mutation::DeleteSnapshot { path, name } => self.delete_snapshot(path, name),
             Mutation::Maintain { server, ms } => self.maintain(*server, *ms),
             Mutation::Drain { server, on } => self.drain(*server, *on),
+            Mutation::AcceptSize { voters } => self.accept_size(*voters),
             Mutation::DeclareLost { store } => self.declare_lost(*store),
             Mutation::Forget { store } => self.forget(*store),
             Mutation::BeginLocks { holder, name } => self.begin_locks(*holder, name),

@@ -1,5 +1,5 @@
-//! Computes how much can be stored in a directory, with as many replicas as its policy wants, in different
-//! racks, and within its quotas.
+//! Computes how much can be stored in a directory, with as many replicas as its policy wants, on different
+//! servers, and within its quotas. Racks do not limit that: replicas share a rack when the others are full.
 
 use crate::{Answer, Metadata, StoreRecord};
 use common::ServerId;
@@ -26,6 +26,12 @@ fn storable(rooms: &[u64], replicas: u64) -> u64 {
         if fits(middle) { low = middle } else { high = middle - 1 }
     }
     low
+}
+
+/// The same for the total and the free space.
+fn storable_space<K>(places: &BTreeMap<K, Space>, replicas: u64) -> Space {
+    let of = |bytes: fn(&Space) -> u64| storable(&places.values().map(bytes).collect::<Vec<_>>(), replicas);
+    Space { total: of(|space| space.total), free: of(|space| space.free) }
 }
 
 impl Metadata {
@@ -63,22 +69,35 @@ impl Metadata {
 
     /// The total and the free space for files with this many replicas and this policy, without quotas.
     pub(crate) fn space_for(&self, replicas: u64, policy: &Policy) -> Space {
+        storable_space(&self.space_by(policy, |store| store.server), replicas)
+    }
+
+    /// The same if each replica has a rack of its own. `None` if there are fewer racks than replicas.
+    pub(crate) fn space_across_racks(&self, replicas: u64, policy: &Policy) -> Option<Space> {
+        let racks = self.space_of_racks(policy);
+        (racks.len() as u64 >= replicas).then(|| storable_space(&racks, replicas))
+    }
+
+    /// The space that each rack has for replicas.
+    pub(crate) fn space_of_racks<'a>(&'a self, policy: &'a Policy) -> BTreeMap<&'a str, Space> {
+        self.space_by(policy, |store| store.register.rack.as_str())
+    }
+
+    /// Adds up the space of the stores that have the same key.
+    fn space_by<'a, K: Ord>(
+        &'a self,
+        policy: &'a Policy,
+        key: impl Fn(&'a StoreRecord) -> K,
+    ) -> BTreeMap<K, Space> {
         let chunk_bytes = policy.chunk_bytes.unwrap_or(CHUNK_BYTES_MAX);
-        let sum = |key: &dyn Fn(&StoreRecord) -> String, bytes: &dyn Fn(&StoreRecord) -> u64| -> Vec<u64> {
-            let mut rooms = BTreeMap::<String, u64>::new();
-            for store in self.stores_for(policy) {
-                *rooms.entry(key(store)).or_default() += bytes(store);
-            }
-            rooms.into_values().collect()
-        };
-        let rack = |store: &StoreRecord| store.register.rack.clone();
-        let server = |store: &StoreRecord| store.server.to_string();
-        // With fewer racks than replicas, two replicas may share a rack, but not a server.
-        let has_racks = sum(&rack, &|_| 0).len() as u64 >= replicas;
-        let key: &dyn Fn(&StoreRecord) -> String = if has_racks { &rack } else { &server };
-        let total = |s: &StoreRecord| most(s.register.capacity, chunk_bytes);
-        let free = |s: &StoreRecord| total(s).saturating_sub(s.register.used);
-        Space { total: storable(&sum(key, &total), replicas), free: storable(&sum(key, &free), replicas) }
+        let mut places = BTreeMap::new();
+        for store in self.stores_for(policy) {
+            let total = most(store.register.capacity, chunk_bytes);
+            let space = places.entry(key(store)).or_insert(Space { total: 0, free: 0 });
+            space.total = space.total.saturating_add(total);
+            space.free = space.free.saturating_add(total.saturating_sub(store.register.used));
+        }
+        places
     }
 }
 

@@ -109,7 +109,7 @@ fn data(found: &Found) -> Markup {
             div {
                 h2 { "Is my data safe?" }
                 p.answer { (answer) }
-                @if level == Safety::Reduced && found.health.problems.is_empty() {
+                @if level == Safety::Reduced && found.health.problems.is_empty() && !found.lacks_servers() {
                     p { "Cairn makes new replicas by itself. There is nothing to do for now." }
                 }
             }
@@ -277,15 +277,18 @@ fn fill(used: u64, capacity: u64) -> Markup {
 }
 
 fn space(found: &Found) -> Markup {
-    let (capacity, used) = found.capacity_and_used();
+    let ((capacity, used), (servers, racks)) = (found.capacity_and_used(), found.servers_and_racks());
     html! {
         section {
             h2 { "Space" }
             p.answer { (bytes(found.health.usable_free)) " can still be stored" }
-            p.note { "with all replicas, on different racks" }
+            p.note {
+                "on " (counted(servers, "server", "servers")) " in " (counted(racks, "rack", "racks"))
+                @if found.lacks_servers() { ", with fewer copies than wanted" }
+            }
             p { (fill(used, capacity)) " of " (bytes(capacity)) " on all disks is used" }
             @if let Some((rack, free)) = found.smallest_rack() {
-                p { "Rack " (rack) " has only " (bytes(free)) " left, which limits the space for replicas on different racks" }
+                p { "Rack " (rack) " has only " (bytes(free)) " left. When it is full, new chunks use fewer racks" }
             }
             @if let Some(days) = found.days_left() {
                 p {
@@ -339,6 +342,8 @@ fn repair(found: &Found) -> Markup {
             h2 { "Repair" }
             @if *count == 0 && is_complete {
                 p.answer { "Nothing to repair" }
+            } @else if *count == 0 && found.stores.iter().all(|store| store.up) && found.lacks_servers() {
+                p.answer { "Waiting for another server" }
             } @else if *count == 0 {
                 p.answer { "Waiting for servers that are down" }
                 p { "If they do not return soon, Cairn copies their chunks to other servers." }
@@ -423,6 +428,7 @@ mod tests {
             "<code>cairn admin repair --wait</code>",
             "What to do: </b>Start cs2.",
             "5.0 GiB can still be stored",
+            "on 0 servers in 0 racks, with fewer copies than wanted",
             "<span class=\"at-risk\">down</span>",
             "Waiting for servers that are down",
             "led by master 2",

@@ -7,7 +7,7 @@ use common::wire::client_master::RepairItem;
 use common::wire::figures::{FIGURES_MS, StoreHistory};
 use common::wire::health::{HealthReport, Problem};
 use common::{ChunkHandle, ServerId, StoreId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Number of points in a plot, one for each minute.
 pub const MINUTES: usize = 60;
@@ -137,8 +137,13 @@ pub fn safety(chunks: &[(u8, u8, u64)]) -> (Safety, String) {
             (Safety::AtRisk, format!("At risk. {chunks} a single live replica. Stop no server."))
         }
         (.., 1..) => {
-            let chunks = of(lacking, "lacks", "lack");
-            (Safety::Reduced, format!("All data can be read, but {chunks} a live replica."))
+            let short = || chunks.iter().filter(|(wanted, live, count)| live < wanted && *count > 0);
+            let (live, wanted) = short().map(|(wanted, live, _)| (*live, *wanted)).min().unwrap_or_default();
+            let copies = match short().count() {
+                1 => format!("{live} of {wanted} copies"),
+                _ => format!("fewer copies than wanted, at least {live}"),
+            };
+            (Safety::Reduced, format!("All data can be read. {} {copies}.", of(lacking, "has", "have")))
         }
         _ => (Safety::Safe, "Yes. Every chunk has all its live replicas.".into()),
     }
@@ -185,8 +190,24 @@ impl Found {
         match (self.leader == Some(id), votes) {
             (true, _) => ("leads", false),
             (_, true) => ("follows", false),
+            // Two voting masters would stop when either fails.
+            (_, false) if self.masters.len() == 2 => ("waits for a third master", false),
             (_, false) => ("catches up", false),
         }
+    }
+
+    /// The number of servers with a store that is up, and of their racks.
+    pub fn servers_and_racks(&self) -> (u64, u64) {
+        let up = || self.stores.iter().filter(|store| store.up);
+        let servers: BTreeSet<_> = up().map(|store| store.server).collect();
+        let racks: BTreeSet<_> = up().map(|store| &store.rack).collect();
+        (servers.len() as u64, racks.len() as u64)
+    }
+
+    /// Whether some chunks want more replicas than servers are up.
+    pub fn lacks_servers(&self) -> bool {
+        let (servers, _) = self.servers_and_racks();
+        self.health.chunks.iter().any(|(wanted, ..)| u64::from(*wanted) > servers)
     }
 
     /// Chunks without all their live replicas that are not copied yet: a server that is down may return soon.
@@ -245,8 +266,8 @@ impl Found {
         (up().map(|store| store.capacity).sum(), up().map(|store| store.used).sum())
     }
 
-    /// The rack with the least free bytes, and their number, if it has less than half of the mean. Replicas go to
-    /// different racks, so it can leave the space of the others unused.
+    /// The rack with the least free bytes, and their number, if it has less than half of the mean. When it is full,
+    /// replicas share the other racks.
     pub fn smallest_rack(&self) -> Option<(&str, u64)> {
         let mut racks: BTreeMap<&str, u64> = BTreeMap::new();
         for store in self.stores.iter().filter(|store| store.up) {
@@ -301,7 +322,8 @@ mod tests {
             "{text}"
         );
         assert_eq!(safety(&[(1, 0, 1), (3, 1, 2)]).1, "No. 1 of 3 chunks cannot be read now.");
-        assert!(safety(&[(3, 2, 1)]).1.ends_with("but 1 of 1 chunk lacks a live replica."));
+        assert_eq!(safety(&[(3, 2, 88)]).1, "All data can be read. 88 of 88 chunks have 2 of 3 copies.");
+        assert!(safety(&[(3, 2, 1), (5, 4, 1)]).1.ends_with("have fewer copies than wanted, at least 2."));
     }
 
     /// A store that has written 1 MB/s for so many minutes.

@@ -27,6 +27,7 @@ pub fn damage_data(dir: &Path) {
 #[test]
 fn the_scrub_finds_a_corrupt_replica_and_replaces_it() {
     let mut c = TestCluster::start_with(1, 3, "scrub_period_s = 2\n");
+    c.ok(&["admin", "accept-size"]);
     let data = seeded(3_000_000, 9);
     c.runtime.block_on(async {
         let mut file = c.client.put(b"/f");

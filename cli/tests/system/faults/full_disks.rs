@@ -16,6 +16,7 @@ fn a_writer_waits_for_the_space_of_deleted_files() {
     let mut c = TestCluster::start_with(1, 1, "capacity_bytes = 335544320\n");
     // Files may take 192 MiB: the rest is kept for chunks that grow.
     c.ok(&["admin", "policy", "/", "--replication", "1"]);
+    c.ok(&["admin", "accept-size"]);
     let large = c.cluster.dir().join("large");
     std::fs::write(&large, vec![7; 176 * MIB]).unwrap();
     c.ok(&["put", large.to_str().unwrap(), "/large"]);

@@ -259,7 +259,7 @@ fn health_reports_what_is_wrong_and_what_to_do() {
     assert_eq!(found["RACKS_FEW"]["severity"], "warning");
     c.ok(&["rm", &single]);
     c.ok(&["admin", "empty-trash"]);
-    problems(&c, |found| found.keys().eq(["RACKS_FEW"]));
+    problems(&c, |found| found.keys().eq(["RACKS_FEW", "REPLICAS_FEW"]));
     // A lost store cannot return, so its server begins with an empty directory.
     let data = c.cluster.dir().join("cs1/data");
     let credential = std::fs::read(data.join("credential.toml")).unwrap();

@@ -99,6 +99,7 @@ fn problems_that_last_are_reported_until_their_cause_has_ended() {
     let mut c = TestCluster::start_prepared(&program, Spec::small(1, 3), |cluster| {
         disk.iter().for_each(|disk| disk.move_data_here(cluster, "cs3").unwrap());
     });
+    c.ok(&["admin", "accept-size"]);
     let third = c.cluster.store("cs3").unwrap().unwrap();
     let is = |c: &TestCluster, state: fn(&StoreInfo) -> bool| {
         stores(c).iter().any(|store| store.store == third && state(store))
@@ -184,6 +185,7 @@ fn an_upgrade_that_is_not_completed_is_reported_after_a_day() {
     copy_as_version("9.9.9", &new);
     let (mut ahead, program) = Ahead::new(dir.path(), &format!("*/cs3/*) exec {new:?} \"$@\" ;;"));
     let mut c = TestCluster::start_by(&program, Spec::small(1, 3));
+    c.ok(&["admin", "accept-size"]);
     until("the masters do not know the version", || {
         let details = c.runtime.block_on(c.client.store_details()).unwrap();
         details.iter().filter(|(_, details)| details.version == "9.9.9").count() == 1
@@ -264,5 +266,5 @@ fn a_master_with_damaged_memory_is_reported_until_it_is_removed() {
     assert!(problem["items"][0].as_str().unwrap().starts_with(&format!("{name} at ")), "{problem}");
     c.ok(&["admin", "backup", c.cluster.dir().join("backup").to_str().unwrap()]);
     c.ok(&["admin", "master", "remove", &name[1..]]);
-    problems(&c, BTreeMap::is_empty);
+    problems(&c, |found| found.keys().eq(["MASTERS_FEW"]));
 }

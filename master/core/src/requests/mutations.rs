@@ -8,7 +8,7 @@ use common::FileId;
 use common::limits::{CLAIM_RANGES_MAX, NAME_BYTES_MAX, PATH_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
 use common::wire::client_master::{
     ACL_XATTRS, DESCRIBED_RULES, EXTEND_RULES, Mutation, NameChange, ORPHANS_MAX, OVERWRITING_RULES,
-    PUNCH_CHUNKS_MAX, PUNCH_RULES, REPLACE_RULES, REPORT_FILES_MAX, TIMED_RULES,
+    PUNCH_CHUNKS_MAX, PUNCH_RULES, REPLACE_RULES, REPORT_FILES_MAX, SIZE_RULES, TIMED_RULES,
 };
 use common::wire::delegation::{DELEGATION_RULES, DelegationRequest};
 use common::wire::objects::{DELETIONS_MAX, KEY_BYTES_MAX, LEFT_OUT_MAX, OBJECT_RULES, Source};
@@ -209,6 +209,7 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
             unlimited(Need::Admin).path(path, Use::Covers)
         }
         Mutation::Drain { .. } | Mutation::Maintain { .. } => unlimited(Need::Admin),
+        Mutation::AcceptSize { .. } => unlimited(Need::Admin).since(SIZE_RULES),
         Mutation::DeclareLost { .. } | Mutation::Forget { .. } => unlimited(Need::Admin).also_on_full_disk(),
     }
 }

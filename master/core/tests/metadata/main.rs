@@ -9,6 +9,7 @@ mod health;
 mod limited;
 mod limits;
 mod locks;
+mod next_failure;
 mod objects;
 mod posix;
 mod problems;

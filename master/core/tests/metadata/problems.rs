@@ -15,7 +15,7 @@ const HOUR: u64 = 60 * MINUTE;
 const GIB: u64 = 1 << 30;
 
 /// Three servers in three racks, and the file `/f`.
-fn cluster() -> Driver {
+pub fn cluster() -> Driver {
     let mut d = Driver::new();
     d.servers(&["r1", "r2", "r3"], |_| 0);
     d.mutate(create("/f", true));
@@ -23,16 +23,16 @@ fn cluster() -> Driver {
 }
 
 /// A leader of an hour, to which these stores do not answer.
-fn without(stores: &[(u32, u64)]) -> LeaderView {
+pub fn without(stores: &[(u32, u64)]) -> LeaderView {
     let down = stores.iter().map(|(id, ms)| (StoreId(*id), *ms)).collect();
     LeaderView { led_ms: HOUR, down, ..LeaderView::default() }
 }
 
-fn codes(d: &Driver, view: &LeaderView) -> Vec<String> {
+pub fn codes(d: &Driver, view: &LeaderView) -> Vec<String> {
     d.state.health_report(view).problems.into_iter().map(|problem| problem.code).collect()
 }
 
-fn named(d: &Driver, view: &LeaderView, code: &str) -> Problem {
+pub fn named(d: &Driver, view: &LeaderView, code: &str) -> Problem {
     let report = d.state.health_report(view);
     let found = report.problems.iter().find(|problem| problem.code == code);
     found.unwrap_or_else(|| panic!("no {code}: {report:?}")).clone()

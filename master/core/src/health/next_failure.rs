@@ -1,0 +1,192 @@
+//! Finds what the next failure would cost although no server is down: the cluster is too small, a rack is full, or
+//! servers have addresses that only their own machine reaches. An administrator can accept the size of a small cluster.
+
+use super::{LeaderView, first_of, is_low, problem};
+use crate::{Answer, Metadata, StoreRecord};
+use bincode::{Decode, Encode};
+use common::limits::MIN_REPLICAS;
+use common::wire::client_master::MasterReply;
+use common::wire::health::{Problem, Severity};
+use common::{ServerId, StoreId};
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+/// The last sentence of the remedies for a small cluster.
+const OR_ACCEPT: &str = "If the cluster is small on purpose, `cairn admin accept-size` ends this warning.";
+
+/// The size of a cluster that an administrator has accepted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct AcceptedSize {
+    voters: u64,
+    servers: u64,
+    /// The most replicas that files wanted then.
+    replicas: u64,
+}
+
+/// The host in an address of the form `host:port`.
+pub(super) fn host_of(addr: &str) -> &str {
+    addr.rsplit_once(':').map_or(addr, |(host, _)| host).trim_matches(['[', ']'])
+}
+
+/// Whether only its own machine reaches a host. That is unknown for most names.
+pub(super) fn is_loopback(host: &str) -> Option<bool> {
+    let ip = host.parse::<IpAddr>().ok();
+    ip.map(|ip| ip.to_canonical().is_loopback()).or((host == "localhost").then_some(true))
+}
+
+/// Whether most of the voting masters still answer if this host fails.
+pub(super) fn has_majority_without(host: &str, view: &LeaderView) -> bool {
+    let others = view.masters.values().filter(|master| host_of(&master.addr) != host);
+    others.filter(|master| master.silent_ms.is_none()).count() > view.masters.len() / 2
+}
+
+impl Metadata {
+    /// Records the present size as accepted, or with `None` forgets it. The state does not know how many masters vote.
+    pub(crate) fn accept_size(&mut self, voters: Option<u32>) -> Answer<MasterReply> {
+        let (servers, replicas) = (self.servers_in_use(), self.most_replicas());
+        self.accepted_size = voters.map(|voters| AcceptedSize { voters: voters.into(), servers, replicas });
+        Ok(MasterReply::Done)
+    }
+
+    /// The problems that make the next failure cost more than a pause. Servers that are down count as present here,
+    /// because they are problems of their own.
+    pub fn cost_of_next_failure(&self, view: &LeaderView) -> Vec<Problem> {
+        let all =
+            [self.few_masters(view), self.few_replicas(), self.full_racks(), self.local_addresses(view)];
+        let with_age = |found: Problem| {
+            let ms = view.next_failure_ms.get(&found.code).copied().unwrap_or(0);
+            Problem { ms, ..found }
+        };
+        all.into_iter().flatten().map(with_age).collect()
+    }
+
+    /// The stores that are neither declared lost nor drained.
+    fn stores_in_use(&self) -> impl Iterator<Item = (StoreId, &StoreRecord)> {
+        self.all_stores().filter(|(id, _)| !self.is_declared_lost(*id) && !self.is_drained(*id))
+    }
+
+    /// The number of their servers, in the racks that the root directory allows.
+    pub(super) fn servers_in_use(&self) -> u64 {
+        let label = self.main_policy().0.label.unwrap_or_default();
+        let allowed = self.stores_in_use().filter(|(_, store)| store.register.rack.starts_with(&label));
+        allowed.map(|(_, store)| store.server).collect::<BTreeSet<ServerId>>().len() as u64
+    }
+
+    /// The most replicas that new files in the root directory or existing chunks want. If the root has a label, other
+    /// chunks may be in racks that are not counted.
+    pub(super) fn most_replicas(&self) -> u64 {
+        let (policy, wanted) = self.main_policy();
+        match policy.label.is_some_and(|label| !label.is_empty()) {
+            true => wanted,
+            false => self.chunk_sets().map(|(_, want, _)| want as u64).fold(wanted, u64::max),
+        }
+    }
+
+    /// Whether there are fewer servers than replicas, and an administrator has accepted that.
+    pub(super) fn has_few_servers_on_purpose(&self) -> bool {
+        self.servers_in_use() < self.most_replicas() && self.are_servers_accepted()
+    }
+
+    fn are_servers_accepted(&self) -> bool {
+        let covers = |size: AcceptedSize| {
+            self.servers_in_use() >= size.servers && self.most_replicas() <= size.replicas
+        };
+        self.accepted_size.is_some_and(covers)
+    }
+
+    /// The failure of one master, or of one host with several, would leave no majority.
+    fn few_masters(&self, view: &LeaderView) -> Option<Problem> {
+        let voters = view.masters.len();
+        if voters == 0 || self.accepted_size.is_some_and(|size| voters as u64 >= size.voters) {
+            return None;
+        }
+        let hosts: Vec<&str> = view.masters.values().map(|master| host_of(&master.addr)).collect();
+        let on = |host: &str| hosts.iter().filter(|other| **other == host).count();
+        let crowded = hosts.iter().copied().max_by_key(|host| on(host))?;
+        // If all masters share one machine, the cluster is meant to survive only the end of a process.
+        let shares_host = on(crowded) < voters && voters - on(crowded) <= voters / 2;
+        let cost = match voters {
+            1 => "Only this master votes. If it fails, the cluster stops, and if its disk is lost, so are all changes since the last backup. Add masters until there are three".into(),
+            2 => "Only two masters vote, so the cluster stops if either fails. Add a third master".into(),
+            _ if shares_host => format!(
+                "The cluster stops if host {crowded} fails, because {} of {voters} masters run there. Add masters on other hosts",
+                on(crowded)
+            ),
+            _ => return None,
+        };
+        let remedy = format!(
+            "{cost}: `cairn admin token --master` prints the token with which they join. {OR_ACCEPT}"
+        );
+        let items = view.masters.iter().map(|(id, master)| format!("m{id} at {}", master.addr)).collect();
+        Some(problem("MASTERS_FEW", Severity::Warning, (voters as u64, 0), items, remedy))
+    }
+
+    /// Chunks cannot get all their replicas, or writes would wait after the failure of one server. An administrator who
+    /// asks for a single replica knows the cost.
+    fn few_replicas(&self) -> Option<Problem> {
+        let (servers, wanted, least) = (self.servers_in_use(), self.most_replicas(), MIN_REPLICAS as u64);
+        let needed = if wanted < least { wanted } else { wanted.max(least + 1) };
+        // With even fewer servers, `SERVERS_FEW` says that nothing can be stored.
+        let can_store = servers >= self.main_policy().1.min(least);
+        if servers >= needed || !can_store || self.are_servers_accepted() {
+            return None;
+        }
+        let lack = match servers < wanted {
+            true => format!("Files want {wanted} replicas, but each needs a server of its own. "),
+            false => String::new(),
+        };
+        let cost = match servers {
+            ..=1 => "If this server fails, no file can be read. ",
+            _ if servers == least => "If one of these servers fails, writes wait until it returns. ",
+            _ => "",
+        };
+        let remedy = format!(
+            "{lack}{cost}Add a chunkserver: `cairn admin token` prints the token with which it joins. {OR_ACCEPT}"
+        );
+        let found = format!("{servers} of {needed} servers");
+        Some(problem("REPLICAS_FEW", Severity::Warning, (1, 0), vec![found], remedy))
+    }
+
+    /// The servers have space for new chunks, but too few racks have.
+    fn full_racks(&self) -> Option<Problem> {
+        let (policy, _) = self.main_policy();
+        let replicas = self.replicas_for(&policy);
+        let (space, spread) =
+            (self.space_for(replicas, &policy), self.space_across_racks(replicas, &policy)?);
+        if is_low(&space) || !is_low(&spread) {
+            return None;
+        }
+        // Racks whose space is used up first have no more than can be stored across racks.
+        let racks = self.space_of_racks(&policy).into_iter().filter(|(_, rack)| rack.free <= spread.free);
+        let racks: Vec<String> = racks.map(|(name, _)| name.into()).collect();
+        let (when, mib) = (if spread.free == 0 { "now" } else { "soon" }, space.free >> 20);
+        let remedy = format!(
+            "New chunks will {when} have several replicas in one rack, so the failure of that rack would make writes wait. In this way, {mib} MiB can still be stored. Add a server or a disk to the full racks, or delete files."
+        );
+        Some(problem("RACK_FULL", Severity::Warning, (racks.len().max(1) as u64, 0), racks, remedy))
+    }
+
+    /// Servers with a loopback address, in a cluster that other machines are meant to reach.
+    fn local_addresses(&self, view: &LeaderView) -> Option<Problem> {
+        let stores = || self.stores_in_use().filter(|(_, store)| store.session().is_some());
+        let of_stores =
+            stores().map(|(_, store)| (store.server.to_string(), store.register.addr.to_string()));
+        let of_masters = view.masters.iter().map(|(id, master)| (format!("m{id}"), master.addr.clone()));
+        let all: BTreeSet<(String, String)> = of_stores.chain(of_masters).collect();
+        let with = |wanted| all.iter().filter(move |(_, addr)| is_loopback(host_of(addr)) == Some(wanted));
+        let machines: BTreeSet<_> = stores().map(|(_, store)| store.register.boot_id).collect();
+        let severity = match (machines.len(), with(false).next()) {
+            (2.., _) => Severity::Critical,
+            (_, Some(_)) => Severity::Warning,
+            _ => return None,
+        };
+        let items: Vec<String> = with(true).map(|(name, addr)| format!("{name} at {addr}")).collect();
+        let servers: BTreeSet<&String> = with(true).map(|(name, _)| name).collect();
+        let remedy = format!(
+            "Other machines cannot reach a loopback address. On the hosts of {}, set `bind` (for a master, `listen`) to an address that they can reach, and restart the server.",
+            first_of(servers)
+        );
+        let count = items.len() as u64;
+        (count > 0).then(|| problem("ADDRESS_LOCAL", severity, (count, 0), items, remedy))
+    }
+}
