@@ -3,9 +3,13 @@
 use common::limits::{
     CHUNK_BYTES_MAX, EXTENT_SEGMENT_BYTES, LOG_BATCH_BYTES_MAX, LOG_SEGMENT_BYTES, SCRUB_PERIOD_S,
 };
+use common_net::config;
 use serde::{Deserialize, Serialize};
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::{Path, PathBuf};
+
+/// A shorter period of the scrub was probably meant in another unit. In seconds.
+const SCRUB_PERIOD_LIKELY_S: u64 = 3600;
 
 /// How data is moved between disk, memory and network.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,16 +42,16 @@ pub struct Config {
     #[serde(default)]
     pub port: u16,
     /// Maximum size of each store in bytes. 0 means 15/16 of what it uses and what is free.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "config::bytes")]
     pub capacity_bytes: u64,
     /// Number of stores on the same disk, including this one. Each counts only its share of the free space.
     #[serde(default = "default_stores_on_disk")]
     pub stores_on_disk: u32,
     /// Bytes of an extent segment. Fixed when a directory is created.
-    #[serde(default = "default_segment")]
+    #[serde(default = "default_segment", deserialize_with = "config::bytes")]
     pub segment_bytes: u64,
     /// Bytes of a log segment. Fixed when a directory is created.
-    #[serde(default = "default_log_segment")]
+    #[serde(default = "default_log_segment", deserialize_with = "config::bytes")]
     pub log_segment_bytes: u64,
     /// The scrub reads and verifies all data once in this many seconds.
     #[serde(default = "default_scrub")]
@@ -83,7 +87,7 @@ fn default_log_segment() -> u64 {
 impl Config {
     /// Parses a configuration. The error names the line.
     pub fn parse(text: &str) -> Result<Config, String> {
-        let config: Config = toml::from_str(text).map_err(|e| e.to_string())?;
+        let config: Config = config::parse(text)?;
         match config.invalid() {
             Some(why) => Err(why),
             None => Ok(config),
@@ -95,9 +99,34 @@ impl Config {
         let text = std::fs::read_to_string(path).map_err(|e| format!("read {}: {e}", path.display()))?;
         let mut config = Config::parse(&text).map_err(|why| format!("{}: {why}", path.display()))?;
         for dir in &mut config.data {
-            *dir = common_net::paths::beside(path, dir, "meta.toml");
+            let resolved = common_net::paths::beside(path, dir, "meta.toml");
+            config::check_path("data", dir, &resolved).map_err(|why| format!("{}: {why}", path.display()))?;
+            *dir = resolved;
         }
         Ok(config)
+    }
+
+    /// Refuses a loopback address if the name of a master leads to another machine. This may wait for a name server.
+    pub fn check_names(&self) -> Result<(), String> {
+        if !self.bind.is_loopback() {
+            return Ok(());
+        }
+        let is_elsewhere = |addr: SocketAddr| {
+            let bound = UdpSocket::bind((addr.ip(), 0));
+            !addr.ip().is_loopback() && bound.is_err_and(|e| e.kind() == std::io::ErrorKind::AddrNotAvailable)
+        };
+        let is_remote = |master: &String| {
+            let addrs: Vec<SocketAddr> = master.to_socket_addrs().into_iter().flatten().collect();
+            !addrs.is_empty() && addrs.into_iter().all(is_elsewhere)
+        };
+        if self.masters.iter().any(is_remote) { Err(self.unreachable()) } else { Ok(()) }
+    }
+
+    fn unreachable(&self) -> String {
+        format!(
+            "bind: others cannot reach this machine at {}. Set `bind` to an address that other machines can reach, such as 10.0.0.1",
+            self.bind
+        )
     }
 
     fn has_data_port(&self, port: u16) -> bool {
@@ -114,6 +143,20 @@ impl Config {
             let (rack, meant) = (&self.rack, self.rack.trim());
             all.push(format!("rack: {rack:?} is another rack than {meant:?}; delete the spaces around it"));
         }
+        let real = |dir: &PathBuf| dir.canonicalize().unwrap_or_else(|_| dir.clone());
+        for (n, dir) in self.data.iter().enumerate() {
+            if let Some(same) = self.data[..n].iter().find(|other| real(other) == real(dir)) {
+                all.push(format!(
+                    "data: {same:?} and {dir:?} are the same directory; delete one of these entries"
+                ));
+            }
+        }
+        if (1..SCRUB_PERIOD_LIKELY_S).contains(&self.scrub_period_s) {
+            all.push(format!(
+                "scrub_period_s: all data would be read every {} seconds; 14 days are {SCRUB_PERIOD_S}",
+                self.scrub_period_s
+            ));
+        }
         all
     }
 
@@ -125,7 +168,7 @@ impl Config {
         }
         let ips = || self.masters.iter().filter_map(|m| m.parse::<SocketAddr>().ok()).map(|addr| addr.ip());
         if self.bind.is_unspecified() || self.bind.is_loopback() && ips().any(|ip| !ip.is_loopback()) {
-            return Some("bind: others are told this address: one by which they reach this machine".into());
+            return Some(self.unreachable());
         }
         if self.data.is_empty() {
             return Some("data: give at least one data directory".into());
@@ -177,6 +220,26 @@ mod tests {
         let found = mistakes("\"127.0.0.1:7000\", \"10,7.0.3:7000\"", "R2 ");
         assert!(found.len() == 2 && found[0].starts_with("masters: \"10,7.0.3:7000\" "), "{found:?}");
         assert!(found[1].starts_with("rack: \"R2 \" is another rack than \"R2\""), "{found:?}");
+    }
+
+    #[test]
+    fn sizes_have_units_and_doubtful_values_are_named() {
+        let with = |lines: &str| Config::parse(&format!("masters = [\"m1:7000\"]\nrack = \"r\"\n{lines}"));
+        let sized = with("data = ['a']\ncapacity_bytes = '100GiB'\nsegment_bytes = 33554432").unwrap();
+        assert_eq!((sized.capacity_bytes, sized.segment_bytes), (100 << 30, 32 << 20));
+        assert!(with("data = ['a']\ncapacity_bytes = '100 cows'").unwrap_err().contains("1.5GiB"));
+        let found = with("data = ['d1', 'd1/']\nscrub_period_s = 14").unwrap().mistakes();
+        assert!(found.len() == 2 && found[0].contains("the same directory"), "{found:?}");
+        assert!(found[1].contains("every 14 seconds"), "{found:?}");
+    }
+
+    #[test]
+    fn a_loopback_address_needs_masters_on_this_machine() {
+        let config = Config::parse("masters = ['localhost:7000']\ndata = ['a']\nrack = 'r'").unwrap();
+        assert_eq!(config.check_names(), Ok(()));
+        // An address for documentation, which no host has. Nothing is sent to it.
+        let remote = Config { masters: vec!["192.0.2.1:7000".into()], ..config };
+        assert!(remote.check_names().unwrap_err().contains("Set `bind`"));
     }
 
     #[test]

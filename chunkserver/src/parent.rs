@@ -14,7 +14,7 @@ use common::{ClusterId, Code};
 use common_net::Unanswered;
 use rustix::process::{PidfdFlags, Signal};
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus};
@@ -50,6 +50,23 @@ pub fn end_on_broken_pipe() {
     unsafe {
         libc::signal(libc::SIGPIPE, libc::SIG_DFL);
     }
+}
+
+/// Makes this process, and the programs that it starts, ignore SIGHUP.
+pub fn ignore_hangups() {
+    #[expect(unsafe_code, reason = "there is no safe way to ignore a signal")]
+    // SAFETY: SIG_IGN is a valid disposition for SIGHUP, and runs no code of ours.
+    unsafe {
+        libc::signal(libc::SIGHUP, libc::SIG_IGN);
+    }
+}
+
+/// Sends the standard error of this process to a file.
+pub fn set_standard_error(file: &std::fs::File) -> io::Result<()> {
+    #[expect(unsafe_code, reason = "standard error has no owner in this process")]
+    // SAFETY: `file` is open, and the call replaces standard error in one step, so its number is never free.
+    let done = unsafe { libc::dup2(file.as_raw_fd(), libc::STDERR_FILENO) };
+    if done < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
 /// Keeps the files that this process has inherited, such as the lock of a script, from the programs that it starts.

@@ -17,6 +17,7 @@ pub use servers::{Chunkserver, Master, Up};
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::error::{ContextKind, ContextValue};
 use clap::{Args, CommandFactory, Parser, Subcommand};
+use common_net::config::parse_bytes as bytes;
 use ops::drill::FileSystem;
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -209,36 +210,6 @@ fn master_id(text: &str) -> Result<u64, String> {
 /// An address for the list of masters, which all servers and clients get.
 fn master_address(text: &str) -> Result<String, String> {
     common_net::address::check(text).map(|()| text.into())
-}
-
-/// A number of bytes: 4096, 500M, 1.5GiB; units are powers of 1024.
-fn bytes(text: &str) -> Result<u64, String> {
-    let refused = || "a number of bytes is written like 4096, 500M or 1.5GiB".to_owned();
-    let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let unit = text[end..].trim_start().to_ascii_uppercase();
-    let power = match unit.as_str() {
-        "" | "B" => 0,
-        "K" | "KB" | "KI" | "KIB" => 1,
-        "M" | "MB" | "MI" | "MIB" => 2,
-        "G" | "GB" | "GI" | "GIB" => 3,
-        "T" | "TB" | "TI" | "TIB" => 4,
-        "P" | "PB" | "PI" | "PIB" => 5,
-        _ => return Err(refused()),
-    };
-    let factor = 1u64 << (10 * power);
-    let too_many = || "no file system has room for so many bytes".to_owned();
-    match text[..end].split_once('.') {
-        Some(_) if power == 0 => Err(refused()),
-        Some(_) => {
-            let number: f64 = text[..end].parse().map_err(|_| refused())?;
-            let bytes = number * factor as f64;
-            if bytes < u64::MAX as f64 { Ok(bytes as u64) } else { Err(too_many()) }
-        }
-        None => {
-            let number: u64 = text[..end].parse().map_err(|_| refused())?;
-            number.checked_mul(factor).ok_or_else(too_many)
-        }
-    }
 }
 
 /// The number of a store: `s3`, or `3`.

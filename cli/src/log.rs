@@ -4,6 +4,10 @@
 //! Levels: `error` if a server, store or lock is out of service, `warn` for other problems, `info` for normal events,
 //! `debug` for details. Values are fields of the event, not a part of its text.
 
+mod file;
+
+pub use file::{Bound, limit};
+
 use std::ffi::OsString;
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
@@ -128,9 +132,9 @@ pub struct Log(Lines);
 
 impl Log {
     /// Starts the log to standard error, at the level in `CAIRN_LOG`, or else at this one.
-    pub fn start(otherwise: &str) -> io::Result<Log> {
+    pub fn start(otherwise: &str, bound: Bound) -> io::Result<Log> {
         let filter = EnvFilter::try_from_env("CAIRN_LOG").unwrap_or_else(|_| EnvFilter::new(otherwise));
-        let lines = Lines::start(io::stderr())?;
+        let lines = Lines::start(file::StandardError::new(bound))?;
         let stream = std::env::var_os("JOURNAL_STREAM");
         let is_journal = std::fs::metadata("/proc/self/fd/2").is_ok_and(|file| is_journal(&file, stream));
         let output = Output { lines: lines.clone(), is_journal };

@@ -106,6 +106,7 @@ fn raise_open_files() -> std::io::Result<()> {
 
 /// Starts the log of a command. Servers start their own.
 fn begin(command: &Command) -> anyhow::Result<Option<log::Log>> {
+    background::survive_hangups(command);
     if matches!(command, Command::Up(_) | Command::Master(_) | Command::Chunkserver(_)) {
         return Ok(None);
     }
@@ -118,12 +119,12 @@ fn begin(command: &Command) -> anyhow::Result<Option<log::Log>> {
         Command::S3(_) => servers::SERVER_LOG,
         _ => "off",
     };
-    log::Log::start(level).context("start the log").map(Some)
+    log::Log::start(level, background::bound_of_log(command)).context("start the log").map(Some)
 }
 
 fn run(args: Cairn) -> anyhow::Result<()> {
     match args.command {
-        Command::Up(up) => up::up(up),
+        Command::Up(up) => up::up(up, args.cluster.as_deref()),
         Command::Down { dir } => up::down(&up::local_dir(dir, args.cluster)),
         Command::Master(master) => servers::master(master, args.json),
         Command::Chunkserver(server) => servers::chunkserver(server),

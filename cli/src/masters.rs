@@ -101,7 +101,9 @@ pub async fn compare(client: &Client, masters: &[(u64, String, bool, Option<Stat
         let known = group.and_then(|group| group.members.iter().find(|known| known.id == *id));
         if found.id != *id {
             problems.push(format!(
-                "master {} answers at {addr}, the address of master {id}; `cairn admin master move {id} ADDRESS` changes that",
+                "master {} answers at {addr}, the address of master {id}. If the disk of master {id} is lost, \
+                 `cairn admin master remove {id}` makes way for the new one. If it has moved, \
+                 `cairn admin master move {id} ADDRESS` tells the others",
                 found.id
             ));
         } else if let Some(known) = known

@@ -2,7 +2,7 @@
 
 use crate::args::{Chunkserver, Master};
 use crate::join;
-use crate::log::Log;
+use crate::log::{Bound, Log};
 use crate::output::{eprint_line, print, printable};
 use anyhow::{Context, bail, ensure};
 use chunkserver::parent;
@@ -18,7 +18,7 @@ use std::process::Command;
 pub const SERVER_LOG: &str = "info,openraft=error";
 
 fn begin() -> std::io::Result<Log> {
-    let log = Log::start(SERVER_LOG)?;
+    let log = Log::start(SERVER_LOG, Bound::None)?;
     log.ends_with_a_panic();
     Ok(log)
 }
@@ -46,7 +46,9 @@ pub fn master(args: Master, json: bool) -> anyhow::Result<()> {
     }
     if init {
         // The new group would keep this address.
-        ensure!(mistakes.is_empty(), "{}: {}", server.config.display(), mistakes.join("; "));
+        let impossible = config.impossible_addresses();
+        ensure!(impossible.is_empty(), "{}: {}", server.config.display(), impossible.join("; "));
+        tell_of_mistakes(&mistakes);
         return if config.is_without_identity() { found(config) } else { master::init(&config) };
     }
     if config.is_without_identity() && recover.is_some() {
@@ -76,7 +78,7 @@ pub fn master(args: Master, json: bool) -> anyhow::Result<()> {
     master::run(config)
 }
 
-/// Prints the probable mistakes in a configuration that is only checked.
+/// Prints the probable mistakes in a configuration, if no server is started.
 fn tell_of_mistakes(mistakes: &[String]) {
     mistakes.iter().for_each(|mistake| eprint_line(format_args!("warning: {mistake}")));
 }
@@ -102,6 +104,11 @@ fn found(mut config: Config) -> anyhow::Result<()> {
     // The configuration gets its identity from this file. Until it is there, the command begins anew.
     master::credential::save(&config.dir, &credential)?;
     master::init(&config)?;
+    println!(
+        "created the new cluster {}. To join an existing one instead, delete {}, and repeat the command with --join TOKEN",
+        config.cluster,
+        config.dir.display()
+    );
     println!(
         "start the master, and use the cluster as its administrator: cairn --cluster {} admin status",
         ops::shell::word(file)
@@ -229,6 +236,9 @@ pub fn chunkserver(Chunkserver { server, init }: Chunkserver) -> anyhow::Result<
         parent::die_with_parent(parent);
     }
     let config = chunkserver::config::Config::read(&server.config).map_err(anyhow::Error::msg)?;
+    if !server.worker {
+        config.check_names().map_err(|why| anyhow::anyhow!("{}: {why}", server.config.display()))?;
+    }
     if server.print_config {
         print!("{}", toml::to_string(&config)?);
         tell_of_mistakes(&config.mistakes());

@@ -153,7 +153,8 @@ impl MasterAnswers {
             let silent = masters.iter().filter(|(id, _, votes)| *votes && !self.answers.contains_key(id));
             problems.extend(silent.map(|(id, addr, _)| {
                 format!(
-                    "master {id} at {addr} does not answer: start it, or replace it. If it has another address now, \
+                    "master {id} at {addr} does not answer: start it on that host. If its disk is lost, \
+                     `cairn admin master remove {id}` makes way for a new one. If it has another address now, \
                      `cairn admin master move {id} ADDRESS` tells the others"
                 )
             }));

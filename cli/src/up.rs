@@ -1,12 +1,20 @@
 //! `cairn up` and `cairn down`.
 
+mod down;
+pub mod host;
+mod named;
 mod s3_gateway;
+mod started;
+
+pub use down::down;
+pub use named::local_dir;
 
 use crate::args::Up;
 use crate::background;
-use crate::cluster_config::{DEFAULT_DIR, owner};
+use crate::cluster_config::owner;
 use crate::join;
-use crate::output::{eprint_line, print_line};
+use crate::log;
+use crate::output::{eprint_line, format_age, print_line};
 use crate::own_clusters;
 use anyhow::{Context, bail};
 use client::{Changes, Client, Config, Owner, Policy};
@@ -14,10 +22,11 @@ use common::limits::REPLICATION_DEFAULT;
 use ops::cluster::{self, Cluster, Ports, Security, Spec};
 use ops::shell::word;
 use s3_gateway::{Gateway, NO_GATEWAY};
+use started::{NOT_JOINED, Newcomers, WAITS};
 use std::collections::BTreeSet;
-use std::io::IsTerminal;
+use std::io::{IsTerminal, Write};
 use std::net::{IpAddr, Ipv4Addr};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// Number of masters of a new cluster.
@@ -25,23 +34,23 @@ const MASTERS: u32 = 3;
 /// Number of chunkservers of a new cluster, and of the racks over which they are spread.
 const CHUNKSERVERS: u32 = 5;
 const RACKS: u32 = 3;
-/// How long a host waits for the others before its servers count as started.
-const OTHERS_WITHIN: Duration = Duration::from_secs(30);
+/// Time limit for the masters to accept the size of a small cluster.
+const ACCEPTED_WITHIN: Duration = Duration::from_secs(15);
 /// How often the addresses of the masters are recorded.
 const MASTERS_EVERY: Duration = Duration::from_secs(10);
 /// Time limit for the state of the masters.
 const STATUS_WITHIN: Duration = Duration::from_secs(2);
-/// Said in place of "cluster is up" if too few other hosts run.
-const WAITS: &str =
-    "the servers of this host run, and wait for other hosts: more than half of the masters must run";
 /// Said if another program uses the port of the dashboard.
 const NO_DASHBOARD: &str = "the dashboard waits for its port";
-/// How often a running cluster checks whether its directory was deleted.
+/// How often a running cluster checks whether its directory was deleted, and whether a log is too large.
 const DELETED_EVERY: Duration = Duration::from_secs(1);
 /// A file that exists while the cluster is up.
 const READY: &str = "up.ready";
+/// The log of the process that `--detach` starts.
+const LOG: &str = "up.log";
 
-pub fn up(args: Up) -> anyhow::Result<()> {
+pub fn up(mut args: Up, cluster: Option<&str>) -> anyhow::Result<()> {
+    args.dir = named::dir_to_start(&args, cluster)?;
     if let Some(token) = &args.join {
         match join::host(&args, token)? {}
     }
@@ -147,6 +156,7 @@ async fn run(args: &Up, spec: &Spec) -> anyhow::Result<()> {
     for line in &cluster.notices {
         eprint_line(format_args!("cairn: {line}"));
     }
+    started::check_masters(&cluster)?;
     refuse_other_masters(&cluster, args.masters)?;
     if let Err(error) = own_clusters::link(&cluster.dir().join(cluster::CLIENT_FILE), &cluster.client_file()?)
     {
@@ -169,6 +179,14 @@ async fn run(args: &Up, spec: &Spec) -> anyhow::Result<()> {
             }
             _ => None,
         };
+        if let Some(client) = client.as_ref().filter(|_| is_up) {
+            match tokio::time::timeout(ACCEPTED_WITHIN, accept_size(&cluster, client, args)).await {
+                Ok(Ok(())) => {}
+                _ => eprint_line(format_args!(
+                    "cairn: health warns that this cluster is small, until `cairn admin accept-size` has succeeded"
+                )),
+            }
+        }
         let gateway = Gateway::start(cluster.dir(), args.s3, client.as_ref().filter(|_| is_up)).await?;
         anyhow::Ok((client, is_up, few, gateway))
     };
@@ -212,7 +230,7 @@ async fn run(args: &Up, spec: &Spec) -> anyhow::Result<()> {
     let mut masters = tokio::time::interval(MASTERS_EVERY);
     let mut ticks = tokio::time::interval(Duration::from_millis(20));
     let mut looks = tokio::time::interval(DELETED_EVERY);
-    let mut shown = Instant::now();
+    let (mut shown, mut answered) = (Instant::now(), Instant::now());
     loop {
         tokio::select! {
             _ = ticks.tick() => {}
@@ -226,6 +244,7 @@ async fn run(args: &Up, spec: &Spec) -> anyhow::Result<()> {
                     // Its servers are killed: they have nothing left to write to.
                     bail!("{} was deleted, so its servers end", cluster.dir().display());
                 }
+                limit_logs(cluster.dir());
             }
             _ = &mut signals => break,
         }
@@ -236,7 +255,11 @@ async fn run(args: &Up, spec: &Spec) -> anyhow::Result<()> {
         gateway.take_if(Gateway::has_ended);
         if let Some(client) = client.as_ref().filter(|_| live && shown.elapsed() > Duration::from_secs(1)) {
             shown = Instant::now();
-            show(client).await;
+            let line = status_line(client).await.inspect(|_| answered = Instant::now());
+            let silent = format_age(answered.elapsed().as_millis() as u64);
+            let line = line.unwrap_or_else(|| format!("no leading master has answered for {silent}"));
+            // The terminal may be gone.
+            let _ = write!(std::io::stdout(), "\r\x1b[K{line}").and_then(|()| std::io::stdout().flush());
         }
     }
     tell_of_mounts(cluster.dir());
@@ -247,6 +270,32 @@ async fn run(args: &Up, spec: &Spec) -> anyhow::Result<()> {
         gateway.stop().await?;
     }
     cluster.stop_all()
+}
+
+/// Limits the logs of all processes in the directory. One that is missing, or cannot be changed, is left alone.
+fn limit_logs(dir: &Path) {
+    let of_servers =
+        cluster::names(dir).unwrap_or_default().into_iter().map(|name| format!("{name}/log.txt"));
+    for name in of_servers.chain([LOG.into(), s3_gateway::LOG.into()]) {
+        let _ = log::limit(&dir.join(name));
+    }
+}
+
+/// Tells the masters that the cluster is small on purpose, if the command line has asked for its size, and all of its
+/// servers are in this directory.
+async fn accept_size(cluster: &Cluster, client: &Client, args: &Up) -> anyhow::Result<()> {
+    let chunkservers = cluster.chunkservers()?.len();
+    let masters = cluster.names()?.len() - chunkservers;
+    let is_small = masters < MASTERS as usize || chunkservers < REPLICATION_DEFAULT.into();
+    if !is_small || args.masters.is_none() && args.chunkservers.is_none() {
+        return Ok(());
+    }
+    let (status, stores) = (client.status().await?, client.stores().await?);
+    let servers: BTreeSet<_> = stores.iter().filter(|store| store.up).map(|store| store.server).collect();
+    if (status.masters.len(), servers.len()) == (masters, chunkservers) {
+        client.accept_size(true).await?;
+    }
+    Ok(())
 }
 
 /// Names the directories of this machine where the cluster is mounted, before it stops.
@@ -313,17 +362,24 @@ async fn start(cluster: &mut Cluster, spec: &Spec, args: &Up) -> anyhow::Result<
     } else if !cluster::is_new(cluster.dir()) {
         for option in of_new_servers(args, cluster)? {
             eprint_line(format_args!(
-                "cairn: {option} has no effect: it applies to new servers, and none is added"
+                "cairn: {option} has no effect: it applies to new servers, and {} has a cluster already. For a new \
+                 cluster, name another directory with --dir",
+                args.dir.display()
             ));
         }
     }
+    let newcomers = Newcomers::of(cluster)?;
     cluster.start_all_interruptibly().await?;
     if !has_master {
-        return Ok((None, true));
+        tell_of_lost_master(cluster.dir()).await;
+        return Ok((None, newcomers.wait(cluster).await?));
     }
-    let Some(mut client) = wait_until_healthy(cluster).await? else {
+    let Some(mut client) = started::wait_until_healthy(cluster).await? else {
         return Ok((Some(Client::new(cluster.client_config()?)?), false));
     };
+    if !newcomers.wait(cluster).await? {
+        return Ok((Some(client), false));
+    }
     for _ in 0..more {
         cluster.add_chunkserver(spec, &client).await?;
         client = cluster.wait_until_healthy().await?;
@@ -331,29 +387,11 @@ async fn start(cluster: &mut Cluster, spec: &Spec, args: &Up) -> anyhow::Result<
     Ok((Some(client), true))
 }
 
-/// Waits until the cluster is healthy. If that needs other hosts, which may start later, this returns `None`
-/// after a while.
-async fn wait_until_healthy(cluster: &mut Cluster) -> anyhow::Result<Option<Client>> {
-    if cluster::is_new(cluster.dir()) {
-        return cluster.wait_until_healthy().await.map(Some);
-    }
-    let is_reached = is_reached(cluster.dir());
-    let healthy = cluster.wait_until_running_are_healthy(|error| {
-        for line in format!("{error:#}").lines() {
-            eprint_line(format_args!("cairn: {line}"));
-        }
-        eprint_line(format_args!("cairn: the other servers of this host go on"));
-        Ok(())
-    });
-    if !is_reached {
-        return healthy.await.map(Some);
-    }
-    match tokio::time::timeout(OTHERS_WITHIN, healthy).await {
-        Ok(healthy) => healthy.map(Some),
-        Err(_) => {
-            eprint_line(format_args!("cairn: {WAITS}"));
-            Ok(None)
-        }
+/// Says what to do if the directory of this host's master was deleted, but the cluster still counts on that master.
+async fn tell_of_lost_master(dir: &Path) {
+    let (Some(client), Some(config)) = (host::client(dir), a_chunkserver(dir)) else { return };
+    if let Some(advice) = host::lost_master(&client, config.bind, None).await {
+        eprint_line(format_args!("cairn: {advice}"));
     }
 }
 
@@ -485,13 +523,11 @@ fn report(cluster: &Cluster, name: &str) {
     });
 }
 
-async fn show(client: &client::Client) {
+/// The state of the cluster in one line, if the leading master answers at once.
+async fn status_line(client: &Client) -> Option<String> {
     // A leader that was just elected answers the second request only when it has heard from the stores.
     let asked = async { anyhow::Ok((client.status().await?, client.health().await?)) };
-    let Ok(Ok((s, health))) = tokio::time::timeout(Duration::from_millis(500), asked).await else {
-        print!("\r\x1b[Kno leader");
-        return;
-    };
+    let (s, health) = tokio::time::timeout(Duration::from_millis(500), asked).await.ok()?.ok()?;
     let fewest = health.replicas.iter().find(|c| c.live < c.want);
     let replicas = match (health.lacking(), fewest) {
         (0, _) | (_, None) => "all replicas live".into(),
@@ -500,12 +536,10 @@ async fn show(client: &client::Client) {
         }
     };
     let leader = s.leader.map_or("none".into(), |l| format!("m{l}"));
-    print!(
-        "\r\x1b[Kleader {leader} (term {})  stores {}/{}  files {}  chunks {} ({replicas})",
+    Some(format!(
+        "leader {leader} (term {})  stores {}/{}  files {}  chunks {} ({replicas})",
         s.term, s.stores.1, s.stores.0, s.files, s.chunks
-    );
-    use std::io::Write;
-    let _ = std::io::stdout().flush();
+    ))
 }
 
 /// Runs the same command in the background, and waits until the cluster is healthy.
@@ -513,7 +547,7 @@ fn detach(args: &Up) -> anyhow::Result<()> {
     std::fs::create_dir_all(&args.dir).with_context(|| format!("make {}", args.dir.display()))?;
     if let Ok(Some(_)) = cluster::running_pid(&args.dir) {
         bail!(
-            "a cluster is already running in {}; `cairn down --dir {}` stops it",
+            "a cluster is already running in {}; `cairn down --dir {}` stops it, and another one needs another --dir",
             args.dir.display(),
             word(&args.dir)
         );
@@ -521,13 +555,18 @@ fn detach(args: &Up) -> anyhow::Result<()> {
     let is_new = cluster::is_new(&args.dir);
     record_ready(&args.dir, false)?;
     let ready = args.dir.join(READY);
-    let log_path = args.dir.join("up.log");
+    let log_path = args.dir.join(LOG);
+    // What the new process says is read from the log, so that must not be emptied meanwhile.
+    let _ = log::limit(&log_path);
     let log = background::open_log(&log_path)?;
     let began = Instant::now();
     let within = cluster::HEALTHY_WITHIN + Duration::from_secs(10);
     let said = background::start(log, &log_path, within, || Ok(ready.exists()))?;
     for line in said.lines().filter(|line| line.starts_with("cairn: ")) {
         eprint_line(format_args!("{line}"));
+    }
+    if said.contains(NOT_JOINED) {
+        bail!("its servers keep trying; `cairn down --dir {}` stops them", word(&args.dir));
     }
     if !said.contains(WAITS) {
         println!("cluster is up after {:.1} s in {}", began.elapsed().as_secs_f64(), args.dir.display());
@@ -550,31 +589,4 @@ fn detach(args: &Up) -> anyhow::Result<()> {
         }
         Ok(())
     })
-}
-
-/// The directory of the cluster to be stopped: `dir`, or that of a cluster named as for any other command.
-pub fn local_dir(dir: Option<PathBuf>, cluster: Option<String>) -> PathBuf {
-    let named = dir.or(cluster.map(PathBuf::from)).unwrap_or(DEFAULT_DIR.into());
-    match named.parent() {
-        Some(parent) if named.is_file() => Path::new(".").join(parent),
-        _ => named,
-    }
-}
-
-pub fn down(dir: &Path) -> anyhow::Result<()> {
-    let Some(pid) = cluster::running_pid(dir)? else {
-        println!("no cluster is running in {}", dir.display());
-        return Ok(());
-    };
-    tell_of_mounts(&dir.canonicalize()?);
-    cluster::signal(pid, "TERM")?;
-    let began = Instant::now();
-    while cluster::running_pid(dir)?.is_some() {
-        if began.elapsed() > Duration::from_secs(45) {
-            bail!("process {pid} does not stop");
-        }
-        std::thread::sleep(Duration::from_millis(10));
-    }
-    println!("stopped after {:.1} s", began.elapsed().as_secs_f64());
-    Ok(())
 }

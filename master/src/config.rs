@@ -3,10 +3,10 @@
 use crate::credential::CREDENTIAL;
 use crate::founding::FOUNDING;
 use common::Principal;
-use common_net::{Credential, CredentialFile};
+use common_net::{Credential, CredentialFile, config};
 use serde::{Deserialize, Serialize};
 use std::io::ErrorKind;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 
 /// The configuration of a master.
@@ -68,7 +68,7 @@ fn is_unset(id: &u64) -> bool {
 impl Config {
     /// Parses a configuration. An error names the line.
     pub fn parse(text: &str) -> Result<Config, String> {
-        let config: Config = toml::from_str(text).map_err(|e| e.to_string())?;
+        let config: Config = config::parse(text)?;
         match config.invalid() {
             Some(why) => Err(why),
             None => Ok(config),
@@ -79,7 +79,9 @@ impl Config {
     pub fn read(path: &Path) -> Result<Config, String> {
         let text = std::fs::read_to_string(path).map_err(|e| format!("read {}: {e}", path.display()))?;
         let mut config = Config::parse(&text).map_err(|why| format!("{}: {why}", path.display()))?;
-        config.dir = common_net::paths::beside(path, &config.dir, "identity");
+        let dir = common_net::paths::beside(path, &config.dir, "identity");
+        config::check_path("dir", &config.dir, &dir).map_err(|why| format!("{}: {why}", path.display()))?;
+        config.dir = dir;
         let beside = |file: PathBuf| path.parent().unwrap_or(Path::new("")).join(file);
         config.http_token_file = config.http_token_file.take().map(beside);
         if config.is_without_identity() {
@@ -117,8 +119,33 @@ impl Config {
         Ok(())
     }
 
-    /// Addresses at which no master can ever answer. Earlier builds accepted them, so a server starts with them.
+    /// Values that are probably mistakes. Earlier builds accepted them, so a server starts with them. This may wait for a
+    /// name server.
     pub fn mistakes(&self) -> Vec<String> {
+        let mut all = self.impossible_addresses();
+        let is_name = self.listen.parse::<SocketAddr>().is_err() && !self.listen.starts_with("localhost");
+        if is_name
+            && let Some(addr) = self.listen.to_socket_addrs().into_iter().flatten().next()
+            && addr.ip().is_loopback()
+        {
+            all.push(format!(
+                "listen: {:?} is {addr} here, which other machines cannot reach; write an address, or correct /etc/hosts",
+                self.listen
+            ));
+        }
+        if let Some(file) = &self.http_token_file
+            && let Err(error) = std::fs::File::open(file)
+        {
+            all.push(format!(
+                "http_token_file: the dashboard answers nobody until {} can be read: {error}",
+                file.display()
+            ));
+        }
+        all
+    }
+
+    /// Addresses at which no master can ever answer.
+    pub fn impossible_addresses(&self) -> Vec<String> {
         let own = common_net::address::check(&self.listen).err().map(|why| format!("listen: {why}"));
         let others = self.initial.iter().filter(|master| master.addr != self.listen);
         let others = others.filter_map(|master| common_net::address::check(&master.addr).err());
@@ -137,7 +164,10 @@ impl Config {
             return Some("cluster: 16 hexadecimal digits".into());
         }
         if self.listen.parse::<SocketAddr>().is_ok_and(|addr| addr.ip().is_unspecified()) {
-            return Some("listen: others are told this address: one by which they reach this machine".into());
+            return Some(format!(
+                "listen: others cannot reach this machine at {}. Set `listen` to an address that other machines can reach, such as 10.0.0.1:7000",
+                self.listen
+            ));
         }
         if let Some(Err(why)) = self.http.as_deref().map(common_net::http::parse_address) {
             return Some(why);
@@ -188,6 +218,14 @@ mod tests {
             let said = with(&format!("http = \"{bad}\"")).unwrap_err();
             assert!(said.starts_with("http: "), "{said}");
         }
+    }
+
+    #[test]
+    fn a_missing_password_file_is_named_but_prevents_no_new_cluster() {
+        let text = "listen = '127.0.0.1:7000'\ndir = 'd'\nhttp_token_file = '/no/such/file'";
+        let config = Config::parse(text).unwrap();
+        assert!(matches!(&config.mistakes()[..], [one] if one.starts_with("http_token_file: ")));
+        assert!(config.impossible_addresses().is_empty());
     }
 
     #[test]

@@ -260,7 +260,7 @@ impl Cluster {
         if !name.starts_with("cs") || self.store(name)?.is_some() {
             return Ok(true);
         }
-        self.ended().map_or(Ok(()), Err)?;
+        self.ended().map_or(Ok(()), |(_, error)| Err(error))?;
         if Instant::now() > end {
             bail!(
                 "the masters have not registered {name}; see {}",
@@ -270,13 +270,14 @@ impl Cluster {
         Ok(false)
     }
 
-    /// If a server has exited, an error with the last lines of its log.
-    fn ended(&mut self) -> Option<anyhow::Error> {
+    /// If a server has exited: its name, and an error with the last lines of its log.
+    pub fn ended(&mut self) -> Option<(String, anyhow::Error)> {
         let dead = self.exited()?;
         let log = std::fs::read_to_string(self.dir.join(&dead).join("log.txt")).unwrap_or_default();
         let tail: Vec<&str> = log.lines().rev().take(5).collect();
         let tail: Vec<&str> = tail.into_iter().rev().collect();
-        Some(anyhow!("{dead} ended at once:\n{}", tail.join("\n")))
+        let error = anyhow!("{dead} ended at once:\n{}", tail.join("\n"));
+        Some((dead, error))
     }
 
     /// Returns an error if another program uses the address of a server.
@@ -367,20 +368,20 @@ impl Cluster {
 
     /// Waits until there is a leader and all stores of this directory have a lease.
     pub async fn wait_until_healthy(&mut self) -> anyhow::Result<Client> {
-        self.wait_until_running_are_healthy(Err).await
+        self.wait_until_running_are_healthy(|_, error| Err(error)).await
     }
 
-    /// The same for the servers that run. `on_end` gets an error for each one that has exited, and can return it to end
+    /// The same for the servers that run. `on_end` gets the name and an error of each one that has exited, and can return it to end
     /// the wait.
     pub async fn wait_until_running_are_healthy(
         &mut self,
-        mut on_end: impl FnMut(anyhow::Error) -> anyhow::Result<()>,
+        mut on_end: impl FnMut(&str, anyhow::Error) -> anyhow::Result<()>,
     ) -> anyhow::Result<Client> {
         let config = self.client_config()?;
         let (began, mut unknown) = (Instant::now(), BTreeSet::new());
         loop {
-            while let Some(error) = self.ended() {
-                on_end(error)?;
+            while let Some((name, error)) = self.ended() {
+                on_end(&name, error)?;
             }
             if self.processes.is_empty() {
                 bail!("no server runs");
@@ -409,10 +410,13 @@ impl Cluster {
                     for name in chunkservers.extract_if(.., is_lost) {
                         let directory = self.dir.join(&name);
                         if unknown.insert(name.clone()) {
-                            on_end(anyhow!(
-                                "the masters do not know {name}: if its data is lost for good, end the cluster, delete {}, and add a chunkserver with `cairn up --chunkservers N`",
-                                directory.display()
-                            ))?;
+                            on_end(
+                                &name,
+                                anyhow!(
+                                    "the masters do not know {name}: if its data is lost for good, end the cluster, delete {}, and add a chunkserver with `cairn up --chunkservers N`",
+                                    directory.display()
+                                ),
+                            )?;
                         }
                     }
                 }
@@ -583,7 +587,7 @@ fn lock(dir: &Path) -> anyhow::Result<File> {
     while lock.try_lock().is_err() {
         if began.elapsed() > LOOKED_WITHIN {
             bail!(
-                "a cluster is already running in {}; `cairn down --dir {}` stops it",
+                "a cluster is already running in {}; `cairn down --dir {}` stops it, and another one needs another --dir",
                 dir.display(),
                 word(dir)
             );

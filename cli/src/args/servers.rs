@@ -7,8 +7,11 @@ use std::path::PathBuf;
 
 #[derive(Args)]
 pub struct Up {
-    /// Directory of the cluster; created if it does not exist
-    #[arg(long, default_value = "./cairn-data")]
+    /// Directory of the cluster; created if it does not exist [default: that of --cluster, else ./cairn-data]
+    #[arg(id = "dir", long = "dir", value_name = "DIR")]
+    pub named_dir: Option<PathBuf>,
+    /// The directory that this option or `--cluster` leads to.
+    #[arg(skip)]
     pub dir: PathBuf,
     /// Masters of a new cluster [default: 3; with --bind, one on each of three hosts]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=7))]

@@ -28,7 +28,7 @@ pub const NO_GATEWAY: &str = "the S3 gateway does not run";
 const ENV: &str = "gateway/env";
 const CREDENTIAL: &str = "gateway/credential.toml";
 /// It is full of the names of objects, so it has another name than the logs that `cairn admin diag` collects.
-const LOG: &str = "gateway/s3.log";
+pub const LOG: &str = "gateway/s3.log";
 const ENDPOINT: &str = "AWS_ENDPOINT_URL";
 /// Gateways accept any region, but many clients need one.
 const REGION: &str = "us-east-1";

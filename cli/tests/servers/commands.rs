@@ -10,6 +10,7 @@ mod process;
 mod replaced;
 mod s3_gateway;
 mod s3_keys;
+mod small_clusters;
 mod tour;
 mod transfers;
 mod up;

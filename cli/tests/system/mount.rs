@@ -6,6 +6,7 @@ mod failures;
 mod jobs;
 mod killed;
 mod listings;
+mod logs;
 mod lost_changes;
 mod lost_locks;
 mod new_file_attributes;

@@ -8,6 +8,7 @@ pub mod address;
 mod authority;
 mod buffers;
 pub mod capability;
+pub mod config;
 mod conn;
 mod connect;
 mod credential;

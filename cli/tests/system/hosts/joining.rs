@@ -176,15 +176,15 @@ fn three_commands_on_three_hosts_make_a_cluster() {
         names.sort();
         assert_eq!(names, ["cs2", "cs3", "m2", "m3"]);
         assert_eq!(hosts.servers(2).len(), 2);
+        // When the commands have returned, the next file gets its replicas there.
+        hosts.ok(2, "echo stored > f && cairn put f /f");
+        let chunks = hosts.ok(1, "cairn --json admin chunks /f");
+        assert!([1, 2, 3].iter().all(|n| chunks.contains(&format!("\"store\":{n}}}"))), "{chunks}");
         until("there are not three masters that vote", || {
             let status = hosts.run(2, "cairn admin status").1;
             status.matches("follower").count() == 2 && status.contains("3 of 3 stores up")
         });
-        hosts.ok(2, "echo stored > f && cairn put f /f");
         assert_eq!(hosts.ok(3, "cairn cat /f"), "stored\n");
-        hosts.ok(1, "cairn admin repair --wait");
-        let chunks = hosts.ok(1, "cairn --json admin chunks /f");
-        assert!([1, 2, 3].iter().all(|n| chunks.contains(&format!("\"store\":{n}}}"))), "{chunks}");
 
         // All tokens begin like this, also those that a server may have made by itself.
         let any_token = token.strip_suffix(secret).unwrap();
@@ -192,7 +192,7 @@ fn three_commands_on_three_hosts_make_a_cluster() {
         assert_eq!(files_with(any_token, hosts.dir.path()), [] as [String; 0]);
 
         // The same command starts a host again, and the token does not matter.
-        hosts.ok(3, "cairn down");
+        assert!(hosts.ok(3, "cairn down").starts_with("stopped after"));
         hosts.ok(3, &up(&typed[2].replace("TOKEN", &token)));
         assert_eq!(hosts.ok(3, "cairn cat /f"), "stored\n");
         let other = token.replacen(&token[token.find('/').unwrap()..][..17], "/00000000000000bb", 1);
@@ -206,6 +206,7 @@ fn three_commands_on_three_hosts_make_a_cluster() {
         a_disk_moves_to_another_host(&hosts);
         a_chunkserver_without_its_credential_joins_again(&hosts, &token);
         a_host_gets_a_master_in_place_of_a_removed_one(&hosts);
+        a_reinstalled_host_is_told_to_remove_its_master(&hosts);
     });
 }
 
@@ -354,6 +355,21 @@ fn a_host_gets_a_master_in_place_of_a_removed_one(hosts: &Hosts) {
     until("the new master does not vote", || {
         hosts.run(1, "cairn admin status").1.matches("follower").count() == 2
     });
+}
+
+fn a_reinstalled_host_is_told_to_remove_its_master(hosts: &Hosts) {
+    hosts.ok(2, "cairn down && rm -r cairn-data");
+    let token = hosts.ok(1, "cairn admin token --master");
+    let join = format!("cairn up --detach {SMALL} --bind 10.0.0.2 --join {token}");
+    let (done, said) = hosts.run(2, &join);
+    assert!(!done && said.contains("`cairn admin master remove 4`"), "{said}");
+    hosts.ok(1, "cairn admin master remove 4");
+    hosts.ok(2, &join);
+    let status = hosts.run(2, "cairn --json admin status").1;
+    assert_eq!(status.matches("\"votes\":true").count(), 3, "{status}");
+    hosts.ok(2, "cairn down");
+    let said = hosts.ok(1, "cairn down");
+    assert!(said.starts_with("cairn: this stops the whole cluster"), "{said}");
 }
 
 /// Its credential file is still there: the masters say whether it is valid.

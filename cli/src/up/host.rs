@@ -1,0 +1,50 @@
+//! The part that the servers in one directory have in their cluster.
+
+use crate::cluster_config::accepts;
+use client::{Client, Config};
+use common::StoreId;
+use ops::cluster::{CLIENT_FILE, names};
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+
+/// The configurations of the masters in a directory.
+pub fn masters(dir: &Path) -> Vec<master::config::Config> {
+    let names = names(dir).unwrap_or_default().into_iter().filter(|name| name.starts_with('m'));
+    names.filter_map(|name| master::config::Config::read(&dir.join(name).join("config.toml")).ok()).collect()
+}
+
+/// The stores of a chunkserver that the masters have registered.
+pub fn stores(dir: &Path, name: &str) -> BTreeSet<StoreId> {
+    let config = chunkserver::config::Config::read(&dir.join(name).join("config.toml"));
+    let data = config.map(|config| config.data).unwrap_or_default();
+    let metas = data.iter().filter_map(|data| chunkserver::dir::read_meta(data).ok());
+    metas.filter(|meta| meta.store != 0).map(|meta| StoreId(meta.store)).collect()
+}
+
+/// A client with the certificate of this host's administrator. A host without a master has only that of its chunkserver,
+/// with which it can ask for the states of the masters.
+pub fn client(dir: &Path) -> Option<Client> {
+    let mut file = client::read_client_file(&dir.join(CLIENT_FILE)).ok()?;
+    if file.certificate.is_none() && !file.authority.is_empty() {
+        let data = super::a_chunkserver(dir)?.data.into_iter().next()?;
+        let own = client::read_client_file(&data.join(chunkserver::credential::FILE)).ok()?;
+        file = client::ClientFile { masters: file.masters, ..own };
+    }
+    Client::new(Config::of_file(&file).ok()?).ok()
+}
+
+/// What to do if the cluster still lists a master on this host that does not run, and is not its `own`.
+pub async fn lost_master(client: &Client, host: IpAddr, own: Option<u64>) -> Option<String> {
+    let answers = client.statuses().await;
+    let status = common::no_leader::latest(&answers)?;
+    let is_here =
+        |addr: &str| !host.is_loopback() && addr.parse::<SocketAddr>().is_ok_and(|at| at.ip() == host);
+    let is_lost = |(id, addr, _): &&(u64, String, bool)| own != Some(*id) && is_here(addr) && !accepts(addr);
+    let (id, addr, _) = status.masters.iter().find(is_lost)?;
+    Some(format!(
+        "the cluster still lists master {id} at {addr}, but this host lacks its directory, and gets no other master in \
+         its place. If that directory is lost, run `cairn admin master remove {id}` and `cairn admin token --master` on \
+         another host, and then `cairn up --join TOKEN` on this one"
+    ))
+}

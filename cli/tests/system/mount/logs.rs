@@ -1,0 +1,39 @@
+//! The log of a mount in the background.
+
+use crate::support::cairn;
+use crate::support::mounted_cluster::{is_mounted, unmount};
+use crate::support::needs::{Need, require};
+use crate::support::test_cluster::TestCluster;
+use crate::support::wait::until;
+use std::fs::{self, File};
+use std::process::Command;
+
+#[test]
+fn a_mount_limits_its_log_and_survives_its_rotation() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let c = TestCluster::smallest();
+    let (point, log) = (c.scratch().join("mnt"), c.scratch().join("log"));
+    fs::create_dir(&point).unwrap();
+    let mut mount = Command::new(cairn());
+    mount.arg("--cluster").arg(c.cluster.dir()).args(["mount", "--detach", "--log"]).args([&log, &point]);
+    assert!(mount.env("CAIRN_LOG", "trace").status().unwrap().success());
+    let length_after_a_write = || {
+        fs::write(point.join("f"), "data").unwrap();
+        log.metadata().map(|log| log.len())
+    };
+
+    File::options().append(true).open(&log).unwrap().set_len(100 << 20).unwrap();
+    until("the log has no bound", || length_after_a_write().unwrap() < 16 << 20);
+    assert!(log.with_extension("old").exists());
+
+    let mut processes = fs::read_dir("/proc").unwrap().flatten();
+    let process = processes.find(|process| process.path().join("fd/2").read_link().is_ok_and(|to| to == log));
+    let pid = process.unwrap().file_name().to_str().unwrap().parse().unwrap();
+    fs::rename(&log, log.with_extension("1")).unwrap();
+    ops::cluster::signal(pid, "HUP").unwrap();
+    until("the mount does not continue in a new log", || length_after_a_write().is_ok_and(|bytes| bytes > 0));
+    assert!(is_mounted(&point));
+    unmount(&point);
+}
