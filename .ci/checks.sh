@@ -64,7 +64,7 @@ typed_python() {
     [ -x "$tools/bin/mypy" ] || { python3 -m venv "$tools" && "$tools/bin/pip" install -q ruff==0.17.8 mypy==2.5.0; } || return 1
     "$tools/bin/ruff" check "${programs[@]}" ops/s3 client/python && "$tools/bin/mypy" --strict "${programs[@]}" || return 1
     # boto3 has no types.
-    "$tools/bin/mypy" --strict --ignore-missing-imports ops/s3/{checksums,cluster,programs,proxy,sdk,wire}.py
+    "$tools/bin/mypy" --strict --ignore-missing-imports ops/s3/{browser,checksums,cluster,programs,proxy,sdk,wire}.py
 }
 
 # Checks the alerts, and that Prometheus can read the dashboard's expressions.

@@ -37,7 +37,15 @@ async fn serve(client: Client, args: S3) -> anyhow::Result<()> {
     let listener = listen(args.listen).map_err(|error| cannot_listen(args.listen, &error, "--listen"))?;
     let root = args.root.as_deref().map_or_else(|| client.directory().to_vec(), crate::fs::path);
     let scheme = if args.cert.is_some() { "https" } else { "http" };
-    let options = Options { root, tls: args.cert.zip(args.key), domain: args.domain, trash: args.trash };
+    let options = Options {
+        root,
+        tls: args.cert.zip(args.key),
+        domain: args.domain,
+        trash: args.trash,
+        cors: args.cors,
+        public: args.public,
+        encrypted_disks: args.encrypted_disks,
+    };
     let gateway = Gateway::start(client, options).await?;
     if let Some(addr) = args.http {
         http::start(addr, routes(gateway.clone()))?;

@@ -24,6 +24,7 @@ use common::wire::objects::{
     BucketRef, DELETIONS_BYTES_MAX, DELETIONS_MAX, DeleteObjects, ListObjects, OBJECT_RULES, ObjectReply,
     PutObject, Source, StatObject,
 };
+use common::wire::path::inode_path;
 use common::{ClientNumber, Code, Refusal};
 use futures::stream::{self, Stream, TryStreamExt};
 
@@ -209,6 +210,16 @@ impl Bucket {
         match self.fenced(Mutation::PutObject(Box::new(put))).await? {
             MasterReply::Object(ObjectReply::Put(info)) => Ok(info),
             _ => Err(Error::unexpected("put an object")),
+        }
+    }
+
+    /// Sets or removes one extended attribute of an object from `stat_to_write`, which has checked the rights.
+    /// The object keeps its modification time and its tag, but gets another version.
+    pub async fn set_attribute(&self, object: &Object, name: &[u8], value: Option<&[u8]>) -> Result<()> {
+        match self.client.set_xattr(inode_path(object.info.version.file), name, value, None).await {
+            // Somebody else has removed the attribute or the object, which might as well have happened just after.
+            Err(error) if matches!(error.code(), Some(Code::NoSuchAttribute | Code::NoSuchFileId)) => Ok(()),
+            done => done,
         }
     }
 

@@ -15,7 +15,7 @@ PYPI = Path(sys.executable).parent
 def isolate(home: Path) -> None:
     """Keeps this process and its children from the user's accounts, proxies and services of metadata."""
     for name in list(os.environ):
-        if name.startswith(("AWS_", "RCLONE_", "RESTIC_", "S3CMD_", "XDG_")) or name.lower().endswith(
+        if name.startswith(("AWS_", "MC_", "RCLONE_", "RESTIC_", "S3CMD_", "XDG_")) or name.lower().endswith(
             "_proxy"
         ):
             del os.environ[name]

@@ -2,7 +2,8 @@
 # Tests the S3 gateway with real clients, on clusters of its own on loopback. Installs them into target/tools.
 #
 # usage: test.sh [quick|all] [ARGUMENTS OF PYTEST]
-#   quick   boto3 and aws of PyPI, in less than a minute. Needs Python 3.11, curl and openssl
+#   quick   boto3 and aws of PyPI, mc of conda-forge and Chromium, in about a minute. Needs Python 3.11, curl,
+#           openssl and micromamba. As root, it installs Chromium from Debian if that is missing
 #   all     also other programs, tables, killed servers and large listings. Needs Debian's awscli,
 #           python3-boto3, rclone, restic and s3cmd
 #
@@ -25,6 +26,17 @@ cd "$top/ops/s3"
 
 [ -x "$tools/s3/bin/pip" ] || python3 -m venv "$tools/s3"
 "$tools/s3/bin/pip" install -q --disable-pip-version-check --no-compile -r "$needs/requirements.txt"
+mc_version=2025.08.13.08.35.41
+export MINIO_CLIENT=$tools/minio-client-$mc_version/bin/mc
+if [ ! -x "$MINIO_CLIENT" ]; then
+    command -v micromamba > /dev/null || fail "mc is installed by micromamba: put that into PATH"
+    micromamba create --quiet --yes --prefix "${MINIO_CLIENT%/bin/mc}" --channel conda-forge minio-client=$mc_version
+fi
+if ! command -v "${CHROMIUM:-chromium}" > /dev/null; then
+    ((EUID == 0)) || fail "install chromium with apt-get, or set CHROMIUM"
+    apt-get update -q
+    apt-get install -q -y chromium
+fi
 if [ $needs = slow ]; then
     dpkg-query --show awscli python3-boto3 rclone restic s3cmd || fail "install the missing packages with apt-get"
 fi

@@ -36,6 +36,23 @@ pub struct S3 {
     /// Keep deleted and replaced objects in the trash, for `cairn undelete`
     #[arg(long)]
     pub trash: bool,
+    /// Let web pages of this origin, such as https://app.example.org, use the gateway; * allows all. Can be repeated
+    ///
+    /// A page still needs a presigned URL or form for all that is not public.
+    #[arg(long, value_name = "ORIGIN", value_parser = origin)]
+    pub cors: Vec<String>,
+    /// Let everybody get the objects of this S3 key, given by its name or access key ID. Can be repeated
+    ///
+    /// Requests without a signature can then get the objects in the directory of that key. They cannot list or
+    /// change objects, or read snapshots. Removing the key ends that. A new key of the same name becomes public
+    /// only when the gateway starts again.
+    #[arg(long, value_name = "KEY")]
+    pub public: Vec<String>,
+    /// Declare that the disks of all servers are encrypted, so that requests for AES256 are accepted
+    ///
+    /// Cairn itself encrypts no stored data, and does not check this.
+    #[arg(long)]
+    pub encrypted_disks: bool,
     /// Serve /metrics, /healthz and /readyz by HTTP, for example on 127.0.0.1:7400
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = common_net::http::parse_address)]
     pub http: Option<SocketAddr>,
@@ -70,7 +87,8 @@ pub struct NewClient {
     /// With --s3: take the key from a file that sets AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and write
     /// none
     ///
-    /// This restores an S3 key after a recovery, or takes over one of another S3 server.
+    /// This restores an S3 key after a recovery, or takes over one of another S3 server. The file can also be an
+    /// AWS credentials file, whose only profile or profile `default` is used.
     #[arg(long, value_name = "FILE", requires = "s3")]
     pub from: Option<PathBuf>,
 }
@@ -94,11 +112,52 @@ pub(super) fn loopback_address(text: &str) -> Result<SocketAddr, String> {
     }
 }
 
+/// An origin as browsers write it.
+fn origin(text: &str) -> Result<String, &'static str> {
+    let text = text.strip_suffix('/').unwrap_or(text).to_ascii_lowercase();
+    let is_made_of = |part: &str, marks: &str| {
+        !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric() || marks.contains(c))
+    };
+    match text.split_once("://") {
+        None if text == "*" => Ok(text),
+        Some((scheme, host)) if is_made_of(scheme, "+-.") && is_made_of(host, "-._:[]") => {
+            let usual_port = match scheme {
+                "http" => ":80",
+                "https" => ":443",
+                _ => "",
+            };
+            Ok(text.strip_suffix(usual_port).unwrap_or(&text).into())
+        }
+        _ => Err(
+            "needs a scheme and a host without a path or wildcard, such as https://app.example.org, or * alone",
+        ),
+    }
+}
+
 fn domain(text: &str) -> Result<String, &'static str> {
     let is_label =
         |label: &str| !label.is_empty() && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
     match text.split('.').all(is_label) {
         true => Ok(text.to_ascii_lowercase()),
         false => Err("needs the name of a host without a port, such as s3.example.org"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_origin_is_written_as_browsers_send_it() {
+        for (text, sent) in [
+            ("HTTPS://A.test:443/", "https://a.test"),
+            ("http://[::1]:8080", "http://[::1]:8080"),
+            ("*", "*"),
+        ] {
+            assert_eq!(origin(text).as_deref(), Ok(sent));
+        }
+        for wrong in ["", "a.test", "null", "https://a.test/app", "https://*.a.test", "http://a,http://b"] {
+            assert!(origin(wrong).is_err(), "{wrong}");
+        }
     }
 }

@@ -1,6 +1,6 @@
-//! Files with an S3 key, in the form that a shell reads.
+//! Files with an S3 key, in the form that a shell reads, or in that of the credentials file of AWS.
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use ops::shell::word;
 use rand::distr::{Alphanumeric, SampleString};
 use std::io::Read;
@@ -30,7 +30,12 @@ impl Pair {
     }
 
     pub fn parse(text: &str) -> anyhow::Result<Pair> {
-        let value = |name| value_of(text, name).with_context(|| format!("needs a line {name}=VALUE"));
+        let profile = profile(text)?;
+        let value = |name: &str| {
+            let value =
+                profile.as_ref().map_or_else(|| value_of(text, name), |lines| setting_of(lines, name));
+            value.with_context(|| format!("needs a line {name}=VALUE"))
+        };
         Ok(Pair { id: value(ID)?, secret: value(SECRET)? })
     }
 
@@ -53,10 +58,59 @@ pub fn line(name: &str, value: &str) -> String {
     format!("export {name}={}\n", word(value))
 }
 
-/// The value that the last line for a variable gives it, unless only a shell could compute that.
+/// The lines of the only profile with a key, or else of `default`. `None` if this is no credentials file.
+fn profile(text: &str) -> anyhow::Result<Option<Vec<&str>>> {
+    let mut profiles: Vec<(&str, Vec<&str>)> = vec![];
+    for line in text.lines().map(str::trim) {
+        let name = line.strip_prefix('[').and_then(|line| line.split_once(']')).map(|(name, _)| name);
+        // In a script, a space follows the bracket.
+        match (name.filter(|name| !name.starts_with([' ', '['])), profiles.last_mut()) {
+            (Some(name), _) => profiles.push((name, vec![])),
+            (None, Some((_, lines))) => lines.push(line),
+            (None, None) => {}
+        }
+    }
+    profiles.retain(|(_, lines)| setting_of(lines, ID).is_some());
+    if profiles.len() > 1 {
+        profiles.retain(|(name, _)| *name == "default");
+        ensure!(
+            profiles.len() == 1,
+            "has several profiles, and not one `default`; copy one into a file of its own"
+        );
+    }
+    Ok(profiles.pop().map(|(_, lines)| lines))
+}
+
+/// The value of `name = value` in a profile.
+fn setting_of(lines: &[&str], name: &str) -> Option<String> {
+    let mut settings = lines.iter().filter_map(|line| line.split_once('='));
+    let (_, value) = settings.rfind(|(known, _)| known.trim().eq_ignore_ascii_case(name))?;
+    Some(value.trim().to_owned()).filter(|value| !value.is_empty())
+}
+
+/// The value that the last assignment to a variable gives it, unless only a shell could compute that.
 pub fn value_of(text: &str, name: &str) -> Option<String> {
-    let mut lines = text.lines().map(|line| line.trim().trim_start_matches("export ").trim_start()).rev();
-    let mut chars = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix('='))?.chars();
+    let (_, value) = text.lines().flat_map(assignments).rfind(|(known, _)| *known == name)?;
+    value.filter(|value| !value.is_empty())
+}
+
+/// The assignments at the beginning of a line. They end after one whose value cannot be read.
+fn assignments(line: &str) -> Vec<(&str, Option<String>)> {
+    let (mut found, mut rest) = (vec![], line.trim_end());
+    loop {
+        rest = rest.trim_start_matches([' ', '\t', ';']).trim_start_matches("export ").trim_start();
+        let is_name = |name: &str| name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+        let Some((name, after)) = rest.split_once('=').filter(|(name, _)| is_name(name)) else {
+            return found;
+        };
+        let mut chars = after.chars();
+        let value = next_word(&mut chars);
+        rest = if value.is_some() { chars.as_str() } else { "" };
+        found.push((name, value));
+    }
+}
+
+fn next_word(chars: &mut std::str::Chars) -> Option<String> {
     let (mut value, mut quote) = (String::new(), None);
     while let Some(c) = chars.next() {
         match (quote, c) {
@@ -69,12 +123,30 @@ pub fn value_of(text: &str, name: &str) -> Option<String> {
             (_, c) => value.push(c),
         }
     }
-    (quote.is_none() && !value.is_empty()).then_some(value)
+    quote.is_none().then_some(value)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_key_is_found_in_one_export_and_in_a_credentials_file() {
+        let profile = |name: &str, id: &str| {
+            format!("[{name}]\naws_access_key_id = {id}\naws_secret_access_key=s/+=\n")
+        };
+        for text in [
+            format!("export {ID}=id {SECRET}='s/+=' # {ID}=old"),
+            format!("export {ID}=id; export {SECRET}=s/+="),
+            profile("only", "id") + "[other]\nregion = here",
+            profile("a", "other") + &profile("default", "id") + &profile("b", "other"),
+        ] {
+            let pair = Pair::parse(&text).unwrap();
+            assert_eq!((&*pair.id, &*pair.secret), ("id", "s/+="), "{text}");
+        }
+        assert!(Pair::parse(&(profile("a", "1") + &profile("b", "2"))).is_err());
+        assert!(Pair::parse(&format!("[default]\naws_access_key_id = 1\n[b]\n{SECRET}=2")).is_err());
+    }
 
     #[test]
     fn values_are_read_as_a_shell_reads_them_or_not_at_all() {

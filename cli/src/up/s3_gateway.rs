@@ -74,8 +74,10 @@ pub fn check(dir: &Path, asked: Asked) -> anyhow::Result<()> {
 /// Prints how to use the gateway, if the cluster has one.
 pub fn tell(dir: &Path) {
     if let Some(addr) = earlier_address(dir) {
-        let env = word(dir.join(ENV));
-        print_line(format_args!("  S3 on http://{addr}: . {env} && aws s3 mb s3://data"));
+        let (env, endpoint) = (word(dir.join(ENV)), word(format!("http://{addr}")));
+        print_line(format_args!(
+            "  S3 on http://{addr}: . {env} && aws --endpoint-url {endpoint} s3 mb s3://data"
+        ));
     }
 }
 

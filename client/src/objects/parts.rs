@@ -1,6 +1,6 @@
 //! Makes one object of the parts of an upload: the files in a directory of `UPLOADS`.
 
-use super::{Bucket, Listed, ObjectInfo, Put, Staged, UPLOADS, Version};
+use super::{Bucket, Deletion, Listed, ObjectInfo, Put, Staged, UPLOADS, Version};
 use crate::{Error, Result};
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common::wire::objects::{BucketRef, LEFT_OUT_MAX, ObjectReply, Source};
@@ -14,6 +14,23 @@ impl Bucket {
         let mut parts = self.below(format!("{UPLOADS}/{upload}").as_bytes()).with_trash(false);
         parts.at.s3_key = None;
         parts
+    }
+
+    /// Moves the directory of an upload into the trash, with whatever is in it. The rights of this client alone
+    /// apply.
+    ///
+    /// # Errors
+    /// `NoUpload` if the upload has ended.
+    pub async fn discard_upload(&self, upload: &str) -> Result<()> {
+        match self.client.unlink(&self.path_of(format!("{UPLOADS}/{upload}").as_bytes()), true).await {
+            Err(error) if error.code() == Some(Code::NotFound) => {
+                return Err(Refusal::new(Code::NoUpload, upload).into());
+            }
+            moved => moved?,
+        }
+        // It is refused while there are other uploads, and an empty directory that stays does no harm.
+        let _ = self.delete_one(Deletion::EmptyDirectory(UPLOADS.into())).await;
+        Ok(())
     }
 
     /// The directories below this one, at any depth, that have a directory `UPLOADS`. `None` if the masters are of

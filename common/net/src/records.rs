@@ -4,7 +4,7 @@
 use crate::tls::{RECORD_BYTES, TlsError, sealed_len};
 use ring::aead::{AES_128_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use rustls::kernel::KernelConnection;
-use rustls::{ConnectionTrafficSecrets, Error, ExtractedSecrets, SupportedCipherSuite};
+use rustls::{ConnectionTrafficSecrets, Error, ExtractedSecrets};
 
 /// Type and length.
 const HEAD_BYTES: usize = 5;
@@ -83,7 +83,7 @@ impl Records {
     pub fn new<Side: Send + 'static>(
         (keys, mut rustls): (ExtractedSecrets, KernelConnection<Side>),
     ) -> Result<Records, Error> {
-        let SupportedCipherSuite::Tls13(suite) = rustls.negotiated_cipher_suite();
+        let suite = rustls.negotiated_cipher_suite().tls13().expect("a cluster speaks only TLS 1.3");
         Ok(Records {
             sending: Key::new(keys.tx)?,
             receiving: Key::new(keys.rx)?,

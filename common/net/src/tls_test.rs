@@ -123,7 +123,7 @@ fn any_cut_of_the_ciphertext_gives_the_same_data() {
 
 /// Makes credentials whose keys are changed after 64 records.
 fn with_short_lived_keys(authority: &Authority, who: Principal) -> Arc<Credential> {
-    let SupportedCipherSuite::Tls13(usual) = ring::cipher_suite::TLS13_AES_128_GCM_SHA256;
+    let usual = ring::cipher_suite::TLS13_AES_128_GCM_SHA256.tls13().unwrap();
     let suite: &Tls13CipherSuite = Box::leak(Box::new(Tls13CipherSuite {
         common: CipherSuiteCommon {
             suite: usual.common.suite,

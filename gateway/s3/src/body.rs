@@ -8,6 +8,7 @@ use crate::hashing::{Digests, Hashing, Lane};
 use crate::request::Head;
 use crate::signature::Payload;
 use bytes::Bytes;
+use futures::stream::{self, BoxStream, StreamExt};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 
@@ -21,11 +22,11 @@ pub struct RawBody {
 
 impl RawBody {
     pub fn new(incoming: Incoming) -> RawBody {
-        RawBody { has_ended: incoming.is_end_stream(), incoming, received: 0 }
+        RawBody { has_ended: false, incoming, received: 0 }
     }
 
     pub fn has_ended(&self) -> bool {
-        self.has_ended
+        self.has_ended || self.incoming.is_end_stream()
     }
 
     async fn next(&mut self) -> Result<Option<Bytes>> {
@@ -40,10 +41,20 @@ impl RawBody {
         Ok(None)
     }
 
+    /// Its bytes as they arrive.
+    pub fn stream(&mut self) -> BoxStream<'_, Result<Bytes>> {
+        stream::try_unfold(self, |body| async move { Ok(body.next().await?.map(|data| (data, body))) })
+            .boxed()
+    }
+
+    /// The number of bytes that are still to come, if HTTP has announced it.
+    pub fn announced(&self) -> Option<u64> {
+        self.incoming.size_hint().exact()
+    }
+
     /// The length of the data in a body that has not been read.
     pub fn length(&self, head: &Head, payload: &Payload) -> Result<u64> {
-        let (sent, decoded) =
-            (self.incoming.size_hint().exact(), head.header_number("x-amz-decoded-content-length")?);
+        let (sent, decoded) = (self.announced(), head.header_number("x-amz-decoded-content-length")?);
         let lacks = |name| Kind::MissingContentLength.because(format!("the request lacks the header {name}"));
         match payload {
             Payload::Chunks { .. } => decoded.ok_or_else(|| lacks("x-amz-decoded-content-length")),

@@ -197,6 +197,23 @@ pub fn in_header(head: &Head) -> Result<Option<(Algorithm, &str)>> {
     Ok(found)
 }
 
+/// The checksum of an upload is that of the checksums of its parts ...
+pub const COMPOSITE: &str = "COMPOSITE";
+/// ... or that of all its data.
+pub const FULL_OBJECT: &str = "FULL_OBJECT";
+
+/// The value of the header `x-amz-checksum-type`, for an upload with this algorithm.
+pub fn type_in_header(head: &Head, algorithm: Option<Algorithm>) -> Result<Option<&'static str>> {
+    let Some(text) = head.header("x-amz-checksum-type") else { return Ok(None) };
+    match [COMPOSITE, FULL_OBJECT].into_iter().find(|known| known.eq_ignore_ascii_case(text)) {
+        None => Err(Kind::InvalidRequest.because("x-amz-checksum-type is COMPOSITE or FULL_OBJECT")),
+        Some(FULL_OBJECT) if algorithm.is_some_and(|algorithm| !algorithm.is_crc()) => {
+            Err(Kind::InvalidRequest.because("the checksum type FULL_OBJECT needs a CRC, not a SHA"))
+        }
+        known => Ok(known),
+    }
+}
+
 /// What a request says about its body.
 #[derive(Clone, Debug, Default)]
 pub struct Expected {

@@ -3,14 +3,19 @@
 use crate::answer::{Answer, AnswerBody, Content};
 use crate::body::RawBody;
 use crate::error::{Error, Kind, Result};
-use crate::limits::Caller;
+use crate::form::policy::Policy;
+use crate::form::{self, Form};
+use crate::limits::{Caller, Memory};
 use crate::ops::{self, Call};
 use crate::record::Record;
 use crate::request::{Head, Target, check_version};
 use crate::route::Op;
+use crate::route::features::{self, Given};
 use crate::server::Connection;
-use crate::signature::{Claim, too_weak};
-use crate::time;
+use crate::signature::{Claim, FormClaim, Payload, too_weak};
+use crate::web::public;
+use crate::{Shared, time};
+use client::objects::S3Key;
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{Method, Request, Response};
@@ -22,11 +27,8 @@ pub async fn answer(connection: Arc<Connection>, request: Request<Incoming>) -> 
     let mut record = Record::new(&connection.shared.counts, connection.peer);
     let (parts, body) = request.into_parts();
     let (is_head, expects) = (parts.method == Method::HEAD, parts.headers.contains_key("expect"));
-    let mut body = RawBody::new(body);
-    let result = match admit(&connection, parts, &mut record).await {
-        Ok((op, call)) => ops::run(op, call, &mut body).await,
-        Err(error) => Err(error),
-    };
+    let (origin, mut body) = (parts.headers.get("origin").cloned(), RawBody::new(body));
+    let result = Exchange { connection: &connection, record: &mut record }.run(parts, &mut body).await;
     record.received = body.received;
     let mut answer = match result {
         Ok(answer) => answer,
@@ -50,38 +52,132 @@ pub async fn answer(connection: Arc<Connection>, request: Request<Incoming>) -> 
     if !body.has_ended() || (expects && body.received == 0) {
         answer = answer.with("connection", "close");
     }
-    Ok(answer.into_response(record))
+    Ok(connection.shared.cors.mark(answer, origin.as_ref()).into_response(record))
 }
 
-/// Decides whether a request is worked on. It reads no body.
-async fn admit(connection: &Connection, parts: Parts, record: &mut Record) -> Result<(Op, Call)> {
-    let shared = &connection.shared;
-    let mut head = Head::parse(parts.method, &parts.uri, parts.headers)?;
-    let target = Target::of(&head, shared.domain.as_deref())?;
-    record.target = target.clone();
-    let claim = Claim::take(&mut head, time::now().as_secs())?;
-    let s3_key = shared.keys.get(claim.key_id()).await?;
-    let payload = claim.verify(&head, &target, &s3_key.secret.0)?;
-    record.s3_key = Some(s3_key.clone());
-    head.adopt_params()?;
-    let op = Op::of(&head, &target)?;
-    record.op = op.name();
-    if matches!(claim, Claim::V2(_)) && !op.moves_one_object() {
-        return Err(too_weak(op.name()));
+/// A request on its way to its operation.
+struct Exchange<'a> {
+    connection: &'a Connection,
+    record: &'a mut Record,
+}
+
+impl Exchange<'_> {
+    async fn run(self, parts: Parts, body: &mut RawBody) -> Result<Answer> {
+        let shared = &self.connection.shared;
+        let head = Head::parse(parts.method, &parts.uri, parts.headers)?;
+        let target = Target::of(&head, shared.domain.as_deref())?;
+        self.record.target = target.clone();
+        if head.method == Method::OPTIONS {
+            self.record.op = "Preflight";
+            return shared.cors.preflight(&head);
+        }
+        match Claim::is_in(&head) {
+            false if form::is_form(&head, &target) => Box::pin(self.with_form(head, target, body)).await,
+            false if !shared.public.is_off() => {
+                self.unsigned(head, target, body).await.map_err(public::screened)
+            }
+            _ => self.signed(head, target, body).await,
+        }
     }
-    if !s3_key.write && !matches!(head.method, Method::GET | Method::HEAD) {
-        return Err(Kind::AccessDenied.because(format!("the S3 key {} may only read", s3_key.name)));
+
+    /// No byte of the body is read before the signature has been checked.
+    async fn signed(mut self, mut head: Head, target: Target, body: &mut RawBody) -> Result<Answer> {
+        let shared = &self.connection.shared;
+        let claim = Claim::take(&mut head, time::now().as_secs())?;
+        let s3_key = shared.keys.get(claim.key_id()).await?;
+        let payload = claim.verify(&head, &target, &s3_key.secret.0)?;
+        self.record.s3_key = Some(s3_key.clone());
+        head.adopt_params()?;
+        let op = Op::of(&head, &target)?;
+        self.record.op = op.name();
+        if matches!(claim, Claim::V2(_)) && !op.moves_one_object() {
+            return Err(too_weak(op.name()));
+        }
+        if !head.is_read() {
+            check_writer(&s3_key)?;
+        }
+        check_target(op, &head, &target)?;
+        let has_secret = head.header("authorization").is_some();
+        let memory = self.admit(if has_secret {
+            Caller::Signer(s3_key.client)
+        } else {
+            Caller::Guest(s3_key.client)
+        })?;
+        check_wishes(shared, &head, &target).await?;
+        let answer =
+            ops::run(op, Call::new(shared.clone(), head, target, s3_key, payload, memory), body).await?;
+        Ok(if op.tells_encryption() { with_encryption(shared, answer) } else { answer })
     }
+
+    async fn unsigned(mut self, head: Head, target: Target, body: &mut RawBody) -> Result<Answer> {
+        let shared = &self.connection.shared;
+        let op = public::operation(&head, &target)?;
+        self.record.op = op.name();
+        check_target(op, &head, &target)?;
+        let memory = self.admit(Caller::Stranger(self.connection.peer.ip()))?;
+        let s3_key = public::reader(shared, &target).await?;
+        let call = Call::new(shared.clone(), head, target, s3_key, Payload::Unsigned, memory);
+        Ok(with_encryption(shared, ops::run(op, call, body).await?))
+    }
+
+    async fn with_form(mut self, request: Head, mut target: Target, body: &mut RawBody) -> Result<Answer> {
+        let (shared, sent) = (&self.connection.shared, body.announced());
+        self.record.op = "PostObject";
+        let body = body.stream();
+        let verify = async {
+            let (fields, form) = Form::begin(&request, body).await?;
+            let claim = FormClaim::of(&fields)?;
+            let s3_key = shared.keys.get(&claim.key_id).await?;
+            claim.verify(&s3_key.secret.0)?;
+            Ok((fields, form, s3_key))
+        };
+        let (fields, form, s3_key) = shared.unverified.run(verify).await?;
+        self.record.s3_key = Some(s3_key.clone());
+        let key = fields.get("key").filter(|key| !key.is_empty());
+        target.key = key.ok_or_else(|| Kind::InvalidArgument.because("the form lacks the field key"))?.into();
+        self.record.target = target.clone();
+        let policy = Policy::parse(fields.get("policy").unwrap_or(""))?;
+        policy.check(&fields, &target.bucket, time::now().as_secs())?;
+        check_writer(&s3_key)?;
+        target.check()?;
+        let (head, memory) = (fields.head(&request)?, self.admit(Caller::Guest(s3_key.client))?);
+        check_wishes(shared, &head, &target).await?;
+        let call = Call::new(shared.clone(), head, target, s3_key, Payload::Unsigned, memory);
+        Ok(with_encryption(shared, ops::post::object(call, (fields, form), policy.lengths, sent).await?))
+    }
+
+    /// Gives the request a place among those that run. Only a signature that has been checked may name the caller.
+    fn admit(&mut self, caller: Caller) -> Result<Memory> {
+        let (permit, memory) = self.connection.shared.limits.admit(caller)?;
+        self.record.permit = Some((permit, self.connection.activity.busy()));
+        Ok(memory)
+    }
+}
+
+fn check_writer(s3_key: &S3Key) -> Result<()> {
+    match s3_key.write {
+        true => Ok(()),
+        false => Err(Kind::AccessDenied.because(format!("the S3 key {} may only read", s3_key.name))),
+    }
+}
+
+fn check_target(op: Op, head: &Head, target: &Target) -> Result<()> {
     target.check().map_err(|error| match op {
         // These answers have no body that could say more.
         Op::HeadObject => Error { kind: Kind::NoSuchKey, ..error },
         Op::HeadBucket => Error { kind: Kind::NoSuchBucket, ..error },
         _ => error,
     })?;
-    check_version(head.param("versionId"))?;
-    // Only now, so that strangers cannot take the places.
-    let caller = Caller { s3_key: s3_key.client, has_url: head.header("authorization").is_none() };
-    let (permit, memory) = shared.limits.admit(caller)?;
-    record.permit = Some((permit, connection.activity.busy()));
-    Ok((op, Call::new(shared.clone(), head, target, s3_key, payload, memory)))
+    check_version(head.param("versionId"))
+}
+
+/// Refuses headers that ask for a feature which the target would not get.
+async fn check_wishes(shared: &Shared, head: &Head, target: &Target) -> Result<()> {
+    let wants_public = head.header("x-amz-acl").is_some_and(|acl| acl.eq_ignore_ascii_case("public-read"));
+    let is_public = wants_public && !target.key.is_empty() && public::is_public(shared, target).await?;
+    features::check_headers(head, Given { is_public, is_encrypted: shared.encrypted_disks })
+}
+
+fn with_encryption(shared: &Shared, answer: Answer) -> Answer {
+    if shared.encrypted_disks { answer.with("x-amz-server-side-encryption", "AES256") } else { answer }
 }

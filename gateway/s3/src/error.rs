@@ -32,9 +32,11 @@ macro_rules! kinds {
 kinds! {
     400: AuthorizationHeaderMalformed, AuthorizationQueryParametersError, BadDigest, EntityTooLarge,
         EntityTooSmall, IncompleteBody, InvalidArgument, InvalidBucketName, InvalidDigest, InvalidPart,
-        InvalidPartOrder, InvalidRequest, InvalidURI, KeyTooLongError, MalformedXML, MetadataTooLarge,
+        InvalidPartOrder, InvalidPolicyDocument, InvalidRequest, InvalidStorageClass, InvalidTag, InvalidURI,
+        KeyTooLongError, MalformedPOSTRequest, MalformedXML, MaxPostPreDataLengthExceededError, MetadataTooLarge,
         XAmzContentSHA256Mismatch;
-    403: AccessDenied, InvalidAccessKeyId, QuotaExceeded, RequestTimeTooSkewed, SignatureDoesNotMatch;
+    403: AccessDenied, AccessForbidden, InvalidAccessKeyId, QuotaExceeded, RequestTimeTooSkewed,
+        SignatureDoesNotMatch;
     404: NoSuchBucket, NoSuchBucketPolicy, NoSuchCORSConfiguration, NoSuchKey, NoSuchLifecycleConfiguration,
         NoSuchObjectLockConfiguration, NoSuchPublicAccessBlockConfiguration, NoSuchTagSet, NoSuchUpload,
         NoSuchVersion, NoSuchWebsiteConfiguration, ObjectLockConfigurationNotFoundError,

@@ -92,7 +92,14 @@ impl Keys {
         })
     }
 
-    fn find(&self, id: &str) -> Result<Option<Arc<S3Key>>> {
+    /// The S3 key with this access key ID, or else with this name.
+    pub fn named(&self, text: &str) -> Option<Arc<S3Key>> {
+        let keys = &self.list.borrow().by_id;
+        keys.get(text).or_else(|| keys.values().find(|key| key.name == text)).cloned()
+    }
+
+    /// The S3 key with this ID, without waiting for a new list.
+    pub fn find(&self, id: &str) -> Result<Option<Arc<S3Key>>> {
         let list = self.list.borrow();
         if list.asked.elapsed() > AGE_MAX {
             // Strangers can read this, so the cause is only in the log.

@@ -14,6 +14,7 @@ mod dispatch;
 #[cfg(test)]
 mod edit;
 mod error;
+mod form;
 mod hashing;
 mod keys;
 mod limits;
@@ -31,6 +32,7 @@ mod socket;
 mod sweep;
 mod time;
 mod tls;
+mod web;
 mod xml;
 
 use client::objects::Bucket;
@@ -57,6 +59,12 @@ pub struct Options {
     pub domain: Option<String>,
     /// Whether deleted and replaced objects go into the trash.
     pub trash: bool,
+    /// The origins whose pages may use the gateway, such as `https://app.example.org`. `*` stands for all.
+    pub cors: Vec<String>,
+    /// Names or access key IDs of the S3 keys whose objects everybody may read.
+    pub public: Vec<String>,
+    /// Whether the operator declares that the disks of all servers are encrypted.
+    pub encrypted_disks: bool,
 }
 
 /// Why a gateway cannot start.
@@ -71,6 +79,12 @@ pub enum StartError {
     /// The certificate or its key cannot be used.
     #[error("{0}")]
     Certificate(String),
+    /// An S3 key that shall be public is unknown.
+    #[error(
+        "--public {0:?}: this gateway has no S3 key with this name or ID; `cairn admin client list` shows the S3 \
+         keys, and a gateway has those within its directory"
+    )]
+    NoPublicKey(String),
 }
 
 /// A gateway. Clones are the same gateway.
@@ -89,9 +103,13 @@ struct Shared {
     /// In lower case.
     domain: Option<String>,
     trash: bool,
+    encrypted_disks: bool,
+    cors: web::cors::Cors,
+    public: web::public::Public,
     keys: keys::Keys,
     certificate: Option<tls::Certificate>,
     limits: limits::Limits,
+    unverified: form::Unverified,
     counts: Arc<record::Counts>,
 }
 
@@ -118,13 +136,18 @@ impl Gateway {
             client.wait_for_objects().await?;
             let mut root = if options.root.is_empty() { client.directory().to_vec() } else { options.root };
             while root.pop_if(|byte| *byte == b'/').is_some() {}
+            let keys = keys::Keys::fetch(&client).await?;
             let shared = Arc::new(Shared {
-                keys: keys::Keys::fetch(&client).await?,
+                public: web::public::Public::bind(&keys, &options.public).map_err(StartError::NoPublicKey)?,
+                keys,
                 client,
                 root,
                 domain: options.domain.map(|domain| domain.trim_matches('.').to_ascii_lowercase()),
                 trash: options.trash,
+                encrypted_disks: options.encrypted_disks,
+                cors: web::cors::Cors::new(options.cors),
                 certificate,
+                unverified: form::Unverified::default(),
                 limits: limits::Limits::default(),
                 counts: Arc::default(),
             });

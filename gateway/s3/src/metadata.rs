@@ -1,7 +1,11 @@
 //! Keeps the headers of an object, and the gateway's notes about it, as extended attributes. Programs on
 //! mounts can set these, too, so nothing in them is trusted to be well-formed.
 
-use crate::checksum::{Algorithm, Checksum};
+mod tags;
+
+pub use tags::Tags;
+
+use crate::checksum::{Algorithm, COMPOSITE, Checksum, FULL_OBJECT};
 use crate::error::{Kind, Result};
 use crate::request::Head;
 use client::objects::{Attributes, ObjectInfo, implied_content_type};
@@ -30,7 +34,7 @@ pub const KEPT_HEADERS: [&str; 6] = [
 pub enum Note {
     /// The `amz-sdk-invocation-id` of the conditional request that has put it.
     Invocation,
-    /// `ALGORITHM:BASE64` of a SHA, with `-N` if it is of the SHAs of parts.
+    /// `ALGORITHM:BASE64` of a SHA, or with `-N` of any checksum that is made of those of the parts.
     Sha,
     /// See `parts::sizes`.
     PartSizes,
@@ -40,10 +44,16 @@ pub enum Note {
     UploadBy,
     /// The kind of checksum that an upload was begun with.
     UploadChecksum,
+    /// The value of `x-amz-checksum-type` that an upload was begun with.
+    UploadChecksumType,
+    /// See `Tags::note`.
+    Tags,
+    /// When CreateBucket has made a directory, in nanoseconds since 1970.
+    Created,
 }
 
 impl Note {
-    fn name(self) -> &'static [u8] {
+    pub fn name(self) -> &'static [u8] {
         match self {
             Note::Invocation => b"user.s3.invocation",
             Note::Sha => b"user.s3.sha",
@@ -51,6 +61,9 @@ impl Note {
             Note::UploadKey => common::wire::objects::UPLOAD_KEY_XATTR,
             Note::UploadBy => b"user.s3.upload-by",
             Note::UploadChecksum => b"user.s3.upload-checksum",
+            Note::UploadChecksumType => b"user.s3.upload-checksum-type",
+            Note::Tags => b"user.s3.tags",
+            Note::Created => b"user.s3.created",
         }
     }
 
@@ -75,11 +88,16 @@ pub fn checksum(info: &ObjectInfo, attributes: &Attributes) -> Option<(Algorithm
     let crc = Checksum::from(info.tag?.crc);
     let sha = Note::Sha.get(attributes).and_then(|note| note.split_once(':'));
     Some(match sha.and_then(|(name, value)| Some((Algorithm::named(name).ok()?, value))) {
-        Some((sha, value)) => {
-            (sha, value.into(), if value.contains('-') { "COMPOSITE" } else { "FULL_OBJECT" })
-        }
-        None => (crc.algorithm, crc.base64(), "FULL_OBJECT"),
+        Some((sha, value)) => (sha, value.into(), if value.contains('-') { COMPOSITE } else { FULL_OBJECT }),
+        None => (crc.algorithm, crc.base64(), FULL_OBJECT),
     })
+}
+
+/// The attributes for the headers and the tags of a request.
+pub fn of_new_object(head: &Head, key: &str) -> Result<Attributes> {
+    let mut attributes = of_request(head, key)?;
+    Note::Tags.add(&mut attributes, Tags::of_request(head)?.note());
+    Ok(attributes)
 }
 
 /// The attributes for the headers of a request.

@@ -1,5 +1,6 @@
 //! The operations of S3, and what several of them need.
 
+mod attributes;
 mod buckets;
 mod commit;
 mod complete;
@@ -8,9 +9,11 @@ mod delete;
 mod get;
 mod list;
 mod list_uploads;
+pub mod post;
 mod put;
 pub mod settings;
 mod source;
+mod tagging;
 pub mod uploads;
 
 use crate::Shared;
@@ -30,10 +33,12 @@ use std::sync::Arc;
 
 /// Maximum size of the XML of a request. It is enough for 10,000 parts, or 1,000 keys full of entities.
 const DOCUMENT_BYTES_MAX: u64 = 8 << 20;
+/// The same for tags and settings.
+const SHORT_DOCUMENT_BYTES_MAX: u64 = 64 << 10;
 /// How often a request begins again because others change its object.
 const TRIES_MAX: usize = 8;
 
-/// A request whose signature is right.
+/// A request whose signature is right, or that reads a public object.
 pub struct Call {
     shared: Arc<Shared>,
     head: Head,
@@ -53,6 +58,12 @@ pub fn run(op: Op, call: Call, body: &mut RawBody) -> BoxFuture<'_, Result<Answe
         Op::HeadBucket => buckets::head(call).boxed(),
         Op::DeleteBucket => buckets::delete(call).boxed(),
         Op::GetBucketSetting | Op::GetObjectSetting => settings::get(call).boxed(),
+        Op::PutBucketSetting | Op::PutObjectAcl => settings::put(call, body).boxed(),
+        Op::DeleteBucketSetting => settings::delete(call).boxed(),
+        Op::GetObjectAttributes => attributes::get(call).boxed(),
+        Op::GetObjectTagging => tagging::get(call).boxed(),
+        Op::PutObjectTagging => tagging::put(call, body).boxed(),
+        Op::DeleteObjectTagging => tagging::delete(call).boxed(),
         Op::ListObjects => list::first_version(call).boxed(),
         Op::ListObjectsV2 => list::second_version(call).boxed(),
         Op::ListObjectVersions => list::versions(call).boxed(),
@@ -106,6 +117,14 @@ impl Call {
         }
     }
 
+    /// Reads a body with tags or a setting.
+    async fn short_document(&self, body: &mut RawBody) -> Result<Vec<u8>> {
+        if body.length(&self.head, &self.payload)? > SHORT_DOCUMENT_BYTES_MAX {
+            return Err(Kind::EntityTooLarge.because("the XML of tags or a setting can have 64 KiB at most"));
+        }
+        Ok(self.document(body, Expected::of(&self.head)?).await?.0)
+    }
+
     /// Reads a body of XML. The permit stands for its memory.
     async fn document(&self, body: &mut RawBody, expected: Expected) -> Result<(Vec<u8>, Option<Reserved>)> {
         let length = body.length(&self.head, &self.payload)?;
@@ -123,7 +142,7 @@ impl Call {
 }
 
 /// Whether a key has no object. That is also so if a file is in the place of a directory, or the reverse.
-fn is_missing(error: &client::Error) -> bool {
+pub fn is_missing(error: &client::Error) -> bool {
     matches!(error.code(), Some(Code::NotFound | Code::NotADirectory | Code::IsADirectory))
 }
 

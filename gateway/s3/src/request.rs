@@ -7,11 +7,15 @@ use hyper::header::{HeaderMap, HeaderName, HeaderValue};
 use hyper::{Method, Uri};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str};
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 
 /// What S3 encodes in the names and values of a query ...
 pub const IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 /// ... and in a path.
 pub const IN_PATH: &AsciiSet = &IN_QUERY.remove(b'/');
+
+/// Maximum number of parameters. Each takes much more memory than its text, before any signature is checked.
+const PARAMS_MAX: usize = 256;
 
 /// A request without its body.
 #[derive(Clone, Debug)]
@@ -28,6 +32,11 @@ impl Head {
     pub fn parse(method: Method, uri: &Uri, headers: HeaderMap) -> Result<Head> {
         let mut query = BTreeMap::new();
         for pair in uri.query().unwrap_or("").split('&').filter(|pair| !pair.is_empty()) {
+            if query.len() == PARAMS_MAX {
+                return Err(
+                    Kind::InvalidArgument.because(format!("a query can have {PARAMS_MAX} parameters"))
+                );
+            }
             let pair = pair.replace('+', " ");
             let (name, value) = pair.split_once('=').unwrap_or((&pair, ""));
             if query.insert(decoded(name)?, decoded(value)?).is_some() {
@@ -35,6 +44,10 @@ impl Head {
             }
         }
         Ok(Head { method, path: uri.path().into(), query, headers })
+    }
+
+    pub fn is_read(&self) -> bool {
+        matches!(self.method, Method::GET | Method::HEAD)
     }
 
     /// A header. One that is not UTF-8 is not taken for a missing one, since it may be a condition.
@@ -156,6 +169,23 @@ pub fn is_bucket_name(name: &str) -> bool {
     is_key_name(name.as_bytes()) && !name.contains('/') && name != UPLOADS && name != ".snapshot"
 }
 
+/// Refuses a name that S3 gives to no new bucket, since some clients cannot use it. Directories that exist are
+/// buckets whatever their names are.
+pub fn check_new_bucket(name: &str) -> Result<()> {
+    let is_label = |label: &str| {
+        let is_allowed = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
+        !label.is_empty() && label.bytes().all(is_allowed) && !label.starts_with('-') && !label.ends_with('-')
+    };
+    if (3..=63).contains(&name.len()) && name.split('.').all(is_label) && name.parse::<Ipv4Addr>().is_err() {
+        return Ok(());
+    }
+    Err(Kind::InvalidBucketName.because(format!(
+        "{} cannot be the name of a new bucket, which must be like that of a host: 3 to 63 lower-case letters and \
+         digits, with dots or hyphens between them; `cairn mkdir` makes a bucket with any name",
+        shown(name)
+    )))
+}
+
 /// Whether a key leads through a directory of uploads, which no S3 key may see.
 pub fn is_reserved(key: &str) -> bool {
     key.split('/').any(|name| name == UPLOADS)
@@ -220,6 +250,16 @@ pub mod tests {
             Target::of_copy_source("b/a%3F/.snapshot/x?versionId=null").unwrap().key,
             "a?/.snapshot/x"
         );
+    }
+
+    #[test]
+    fn a_new_bucket_needs_a_name_that_s3_allows() {
+        for name in ["abc", "a.b-c", "1.2.3", &"a".repeat(63)] {
+            assert_eq!(check_new_bucket(name), Ok(()));
+        }
+        for name in ["ab", "a b", "ends-", ".abc", "a..b", "Abc", "a_b", "10.0.0.1", &"a".repeat(64)] {
+            assert!(check_new_bucket(name).is_err() && is_bucket_name(name), "{name}");
+        }
     }
 
     proptest! {

@@ -1,8 +1,10 @@
-//! Decides which operation a request is. Each operation lists the parameters that it knows: a request with
+//! Decides which operation a request is. Each operation lists the parameters that it knows: a change with
 //! another one means something else, and must not be taken for a put or a delete.
 
-use crate::error::{Error, Kind, Result, shown};
-use crate::ops::settings;
+pub mod features;
+
+use crate::error::{Error, Kind, Result};
+use crate::ops::settings::{self, Setting};
 use crate::request::{Head, Target};
 use hyper::Method;
 
@@ -30,6 +32,8 @@ ops! {
     HeadBucket [];
     DeleteBucket [];
     GetBucketSetting [];
+    PutBucketSetting [];
+    DeleteBucketSetting [];
     ListObjects ["prefix", "delimiter", "max-keys", "encoding-type", "marker"];
     ListObjectsV2 [
         "list-type", "prefix", "delimiter", "max-keys", "encoding-type", "continuation-token", "start-after",
@@ -41,7 +45,12 @@ ops! {
     DeleteObjects ["delete"];
     GetObject ["partNumber", "versionId"];
     HeadObject ["partNumber", "versionId"];
+    GetObjectAttributes ["attributes", "versionId"];
     GetObjectSetting ["versionId"];
+    PutObjectAcl ["acl", "versionId"];
+    GetObjectTagging ["tagging", "versionId"];
+    PutObjectTagging ["tagging", "versionId"];
+    DeleteObjectTagging ["tagging", "versionId"];
     PutObject [];
     CopyObject [];
     DeleteObject ["versionId"];
@@ -65,7 +74,9 @@ impl Op {
             (false, false) => of_object(head),
         };
         let setting = match op {
-            Some(Op::GetBucketSetting) => settings::of_bucket(head),
+            Some(Op::GetBucketSetting | Op::PutBucketSetting | Op::DeleteBucketSetting) => {
+                settings::of_bucket(head)
+            }
             Some(Op::GetObjectSetting) => settings::of_object(head),
             _ => None,
         };
@@ -74,14 +85,20 @@ impl Op {
             name.get(..2).is_some_and(|start| start.eq_ignore_ascii_case("x-"))
                 || op.is_some_and(|op| op.params().contains(&name))
                 || setting.is_some_and(|setting| setting.name == name)
-                || (matches!(op, Some(Op::GetObject | Op::HeadObject)) && name.starts_with("response-"))
         };
-        if let Some(name) = head.query.keys().find(|name| !is_known(name)) {
-            return Err(not_implemented(&format!("{} with the parameter {}", head.method, shown(name))));
+        for name in head.query.keys().filter(|name| !is_known(name)) {
+            features::check_unknown_param(head, name)?;
         }
-        let not_allowed = || Kind::MethodNotAllowed.because(format!("{} has no meaning here", head.method));
-        let op = op.ok_or_else(not_allowed)?;
-        check_headers(head).map(|()| op)
+        op.ok_or_else(|| Kind::MethodNotAllowed.because(format!("{} has no meaning here", head.method)))
+    }
+
+    /// Whether its answer says how the data is encrypted.
+    pub fn tells_encryption(self) -> bool {
+        self.moves_one_object()
+            || matches!(
+                self,
+                Op::CopyObject | Op::UploadPartCopy | Op::CreateMultipartUpload | Op::CompleteMultipartUpload
+            )
     }
 
     /// Whether a signature of version 2 is enough.
@@ -99,7 +116,11 @@ fn of_bucket(head: &Head) -> Option<Op> {
         Method::GET if head.param("list-type") == Some("2") => Op::ListObjectsV2,
         Method::GET => Op::ListObjects,
         Method::HEAD => Op::HeadBucket,
+        Method::PUT if settings::of_bucket(head).is_some_and(Setting::can_be_put) => Op::PutBucketSetting,
         Method::PUT => Op::CreateBucket,
+        Method::DELETE if settings::of_bucket(head).is_some_and(Setting::can_be_deleted) => {
+            Op::DeleteBucketSetting
+        }
         Method::DELETE => Op::DeleteBucket,
         Method::POST if has("delete") => Op::DeleteObjects,
         _ => return None,
@@ -107,9 +128,15 @@ fn of_bucket(head: &Head) -> Option<Op> {
 }
 
 fn of_object(head: &Head) -> Option<Op> {
-    let (is_upload, is_copy) = (head.param("uploadId").is_some(), head.header("x-amz-copy-source").is_some());
+    let has = |name| head.param(name).is_some();
+    let (is_upload, is_copy) = (has("uploadId"), head.header("x-amz-copy-source").is_some());
     Some(match head.method {
         Method::GET if is_upload => Op::ListParts,
+        Method::GET if has("attributes") => Op::GetObjectAttributes,
+        Method::GET if has("tagging") => Op::GetObjectTagging,
+        Method::PUT if has("tagging") => Op::PutObjectTagging,
+        Method::DELETE if has("tagging") => Op::DeleteObjectTagging,
+        Method::PUT if has("acl") => Op::PutObjectAcl,
         Method::GET if settings::of_object(head).is_some() => Op::GetObjectSetting,
         Method::GET => Op::GetObject,
         Method::HEAD => Op::HeadObject,
@@ -120,44 +147,14 @@ fn of_object(head: &Head) -> Option<Op> {
         Method::DELETE if is_upload => Op::AbortMultipartUpload,
         Method::DELETE => Op::DeleteObject,
         Method::POST if is_upload => Op::CompleteMultipartUpload,
-        Method::POST if head.param("uploads").is_some() => Op::CreateMultipartUpload,
+        Method::POST if has("uploads") => Op::CreateMultipartUpload,
         _ => return None,
     })
 }
 
-/// Beginnings of headers that ask for what the gateway does not do, and their values that ask for nothing.
-const REFUSED_HEADERS: &[(&str, &[&str])] = &[
-    ("x-amz-acl", &["private", "bucket-owner-full-control"]),
-    ("x-amz-bucket-object-lock-enabled", &["false"]),
-    ("x-amz-copy-source-server-side-encryption", &[]),
-    ("x-amz-grant-", &[]),
-    ("x-amz-if-match-", &[]),
-    ("x-amz-object-lock-", &["off"]),
-    ("x-amz-rename-source", &[]),
-    ("x-amz-server-side-encryption", &[]),
-    ("x-amz-storage-class", &["standard"]),
-    // The values are those of `x-amz-tagging-directive`.
-    ("x-amz-tagging", &["copy", "replace"]),
-    ("x-amz-website-redirect-location", &[]),
-    ("x-amz-write-offset-bytes", &[]),
-];
-
-fn check_headers(head: &Head) -> Result<()> {
-    for (name, value) in head.headers.iter().filter(|(_, value)| !value.is_empty()) {
-        let is_value = |text: &&str| value.as_bytes().eq_ignore_ascii_case(text.as_bytes());
-        let rule = REFUSED_HEADERS.iter().find(|(start, _)| name.as_str().starts_with(start));
-        if rule.is_some_and(|(_, harmless)| !harmless.iter().any(is_value)) {
-            return Err(not_implemented(&format!("what the header {name} asks for")));
-        }
-    }
-    Ok(())
-}
-
+/// `what` names the feature, and can go on with what to use instead.
 pub fn not_implemented(what: &str) -> Error {
-    Kind::NotImplemented.because(format!(
-        "Cairn does not support {what}. It has no versions, locks, lifecycle rules, encryption, tags or ACLs: \
-         `cairn snapshot` keeps earlier states, and each S3 key has a directory"
-    ))
+    Kind::NotImplemented.because(format!("Cairn does not support {what}"))
 }
 
 #[cfg(test)]
@@ -166,8 +163,8 @@ mod tests {
     use crate::request::tests::head;
     use proptest::prelude::*;
 
-    fn op(line: &str, headers: &[(&str, &str)]) -> std::result::Result<Op, Kind> {
-        let head = head(line, headers);
+    fn op(line: &str) -> std::result::Result<Op, Kind> {
+        let head = head(line, &[]);
         Op::of(&head, &Target::of(&head, None).unwrap()).map_err(|error| error.kind)
     }
 
@@ -178,33 +175,31 @@ mod tests {
             ("GET /b/?location", Ok(Op::GetBucketSetting)),
             ("GET /b?list-type=2&prefix=", Ok(Op::ListObjectsV2)),
             ("GET /b/k?response-content-type=a&x-id=GetObject", Ok(Op::GetObject)),
-            ("GET /b/k?tagging", Ok(Op::GetObjectSetting)),
+            ("GET /b/k?tagging", Ok(Op::GetObjectTagging)),
+            ("GET /b?list-type=2&metadata=true", Ok(Op::ListObjectsV2)),
+            ("HEAD /b/k?v=1", Ok(Op::HeadObject)),
+            ("GET /b/k?uploads", Err(Kind::NotImplemented)),
             ("PUT /b/k?uploadId=&partNumber=1", Ok(Op::UploadPart)),
             ("POST /b/k?uploads=", Ok(Op::CreateMultipartUpload)),
             ("PUT /b/k?partNumber=1", Err(Kind::NotImplemented)),
-            ("PUT /b/k?acl", Err(Kind::NotImplemented)),
-            ("DELETE /b/k?tagging", Err(Kind::NotImplemented)),
-            ("DELETE /b?policy", Err(Kind::NotImplemented)),
+            ("PUT /b/k?acl", Ok(Op::PutObjectAcl)),
+            ("PUT /b/k?acl&tagging", Err(Kind::NotImplemented)),
+            ("PUT /b?policy", Err(Kind::NotImplemented)),
+            ("DELETE /b/k?tagging", Ok(Op::DeleteObjectTagging)),
+            ("DELETE /b?policy", Ok(Op::DeleteBucketSetting)),
+            ("DELETE /b?versioning", Err(Kind::NotImplemented)),
             ("GET /b/k?torrent", Err(Kind::NotImplemented)),
             ("POST /b", Err(Kind::MethodNotAllowed)),
         ] {
-            assert_eq!(op(line, &[]), expected, "{line}");
-        }
-    }
-
-    #[test]
-    fn headers_are_refused_only_if_they_ask_for_something() {
-        let plain = [("x-amz-acl", "private"), ("x-amz-storage-class", "STANDARD"), ("x-amz-tagging", "")];
-        assert_eq!(op("PUT /b/k", &plain), Ok(Op::PutObject));
-        for header in [("x-amz-acl", "public-read"), ("x-amz-write-offset-bytes", "5")] {
-            assert_eq!(op("PUT /b/k", &[header]), Err(Kind::NotImplemented));
+            assert_eq!(op(line), expected, "{line}");
         }
     }
 
     proptest! {
         #[test]
         fn an_unknown_parameter_changes_nothing(line in "(PUT|DELETE|POST) /b(/k)?\\?[a-w][a-zA-Z-]{0,3}") {
-            prop_assert_eq!(op(&line, &[]), Err(Kind::NotImplemented));
+            prop_assume!(!line.ends_with("?acl") && !line.ends_with("?cors"));
+            prop_assert_eq!(op(&line), Err(Kind::NotImplemented));
         }
     }
 }

@@ -1,8 +1,10 @@
-//! Checks signatures: version 4 in a header or a URL, and version 2 in a URL.
+//! Checks signatures: version 4 in a header or a URL, and version 2 in a URL. Forms can have both.
 
+mod form;
 mod v2;
 mod v4;
 
+pub use form::FormClaim;
 pub use v2::too_weak;
 pub use v4::ChunkSigner;
 
@@ -32,6 +34,14 @@ pub enum Claim {
 }
 
 impl Claim {
+    /// Whether the head of a request has a signature, right or wrong.
+    pub fn is_in(head: &Head) -> bool {
+        head.header("authorization")
+            .or(head.param("X-Amz-Algorithm"))
+            .or(head.param("AWSAccessKeyId"))
+            .is_some()
+    }
+
     /// Takes the signature out of a request. `now` is in seconds since 1970.
     pub fn take(head: &mut Head, now: u64) -> Result<Claim> {
         let has = |name| head.param(name).is_some();
@@ -39,8 +49,10 @@ impl Claim {
             (Some(_), false, false) => v4::Claim::of_header(head, now).map(Claim::V4),
             (None, true, false) => v4::Claim::of_url(head, now).map(Claim::V4),
             (None, false, true) => v2::Claim::of_url(head, now).map(Claim::V2),
-            (None, false, false) => Err(Kind::AccessDenied
-                .because("the request is not signed; `cairn admin client add --s3` makes an S3 key")),
+            (None, false, false) => Err(Kind::AccessDenied.because(
+                "the request is not signed, and this gateway has no public objects; `cairn admin client add --s3` \
+                 makes an S3 key",
+            )),
             _ => Err(Kind::InvalidArgument.because("the request has more than one signature")),
         }
     }

@@ -28,7 +28,9 @@ async fn sweep(shared: &Shared) -> client::Result<()> {
     for (bucket, directory) in buckets(shared).await? {
         match uploads::end_all(&directory, before_ns).await {
             Ok(0) => {}
-            Ok(uploads) => tracing::info!(bucket, uploads, "ended uploads that got no part for 7 days"),
+            Ok(uploads) => {
+                tracing::info!(bucket, uploads, "moved uploads that got no part for 7 days into the trash")
+            }
             Err(error) => tracing::warn!(bucket, %error, "cannot end old uploads"),
         }
     }

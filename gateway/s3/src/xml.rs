@@ -13,6 +13,10 @@ pub const DECLARATION: &str = "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n";
 const FIELDS_MAX: usize = 12;
 /// Maximum size of all text in a request. Answers repeat it, with up to six bytes for one.
 const TEXT_BYTES_MAX: usize = 2 << 20;
+/// Limits of a small document: the number of its elements, their depth, and the length of their names.
+const ELEMENTS_MAX: usize = 200;
+const DEPTH_MAX: usize = 6;
+const NAME_BYTES_MAX: usize = 64;
 
 /// A document that is being written.
 pub struct Xml {
@@ -161,20 +165,60 @@ impl Document {
                     }
                     depth -= 1;
                 }
-                Event::Text(part) => text.push_str(&part.xml10_content()),
-                Event::CData(part) => text.push_str(&part.xml10_content()),
-                Event::GeneralRef(reference) => match reference.resolve_char_ref().map_err(malformed)? {
-                    Some(c) => text.push(c),
-                    None => text
-                        .push_str(resolve_xml_entity(&reference).ok_or_else(|| malformed("unknown entity"))?),
-                },
-                Event::Decl(_) | Event::Comment(_) | Event::PI(_) => {}
-                Event::DocType(_) | Event::Empty(_) => return Err(malformed("it has a DOCTYPE")),
                 Event::Eof if has_ended && !document.items.is_empty() => return Ok(document),
                 Event::Eof => return Err(malformed(format!("it is not complete, or has no {item}"))),
+                other => add_text(&mut text, other)?,
             }
         }
     }
+}
+
+/// Reads a small document of any shape. Returns the path and the text of each element within `root`, in the
+/// order in which the elements end.
+pub fn elements(body: &[u8], root: &str) -> Result<Vec<(String, String)>> {
+    let mut reader = Reader::from_str(str::from_utf8(body).map_err(malformed)?);
+    reader.config_mut().expand_empty_elements = true;
+    let (mut found, mut path, mut text, mut has_ended) = (vec![], Vec::<String>::new(), String::new(), false);
+    loop {
+        match reader.read_event().map_err(malformed)? {
+            Event::Start(start) => {
+                let name = start.local_name().into_inner();
+                if has_ended || (path.is_empty() && name != root) {
+                    return Err(malformed(format!("it is no {root}")));
+                }
+                if path.len() == DEPTH_MAX || found.len() >= ELEMENTS_MAX || name.len() > NAME_BYTES_MAX {
+                    return Err(malformed("it has too many elements, or one with too long a name"));
+                }
+                path.push(name.into());
+                text.clear();
+            }
+            Event::End(_) => {
+                has_ended = path.len() <= 1;
+                if !has_ended {
+                    found.push((path[1..].join("/"), std::mem::take(&mut text)));
+                }
+                path.pop();
+            }
+            Event::Eof if has_ended => return Ok(found),
+            Event::Eof => return Err(malformed("it is not complete")),
+            other => add_text(&mut text, other)?,
+        }
+    }
+}
+
+/// Handles what lies between the tags of a document.
+fn add_text(text: &mut String, event: Event) -> Result<()> {
+    match event {
+        Event::Text(part) => text.push_str(&part.xml10_content()),
+        Event::CData(part) => text.push_str(&part.xml10_content()),
+        Event::GeneralRef(reference) => match reference.resolve_char_ref().map_err(malformed)? {
+            Some(c) => text.push(c),
+            None => text.push_str(resolve_xml_entity(&reference).ok_or_else(|| malformed("unknown entity"))?),
+        },
+        Event::Decl(_) | Event::Comment(_) | Event::PI(_) => {}
+        _ => return Err(malformed("it has a DOCTYPE")),
+    }
+    Ok(())
 }
 
 pub fn malformed(why: impl Display) -> Error {
@@ -221,6 +265,19 @@ mod tests {
         let with_entities = "<!DOCTYPE D [<!ENTITY a 'b'>]><D><O/></D>";
         for text in wrong.into_iter().chain(wrong_items.iter().map(String::as_str)).chain([with_entities]) {
             assert_eq!(parse(text).unwrap_err().kind, Kind::MalformedXML, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_small_document_has_limits() {
+        let read = |inner: &str| elements(format!("<D>{inner}</D>").as_bytes(), "D");
+        assert_eq!(
+            read("<a><b>1</b></a>").unwrap(),
+            [("a/b".into(), "1".into()), ("a".into(), String::new())]
+        );
+        let (deep, long) = ("<a>".repeat(6) + &"</a>".repeat(6), format!("<{}/>", "a".repeat(65)));
+        for wrong in [deep, long, "<a/>".repeat(201), "</D><D>".into()] {
+            assert_eq!(read(&wrong).unwrap_err().kind, Kind::MalformedXML, "{wrong}");
         }
     }
 

@@ -3,6 +3,7 @@
 import socket
 import ssl
 import subprocess
+import tomllib
 from contextlib import ExitStack, closing
 
 import pytest
@@ -43,6 +44,22 @@ def test_tls_with_a_certificate_that_is_renewed(cluster, bucket, tmp_path, rng):
     make_certificate(tmp_path)
     address = ("127.0.0.1", port_of(url))
     wait_for("the new certificate", lambda: ssl.get_server_certificate(address) == certificate.read_text())
+
+
+def test_tls_1_2_is_for_s3_clients_and_not_for_the_cluster(cluster, tmp_path):
+    def version(port, most):
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname, context.verify_mode, context.maximum_version = False, ssl.CERT_NONE, most
+        with context.wrap_socket(socket.create_connection(("127.0.0.1", port), PATIENCE)) as connection:
+            return connection.version()
+
+    certificate, key = make_certificate(tmp_path)
+    gateway = port_of(cluster.start_gateway("--cert", certificate, "--key", key).url)
+    master = port_of(tomllib.loads((cluster.dir / "m1/config.toml").read_text())["listen"])
+    assert version(gateway, ssl.TLSVersion.TLSv1_2) == "TLSv1.2"
+    assert version(gateway, ssl.TLSVersion.TLSv1_3) == version(master, ssl.TLSVersion.TLSv1_3) == "TLSv1.3"
+    with pytest.raises((ssl.SSLError, ConnectionError)):
+        version(master, ssl.TLSVersion.TLSv1_2)
 
 
 def test_a_bucket_can_be_named_in_the_host(cluster, second_gateway, bucket):

@@ -215,7 +215,7 @@ def test_features_that_cairn_lacks_were_never_set_and_cannot_be(bucket):
         with refused(501, "NotImplemented"):
             bucket.put("a", b"y", **wish)
     with refused(501, "NotImplemented"):
-        bucket.put_object_tagging(Key="a", Tagging={"TagSet": [{"Key": "k", "Value": "v"}]})
+        bucket.put_bucket_tagging(Tagging={"TagSet": [{"Key": "k", "Value": "v"}]})
     assert bucket.get("a") == b"x"
 
 

@@ -6,7 +6,8 @@ use crate::answer::Answer;
 use crate::body::RawBody;
 use crate::checksum::Expected;
 use crate::error::{Error, Kind, Result};
-use crate::request::is_bucket_name;
+use crate::metadata::Note;
+use crate::request::{check_new_bucket, is_bucket_name};
 use crate::time;
 use crate::xml::Xml;
 use client::Code;
@@ -29,26 +30,30 @@ pub async fn list(call: Call) -> Result<Answer> {
     let visible = visible.try_filter_map(|entry| std::future::ready(Ok(entry)));
     // No bucket has such a name, and the gateway would search the inside of one with its own rights.
     let wanted = if prefix.is_some_and(|prefix| prefix.contains('/')) { 0 } else { most + 1 };
-    let buckets: Vec<Listed> = visible.take(wanted).try_collect().await?;
+    let buckets: Vec<(Listed, i64)> = visible.take(wanted).try_collect().await?;
     let mut xml = Xml::new("ListAllMyBucketsResult");
     xml.markup(OWNER).element("Buckets", |xml| {
-        for bucket in buckets.iter().take(most) {
+        for (bucket, created_ns) in buckets.iter().take(most) {
             xml.element("Bucket", |xml| {
                 xml.text("Name", bucket.key.trim_end_matches('/'));
-                xml.text("CreationDate", time::iso(bucket.info.mtime_ns));
+                xml.text("CreationDate", time::iso(*created_ns));
             });
         }
     });
-    let token = (buckets.len() > most).then(|| list::token(&buckets[most - 1].key));
+    let token = (buckets.len() > most).then(|| list::token(&buckets[most - 1].0.key));
     xml.optional("ContinuationToken", token).optional("Prefix", prefix);
     Ok(Answer::xml(xml))
 }
 
-/// An entry of the root, if it is a bucket that the S3 key may see.
-async fn if_visible(call: &Call, entry: Listed) -> client::Result<Option<Listed>> {
+/// An entry of the root, if it is a bucket that the S3 key may see, and when it was created. The masters keep
+/// no such time, so a directory that CreateBucket has not made shows that of its last change.
+async fn if_visible(call: &Call, entry: Listed) -> client::Result<Option<(Listed, i64)>> {
     let Some(name) = entry.key.strip_suffix('/').filter(|name| is_bucket_name(name)) else { return Ok(None) };
     match call.bucket_named(name).stat(b"").await {
-        Ok(_) => Ok(Some(entry)),
+        Ok(bucket) => {
+            let created_ns = Note::Created.get(&bucket.attributes).and_then(|ns| ns.parse().ok());
+            Ok(Some((entry, created_ns.unwrap_or(bucket.info.mtime_ns))))
+        }
         Err(error) if matches!(error.code(), Some(Code::NoRight | Code::NoBucket)) => Ok(None),
         Err(error) => Err(error),
     }
@@ -70,11 +75,11 @@ pub async fn create(call: Call, body: &mut RawBody) -> Result<Answer> {
         Err(error) if error.code() == Some(Code::NoBucket) => {}
         Err(error) => return Err(error.into()),
     }
+    check_new_bucket(name)?;
+    let mut put = Put { condition: Condition::Absent, ..Put::default() };
+    Note::Created.add(&mut put.attributes, Some(time::now().as_nanos().to_string()));
     let (root, key) = (call.shared.root().for_s3_key(call.s3_key.client), format!("{name}/"));
-    match root
-        .put(key.as_bytes(), Content::Empty, Put { condition: Condition::Absent, ..Put::default() })
-        .await
-    {
+    match root.put(key.as_bytes(), Content::Empty, put).await {
         Ok(_) => Ok(Answer::ok().with("location", format!("/{name}"))),
         Err(error) if error.code() == Some(Code::ConditionFailed) => Err(exists()),
         Err(error) => Err(Error::of_change(error)),

@@ -6,7 +6,7 @@ use super::uploads::{Upload, no_upload};
 use super::{Call, TRIES_MAX, contended};
 use crate::answer::Answer;
 use crate::body::RawBody;
-use crate::checksum::{self, Checksum, Expected};
+use crate::checksum::{self, Algorithm, COMPOSITE, Checksum, Expected};
 use crate::conditions::etag;
 use crate::error::{Kind, Result};
 use crate::hashing::{Digests, joined};
@@ -19,7 +19,11 @@ use percent_encoding::utf8_percent_encode;
 
 pub async fn upload(call: Call, body: &mut RawBody) -> Result<Answer> {
     let (body, memory) = call.document(body, Expected::without_checksum_header(&call.head)?).await?;
-    let list = Chosen::parse_list(&body)?;
+    let list = match Chosen::parse_list(&body) {
+        // That the upload is unknown comes before a wrong part.
+        Err(error) if error.kind == Kind::InvalidPart => return Upload::open(&call).await.and(Err(error)),
+        list => list?,
+    };
     Answer::patiently(async move {
         let _memory = memory;
         let (info, attributes) = match complete(&call, &list).await {
@@ -41,14 +45,16 @@ pub async fn upload(call: Call, body: &mut RawBody) -> Result<Answer> {
 async fn complete(call: &Call, list: &[Chosen]) -> Result<(ObjectInfo, Attributes)> {
     let (key, commit) = (call.key(), Commit::of(call)?);
     let upload = Upload::open(call).await?;
+    let composed = composed_algorithm(&call.head, &upload)?;
     for _ in 0..TRIES_MAX {
         let (used, unused) = parts::choose(list, &upload.files("").await?)?;
         let (crc, used) = joined(tokio::task::spawn_blocking(move || (parts::whole_crc(&used), used))).await;
         let crc = crc.ok_or_else(|| Kind::InvalidPart.because("the parts have CRCs of different kinds"))?;
         check_claims(&call.head, &used, &crc)?;
         let mut attributes = metadata::of_headers(&metadata::headers(&upload.attributes, key), key)?;
-        let sha = upload.algorithm.filter(|kind| !kind.is_crc()).and_then(|sha| parts::composite(&used, sha));
-        Note::Sha.add(&mut attributes, sha.map(|sha| metadata::sha_note(&sha, used.len())));
+        let composite = composed.and_then(|algorithm| parts::composite(&used, algorithm));
+        Note::Sha.add(&mut attributes, composite.map(|sum| metadata::sha_note(&sum, used.len())));
+        Note::Tags.add(&mut attributes, Note::Tags.get(&upload.attributes));
         Note::PartSizes.add(&mut attributes, parts::sizes(&used).filter(|_| used.len() > 1));
         let tag = Digests { md5: parts::md5_of_list(list), crc, other: None }.tag(list.len() as u16);
         let files: Vec<Listed> = used.into_iter().map(|part| part.file).collect();
@@ -58,6 +64,17 @@ async fn complete(call: &Call, list: &[Chosen]) -> Result<(ObjectInfo, Attribute
         }
     }
     Err(contended())
+}
+
+/// The algorithm of the object's checksum, if that is made of the checksums of the parts. A SHA always is.
+fn composed_algorithm(head: &Head, upload: &Upload) -> Result<Option<Algorithm>> {
+    let (begun, asked) =
+        (Note::UploadChecksumType.get(&upload.attributes), checksum::type_in_header(head, upload.algorithm)?);
+    if let Some((begun, asked)) = begun.zip(asked).filter(|(begun, asked)| begun != asked) {
+        return Err(Kind::BadDigest
+            .because(format!("the upload was begun with the checksum type {begun}, not {asked}")));
+    }
+    Ok(upload.algorithm.filter(|algorithm| !algorithm.is_crc() || begun.or(asked) == Some(COMPOSITE)))
 }
 
 /// The object that an earlier request with this list has made.

@@ -5,11 +5,11 @@ use super::put::{ASK_FIRST_BYTES_MIN, check_directory, check_size, content, scre
 use super::source::Source;
 use super::uploads::Upload;
 use super::{Call, TRIES_MAX, contended};
-use crate::checksum::Algorithm;
+use crate::checksum::{Algorithm, FULL_OBJECT};
 use crate::conditions::{etag, etag_of_md5, failed, is_modified};
 use crate::error::{Error, Kind, Result};
-use crate::hashing::Hashing;
-use crate::metadata::{self, Note};
+use crate::hashing::{Digests, Hashing};
+use crate::metadata::{self, Note, Tags};
 use crate::parts::part_number;
 use crate::request::Target;
 use crate::xml::Xml;
@@ -19,46 +19,115 @@ use client::objects::{Attributes, Condition, Content, ObjectInfo, Put, Staged};
 use futures::TryStreamExt;
 use std::ops::Range;
 
+/// What a request changes about the object that it copies.
+struct Changes {
+    replaces_metadata: bool,
+    /// `None` keeps the tags.
+    tags: Option<Tags>,
+    /// The kind of checksum that the copy shall get.
+    algorithm: Option<Algorithm>,
+}
+
+impl Changes {
+    fn of(call: &Call) -> Result<Changes> {
+        let replaces = |name| match call.head.header(name) {
+            None | Some("COPY") => Ok(false),
+            Some("REPLACE") => Ok(true),
+            Some(_) => Err(Kind::InvalidArgument.because(format!("{name} is COPY or REPLACE"))),
+        };
+        let algorithm = call.head.header("x-amz-checksum-algorithm").map(Algorithm::named).transpose()?;
+        Ok(Changes {
+            replaces_metadata: replaces("x-amz-metadata-directive")?,
+            tags: replaces("x-amz-tagging-directive")?.then(|| Tags::of_request(&call.head)).transpose()?,
+            algorithm: algorithm.filter(|_| !call.key().ends_with('/')),
+        })
+    }
+
+    /// The attributes of the copy, without the notes about its data.
+    fn attributes(&self, call: &Call, from: &Target, source: &Source) -> Result<Attributes> {
+        let mut attributes = match self.replaces_metadata {
+            true => metadata::of_request(&call.head, call.key())?,
+            false => metadata::of_headers(&metadata::headers(&source.attributes, &from.key), call.key())?,
+        };
+        let tags = self.tags.clone().unwrap_or_else(|| Tags::of_object(&source.attributes));
+        Note::Tags.add(&mut attributes, tags.note());
+        Ok(attributes)
+    }
+}
+
 pub async fn object(call: Call) -> Result<Xml> {
-    let (from, commit) = (named_source(&call)?, Commit::of(&call)?);
-    let replaces = match call.head.header("x-amz-metadata-directive") {
-        None | Some("COPY") => false,
-        Some("REPLACE") => true,
-        Some(_) => return Err(Kind::InvalidArgument.because("x-amz-metadata-directive is COPY or REPLACE")),
-    };
+    let (from, commit, changes) = (named_source(&call)?, Commit::of(&call)?, Changes::of(&call)?);
     let key = call.key();
-    let info = if from.bucket == call.target.bucket && from.key == key && !key.ends_with('/') {
-        onto_itself(&call, &commit, replaces).await?
-    } else {
-        let source = open(&call, &from, true).await?;
-        check_directory(key, source.length())?;
-        let attributes = attributes(&call, &from, &source, replaces)?;
-        if source.length() >= ASK_FIRST_BYTES_MIN {
-            commit.check_early().await?;
-        }
-        let staged = stage(&call, &source, 0..source.length()).await?;
-        source.check_unchanged(false).await?;
-        let tag = source.info.tag.filter(|_| !key.ends_with('/'));
-        commit
-            .run(tag, attributes, |put| call.bucket.put(key.as_bytes(), content(&staged), put))
-            .await?
-            .done()?
+    let is_itself = from.bucket == call.target.bucket && from.key == key && !key.ends_with('/');
+    let (info, attributes) = match is_itself && changes.algorithm.is_none() {
+        true => onto_itself(&call, &commit, &changes).await?,
+        false => with_data(&call, &from, &commit, &changes).await?,
     };
     let mut xml = Xml::new("CopyObjectResult");
     xml.text("LastModified", time::iso(info.mtime_ns)).text("ETag", etag(key, &info));
+    if let Some((algorithm, value, kind)) = metadata::checksum(&info, &attributes) {
+        xml.text(&algorithm.element(), value).text("ChecksumType", kind);
+    }
     Ok(xml)
 }
 
+async fn with_data(
+    call: &Call,
+    from: &Target,
+    commit: &Commit<'_>,
+    changes: &Changes,
+) -> Result<(ObjectInfo, Attributes)> {
+    let (key, source) = (call.key(), open(call, from, true).await?);
+    let length = source.length();
+    check_directory(key, length)?;
+    let mut attributes = changes.attributes(call, from, &source)?;
+    if length >= ASK_FIRST_BYTES_MIN {
+        commit.check_early().await?;
+    }
+    let staged = stage(call, &source, 0..length).await?;
+    let known =
+        metadata::checksum(&source.info, &source.attributes).map(|(algorithm, _, kind)| (algorithm, kind));
+    let tag = match changes.algorithm.filter(|wanted| known != Some((*wanted, FULL_OBJECT))) {
+        Some(algorithm) => {
+            let digests = digests_of(source, 0..length, Some(algorithm)).await?;
+            Note::Sha.add(&mut attributes, digests.other.as_ref().map(|sha| metadata::sha_note(sha, 0)));
+            digests.tag(0)
+        }
+        None => {
+            source.check_unchanged(false).await?;
+            keep_notes(&mut attributes, &source);
+            source.info.tag.filter(|_| !key.ends_with('/'))
+        }
+    };
+    let put = |put| call.bucket.put(key.as_bytes(), content(&staged), put);
+    Ok((commit.run(tag, attributes.clone(), put).await?.done()?, attributes))
+}
+
 /// Changes only the metadata, of the version that the conditions were checked with.
-async fn onto_itself(call: &Call, commit: &Commit<'_>, replaces: bool) -> Result<ObjectInfo> {
+async fn onto_itself(
+    call: &Call,
+    commit: &Commit<'_>,
+    changes: &Changes,
+) -> Result<(ObjectInfo, Attributes)> {
+    // These change nothing here, but they do in S3, which therefore accepts them.
+    let others = ["x-amz-storage-class", "x-amz-server-side-encryption"];
+    let has_purpose = changes.replaces_metadata
+        || changes.tags.is_some()
+        || others.iter().any(|name| call.head.header(name).is_some());
     for _ in 0..TRIES_MAX {
         let source = open(call, &call.target, false).await?;
         commit.wanted.check(call.key(), Some(&source.info))?;
-        let attributes = attributes(call, &call.target, &source, replaces)?;
-        let put = Put { condition: Condition::Is(source.info.version), tag: None, attributes };
+        if !has_purpose {
+            let message = "a copy of an object onto itself must change something; use x-amz-metadata-directive: REPLACE";
+            return Err(Kind::InvalidRequest.because(message));
+        }
+        let mut attributes = changes.attributes(call, &call.target, &source)?;
+        keep_notes(&mut attributes, &source);
+        let put =
+            Put { condition: Condition::Is(source.info.version), tag: None, attributes: attributes.clone() };
         match call.bucket.put(call.key().as_bytes(), Content::Present, put).await {
             Err(error) if error.code() == Some(Code::ConditionFailed) => {}
-            done => return done.map_err(Error::of_change),
+            done => return Ok((done.map_err(Error::of_change)?, attributes)),
         }
     }
     Err(contended())
@@ -72,16 +141,9 @@ pub async fn part(call: Call) -> Result<Xml> {
         Some(header) => range::of_copy(header, source.length())?,
         None => 0..source.length(),
     };
-    let length = range.end - range.start;
-    check_size(length)?;
+    check_size(range.end - range.start)?;
     let staged = stage(&call, &source, range.clone()).await?;
-    // The data must be read for its digests. The end of that also notices a change during the copy.
-    let mut hashing = Hashing::new(Algorithm::to_keep(upload.algorithm), upload.algorithm, length);
-    let mut data = source.read(range);
-    while let Some(data) = data.try_next().await? {
-        hashing.update(&data).await;
-    }
-    let digests = hashing.finish().await;
+    let digests = digests_of(source, range, upload.algorithm).await?;
     let info = upload.add(number, &staged, &digests).await?;
     let mut xml = Xml::new("CopyPartResult");
     xml.text("LastModified", time::iso(info.mtime_ns)).text("ETag", etag_of_md5(&digests.md5));
@@ -112,14 +174,19 @@ async fn stage(call: &Call, source: &Source, range: Range<u64>) -> Result<Option
     screened(call, writer.finish().await).await.map(Some)
 }
 
-/// The attributes of the copy. Notes about the data go with the data.
-fn attributes(call: &Call, from: &Target, source: &Source, replaces: bool) -> Result<Attributes> {
-    let mut attributes = match replaces {
-        true => metadata::of_request(&call.head, call.key())?,
-        false => metadata::of_headers(&metadata::headers(&source.attributes, &from.key), call.key())?,
-    };
-    for note in [Note::Sha, Note::PartSizes] {
-        note.add(&mut attributes, note.get(&source.attributes).filter(|_| source.info.tag.is_some()));
+/// Reads a range that has been copied. The end of that also notices a change during the copy.
+async fn digests_of(source: Source, range: Range<u64>, algorithm: Option<Algorithm>) -> Result<Digests> {
+    let mut hashing = Hashing::new(Algorithm::to_keep(algorithm), algorithm, range.end - range.start);
+    let mut data = source.read(range);
+    while let Some(data) = data.try_next().await? {
+        hashing.update(&data).await;
     }
-    Ok(attributes)
+    Ok(hashing.finish().await)
+}
+
+/// Notes about the data go with the data.
+fn keep_notes(attributes: &mut Attributes, source: &Source) {
+    for note in [Note::Sha, Note::PartSizes] {
+        note.add(attributes, note.get(&source.attributes).filter(|_| source.info.tag.is_some()));
+    }
 }

@@ -5,8 +5,9 @@ use super::source::Source;
 use crate::answer::{Answer, Content};
 use crate::conditions::{etag, is_modified};
 use crate::error::{Kind, Result};
-use crate::metadata::{self, KEPT_HEADERS, Note};
+use crate::metadata::{self, KEPT_HEADERS, Note, Tags};
 use crate::request::Head;
+use crate::web::sandbox;
 use crate::{parts, range, time};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use hyper::{Method, StatusCode};
@@ -37,6 +38,11 @@ async fn attempt(call: &Call) -> Result<Answer> {
         if let Some(value) = head.param(&format!("response-{name}")) {
             answer = answer.with(name, value);
         }
+    }
+    answer = sandbox::confine(answer);
+    let tags = Tags::of_object(&source.attributes).count();
+    if tags > 0 {
+        answer = answer.with("x-amz-tagging-count", tags.to_string());
     }
     if !is_modified(head, "", &etag, source.info.mtime_ns)? {
         return Ok(Answer { status: StatusCode::NOT_MODIFIED, ..answer });

@@ -11,10 +11,10 @@ use crate::error::{Kind, Result};
 use crate::hashing::Digests;
 use crate::metadata::{self, Note};
 use crate::parts::part_number;
-use client::objects::{Content, Staged};
+use client::objects::{Attributes, Content, ObjectInfo, Staged};
 
 /// Maximum size of a body, and of a part.
-const BODY_BYTES_MAX: u64 = 5 << 30;
+pub const BODY_BYTES_MAX: u64 = 5 << 30;
 /// For less data, asking the masters first costs more than storing it in vain.
 pub const ASK_FIRST_BYTES_MIN: u64 = 1 << 20;
 
@@ -23,17 +23,28 @@ pub async fn object(call: Call, body: &mut RawBody) -> Result<Answer> {
     let (length, expected) = (body.length(&call.head, &call.payload)?, Expected::of(&call.head)?);
     check_size(length)?;
     check_directory(key, length)?;
-    let mut attributes = metadata::of_request(&call.head, key)?;
+    let attributes = metadata::of_new_object(&call.head, key)?;
     if length >= ASK_FIRST_BYTES_MIN {
         commit.check_early().await?;
     }
     let algorithm = expected.algorithm;
     let (staged, digests) = receive(&call, body, length, expected, None).await?;
-    let tag = digests.tag(0).filter(|_| !key.ends_with('/'));
-    Note::Sha.add(&mut attributes, digests.other.as_ref().map(|sha| metadata::sha_note(sha, 0)));
-    let put = |put| call.bucket.put(key.as_bytes(), content(&staged), put);
-    let info = commit.run(tag, attributes, put).await?.done()?;
+    let info = publish(&call, &commit, attributes, &staged, &digests).await?;
     Ok(with_checksum(Answer::ok().with("etag", etag(key, &info)), &digests, algorithm))
+}
+
+/// Gives the request's key to data that was received in one piece.
+pub async fn publish(
+    call: &Call,
+    commit: &Commit<'_>,
+    mut attributes: Attributes,
+    staged: &Option<Staged>,
+    digests: &Digests,
+) -> Result<ObjectInfo> {
+    let tag = digests.tag(0).filter(|_| !call.key().ends_with('/'));
+    Note::Sha.add(&mut attributes, digests.other.as_ref().map(|sha| metadata::sha_note(sha, 0)));
+    let put = |put| call.bucket.put(call.key().as_bytes(), content(staged), put);
+    commit.run(tag, attributes, put).await?.done()
 }
 
 pub async fn part(call: Call, body: &mut RawBody) -> Result<Answer> {

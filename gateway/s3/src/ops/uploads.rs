@@ -5,7 +5,7 @@
 use super::Call;
 use super::put::{check_directory, content};
 use crate::answer::Answer;
-use crate::checksum::Algorithm;
+use crate::checksum::{self, Algorithm};
 use crate::error::{Error, Kind, Result};
 use crate::hashing::Digests;
 use crate::metadata::{self, Note};
@@ -106,10 +106,12 @@ pub(super) async fn create(call: Call) -> Result<Answer> {
     check_directory(key, 1)?;
     check_new_key(key.as_bytes())?;
     let algorithm = call.head.header("x-amz-checksum-algorithm").map(Algorithm::named).transpose()?;
-    let mut attributes = metadata::of_request(&call.head, key)?;
+    let checksum_type = checksum::type_in_header(&call.head, algorithm)?.filter(|_| algorithm.is_some());
+    let mut attributes = metadata::of_new_object(&call.head, key)?;
     Note::UploadKey.add(&mut attributes, Some(key));
     Note::UploadBy.add(&mut attributes, Some(call.s3_key.client.0.to_string()));
     Note::UploadChecksum.add(&mut attributes, algorithm.map(Algorithm::name));
+    Note::UploadChecksumType.add(&mut attributes, checksum_type);
     call.bucket.stat_to_write(key.as_bytes()).await?;
     let random = rand::random::<u128>() >> (4 * TIME_DIGITS);
     let id = format!("{:0TIME_DIGITS$x}{random:020x}", time::now().as_millis());
@@ -118,15 +120,21 @@ pub(super) async fn create(call: Call) -> Result<Answer> {
     call.unrestricted().put(name.as_bytes(), Content::Empty, put).await.map_err(Error::of_change)?;
     let mut xml = Xml::new("InitiateMultipartUploadResult");
     xml.text("Bucket", &call.target.bucket).text("Key", key).text("UploadId", id);
-    Ok(match algorithm {
-        Some(algorithm) => Answer::xml(xml).with("x-amz-checksum-algorithm", algorithm.name()),
-        None => Answer::xml(xml),
-    })
+    let chosen = [
+        ("x-amz-checksum-algorithm", algorithm.map(Algorithm::name)),
+        ("x-amz-checksum-type", checksum_type),
+    ];
+    let chosen = chosen.into_iter().filter_map(|(name, value)| Some((name, value?)));
+    Ok(chosen.fold(Answer::xml(xml), |answer, (name, value)| answer.with(name, value)))
 }
 
 pub(super) async fn abort(call: Call) -> Result<Answer> {
     let upload = Upload::open(&call).await?;
-    call.unrestricted().delete_one(Deletion::Upload(upload.id.into())).await.map_err(Error::of_change)?;
+    let ended = match call.shared.trash {
+        true => call.unrestricted().discard_upload(&upload.id).await,
+        false => call.unrestricted().delete_one(Deletion::Upload(upload.id.into())).await,
+    };
+    ended.map_err(Error::of_change)?;
     Ok(Answer::new(StatusCode::NO_CONTENT))
 }
 
@@ -145,12 +153,13 @@ pub(super) fn all(bucket: &Bucket) -> impl Stream<Item = client::Result<(String,
     })
 }
 
-/// Ends the uploads that got no part since `before_ns`. Returns their number.
+/// Moves the uploads that got no part since `before_ns` into the trash, and returns their number. They are not
+/// deleted for good, because a client can move any files into such a directory, and set its time.
 pub async fn end_all(bucket: &Bucket, before_ns: i64) -> client::Result<usize> {
     let (mut uploads, mut ended) = (pin!(all(bucket)), 0);
     while let Some((id, changed_ns)) = uploads.try_next().await? {
         if changed_ns < before_ns {
-            match bucket.delete_one(Deletion::Upload(id.into())).await {
+            match bucket.discard_upload(&id).await {
                 Ok(()) => ended += 1,
                 Err(error) if error.code() == Some(Code::NoUpload) => {}
                 Err(error) => return Err(error),

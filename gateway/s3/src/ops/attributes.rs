@@ -1,0 +1,73 @@
+//! Answers GetObjectAttributes.
+
+use super::{Call, stat};
+use crate::answer::Answer;
+use crate::conditions::etag;
+use crate::error::{Kind, Result, shown};
+use crate::metadata::{self, Note};
+use crate::request::Head;
+use crate::xml::Xml;
+use crate::{parts, time};
+use client::objects::Object;
+use std::collections::BTreeSet;
+
+const HEADER: &str = "x-amz-object-attributes";
+const NAMES: &str = "ETag, Checksum, ObjectParts, StorageClass or ObjectSize";
+/// Maximum number of parts in an answer.
+const PAGE_MAX: u64 = 1000;
+
+pub async fn get(call: Call) -> Result<Answer> {
+    let lines = call.head.headers.get_all(HEADER).iter().map(|line| line.to_str().unwrap_or("?"));
+    let wanted: BTreeSet<&str> = lines.flat_map(|line| line.split(',')).map(str::trim).collect();
+    if wanted.is_empty() {
+        return Err(Kind::InvalidRequest.because(format!("the header {HEADER} must name {NAMES}")));
+    }
+    let object = stat(&call.bucket, call.key()).await?;
+    let mut xml = Xml::new("GetObjectAttributesResponse");
+    for name in wanted {
+        match name {
+            "ETag" => _ = xml.text(name, etag(call.key(), &object.info).trim_matches('"')),
+            "StorageClass" => _ = xml.text(name, "STANDARD"),
+            "ObjectSize" => _ = xml.text(name, object.info.version.length),
+            "Checksum" => add_checksum(&mut xml, &object),
+            "ObjectParts" => add_parts(&mut xml, &call.head, &object)?,
+            _ => return Err(Kind::InvalidArgument.because(format!("{} is not {NAMES}", shown(name)))),
+        }
+    }
+    Ok(Answer::xml(xml).with("last-modified", time::http(object.info.mtime_ns)))
+}
+
+fn add_checksum(xml: &mut Xml, object: &Object) {
+    if let Some((algorithm, value, kind)) = metadata::checksum(&object.info, &object.attributes) {
+        // Here, S3 leaves out the number of parts.
+        let value = value.split('-').next().unwrap_or("");
+        xml.element("Checksum", |xml| {
+            xml.text(&algorithm.element(), value).text("ChecksumType", kind);
+        });
+    }
+}
+
+/// The checksums of single parts are not kept.
+fn add_parts(xml: &mut Xml, head: &Head, object: &Object) -> Result<()> {
+    let Some(count) = object.info.tag.map(|tag| tag.parts).filter(|count| *count > 0) else { return Ok(()) };
+    let most = head.header_number("x-amz-max-parts")?.unwrap_or(PAGE_MAX).min(PAGE_MAX);
+    let marker = head.header_number("x-amz-part-number-marker")?.unwrap_or(0);
+    let length = object.info.version.length;
+    let ranges = match Note::PartSizes.get(&object.attributes) {
+        _ if count == 1 => std::iter::once(0..length).collect(),
+        sizes => sizes.and_then(|sizes| parts::ranges(sizes, length)).unwrap_or_default(),
+    };
+    let mut rest = (1u64..).zip(ranges).skip_while(|(number, _)| *number <= marker);
+    let page: Vec<_> = rest.by_ref().take(most as usize).collect();
+    xml.element("ObjectParts", |xml| {
+        xml.text("PartsCount", count).text("PartNumberMarker", marker).text("MaxParts", most);
+        xml.optional("NextPartNumberMarker", page.last().map(|(number, _)| number));
+        xml.text("IsTruncated", most > 0 && rest.next().is_some());
+        for (number, range) in &page {
+            xml.element("Part", |xml| {
+                xml.text("PartNumber", number).text("Size", range.end - range.start);
+            });
+        }
+    });
+    Ok(())
+}

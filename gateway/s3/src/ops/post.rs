@@ -1,0 +1,98 @@
+//! Stores the file of a form whose signature and fields have been checked.
+
+use super::Call;
+use super::commit::Commit;
+use super::put::{ASK_FIRST_BYTES_MIN, BODY_BYTES_MAX, check_directory, check_size, publish, screened};
+use crate::answer::Answer;
+use crate::checksum::{Algorithm, Expected};
+use crate::conditions::etag;
+use crate::error::{Kind, Result};
+use crate::form::{Fields, Form};
+use crate::hashing::{Digests, Hashing};
+use crate::metadata;
+use crate::request::{IN_PATH, IN_QUERY};
+use crate::xml::Xml;
+use client::objects::Staged;
+use hyper::StatusCode;
+use percent_encoding::utf8_percent_encode;
+use std::ops::RangeInclusive;
+
+/// `lengths` are those that the policy allows, and `sent` is the length of the whole form, if that is known.
+pub async fn object(
+    call: Call,
+    (fields, form): (Fields, Form<'_>),
+    lengths: RangeInclusive<u64>,
+    sent: Option<u64>,
+) -> Result<Answer> {
+    let (key, commit, expected) = (call.key(), Commit::of(&call)?, Expected::of(&call.head)?);
+    check_directory(key, 1)?;
+    let attributes = metadata::of_new_object(&call.head, key)?;
+    let most = sent.unwrap_or(BODY_BYTES_MAX).min(*lengths.end());
+    if most >= ASK_FIRST_BYTES_MIN {
+        commit.check_early().await?;
+    }
+    let (staged, digests) = receive(&call, form, (lengths, most), expected).await?;
+    let info = publish(&call, &commit, attributes, &staged, &digests).await?;
+    Ok(success(&call, &fields, &etag(key, &info)))
+}
+
+/// Makes the file durable, if it has data and is what the form says. It has `most` bytes at most.
+async fn receive(
+    call: &Call,
+    mut form: Form<'_>,
+    (lengths, most): (RangeInclusive<u64>, u64),
+    expected: Expected,
+) -> Result<(Option<Staged>, Digests)> {
+    let _memory = call.memory.reserve(most).await?;
+    let mut hashing = Hashing::new(Algorithm::to_keep(expected.algorithm), expected.algorithm, most);
+    let (mut writer, mut length) = (call.bucket.writer(call.key().as_bytes()), 0);
+    while let Some(data) = form.next().await? {
+        length += data.len() as u64;
+        check_size(length)?;
+        if length > *lengths.end() {
+            let message = format!("the policy of the form allows a file of at most {} bytes", lengths.end());
+            return Err(Kind::EntityTooLarge.because(message));
+        }
+        hashing.update(&data).await;
+        screened(call, writer.write(data).await).await?;
+    }
+    form.finish().await?;
+    if length < *lengths.start() {
+        let message = format!("the policy of the form needs a file of at least {} bytes", lengths.start());
+        return Err(Kind::EntityTooSmall.because(message));
+    }
+    let digests = hashing.finish().await;
+    let found = expected.algorithm.and_then(|algorithm| digests.get(algorithm));
+    expected.check(digests.md5, found, None)?;
+    if length == 0 {
+        return Ok((None, digests));
+    }
+    Ok((Some(screened(call, writer.finish().await).await?), digests))
+}
+
+/// The answer that the form asks for.
+fn success(call: &Call, fields: &Fields, etag: &str) -> Answer {
+    let (bucket, key) = (&call.target.bucket, call.key());
+    let scheme = if call.shared.certificate.is_some() { "https" } else { "http" };
+    let host = call.head.header("host").map_or(String::new(), |host| format!("{scheme}://{host}"));
+    let path = if call.target.is_in_host { format!("/{key}") } else { format!("/{bucket}/{key}") };
+    let location = format!("{host}{}", utf8_percent_encode(&path, IN_PATH));
+    let page = fields.get("success_action_redirect").or(fields.get("redirect"));
+    if let Some(page) = page.filter(|page| page.starts_with("https://") || page.starts_with("http://")) {
+        let [bucket, key, tag] = [bucket, key, etag].map(|text| utf8_percent_encode(text, IN_QUERY));
+        let (page, fragment) = page.split_at(page.find('#').unwrap_or(page.len()));
+        let joint = if page.contains('?') { '&' } else { '?' };
+        let location = format!("{page}{joint}bucket={bucket}&key={key}&etag={tag}{fragment}");
+        return Answer::new(StatusCode::SEE_OTHER).with("etag", etag).with("location", location);
+    }
+    let answer = match fields.get("success_action_status") {
+        Some("200") => Answer::ok(),
+        Some("201") => {
+            let mut xml = Xml::without_namespace("PostResponse");
+            xml.text("Location", &location).text("Bucket", bucket).text("Key", key).text("ETag", etag);
+            Answer { status: StatusCode::CREATED, ..Answer::xml(xml) }
+        }
+        _ => Answer::new(StatusCode::NO_CONTENT),
+    };
+    answer.with("etag", etag).with("location", location)
+}

@@ -1,0 +1,32 @@
+//! Reads, sets and removes the tags of an object. Its data, its time and its other attributes stay.
+
+use super::{Call, stat};
+use crate::answer::Answer;
+use crate::body::RawBody;
+use crate::error::{Error, Result};
+use crate::metadata::{Note, Tags};
+use hyper::StatusCode;
+
+pub async fn get(call: Call) -> Result<Answer> {
+    Ok(Answer::xml(Tags::of_object(&stat(&call.bucket, call.key()).await?.attributes).xml()))
+}
+
+pub async fn put(call: Call, body: &mut RawBody) -> Result<Answer> {
+    let tags = Tags::of_xml(&call.short_document(body).await?)?;
+    set(&call, &tags).await.map(|()| Answer::ok())
+}
+
+pub async fn delete(call: Call) -> Result<Answer> {
+    set(&call, &Tags::default()).await.map(|()| Answer::new(StatusCode::NO_CONTENT))
+}
+
+async fn set(call: &Call, tags: &Tags) -> Result<()> {
+    let object = call.present(call.key()).await?.ok_or_else(|| Error::no_such_key(call.key()))?;
+    let note = tags.note();
+    // Even setting the same value would change the ETag of a file that a mount has written.
+    if Note::Tags.get(&object.attributes) == note.as_deref() {
+        return Ok(());
+    }
+    let set = call.bucket.set_attribute(&object, Note::Tags.name(), note.as_deref().map(str::as_bytes));
+    set.await.map_err(Error::of_change)
+}

@@ -1,0 +1,134 @@
+//! Public reads. A request without a signature can get the objects of those S3 keys that the operator has
+//! named, and nothing else. The masters decide what lies in the directory of such a key.
+
+use crate::Shared;
+use crate::error::{Error, Kind, Result};
+use crate::keys::Keys;
+use crate::ops::is_missing;
+use crate::request::{Head, Target};
+use crate::route::Op;
+use client::Code;
+use client::objects::S3Key;
+use common::ClientNumber;
+use common::wire::client_master::SNAPSHOT_DIR;
+use std::sync::Arc;
+
+/// The access key IDs and numbers of the public S3 keys. A later S3 key can have the same name or ID, but it
+/// has another number, and so is not public.
+pub struct Public(Vec<(String, ClientNumber)>);
+
+impl Public {
+    /// Finds the S3 keys with these names or access key IDs. The error is one that does not exist.
+    pub fn bind(keys: &Keys, wanted: &[String]) -> std::result::Result<Public, String> {
+        let bound = wanted.iter().map(|wanted| {
+            let key = keys.named(wanted).ok_or_else(|| wanted.clone())?;
+            tracing::info!(s3_key = key.name, id = key.id, "everybody can read the objects of this S3 key");
+            Ok((key.id.clone(), key.client))
+        });
+        bound.collect::<std::result::Result<_, _>>().map(Public)
+    }
+
+    pub fn is_off(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Those that have not been removed.
+    fn present(&self, keys: &Keys) -> Result<Vec<Arc<S3Key>>> {
+        let mut present = vec![];
+        for (id, number) in &self.0 {
+            present.extend(keys.find(id)?.filter(|key| key.client == *number));
+        }
+        Ok(present)
+    }
+}
+
+/// The operation of an unsigned request, if a stranger may ask for it.
+pub fn operation(head: &Head, target: &Target) -> Result<Op> {
+    let op = Op::of(head, target).ok().filter(|op| matches!(op, Op::GetObject | Op::HeadObject));
+    let op = op.filter(|_| !is_in_snapshot(target)).ok_or_else(not_public)?;
+    // Otherwise a link could turn any public file into a page, or into a download with any name.
+    if head.query.keys().any(|name| name.starts_with("response-")) {
+        return Err(Kind::InvalidRequest.because("the parameters response-* need a signed request"));
+    }
+    Ok(op)
+}
+
+/// Snapshots keep what was deleted so that nobody should see it any more.
+fn is_in_snapshot(target: &Target) -> bool {
+    target.key.split('/').any(|name| name.as_bytes() == SNAPSHOT_DIR)
+}
+
+/// The S3 key by whose rights an unsigned request is answered.
+pub async fn reader(shared: &Shared, target: &Target) -> Result<Arc<S3Key>> {
+    let mut keys = shared.public.present(&shared.keys)?;
+    // The last one needs no question of its own, because the masters check the read itself.
+    let last = keys.pop().ok_or_else(not_public)?;
+    Ok(first_with_right(shared, keys, target).await?.unwrap_or(last))
+}
+
+/// Whether everybody can read an object with this key. For a bucket: whether that is true of any key in it.
+pub async fn is_public(shared: &Shared, target: &Target) -> Result<bool> {
+    let keys = shared.public.present(&shared.keys)?;
+    Ok(!is_in_snapshot(target) && first_with_right(shared, keys, target).await?.is_some())
+}
+
+async fn first_with_right(
+    shared: &Shared,
+    keys: Vec<Arc<S3Key>>,
+    target: &Target,
+) -> Result<Option<Arc<S3Key>>> {
+    for key in keys {
+        match shared.bucket(&target.bucket).for_s3_key(key.client).stat(target.key.as_bytes()).await {
+            Err(error) if matches!(error.code(), Some(Code::NoRight | Code::CredentialRemoved)) => {}
+            Err(error) if !is_missing(&error) => return Err(error.into()),
+            _ => return Ok(Some(key)),
+        }
+    }
+    Ok(None)
+}
+
+/// An error as a stranger may see it: without the paths and addresses of the cluster.
+pub fn screened(error: Error) -> Error {
+    match error.kind {
+        Kind::AccessDenied | Kind::NoSuchBucket => not_public(),
+        kind if kind.status().is_server_error() && kind != Kind::SlowDown => {
+            tracing::warn!(%error, "cannot answer a public read");
+            kind.because("the gateway cannot read the object now; its log has the cause")
+        }
+        _ => error,
+    }
+}
+
+fn not_public() -> Error {
+    Kind::AccessDenied.because("the request is not signed, and asks for something else than a public object")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::request::tests::head;
+
+    #[test]
+    fn a_stranger_can_only_ask_for_present_objects() {
+        let op = |line: &str| {
+            let head = head(line, &[]);
+            operation(&head, &Target::of(&head, None).unwrap()).ok()
+        };
+        assert_eq!([op("GET /b/k?v=1"), op("HEAD /b/k")], [Some(Op::GetObject), Some(Op::HeadObject)]);
+        let reads = ["/", "/b", "/b/k?acl", "/b/k?tagging", "/b/k?attributes", "/b/k?uploadId=1"];
+        let others = ["/b/k?response-content-type=a", "/b/.snapshot/s/k", "/b/d/%2Esnapshot/s/k"];
+        for path in reads.iter().chain(&others) {
+            assert_eq!(op(&format!("GET {path}")), None, "{path}");
+        }
+        for line in ["PUT /b/k", "DELETE /b/k", "POST /b/k?uploads", "HEAD /b"] {
+            assert_eq!(op(line), None, "{line}");
+        }
+    }
+
+    #[test]
+    fn a_stranger_learns_no_addresses_or_paths() {
+        for kind in [Kind::ServiceUnavailable, Kind::InternalError, Kind::NoSuchBucket, Kind::AccessDenied] {
+            assert!(!screened(kind.because("10.0.0.1")).message.contains("10.0.0.1"));
+        }
+    }
+}
