@@ -164,14 +164,21 @@ impl Refusal {
         Refusal { code, about }
     }
 
+    /// A file would have names under two quotas, and can count towards only one. This has no code of its own, since
+    /// earlier builds could not decode that.
+    pub fn of_separate_quotas() -> Refusal {
+        let about = "a file cannot have hard links under two separate quotas; copy it instead";
+        Refusal::new(Code::QuotaExceeded, about)
+    }
+
     /// Whether the sender has named the cause. These codes have several, and otherwise name an object.
     fn names_cause(&self) -> bool {
         let is_sentence = self.about.contains(' ') && !self.about.starts_with('/');
-        is_sentence
-            && matches!(
-                self.code,
-                Code::WrongCluster | Code::UnknownVersion | Code::NoRight | Code::Unavailable
-            )
+        let has_several = matches!(
+            self.code,
+            Code::WrongCluster | Code::UnknownVersion | Code::NoRight | Code::Unavailable
+        );
+        is_sentence && has_several || *self == Refusal::of_separate_quotas()
     }
 }
 

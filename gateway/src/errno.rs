@@ -2,7 +2,7 @@
 
 use crate::caller::check_wanted;
 use client::Error;
-use common::Code;
+use common::{Code, Refusal};
 use fuser::Errno;
 
 /// The error number that a program expects.
@@ -22,6 +22,8 @@ pub fn errno(error: &Error) -> Errno {
         Code::IsADirectory => Errno::EISDIR,
         Code::NotEmpty => Errno::ENOTEMPTY,
         Code::BadName | Code::BadArgument => Errno::EINVAL,
+        // Programs copy the file then.
+        Code::QuotaExceeded if *refusal == Refusal::of_separate_quotas() => Errno::EXDEV,
         Code::QuotaExceeded => Errno::EDQUOT,
         Code::NotYours => Errno::EPERM,
         Code::NoRight => Errno::EACCES,

@@ -1,10 +1,10 @@
 //! Answers to lookups: attributes, and pages of directories and of chunk lists.
 
-use crate::inode::{Body, FilePart};
+use crate::inode::{Body, FilePart, NOWHERE};
 use crate::name::Name;
 use crate::snapshots::PathTarget;
 use crate::tree::refuse;
-use crate::{Answer, Metadata, acl};
+use crate::{Answer, Metadata, ROOT, acl};
 use common::limits::{CHUNK_BYTES_MAX, LAYOUT_PAGE_MAX, LIST_PAGE_MAX, PAGE_BYTES_MAX};
 use common::wire::ChunkConfig;
 use common::wire::client_master::{
@@ -15,6 +15,9 @@ use common::{ChunkHandle, Code, Epoch, FileId, Refusal, StoreId};
 /// Upper bound for the bytes of an entry in a listing, with its last chunk, but without its name and symlink
 /// target.
 const ENTRY_BYTES: usize = 256;
+
+/// Since this version, a directory without a name has no links.
+const REMOVED_LINKS_RULES: u16 = 10;
 
 impl Metadata {
     /// The extended attributes of the inode at a path.
@@ -70,7 +73,9 @@ impl Metadata {
             }
             Body::Directory { entries, directories } => {
                 (attr.kind, attr.count) = (FileKind::Directory, *entries);
-                attr.links = (*directories).min(u32::MAX as u64 - 2) as u32 + 2;
+                let is_removed =
+                    self.rules >= REMOVED_LINKS_RULES && inode.parent == NOWHERE && inner != ROOT;
+                attr.links = if is_removed { 0 } else { (*directories).min(u32::MAX as u64 - 2) as u32 + 2 };
             }
             Body::Symlink { target } => {
                 attr.kind = FileKind::Symlink;

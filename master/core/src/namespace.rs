@@ -45,8 +45,13 @@ impl Metadata {
         // old state is restored. Copying it takes no time, but makes the changes that follow slower, so it is
         // copied only where this can happen.
         let undoes = self.rules >= UNTRACED_RULES && change.paths.iter().any(|used| self.makes_parents(used));
-        let before = undoes.then(|| self.clone());
-        let answer = self.refuse_in_snapshot(&change).and_then(|()| self.try_mutate(entry, mutation, by));
+        let moves_links = self.may_move_links(mutation, &change);
+        let before = (undoes || moves_links).then(|| self.clone());
+        let answer = self.refuse_in_snapshot(&change).and_then(|()| {
+            let reply = self.try_mutate(entry, mutation, by)?;
+            self.count_links(before.as_ref().filter(|_| moves_links), &change)?;
+            Ok(reply)
+        });
         if let (Err(_), Some(before)) = (&answer, before) {
             *self = before;
         }
@@ -313,7 +318,7 @@ impl Metadata {
             self.tree.refuse_others(user, to_parent, old, to)?;
         }
         let minus = old.map_or(Totals::NOTHING, |old| self.tree.weight(old));
-        // A file with several names is counted where one of the others is.
+        // `count_links` checks the quotas for a file with several names.
         let plus = if self.tree.names(id) == 1 { self.tree.weight(id) } else { Totals::NOTHING };
         let above: Vec<FileId> = std::iter::once(from_parent).chain(self.tree.above(from_parent)).collect();
         self.within_quotas(to_parent, minus, plus, |dir| above.contains(&dir))?;

@@ -1,6 +1,8 @@
 //! Quotas, and the totals that they limit: the entries and bytes below each directory. Totals are updated
 //! with each change (`Tree::totals`), so reading them takes no time.
 
+mod links;
+
 use crate::access::Limits;
 use crate::inode::{Body, FileBody, NOWHERE};
 use crate::snapshots::PathTarget;
@@ -159,10 +161,12 @@ impl Metadata {
         if !self.tree.is_directory(id) {
             return crate::tree::refuse(Code::NotADirectory, path);
         }
-        match *quota == Quota::default() {
-            true => self.quotas.remove(&id),
-            false => self.quotas.insert(id, *quota),
-        };
+        if *quota == Quota::default() {
+            self.quotas.remove(&id);
+        } else {
+            self.quotas.insert(id, *quota);
+            self.count_links_in(id);
+        }
         self.usage_of(path).map(MasterReply::Usage)
     }
 

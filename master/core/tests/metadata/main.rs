@@ -8,6 +8,7 @@ mod driver;
 mod health;
 mod limited;
 mod limits;
+mod link_quotas;
 mod locks;
 mod next_failure;
 mod objects;

@@ -1,0 +1,150 @@
+//! Quotas and hard links. A file counts only in its owning directory, however many names it has. So that it counts
+//! towards the quotas of all its names, the owning directory is one to which all these quotas apply. After each change
+//! of names, the files that it concerns get such a directory. The change is refused if that exceeds a quota, or if a file
+//! would have names under two quotas of which neither contains the other.
+
+use super::Totals;
+use crate::requests::{Description, Use, UsedPath};
+use crate::tree::route;
+use crate::{Answer, Metadata, ROOT};
+use common::wire::client_master::Mutation;
+use common::wire::objects::Source;
+use common::{FileId, Refusal};
+use std::collections::BTreeSet;
+
+/// Since this version, a file counts towards the quotas of all its names.
+const LINK_QUOTA_RULES: u16 = 10;
+
+/// One log entry looks at no more names than this to find the hard links in a tree. A file that it has not found counts
+/// as before, until one of its own names changes.
+const SEARCHED_NAMES_MAX: usize = 100_000;
+
+impl Metadata {
+    fn counts_links(&self) -> bool {
+        self.rules >= LINK_QUOTA_RULES && !self.quotas.is_empty()
+    }
+
+    /// Whether `count_links` needs the state from before a change.
+    pub(crate) fn may_move_links(&self, mutation: &Mutation, change: &Description) -> bool {
+        let has_links = |used: &UsedPath| match self.tree.resolve(&used.path) {
+            Ok(id) if self.tree.is_directory(id) => matches!(used.how, Use::Moves | Use::RemovesTree),
+            Ok(id) => self.tree.names(id) > 1,
+            Err(_) => false,
+        };
+        self.counts_links()
+            && match mutation {
+                Mutation::Link { .. } | Mutation::Undelete { .. } => true,
+                Mutation::PutObject(put) => matches!(put.source, Source::Moved { .. }),
+                _ => change.paths.iter().any(has_links),
+            }
+    }
+
+    /// Completes a change that was just carried out. With the state from before, it can refuse the change, and the
+    /// caller has to restore that state.
+    pub(crate) fn count_links(&mut self, before: Option<&Metadata>, change: &Description) -> Answer<()> {
+        if !self.counts_links() {
+            return Ok(());
+        }
+        let renamed = self.tree.changed.iter().filter(|(_, is_name)| *is_name).map(|(id, _)| *id);
+        let renamed: BTreeSet<FileId> = renamed.filter(|id| self.tree.inodes.contains_key(id)).collect();
+        let has_crossed = |id: &FileId| {
+            before.is_some_and(|before| before.quotas_over(*id) != self.quotas_over(*id))
+                && self.tree.is_directory(*id)
+        };
+        let mut files = self.linked_files_in(renamed.iter().copied().filter(has_crossed).collect());
+        files.extend(renamed.into_iter().filter(|id| self.tree.names(*id) > 1));
+        if let Some(before) = before {
+            self.admit_links(before, &files, change)?;
+        }
+        files.into_iter().for_each(|file| self.choose_owner(file));
+        Ok(())
+    }
+
+    /// A directory has got a quota: files with a name in it count there, even if they exceed it.
+    pub(super) fn count_links_in(&mut self, directory: FileId) {
+        if self.counts_links() {
+            self.linked_files_in(vec![directory]).into_iter().for_each(|file| self.choose_owner(file));
+        }
+    }
+
+    /// Counts the files that have come under further quotas, and refuses if that is impossible.
+    fn admit_links(
+        &mut self,
+        before: &Metadata,
+        files: &BTreeSet<FileId>,
+        change: &Description,
+    ) -> Answer<()> {
+        // A replaced name frees nothing if its file has another one.
+        let directories = change.paths.iter().filter_map(|used| {
+            let route = route(&used.path).ok()?;
+            self.tree.walk(route.from, route.names.split_last()?.1, &used.path).ok()
+        });
+        let mut concerned: BTreeSet<FileId> = directories.flat_map(|at| self.quotas_over(at)).collect();
+        for file in files.iter().copied() {
+            let (old, new) = (before.quotas_of_names(file), self.quotas_of_names(file));
+            if new.is_subset(&old) {
+                continue;
+            }
+            self.choose_owner(file);
+            if self.quotas_over(self.tree.inodes[&file].parent).len() < new.len() {
+                return Err(Refusal::of_separate_quotas());
+            }
+            concerned.extend(new.difference(&old));
+        }
+        concerned.into_iter().try_for_each(|directory| {
+            let (old, new) = (before.tree.totals_of(directory), self.tree.totals_of(directory));
+            before.within_quotas(directory, old, new, |at| at != directory)
+        })
+    }
+
+    /// The directories whose quotas apply to what is in this one, the nearest first. In the trash, none applies.
+    fn quotas_over(&self, directory: FileId) -> Vec<FileId> {
+        let mut all: Vec<FileId> = std::iter::once(directory).chain(self.tree.above(directory)).collect();
+        let is_live = all.last() == Some(&ROOT);
+        all.retain(|at| is_live && self.quotas.contains_key(at));
+        all
+    }
+
+    /// The same for all names of a file.
+    fn quotas_of_names(&self, file: FileId) -> BTreeSet<FileId> {
+        self.tree.parents(file).into_iter().flat_map(|directory| self.quotas_over(directory)).collect()
+    }
+
+    /// Lets a file count in the directory with the most quotas. It leaves no quota for which it counts already.
+    fn choose_owner(&mut self, file: FileId) {
+        let owner = self.tree.inodes[&file].parent;
+        let (mut chosen, mut quotas) = (owner, self.quotas_over(owner));
+        for directory in self.tree.parents(file) {
+            let more = self.quotas_over(directory);
+            if more.len() > quotas.len() && more.ends_with(&quotas) {
+                (chosen, quotas) = (directory, more);
+            }
+        }
+        if chosen != owner {
+            // Programs see no change of the file, so mounts have nothing to drop.
+            let weight = self.tree.weight(file);
+            self.tree.weigh(owner, weight, Totals::NOTHING);
+            self.tree.inodes.get_mut(&file).expect("it has names").parent = chosen;
+            self.tree.weigh(chosen, Totals::NOTHING, weight);
+        }
+    }
+
+    /// The files in these trees that have names in several directories.
+    fn linked_files_in(&self, mut directories: Vec<FileId>) -> BTreeSet<FileId> {
+        let (mut files, mut searched) = (BTreeSet::new(), 0);
+        while let Some(directory) = directories.pop() {
+            for (id, _) in self.tree.entries(directory) {
+                let parents = self.tree.extras.get(&id).map_or(0, |extra| extra.names.len());
+                let is_found = parents > 1 && files.insert(id);
+                searched += if is_found { parents } else { 1 };
+                if searched > SEARCHED_NAMES_MAX {
+                    return files;
+                }
+                if self.tree.is_directory(id) {
+                    directories.push(id);
+                }
+            }
+        }
+        files
+    }
+}
