@@ -77,7 +77,7 @@ fn main() -> ExitCode {
     }
     let args = Cairn::try_parse().unwrap_or_else(|error| args::with_admin_command(error).exit());
     let has_own_log =
-        matches!(&args.command, Command::Mount(mount) if mount.in_background && mount.log.is_none());
+        matches!(&args.command, Command::Mount(mount) if mount.in_background && !mount.names_log());
     match begin(&args.command).and_then(|_log| run(args)) {
         Ok(()) => {
             if has_own_log {

@@ -1,13 +1,15 @@
 //! `cairn mount`: mounts the cluster in a directory of this machine.
 
+pub mod options;
+
 use crate::args::Mount;
 use crate::output::{eprint_line, print_line};
 use crate::{background, cluster_config};
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, bail};
 use client::{Client, RepeatedRequests};
 use common::metrics::{CLIENT_HEDGED_READS, CLIENT_RETRIES, Page};
 use common_net::http::{self, Routes};
-use gateway::{Cache, Options, Requests};
+use gateway::Requests;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -36,43 +38,12 @@ const LOG_NAME_BYTES_MAX: usize = 200;
 /// Up to this number, entries that a mount hides are counted: a directory can have millions.
 const HIDDEN_MAX: usize = 1000;
 
-/// Options for mount(8), fstab(5) and systemd, and about access times, which Cairn does not record. Accepted
-/// without effect.
-const FOR_OTHERS: [&str; 24] = [
-    "",
-    "defaults",
-    "auto",
-    "noauto",
-    "user",
-    "nouser",
-    "users",
-    "nousers",
-    "owner",
-    "noowner",
-    "group",
-    "nogroup",
-    "nofail",
-    "_netdev",
-    "relatime",
-    "norelatime",
-    "strictatime",
-    "nostrictatime",
-    "diratime",
-    "nodiratime",
-    "lazytime",
-    "nolazytime",
-    "silent",
-    "loud",
-];
-/// Prefixes of further such options.
-const FOR_OTHERS_BEGIN: [&str; 4] = ["x-", "X-", "comment=", "user="];
-
 /// Mounts the cluster, and serves until it is unmounted or the process is interrupted.
-pub fn run(args: Mount, cluster: &Option<String>) -> anyhow::Result<()> {
+pub fn run(mut args: Mount, cluster: &Option<String>) -> anyhow::Result<()> {
     if let Some(parent) = args.die_with_parent {
         chunkserver::parent::die_with_parent(parent);
     }
-    let (mut options, wait) = options(&args)?;
+    let (mut options, wait) = options::apply(&mut args)?;
     let point = clean(&args.point)?;
     if let Some(dir) = cluster_config::running_dir(cluster).filter(|_| args.source.is_none()) {
         // `cairn down` finds the mount by it.
@@ -88,7 +59,9 @@ pub fn run(args: Mount, cluster: &Option<String>) -> anyhow::Result<()> {
     }
     let runtime = gateway::runtime()?;
     runtime.block_on(wait_for_masters(&config))?;
-    if let Some(warning) = warning_of_hidden_entries(&point).filter(|_| !args.in_background) {
+    // Only mount(8) names a source. It is silent when it succeeds.
+    let is_silent = args.in_background || args.source.is_some();
+    if !is_silent && let Some(warning) = warning_of_hidden_entries(&point) {
         eprint_line(format_args!("{warning}"));
     }
     if args.detach {
@@ -157,52 +130,6 @@ fn routes(client: Client, requests: Arc<Requests>, runtime: Handle) -> Routes {
     })
 }
 
-/// The options of a mount, and how long a program's call waits for servers. Without `--root` the client's credential
-/// file decides, so `root` is empty.
-fn options(args: &Mount) -> anyhow::Result<(Options, Duration)> {
-    let mut wait = args.wait;
-    let mut options = Options {
-        root: args.root.as_deref().map(crate::fs::path).unwrap_or_default(),
-        cache: if args.strict { Cache::Strict } else { Cache::CloseToOpen },
-        allow_other: args.allow_other,
-        local_locks: args.local_locks,
-        source: args.source.clone().unwrap_or_else(|| "cairn".into()),
-        threads: args.threads.map_or_else(gateway::threads, usize::from),
-        read_ahead_kib: args.read_ahead,
-        mount: vec![],
-        requests: None,
-        write_behind: args.write_behind,
-    };
-    let read_only = args.read_only.then_some("ro");
-    for name in args.options.iter().flat_map(|list| list.split(',')).chain(read_only) {
-        match name {
-            _ if FOR_OTHERS.contains(&name)
-                || FOR_OTHERS_BEGIN.iter().any(|begin| name.starts_with(begin)) => {}
-            "allow_other" => options.allow_other = true,
-            "strict" => options.cache = Cache::Strict,
-            "local_locks" | "local-locks" => options.local_locks = true,
-            "write_behind" | "write-behind" => options.write_behind = true,
-            "remount" => bail!("-o remount: not supported; unmount and mount again to change options"),
-            name => match (name.strip_prefix("wait="), gateway::mount_option(name)) {
-                (Some(seconds), _) => {
-                    wait =
-                        seconds.parse().with_context(|| format!("-o {name}: needs a number of seconds"))?;
-                }
-                (None, Some(option)) => options.mount.push(option),
-                (None, None) => bail!("-o {name}: unknown option; `cairn mount --help` lists the options"),
-            },
-        }
-    }
-    let is_at_once = |name: &str| matches!(name, "sync" | "dirsync");
-    let is_at_once =
-        options.cache == Cache::Strict || args.options.iter().any(|list| list.split(',').any(is_at_once));
-    ensure!(
-        !options.write_behind || !is_at_once,
-        "--write-behind cannot be combined with --strict, -o sync or -o dirsync, which make each change at once"
-    );
-    Ok((options, Duration::from_secs(wait.max(1).into())))
-}
-
 /// Waits until the masters answer. After a second it tells the user that it waits, and why.
 async fn wait_for_masters(config: &client::Config) -> anyhow::Result<()> {
     let ask = async |within| Client::connect(client::Config { deadline: within, ..config.clone() }).await;
@@ -265,7 +192,7 @@ async fn end(
 }
 
 /// The mount point as the kernel names it: without symbolic links, `..`, or a slash at its end. If it is
-/// still occupied by a mount whose process has died, that is unmounted first.
+/// still occupied by a mount of Cairn whose process has died, that is unmounted first.
 fn clean(point: &Path) -> anyhow::Result<PathBuf> {
     // The path of a dead mount can be resolved only without a slash at its end, which would access the file
     // system.
@@ -281,6 +208,12 @@ fn clean(point: &Path) -> anyhow::Result<PathBuf> {
         Ok(meta) if meta.is_dir() => Ok(point),
         Ok(_) => bail!("{} is not a directory", point.display()),
         Err(e) if e.raw_os_error() == Some(libc::ENOTCONN) => {
+            if !gateway::mounts()?.iter().any(|(mounted, _)| *mounted == point) {
+                bail!(
+                    "{} belongs to another mount, whose process has ended: unmount that first",
+                    point.display()
+                );
+            }
             let status = Command::new("umount").arg("-l").arg(&point).status().context("run umount")?;
             match status.success() {
                 true => Ok(point),
@@ -349,29 +282,6 @@ fn log_name(point: &Path) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::Parser;
-
-    #[derive(Parser)]
-    struct Line {
-        #[command(flatten)]
-        mount: Mount,
-    }
-
-    fn parsed(list: &str) -> anyhow::Result<(Options, Duration)> {
-        options(&Line::try_parse_from(["mount", "-o", list, "/mnt"]).unwrap().mount)
-    }
-
-    #[test]
-    fn options_of_mount_and_systemd_are_accepted() {
-        let (options, wait) = parsed(&FOR_OTHERS.join(",")).unwrap();
-        assert_eq!((options.mount.len(), wait), (0, Duration::from_secs(600)));
-        let (options, wait) = parsed("ro,x-systemd.automount,comment=disk,wait=7,allow_other").unwrap();
-        assert!(options.mount.len() == 1 && options.allow_other && wait == Duration::from_secs(7));
-        for bad in ["nonsense", "wait=long", "relatimes"] {
-            let Err(error) = parsed(bad) else { panic!("{bad} is accepted") };
-            assert!(error.to_string().contains(bad), "{error}");
-        }
-    }
 
     #[test]
     fn each_mount_point_has_a_log_of_its_own() {
@@ -387,12 +297,5 @@ mod tests {
         assert!(paths[0] != paths[1] && paths[1] != paths[2], "{paths:?}");
         assert!(!paths[0].starts_with(&temporary), "a restart of the machine would delete it");
         assert!(log_path(&temporary.join("a"), 0).starts_with(&temporary));
-    }
-
-    #[test]
-    fn the_unit_mounts_after_the_network_is_up() {
-        let unit = include_str!("../../ops/systemd/mnt-cairn.mount");
-        let list = unit.lines().find_map(|line| line.strip_prefix("Options=")).unwrap();
-        assert!(list.split(',').any(|option| option == "_netdev") && parsed(list).is_ok());
     }
 }

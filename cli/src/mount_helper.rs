@@ -1,12 +1,14 @@
 //! `mount.cairn` and `umount.fuse.cairn`: the programs that mount(8) and umount(8) call for a cluster, and so
 //! fstab(5) and systemd, too. They are only links of these names to the `cairn` binary.
 
+mod omitted;
+
 use anyhow::{Context, bail};
 use rustix::io::Errno;
 use std::convert::Infallible;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 /// The names of the links.
 const NAME: &str = "mount.cairn";
@@ -23,10 +25,12 @@ pub fn run_if_called() -> anyhow::Result<()> {
         Some(UMOUNT_NAME) => match umount(words.collect())? {},
         _ => return Ok(()),
     }
-    let is_mounted = match translate(words.collect())? {
+    let words: Vec<OsString> = words.collect();
+    let output = if words.iter().any(|word| word == "-v") { Stdio::inherit() } else { Stdio::null() };
+    let is_mounted = match translate(words)? {
         Some(words) => {
             let binary = std::env::current_exe().context("find the binary")?;
-            Command::new(binary).args(words).status().context("run `cairn mount`")?.success()
+            Command::new(binary).args(words).stdout(output).status().context("run `cairn mount`")?.success()
         }
         None => true,
     };
@@ -60,11 +64,12 @@ fn translate(words: Vec<OsString>) -> anyhow::Result<Option<Vec<OsString>>> {
         match word.to_str() {
             Some("-o") => {
                 let list = words.next().context("-o needs options")?;
-                options.extend(["-o".into(), list]);
+                options.push(list.into_string().ok().context("the options are not UTF-8")?);
             }
             Some("-t" | "-N") => drop(words.next()),
             Some("-f") => return Ok(None),
-            Some("-s" | "-n" | "-v") => {}
+            Some("-s") => options.push("sloppy".into()),
+            Some("-n" | "-v") => {}
             Some(other) if other.starts_with('-') => bail!("{NAME}: {other} is not known"),
             _ => places.push(word),
         }
@@ -81,8 +86,9 @@ fn translate(words: Vec<OsString>) -> anyhow::Result<Option<Vec<OsString>>> {
     if let Some(root) = root {
         all.extend(["--root".into(), root.into()]);
     }
+    options.extend(omitted::options(&spec, point.as_ref(), &options).into_iter().map(String::from));
     all.extend(["--source".into(), spec.into()]);
-    all.extend(options);
+    all.extend(options.into_iter().flat_map(|list| ["-o".into(), list.into()]));
     all.push(point);
     Ok(Some(all))
 }

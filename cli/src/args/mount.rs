@@ -34,11 +34,12 @@ pub struct Mount {
     /// Mount read-only
     #[arg(long)]
     pub read_only: bool,
-    /// Options as in mount(8): `ro`, `nosuid`, `nodev`, `noexec`, `noatime`, `sync`, `dirsync`,
-    /// `allow_other`, `strict`, `write_behind`, `local_locks`, `wait=SECONDS`
+    /// Options as in mount(8): `ro`, `suid`, `dev`, `noexec`, `noatime`, `sync`, `dirsync`, and the options of this
+    /// command, written as in `allow_other,read_ahead=128`
     ///
-    /// The default is `nosuid,nodev`. Options for mount(8) and systemd, such as `nofail` and `_netdev`, are accepted.
-    /// None changes an existing mount: `remount` is refused.
+    /// The default is `nosuid,nodev`. Options for mount(8) and systemd, such as `nofail` and `_netdev`, are accepted, and so
+    /// are those that ask for what a mount does anyway, such as `acl`. With `sloppy`, unknown options are ignored. No
+    /// option changes an existing mount: `remount` is refused.
     #[arg(short = 'o', value_name = "OPTIONS")]
     pub options: Vec<String>,
     /// Make `flock` and `fcntl` locks known to programs on this machine only
@@ -79,4 +80,12 @@ pub struct Mount {
     /// The process that --detach has started.
     #[arg(long, hide = true)]
     pub in_background: bool,
+}
+
+impl Mount {
+    /// Whether the user has chosen the file of the log.
+    pub fn names_log(&self) -> bool {
+        let mut words = self.options.iter().flat_map(|list| list.split(','));
+        self.log.is_some() || words.any(|word| word.starts_with("log="))
+    }
 }

@@ -1,0 +1,193 @@
+//! The options behind `-o`, as they stand in fstab(5). Each option of `cairn mount` can be one of them.
+
+use crate::args::Mount;
+use anyhow::{Context, bail, ensure};
+use clap::Parser;
+use gateway::{Cache, Options};
+use std::time::Duration;
+
+/// Options without effect. They are for mount(8) and systemd, concern access times, which Cairn does not record, or ask
+/// for what a mount does anyway.
+const WITHOUT_EFFECT: &str = "defaults auto noauto user nouser users nousers owner noowner group nogroup nofail _netdev \
+    _rnetdev silent loud comment helper uhelper \
+    relatime norelatime strictatime nostrictatime diratime nodiratime lazytime nolazytime \
+    acl posixacl user_xattr default_permissions iversion noiversion nomand symfollow seclabel user_id group_id \
+    big_writes use_ino nonempty fg soft intr";
+
+/// Options of other file systems that Cairn cannot follow, and why.
+const IMPOSSIBLE: [(&str, &str); 7] = [
+    ("remount", "unmount and mount again to change options"),
+    ("noacl nouser_xattr", "a mount always has access control lists and extended attributes"),
+    ("hard timeo retrans", "`wait=SECONDS` sets how long calls wait for servers"),
+    ("bg", "with `nofail,x-systemd.automount` the machine does not wait for the mount"),
+    ("nolock", "`local_locks` keeps locks on this machine"),
+    ("allow_root", "`allow_other` admits root and all other users"),
+    ("uid gid umask", "files have owners and modes of their own; change them with chown and chmod"),
+];
+
+/// Labels of SELinux, which the kernel applies.
+const LABELS: &str = "context fscontext defcontext rootcontext";
+
+/// Parses one option of `cairn mount`.
+#[derive(Parser)]
+struct Line {
+    #[command(flatten)]
+    mount: Mount,
+}
+
+/// Applies `-o` to the other arguments. Returns the options of the mount, and how long a program's call waits for
+/// servers. Without `--root` the client's credential file decides, so `root` is empty.
+pub fn apply(args: &mut Mount) -> anyhow::Result<(Options, Duration)> {
+    let lists = std::mem::take(&mut args.options);
+    let words: Vec<&str> = lists.iter().flat_map(|list| split(list)).collect();
+    let is_sloppy = words.contains(&"sloppy");
+    let mut flags: Vec<&str> = vec![];
+    for word in words {
+        let name = word.split_once('=').map_or(word, |(name, _)| name);
+        let is_in = |names: &str| names.split_whitespace().any(|known| known == name);
+        if let Some((_, why)) = IMPOSSIBLE.iter().find(|(names, _)| is_in(names)) {
+            ensure!(is_sloppy && name != "remount", "-o {word}: not supported; {why}");
+        } else if gateway::mount_option(word).is_some() || is_in(LABELS) {
+            // As with mount(8), the last of two opposites counts.
+            flags.retain(|earlier| subject(earlier) != subject(word));
+            flags.push(word);
+        } else if !(word.is_empty() || is_in(WITHOUT_EFFECT) || name.to_lowercase().starts_with("x-")) {
+            let is_known = set_argument(args, name, word)?;
+            ensure!(
+                is_known || is_sloppy,
+                "-o {word}: unknown option; `cairn mount --help` lists the options"
+            );
+        }
+    }
+    if args.read_only {
+        flags.retain(|flag| *flag != "rw");
+        flags.push("ro");
+    }
+    ensure!(
+        !args.write_behind || !(args.strict || flags.contains(&"sync") || flags.contains(&"dirsync")),
+        "--write-behind cannot be combined with --strict, -o sync or -o dirsync, which make each change at once"
+    );
+    let for_kernel = |flag| gateway::mount_option(flag).unwrap_or_else(|| gateway::kernel_option(flag));
+    let options = Options {
+        root: args.root.as_deref().map(crate::fs::path).unwrap_or_default(),
+        cache: if args.strict { Cache::Strict } else { Cache::CloseToOpen },
+        allow_other: args.allow_other,
+        local_locks: args.local_locks,
+        source: args.source.clone().unwrap_or_else(|| "cairn".into()),
+        threads: args.threads.map_or_else(gateway::threads, usize::from),
+        read_ahead_kib: args.read_ahead,
+        mount: flags.into_iter().map(for_kernel).collect(),
+        requests: None,
+        write_behind: args.write_behind,
+    };
+    Ok((options, Duration::from_secs(args.wait.max(1).into())))
+}
+
+/// The options in a list. A comma between double quotes belongs to a value.
+pub fn split(list: &str) -> impl Iterator<Item = &str> {
+    let mut is_quoted = false;
+    list.split(move |c| {
+        is_quoted ^= c == '"';
+        c == ',' && !is_quoted
+    })
+}
+
+/// What an option of the kernel has in common with its opposite.
+fn subject(flag: &str) -> &str {
+    match flag {
+        "rw" => "ro",
+        "async" => "sync",
+        flag => flag.strip_prefix("no").unwrap_or(flag),
+    }
+}
+
+/// Sets the argument of `cairn mount` that has this name, with `_` for `-`. Returns whether there is one.
+fn set_argument(args: &mut Mount, name: &str, word: &str) -> anyhow::Result<bool> {
+    let long = name.replace('_', "-");
+    let take: fn(&mut Mount, Mount) = match long.as_str() {
+        "allow-other" => |args, given| args.allow_other = given.allow_other,
+        "http" => |args, given| args.http = given.http,
+        "local-locks" => |args, given| args.local_locks = given.local_locks,
+        "log" => |args, given| args.log = given.log,
+        "no-local-reads" => |args, given| args.no_local_reads = given.no_local_reads,
+        "read-ahead" => |args, given| args.read_ahead = given.read_ahead,
+        "read-only" => |args, given| args.read_only = given.read_only,
+        "root" => |args, given| args.root = given.root,
+        "strict" => |args, given| args.strict = given.strict,
+        "threads" => |args, given| args.threads = given.threads,
+        "wait" => |args, given| args.wait = given.wait,
+        "write-behind" => |args, given| args.write_behind = given.write_behind,
+        _ => return Ok(false),
+    };
+    let argument = format!("--{long}{}", word[name.len()..].replace('"', ""));
+    match Line::try_parse_from(["mount", ".", &argument]) {
+        Ok(line) => take(args, line.mount),
+        Err(error) => {
+            let text = error.to_string();
+            let cause = text.lines().next().context("clap gives no reason")?;
+            bail!("-o {word}: {}", cause.trim_start_matches("error: "))
+        }
+    }
+    Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::CommandFactory;
+
+    fn parsed(list: &str) -> anyhow::Result<(Mount, Options, Duration)> {
+        let mut args = Line::try_parse_from(["mount", "-o", list, "/mnt"]).unwrap().mount;
+        let (options, wait) = apply(&mut args)?;
+        Ok((args, options, wait))
+    }
+
+    #[test]
+    fn options_of_mount_and_systemd_are_accepted() {
+        let (_, options, wait) = parsed(&WITHOUT_EFFECT.replace(' ', ",")).unwrap();
+        assert_eq!((options.mount.len(), wait), (0, Duration::from_secs(600)));
+        let list =
+            "ro,x-systemd.automount,X-a=\"b,c\",comment=disk,user=ann,wait=7,allow_other,acl,user_xattr";
+        let (_, options, wait) = parsed(list).unwrap();
+        assert!(options.mount.len() == 1 && options.allow_other && wait == Duration::from_secs(7));
+        for bad in
+            ["nonsense", "wait=long", "wait", "relatimes", "threads=0", "strict=no", "noacl", "remount"]
+        {
+            let Err(error) = parsed(bad) else { panic!("{bad} is accepted") };
+            assert!(error.to_string().contains(&format!("-o {bad}: ")), "{error}");
+        }
+        assert!(parsed("nonsense,noacl,sloppy").is_ok() && parsed("remount,sloppy").is_err());
+    }
+
+    #[test]
+    fn each_option_of_the_command_can_stand_in_fstab() {
+        let command = Line::command();
+        let shown = command.get_arguments().filter(|argument| !argument.is_hide_set());
+        for argument in shown.filter(|argument| argument.get_long().is_some_and(|long| long != "detach")) {
+            let value = match argument.get_id().as_str() {
+                "http" => "=127.0.0.1:7300",
+                _ if argument.get_action().takes_values() => "=4",
+                _ => "",
+            };
+            let word = format!("{}{value}", argument.get_id());
+            assert!(parsed(&word).is_ok(), "{word}");
+        }
+        let (args, options, _) = parsed("rw,read_ahead=128,log=/a_b,threads=2,read_only").unwrap();
+        assert_eq!((options.read_ahead_kib, options.threads, args.log), (128, 2, Some("/a_b".into())));
+        assert_eq!(options.mount, [gateway::mount_option("ro").unwrap()]);
+    }
+
+    #[test]
+    fn the_last_of_two_opposites_counts() {
+        let (_, options, _) = parsed("rw,nosuid,sync,write_behind,ro,suid,async").unwrap();
+        assert_eq!(options.mount, ["ro", "suid", "async"].map(|flag| gateway::mount_option(flag).unwrap()));
+        assert!(parsed("async,write_behind,sync").is_err());
+    }
+
+    #[test]
+    fn the_unit_mounts_after_the_network_is_up() {
+        let unit = include_str!("../../../ops/systemd/mnt-cairn.mount");
+        let list = unit.lines().find_map(|line| line.strip_prefix("Options=")).unwrap();
+        assert!(list.split(',').any(|option| option == "_netdev") && parsed(list).is_ok());
+    }
+}

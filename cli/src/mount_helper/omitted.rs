@@ -1,0 +1,133 @@
+//! Finds `suid` and `dev` among the options that the administrator has given to mount(8). It does not pass them on,
+//! because they are its defaults. But Cairn's defaults are `nosuid` and `nodev`. So the helper looks where mount(8) has
+//! found them: in its command line, and in fstab(5).
+
+use crate::mount::options::split;
+use std::path::Path;
+
+/// The options that mount(8) leaves out.
+const OMITTED: [&str; 2] = ["suid", "dev"];
+
+/// The options of mount(8) that take a value: the letter, if there is one, and the name.
+const WITH_VALUE: [(Option<char>, &str); 12] = [
+    (Some('o'), "options"),
+    (Some('T'), "fstab"),
+    (Some('t'), "types"),
+    (Some('O'), "test-opts"),
+    (Some('N'), "namespace"),
+    (Some('L'), "label"),
+    (Some('U'), "uuid"),
+    (None, "source"),
+    (None, "target"),
+    (None, "target-prefix"),
+    (None, "options-mode"),
+    (None, "options-source"),
+];
+
+/// What the command line of mount(8) says.
+#[derive(Debug, Default)]
+struct Call {
+    lists: Vec<String>,
+    fstab: Option<String>,
+    /// How many of source and mount point it names. With both, mount(8) does not read fstab.
+    places: usize,
+}
+
+impl Call {
+    fn parse<'a>(mut words: impl Iterator<Item = &'a str>) -> Call {
+        let mut call = Call::default();
+        while let Some(word) = words.next() {
+            call.places += usize::from(!word.starts_with('-'));
+            let Some((name, value)) = option_with_value(word) else { continue };
+            let value = value.or_else(|| words.next()).unwrap_or_default();
+            match name {
+                "options" => call.lists.push(value.into()),
+                "fstab" => call.fstab = Some(value.into()),
+                "source" | "target" => call.places += 1,
+                _ => {}
+            }
+        }
+        call
+    }
+}
+
+/// The name of the option in a word, if it takes a value, and the value if the word contains it.
+fn option_with_value(word: &str) -> Option<(&'static str, Option<&str>)> {
+    if let Some(long) = word.strip_prefix("--") {
+        let (long, value) = long.split_once('=').map_or((long, None), |(long, value)| (long, Some(value)));
+        return WITH_VALUE.iter().find(|(_, name)| *name == long).map(|(_, name)| (*name, value));
+    }
+    let letters = word.strip_prefix('-')?;
+    letters.char_indices().find_map(|(at, letter)| {
+        let (_, name) = WITH_VALUE.iter().find(|(short, _)| *short == Some(letter))?;
+        Some((*name, Some(&letters[at + 1..]).filter(|value| !value.is_empty())))
+    })
+}
+
+/// The options of the first line of an fstab with this source and mount point.
+fn options_in<'a>(fstab: &'a str, source: &str, point: &Path) -> Option<&'a str> {
+    let is_point = |path: &Path| path == point || path.canonicalize().is_ok_and(|path| path == point);
+    fstab.lines().find_map(|line| {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let [its_source, its_point, _, options, ..] = fields[..] else { return None };
+        let plain = |field: &str| field.replace("\\040", " ").replace("\\011", "\t");
+        (plain(its_source) == source && is_point(plain(its_point).as_ref())).then_some(options)
+    })
+}
+
+/// The omitted options that these lists ask for, unless mount(8) has passed on the opposite.
+fn asked_for(lists: &[String], passed: &[String]) -> Vec<&'static str> {
+    let has =
+        |lists: &[String], option: &str| lists.iter().flat_map(|list| split(list)).any(|word| word == option);
+    OMITTED.into_iter().filter(|option| has(lists, option) && !has(passed, &format!("no{option}"))).collect()
+}
+
+/// The options to add to those that mount(8) has passed on. There are none if another program has called the helper.
+pub fn options(source: &str, point: &Path, passed: &[String]) -> Vec<&'static str> {
+    let line = std::fs::read(format!("/proc/{}/cmdline", std::os::unix::process::parent_id()));
+    let line = String::from_utf8_lossy(&line.unwrap_or_default()).into_owned();
+    let mut words = line.split_terminator('\0');
+    if !words.next().is_some_and(|program| Path::new(program).ends_with("mount")) {
+        return vec![];
+    }
+    let mut call = Call::parse(words);
+    if call.places < 2 {
+        let fstab = std::fs::read(call.fstab.as_deref().unwrap_or("/etc/fstab")).unwrap_or_default();
+        call.lists.extend(options_in(&String::from_utf8_lossy(&fstab), source, point).map(String::from));
+    }
+    asked_for(&call.lists, passed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn options_are_found_in_each_form_of_the_command_line() {
+        for (line, places) in [
+            ("-t cairn -o suid c:/ /mnt", 2),
+            ("c:/ /mnt -tcairn -vosuid", 2),
+            ("--options=suid --source c:/ --target=/mnt", 2),
+            ("-vo suid --types cairn /mnt", 1),
+            ("-a -O _netdev --options suid", 0),
+        ] {
+            let call = Call::parse(line.split(' '));
+            assert_eq!((call.lists, call.places), (vec!["suid".to_owned()], places), "{line}");
+        }
+    }
+
+    #[test]
+    fn only_options_that_were_named_and_not_revoked_are_added() {
+        let asked = |list: &str, passed: &str| asked_for(&[list.into()], &[passed.into()]);
+        assert_eq!(asked("suid,dev", "rw"), ["suid", "dev"]);
+        assert_eq!(asked("suid,dev,nosuid", "rw,nosuid"), ["dev"]);
+        assert!(asked("defaults,_netdev,x-a=\"b,suid,c\"", "rw").is_empty());
+    }
+
+    #[test]
+    fn the_line_of_fstab_is_the_one_with_both_source_and_mount_point() {
+        let fstab = "#c:/ /a\\040b cairn old\nc:/ /other cairn dev 0 0\nd:/ /a\\040b cairn dev\nc:/ /a\\040b/ cairn suid";
+        assert_eq!(options_in(fstab, "c:/", Path::new("/a b")), Some("suid"));
+        assert_eq!(options_in(fstab, "c:/", Path::new("/a")), None);
+    }
+}
