@@ -171,13 +171,21 @@ impl Client {
 
     /// Extends the life of those of these open files that have no name any more.
     pub async fn hold(&self, files: &[FileId]) -> Result<()> {
+        for files in self.orphans_among(files).await?.chunks(ORPHANS_MAX) {
+            self.mutate(Mutation::KeepOrphans { files: files.to_vec() }).await?;
+        }
+        Ok(())
+    }
+
+    /// Those of these files that still exist, but have no name.
+    pub async fn orphans_among(&self, files: &[FileId]) -> Result<Vec<FileId>> {
+        let mut orphans = vec![];
         for files in files.chunks(ORPHANS_MAX) {
             match self.ask(MasterRequest::Orphans { files: files.to_vec() }).await? {
-                MasterReply::Orphans(files) if files.is_empty() => {}
-                MasterReply::Orphans(files) => drop(self.mutate(Mutation::KeepOrphans { files }).await?),
+                MasterReply::Orphans(files) => orphans.extend(files),
                 _ => return Err(Error::unexpected("files without a name")),
             }
         }
-        Ok(())
+        Ok(orphans)
     }
 }

@@ -1,10 +1,11 @@
 //! Receives the kernel's requests, and translates them into operations of `Mount`.
 
-use crate::attr::{dot_attr, exact_nanos, file_type, kind_of};
+use crate::attr::{dot_attr, exact_nanos, file_type, kind_of, rejected_attr};
 use crate::caller::{CallingProcess, LockKind, check_wanted, while_wanted};
 use crate::errno::errno;
 use crate::file_views::Writing;
-use crate::kernel_cache::Told;
+use crate::kernel_cache::{Times, Told};
+use crate::listing::Listed;
 use crate::locks::LockRequest;
 use crate::mount_state::{EntryName, Mount, Outcome, refuse};
 use crate::reads::{self, Reads};
@@ -163,7 +164,9 @@ impl Gateway {
             // Otherwise it would have to drop the name when the directory is returned to the masters. If that happens while
             // a program removes the directory, the kernel holds its lock.
             if check_wanted().is_ok() {
-                mount.client.has_removed(&(mount.id(parent), name));
+                let place = (parent, name);
+                mount.known_names.remove(&place);
+                mount.client.has_removed(&(mount.id(parent), place.1));
             }
             Ok(())
         });
@@ -265,6 +268,7 @@ impl Filesystem for Gateway {
 
     fn forget(&self, _req: &Request, ino: INodeNo, nlookup: u64) {
         self.mount.kernel_inodes.forget(ino, nlookup);
+        self.mount.known_names.forget(ino, || self.mount.kernel_inodes.contains(ino));
         let id = self.mount.id(ino);
         self.mount.set_ids.forget(id);
         if let Some(acls) = &self.mount.acls {
@@ -291,6 +295,10 @@ impl Filesystem for Gateway {
             };
             match found {
                 Ok(Ok(told)) => mount.reply_attr(reply, &told),
+                Ok(Err(Errno::ESTALE)) => match mount.attr_of_deleted(ino) {
+                    Some(attr) => reply.attr(&Duration::ZERO, &attr),
+                    None => reply.error(Errno::ESTALE),
+                },
                 Ok(Err(e)) if ino != INodeNo::ROOT || e != Errno::EIO => reply.error(e),
                 _ => {
                     let last = mount.root_attr.lock().expect("never poisoned").clone();
@@ -500,6 +508,9 @@ impl Filesystem for Gateway {
             let swaps = flags.contains(RenameFlags::RENAME_EXCHANGE);
             let is_other_wrong = swaps && renamed.is_ok() && mount.keeps_wrong_name(&new, &old);
             let is_directory = matches!(&renamed, Ok(Some(moved)) if moved.kind == FileKind::Directory);
+            if renamed.is_ok() {
+                mount.known_names.rename(&old, &new, swaps);
+            }
             give(reply, renamed.map(drop));
             if is_wrong {
                 mount.expire_name(new.0, new.1, is_directory).await;
@@ -859,8 +870,8 @@ impl Filesystem for Gateway {
         let caller = CallingProcess(req.pid());
         self.spawn(timing, async move |mount| {
             let Some(listing) = mount.handles.directory(fh.0) else { return reply.error(Errno::EBADF) };
-            for (n, name) in [".", ".."].iter().enumerate().skip(offset as usize) {
-                if reply.add(ino, n as u64 + 1, fuser::FileType::Directory, name) {
+            for (next, ino, name) in mount.dots(ino, offset) {
+                if reply.add(ino, next, fuser::FileType::Directory, name) {
                     return reply.ok();
                 }
             }
@@ -893,31 +904,38 @@ impl Filesystem for Gateway {
         let caller = CallingProcess(req.pid());
         self.spawn(timing, async move |mount| {
             let Some(listing) = mount.handles.directory(fh.0) else { return reply.error(Errno::EBADF) };
-            for (n, name) in [".", ".."].iter().enumerate().skip(offset as usize) {
-                if reply.add(ino, n as u64 + 1, name, &Duration::ZERO, &dot_attr(ino), Generation(0)) {
+            for (next, ino, name) in mount.dots(ino, offset) {
+                if reply.add(ino, next, name, &Duration::ZERO, &dot_attr(ino), Generation(0)) {
                     return reply.ok();
                 }
             }
             let listed = listing.clone();
             let here = mount.clone();
             let entries = async move { here.entries(&listed, offset.saturating_sub(2)).await };
-            let (rest, told) = match caller.finish(entries, drop).await {
+            let entries = match caller.finish(entries, drop).await {
                 Ok(entries) => entries,
                 Err(e) => return reply.error(e),
             };
-            let (began, given, mut sent) = (Instant::now(), told.len(), vec![]);
-            for ((next, found), told) in rest.iter().zip(told) {
-                let (place, id) = ((ino, found.name.clone()), mount.ino(told.attr.file));
+            let (began, given, mut fitted, mut sent) = (Instant::now(), entries.len(), 0, vec![]);
+            for Listed { next, name, told, is_current } in entries {
+                let (place, id) = ((ino, name), mount.ino(told.attr.file));
                 mount.kernel_inodes.tell(id);
-                let (attr, times) = mount.answer(told.is_exact.then_some(&place), &told);
+                let (attr, times) = match is_current {
+                    true => mount.answer(told.is_exact.then_some(&place), &told),
+                    false => (rejected_attr(&told.attr), Times::default()),
+                };
                 let time = times.name.min(times.attr);
                 if reply.add(attr.ino, next + 2, OsStr::from_bytes(&place.1), &time, &attr, Generation(0)) {
                     mount.kernel_inodes.forget(id, 1);
                     break;
                 }
-                sent.push((place, told.attr));
+                fitted += 1;
+                if is_current {
+                    mount.known_names.tell(&place, &attr);
+                    sent.push((place, told.attr));
+                }
             }
-            listing.fitted(sent.len(), sent.len() == given).await;
+            listing.fitted(fitted, fitted == given).await;
             reply.ok();
             sent.iter().for_each(|(place, attr)| mount.expire_late(began, Some(place), Some(attr)));
         });

@@ -10,7 +10,7 @@ const NAME_CHARS: usize = 60;
 
 /// Whether a FUSE file system is mounted on a directory.
 pub fn is_mounted(point: &Path) -> io::Result<bool> {
-    Ok(device(point)?.is_some())
+    Ok(fuse_mount_at(point)?.is_some())
 }
 
 /// Whether the kernel can show a mount as `fuse.cairn`, by which programs tell it from others. Earlier ones refuse the
@@ -32,22 +32,44 @@ fn release() -> (u32, u32) {
     (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
 }
 
-/// Where clusters are mounted on this machine, and the source of each mount.
-pub fn mounts() -> io::Result<Vec<(PathBuf, String)>> {
-    Ok(mounts_in(&std::fs::read_to_string("/proc/self/mountinfo")?))
+/// A line of `mountinfo`.
+pub(crate) struct MountEntry {
+    /// The kernel gives both numbers to other mounts when this one is gone.
+    pub id: String,
+    pub device: String,
+    pub point: PathBuf,
+    kind: String,
+    source: String,
 }
 
-fn mounts_in(mounts: &str) -> Vec<(PathBuf, String)> {
+/// Where clusters are mounted on this machine, and the source of each mount.
+pub fn mounts() -> io::Result<Vec<(PathBuf, String)>> {
+    Ok(clusters_among(mount_entries()?))
+}
+
+fn clusters_among(entries: Vec<MountEntry>) -> Vec<(PathBuf, String)> {
+    let clusters = entries.into_iter().filter(|entry| entry.kind == "fuse.cairn");
+    clusters.map(|entry| (entry.point, entry.source)).collect()
+}
+
+/// All mounts that this process sees.
+pub(crate) fn mount_entries() -> io::Result<Vec<MountEntry>> {
+    Ok(entries_in(&String::from_utf8_lossy(&std::fs::read("/proc/self/mountinfo")?)))
+}
+
+fn entries_in(mounts: &str) -> Vec<MountEntry> {
     let plain = |text: &str| {
         let text = text.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n");
         text.replace("\\134", "\\")
     };
-    let mount = |line: &str| {
+    // Each line: id, parent, device, root, mount point, options, ..., "-", type, source, options.
+    let entry = |line: &str| {
         let (before, after) = line.split_once(" - ")?;
-        let source = after.strip_prefix("fuse.cairn ")?.split(' ').next()?;
-        Some((plain(before.split(' ').nth(4)?).into(), plain(source)))
+        let field = |part: &str, n| part.split(' ').nth(n).map(plain);
+        let (id, device, point) = (field(before, 0)?, field(before, 2)?, field(before, 4)?.into());
+        Some(MountEntry { id, device, point, kind: field(after, 0)?, source: field(after, 1)? })
     };
-    mounts.lines().filter_map(mount).collect()
+    mounts.lines().filter_map(entry).collect()
 }
 
 /// The name of this mount in lists of locks: machine, process, directory.
@@ -60,22 +82,21 @@ pub(crate) fn name(point: &Path) -> String {
 /// Sets how much the kernel reads ahead in sequential reads. With its default of 128 KiB, program and servers
 /// would mostly wait for each other.
 pub(crate) fn read_ahead(point: &Path, kib: u32) -> io::Result<()> {
-    let device = device(point)?.ok_or_else(|| io::Error::other("it is not in /proc/self/mountinfo"))?;
+    let device = fuse_mount_at(point)?.ok_or_else(not_listed)?.device;
     std::fs::write(format!("/sys/class/bdi/{device}/read_ahead_kb"), kib.to_string())
 }
 
-/// The device number of the FUSE file system that is mounted on a directory, if there is one. It comes from
-/// `mountinfo`, since a system call on the directory itself would be a request to this mount.
-fn device(point: &Path) -> io::Result<Option<String>> {
-    let mounts = std::fs::read_to_string("/proc/self/mountinfo")?;
+/// The FUSE file system that is mounted on a directory, if there is one. It comes from `mountinfo`, since a system
+/// call on the directory itself would be a request to this mount.
+pub(crate) fn fuse_mount_at(point: &Path) -> io::Result<Option<MountEntry>> {
+    // The last one is visible.
     let point = point.to_string_lossy();
-    let escaped =
-        point.replace('\\', "\\134").replace(' ', "\\040").replace('\t', "\\011").replace('\n', "\\012");
-    // Each line: id, parent, device, root, mount point, options, ..., "-", type, source, options. The last
-    // one is visible.
-    let seen = mounts.lines().rev().find(|line| line.split(' ').nth(4) == Some(&escaped));
-    let is_fuse = |line: &&str| line.split_once(" - ").is_some_and(|(_, end)| end.starts_with("fuse"));
-    Ok(seen.filter(is_fuse).and_then(|line| line.split(' ').nth(2)).map(str::to_owned))
+    let seen = mount_entries()?.into_iter().rfind(|entry| entry.point.as_os_str() == &*point);
+    Ok(seen.filter(|entry| entry.kind.starts_with("fuse")))
+}
+
+pub(crate) fn not_listed() -> io::Error {
+    io::Error::other("it is not in /proc/self/mountinfo")
 }
 
 #[cfg(test)]
@@ -87,6 +108,6 @@ mod tests {
         let mounts = "22 1 254:0 / / rw,relatime shared:1 - ext4 /dev/vda rw\n\
             30 22 0:40 / /mnt/a\\040b rw,nosuid - fuse.cairn /home/me/my\\040data rw,user_id=0\n\
             31 22 0:41 / /mnt/s rw,nosuid - fuse.sshfs host: rw\n";
-        assert_eq!(mounts_in(mounts), [("/mnt/a b".into(), "/home/me/my data".into())]);
+        assert_eq!(clusters_among(entries_in(mounts)), [("/mnt/a b".into(), "/home/me/my data".into())]);
     }
 }

@@ -174,7 +174,9 @@ impl Mount {
 
     /// Has the kernel drop a name that leads elsewhere now. It waits for the lock of the directory, also if this is cancelled.
     pub async fn drop_name(&self, directory: INodeNo, name: Vec<u8>) {
-        self.notify_kernel(move |kernel| kernel.inval_entry(directory, OsStr::from_bytes(&name))).await;
+        let place = (directory, name);
+        self.known_names.remove(&place);
+        self.notify_kernel(move |kernel| kernel.inval_entry(directory, OsStr::from_bytes(&place.1))).await;
     }
 
     /// Has the kernel ask again for a name that may still be right. Unlike `drop_name`, this does not affect what is mounted
@@ -263,6 +265,7 @@ impl Mount {
         let began = Instant::now();
         self.kernel_inodes.tell(self.ino(told.attr.file));
         let (attr, times) = self.answer(Some(&place), told);
+        self.known_names.tell(&place, &attr);
         if times.attr.is_zero() && told.read_ns > 0 {
             self.same_call.tell(caller, told.clone());
         }
@@ -282,6 +285,7 @@ impl Mount {
         let (began, told) = (Instant::now(), self.made(place.clone(), attr).aged(Age::Fresh(asked)));
         self.kernel_inodes.tell(self.ino(told.attr.file));
         let (attr, times) = self.answer(Some(&place), &told);
+        self.known_names.tell(&place, &attr);
         let time = times.name.min(times.attr);
         if time.is_zero() {
             self.same_call.tell(caller, told.clone());
@@ -296,12 +300,14 @@ impl Mount {
             self.root_attr.lock().expect("never poisoned").clone_from(&told.attr);
         }
         let (began, (attr, times)) = (Instant::now(), self.answer(None, told));
+        self.known_names.tell_attr(&attr);
         reply.attr(&times.attr, &attr);
         self.expire_late(began, None, Some(&told.attr));
     }
 
     /// Answers the kernel that a name does not exist.
     pub fn reply_absent(self: &Arc<Self>, reply: ReplyEntry, place: EntryName) {
+        self.known_names.remove(&place);
         let directory = self.id(place.0);
         let began = Instant::now();
         let time = duration(self.client.kernel_times(Some((directory, &place.1)), None, 0).name);

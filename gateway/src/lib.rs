@@ -30,11 +30,13 @@ mod locks;
 mod lookups;
 mod mount_state;
 mod moved_names;
+mod names;
 mod new_contents;
 mod reads;
 mod requests;
 mod same_call;
 mod set_ids;
+mod unmounter;
 mod write_behind;
 
 use client::{Client, FileKind};
@@ -51,9 +53,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Runtime;
 
-/// Interval between the requests that keep open deleted files. Without one for `ORPHAN_UNEXTENDED_FULL_MS`,
-/// the masters delete them when a writer waits for space.
-const EXTEND_EVERY: Duration = Duration::from_millis(common::limits::ORPHAN_UNEXTENDED_FULL_MS / 4);
 /// Maximum of requests that the kernel has in progress without a program waiting for each, like read-ahead.
 const BACKGROUND_MAX: u16 = 64;
 /// Maximum of data in one read or write request of the kernel, in bytes.
@@ -97,10 +96,9 @@ pub enum Cache {
 }
 
 pub use filesystem::SYNC_XATTR;
-/// Unmounts from outside of `mount`.
-pub use fuser::SessionUnmounter as Unmounter;
 pub use kernel::{is_mounted, mounts};
 pub use requests::Requests;
+pub use unmounter::Unmounter;
 
 /// Options of a mount.
 #[derive(Clone, Debug)]
@@ -174,7 +172,7 @@ fn serve<'a>(
                 mount.locks.notice_end();
             }
         });
-        let holding = tokio::spawn(extend_orphans(mount.clone()));
+        let holding = tokio::spawn(mount.clone().keep_orphans());
         let watching =
             (options.cache == Cache::Strict).then(|| tokio::spawn(mount.clone().watch_paged_files()));
         let gateway = Gateway::new(mount.clone(), options.requests.clone())?;
@@ -188,13 +186,15 @@ fn serve<'a>(
         config.acl = if options.allow_other { SessionACL::All } else { SessionACL::Owner };
         config.n_threads = Some(options.threads);
         config.clone_fd = options.threads > 1;
+        // Afterwards, this would be a request that nobody answers yet.
+        let resolved = point.canonicalize()?;
         let mut session = fuser::Session::new(gateway, point, &config)?;
-        if let Err(error) = kernel::read_ahead(point, options.read_ahead_kib) {
+        if let Err(error) = kernel::read_ahead(&resolved, options.read_ahead_kib) {
             tracing::warn!(%error, "cannot set the read-ahead of the kernel; sequential reads are slower");
         }
         let kernel = kernel_cache::Kernel::new(session.notifier(), &session)?;
         mount.kernel.get_or_init(|| kernel);
-        mounted(session.unmount_callable());
+        mounted(Unmounter::new(session.unmount_callable(), &resolved)?);
         let served = tokio::select! {
             served = tokio::task::spawn_blocking(move || session.run()) => served,
             () = stop => Ok(Ok(())),
@@ -254,12 +254,7 @@ pub fn mount_option(name: &str) -> Option<MountOption> {
     })
 }
 
-/// Keeps open files that have lost their last name.
-async fn extend_orphans(mount: Arc<Mount>) {
-    loop {
-        tokio::time::sleep(EXTEND_EVERY).await;
-        if let Err(error) = mount.client.hold(&mount.handles.files()).await {
-            tracing::warn!(%error, "cannot keep open deleted files; the masters delete them after one to ten minutes");
-        }
-    }
+/// An option that the kernel gets as it is.
+pub fn kernel_option(word: &str) -> MountOption {
+    MountOption::CUSTOM(word.into())
 }

@@ -1,6 +1,9 @@
 //! Reads directories for the kernel, which can continue from each position that it was told. Names may be as
 //! old as the listing, as POSIX allows. Attributes may not, since the kernel treats them like those of a
 //! lookup. So they are requested when the kernel asks for them.
+//!
+//! The first request gets all names of a small directory, and the listing keeps them. So a program that renames the
+//! entries while it reads them meets each one once, as on a local disk.
 
 use crate::Cache;
 use crate::errno::errno;
@@ -11,6 +14,7 @@ use client::file_view::Age;
 use common::FileId;
 use common::limits::LIST_PAGE_MAX;
 use common::wire::path::inode_path;
+use fuser::INodeNo;
 use futures::stream::{self, StreamExt};
 use std::collections::BTreeMap;
 use std::sync::{Arc, MutexGuard};
@@ -22,6 +26,8 @@ use tokio::time::timeout_at;
 const MARK_EVERY: u64 = 1024;
 /// Number of entries that are expected to fit into the first answer with attributes.
 const FITS: u32 = 128;
+/// Number of entries that are requested first. No more fit into the 32 KiB that the C library reads at a time.
+const FIRST_ENTRIES: u32 = 32 * 1024 / 24;
 
 /// An open directory that is being read.
 pub struct Listing {
@@ -62,6 +68,21 @@ impl Page {
     fn end(&self) -> u64 {
         self.first + self.entries.len() as u64
     }
+
+    /// Whether these are all entries of the directory.
+    fn is_whole(&self) -> bool {
+        self.first == 0 && !self.more
+    }
+}
+
+/// An entry for an answer with attributes.
+pub struct Listed {
+    /// The position after it.
+    pub next: u64,
+    pub name: Vec<u8>,
+    pub told: Told,
+    /// Whether the name is known to lead to this inode now. Otherwise the kernel must not keep name or attributes.
+    pub is_current: bool,
 }
 
 /// Entries from a position on.
@@ -89,21 +110,35 @@ impl Listing {
     pub async fn names(&self, mount: &Mount, place: u64) -> Outcome<Rest> {
         let mut state = self.state.lock().await;
         let page = &state.page;
-        let is_known = place > 0 && (page.first..page.end()).contains(&place);
+        let is_known = place > 0 && (page.is_whole() || (page.first..page.end()).contains(&place));
         if !is_known && !state.ends_at(place) {
             self.ask(mount, &mut state, place, LIST_PAGE_MAX, What::Names).await?;
         }
         Ok(state.rest(place))
     }
 
-    /// Entries with their current attributes, from a position on.
-    pub async fn now(&self, mount: &Mount, place: u64) -> Outcome<Rest> {
+    /// Entries from a position on, about as many as fit into an answer. Each has the position after it, and whether its
+    /// attributes are current.
+    async fn now(&self, mount: &Mount, place: u64) -> Outcome<Vec<(u64, DirEntry, bool)>> {
         let mut state = self.state.lock().await;
-        if !state.ends_at(place) {
-            let limit = state.fits;
-            self.ask(mount, &mut state, place, limit, What::All).await?;
+        let (fits, is_kept) = (state.fits, place > 0 && state.page.is_whole());
+        let mut current = vec![];
+        if is_kept && place < state.page.end() {
+            let after = &state.page.entries[place as usize - 1].name;
+            current = mount.list_page(self.directory, after, fits, What::All).await?.0;
+        } else if !is_kept && !state.ends_at(place) {
+            self.ask(mount, &mut state, place, if place == 0 { FIRST_ENTRIES } else { fits }, What::All)
+                .await?;
         }
-        Ok(state.rest(place))
+        let entry = |(next, listed): (u64, &DirEntry)| {
+            let found =
+                current.binary_search_by(|now| now.name.cmp(&listed.name)).ok().map(|at| &current[at]);
+            match found.filter(|now| now.known.attr.file == listed.known.attr.file) {
+                Some(now) => (next, now.clone(), true),
+                None => (next, listed.clone(), !is_kept),
+            }
+        };
+        Ok(state.rest(place).iter().take(fits as usize).map(entry).collect())
     }
 
     /// Records how many of the entries returned by `now` fitted into the answer to the kernel.
@@ -197,22 +232,39 @@ impl Mount {
         listed.map_err(|e| errno(&e))
     }
 
+    /// `.` and `..` of a directory from an offset on, each with the offset after it and its inode.
+    pub fn dots(
+        &self,
+        ino: INodeNo,
+        offset: u64,
+    ) -> impl Iterator<Item = (u64, INodeNo, &'static str)> + use<> {
+        // The mounted directory is its own parent, as on other file systems.
+        let parent = self.known_names.of(ino).pop().map_or(ino, |(parent, _)| parent);
+        [(1, ino, "."), (2, parent, "..")].into_iter().skip(offset as usize)
+    }
+
     /// Entries of a directory from a position on, and the attributes of each.
-    pub async fn entries(&self, listing: &Listing, place: u64) -> Outcome<(Rest, Vec<Told>)> {
+    pub async fn entries(&self, listing: &Listing, place: u64) -> Outcome<Vec<Listed>> {
         let (asked, since) = (Instant::now(), client::boot_time());
-        let rest = listing.now(self, place).await?;
+        let entries = listing.now(self, place).await?;
         let looks = self.cache != Cache::Strict && (place > 0 || self.habit.looks(listing.directory, asked));
         let until = tokio::time::Instant::now() + LENGTHS_WAIT;
-        let told: Vec<_> =
-            rest.iter().map(|(_, found)| self.entry(listing.directory, found, asked, looks, until)).collect();
-        let told: Vec<Told> = stream::iter(told).buffered(LENGTHS_AT_ONCE).collect().await;
-        let has_names = self.is_delegated(listing.directory, since);
-        let checked = |told: Told| {
-            let was_delegated = has_names && self.is_delegated(told.attr.file, since);
-            let age = if told.is_exact { Age::Fresh(since) } else { Age::Unknown };
-            told.aged(age).read_under(was_delegated)
+        let listed = |(next, found, is_current): (u64, DirEntry, bool)| async move {
+            let told = match is_current {
+                true => self.entry(listing.directory, &found, asked, looks, until).await,
+                false => Told::rough(found.known.attr),
+            };
+            Listed { next, name: found.name, told, is_current }
         };
-        Ok((rest, told.into_iter().map(checked).collect()))
+        let listed: Vec<_> = entries.into_iter().map(listed).collect();
+        let listed: Vec<Listed> = stream::iter(listed).buffered(LENGTHS_AT_ONCE).collect().await;
+        let has_names = self.is_delegated(listing.directory, since);
+        let checked = |listed: Listed| {
+            let was_delegated = has_names && self.is_delegated(listed.told.attr.file, since);
+            let age = if listed.told.is_exact { Age::Fresh(since) } else { Age::Unknown };
+            Listed { told: listed.told.aged(age).read_under(was_delegated), ..listed }
+        };
+        Ok(listed.into_iter().map(checked).collect())
     }
 
     /// The attributes of one entry. The masters alone do not know the length of a file that is being written.

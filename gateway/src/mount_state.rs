@@ -11,6 +11,7 @@ use crate::kernel_inodes::KernelInodes;
 use crate::listing::Habit;
 use crate::locks::Locks;
 use crate::moved_names::MovedNames;
+use crate::names::KnownNames;
 use crate::same_call::SameCall;
 use crate::set_ids::SetIds;
 use crate::write_behind::Behind;
@@ -54,6 +55,7 @@ pub struct Mount {
     pub set_ids: SetIds,
     pub same_call: SameCall,
     pub kernel_inodes: KernelInodes,
+    pub known_names: KnownNames,
     pub deferred_attrs: DeferredAttrs,
     /// Set once the file system is mounted.
     pub kernel: OnceLock<Kernel>,
@@ -98,6 +100,7 @@ impl Mount {
             set_ids: SetIds::default(),
             same_call: SameCall::default(),
             kernel_inodes: KernelInodes::default(),
+            known_names: KnownNames::default(),
             deferred_attrs: DeferredAttrs::default(),
             kernel: OnceLock::new(),
             drops_direct: AtomicBool::new(false),

@@ -6,6 +6,7 @@ mod coherent_names;
 mod copies_at_offsets;
 mod holes;
 mod lengths;
+mod like_local_disks;
 mod locks;
 mod mounting;
 mod new_files;

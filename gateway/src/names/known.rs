@@ -1,0 +1,174 @@
+//! The names that the kernel has for its inodes, as far as this mount's answers tell. The kernel drops names without
+//! saying so, so some of these may be gone already.
+
+use crate::mount_state::EntryName;
+use fuser::{FileAttr, FileType, INodeNo};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Bound;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+/// An inode stays until the kernel has forgotten it.
+#[derive(Default)]
+pub struct KnownNames(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    names: HashMap<Arc<EntryName>, u64>,
+    inodes: BTreeMap<u64, Inode>,
+    /// Regular files that the kernel keeps although it has no name for them.
+    unnamed: BTreeSet<u64>,
+}
+
+#[derive(Default)]
+struct Inode {
+    names: Vec<Arc<EntryName>>,
+    /// The last attributes, unless it is a regular file.
+    attr: Option<Box<FileAttr>>,
+}
+
+impl State {
+    fn add(&mut self, place: &EntryName, ino: u64) {
+        if self.names.get(place) == Some(&ino) {
+            return;
+        }
+        self.remove(place);
+        let Some(inode) = self.inodes.get_mut(&ino) else { return };
+        if inode.attr.as_ref().is_some_and(|attr| attr.kind == FileType::Directory) {
+            // The kernel moves a directory that it finds under another name.
+            inode.names.drain(..).for_each(|old| _ = self.names.remove(&old));
+        }
+        let place = Arc::new(place.clone());
+        inode.names.push(place.clone());
+        self.names.insert(place, ino);
+        self.unnamed.remove(&ino);
+    }
+
+    fn remove(&mut self, place: &EntryName) -> Option<u64> {
+        let (place, ino) = self.names.remove_entry(place)?;
+        let inode = self.inodes.get_mut(&ino).expect("names go with their inode");
+        inode.names.retain(|name| !Arc::ptr_eq(name, &place));
+        if inode.names.is_empty() && inode.attr.is_none() {
+            self.unnamed.insert(ino);
+        }
+        Some(ino)
+    }
+}
+
+impl KnownNames {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().expect("never poisoned")
+    }
+
+    /// The kernel gets a name, and the attributes of its inode.
+    pub fn tell(&self, place: &EntryName, attr: &FileAttr) {
+        let mut state = self.state();
+        let last = (attr.kind != FileType::RegularFile).then(|| Box::new(*attr));
+        state.inodes.entry(attr.ino.0).or_default().attr = last;
+        state.add(place, attr.ino.0);
+    }
+
+    /// The kernel gets attributes without a name.
+    pub fn tell_attr(&self, attr: &FileAttr) {
+        if attr.kind != FileType::RegularFile
+            && let Some(inode) = self.state().inodes.get_mut(&attr.ino.0)
+        {
+            inode.attr = Some(Box::new(*attr));
+        }
+    }
+
+    /// The kernel drops a name.
+    pub fn remove(&self, place: &EntryName) {
+        self.state().remove(place);
+    }
+
+    /// The kernel moves a name onto another one, or exchanges the two.
+    pub fn rename(&self, old: &EntryName, new: &EntryName, exchanges: bool) {
+        let mut state = self.state();
+        let (moved, other) = (state.remove(old), state.remove(new));
+        moved.into_iter().for_each(|ino| state.add(new, ino));
+        other.filter(|_| exchanges).into_iter().for_each(|ino| state.add(old, ino));
+    }
+
+    /// Removes an inode unless the kernel still knows it. An answer that overtakes this call must not be lost, so
+    /// `is_known` is called under the lock.
+    pub fn forget(&self, ino: INodeNo, is_known: impl FnOnce() -> bool) {
+        let mut state = self.state();
+        if !is_known()
+            && let Some(inode) = state.inodes.remove(&ino.0)
+        {
+            inode.names.iter().for_each(|name| _ = state.names.remove(name));
+            state.unnamed.remove(&ino.0);
+        }
+    }
+
+    /// The names of an inode.
+    pub fn of(&self, ino: INodeNo) -> Vec<EntryName> {
+        let state = self.state();
+        state.inodes.get(&ino.0).iter().flat_map(|inode| &inode.names).map(|name| (**name).clone()).collect()
+    }
+
+    /// The last attributes of an inode that is no regular file.
+    pub fn last_attr(&self, ino: INodeNo) -> Option<FileAttr> {
+        self.state().inodes.get(&ino.0)?.attr.as_deref().copied()
+    }
+
+    /// The regular files that the kernel keeps without a name.
+    pub fn unnamed_files(&self) -> Vec<INodeNo> {
+        self.state().unnamed.iter().copied().map(INodeNo).collect()
+    }
+
+    /// Up to `limit` regular files with a name, in the order of their numbers and after this one.
+    pub fn named_files(&self, after: INodeNo, limit: usize) -> Vec<INodeNo> {
+        let state = self.state();
+        let rest = state.inodes.range((Bound::Excluded(after.0), Bound::Unbounded));
+        let files = rest.filter(|(_, inode)| inode.attr.is_none() && !inode.names.is_empty());
+        files.take(limit).map(|(ino, _)| INodeNo(*ino)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::attr::dot_attr;
+
+    fn place(directory: u64, name: &str) -> EntryName {
+        (INodeNo(directory), name.into())
+    }
+
+    fn file(ino: u64) -> FileAttr {
+        FileAttr { kind: FileType::RegularFile, ..dot_attr(INodeNo(ino)) }
+    }
+
+    #[test]
+    fn a_file_is_unnamed_from_the_loss_of_its_last_name_until_it_is_forgotten() {
+        let known = KnownNames::default();
+        for (name, ino) in [("a", 7), ("b", 7), ("new", 8), ("other", 9)] {
+            known.tell(&place(1, name), &file(ino));
+        }
+        known.remove(&place(1, "a"));
+        known.rename(&place(1, "new"), &place(1, "other"), true);
+        assert_eq!(known.unnamed_files(), []);
+        assert_eq!(known.of(INodeNo(9)), [place(1, "new")]);
+        known.rename(&place(1, "other"), &place(1, "b"), false);
+        known.tell(&place(1, "new"), &file(10));
+        assert_eq!(known.unnamed_files(), [INodeNo(7), INodeNo(9)]);
+        assert_eq!(known.named_files(INodeNo(0), 9), [INodeNo(8), INodeNo(10)]);
+        assert_eq!(known.named_files(INodeNo(8), 9), [INodeNo(10)]);
+        known.forget(INodeNo(7), || true);
+        assert_eq!(known.unnamed_files().len(), 2);
+        (7..=10).for_each(|ino| known.forget(INodeNo(ino), || false));
+        let state = known.state();
+        assert!(state.names.is_empty() && state.inodes.is_empty() && state.unnamed.is_empty());
+    }
+
+    #[test]
+    fn a_directory_has_one_name() {
+        let (known, ino) = (KnownNames::default(), INodeNo(7));
+        known.tell(&place(1, "d"), &dot_attr(ino));
+        known.tell(&place(2, "d"), &dot_attr(ino));
+        assert_eq!(known.of(ino), [place(2, "d")]);
+        known.remove(&place(2, "d"));
+        assert_eq!((known.of(ino), known.unnamed_files()), (vec![], vec![]));
+        assert!(known.last_attr(ino).is_some());
+    }
+}

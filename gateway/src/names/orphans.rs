@@ -1,0 +1,70 @@
+//! Keeps what has lost its last name while something on this machine refers to it: an open file, a bind mount, or a
+//! descriptor that was opened with `O_PATH`.
+//!
+//! The kernel does not report such references. But it forgets an inode as soon as it has neither a name nor a reference.
+//! So the mount has the masters keep the files that the kernel knows without a name. After another machine has deleted a
+//! file, the kernel can still have its name. So the mount asks the masters about these files, too, and has the kernel drop
+//! the names of deleted ones.
+
+use crate::mount_state::Mount;
+use common::FileId;
+use fuser::{FileAttr, INodeNo};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Interval between the requests that keep deleted files. Without one for `ORPHAN_UNEXTENDED_FULL_MS`, the masters
+/// delete them when a writer waits for space.
+const EXTEND_EVERY: Duration = Duration::from_millis(common::limits::ORPHAN_UNEXTENDED_FULL_MS / 4);
+/// In each interval, the masters are asked about at most this many files with a name. The kernel can know millions.
+const CHECKED_MAX: usize = 10_000;
+
+impl Mount {
+    /// Runs until the mount ends.
+    pub async fn keep_orphans(self: Arc<Self>) {
+        tokio::join!(self.extend_orphans(), self.drop_names_of_orphans());
+    }
+
+    async fn extend_orphans(&self) {
+        loop {
+            tokio::time::sleep(EXTEND_EVERY).await;
+            let mut files = self.handles.files();
+            files.extend(self.known_names.unnamed_files().into_iter().map(|ino| self.id(ino)));
+            files.sort();
+            files.dedup();
+            if let Err(error) = self.client.hold(&files).await {
+                tracing::warn!(%error, "cannot keep deleted files that are in use; the masters delete them after one to ten minutes");
+            }
+        }
+    }
+
+    async fn drop_names_of_orphans(&self) {
+        let mut after = INodeNo(0);
+        loop {
+            tokio::time::sleep(EXTEND_EVERY).await;
+            let inodes = self.known_names.named_files(after, CHECKED_MAX);
+            after = inodes.get(CHECKED_MAX - 1).copied().unwrap_or(INodeNo(0));
+            // With write-behind, a new file has no name at the masters for a moment.
+            let may_be_deleted = |file: &FileId| is_live(*file) && !self.has_unsent_name(*file);
+            let files: Vec<FileId> =
+                inodes.into_iter().map(|ino| self.id(ino)).filter(may_be_deleted).collect();
+            // After an error, these files are checked in their next turn.
+            for file in self.client.orphans_among(&files).await.unwrap_or_default() {
+                for (directory, name) in self.known_names.of(self.ino(file)) {
+                    self.drop_name(directory, name).await;
+                }
+            }
+        }
+    }
+
+    /// The attributes of a directory, symlink or special file that the masters have deleted. They keep only regular
+    /// files without a name.
+    pub fn attr_of_deleted(&self, ino: INodeNo) -> Option<FileAttr> {
+        let last = self.known_names.last_attr(ino).filter(|_| is_live(self.id(ino)))?;
+        Some(FileAttr { nlink: 0, ..last })
+    }
+}
+
+/// Whether an inode lies outside of snapshots.
+fn is_live(inode: FileId) -> bool {
+    inode.snapshot_and_file().0 == 0
+}
