@@ -35,6 +35,8 @@ fn a_process_unmounts_only_its_own_mount() {
     let is_there = m.at("above").exists();
     unmount(&m.point);
     assert!(is_there, "the file system on top is gone");
+    // The mount below has lost its process.
+    unmount(&m.point);
 
     // A directory above the mount point gets another name.
     let (old, moved) = (m.point.with_extension("old"), m.point.with_extension("moved"));
