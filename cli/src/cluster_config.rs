@@ -109,6 +109,13 @@ pub fn accepts(addr: &str) -> bool {
     addrs.any(|addr| TcpStream::connect_timeout(&addr, ACCEPTS_WITHIN).is_ok())
 }
 
+/// Whether connections to an address fail for certain. A host that does not answer at once may only be far away.
+pub fn refuses(addr: &str) -> bool {
+    let mut addrs = addr.to_socket_addrs().into_iter().flatten();
+    let is_certain = |error: std::io::Error| error.kind() != std::io::ErrorKind::TimedOut;
+    addrs.all(|addr| TcpStream::connect_timeout(&addr, ACCEPTS_WITHIN).is_err_and(is_certain))
+}
+
 /// The full path of the local cluster's directory, if that or the credential file in it was named.
 pub fn running_dir(cluster: &Option<String>) -> Option<PathBuf> {
     let named = Path::new(cluster.as_deref().unwrap_or(DEFAULT_DIR)).canonicalize().ok()?;

@@ -1,6 +1,6 @@
 //! Output of commands, as text or JSON.
 
-use crate::cluster_config::accepts;
+use crate::cluster_config::refuses;
 use client::{Attr, FileKind};
 use serde_json::{Value, json};
 use std::io::{IsTerminal, Write};
@@ -44,7 +44,7 @@ pub fn waiting(config: &client::Config) -> impl Fn(&dyn std::fmt::Display) + Sen
         if told.swap(true, Ordering::Relaxed) {
             return;
         }
-        let is_silent = !masters.iter().any(|addr| accepts(addr));
+        let is_silent = masters.iter().all(|addr| refuses(addr));
         let why = if is_silent { ": nothing accepts connections there" } else { "" };
         notice(format_args!("waiting for {what}, up to {secs} s{why}"));
     }

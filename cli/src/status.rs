@@ -83,16 +83,15 @@ impl MasterAnswers {
             (answers, versions, findings)
         };
         let mut asked = std::pin::pin!(client.health());
-        let ((answers, versions, findings), health) =
-            tokio::join!(all, tokio::time::timeout(LEADER_WITHIN, &mut asked));
-        let mut health = health.ok();
+        let ((answers, versions, findings), mut health) =
+            tokio::join!(all, client.within(LEADER_WITHIN, &mut asked));
         if health.is_none() && elects(&answers) {
             health = tokio::time::timeout(ELECTED_WITHIN, asked).await.ok();
         }
         if matches!(health, Some(Ok(_))) && !has_majority(&answers) {
             // For this long, a leader answers as before after the other masters have ended.
             tokio::time::sleep(Duration::from_millis(ELECTION_MS_MAX)).await;
-            health = tokio::time::timeout(LEADER_WITHIN, client.health()).await.ok();
+            health = client.within(LEADER_WITHIN, client.health()).await;
         }
         let refusal = match &health {
             Some(Err(client::Error::Refused(refusal))) if answers.is_empty() => Some(refusal.to_string()),
@@ -100,7 +99,7 @@ impl MasterAnswers {
         };
         let health = health.and_then(Result::ok);
         let security = match &health {
-            Some(_) => tokio::time::timeout(LEADER_WITHIN, client.security()).await.ok().and_then(Result::ok),
+            Some(_) => client.within(LEADER_WITHIN, client.security()).await.and_then(Result::ok),
             None => None,
         };
         Ok(MasterAnswers { answers, versions, findings, health, security, refusal })

@@ -342,7 +342,15 @@ impl Client {
         let mut last = String::new();
         loop {
             for (_, addr, _) in &status.masters {
-                match Conn::dial_as(addr, &who, Expected::Master, DIAL_LIMIT).await {
+                match Conn::dial_measuring(
+                    addr,
+                    &who,
+                    Expected::Master,
+                    DIAL_LIMIT,
+                    self.inner.masters.distances(),
+                )
+                .await
+                {
                     Ok(_) => {
                         self.inner.config.credentials.set(credential);
                         // The leader must see the new certificate, or it refuses to end the rotation.

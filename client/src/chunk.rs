@@ -1,8 +1,8 @@
 //! Reads and writes one chunk: chooses replicas, repeats requests under the same number, and verifies
-//! checksums.
+//! checksums. The time limits here are those for a local network. They grow with the round trip to the store.
 
 use crate::boot_time::boot_time;
-use crate::conns::Class;
+use crate::conns::{Class, is_far};
 use crate::early_read::EarlyRead;
 use crate::error::ASK;
 use crate::local::{LocalRead, LocatedRange, Uncached};
@@ -317,7 +317,7 @@ impl Client {
 
     /// Asks the masters where the stores are now. Without an answer, the known addresses are tried.
     fn ask_for_addresses(&self) -> BoxFuture<'_, ()> {
-        let asked = async { drop(tokio::time::timeout(TABLE_LIMIT, self.stores()).await) };
+        let asked = async { drop(self.within(TABLE_LIMIT, self.stores()).await) };
         Box::pin(asked)
     }
 
@@ -326,6 +326,14 @@ impl Client {
             self.ask_for_addresses().await;
         }
         self.inner.conns.get(self.inner.masters.cluster(), store, class).await
+    }
+
+    /// A distant client waits until its deadline as long as data moves.
+    fn patience_on(&self, conn: &Conn, near: Patience) -> Patience {
+        match is_far(conn.round_trip()) {
+            true => Patience { most: near.most.max(self.inner.config.deadline), ..near },
+            false => near,
+        }
     }
 
     /// Sends data along the chain, and measures the time that it takes.
@@ -366,7 +374,7 @@ impl Client {
         };
         let conn = self.conn(chain[0], Class::Bulk).await;
         let conn = conn.map_err(first_is_away)?;
-        let passed = self.inner.conns.chain(chain);
+        let (passed, patience) = (self.inner.conns.chain(chain), self.patience_on(&conn, patience));
         let mut answers = vec![];
         for (index, at) in (0..data.len()).step_by(PIECE_BYTES_MAX).enumerate() {
             let part = data.slice(at..(at + PIECE_BYTES_MAX).min(data.len()));
@@ -661,19 +669,21 @@ impl Client {
         let mut last = String::from("no replica is known");
         let mut asked = None;
         let began = Instant::now();
+        let mut asked_at = began;
         let hedge_after = {
             let hedge = self.inner.hedge.lock().expect("never poisoned");
             Duration::from_micros(hedge.after_us())
         };
+        let mut wait = hedge_after;
         loop {
             if under_way.is_empty() {
-                asked = rest.next();
+                (asked, asked_at, wait) = (rest.next(), Instant::now(), hedge_after);
                 match asked {
                     Some(store) => under_way.push(self.read_one(config, *store, offset, len)),
                     None => return Err(last),
                 }
             }
-            match tokio::time::timeout(hedge_after, under_way.next()).await {
+            match tokio::time::timeout(wait, under_way.next()).await {
                 Ok(Some(Ok(data))) => {
                     let us = began.elapsed().as_micros() as u64;
                     self.inner.hedge.lock().expect("never poisoned").answered(us);
@@ -682,13 +692,19 @@ impl Client {
                 Ok(Some(Err(why))) => last = why,
                 Ok(None) => {}
                 Err(_) => {
-                    let comes = |store: &StoreId| self.inner.conns.is_heard(*store, Class::Bulk, hedge_after);
-                    if len > LARGE_READ_BYTES && began.elapsed() < SLOW_READ && asked.is_some_and(comes) {
+                    let round_trip = self.inner.conns.round_trip(order);
+                    let quiet = round_trip.for_transfer(hedge_after);
+                    let early = quiet.saturating_sub(asked_at.elapsed());
+                    wait = if early.is_zero() { hedge_after } else { early };
+                    let comes = |store: &StoreId| self.inner.conns.is_heard(*store, Class::Bulk, quiet);
+                    let may_be_slow =
+                        is_far(round_trip) || len > LARGE_READ_BYTES && began.elapsed() < SLOW_READ;
+                    if !early.is_zero() || may_be_slow && asked.is_some_and(comes) {
                         continue;
                     }
                     if let Some(store) = rest.next() {
                         self.inner.counts.on_hedged_read();
-                        asked = Some(store);
+                        (asked, asked_at) = (Some(store), Instant::now());
                         under_way.push(self.read_one(config, *store, offset, len));
                     } else if let Some(answer) = under_way.next().await {
                         match answer {
@@ -724,7 +740,13 @@ impl Client {
         let msg = ClientChunk::Read { handle: config.handle, offset, len, stale: false };
         let answer = self.send_to_store(&conn, (config, store), msg, vec![], None).await;
         let answer = answer.map_err(|e| failed(e.to_string()))?;
-        let answer = conn.answer_patiently::<ClientChunkReply>(answer, READ, conn.receive_progress()).await;
+        let answer = conn
+            .answer_patiently::<ClientChunkReply>(
+                answer,
+                self.patience_on(&conn, READ),
+                conn.receive_progress(),
+            )
+            .await;
         let (reply, frame) = answer.map_err(|e| failed(e.to_string()))?;
         match reply {
             ClientChunkReply::Data { pieces } => verified(&pieces, frame.payload, len)
@@ -789,7 +811,8 @@ impl Client {
             if self.inner.conns.waiting(store, Class::Bulk) > EARLY_WAITING_MAX {
                 return None;
             }
-            let conn = self.conn(store, Class::Bulk).await.ok()?;
+            // From a distant store, the bytes would be too old when they arrive, and would be requested again.
+            let conn = self.conn(store, Class::Bulk).await.ok().filter(|conn| !is_far(conn.round_trip()))?;
             let send = async |msg| self.send_to_store(&conn, (config, store), msg, vec![], None).await.ok();
             let asked = send(ClientChunk::Stat { handle }).await?;
             let read = send(ClientChunk::Read { handle, offset: 0, len, stale: false }).await?;

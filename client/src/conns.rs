@@ -1,9 +1,11 @@
 //! Connections to stores. All requests share two for each store: one for small messages, and one for data.
+//! The time limits here are those for a local network. They grow with the round trip to the store.
 
 use crate::certify::Certificate;
+use common::round_trip::RoundTrip;
 use common::wire::StoreInfo;
 use common::{ClusterId, Code, ServerId, StoreId};
-use common_net::{Conn, Expected, Introduction, NetError, Progress};
+use common_net::{Conn, Distances, Expected, Introduction, NetError, Progress};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -68,10 +70,23 @@ pub(crate) struct Conns {
     /// How the client introduces itself to stores.
     introduction: Introduction,
     certificate: Arc<Certificate>,
+    distances: Distances,
+}
+
+/// Whether a store is outside the client's local network. If data then moves slowly, the cause is the client's own link,
+/// and another request for the same data would only make it slower.
+pub(crate) fn is_far(round_trip: RoundTrip) -> bool {
+    round_trip.time() >= Duration::from_millis(10)
+}
+
+/// Whether requests have waited on a connection for too long without the arrival of any data.
+fn is_silent(conn: &Conn) -> bool {
+    let silent_for = conn.silent_for();
+    silent_for >= SILENT_AFTER && silent_for >= conn.round_trip().for_transfer(SILENT_AFTER)
 }
 
 impl Conns {
-    pub fn new(introduction: Introduction, certificate: Arc<Certificate>) -> Conns {
+    pub fn new(introduction: Introduction, certificate: Arc<Certificate>, distances: Distances) -> Conns {
         Conns {
             table: Mutex::default(),
             slots: Mutex::default(),
@@ -81,6 +96,7 @@ impl Conns {
             chains: Mutex::default(),
             introduction,
             certificate,
+            distances,
         }
     }
 
@@ -93,7 +109,7 @@ impl Conns {
     fn is_usable(&self, conn: &Conn, addr: &str) -> bool {
         !conn.is_closed()
             && conn.addr() == addr
-            && conn.silent_for() < SILENT_AFTER
+            && !is_silent(conn)
             && !conn.is_outdated(&self.introduction.credentials)
     }
 
@@ -106,6 +122,13 @@ impl Conns {
 
     pub fn rack(&self, store: StoreId) -> Option<String> {
         self.table.lock().expect("never poisoned").get(&store).map(|known| known.rack.clone())
+    }
+
+    /// The round trip to the nearest of these stores.
+    pub fn round_trip(&self, stores: &[StoreId]) -> RoundTrip {
+        let table = self.table.lock().expect("never poisoned");
+        let all = stores.iter().filter_map(|store| Some(self.distances.to(&table.get(store)?.addr)));
+        all.min_by_key(|round_trip| round_trip.time()).unwrap_or_default()
     }
 
     /// Records that a chain with this store is broken.
@@ -187,15 +210,18 @@ impl Conns {
         }
         if silent_since.is_some() {
             self.ask_again(cluster, store, None);
-            return Err(NetError::Timeout { addr, ms: DIAL_LIMIT.as_millis() as u64 });
+            let ms = self.distances.to(&addr).for_reply(DIAL_LIMIT).as_millis() as u64;
+            return Err(NetError::Timeout { addr, ms });
         }
         let who = Introduction { cluster, ..self.introduction.clone() };
-        let dialled = Conn::dial_as(&addr, &who, Expected::Server(server), DIAL_LIMIT).await;
+        let dialled =
+            Conn::dial_measuring(&addr, &who, Expected::Server(server), DIAL_LIMIT, &self.distances).await;
         let answers_again = conn.as_ref().filter(|conn| self.is_usable(conn, &addr));
         if let (Err(NetError::Timeout { .. }), Some(conn)) = (&dialled, answers_again) {
             // Its link was only busy.
             return Ok(conn.clone());
         }
+        let lately = self.distances.to(&addr).for_transfer(SILENT_AFTER);
         match &dialled {
             // The certificate of the server may be of a new authority.
             Err(NetError::Refused { refusal, .. }) if refusal.code == Code::NoSuchStore => {
@@ -203,7 +229,7 @@ impl Conns {
             }
             // The link may be busy with the other connection.
             Err(NetError::Timeout { .. })
-                if ![Class::Control, Class::Bulk].iter().any(|c| self.is_heard(store, *c, SILENT_AFTER)) =>
+                if ![Class::Control, Class::Bulk].iter().any(|c| self.is_heard(store, *c, lately)) =>
             {
                 let now = Instant::now();
                 let silence = Silence { addr, since: now, asked: now, is_asked: false, pause: AGAIN.0 };
@@ -244,11 +270,12 @@ impl Conns {
             _ => return,
         }
         let who = Introduction { cluster, ..self.introduction.clone() };
-        let silent = self.silent.clone();
+        let (silent, distances) = (self.silent.clone(), self.distances.clone());
         let slot =
             self.slots.lock().expect("never poisoned").entry((store, Class::Control)).or_default().clone();
         tokio::spawn(async move {
-            let dialled = Conn::dial_as(&addr, &who, Expected::Server(server), DIAL_LIMIT).await;
+            let dialled =
+                Conn::dial_measuring(&addr, &who, Expected::Server(server), DIAL_LIMIT, &distances).await;
             let answers = dialled.is_ok();
             if let Ok(conn) = dialled {
                 *slot.lock().await = Some(conn);
@@ -297,7 +324,7 @@ mod tests {
     fn conns() -> Conns {
         let (credentials, snapshot) = Default::default();
         let who = Introduction { caller: Caller::Client, cluster: CLUSTER, credentials, snapshot };
-        Conns::new(who, Arc::new(Certificate::new(Config::new(vec![]))))
+        Conns::new(who, Arc::new(Certificate::new(Config::new(vec![]))), Distances::default())
     }
 
     fn store_at(addr: SocketAddr) -> [StoreInfo; 1] {
@@ -419,7 +446,7 @@ mod tests {
         server.await.unwrap_err();
         let _answer =
             first.send(&ClientChunk::Stat { handle: common::ChunkHandle(7) }, 0, vec![]).await.unwrap();
-        while first.silent_for() < SILENT_AFTER {
+        while !is_silent(&first) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         // The store's task runs only when the client has begun to connect again.
@@ -438,7 +465,7 @@ mod tests {
         assert!(conns.get(CLUSTER, STORE, Class::Control).await.unwrap().is(&first), "nothing was asked");
         let _answer =
             first.send(&ClientChunk::Stat { handle: common::ChunkHandle(7) }, 0, vec![]).await.unwrap();
-        while first.silent_for() < SILENT_AFTER {
+        while !is_silent(&first) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         assert!(!conns.get(CLUSTER, STORE, Class::Control).await.unwrap().is(&first));

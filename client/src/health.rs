@@ -38,9 +38,9 @@ impl Client {
             let problem = no_leader::problem(&answers, self.masters(), began.elapsed());
             HealthReport { problems: vec![problem], ..HealthReport::default() }
         };
-        let answer = match tokio::time::timeout(LEADER_SOON, &mut asked).await {
-            Ok(answer) => answer,
-            Err(_) => {
+        let answer = match self.within(LEADER_SOON, &mut asked).await {
+            Some(answer) => answer,
+            None => {
                 // A majority elects a leader. Without one, waiting is in vain.
                 let answers = self.inner.masters.statuses(self.masters()).await;
                 if !no_leader::has_majority(&answers) {

@@ -357,9 +357,10 @@ impl Client {
             snapshot: Arc::default(),
         };
         let certificate = Arc::new(Certificate::new(config.clone()));
+        let masters = Masters::new(introduction.clone(), config.masters.clone(), certificate.clone());
         let inner = Inner {
-            conns: Conns::new(introduction.clone(), certificate.clone()),
-            masters: Masters::new(introduction, config.masters.clone(), certificate.clone()),
+            conns: Conns::new(introduction, certificate.clone(), masters.distances().clone()),
+            masters,
             certificate,
             writes: Requests::new(CHUNK_CLIENT_WINDOW),
             hedge: Mutex::default(),
@@ -378,6 +379,12 @@ impl Client {
             config,
         };
         Ok(Client { inner: Arc::new(inner) })
+    }
+
+    /// Waits for something that needs the masters; `None` if that takes too long. `floor` is the time limit on a local
+    /// network. It grows with the distance of the masters.
+    pub async fn within<T>(&self, floor: Duration, work: impl Future<Output = T>) -> Option<T> {
+        common_net::within(|| self.inner.masters.round_trip().for_transfer(floor), work).await
     }
 
     fn deadline(&self) -> Instant {
@@ -1080,6 +1087,6 @@ impl Client {
             self.for_masters(self.inner.masters.end(self.deadline())).await;
             self.file_was_checked().await;
         };
-        let _ = tokio::time::timeout(Duration::from_millis(500), end).await;
+        self.within(Duration::from_millis(500), end).await;
     }
 }

@@ -4,6 +4,7 @@
 use crate::certify::FileOnDisk;
 use crate::{Client, Inner};
 use common::ClusterId;
+use common::wire::client_master::MasterRequest;
 use common_net::{CredentialFile, change_private};
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
@@ -31,8 +32,8 @@ pub(crate) async fn keep(client: Weak<Inner>, mut first: Option<Arc<OwnedMutexGu
                 tracing::debug!(error, "the client's file keeps the earlier addresses of the masters");
             }
         } else if first.is_none() {
-            // The answer does not matter.
-            let _ = client.policy(b"/").await;
+            // The answer does not matter. The request names no file, so that limited clients may send it.
+            let _ = client.ask(MasterRequest::Orphans { files: vec![] }).await;
         }
         first = None;
     }

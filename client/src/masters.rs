@@ -9,12 +9,13 @@ use crate::requests::Requests;
 use crate::{Error, Result};
 use client_core::{Attempts, Ticket};
 use common::limits::{CLIENT_RETURN_WINDOW, CLIENT_WINDOW};
+use common::round_trip::RoundTrip;
 use common::wire::access::AccessRequest;
 use common::wire::cache::{CachedReply, CachedRequest};
 use common::wire::client_master::{MasterIdentity, MasterReply, MasterRequest, Mutation, Status};
 use common::wire::slow::SlowRequest;
 use common::{ClientId, ClusterId, Code, wire};
-use common_net::{Introduction, Unanswered, Wait};
+use common_net::{Distances, Introduction, Unanswered, Wait};
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -93,6 +94,16 @@ impl Masters {
     /// The addresses of all masters, as the leader has last named them.
     pub fn members(&self) -> watch::Receiver<Vec<String>> {
         self.masters.members()
+    }
+
+    /// The round trips to all servers.
+    pub fn distances(&self) -> &Distances {
+        self.masters.distances()
+    }
+
+    /// The round trip to the leader.
+    pub fn round_trip(&self) -> RoundTrip {
+        self.masters.round_trip()
     }
 
     /// What the masters have sent for the stores.

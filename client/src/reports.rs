@@ -155,7 +155,7 @@ impl Client {
         let silent = self.reports().unanswered.map_or(Duration::ZERO, |since| since.elapsed());
         let patience = PATIENCE.saturating_sub(silent);
         if !patience.is_zero() {
-            let _ = tokio::time::timeout(patience, self.send_reports()).await;
+            let _ = self.within(patience, self.send_reports()).await;
         }
     }
 

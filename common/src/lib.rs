@@ -14,6 +14,7 @@ pub mod mutant;
 pub mod no_leader;
 mod principal;
 mod released;
+pub mod round_trip;
 pub mod time;
 #[cfg(target_arch = "x86_64")]
 mod wide_crc;

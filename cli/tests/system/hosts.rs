@@ -1,6 +1,7 @@
 //! Clusters as they are deployed, restarted and upgraded.
 
 mod deploy;
+mod distant;
 pub mod joining;
 mod released;
 mod restarts;

@@ -1,10 +1,12 @@
 //! The calling side of a connection, which carries many requests at a time.
 
 use crate::dial::{Dialled, Introduction, dial};
+use crate::distances::{Distance, Distances, Stopwatch, within};
 use crate::out::{Out, Queued};
 use crate::stream::ReadHalf;
 use crate::{Credential, Credentials, Expected, Frame, Patience, Progress, ReadFrame, read_frame};
 use bytes::Bytes;
+use common::round_trip::RoundTrip;
 use common::wire::frame::Kind;
 use common::wire::{self, Caller, Message};
 use common::{ClusterId, Code, PeerIdentity, Refusal};
@@ -55,6 +57,10 @@ pub enum NetError {
     },
 }
 
+fn late(addr: &str, limit: Duration) -> NetError {
+    NetError::Timeout { addr: addr.into(), ms: limit.as_millis() as u64 }
+}
+
 /// The payload of a frame, in parts.
 pub type Payload = Vec<Bytes>;
 /// Unanswered requests: the caller that waits for each, and the progress that its answer will count for, even
@@ -78,6 +84,8 @@ struct ConnState {
     heard: Progress,
     /// When a request was last sent while no other one was waiting.
     asked: Progress,
+    /// `None` if the caller is a server.
+    distance: Option<Distance>,
     out: Out,
 }
 
@@ -122,30 +130,67 @@ impl Conn {
         limit: Duration,
     ) -> BoxFuture<'a, Result<Conn, NetError>> {
         Box::pin(async move {
-            let late = || NetError::Timeout { addr: addr.into(), ms: limit.as_millis() as u64 };
-            let shown = who.credentials.get();
-            let dialled =
-                tokio::time::timeout(limit, dial(addr, who, expected)).await.map_err(|_| late())??;
-            let Dialled { read, write, heard, cluster, identity, is_near } = dialled;
-            let shared = Arc::new(ConnState {
-                addr: addr.into(),
-                cluster,
-                identity,
-                is_near,
-                shown,
-                next: AtomicU64::new(1),
-                pending: Mutex::new(Some(HashMap::new())),
-                last_refusal: Mutex::new(None),
-                snapshot: who.snapshot.clone(),
-                heard,
-                asked: Progress::default(),
-                out: Out::new(write),
-            });
-            let (queue, rest) = mpsc::channel(QUEUE_FRAMES);
-            let reader = tokio::spawn(read_loop(read, shared.clone()));
-            tokio::spawn(write_loop(rest, shared.clone(), reader));
-            Ok(Conn { shared, queue })
+            let (shown, watch) = (who.credentials.get(), Stopwatch::default());
+            let dialled = tokio::time::timeout(limit, dial(addr, who, expected, &watch)).await;
+            Ok(Conn::of(dialled.map_err(|_| late(addr, limit))??, (addr, who), shown, None))
         })
+    }
+
+    /// Like `dial_as`, for a client. `floor` and all time limits of the connection's calls are those for a local network:
+    /// they grow with the round trip, which the connection measures.
+    pub fn dial_measuring<'a>(
+        addr: &'a str,
+        who: &'a Introduction,
+        expected: Expected,
+        floor: Duration,
+        distances: &'a Distances,
+    ) -> BoxFuture<'a, Result<Conn, NetError>> {
+        Box::pin(async move {
+            let (shown, watch) = (who.credentials.get(), Arc::new(distances.stopwatch(addr)));
+            let mut attempt = {
+                let (addr, who, watch) = (addr.to_owned(), who.clone(), watch.clone());
+                Box::pin(async move { dial(&addr, &who, expected, &watch).await })
+            };
+            let limit = || distances.to(addr).for_reply(floor);
+            let Some(dialled) = within(limit, &mut attempt).await else {
+                watch.finish(attempt);
+                return Err(late(addr, limit()));
+            };
+            Ok(Conn::of(dialled?, (addr, who), shown, watch.distance()))
+        })
+    }
+
+    fn of(
+        dialled: Dialled,
+        (addr, who): (&str, &Introduction),
+        shown: Option<Arc<Credential>>,
+        distance: Option<Distance>,
+    ) -> Conn {
+        let Dialled { read, write, heard, cluster, identity, is_near } = dialled;
+        let shared = Arc::new(ConnState {
+            addr: addr.into(),
+            cluster,
+            identity,
+            is_near,
+            shown,
+            next: AtomicU64::new(1),
+            pending: Mutex::new(Some(HashMap::new())),
+            last_refusal: Mutex::new(None),
+            snapshot: who.snapshot.clone(),
+            heard,
+            asked: Progress::default(),
+            distance,
+            out: Out::new(write),
+        });
+        let (queue, rest) = mpsc::channel(QUEUE_FRAMES);
+        let reader = tokio::spawn(read_loop(read, shared.clone()));
+        tokio::spawn(write_loop(rest, shared.clone(), reader));
+        Conn { shared, queue }
+    }
+
+    /// The round trip to the server, if the connection measures it.
+    pub fn round_trip(&self) -> RoundTrip {
+        self.shared.distance.as_ref().map(Distance::get).unwrap_or_default()
     }
 
     /// The cluster on the other side.
@@ -309,6 +354,7 @@ impl Conn {
         answer: oneshot::Receiver<Frame>,
         limit: Duration,
     ) -> Result<(R, Frame), NetError> {
+        let limit = self.round_trip().for_transfer(limit);
         let answer = tokio::time::timeout(limit, answer).await.ok();
         self.decode(answer, limit)
     }
@@ -320,6 +366,9 @@ impl Conn {
         patience: Patience,
         progress: &Progress,
     ) -> Result<(R, Frame), NetError> {
+        let round_trip = self.round_trip();
+        let [quiet, most] = [patience.quiet, patience.most].map(|floor| round_trip.for_transfer(floor));
+        let patience = Patience { quiet, most };
         self.decode(progress.wait(patience, answer).await, patience.quiet)
     }
 
@@ -333,7 +382,7 @@ impl Conn {
         let frame = match answer {
             Some(Ok(frame)) => frame,
             Some(Err(_)) => return Err(self.closed()),
-            None => return Err(NetError::Timeout { addr: addr(), ms: limit.as_millis() as u64 }),
+            None => return Err(late(self.addr(), limit)),
         };
         let refused = |refusal| NetError::Refused { addr: addr(), refusal };
         if frame.header.kind == Kind::Refused {
@@ -364,7 +413,14 @@ async fn read_loop(mut read: BufReader<ReadHalf>, shared: Arc<ConnState>) {
             continue;
         }
         let waiter = match &mut *shared.pending.lock().expect("never poisoned") {
-            Some(pending) => pending.remove(&frame.header.request),
+            Some(pending) => {
+                let waiter = pending.remove(&frame.header.request);
+                // The request was sent no earlier than `asked`, which cannot change while this lock is held.
+                if let Some(distance) = shared.distance.as_ref().filter(|_| waiter.is_some()) {
+                    distance.on_answer(shared.asked.quiet());
+                }
+                waiter
+            }
             None => break,
         };
         if let Some((waiter, progress)) = waiter {

@@ -1,6 +1,7 @@
 //! Connects to a server and introduces the caller; by TLS, if the caller has a credential.
 
 use crate::connect::{connect, connect_by_tcp};
+use crate::distances::Stopwatch;
 use crate::stream::{self, ReadHalf, WriteHalf};
 use crate::{
     Credential, Credentials, Expected, NetError, Progress, ReadFrame, Tls, TlsError, local_socket, read_frame,
@@ -13,7 +14,7 @@ use std::io;
 use std::net::TcpStream;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
 /// Size of a connection's read buffer in bytes. One system call reads many small messages.
@@ -58,8 +59,13 @@ fn failed(addr: &str) -> impl Fn(io::Error) -> NetError {
 }
 
 /// Connects to the server at `addr`, which must be the `expected` one if the caller has a credential.
-pub(crate) async fn dial(addr: &str, who: &Introduction, expected: Expected) -> Result<Dialled, NetError> {
-    let dialled = dial_by_credential(addr, who, expected).await?;
+pub(crate) async fn dial(
+    addr: &str,
+    who: &Introduction,
+    expected: Expected,
+    watch: &Stopwatch,
+) -> Result<Dialled, NetError> {
+    let dialled = dial_by_credential(addr, who, expected, watch).await?;
     if who.caller == Caller::Client && matches!(expected, Expected::Master) {
         // Otherwise the kernel would go on sending the changes of a process that has died, and they could undo
         // what others have done since. Sockets that lack the option have no such queue.
@@ -69,15 +75,20 @@ pub(crate) async fn dial(addr: &str, who: &Introduction, expected: Expected) -> 
 }
 
 /// This is the only place where a process with a credential connects without TLS, and only with `Plain::Used`.
-async fn dial_by_credential(addr: &str, who: &Introduction, expected: Expected) -> Result<Dialled, NetError> {
+async fn dial_by_credential(
+    addr: &str,
+    who: &Introduction,
+    expected: Expected,
+    watch: &Stopwatch,
+) -> Result<Dialled, NetError> {
     let Some(credential) = who.credentials.get() else {
-        return dial_plain(addr, who).await;
+        return dial_plain(addr, who, watch).await;
     };
-    let error = match dial_by_tls(addr, who, &credential, expected).await {
+    let error = match dial_by_tls(addr, who, &credential, expected, watch).await {
         Err(error) if who.credentials.may_call_plain() && may_be_plain(&who.caller, &error) => error,
         dialled => return dialled,
     };
-    match dial_plain(addr, who).await {
+    match dial_plain(addr, who, watch).await {
         // The server demands TLS, so the first refusal says what is wrong.
         Err(NetError::Refused { refusal, .. }) if refusal.code == Code::UnknownVersion => Err(error),
         dialled => dialled,
@@ -92,9 +103,11 @@ fn may_be_plain(caller: &Caller, error: &NetError) -> bool {
     has_answered_plain || matches!(caller, Caller::Master(_))
 }
 
-async fn dial_plain(addr: &str, who: &Introduction) -> Result<Dialled, NetError> {
+async fn dial_plain(addr: &str, who: &Introduction, watch: &Stopwatch) -> Result<Dialled, NetError> {
+    let began = Instant::now();
     let stream = connect(addr).await.map_err(failed(addr))?;
-    Dialling::new(addr, stream)?.greet(who, who.cluster, PeerIdentity::Open).await
+    watch.on_handshake(began);
+    Dialling::new(addr, stream, watch)?.greet(who, who.cluster, PeerIdentity::Open).await
 }
 
 async fn dial_by_tls(
@@ -102,17 +115,20 @@ async fn dial_by_tls(
     who: &Introduction,
     credential: &Credential,
     expected: Expected,
+    watch: &Stopwatch,
 ) -> Result<Dialled, NetError> {
     let addrs: Vec<_> = tokio::net::lookup_host(addr).await.map_err(failed(addr))?.collect();
     let near = addrs.iter().find_map(|addr| local_socket::connect_any_user(*addr));
     let far = async {
+        let began = Instant::now();
         let stream = connect_by_tcp(addrs).await.map_err(failed(addr))?;
-        Dialling::new(addr, stream)?.greet_by_tls(who, credential, expected).await
+        watch.on_handshake(began);
+        Dialling::new(addr, stream, watch)?.greet_by_tls(who, credential, expected).await
     };
     let Some(near) = near else {
         return far.await;
     };
-    let mut near = std::pin::pin!(Dialling::new(addr, near)?.greet_by_tls(who, credential, expected));
+    let mut near = std::pin::pin!(Dialling::new(addr, near, watch)?.greet_by_tls(who, credential, expected));
     match tokio::time::timeout(NEAR_LIMIT, &mut near).await {
         Ok(Ok(dialled)) => Ok(dialled),
         // This may be another process. Only the one that has bound the port can refuse for good.
@@ -131,14 +147,15 @@ struct Dialling<'a> {
     read: BufReader<ReadHalf>,
     write: WriteHalf,
     heard: Progress,
+    watch: &'a Stopwatch,
 }
 
-impl Dialling<'_> {
-    fn new(addr: &str, stream: TcpStream) -> Result<Dialling<'_>, NetError> {
+impl<'a> Dialling<'a> {
+    fn new(addr: &'a str, stream: TcpStream, watch: &'a Stopwatch) -> Result<Dialling<'a>, NetError> {
         let (mut read, write) = stream::split(stream).map_err(failed(addr))?;
         let heard = Progress::default();
         read.record_arrivals(heard.clone());
-        Ok(Dialling { addr, read: BufReader::with_capacity(BUFFER_BYTES, read), write, heard })
+        Ok(Dialling { addr, read: BufReader::with_capacity(BUFFER_BYTES, read), write, heard, watch })
     }
 
     /// Introduces the caller by TLS.
@@ -172,6 +189,7 @@ impl Dialling<'_> {
         };
         let mut tls = Tls::calling(credential, expected).map_err(fail)?;
         let (mut received, mut send) = (vec![], vec![]);
+        let began = Instant::now();
         loop {
             let shaken = tls.shake(&mut received, &mut send);
             // After an error, this tells the server the reason.
@@ -186,6 +204,7 @@ impl Dialling<'_> {
             if arrived.is_empty() {
                 return Err(NetError::Closed { addr: addr.into() });
             }
+            self.watch.on_answer(began);
             if received.is_empty() && MAGIC.to_le_bytes().starts_with(&arrived[..1]) {
                 let why = "this server has no certificates; use a file without `authority`";
                 return Err(refused(addr, Refusal::new(Code::UnknownVersion, why)));
@@ -203,11 +222,12 @@ impl Dialling<'_> {
         cluster: ClusterId,
         identity: PeerIdentity,
     ) -> Result<Dialled, NetError> {
-        let Dialling { addr, read, write, .. } = &mut self;
+        let Dialling { addr, read, write, watch, .. } = &mut self;
         let addr = *addr;
         let by_tls = identity != PeerIdentity::Open;
         let process = if by_tls { local_socket::other_process(read.get_ref().socket()) } else { 0 };
         let hello = wire::frame(cluster, process, 0, &Hello::new(who.caller.clone()), 0);
+        let began = Instant::now();
         let sent = match write.write_all(&hello).await {
             Ok(()) => write.flush().await,
             error => error,
@@ -225,7 +245,10 @@ impl Dialling<'_> {
             ReadFrame::Bad(code) => return Err(refused(addr, code)),
         };
         let ok: HelloOk = match frame.header.kind {
-            Kind::HelloOk => wire::decode(&frame.body).map_err(|code| refused(addr, code))?,
+            Kind::HelloOk => {
+                watch.on_answer(began);
+                wire::decode(&frame.body).map_err(|code| refused(addr, code))?
+            }
             Kind::Refused => {
                 return Err(refused(addr, wire::decode(&frame.body).unwrap_or_else(Refusal::from)));
             }

@@ -1,7 +1,9 @@
 //! Finds the leading master, and repeats a request until it answers. Clients and chunkservers share this.
+//! The time limits here are those for a local network. For clients, they grow with the round trip.
 
-use crate::{Conn, Expected, Introduction, NetError, Patience, Progress};
+use crate::{Conn, Distances, Expected, Introduction, NetError, Patience, Progress};
 use common::limits::{LOCK_WAIT_MS, MASTER_SILENT_MS, RECOVERY_TERMS, SESSION_MS};
+use common::round_trip::RoundTrip;
 use common::wire::client_master::{MasterReply, MasterRequest, Status};
 use common::wire::{Caller, FromMaster, Message};
 use common::{ClusterId, Code, Refusal};
@@ -166,6 +168,8 @@ pub struct Masters {
     /// The task that holds this lock searches for the leader. Others wait for its result.
     search: tokio::sync::Mutex<()>,
     next: AtomicUsize,
+    /// Empty if the caller is a server.
+    distances: Distances,
 }
 
 /// One search for a leader.
@@ -209,7 +213,19 @@ impl Masters {
             leader: watch::Sender::new(None),
             search: tokio::sync::Mutex::new(()),
             next: AtomicUsize::new(0),
+            distances: Distances::default(),
         }
+    }
+
+    /// The round trips of a client. Its connections to stores share them.
+    pub fn distances(&self) -> &Distances {
+        &self.distances
+    }
+
+    /// The round trip to the leader, or to the nearest server while no leader is known.
+    pub fn round_trip(&self) -> RoundTrip {
+        let of_leader = self.leader.borrow().as_ref().map(Conn::round_trip);
+        of_leader.unwrap_or_else(|| self.distances.nearest())
     }
 
     /// The cluster; 0 before the first answer.
@@ -230,10 +246,14 @@ impl Masters {
     /// Connects to one master.
     pub async fn dial(&self, addr: &str) -> Result<Conn, NetError> {
         let who = Introduction { cluster: self.cluster(), ..self.who.clone() };
-        Conn::dial_as(addr, &who, Expected::Master, DIAL_LIMIT).await
+        match who.caller == Caller::Client {
+            true => Conn::dial_measuring(addr, &who, Expected::Master, DIAL_LIMIT, &self.distances).await,
+            false => Conn::dial_as(addr, &who, Expected::Master, DIAL_LIMIT).await,
+        }
     }
 
-    /// Repeats a request until a leader answers or the deadline passes.
+    /// Repeats a request until a leader answers or the deadline passes. A deadline that is too close for the distance
+    /// of the masters is postponed.
     pub async fn ask<Q: Message, A: FromMaster>(
         &self,
         request: &Q,
@@ -264,11 +284,16 @@ impl Masters {
         let mut last = String::from("nobody was asked");
         let late = |last| Err(Unanswered::Late { ms: began.elapsed().as_millis() as u64, last });
         loop {
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
+            let round_trip = self.round_trip();
+            let earliest = began + round_trip.for_transfer(Duration::ZERO);
+            let left = deadline.max(earliest).saturating_duration_since(Instant::now());
+            if left.is_zero() || deadline <= began {
                 return late(last);
             }
-            let patience = Patience { quiet: patience.quiet.min(left), most: patience.most.min(left) };
+            let patience = Patience {
+                quiet: round_trip.for_reply(patience.quiet).min(left),
+                most: round_trip.for_transfer(patience.most).min(left),
+            };
             let asked = match self.leader() {
                 Some(leader) => self.ask_leader(&leader, request, patience).await,
                 None => Box::pin(self.search((None, None), request, patience, left)).await,
@@ -499,7 +524,7 @@ impl Masters {
         let mut pause = PAUSE.0;
         loop {
             // A master that was removed, and starts from an old copy of its data, may believe that it leads.
-            while !self.is_known(addr) && search.heard.quiet() < ABSENT_AFTER {
+            while !self.is_known(addr) && search.heard.quiet() < self.round_trip().for_reply(ABSENT_AFTER) {
                 tokio::time::sleep(PAUSE.1).await;
             }
             let hint = match self.visit(search, addr, kept.take()).await? {
@@ -593,7 +618,8 @@ impl Masters {
         conn: Conn,
     ) -> Result<(Conn, A), NetError> {
         let mut call = Box::pin(conn.call::<_, A>(search.request, 0, vec![], search.most));
-        let answer = match tokio::time::timeout(REFUSES_WITHIN, &mut call).await {
+        let answer = match tokio::time::timeout(conn.round_trip().for_reply(REFUSES_WITHIN), &mut call).await
+        {
             Ok(answer) => answer,
             Err(_) => {
                 self.leader.send_replace(Some(conn.clone()));

@@ -21,7 +21,9 @@ impl Masters {
         let began = Instant::now();
         loop {
             let answer = self.ask_status(addr).await;
-            if answer.is_some() || began.elapsed() + PAUSE >= SILENT_AFTER {
+            if answer.is_some()
+                || began.elapsed() + PAUSE >= self.distances().to(addr).for_reply(SILENT_AFTER)
+            {
                 return answer;
             }
             tokio::time::sleep(PAUSE).await;

@@ -1,0 +1,161 @@
+//! Measures the round trips of a client to the servers. Servers do not measure: their limits follow from their leases.
+
+use common::round_trip::RoundTrip;
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+/// Number of addresses that are remembered. Beyond it, those without a connection are forgotten.
+const ADDRS_KEPT: usize = 2 * common::limits::STORES_MAX;
+/// How long an attempt to connect goes on after its caller has given up, if it may yet show that the server is far.
+const MEASURING: Duration = Duration::from_secs(2);
+
+/// The round trips of one client, by the addresses of the servers. Clones share them.
+#[derive(Clone, Default)]
+pub struct Distances(Arc<Mutex<HashMap<String, Distance>>>);
+
+/// The round trip to one address. Clones share it.
+#[derive(Clone, Default)]
+pub(crate) struct Distance(Arc<Mutex<RoundTrip>>);
+
+/// Times the steps of one attempt to connect. The default records nothing.
+#[derive(Default)]
+pub(crate) struct Stopwatch {
+    distance: Option<Distance>,
+    is_connected: AtomicBool,
+}
+
+impl Distances {
+    /// The round trip to an address. Before its first answer, it is at least that to the nearest server.
+    pub fn to(&self, addr: &str) -> RoundTrip {
+        let own = self.0.lock().expect("never poisoned").get(addr).map(Distance::get).unwrap_or_default();
+        if own.is_measured() { own } else { own.or(self.nearest()) }
+    }
+
+    /// The round trip to the nearest server that has answered.
+    pub fn nearest(&self) -> RoundTrip {
+        let all = self.0.lock().expect("never poisoned");
+        let measured = all.values().map(Distance::get).filter(|round_trip| round_trip.is_measured());
+        measured.min_by_key(|round_trip| round_trip.time()).unwrap_or_default()
+    }
+
+    pub(crate) fn stopwatch(&self, addr: &str) -> Stopwatch {
+        let mut all = self.0.lock().expect("never poisoned");
+        if all.len() >= ADDRS_KEPT {
+            all.retain(|_, distance| Arc::strong_count(&distance.0) > 1);
+        }
+        Stopwatch { distance: Some(all.entry(addr.into()).or_default().clone()), ..Stopwatch::default() }
+    }
+}
+
+impl Distance {
+    pub fn get(&self) -> RoundTrip {
+        *self.0.lock().expect("never poisoned")
+    }
+
+    pub fn on_answer(&self, took: Duration) {
+        self.0.lock().expect("never poisoned").on_answer(took);
+    }
+}
+
+impl Stopwatch {
+    pub fn distance(&self) -> Option<Distance> {
+        self.distance.clone()
+    }
+
+    /// The TCP handshake that began then is complete.
+    pub fn on_handshake(&self, began: Instant) {
+        self.is_connected.store(true, Ordering::Relaxed);
+        if let Some(distance) = &self.distance {
+            distance.0.lock().expect("never poisoned").on_handshake(began.elapsed());
+        }
+    }
+
+    /// The server has answered a message that was sent then.
+    pub fn on_answer(&self, sent: Instant) {
+        if let Some(distance) = &self.distance {
+            distance.on_answer(sent.elapsed());
+        }
+    }
+
+    /// Lets an attempt that is late go on in the background, so that the next one gets enough time. A server whose distance
+    /// is known, and whose kernel has answered, is only busy: it must not compute handshakes that nobody needs.
+    pub fn finish(&self, attempt: impl Future + Send + 'static) {
+        let is_known =
+            |distance: &Distance| self.is_connected.load(Ordering::Relaxed) && distance.get().is_measured();
+        if !self.distance.as_ref().is_none_or(is_known) {
+            tokio::spawn(async { drop(tokio::time::timeout(MEASURING, attempt).await) });
+        }
+    }
+}
+
+/// Waits for a result until a time limit has passed, which can grow meanwhile. `None` if there is none by then.
+pub async fn within<T>(limit: impl Fn() -> Duration, work: impl Future<Output = T>) -> Option<T> {
+    let began = Instant::now();
+    let mut work = std::pin::pin!(work);
+    loop {
+        match tokio::time::timeout(limit().saturating_sub(began.elapsed()), &mut work).await {
+            Ok(done) => return Some(done),
+            Err(_) if began.elapsed() >= limit() => return None,
+            Err(_) => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Frame, Handler, Masters, Reply, ReplyFuture, Wait, serve};
+    use common::wire::Caller;
+    use common::wire::client_master::{MasterReply, MasterRequest};
+    use common::{ClusterId, PeerIdentity};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::{TcpListener, TcpStream};
+
+    /// Longer than the floor of the limit for connecting.
+    const DELAY: Duration = Duration::from_millis(550);
+
+    struct Master;
+
+    impl Handler for Master {
+        type State = ();
+
+        fn connected(&self, _: &PeerIdentity) {}
+
+        fn handle(&self, _: &mut (), _: Frame) -> ReplyFuture {
+            Box::pin(async { Reply::new(MasterReply::Done, vec![]) })
+        }
+    }
+
+    /// Passes a connection on to a server, and delays the answers.
+    async fn relay(caller: TcpStream, server: std::net::SocketAddr) -> std::io::Result<()> {
+        let (mut requests, mut to_caller) = caller.into_split();
+        let (mut answers, mut to_server) = TcpStream::connect(server).await?.into_split();
+        tokio::spawn(async move { tokio::io::copy(&mut requests, &mut to_server).await });
+        let mut answer = vec![];
+        while answers.read_buf(&mut answer).await? > 0 {
+            tokio::time::sleep(DELAY).await;
+            to_caller.write_all(&std::mem::take(&mut answer)).await?;
+        }
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn a_client_reaches_a_distant_master_through_a_relay() {
+        let listen = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (master, tunnel) = (listen().await, listen().await);
+        let (server, addr) = (master.local_addr().unwrap(), tunnel.local_addr().unwrap().to_string());
+        tokio::spawn(serve(master, ClusterId(7), Arc::new(Master)));
+        tokio::spawn(async move {
+            while let Ok((caller, _)) = tunnel.accept().await {
+                tokio::spawn(relay(caller, server));
+            }
+        });
+        let masters = Masters::new(Caller::Client, vec![addr], ClusterId(7));
+        let deadline = Instant::now() + Duration::from_secs(60);
+        let answer: MasterReply = masters.ask(&MasterRequest::Stores, Wait::Short, deadline).await.unwrap();
+        assert_eq!(answer, MasterReply::Done);
+        assert!(masters.round_trip().time() >= DELAY);
+    }
+}

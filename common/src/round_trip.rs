@@ -1,0 +1,118 @@
+//! How far a server is from a client, and the time limits that follow from that. Each limit has a floor, which suits a
+//! local network. It grows with the distance, but not with the time that a busy or paused server takes.
+
+use std::time::Duration;
+
+/// Round trips for a small exchange: three for a new connection, one for the request, and one for a lost packet.
+const REPLY_TRIPS: u32 = 5;
+/// Round trips for a request that carries data, or waits behind data. TCP begins with ten packets and doubles them with
+/// each round trip, so a few MiB take nine.
+const TRANSFER_TRIPS: u32 = 12;
+/// The longest round trip that counts. After this time, Linux repeats the first packet of a connection, so a longer
+/// handshake says nothing about the distance.
+const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
+
+/// What a client has measured of the way to one server. By default that is nothing, and all limits are at their floors.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RoundTrip {
+    /// The last TCP handshake. The server's kernel answers it, so it shows a way that has become longer, and no load.
+    handshake: Duration,
+    /// The quickest answer of the server itself. Only this shows the way behind a relay, such as a tunnel of ssh.
+    quickest: Option<Duration>,
+}
+
+impl RoundTrip {
+    /// Records the time of a TCP handshake.
+    pub fn on_handshake(&mut self, took: Duration) {
+        if took < ROUND_TRIP_MAX {
+            self.handshake = took;
+        }
+    }
+
+    /// Records the time from a message to the server's answer.
+    pub fn on_answer(&mut self, took: Duration) {
+        self.quickest = Some(self.quickest.unwrap_or(ROUND_TRIP_MAX).min(took));
+        self.handshake = self.handshake.min(took);
+    }
+
+    /// Whether the server has ever answered.
+    pub fn is_measured(self) -> bool {
+        self.quickest.is_some()
+    }
+
+    /// Assumes that a server which has never answered is at least as far as `other`.
+    #[must_use]
+    pub fn or(self, other: RoundTrip) -> RoundTrip {
+        RoundTrip { quickest: self.quickest.or(Some(other.time())), ..self }
+    }
+
+    /// The time that the network needs for a message and its answer.
+    pub fn time(self) -> Duration {
+        self.handshake.max(self.quickest.unwrap_or_default())
+    }
+
+    /// The time limit for connecting, or for the first sign of an answer.
+    pub fn for_reply(self, floor: Duration) -> Duration {
+        self.limit(floor, REPLY_TRIPS)
+    }
+
+    /// The time limit for a whole request, after which it is sent again or given up.
+    pub fn for_transfer(self, floor: Duration) -> Duration {
+        self.limit(floor, TRANSFER_TRIPS)
+    }
+
+    /// The server may need all of `floor` itself.
+    fn limit(self, floor: Duration, trips: u32) -> Duration {
+        floor.saturating_add(self.time()).max(self.time() * trips)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ms(ms: u64) -> Duration {
+        Duration::from_millis(ms)
+    }
+
+    fn measured(handshake_ms: u64, answers_ms: &[u64]) -> RoundTrip {
+        let mut round_trip = RoundTrip::default();
+        round_trip.on_handshake(ms(handshake_ms));
+        answers_ms.iter().for_each(|took| round_trip.on_answer(ms(*took)));
+        round_trip
+    }
+
+    #[test]
+    fn limits_stay_at_their_floors_nearby_and_grow_with_the_distance() {
+        assert_eq!(RoundTrip::default().for_transfer(ms(700)), ms(700));
+        assert_eq!(measured(1, &[1]).for_transfer(ms(700)), ms(701));
+        let far = measured(150, &[155, 151]);
+        assert_eq!((far.for_reply(ms(300)), far.for_transfer(ms(700))), (ms(755), ms(1812)));
+        assert_eq!(measured(0, &[151]).time(), ms(151), "a relay answers the handshake");
+    }
+
+    #[test]
+    fn a_busy_or_paused_server_is_not_far() {
+        assert_eq!(measured(0, &[900, 1, 800, 60_000]).time(), ms(1));
+        assert_eq!(measured(0, &[60_000]).time(), ROUND_TRIP_MAX);
+        assert_eq!(measured(1001, &[]).time(), ms(0), "its kernel has dropped the first packet");
+        assert_eq!(measured(400, &[1]).time(), ms(1), "the client itself was paused");
+    }
+
+    #[test]
+    fn a_new_connection_shows_that_the_way_has_changed() {
+        let mut moved = measured(1, &[1]);
+        moved.on_handshake(ms(150));
+        moved.on_answer(ms(160));
+        assert_eq!(moved.time(), ms(150));
+        moved.on_answer(ms(1));
+        assert_eq!(moved.time(), ms(1));
+    }
+
+    #[test]
+    fn only_a_server_that_has_never_answered_is_taken_to_be_as_far_as_another() {
+        let far = measured(150, &[150]);
+        assert_eq!(measured(0, &[]).or(far).time(), ms(150));
+        assert_eq!(measured(0, &[1]).or(far).time(), ms(1));
+    }
+}
