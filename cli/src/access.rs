@@ -9,7 +9,7 @@ use anyhow::{Context, anyhow, bail};
 use client::{Client, ClientFile, FileKind, Security};
 use common::wire::access::{MemberItem, Rights, Role};
 use common::wire::path::inode_path;
-use common::{ClientNumber, Code, FileId, Principal};
+use common::{Code, FileId, Principal};
 use ops::files::NewPrivateFile;
 use serde_json::json;
 use std::ffi::OsStr;
@@ -19,11 +19,11 @@ pub const DAY_MS: u64 = 24 * 3600 * 1000;
 
 pub async fn clients(client: &Client, command: ClientCommand, json: bool) -> anyhow::Result<()> {
     match command {
-        ClientCommand::Add(new) => add(client, &new, json).await,
+        ClientCommand::Add { new, keep_history } => add(client, &new, keep_history, json).await,
         ClientCommand::List => {
             let members = client.members().await?;
             let clients = members.iter().filter(|member| matches!(member.who, Principal::Client(_)));
-            show(clients, &client.gateways().await?, json);
+            show(client, clients, json).await?;
             client.list_s3_keys(None).await?.iter().for_each(|key| s3_keys::show(key, json));
             Ok(())
         }
@@ -51,10 +51,7 @@ pub async fn clients(client: &Client, command: ClientCommand, json: bool) -> any
 
 pub async fn certificates(client: &Client, command: Option<CertsCommand>, json: bool) -> anyhow::Result<()> {
     match command {
-        None => {
-            show(client.members().await?.iter(), &client.gateways().await?, json);
-            Ok(())
-        }
+        None => show(client, client.members().await?.iter(), json).await,
         Some(CertsCommand::Revoke { member }) => {
             let removed = remove(client, member, &member.to_string(), json).await;
             removed.map_err(|error| {
@@ -111,7 +108,7 @@ pub async fn token(client: &Client, masters: bool, json: bool) -> anyhow::Result
 }
 
 /// Adds a client, a gateway or an S3 key, and writes its file.
-async fn add(client: &Client, new: &NewClient, json: bool) -> anyhow::Result<()> {
+async fn add(client: &Client, new: &NewClient, keeps_history: bool, json: bool) -> anyhow::Result<()> {
     let name = &new.name;
     if name.is_empty() || name.contains('/') {
         bail!("{name:?}: the name of a client is not empty, and contains no slash");
@@ -132,6 +129,7 @@ async fn add(client: &Client, new: &NewClient, json: bool) -> anyhow::Result<()>
     }
     let role = match new.gateway {
         true => Role::Gateway { root, ms: new.ms() },
+        false if keeps_history => Role::HistoryKeeper { root, ms: new.ms() },
         false => {
             Role::Client { rights: Rights { root, write: !new.read_only, admin: new.admin }, ms: new.ms() }
         }
@@ -149,8 +147,8 @@ async fn add(client: &Client, new: &NewClient, json: bool) -> anyhow::Result<()>
         ),
     }
     // The client has its file, so an error does not matter here.
-    if (new.read_only || root != FileId::ROOT) && matches!(client.security().await, Ok(Security::Permissive))
-    {
+    let is_limited = new.read_only || keeps_history || root != FileId::ROOT;
+    if is_limited && matches!(client.security().await, Ok(Security::Permissive)) {
         eprint_line(format_args!(
             "cairn: callers without a certificate are still served, so these limits take effect with \
              `cairn admin security required`"
@@ -214,10 +212,16 @@ pub fn ends_in(ms: Option<u64>) -> String {
     ms.map_or(String::new(), |ms| format!(", ends in {:.1} days", ms as f64 / DAY_MS as f64))
 }
 
-fn show<'a>(members: impl Iterator<Item = &'a MemberItem>, gateways: &[ClientNumber], json: bool) {
+async fn show<'a>(
+    client: &Client,
+    members: impl Iterator<Item = &'a MemberItem>,
+    json: bool,
+) -> anyhow::Result<()> {
+    let (gateways, keepers) = (client.gateways().await?, client.history_keepers().await?);
     for MemberItem { who, key, name, rights, ms, last_use, is_outdated } in members {
         let root = rights.map(|rights| rights.root).filter(|root| *root != FileId::ROOT);
         let is_gateway = matches!(who, Principal::Client(id) if gateways.contains(id));
+        let keeps_history = matches!(who, Principal::Client(id) if keepers.contains(id));
         if json {
             print(&json!({
                 "member": who.to_string(), "name": name, "key": key.to_string(),
@@ -225,7 +229,7 @@ fn show<'a>(members: impl Iterator<Item = &'a MemberItem>, gateways: &[ClientNum
                 "root": root.map(|root| root.to_string()),
                 "left_ms": ms, "last_addr": last_use.as_ref().map(|(addr, _)| addr),
                 "last_use_ms": last_use.as_ref().map(|(_, ms)| ms), "outdated": is_outdated,
-                "gateway": is_gateway, "access_key_id": null,
+                "gateway": is_gateway, "access_key_id": null, "keep_history": keeps_history,
             }));
             continue;
         }
@@ -242,7 +246,9 @@ fn show<'a>(members: impl Iterator<Item = &'a MemberItem>, gateways: &[ClientNum
         };
         let end = ends_in(*ms);
         let within = root.map_or(String::new(), |root| format!(", only in {root}"));
+        let keeps = if keeps_history { ", keeps history" } else { "" };
         let old = if *is_outdated { ", has an old certificate" } else { "" };
-        println!("{:<9} {name:<20} {may:<15} {used}{within}{end}{old}", who.to_string());
+        println!("{:<9} {name:<20} {may:<15} {used}{within}{keeps}{end}{old}", who.to_string());
     }
+    Ok(())
 }

@@ -69,7 +69,7 @@ pub fn show(key: &S3KeyItem, json: bool) {
         print(&json!({
             "member": who, "name": name, "key": null, "write": write, "admin": false,
             "root": root.map(FileId::to_string), "left_ms": ms, "last_addr": null, "last_use_ms": null,
-            "outdated": false, "gateway": false, "access_key_id": id,
+            "outdated": false, "gateway": false, "access_key_id": id, "keep_history": false,
         }));
         return;
     }

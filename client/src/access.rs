@@ -7,7 +7,7 @@ use common::wire::access::{
     ACCESS_RULES, AccessReply, AccessRequest, Applicant, MemberItem, PlainCaller, Role,
 };
 use common::wire::client_master::{MasterReply, MasterRequest, Status};
-use common::{Code, Principal, Refusal, Secret};
+use common::{ClientNumber, Code, Principal, Refusal, Secret};
 use common_net::{Conn, NetError, Token, new_key, public_key};
 use std::time::Duration;
 
@@ -42,10 +42,15 @@ impl Client {
     ) -> Result<(Principal, ClientFile)> {
         let masters = self.masters_with_certificates().await?;
         let key = public_key(secret).map_err(|error| Refusal::new(Code::BadArgument, error))?;
+        let keeps_history = matches!(role, Role::HistoryKeeper { .. });
         // The masters give a key that they know already the same certificate, so the request can be repeated.
         let request = AccessRequest::Admit { applicant: Applicant { key, role, name: name.into() } };
         let reply = match self.ask(MasterRequest::Access(request)).await {
-            // Earlier builds know all roles but that of a gateway.
+            // Earlier builds know all roles but these two.
+            Err(error) if error.code() == Some(Code::BadBody) && keeps_history => {
+                let why = "the masters do not know clients that keep history yet: upgrade them";
+                return Err(Refusal::new(Code::UnknownVersion, why).into());
+            }
             Err(error) if error.code() == Some(Code::BadBody) => return Err(crate::s3_keys::needs_upgrade()),
             reply => reply?,
         };
@@ -73,6 +78,17 @@ impl Client {
                 }
                 _ => return Err(Error::unexpected("members")),
             }
+        }
+    }
+
+    /// For administrators: the clients that cannot destroy snapshots or the trash.
+    pub async fn history_keepers(&self) -> Result<Vec<ClientNumber>> {
+        match self.ask(MasterRequest::Access(AccessRequest::HistoryKeepers)).await {
+            Ok(MasterReply::Access(AccessReply::HistoryKeepers(clients))) => Ok(clients),
+            Ok(_) => Err(Error::unexpected("list clients that keep history")),
+            // Masters of an earlier build have none.
+            Err(error) if error.code() == Some(Code::BadBody) => Ok(vec![]),
+            Err(error) => Err(error),
         }
     }
 
@@ -124,12 +140,13 @@ impl Client {
         };
         let leader = status.masters.iter().find(|(id, ..)| Some(*id) == status.leader);
         let (_, addr, _) = leader.ok_or_else(|| unknown("no master leads".into()))?;
-        let conn = match Conn::dial(addr, Caller::Client, self.inner.masters.cluster(), DIAL_LIMIT).await {
+        let limit = self.inner.masters.round_trip().for_reply(DIAL_LIMIT);
+        let conn = match Conn::dial(addr, Caller::Client, self.inner.masters.cluster(), limit).await {
             Err(NetError::Refused { .. }) => return Ok(Security::Closed),
             dialled => dialled.map_err(|error| unknown(error.to_string()))?,
         };
         // For a minute after the end of the permissive mode, masters still accept the connection.
-        match conn.call(&MasterRequest::Stores, 0, vec![], DIAL_LIMIT).await {
+        match conn.call(&MasterRequest::Stores, 0, vec![], limit).await {
             Ok((MasterReply::Refused { .. }, _)) | Err(NetError::Refused { .. }) => Ok(Security::Closed),
             Ok(_) => Ok(Security::Permissive),
             Err(error) => Err(unknown(error.to_string())),

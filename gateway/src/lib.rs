@@ -228,7 +228,7 @@ async fn begin_write_behind(mount: &Mount, name: String) -> io::Result<Arc<write
     let (client, handles) = (mount.client.clone(), mount.handles.clone());
     write_behind::Behind::start(client, handles, name).await.map_err(|error| match &error {
         client::Error::Refused(refusal) if refusal.code == common::Code::NoRight => io::Error::other(
-            "a client that is limited to a directory, or may only read, cannot delay changes: mount without write-behind",
+            "a client that is limited to a directory, keeps history or may only read cannot delay changes: mount without write-behind",
         ),
         _ => io::Error::other(error),
     })

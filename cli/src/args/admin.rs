@@ -334,7 +334,7 @@ pub enum Admin {
     /// JSON, one object per member: `member` (`m1`, `cs2`, `client3`), `name`, `key` (public), `write`, `admin`,
     /// `root` (id of the directory to which it is limited, else null), `left_ms` (until its access ends),
     /// `last_addr`, `last_use_ms` (how long ago), `outdated` (it has a certificate of an earlier authority),
-    /// `gateway`, `access_key_id` (of an S3 key in `admin client list`, else null).
+    /// `gateway`, `keep_history`, `access_key_id` (of an S3 key in `admin client list`, else null).
     Certs {
         #[command(subcommand)]
         command: Option<CertsCommand>,

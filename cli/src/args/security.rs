@@ -44,9 +44,17 @@ pub enum ClientCommand {
     ///
     /// JSON: `member`, `name`, `file` (null with --from); with --s3 also `access_key_id`.
     #[command(
-        after_help = "Examples:\n  cairn admin client add web1\n  cairn admin client add auditor --read-only --days 30\n  cairn admin client add build --path /build\n  cairn admin client add backup --s3 --path /backup"
+        after_help = "Examples:\n  cairn admin client add web1\n  cairn admin client add auditor --read-only --days 30\n  cairn admin client add build --path /build\n  cairn admin client add laptop --keep-history\n  cairn admin client add backup --s3 --path /backup"
     )]
-    Add(s3::NewClient),
+    Add {
+        #[command(flatten)]
+        new: s3::NewClient,
+        /// Do not let it delete or take snapshots, empty the trash, or delete files without the trash
+        ///
+        /// It can still overwrite files. Only snapshots protect against that.
+        #[arg(long, conflicts_with_all = ["admin", "read_only", "gateway", "s3"])]
+        keep_history: bool,
+    },
     /// List the clients and S3 keys, with their rights and when each was last used
     ///
     /// JSON: as for `admin certs`.

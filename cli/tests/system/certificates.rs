@@ -3,6 +3,7 @@
 mod access;
 pub mod clocks;
 mod closing;
+mod history;
 mod limited;
 mod removed;
 mod rotation;

@@ -14,6 +14,10 @@ pub const ACCESS_RULES: u16 = 4;
 /// answer such a client like any other.
 pub const LIMITS_RULES: u16 = 5;
 
+/// First state machine version with which there can be clients that cannot destroy history. Masters of earlier builds
+/// cannot run with it, so none takes such a client for one with all rights.
+pub const HISTORY_RULES: u16 = 10;
+
 /// Maximum number of clients with a certificate.
 pub const CLIENTS_MAX: usize = 65_536;
 
@@ -56,6 +60,14 @@ pub enum Role {
         /// After this time, in milliseconds of the masters' clock, it may do nothing any more.
         ms: Option<u64>,
     },
+    /// A client that reads and writes, but cannot destroy snapshots or the trash. Masters accept it from state machine
+    /// version `HISTORY_RULES` on.
+    HistoryKeeper {
+        /// The directory to which it is limited; `FileId::ROOT` for the whole tree.
+        root: FileId,
+        /// After this time, in milliseconds of the masters' clock, it may do nothing any more.
+        ms: Option<u64>,
+    },
 }
 
 impl Role {
@@ -64,7 +76,9 @@ impl Role {
         match self {
             Role::Master { .. } | Role::Server { .. } => None,
             Role::Client { rights, .. } => Some(*rights),
-            Role::Gateway { root, .. } => Some(Rights { root: *root, write: true, admin: false }),
+            Role::Gateway { root, .. } | Role::HistoryKeeper { root, .. } => {
+                Some(Rights { root: *root, write: true, admin: false })
+            }
         }
     }
 }
@@ -173,6 +187,8 @@ pub enum AccessRequest {
     },
     /// Asks which clients are gateways.
     Gateways,
+    /// Asks which clients cannot destroy history.
+    HistoryKeepers,
 }
 
 /// What a client may do at the stores.
@@ -277,6 +293,8 @@ pub enum AccessReply {
     },
     /// The clients that are gateways.
     Gateways(Vec<ClientNumber>),
+    /// The clients that cannot destroy history.
+    HistoryKeepers(Vec<ClientNumber>),
 }
 
 /// A caller that is connected without a certificate.

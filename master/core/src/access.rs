@@ -4,6 +4,7 @@
 //! This module knows keys only as bytes. The leading master signs.
 
 mod chunkservers;
+mod history;
 mod joining;
 mod limits;
 mod permissions;
@@ -26,6 +27,7 @@ use common::wire::access::{
 use common::wire::client_master::MasterReply;
 use common::wire::s3_keys::NewS3Key;
 use common::{ClientNumber, Code, FileId, PeerIdentity, Principal, PublicKey, Refusal, Secret, ServerId};
+use history::HistoryKeepers;
 use imbl::OrdMap;
 
 /// How many secrets for capabilities are in use: the newest is being distributed, the one before it signs, and
@@ -201,6 +203,8 @@ pub struct Access {
     pub(crate) s3_keys: OrdMap<ClientNumber, S3KeyRecord>,
     /// Those of `clients` that get the secrets of S3 keys.
     pub(crate) gateways: OrdMap<ClientNumber, ()>,
+    /// Those of `clients` that cannot destroy history.
+    pub(crate) history_keepers: HistoryKeepers,
     /// The directories to which clients and S3 keys are limited, and how many each. Derived from `clients`
     /// and `s3_keys`.
     pub(crate) roots: OrdMap<FileId, u32>,
@@ -248,12 +252,18 @@ impl Access {
     }
 
     /// Whether the leading master has to add a secret for capabilities. `now_ns` is the log's time. Only clients
-    /// that are limited to a directory need them.
+    /// that are limited need them.
     pub fn needs_secret(&self, now_ns: u64) -> bool {
         let is_old = |(_, added_ns, _): &(u8, u64, Secret)| now_ns.saturating_sub(*added_ns) >= SECRET_NS;
         let is_due = self.secrets.len() < SECRETS || self.secrets.first().is_some_and(is_old);
         let is_limited = |client: &ClientRecord| client.rights.root != FileId::ROOT;
-        is_due && !self.roots.is_empty() && self.clients.values().any(is_limited)
+        let has_limited = || !self.roots.is_empty() && self.clients.values().any(is_limited);
+        is_due && (!self.history_keepers.all().is_empty() || has_limited())
+    }
+
+    /// Whether each request of a client with these rights is judged, and stores demand capabilities from it.
+    fn is_limited(&self, client: ClientNumber, rights: &Rights) -> bool {
+        rights.root != FileId::ROOT || self.history_keepers.contains(client)
     }
 
     /// Chunkservers whose certificate was removed.
@@ -345,15 +355,15 @@ impl Access {
 
     /// The callers that stores serve.
     pub fn list_for_stores(&self) -> AccessList {
-        let right = |rights: &Rights| match (rights.root, rights.write) {
-            (FileId::ROOT, true) => StoreRight::Write,
-            (FileId::ROOT, false) => StoreRight::Read,
-            _ => StoreRight::Capability,
+        let right = |id, rights: &Rights| match (self.is_limited(id, rights), rights.write) {
+            (false, true) => StoreRight::Write,
+            (false, false) => StoreRight::Read,
+            (true, _) => StoreRight::Capability,
         };
         AccessList {
             version: self.version,
             is_permissive: self.is_permissive,
-            clients: self.clients().map(|(id, client)| (id, right(&client.rights))).collect(),
+            clients: self.clients().map(|(id, client)| (id, right(id, &client.rights))).collect(),
             removed: self.removed_servers().collect(),
             removed_masters: self.removed_masters().collect(),
             keys: vec![],
@@ -391,6 +401,7 @@ impl Access {
             Principal::Client(id) => {
                 self.clients.remove(&id);
                 self.gateways.remove(&id);
+                self.history_keepers.remove(id);
                 self.s3_keys.remove(&id);
                 self.count_roots();
             }

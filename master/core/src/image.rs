@@ -152,6 +152,8 @@ enum Part {
     StorePositions(Vec<(StoreId, (SessionId, u64))>),
     /// Missing before `SIZE_RULES`, because earlier builds cannot decode it.
     AcceptedSize(AcceptedSize),
+    /// Empty before `HISTORY_RULES`, because earlier builds cannot decode it.
+    HistoryKeepers(Vec<(ClientNumber, ())>),
 }
 
 impl Metadata {
@@ -265,6 +267,7 @@ impl Metadata {
         parts(all(self.overwriting.all()), Part::Overwriting, &mut out)?;
         parts(all(&access.s3_keys), Part::S3Keys, &mut out)?;
         parts(all(&access.gateways), Part::Gateways, &mut out)?;
+        parts(all(access.history_keepers.all()), Part::HistoryKeepers, &mut out)?;
         parts(all(self.positions.all()), Part::StorePositions, &mut out)?;
         self.accepted_size.map(Part::AcceptedSize).map_or(Ok(()), &mut out)?;
         Ok(())
@@ -400,6 +403,9 @@ impl Metadata {
                 }
                 Part::S3Keys(list) => state.access.s3_keys.extend(list),
                 Part::Gateways(list) => state.access.gateways.extend(list),
+                Part::HistoryKeepers(list) => {
+                    list.into_iter().for_each(|(id, ())| state.access.history_keepers.add(id))
+                }
                 Part::Tags(list) => list.into_iter().for_each(|(id, tag)| state.tree.tags.set(id, Some(tag))),
                 Part::OtherTags(list) => {
                     let tags = &mut state.tree_of(latest)?.tags;

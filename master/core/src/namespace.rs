@@ -398,6 +398,9 @@ impl Metadata {
     /// Removes a name without using the trash. If it was the file's last name, the file stays for a while,
     /// and for longer if a client reports that it has the file open.
     pub(crate) fn replace_entry(&mut self, parent: FileId, name: &[u8], now: i64) {
+        if self.access.history_keepers.is_acting() {
+            return self.delete_entry(parent, name, &entry_path(parent, name), now);
+        }
         let (old, named) = self.tree.unlink(parent, name, now);
         self.delegations.take(old);
         if !named {
@@ -441,7 +444,7 @@ impl Metadata {
     /// Removes a name, which goes into the trash with its inode, unless the directory's policy switches that off.
     /// Earlier versions only keep the last name of an inode.
     pub(crate) fn delete_entry(&mut self, parent: FileId, name: &[u8], path: &[u8], now: i64) {
-        if self.tree.policy_of(parent).trash == Some(false) {
+        if self.tree.policy_of(parent).trash == Some(false) && !self.access.history_keepers.is_acting() {
             return self.replace_entry(parent, name, now);
         }
         let (old, named) = self.tree.unlink(parent, name, now);

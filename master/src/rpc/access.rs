@@ -8,7 +8,9 @@ use crate::leader::NotServing;
 use crate::membership::members;
 use crate::slow::Steps;
 use common::limits::{LIST_PAGE_MAX, SESSION_MS};
-use common::wire::access::{AccessReply, AccessRequest, Applicant, LIMITS_RULES, MemberItem, Role};
+use common::wire::access::{
+    AccessReply, AccessRequest, Applicant, HISTORY_RULES, LIMITS_RULES, MemberItem, Role,
+};
 use common::wire::client_master::{MasterChange, MasterReply, MasterRequest, Mutation};
 use common::wire::objects::OBJECT_RULES;
 use common::{Code, FileId, PeerIdentity, Principal, PublicKey, Refusal, ServerId};
@@ -270,12 +272,16 @@ impl Rpc {
                 MasterReply::refused(Code::Unexpected, format!("{who} has a certificate already"))
             }
             AccessRequest::Admit { applicant } => {
-                if matches!(applicant.role, Role::Gateway { .. })
-                    && let Err(refused) = self.wait_for_rules(OBJECT_RULES).await
-                {
+                let (rules, keeps_history) = match applicant.role {
+                    Role::Master { .. } | Role::Server { .. } | Role::Client { .. } => (0, false),
+                    Role::Gateway { .. } => (OBJECT_RULES, false),
+                    Role::HistoryKeeper { .. } => (HISTORY_RULES, true),
+                };
+                if let Err(refused) = self.wait_for_rules(rules).await {
                     return refusal(refused);
                 }
-                let is_limited = applicant.role.rights().is_some_and(|rights| rights.root != FileId::ROOT);
+                let is_limited = keeps_history
+                    || applicant.role.rights().is_some_and(|rights| rights.root != FileId::ROOT);
                 if is_limited && let Err(refused) = self.prepare_limits().await {
                     return refused;
                 }
@@ -320,6 +326,9 @@ impl Rpc {
             AccessRequest::Gateways => {
                 MasterReply::Access(AccessReply::Gateways(self.state().access().gateways().collect()))
             }
+            AccessRequest::HistoryKeepers => MasterReply::Access(AccessReply::HistoryKeepers(
+                self.state().access().history_keepers().collect(),
+            )),
             AccessRequest::Close { .. } => unreachable!("`closing.rs` answers it"),
         }
     }

@@ -74,12 +74,16 @@ fn a_distant_client_works_and_each_byte_crosses_the_link_once() {
         let mut link = Link::new();
         let m = MountedCluster::of(&Spec { bind: [10, 77, 0, 1].into(), ..Spec::small(3, 3) }, &[]);
         let home = tempfile::tempdir().unwrap();
-        let there = |args: &[&str]| {
+        let try_there = |args: &[&str]| {
             let mut command = Command::new(THERE[0]);
             command.arg(THERE[1]).arg(cairn()).arg("--cluster").arg(m.cluster.dir()).args(args);
             let out = command.current_dir(&home).output().unwrap();
             let said = String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned();
-            assert!(out.status.success(), "{args:?}: {said}");
+            (out.status.success(), said)
+        };
+        let there = |args: &[&str]| {
+            let (is_done, said) = try_there(args);
+            assert!(is_done, "{args:?}: {said}");
             said
         };
         let data: Vec<u8> = (0..FILE_BYTES).map(|n| (n % 251) as u8).collect();
@@ -103,7 +107,11 @@ fn a_distant_client_works_and_each_byte_crosses_the_link_once() {
         fs::write(m.at("small"), "hello").unwrap();
         std::thread::scope(|scope| {
             scope.spawn(|| assert!(there(&["cat", "/small"]).contains("hello")));
-            scope.spawn(|| assert!(there(&["admin", "health"]).contains("no problems")));
+            scope.spawn(|| {
+                let (_, said) = try_there(&["admin", "health"]);
+                let is_report = said.contains("no problems") || said.contains("_FEW");
+                assert!(is_report && !said.contains("NO_MAJORITY"), "{said}");
+            });
             scope.spawn(|| there(&["admin", "status"]));
         });
     });

@@ -2,7 +2,7 @@
 
 use super::{ClientRecord, MemberRecord, Token, check_name, refuse};
 use crate::{Answer, Metadata};
-use common::wire::access::{Applicant, CLIENTS_MAX, Rights, Role};
+use common::wire::access::{Applicant, CLIENTS_MAX, HISTORY_RULES, Rights, Role};
 use common::wire::client_master::MasterReply;
 use common::wire::objects::OBJECT_RULES;
 use common::{ClientNumber, Code, Principal, PublicKey, ServerId};
@@ -20,7 +20,9 @@ fn check_role(known: Principal, role: &Role) -> Answer<()> {
     match (known, role) {
         (Principal::Master(_), Role::Master { .. })
         | (Principal::Server(_), Role::Server { .. })
-        | (Principal::Client(_), Role::Client { .. } | Role::Gateway { .. }) => Ok(()),
+        | (Principal::Client(_), Role::Client { .. } | Role::Gateway { .. } | Role::HistoryKeeper { .. }) => {
+            Ok(())
+        }
         _ => refuse(Code::Exists, format!("{known} has this key")),
     }
 }
@@ -40,7 +42,7 @@ impl Metadata {
     ) -> Answer<Option<Principal>> {
         let again = match applicant.role {
             Role::Master { .. } => "`cairn admin token --master` makes another one",
-            Role::Server { .. } | Role::Client { .. } | Role::Gateway { .. } => {
+            Role::Server { .. } | Role::Client { .. } | Role::Gateway { .. } | Role::HistoryKeeper { .. } => {
                 "`cairn admin token` makes another one"
             }
         };
@@ -62,7 +64,7 @@ impl Metadata {
                 Code::NoRight,
                 "the join token admits no further master; `cairn admin token --master` makes one that does",
             ),
-            Role::Client { .. } | Role::Gateway { .. } => {
+            Role::Client { .. } | Role::Gateway { .. } | Role::HistoryKeeper { .. } => {
                 refuse(Code::NoRight, "a join token admits no clients; use `cairn admin client add`")
             }
         }
@@ -106,6 +108,14 @@ impl Metadata {
             Role::Gateway { ms, .. } => {
                 let id = self.admit_client(key, name, role.rights().expect("a gateway is a client"), *ms)?;
                 self.access.gateways.insert(id, ());
+                Ok(Principal::Client(id))
+            }
+            Role::HistoryKeeper { .. } if self.rules < HISTORY_RULES => {
+                refuse(Code::UnknownVersion, "not all masters know clients that keep history yet")
+            }
+            Role::HistoryKeeper { ms, .. } => {
+                let id = self.admit_client(key, name, role.rights().expect("it is a client"), *ms)?;
+                self.access.history_keepers.add(id);
                 Ok(Principal::Client(id))
             }
         }

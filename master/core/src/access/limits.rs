@@ -10,6 +10,8 @@
 //! free space that follow from directories above its root. If a file has a name outside, too, it sees the policy that the
 //! file has there. What leaves the root, or a snapshot that is deleted, can be read until its capabilities end (20 minutes
 //! at most). The client always reads over the network, and its copies within the cluster share no data.
+//!
+//! A client that must keep history (`history.rs`) is limited in the same way, and its root can be `/`.
 
 use crate::inode::NOWHERE;
 use crate::requests::{FileUse, Limited, Use};
@@ -98,14 +100,16 @@ impl Snapshot {
 }
 
 impl Metadata {
-    /// The limits of a caller that `permits` has let in; `None` if it may see the whole tree. Callers without a
+    /// The limits of a caller that `permits` has let in; `None` if it has none. Callers without a
     /// certificate, masters and chunkservers have none: `permits` decides what they may request.
     pub fn limits(&self, caller: &PeerIdentity) -> Option<Limits> {
         let PeerIdentity::Member { who: Principal::Client(client), key } = caller else { return None };
         let known = self.access.clients.get(client).filter(|known| known.key == *key);
         // A client that was removed since then sees nothing.
-        let root = known.map_or(NOWHERE, |known| known.rights.root);
-        (root != FileId::ROOT).then_some(Limits { client: *client, root })
+        let Some(known) = known else { return Some(Limits { client: *client, root: NOWHERE }) };
+        self.access
+            .is_limited(*client, &known.rights)
+            .then_some(Limits { client: *client, root: known.rights.root })
     }
 
     /// Refuses a client that is limited to something else than a directory, or not only limited to it.
@@ -175,6 +179,7 @@ impl Metadata {
         if let Mutation::Timed(timed) = mutation {
             return self.judge_mutation(by, &mut timed.change, replaced);
         }
+        self.guard_history(by, mutation)?;
         let description = describe_mutation(mutation);
         if let Limited::Mutation(judge) = description.limited {
             drop(description);
@@ -218,6 +223,9 @@ impl Metadata {
                 true => Ok(()),
                 false => Err(Refusal::new(Code::NoSuchFileId, text(path))),
             };
+        }
+        if by.root == FileId::ROOT {
+            return Ok(());
         }
         let mut at = from;
         let mut below = names.iter();
@@ -364,7 +372,7 @@ impl Metadata {
     }
 
     fn is_live_within(&self, root: FileId, inode: FileId) -> bool {
-        if inode == root {
+        if inode == root || root == FileId::ROOT {
             return true;
         }
         let mut above = self.tree.parents(inode);
@@ -433,7 +441,7 @@ impl Metadata {
             return MasterReply::refused(Code::CredentialRemoved, client);
         };
         let need = describe_mutation(mutation).need;
-        if rights.root == FileId::ROOT || !need.is_covered_by(&rights) {
+        if !self.access.is_limited(client, &rights) || !need.is_covered_by(&rights) {
             return MasterReply::refused(Code::NoRight, client);
         }
         self.mutate_once(entry, request, lowest, mutation, Some(&Limits { client, root: rights.root }))
@@ -447,7 +455,7 @@ impl Metadata {
     ) -> MasterReply {
         let (mut mutation, mut replaced) = (mutation.clone(), Replaced::default());
         let reply = match self.judge_mutation(by, &mut mutation, &mut replaced) {
-            Ok(()) => self.mutate(entry, &mutation, Some(by)),
+            Ok(()) => self.acting_as(by.client, |state| state.mutate(entry, &mutation, Some(by))),
             Err(refusal) => return MasterReply::refused(refusal.code, refusal.about),
         };
         match (reply, &mutation) {
@@ -456,7 +464,9 @@ impl Metadata {
                 let is_hidden = code == Code::QuotaExceeded && self.is_foreign_quota(by, &mutation);
                 MasterReply::Refused { code, about: if is_hidden { String::new() } else { about }, leader }
             }
-            (MasterReply::AttrAndChunk { attr, chunk }, Mutation::CreateUnnamed { .. }) => {
+            (MasterReply::AttrAndChunk { attr, chunk }, Mutation::CreateUnnamed { .. })
+                if by.root != FileId::ROOT =>
+            {
                 self.homes.insert(attr.file, by.root);
                 MasterReply::AttrAndChunk { attr, chunk }
             }

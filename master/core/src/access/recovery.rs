@@ -106,6 +106,7 @@ impl Metadata {
             earlier_keys: _,
             s3_keys: _,
             gateways: _,
+            history_keepers: _,
             roots: _,
         } = &mut self.access;
         authorities.iter_mut().for_each(|authority| authority.private = Secret::default());

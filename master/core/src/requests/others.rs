@@ -130,6 +130,7 @@ fn describe_access(request: &AccessRequest) -> Description<'_> {
         AccessRequest::Members { .. }
         | AccessRequest::PlainCallers
         | AccessRequest::S3KeyItems { .. }
+        | AccessRequest::HistoryKeepers
         | AccessRequest::Gateways => admin_asks(Process),
         AccessRequest::AddS3Key(key) => {
             let can = if key.write { "writes" } else { "reads" };
@@ -149,5 +150,6 @@ fn applicant_text(Applicant { role, name, .. }: &Applicant) -> String {
             format!("client {name}, which {can}{}", if rights.admin { " and administers" } else { "" })
         }
         Role::Gateway { .. } => format!("gateway {name}"),
+        Role::HistoryKeeper { .. } => format!("client {name}, which writes and keeps history"),
     }
 }

@@ -6,6 +6,7 @@ mod clones;
 mod details;
 mod driver;
 mod health;
+mod history;
 mod limited;
 mod limits;
 mod link_quotas;

@@ -1,0 +1,152 @@
+//! Clients that cannot destroy history, which is the snapshots and the trash.
+//!
+//! Such a client is a limited one (`limits.rs`), also if its directory is `/`. So it cannot delete snapshots or empty
+//! the trash, and stores let it write only to the chunks of present files, never to those that snapshots keep. It
+//! cannot take snapshots either, since a script that keeps the latest ones would then delete the real ones. This module
+//! adds two rules:
+//!
+//! - Each name that it removes or replaces goes into the trash, whatever the request and the policy say.
+//! - It cannot move anything to a place where others delete for good: a directory without a trash, or the uploads
+//!   that gateways remove after a week.
+//!
+//! It can still overwrite and truncate files, also those in the trash, since programs use files that they have deleted.
+
+use super::{Access, Limits, refuse};
+use crate::{Answer, Metadata};
+use common::wire::client_master::{Mutation, NameChange};
+use common::wire::objects::{Source, UPLOADS};
+use common::wire::path::Route;
+use common::{ClientNumber, Code, FileId};
+use imbl::OrdMap;
+
+/// The clients that must keep history.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct HistoryKeepers {
+    clients: OrdMap<ClientNumber, ()>,
+    /// Whether a change of one of them is being applied. It is false between log entries.
+    is_acting: bool,
+}
+
+impl HistoryKeepers {
+    pub fn all(&self) -> &OrdMap<ClientNumber, ()> {
+        &self.clients
+    }
+
+    pub fn contains(&self, client: ClientNumber) -> bool {
+        self.clients.contains_key(&client)
+    }
+
+    pub fn add(&mut self, client: ClientNumber) {
+        self.clients.insert(client, ());
+    }
+
+    pub fn remove(&mut self, client: ClientNumber) {
+        self.clients.remove(&client);
+    }
+
+    /// Whether the change that is being applied must use the trash.
+    pub fn is_acting(&self) -> bool {
+        self.is_acting
+    }
+}
+
+/// How a name can be deleted without the trash. By default it cannot.
+#[derive(Clone, Copy, Default)]
+struct Exposure {
+    has_no_trash: bool,
+    is_in_uploads: bool,
+}
+
+impl Access {
+    /// The clients that cannot destroy history.
+    pub fn history_keepers(&self) -> impl Iterator<Item = ClientNumber> {
+        self.history_keepers.all().keys().copied()
+    }
+}
+
+impl Metadata {
+    /// Applies a change of a client. If the client must keep history, the change deletes nothing for good.
+    pub(super) fn acting_as<T>(&mut self, client: ClientNumber, change: impl FnOnce(&mut Self) -> T) -> T {
+        self.access.history_keepers.is_acting = self.access.history_keepers.contains(client);
+        let done = change(self);
+        self.access.history_keepers.is_acting = false;
+        done
+    }
+
+    /// Refuses a change by which a client that must keep history would destroy it, or have others do so.
+    pub(super) fn guard_history(&self, by: &Limits, mutation: &Mutation) -> Answer<()> {
+        if !self.access.history_keepers.contains(by.client) {
+            return Ok(());
+        }
+        let cannot = |what: &str, remedy: &str| {
+            refuse(
+                Code::NoRight,
+                format!("{} was added with --keep-history, so it cannot {what}; {remedy}", by.client),
+            )
+        };
+        let others = "use the credential file of an administrator";
+        let moves = |from: Option<Exposure>, to: &[u8]| match from.zip(self.exposure(by, to)) {
+            Some((from, to)) if to.has_no_trash && !from.has_no_trash => {
+                cannot("move or link anything into a directory whose trash is off", "make a copy instead")
+            }
+            Some((from, to)) if to.is_in_uploads && !from.is_in_uploads => cannot(
+                &format!("move or link anything into {UPLOADS}, which gateways empty"),
+                "make a copy instead",
+            ),
+            _ => Ok(()),
+        };
+        let at = |path: &[u8]| self.exposure(by, path);
+        match mutation {
+            Mutation::Snapshot { .. } => cannot("take snapshots, which could displace older ones", others),
+            Mutation::DeleteSnapshot { .. } => cannot("delete snapshots", others),
+            Mutation::EmptyTrash { .. } => cannot("empty the trash", others),
+            // A file that has neither a name nor an entry in the trash is no history.
+            Mutation::Link { from, .. }
+                if self.tree.resolve(from).is_ok_and(|file| self.unnamed.can_be_named(file)) =>
+            {
+                Ok(())
+            }
+            Mutation::Rename { from, to, .. }
+            | Mutation::Replace { from, to }
+            | Mutation::Link { from, to }
+            | Mutation::ByUser { change: NameChange::Rename { from, to, .. }, .. } => moves(at(from), to),
+            Mutation::Exchange { a, b } | Mutation::ByUser { change: NameChange::Exchange { a, b }, .. } => {
+                moves(at(a), b).and_then(|()| moves(at(b), a))
+            }
+            Mutation::Undelete { to, .. } => match moves(Some(Exposure::default()), to) {
+                Ok(()) => Ok(()),
+                Err(_) => cannot(
+                    "restore anything to where deletes are final",
+                    "name a directory whose trash is on",
+                ),
+            },
+            Mutation::PutObject(put) => {
+                let Source::Moved { from } = &put.source else { return Ok(()) };
+                let [from, to] = [from, &put.key].map(|key| [&put.bucket.path[..], key].join(&b'/'));
+                // Together they can be longer than a path may be.
+                if Route::of(&from).is_err() || Route::of(&to).is_err() {
+                    return cannot("move an object with this key", "make a copy instead");
+                }
+                moves(at(&from), &to)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// How the last name of a path is exposed, whether it exists or not. `None` if the path is invalid or leads out of
+    /// the client's directory: the change is refused for that.
+    fn exposure(&self, by: &Limits, path: &[u8]) -> Option<Exposure> {
+        let Route { from, names } = Route::of(path).ok()?;
+        let directories = &names[..names.len().saturating_sub(1)];
+        let found = directories.iter().try_fold(from, |at, name| self.tree.child(at, name).ok_or(at));
+        let (Ok(deepest) | Err(deepest)) = found;
+        let uploads = UPLOADS.as_bytes();
+        let is_uploads = |(child, parent): (FileId, FileId)| self.tree.child(parent, uploads) == Some(child);
+        let mut upwards =
+            std::iter::once(deepest).chain(self.tree.above(deepest)).zip(self.tree.above(deepest));
+        self.is_within(by.root, deepest).then(|| Exposure {
+            has_no_trash: self.tree.policy_of(deepest).trash == Some(false),
+            is_in_uploads: names.contains(&uploads) || upwards.any(is_uploads),
+        })
+    }
+}
