@@ -73,8 +73,7 @@ pub fn host(args: &Up, given: &str) -> anyhow::Result<Infallible> {
 /// Refuses a host whose former master is still in the group, as after a reinstallation. It would seem to have joined, but
 /// the cluster would lack a master. The certificates that it has got stay, for the next attempt.
 async fn refuse_lost_master(credential: &ClientFile, host: IpAddr, own: Option<u64>) -> anyhow::Result<()> {
-    let client = Client::new(Config::of_file(credential).map_err(anyhow::Error::msg)?)?;
-    up::host::lost_master(&client, host, own).await.map_or(Ok(()), |advice| Err(anyhow!(advice)))
+    up::host::lost_master(credential, host, own).await.map_or(Ok(()), |advice| Err(anyhow!(advice)))
 }
 
 /// Gives the chunkservers of this host new credentials if theirs are refused, because they were removed or have missed a
@@ -118,7 +117,9 @@ fn master_again(args: &Up, given: &str, token: Option<Token>) -> anyhow::Result<
     let bind = args.bind.or_else(|| Some(up::a_chunkserver(&args.dir)?.bind));
     let spec = up::spec_of_joined(args, bind.context("--bind: name the address of this machine")?)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(refuse_lost_master(&credential(&args.dir.join(CLIENT_FILE))?, spec.bind, None))?;
+    if let Some(credential) = up::host::chunkserver_credential(&args.dir) {
+        runtime.block_on(refuse_lost_master(&credential, spec.bind, None))?;
+    }
     ops::cluster::add_master(&args.dir, &spec, &std::env::current_exe()?, |file| {
         match join_as(&token, Role::Master { id: None }, file)? {
             Principal::Master(id) => Ok((id, credential(file)?)),

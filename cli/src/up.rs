@@ -389,8 +389,10 @@ async fn start(cluster: &mut Cluster, spec: &Spec, args: &Up) -> anyhow::Result<
 
 /// Says what to do if the directory of this host's master was deleted, but the cluster still counts on that master.
 async fn tell_of_lost_master(dir: &Path) {
-    let (Some(client), Some(config)) = (host::client(dir), a_chunkserver(dir)) else { return };
-    if let Some(advice) = host::lost_master(&client, config.bind, None).await {
+    let (Some(credential), Some(config)) = (host::chunkserver_credential(dir), a_chunkserver(dir)) else {
+        return;
+    };
+    if let Some(advice) = host::lost_master(&credential, config.bind, None).await {
         eprint_line(format_args!("cairn: {advice}"));
     }
 }

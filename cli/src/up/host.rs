@@ -1,7 +1,7 @@
 //! The part that the servers in one directory have in their cluster.
 
 use crate::cluster_config::accepts;
-use client::{Client, Config};
+use client::{Client, ClientFile, Config};
 use common::StoreId;
 use ops::cluster::{CLIENT_FILE, names};
 use std::collections::BTreeSet;
@@ -22,21 +22,28 @@ pub fn stores(dir: &Path, name: &str) -> BTreeSet<StoreId> {
     metas.filter(|meta| meta.store != 0).map(|meta| StoreId(meta.store)).collect()
 }
 
-/// A client with the certificate of this host's administrator. A host without a master has only that of its chunkserver,
-/// with which it can ask for the states of the masters.
+/// A client with the certificate of this host's administrator. A host that has joined without a master has none.
 pub fn client(dir: &Path) -> Option<Client> {
-    let mut file = client::read_client_file(&dir.join(CLIENT_FILE)).ok()?;
+    let file = client::read_client_file(&dir.join(CLIENT_FILE)).ok()?;
     if file.certificate.is_none() && !file.authority.is_empty() {
-        let data = super::a_chunkserver(dir)?.data.into_iter().next()?;
-        let own = client::read_client_file(&data.join(chunkserver::credential::FILE)).ok()?;
-        file = client::ClientFile { masters: file.masters, ..own };
+        return None;
     }
     Client::new(Config::of_file(&file).ok()?).ok()
 }
 
-/// What to do if the cluster still lists a master on this host that does not run, and is not its `own`.
-pub async fn lost_master(client: &Client, host: IpAddr, own: Option<u64>) -> Option<String> {
-    let answers = client.statuses().await;
+/// The credential of a chunkserver in this directory, with the masters of its configuration.
+pub fn chunkserver_credential(dir: &Path) -> Option<ClientFile> {
+    let config = super::a_chunkserver(dir)?;
+    let own = client::read_client_file(&config.data.first()?.join(chunkserver::credential::FILE)).ok()?;
+    Some(ClientFile { masters: config.masters, ..own })
+}
+
+/// What to do if the cluster still lists a master on this host that does not run, and is not its `own`. It asks with the
+/// `credential` of a chunkserver, since every host has one.
+pub async fn lost_master(credential: &ClientFile, host: IpAddr, own: Option<u64>) -> Option<String> {
+    let config = Config::of_file(credential).ok()?;
+    let masters = chunkserver::credential::masters(config.cluster?, config.credentials, config.masters);
+    let answers = masters.statuses(&credential.masters).await;
     let status = common::no_leader::latest(&answers)?;
     let is_here =
         |addr: &str| !host.is_loopback() && addr.parse::<SocketAddr>().is_ok_and(|at| at.ip() == host);

@@ -13,19 +13,26 @@ fn a_mount_limits_its_log_and_survives_its_rotation() {
     if !require(&[Need::Fuse]) {
         return;
     }
-    let c = TestCluster::smallest();
+    let mut c = TestCluster::smallest();
+    c.ok(&["append", "/f", "data"]);
     let (point, log) = (c.scratch().join("mnt"), c.scratch().join("log"));
     fs::create_dir(&point).unwrap();
     let mut mount = Command::new(cairn());
-    mount.arg("--cluster").arg(c.cluster.dir()).args(["mount", "--detach", "--log"]).args([&log, &point]);
-    assert!(mount.env("CAIRN_LOG", "trace").status().unwrap().success());
-    let length_after_a_write = || {
-        fs::write(point.join("f"), "data").unwrap();
+    mount
+        .arg("--cluster")
+        .arg(c.cluster.dir())
+        .args(["mount", "--detach", "--no-local-reads", "-o", "wait=1", "--log"])
+        .args([&log, &point]);
+    assert!(mount.status().unwrap().success());
+    // Each read fails now, and the mount logs that.
+    c.cluster.kill("cs1").unwrap();
+    let length_after_a_read = || {
+        fs::read(point.join("f")).unwrap_err();
         log.metadata().map(|log| log.len())
     };
 
     File::options().append(true).open(&log).unwrap().set_len(100 << 20).unwrap();
-    until("the log has no bound", || length_after_a_write().unwrap() < 16 << 20);
+    until("the log has no bound", || length_after_a_read().unwrap() < 16 << 20);
     assert!(log.with_extension("old").exists());
 
     let mut processes = fs::read_dir("/proc").unwrap().flatten();
@@ -33,7 +40,7 @@ fn a_mount_limits_its_log_and_survives_its_rotation() {
     let pid = process.unwrap().file_name().to_str().unwrap().parse().unwrap();
     fs::rename(&log, log.with_extension("1")).unwrap();
     ops::cluster::signal(pid, "HUP").unwrap();
-    until("the mount does not continue in a new log", || length_after_a_write().is_ok_and(|bytes| bytes > 0));
+    until("the mount does not continue in a new log", || length_after_a_read().is_ok_and(|bytes| bytes > 0));
     assert!(is_mounted(&point));
     unmount(&point);
 }
