@@ -41,11 +41,15 @@ pub async fn run(client: Client, command: Admin, json: bool) -> anyhow::Result<(
             let chunk_bytes = chunk_mib.map(|m| m * 1024 * 1024);
             let given = Policy { replication, chunk_bytes, memory: None, label, trash };
             let (dir, _) = follow(&client, &p).await?;
-            let policy = match given == Policy::default() && !inherit {
-                true => client.policy(&dir).await?,
-                false => client.set_policy(&dir, given).await?,
+            let changes = given != Policy::default() || inherit;
+            let policy = match changes {
+                true => client.set_policy(&dir, given).await?,
+                false => client.policy(&dir).await?,
             };
-            show_policy(&policy, json);
+            if changes && !json {
+                println!("changed the policy of {}", printable(&dir));
+            }
+            show_policy(&dir, &policy, json);
             Ok(())
         }
         Admin::Quota { path: None, .. } => crate::quotas::list(&client, json).await,
@@ -214,13 +218,13 @@ async fn locate(client: &Client, file: &[u8], offset: u64, json: bool) -> anyhow
     Ok(())
 }
 
-fn show_policy(policy: &Policy, json: bool) {
+fn show_policy(dir: &[u8], policy: &Policy, json: bool) {
     let (replication, chunk) = (policy.replication.unwrap_or(0), policy.chunk_bytes.unwrap_or(0));
     let label = policy.label.clone().unwrap_or_default();
     let trash = policy.trash != Some(false);
     if json {
         return print(
-            &json!({"replication": replication, "chunk_bytes": chunk, "label": label, "durability": "disk", "trash": trash}),
+            &json!({"path": printable(dir), "replication": replication, "chunk_bytes": chunk, "label": label, "durability": "disk", "trash": trash}),
         );
     }
     println!(

@@ -2,6 +2,7 @@
 
 mod admin;
 mod files;
+mod help;
 pub mod measure;
 mod mount;
 pub mod s3;
@@ -16,13 +17,16 @@ pub use servers::{Chunkserver, Master, Up};
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::error::{ContextKind, ContextValue};
-use clap::{Args, CommandFactory, Parser, Subcommand};
+use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use common_net::config::parse_bytes as bytes;
 use ops::drill::FileSystem;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
 /// Cairn, a distributed file system
+///
+/// Paths start at the root of the cluster. In a mount, relative paths start at the working directory, and an absolute
+/// path through a mount works, too, unless the cluster has that path itself.
 ///
 /// Exit status: 0 if everything was done, 1 if something was not (standard error says why), 2 if the command
 /// line is wrong.
@@ -31,14 +35,14 @@ use std::path::PathBuf;
 pub struct Cairn {
     /// Cluster to use: a client's file, a directory made by `cairn up`, or addresses of masters (host:port,host:port)
     ///
-    /// Without it, `./cairn-data` is used.
-    #[arg(long, global = true, env = "CAIRN_CLUSTER")]
+    /// Without it, `./cairn-data` is used, or else the cluster of the mount in which the command works.
+    #[arg(long, global = true, env = "CAIRN_CLUSTER", help_heading = help::GLOBAL_OPTIONS)]
     pub cluster: Option<String>,
     /// Print JSON, one object per line
     ///
     /// The help of each command lists the fields of its objects. File contents (`cat`, `get FILE -`) are printed as they
     /// are.
-    #[arg(long, global = true)]
+    #[arg(long, global = true, help_heading = help::GLOBAL_OPTIONS)]
     pub json: bool,
     #[command(subcommand)]
     pub command: Command,
@@ -78,7 +82,7 @@ pub enum Command {
     S3(s3::S3),
     #[command(flatten)]
     Fs(Fs),
-    /// Create, list and delete snapshots of directories
+    /// Create, list, restore and delete snapshots of directories
     Snapshot {
         #[command(subcommand)]
         command: Snapshot,
@@ -174,8 +178,16 @@ pub struct Sim {
     pub life: LifetimeOptions,
 }
 
+/// The command line of this process. If it is wrong or asks for help, the process ends.
+pub fn parse() -> Cairn {
+    // The layout of the help takes time, so it is made only if something is to be printed.
+    Cairn::try_parse()
+        .or_else(|_| Cairn::from_arg_matches(&help::command().try_get_matches()?))
+        .unwrap_or_else(|error| with_admin_command(error).exit())
+}
+
 /// Suggests `cairn admin status` to somebody who typed `cairn status`.
-pub fn with_admin_command(mut error: clap::Error) -> clap::Error {
+fn with_admin_command(mut error: clap::Error) -> clap::Error {
     let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidSubcommand) else { return error };
     let found =
         Cairn::command().find_subcommand("admin").is_some_and(|admin| admin.find_subcommand(typed).is_some());

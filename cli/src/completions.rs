@@ -2,6 +2,7 @@
 //! with the words of the command line.
 
 use crate::cluster_config;
+use crate::through_mount::{Names, names_for};
 use clap::builder::ValueParser;
 use clap::{Arg, Command, CommandFactory};
 use clap_complete::engine::{ArgValueCompleter, CompletionCandidate, PathCompleter, ValueCompleter};
@@ -75,6 +76,11 @@ fn with_paths(command: Command) -> Command {
 /// The paths in the cluster that begin with what was typed, if a master answers in time, and on request local ones.
 fn paths(typed: &OsStr, also_local: bool) -> Vec<CompletionCandidate> {
     let (cluster, plain) = (named_cluster(std::env::args_os()), without_backslashes(typed.as_bytes()));
+    let names = names_for(OsStr::from_bytes(&plain));
+    if names == Names::Mount {
+        return PathCompleter::any().complete(typed);
+    }
+    let also_local = also_local || names == Names::Both;
     let (found, answer) = mpsc::channel();
     std::thread::spawn(move || found.send(find(&cluster, &plain)));
     let found = answer.recv_timeout(ANSWERED_WITHIN).ok().flatten().unwrap_or_default();

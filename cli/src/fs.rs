@@ -1,11 +1,12 @@
 //! Commands on files and directories.
 
 use crate::args::Fs;
-use crate::copy;
+use crate::copy::{self, Keep};
 use crate::failures::Failures;
 use crate::output::{
     attr_json, format_bytes, format_time, mode, not_text, plural, print, printable, with_seconds,
 };
+use crate::owners::Owners;
 use crate::paths::{
     FollowLinks, Target, existing, follow, in_directory, name, parent, resolve, telling_of_made,
 };
@@ -36,18 +37,21 @@ pub async fn run(client: Client, command: Fs, json: bool) -> anyhow::Result<()> 
             crate::get::get(client, CopyOptions { recursive, update }, &paths, json).await
         }
         Fs::Cat { paths } => each(&paths, async |p| cat(&client, p).await).await,
-        Fs::Ls { long, human_readable, recursive, path: p, help: _, all: _ } => {
-            let form = match long {
+        Fs::Ls { long, owners, numeric, human_readable, recursive, path: p, help: _, all: _ } => {
+            let owners = (owners || numeric).then(|| Owners::new(numeric));
+            let form = match long || owners.is_some() {
                 _ if json => Form::Json,
-                true => Form::Long { human_readable },
+                true => Form::Long { human_readable, owners },
                 false => Form::Names,
             };
             ls(&client, &existing(&client, &or_begin(&client, p)).await?, recursive, form).await
         }
         Fs::Stat { paths } => each(&paths, async |p| stat(&client, p, json).await).await,
         Fs::Mkdir { parents, paths } => each(&paths, async |p| mkdir(&client, p, parents).await).await,
-        Fs::Cp { recursive, update, paths } => {
-            copy::cp(client, CopyOptions { recursive, update }, &paths, json).await
+        Fs::Cp { archive, preserve, recursive, update, paths } => {
+            let keep = if archive || preserve { Keep::Everything } else { Keep::ModeAndTime };
+            copy::cp(client, CopyOptions { recursive: recursive || archive, update }, keep, &paths, json)
+                .await
         }
         Fs::Mv { no_clobber, from, to } => mv(&client, &from, &to, no_clobber).await,
         Fs::Ln { symbolic: true, force, target, name } => symlink(&client, &target, &name, force).await,
@@ -59,6 +63,7 @@ pub async fn run(client: Client, command: Fs, json: bool) -> anyhow::Result<()> 
             crate::tree::tree(&client, &existing(&client, &or_begin(&client, p)).await?, json).await
         }
         Fs::Du { path: p, .. } => du(&client, &existing(&client, &or_begin(&client, p)).await?, json).await,
+        Fs::Df { path: p, .. } => df(&client, &follow(&client, &or_begin(&client, p)).await?.0, json).await,
         Fs::Append { lines, path: p, text } => {
             let file = Target::find(&client, &p, FollowLinks::ToAll).await?.of(b"", false)?;
             append(&client, &file, text, lines, json).await
@@ -109,18 +114,17 @@ async fn cat(client: &Client, typed: &OsStr) -> anyhow::Result<()> {
 }
 
 /// How `ls` shows an entry.
-#[derive(Clone, Copy)]
 enum Form {
     Names,
-    Long { human_readable: bool },
+    Long { human_readable: bool, owners: Option<Owners> },
     Json,
 }
 
-async fn ls(client: &Client, dir: &[u8], recursive: bool, form: Form) -> anyhow::Result<()> {
+async fn ls(client: &Client, dir: &[u8], recursive: bool, mut form: Form) -> anyhow::Result<()> {
     let attr = client.lookup(dir).await?;
     if attr.kind != FileKind::Directory {
         let name = dir.rsplit(|b| *b == b'/').next().unwrap_or(dir).to_vec();
-        line(dir, &Entry { name, attr: client.stat(dir).await? }, form);
+        line(dir, &Entry { name, attr: client.stat(dir).await? }, &mut form);
         return Ok(());
     }
     let mut dirs = vec![dir.to_vec()];
@@ -137,7 +141,7 @@ async fn ls(client: &Client, dir: &[u8], recursive: bool, form: Form) -> anyhow:
         };
         for entry in entries {
             let full = join(&dir, &entry.name);
-            line(&full, &entry, form);
+            line(&full, &entry, &mut form);
             if recursive && entry.attr.kind == FileKind::Directory {
                 below.push(full);
             }
@@ -147,19 +151,20 @@ async fn ls(client: &Client, dir: &[u8], recursive: bool, form: Form) -> anyhow:
     Ok(())
 }
 
-fn line(full: &[u8], entry: &Entry, form: Form) {
+fn line(full: &[u8], entry: &Entry, form: &mut Form) {
     let attr = &entry.attr;
     let slash = if attr.kind == FileKind::Directory { "/" } else { "" };
-    let size = match form {
+    let (human_readable, owners) = match form {
         Form::Json => return print(&attr_json(full, attr)),
         Form::Names => return println!("{}{slash}", printable(&entry.name)),
-        Form::Long { human_readable: true } => format_bytes(attr.length),
-        Form::Long { human_readable: false } => attr.length.to_string(),
+        Form::Long { human_readable, owners } => (*human_readable, owners),
     };
+    let size = if human_readable { format_bytes(attr.length) } else { attr.length.to_string() };
+    let owner = owners.as_mut().map_or("", |owners| owners.columns(attr));
     let target =
         if attr.target.is_empty() { String::new() } else { format!(" -> {}", printable(&attr.target)) };
     let (time, name) = (format_time(attr.mtime_ns), printable(&entry.name));
-    println!("{} {size:>12} {time} {name}{slash}{target}", mode(attr));
+    println!("{}{owner} {size:>12} {time} {name}{slash}{target}", mode(attr));
 }
 
 /// Makes a directory. As for mkdir(1), links to directories above it are followed, and with `parents` the path itself
@@ -286,6 +291,22 @@ async fn du(client: &Client, root: &[u8], json: bool) -> anyhow::Result<()> {
             println!("{} in {entries}  {}", format_bytes(usage.bytes), printable(root));
         }
     }
+    Ok(())
+}
+
+async fn df(client: &Client, dir: &[u8], json: bool) -> anyhow::Result<()> {
+    let space = client.space(dir).await?;
+    let space =
+        space.context("the masters are of an earlier build; `cairn admin servers` shows their disks")?;
+    let (total, used, free) = (space.total, space.total.saturating_sub(space.free), space.free);
+    if json {
+        print(&json!({"path": printable(dir), "total": total, "used": used, "free": free}));
+        return Ok(());
+    }
+    let percent = if total == 0 { 100.0 } else { used as f64 * 100.0 / total as f64 };
+    let [total, used, free] = [total, used, free].map(format_bytes);
+    println!("{:>10} {:>10} {:>10} {:>6}  directory", "size", "used", "free", "full");
+    println!("{total:>10} {used:>10} {free:>10} {percent:>5.1}%  {}", printable(dir));
     Ok(())
 }
 

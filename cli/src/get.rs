@@ -42,11 +42,15 @@ impl Target {
     fn new(typed: &OsStr) -> Target {
         let path = PathBuf::from(typed);
         match () {
-            _ if typed == "-" || typed == "/dev/stdout" => Target::Stdout,
+            _ if is_stdout(typed) => Target::Stdout,
             _ if path.is_dir() => Target::Into(path),
             _ => Target::Path(path),
         }
     }
+}
+
+pub fn is_stdout(target: &OsStr) -> bool {
+    target == "-" || target == "/dev/stdout"
 }
 
 /// Fetches files. Without a target, they go into the current directory.

@@ -27,6 +27,7 @@ mod mount_helper;
 mod nested;
 mod output;
 mod own_clusters;
+mod owners;
 mod parallel_files;
 mod paths;
 mod put;
@@ -44,6 +45,7 @@ mod snapshot;
 mod sparse;
 mod status;
 mod stores;
+mod through_mount;
 mod top;
 mod transfer;
 mod tree;
@@ -53,7 +55,7 @@ mod up;
 use anyhow::Context;
 use args::measure::{Bench, BenchCommand};
 use args::{Cairn, Command};
-use clap::{CommandFactory, Parser};
+use clap::CommandFactory;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -75,7 +77,7 @@ fn main() -> ExitCode {
         // The status that mount(8) defines for a system error.
         return ExitCode::from(2);
     }
-    let args = Cairn::try_parse().unwrap_or_else(|error| args::with_admin_command(error).exit());
+    let args = args::parse();
     let has_own_log =
         matches!(&args.command, Command::Mount(mount) if mount.in_background && !mount.names_log());
     match begin(&args.command).and_then(|_log| run(args)) {
@@ -122,7 +124,8 @@ fn begin(command: &Command) -> anyhow::Result<Option<log::Log>> {
     log::Log::start(level, background::bound_of_log(command)).context("start the log").map(Some)
 }
 
-fn run(args: Cairn) -> anyhow::Result<()> {
+fn run(mut args: Cairn) -> anyhow::Result<()> {
+    through_mount::translate(&mut args)?;
     match args.command {
         Command::Up(up) => up::up(up, args.cluster.as_deref()),
         Command::Down { dir } => up::down(&up::local_dir(dir, args.cluster)),

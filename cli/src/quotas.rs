@@ -17,6 +17,9 @@ pub async fn show_or_set(
         let old = if remove { Quota::default() } else { usage.quota };
         let quota = Quota { entries: new.entries.or(old.entries), bytes: new.bytes.or(old.bytes) };
         usage = client.set_quota(dir, quota).await?;
+        if !json {
+            println!("changed the quota of {}", printable(dir));
+        }
     }
     if json {
         print(&as_json(dir, &usage));

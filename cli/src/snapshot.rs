@@ -1,4 +1,4 @@
-//! Commands that create, list and delete snapshots.
+//! Commands that create, list, restore and delete snapshots.
 
 use crate::args::Snapshot;
 use crate::failures::refusal;
@@ -53,6 +53,9 @@ pub async fn run(client: Client, command: Snapshot, json: bool) -> anyhow::Resul
                 );
             }
             Ok(())
+        }
+        Snapshot::Restore { dir, name, paths } => {
+            crate::copy::restore(client, (&dir, &name), &paths, json).await
         }
         Snapshot::Delete { dir, names } => {
             let (dir, _) = follow(&client, &dir).await?;

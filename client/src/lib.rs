@@ -30,6 +30,7 @@ mod masters;
 mod name_cache;
 pub mod objects;
 mod open;
+mod origin;
 mod posix;
 mod probe;
 mod released;

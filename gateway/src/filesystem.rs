@@ -4,6 +4,7 @@ use crate::attr::{dot_attr, exact_nanos, file_type, kind_of, rejected_attr};
 use crate::caller::{CallingProcess, LockKind, check_wanted, while_wanted};
 use crate::errno::errno;
 use crate::file_views::Writing;
+use crate::identity::{IDENTITY_XATTR, Identity};
 use crate::kernel_cache::{Times, Told};
 use crate::listing::Listed;
 use crate::locks::LockRequest;
@@ -58,6 +59,7 @@ pub struct Gateway {
     runtime: Handle,
     reads: Arc<Reads>,
     requests: Option<Arc<Requests>>,
+    identity: Identity,
 }
 
 fn owner(owner: fuser::Owner) -> Owner {
@@ -87,9 +89,10 @@ fn set_time(time: Option<TimeOrNow>) -> Outcome<SetTime> {
 
 impl Gateway {
     /// Must be called within a runtime, which carries out what has to wait.
-    pub fn new(mount: Arc<Mount>, requests: Option<Arc<Requests>>) -> io::Result<Gateway> {
+    pub fn new(mount: Arc<Mount>, requests: Option<Arc<Requests>>, root: &[u8]) -> io::Result<Gateway> {
+        let identity = Identity::new(&mount.client, mount.root, root);
         let reads = Reads::new(mount.clone())?;
-        Ok(Gateway { mount, runtime: Handle::current(), reads, requests })
+        Ok(Gateway { mount, runtime: Handle::current(), reads, requests, identity })
     }
 
     /// Begins to answer a request, and to measure it.
@@ -1020,6 +1023,9 @@ impl Filesystem for Gateway {
     fn getxattr(&self, req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         let timing = self.time(req, Op::Getxattr);
         let name = name.as_bytes().to_vec();
+        if name == IDENTITY_XATTR.as_bytes() {
+            return give_xattr(reply, size, Ok(self.identity.encode()));
+        }
         if name == SYNC_XATTR.as_bytes() {
             return self.spawn(timing, async move |mount| {
                 reply.error(mount.settle_all().await.err().unwrap_or(Errno::ENODATA));

@@ -22,6 +22,7 @@ mod file_views;
 mod filesystem;
 mod handles;
 mod holes;
+mod identity;
 mod kernel;
 mod kernel_cache;
 mod kernel_inodes;
@@ -96,6 +97,7 @@ pub enum Cache {
 }
 
 pub use filesystem::SYNC_XATTR;
+pub use identity::Identity;
 pub use kernel::{is_mounted, mounts};
 pub use requests::Requests;
 pub use unmounter::Unmounter;
@@ -175,7 +177,7 @@ fn serve<'a>(
         let holding = tokio::spawn(mount.clone().keep_orphans());
         let watching =
             (options.cache == Cache::Strict).then(|| tokio::spawn(mount.clone().watch_paged_files()));
-        let gateway = Gateway::new(mount.clone(), options.requests.clone())?;
+        let gateway = Gateway::new(mount.clone(), options.requests.clone(), &options.root)?;
         let mut config = Config::default();
         config.mount_options = vec![MountOption::FSName(options.source), MountOption::DefaultPermissions];
         if kernel::takes_subtype() {

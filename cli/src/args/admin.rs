@@ -168,7 +168,7 @@ pub enum Admin {
     },
     /// Show the policy for new files in a directory, or change the settings that are named
     ///
-    /// JSON: `replication`, `chunk_bytes`, `label`, `durability`, `trash`.
+    /// JSON: `path`, `replication`, `chunk_bytes`, `label`, `durability`, `trash`.
     #[command(
         after_help = "Examples:\n  cairn admin policy /scratch --replication 2 --trash off\n  cairn admin policy /scratch --inherit"
     )]
@@ -193,7 +193,7 @@ pub enum Admin {
     },
     /// Show or limit the entries and bytes below a directory, or list all quotas
     ///
-    /// A file with several names (hard links) counts once, in one of their directories.
+    /// A file with several names (hard links) counts once towards each quota under which it has a name.
     ///
     /// JSON, one object per directory: `path`, `entries`, `bytes`, `max_entries`, `max_bytes` (null: no
     /// limit).

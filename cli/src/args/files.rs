@@ -25,8 +25,8 @@ pub enum Fs {
         /// Skip files that the target has with the same length and time; so an interrupted copy continues
         #[arg(short, long)]
         update: bool,
-        /// Local files, then the path in Cairn
-        #[arg(required = true, num_args = 2.., value_parser = nonempty_path())]
+        /// Local files, then their path in the cluster
+        #[arg(required = true, num_args = 2.., value_names = ["LOCAL", "PATH"], value_parser = nonempty_path())]
         paths: Vec<OsString>,
     },
     /// Fetch files or directories; `-` is standard output
@@ -48,7 +48,7 @@ pub enum Fs {
         #[arg(short, long)]
         update: bool,
         /// Paths in Cairn, then the local target, which can be left out if there is one path
-        #[arg(required = true, num_args = 1.., value_parser = nonempty_path())]
+        #[arg(required = true, num_args = 1.., value_name = "PATH", value_parser = nonempty_path())]
         paths: Vec<OsString>,
     },
     /// Print files
@@ -74,10 +74,16 @@ pub enum Fs {
         /// Show modes, sizes and times
         #[arg(short, long)]
         long: bool,
+        /// Like -l, and show the user and group that own each file
+        #[arg(short, long)]
+        owners: bool,
+        /// Like --owners, with numbers instead of names
+        #[arg(short, long = "numeric-uid-gid")]
+        numeric: bool,
         /// List subdirectories too
         #[arg(short = 'R', long)]
         recursive: bool,
-        /// Directory [default: the one to which this client is limited, else /]
+        /// Directory [default: in a mount the working directory, else / or the one to which this client is limited]
         path: Option<OsString>,
     },
     /// Show the attributes of files
@@ -102,11 +108,18 @@ pub enum Fs {
     /// Copy files or directories within the cluster
     ///
     /// The data of large files is shared until one of the copies changes. An existing file gets the new contents, and
-    /// keeps its owner and mode; `undelete` restores the old one. Symbolic links are copied as links.
+    /// without -a or -p it keeps its owner and mode; `undelete` restores the old one. Symbolic links are copied as links.
+    /// With -r, named pipes, sockets and devices are created anew.
     ///
     /// JSON: as for `put`, and `by_reference` (bytes that were shared, not copied).
     #[command(override_usage = "cairn cp [OPTIONS] <SOURCE>... <TARGET>")]
     Cp {
+        /// Copy directories, and keep all attributes: the same as -r -p
+        #[arg(short, long)]
+        archive: bool,
+        /// Keep owners, modes, times, hard links, access control lists and extended attributes
+        #[arg(short, long)]
+        preserve: bool,
         /// Copy directories with their contents; `DIR/.` stands for the contents alone
         #[arg(short, long)]
         recursive: bool,
@@ -114,7 +127,7 @@ pub enum Fs {
         #[arg(short, long)]
         update: bool,
         /// Sources, then the target: a path or an existing directory
-        #[arg(required = true, num_args = 2.., value_parser = nonempty_path())]
+        #[arg(required = true, num_args = 2.., value_names = ["SOURCE", "TARGET"], value_parser = nonempty_path())]
         paths: Vec<OsString>,
     },
     /// Rename a file or directory, or move it into a directory
@@ -162,7 +175,7 @@ pub enum Fs {
     ///
     /// JSON: one object per entry, as for `stat`.
     Tree {
-        /// Directory [default: the one to which this client is limited, else /]
+        /// Directory [default: in a mount the working directory, else / or the one to which this client is limited]
         path: Option<OsString>,
     },
     /// Show the total size and number of entries below a directory
@@ -178,7 +191,23 @@ pub enum Fs {
         /// Accepted as by du(1); the total is always shown alone, with a readable size
         #[arg(short = 'h', short_alias = 's', long, alias = "summarize", hide = true, action = ArgAction::Count)]
         human_readable: u8,
-        /// Directory [default: the one to which this client is limited, else /]
+        /// Directory [default: in a mount the working directory, else / or the one to which this client is limited]
+        path: Option<OsString>,
+    },
+    /// Show how much can still be stored in a directory
+    ///
+    /// The figures are bytes of files: they allow for the directory's number of replicas, and for quotas.
+    ///
+    /// JSON: `path`, `total`, `used`, `free`.
+    #[command(disable_help_flag = true)]
+    Df {
+        /// Print help
+        #[arg(long, action = ArgAction::Help)]
+        help: Option<bool>,
+        /// Accepted as by df(1); sizes are always readable
+        #[arg(short = 'h', long, hide = true)]
+        human_readable: bool,
+        /// Directory [default: in a mount the working directory, else / or the one to which this client is limited]
         path: Option<OsString>,
     },
     /// Append a record to a file
@@ -259,6 +288,25 @@ pub enum Snapshot {
     List {
         /// Only those of this directory
         dir: Option<OsString>,
+    },
+    /// Restore files from a snapshot, with their owners, modes, times, links and extended attributes
+    ///
+    /// Files that were created after the snapshot stay, and so do files that have not changed. The others are replaced,
+    /// and go to the trash. To restore something under another name, use `cairn cp -a DIR/.snapshot/NAME/FILE OTHER`.
+    ///
+    /// JSON: as for `cp`.
+    #[command(
+        after_help = "Examples:\n  cairn snapshot restore /home monday /home/ann/thesis\n  cairn snapshot restore /docs monday"
+    )]
+    Restore {
+        /// Directory of which the snapshot was taken
+        #[arg(value_parser = nonempty_path())]
+        dir: OsString,
+        /// Name of the snapshot
+        name: OsString,
+        /// Files or directories to restore, by the paths that they had [default: all of DIR]
+        #[arg(value_parser = nonempty_path())]
+        paths: Vec<OsString>,
     },
     /// Delete snapshots
     Delete {

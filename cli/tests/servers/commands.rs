@@ -1,5 +1,6 @@
 //! Commands, as people type them.
 
+mod attributes;
 mod completions;
 mod configurations;
 mod diag;

@@ -3,6 +3,7 @@
 mod cached_names;
 mod coherence;
 mod coherent_names;
+mod commands_in_mounts;
 mod copies_at_offsets;
 mod holes;
 mod lengths;

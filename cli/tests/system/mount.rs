@@ -1,5 +1,6 @@
 //! Mounts that need root or fail, and the ways that their data takes.
 
+mod bound;
 mod clones;
 mod ending;
 mod failures;

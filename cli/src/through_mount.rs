@@ -1,0 +1,151 @@
+//! Replaces paths that lead through a mount by paths in the cluster, before a command begins. The commands themselves
+//! know only the latter.
+//!
+//! - In a working directory within a mount, a relative path means the file that it means to the shell.
+//! - So does an absolute path through a mount, unless the cluster has that path itself.
+//! - Every other path starts at the root of the cluster.
+//!
+//! Nothing is guessed: the masters confirm by an inode number that each new path leads to the directory that the mount
+//! shows. If a path cannot be replaced, the whole command is refused before it has changed anything.
+
+mod arguments;
+mod table;
+mod translator;
+mod walk;
+
+use crate::args::{Cairn, Command, Fs};
+use crate::cluster_config::{self, DEFAULT_DIR};
+use crate::output::printable;
+use anyhow::{Context, bail};
+use arguments::Argument;
+use common::wire::path::Route;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use table::{Mount, Table};
+use translator::Translator;
+
+/// `FUSE_SUPER_MAGIC` of statfs(2).
+const FUSE_MAGIC: rustix::fs::FsWord = 0x6573_5546;
+
+/// Where this process works.
+enum WorkingDirectory {
+    /// In no mount of a cluster.
+    Outside,
+    /// In a mount, at this local path.
+    Inside(PathBuf),
+    /// In a mount, but it has no path any more: it was deleted, or unmounted with `umount -l`.
+    Gone,
+}
+
+impl WorkingDirectory {
+    fn find(table: &Table) -> WorkingDirectory {
+        match std::env::current_dir() {
+            Ok(dir) if table.cluster_at(&dir).is_some() => WorkingDirectory::Inside(dir),
+            Ok(_) => WorkingDirectory::Outside,
+            Err(_) if rustix::fs::statfs(".").is_ok_and(|fs| fs.f_type != FUSE_MAGIC) => {
+                WorkingDirectory::Outside
+            }
+            Err(_) => WorkingDirectory::Gone,
+        }
+    }
+
+    fn mount<'a>(&self, table: &'a Table) -> Option<&'a Mount> {
+        let WorkingDirectory::Inside(dir) = self else { return None };
+        table.cluster_at(dir)
+    }
+
+    /// The local path at which relative paths begin.
+    fn start(&self) -> anyhow::Result<&Path> {
+        let inode = |path: &Path| path.metadata().map(|meta| (meta.dev(), meta.ino()));
+        let WorkingDirectory::Inside(dir) = self else {
+            bail!("the working directory was deleted or unmounted; leave it, or use an absolute path")
+        };
+        let here = inode(Path::new(".")).context("look at the working directory")?;
+        if inode(dir).ok() != Some(here) {
+            bail!(
+                "the working directory was moved, or a mount hides it; enter it again, or use an absolute path"
+            );
+        }
+        Ok(dir)
+    }
+
+    /// Whether a path that is not absolute begins here, in a mount.
+    fn is_start_of(&self, typed: &OsStr) -> bool {
+        let first = typed.as_bytes().split(|b| *b == b'/').next().unwrap_or_default();
+        // `@f7` is an inode, unless a file here has that name.
+        let is_inode =
+            || Route::of(first).is_ok() && Path::new(OsStr::from_bytes(first)).symlink_metadata().is_err();
+        !matches!(self, WorkingDirectory::Outside) && !first.is_empty() && !is_inode()
+    }
+}
+
+/// Replaces the paths of a command line. If that names no cluster, it gets the cluster of the mount.
+pub fn translate(args: &mut Cairn) -> anyhow::Result<()> {
+    let is_client = matches!(args.command, Command::Fs(_) | Command::Snapshot { .. } | Command::Admin { .. });
+    if !is_client && arguments::of(&mut args.command).is_empty() {
+        return Ok(());
+    }
+    let table = Table::read().context("read /proc/self/mountinfo")?;
+    let here = WorkingDirectory::find(&table);
+    if !matches!(here, WorkingDirectory::Outside) {
+        arguments::default_to_working_directory(&mut args.command);
+    }
+    if let (Command::Fs(Fs::Undelete { .. }), Some(mount)) = (&args.command, here.mount(&table)) {
+        // The masters recall delayed changes when somebody looks at their directory, but not for the trash. If the
+        // mount fails, the trash is still worth a look.
+        let _ = mount.send_changes();
+    }
+    let mut paths = arguments::of(&mut args.command);
+    paths.retain(|path| here.is_start_of(path.typed) || path.entered(&table).is_some());
+    if is_client && args.cluster.is_none() && !Path::new(DEFAULT_DIR).exists() {
+        let mount = paths.first().and_then(|path| path.entered(&table)).or(here.mount(&table));
+        args.cluster = mount.and_then(Mount::cluster_setting);
+    }
+    if paths.is_empty() {
+        return Ok(());
+    }
+    if let Some(path) = paths.iter().find(|path| here.is_start_of(path.typed))
+        && matches!(here, WorkingDirectory::Gone)
+    {
+        here.start().with_context(|| printable(path.typed.as_bytes()))?;
+    }
+    let config = cluster_config::find_silently(&args.cluster)?;
+    crate::with_config(config, async |client| replace(Translator::new(client, &table), &here, paths).await)
+}
+
+async fn replace(
+    mut translator: Translator<'_>,
+    here: &WorkingDirectory,
+    paths: Vec<Argument<'_>>,
+) -> anyhow::Result<()> {
+    for path in paths {
+        let new = async {
+            match Path::new(path.typed).is_absolute() {
+                true => translator.absolute(path.typed, path.how).await,
+                false => translator.relative(here.start()?, path.typed, path.how).await,
+            }
+        };
+        *path.typed = new.await.with_context(|| printable(path.typed.as_bytes()))?;
+    }
+    Ok(())
+}
+
+/// Where the names are that complete a path.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Names {
+    Cluster,
+    Mount,
+    Both,
+}
+
+/// Where to look for the names that complete what a user has typed.
+pub fn names_for(typed: &OsStr) -> Names {
+    let Ok(table) = Table::read() else { return Names::Cluster };
+    match Path::new(typed).is_absolute() {
+        true if walk::entered(&table, typed, true).is_some() => Names::Both,
+        false if WorkingDirectory::find(&table).mount(&table).is_some() => Names::Mount,
+        _ => Names::Cluster,
+    }
+}

@@ -1,0 +1,178 @@
+//! Which arguments of each command are paths in the cluster, and what the command does with them.
+
+use super::table::{Mount, Table};
+use super::walk;
+use crate::args::{Admin, ClientCommand, Command, Fs, Snapshot};
+use crate::paths::names_directory;
+use std::ffi::OsString;
+
+/// What a command does with a symbolic link at the end of a path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LastLink {
+    /// It acts on the link itself.
+    Kept,
+    /// It acts on the link's target.
+    Followed,
+    /// It follows a link to a directory, and replaces any other.
+    FollowedToDirectory,
+    /// It reads the link's target, but needs the link's name.
+    Fetched,
+}
+
+/// What a command does with a path.
+#[derive(Clone, Copy, Debug)]
+pub struct Use {
+    pub link: LastLink,
+    /// Whether it changes something there, or gives somebody access to it.
+    pub changes: bool,
+    /// Whether it looks for the path in the trash.
+    pub in_trash: bool,
+}
+
+const SHOWS: Use = Use { link: LastLink::Kept, changes: false, in_trash: false };
+const READS: Use = Use { link: LastLink::Followed, ..SHOWS };
+const FETCHES: Use = Use { link: LastLink::Fetched, ..SHOWS };
+const CHANGES_NAME: Use = Use { changes: true, ..SHOWS };
+const CHANGES: Use = Use { link: LastLink::Followed, ..CHANGES_NAME };
+const ENTERS: Use = Use { link: LastLink::FollowedToDirectory, ..CHANGES_NAME };
+const UNDELETES: Use = Use { in_trash: true, ..CHANGES_NAME };
+
+impl Use {
+    /// Whether a link at the end is followed if it lies in no mount, as `$PWD` can. Its target is never deleted or
+    /// renamed in its place.
+    pub fn follows_local_link(self) -> bool {
+        !self.changes || self.link != LastLink::Kept
+    }
+}
+
+/// A path of the command line.
+pub struct Argument<'a> {
+    pub typed: &'a mut OsString,
+    pub how: Use,
+}
+
+impl Argument<'_> {
+    /// The mount into which it leads, if it is absolute.
+    pub fn entered<'t>(&self, table: &'t Table) -> Option<&'t Mount> {
+        walk::entered(table, self.typed, self.how.follows_local_link())
+    }
+}
+
+fn all<'a>(paths: impl IntoIterator<Item = &'a mut OsString>, how: Use) -> Vec<Argument<'a>> {
+    paths.into_iter().map(|typed| Argument { typed, how }).collect()
+}
+
+fn both<'a>(mut first: Vec<Argument<'a>>, second: Vec<Argument<'a>>) -> Vec<Argument<'a>> {
+    first.extend(second);
+    first
+}
+
+/// Lets a command that shows a directory, and has got none, show the working directory.
+pub fn default_to_working_directory(command: &mut Command) {
+    if let Command::Fs(Fs::Ls { path, .. } | Fs::Tree { path } | Fs::Du { path, .. } | Fs::Df { path, .. }) =
+        command
+    {
+        path.get_or_insert_with(|| ".".into());
+    }
+}
+
+/// All paths in the cluster that a command has got.
+pub fn of(command: &mut Command) -> Vec<Argument<'_>> {
+    match command {
+        Command::Fs(command) => of_fs(command),
+        Command::Snapshot { command } => of_snapshot(command),
+        Command::Admin { command } => of_admin(command),
+        Command::Mount(mount) => all(&mut mount.root, CHANGES),
+        Command::S3(gateway) => all(&mut gateway.root, CHANGES),
+        _ => vec![],
+    }
+}
+
+fn of_fs(command: &mut Fs) -> Vec<Argument<'_>> {
+    match command {
+        Fs::Put { paths, .. } => all(paths.last_mut(), CHANGES),
+        Fs::Get { paths, recursive, .. } => {
+            let sources = paths.len().saturating_sub(1).max(1);
+            let how = match paths.get(sources) {
+                Some(to) if crate::get::is_stdout(to) => READS,
+                _ if *recursive => SHOWS,
+                _ => FETCHES,
+            };
+            all(paths.iter_mut().take(sources), how)
+        }
+        Fs::Cat { paths } => all(paths, READS),
+        Fs::Ls { path, .. } | Fs::Tree { path } | Fs::Du { path, .. } => all(path, SHOWS),
+        Fs::Df { path, .. } => all(path, READS),
+        Fs::Stat { paths } => all(paths, SHOWS),
+        Fs::Mkdir { paths, parents } => all(paths, if *parents { ENTERS } else { CHANGES_NAME }),
+        Fs::Cp { paths, .. } => match paths.split_last_mut() {
+            Some((to, sources)) => both(all(sources, SHOWS), all([to], CHANGES)),
+            None => vec![],
+        },
+        Fs::Mv { from, to, .. } => both(all([from], CHANGES_NAME), all([to], ENTERS)),
+        Fs::Ln { symbolic, target, name, .. } => {
+            let how = if names_directory(name) { ENTERS } else { CHANGES_NAME };
+            // The target of a symbolic link is only text.
+            both(all((!*symbolic).then_some(target), CHANGES_NAME), all([name], how))
+        }
+        Fs::Rm { paths, .. } | Fs::Touch { paths } => all(paths, CHANGES_NAME),
+        Fs::Append { path, .. } | Fs::Truncate { path, .. } => all([path], CHANGES),
+        Fs::Undelete { path, to } => both(all(path, UNDELETES), all(to, ENTERS)),
+    }
+}
+
+fn of_snapshot(command: &mut Snapshot) -> Vec<Argument<'_>> {
+    match command {
+        Snapshot::Create { dir, .. } | Snapshot::Delete { dir, .. } => all([dir], CHANGES),
+        Snapshot::List { dir } => all(dir, READS),
+        Snapshot::Restore { dir, paths, .. } => both(all([dir], CHANGES), all(paths, CHANGES_NAME)),
+    }
+}
+
+fn of_admin(command: &mut Admin) -> Vec<Argument<'_>> {
+    match command {
+        Admin::Chunks { path } | Admin::Locate { path, .. } => all([path], READS),
+        Admin::Audit { path, from, .. } => both(all([path], SHOWS), all(from, SHOWS)),
+        Admin::Policy { path, .. } => all([path], CHANGES),
+        Admin::Quota { path, .. } => all(path, CHANGES),
+        Admin::Client { command: ClientCommand::Add { new, .. } } => all(&mut new.path, CHANGES),
+        _ => vec![],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::args::Cairn;
+    use clap::Parser;
+
+    #[test]
+    fn paths_in_the_cluster_are_told_from_local_paths_and_text() {
+        for line in [
+            "put x y P",
+            "get P",
+            "get P P x",
+            "cp -a P P P",
+            "mv P P",
+            "ln P P",
+            "ln -s x P",
+            "append P x",
+            "undelete P P",
+            "df P",
+            "snapshot create P x",
+            "snapshot delete P x y",
+            "snapshot restore P x P P",
+            "admin audit P --from P --save x",
+            "admin policy P --label x",
+            "admin quota P",
+            "admin backup x",
+            "admin client add x --s3 --path P --from y",
+            "mount x --root P",
+            "s3 --root P",
+        ] {
+            let mut args = Cairn::try_parse_from(["cairn"].into_iter().chain(line.split(' '))).unwrap();
+            let paths: Vec<OsString> = of(&mut args.command).iter().map(|path| path.typed.clone()).collect();
+            assert_eq!(paths, vec!["P"; line.matches('P').count()], "{line}");
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! The mounts that this process sees, and which of them show a cluster.
+
+use gateway::Identity;
+use rustix::io::Errno;
+use std::ffi::OsString;
+use std::fs::File;
+use std::io;
+use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
+
+/// The types of file systems begin like this if a look at them can wait for a server, or makes the kernel mount one.
+const REMOTE: [&str; 6] = ["autofs", "nfs", "cifs", "smb", "ceph", "fuse"];
+/// The source of a mount that does not name its cluster there.
+const NO_SOURCE: &str = "cairn";
+
+/// A line of `/proc/self/mountinfo`.
+#[derive(Debug)]
+pub struct Mount {
+    id: String,
+    parent: String,
+    /// The directory of the file system that appears at `point`. Only a bind mount has another one than `/`.
+    pub bound: PathBuf,
+    pub point: PathBuf,
+    kind: String,
+    source: String,
+}
+
+impl Mount {
+    fn parse(line: &[u8]) -> Option<Mount> {
+        let fields: Vec<&[u8]> = line.split(|b| *b == b' ').collect();
+        let [id, parent, _, bound, point, ref rest @ ..] = fields[..] else { return None };
+        let [_, kind, source, ..] = rest[rest.iter().position(|field| *field == b"-")?..] else {
+            return None;
+        };
+        let text = |field| unescape(field).to_string_lossy().into_owned();
+        let (bound, point) = (unescape(bound).into(), unescape(point).into());
+        Some(Mount {
+            id: text(id),
+            parent: text(parent),
+            bound,
+            point,
+            kind: text(kind),
+            source: text(source),
+        })
+    }
+
+    fn is_cluster(&self) -> bool {
+        // Early builds and old kernels show no subtype. Then the source tells: `mount.cairn` names the cluster there.
+        let names_cluster = || {
+            let cluster = self.named_cluster();
+            let is_address =
+                |addr: &str| addr.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+            cluster == NO_SOURCE
+                || cluster.ends_with(".toml")
+                || cluster.split(',').all(is_address)
+                || cluster.starts_with('/') && Path::new(cluster).join(ops::cluster::CLIENT_FILE).exists()
+        };
+        self.kind == "fuse.cairn" || self.kind == "fuse" && names_cluster()
+    }
+
+    /// The source without the mounted directory, which can follow after a colon.
+    fn named_cluster(&self) -> &str {
+        self.source.split_once(":/").map_or(&self.source, |(cluster, _)| cluster)
+    }
+
+    /// A value of `--cluster` for the cluster of this mount. A user who may not read the mount's credential file gets the
+    /// addresses of the masters, for which the client looks among the user's own files.
+    pub fn cluster_setting(&self) -> Option<String> {
+        let Ok(Some(Identity { masters, credential_file, .. })) = Identity::of_mount(&self.point) else {
+            return Some(self.named_cluster().to_owned()).filter(|cluster| cluster != NO_SOURCE);
+        };
+        let readable = credential_file.filter(|file| File::open(file).is_ok());
+        Some(readable.and_then(|file| file.into_os_string().into_string().ok()).unwrap_or(masters))
+    }
+
+    /// Waits until the masters have the changes that a mount with write-behind has delayed.
+    pub fn send_changes(&self) -> io::Result<()> {
+        match rustix::fs::getxattr(&self.point, gateway::SYNC_XATTR, &mut [0; 0]) {
+            Ok(_) | Err(Errno::NODATA | Errno::OPNOTSUPP) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+/// The kernel writes blanks and backslashes as a backslash with three octal digits.
+fn unescape(mut field: &[u8]) -> OsString {
+    let mut plain = vec![];
+    while let [first, rest @ ..] = field {
+        let digits = rest.get(..3).filter(|_| *first == b'\\');
+        let escaped = digits.and_then(|digits| u8::from_str_radix(str::from_utf8(digits).ok()?, 8).ok());
+        plain.push(escaped.unwrap_or(*first));
+        field = if escaped.is_some() { &rest[3..] } else { rest };
+    }
+    OsString::from_vec(plain)
+}
+
+/// All mounts. Its methods take paths without symbolic links, and access none of the mounted file systems.
+pub struct Table(Vec<Mount>);
+
+impl Table {
+    pub fn read() -> io::Result<Table> {
+        Ok(Table::parse(&std::fs::read("/proc/self/mountinfo")?))
+    }
+
+    pub fn parse(text: &[u8]) -> Table {
+        Table(text.split(|b| *b == b'\n').filter_map(Mount::parse).collect())
+    }
+
+    pub fn has_clusters(&self) -> bool {
+        self.0.iter().any(Mount::is_cluster)
+    }
+
+    /// The mount of a cluster in which a path lies.
+    pub fn cluster_at(&self, path: &Path) -> Option<&Mount> {
+        self.at(path).filter(|mount| mount.is_cluster())
+    }
+
+    /// Whether a path lies in a file system of another server, and is not on the way to the mount of a cluster.
+    pub fn is_remote(&self, path: &Path) -> bool {
+        self.at(path).is_some_and(|mount| REMOTE.iter().any(|kind| mount.kind.starts_with(kind)))
+            && !self.0.iter().any(|mount| mount.point.starts_with(path) && mount.is_cluster())
+    }
+
+    /// Descends as the kernel does, so that it finds no mount that another one hides.
+    fn at(&self, path: &Path) -> Option<&Mount> {
+        let mut found: Option<&Mount> = None;
+        for dir in path.ancestors().collect::<Vec<_>>().into_iter().rev() {
+            let on = |below: Option<&Mount>| {
+                let is_on = |mount: &Mount| below.is_none_or(|b| mount.parent == b.id && mount.id != b.id);
+                self.0.iter().find(|mount| is_on(mount) && mount.point == dir)
+            };
+            while let Some(above) = on(found) {
+                found = Some(above);
+            }
+        }
+        found
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MOUNTS: &str = "22 1 254:0 / / rw shared:1 - ext4 /dev/vda rw
+30 22 0:40 / /mnt/a\\040b rw - fuse.cairn cairn rw
+31 30 0:41 / /mnt/a\\040b/tmp rw - tmpfs tmpfs rw
+32 22 0:40 /home/ann /srv/ann rw master:3 - fuse.cairn cairn rw
+33 22 0:42 / /opt/hidden rw - fuse.cairn cairn rw
+34 22 0:43 / /opt rw - tmpfs tmpfs rw
+35 22 0:44 / /old rw - fuse cairn rw
+36 22 0:45 / /fstab rw - fuse a:1,b:2:/home rw
+37 22 0:46 / /other rw - fuse /dev/fuse rw
+38 22 0:47 / /net rw - autofs systemd-1 rw
+39 38 0:48 / /net/x/cairn rw - fuse.cairn /etc/cairn/web.toml rw
+";
+
+    #[test]
+    fn a_path_lies_in_the_mount_that_the_kernel_shows() {
+        let table = Table::parse(MOUNTS.as_bytes());
+        let id = |path: &str| table.cluster_at(Path::new(path)).map(|mount| &mount.id[..]);
+        for (path, mount) in [("/mnt/a b", "30"), ("/mnt/a b/x", "30"), ("/old/x", "35"), ("/fstab", "36")] {
+            assert_eq!(id(path), Some(mount), "{path}");
+        }
+        for path in ["/", "/mnt", "/mnt/a bc", "/mnt/a b/tmp/x", "/opt/hidden/x", "/other/x"] {
+            assert_eq!(id(path), None, "{path}");
+        }
+        let mount = |path: &str| table.cluster_at(Path::new(path)).unwrap();
+        assert_eq!(mount("/srv/ann/x").bound, Path::new("/home/ann"));
+        assert_eq!(mount("/fstab").named_cluster(), "a:1,b:2");
+    }
+
+    #[test]
+    fn file_systems_of_other_servers_are_entered_only_on_the_way_to_a_cluster() {
+        let table = Table::parse(MOUNTS.as_bytes());
+        let remote = ["/net/y", "/other", "/net/x", "/mnt"].map(|path| table.is_remote(Path::new(path)));
+        assert_eq!(remote, [true, true, false, false]);
+    }
+}

@@ -1,0 +1,241 @@
+//! Finds the path in the cluster for a local path, and has the masters confirm it.
+
+use super::arguments::{LastLink, Use};
+use super::table::{Mount, Table};
+use super::walk::{Place, entered, walk};
+use crate::nested::{self, MOUNTED_INODE};
+use crate::output::{notice, printable};
+use crate::paths::{self, join, names_directory, parent};
+use crate::transfer::printable_path;
+use anyhow::{Context, bail};
+use client::{Attr, Client, FileKind};
+use common::wire::path::inode_path;
+use common::{Code, FileId};
+use gateway::Identity;
+use ops::shell::word;
+use std::collections::HashMap;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Component, Path, PathBuf};
+
+pub struct Translator<'a> {
+    client: Client,
+    table: &'a Table,
+    /// The local directories that the masters have confirmed, and their paths in the cluster.
+    confirmed: HashMap<PathBuf, Vec<u8>>,
+}
+
+/// The path in the cluster for a local one.
+struct Translated {
+    path: Vec<u8>,
+    /// How many of its last names do not exist.
+    missing: usize,
+}
+
+impl Translated {
+    /// Commands care whether a path was typed with a slash or a dot at its end.
+    fn ending_like(self, typed: &OsStr) -> OsString {
+        OsString::from_vec(match typed.as_bytes().last() {
+            Some(b'/') => join(&self.path, b""),
+            _ if names_directory(typed) => join(&self.path, b"."),
+            _ => self.path,
+        })
+    }
+}
+
+impl<'a> Translator<'a> {
+    pub fn new(client: Client, table: &'a Table) -> Translator<'a> {
+        Translator { client, table, confirmed: HashMap::new() }
+    }
+
+    /// Translates a path that begins at a directory in a mount.
+    pub async fn relative(&mut self, start: &Path, typed: &OsStr, how: Use) -> anyhow::Result<OsString> {
+        Ok(self.translate(start, typed, how).await?.ending_like(typed))
+    }
+
+    /// Translates an absolute path that leads into a mount, unless the cluster has it. If the cluster has only the path of
+    /// the mount point, as for a new file, the meaning counts in which more of the path exists.
+    pub async fn absolute(&mut self, typed: &OsStr, how: Use) -> anyhow::Result<OsString> {
+        let own = paths::path(typed);
+        let (existing, missing) = self.existing_part(&own).await?;
+        if missing == 0 || how.in_trash && self.client.trash().await?.iter().any(|entry| entry.path == own) {
+            return Ok(typed.into());
+        }
+        let translated = self.translate(Path::new("/"), typed, how).await;
+        // This spelling never leads through a mount.
+        let from_root = word(OsStr::from_bytes(&[&inode_path(FileId::ROOT)[..], &own].concat())).to_string();
+        if entered(self.table, OsStr::from_bytes(existing), true).is_none() {
+            return match translated {
+                Ok(translated) => Ok(translated.ending_like(typed)),
+                Err(error) => bail!("{error:#}. To name this path in the cluster itself, write {from_root}"),
+            };
+        }
+        let Some(translated) = translated.ok().filter(|t| t.missing < missing && t.path != own) else {
+            return Ok(typed.into());
+        };
+        let shown = printable(&translated.path);
+        if missing == 1 && how.changes {
+            bail!(
+                "through the mount this is {shown}, but the cluster has a directory {}, too; write {} or {from_root}",
+                printable(existing),
+                word(OsStr::from_bytes(&translated.path))
+            );
+        }
+        notice(format_args!("{} leads through a mount to {shown}", printable(&own)));
+        Ok(translated.ending_like(typed))
+    }
+
+    /// The longest beginning of a path that the cluster has, and how many names follow it.
+    async fn existing_part<'p>(&self, path: &'p [u8]) -> anyhow::Result<(&'p [u8], usize)> {
+        let (mut at, mut missing) = (path, 0);
+        while at != b"/" {
+            // This follows symbolic links on the way. If one leads nowhere, the lookup fails, too.
+            let resolved = paths::resolve(&self.client, OsStr::from_bytes(at)).await;
+            if self.find(resolved.as_deref().unwrap_or(at)).await?.is_ok() {
+                break;
+            }
+            (at, missing) = (parent(at), missing + 1);
+        }
+        Ok((at, missing))
+    }
+
+    /// What is at a path, or the code with which the masters say that this client has nothing there.
+    async fn find(&self, path: &[u8]) -> client::Result<Result<Attr, Code>> {
+        use Code::{BadName, NoRight, NoSuchFileId, NotADirectory, NotFound};
+        match self.client.lookup(path).await {
+            Ok(attr) => Ok(Ok(attr)),
+            Err(error) => match error.code() {
+                Some(code @ (NotFound | NotADirectory | NoSuchFileId | NoRight | BadName)) => Ok(Err(code)),
+                _ => Err(error),
+            },
+        }
+    }
+
+    async fn translate(&mut self, start: &Path, typed: &OsStr, how: Use) -> anyhow::Result<Translated> {
+        let table = self.table;
+        let follows = |link: &Path| match how.link {
+            _ if table.cluster_at(link).is_none() => how.follows_local_link(),
+            LastLink::Followed => true,
+            LastLink::FollowedToDirectory => link.is_dir(),
+            LastLink::Kept | LastLink::Fetched => !how.changes && names_directory(typed),
+        };
+        let place = walk(start, typed, follows)?;
+        let translated = self.in_cluster(&place).await?;
+        // The command would follow this link by the cluster's rules, in which `/` is the root of the cluster.
+        if how.link != LastLink::Kept
+            && place.found.is_symlink()
+            && let Ok((there, attr)) = paths::follow(&self.client, OsStr::from_bytes(&translated.path)).await
+            && (how.link == LastLink::Fetched || attr.kind == FileKind::Directory)
+            && !self.in_cluster(&walk(start, typed, |_| true)?).await.is_ok_and(|here| here.path == there)
+        {
+            bail!(
+                "this symbolic link leads to {} in the cluster, but elsewhere in the mount; name its target",
+                printable(&there)
+            );
+        }
+        Ok(translated)
+    }
+
+    async fn in_cluster(&mut self, Place { found, missing }: &Place) -> anyhow::Result<Translated> {
+        let Some(mount) = self.table.cluster_at(found) else {
+            bail!("this path leaves the mount for {}, which is in no cluster", printable_path(found));
+        };
+        let is_anchor = *found == mount.point || found.symlink_metadata()?.is_dir();
+        let dir = found.parent().filter(|_| !is_anchor).unwrap_or(found);
+        if !self.confirmed.contains_key(dir) {
+            let path = self.confirm(mount, dir).await?;
+            self.confirmed.insert(dir.into(), path);
+        }
+        let path = below(&self.confirmed[dir], found.strip_prefix(dir)?);
+        let path = missing.iter().fold(path, |path, name| join(&path, name.as_bytes()));
+        Ok(Translated { path, missing: missing.len() })
+    }
+
+    /// The path at which the masters have a directory of a mount.
+    async fn confirm(&self, mount: &Mount, dir: &Path) -> anyhow::Result<Vec<u8>> {
+        let point = printable_path(&mount.point);
+        let identity =
+            Identity::of_mount(&mount.point).with_context(|| format!("ask the mount at {point}"))?;
+        let own = self.client.cluster_id();
+        if let Some(other) = identity.as_ref().map(|told| told.cluster).filter(|cluster| *cluster != own) {
+            bail!(
+                "{point} is a mount of cluster {other}, but this command uses cluster {own}; \
+                 name the mount's cluster with --cluster"
+            );
+        }
+        mount.send_changes().with_context(|| format!("send the delayed changes of the mount at {point}"))?;
+        let id_of = |dir: &Path| {
+            dir.metadata().map(|meta| match meta.ino() {
+                MOUNTED_INODE => identity.as_ref().map(|told| told.root_id),
+                ino => Some(FileId(ino)),
+            })
+        };
+        let roots = match &identity {
+            Some(told) => vec![told.root.clone()],
+            None => [vec![self.client.directory().into(), b"/".into()], roots_of_running_mounts()].concat(),
+        };
+        // If the mounted directory was renamed, its id still leads to it.
+        let by_id = id_of(&mount.point)?.map(inode_path);
+        let (id, mut is_forbidden) = (id_of(dir)?, false);
+        for top in roots.iter().map(|root| below(root, &mount.bound)).chain(by_id) {
+            let path = below(&top, dir.strip_prefix(&mount.point)?);
+            let found = self.find(&path).await?;
+            is_forbidden |= matches!(found, Err(Code::NoRight));
+            let is_same = match identity {
+                Some(_) => found.is_ok_and(|attr| Some(attr.file) == id),
+                // The mount may be of another cluster, which has the same ids. This compares times, too.
+                None => nested::is_same(&self.client, dir, &path).await?,
+            };
+            if is_same {
+                return Ok(path);
+            }
+        }
+        let dir = printable_path(dir);
+        match identity {
+            Some(_) if is_forbidden => bail!(
+                "{dir} lies outside of {}, to which this client is limited",
+                printable(self.client.directory())
+            ),
+            Some(_) => bail!("{dir} was moved or deleted a moment ago; repeat the command"),
+            None => bail!(
+                "{dir} was not found in this cluster, and an earlier build has mounted {point}, which does not name its \
+                 cluster; mount it again, or use the path from the root of the cluster"
+            ),
+        }
+    }
+}
+
+/// The values of `--root` with which mounts on this machine were started. Those of earlier builds tell it in no other way.
+fn roots_of_running_mounts() -> Vec<Vec<u8>> {
+    let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    let lines = processes.filter_map(|process| std::fs::read(process.path().join("cmdline")).ok());
+    lines.filter_map(|line| root_option(&line)).collect()
+}
+
+/// The directory that a command line of `cairn mount` names. Zero bytes separate its words.
+fn root_option(line: &[u8]) -> Option<Vec<u8>> {
+    let words = line.split(|b| *b == 0).skip_while(|word| *word != b"mount");
+    let mut words = words.skip_while(|word| !word.starts_with(b"--root"));
+    let root = words.next()?.strip_prefix(b"--root=").or_else(|| words.next())?;
+    Some(paths::path(OsStr::from_bytes(root)))
+}
+
+/// Appends the names of a local path to a path in the cluster.
+fn below(dir: &[u8], names: &Path) -> Vec<u8> {
+    let names = names.components().filter(|name| matches!(name, Component::Normal(_)));
+    names.fold(dir.into(), |path, name| join(&path, name.as_os_str().as_bytes()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_mounted_directory_is_found_in_a_command_line() {
+        let root = |line: &str| root_option(line.replace(' ', "\0").as_bytes());
+        assert_eq!(root("cairn --cluster c mount --root /home/ m"), Some(b"/home".into()));
+        assert_eq!(root("cairn mount m --root=home"), Some(b"/home".into()));
+        assert_eq!((root("cairn mount m"), root("cairn s3 --root /home")), (None, None));
+    }
+}

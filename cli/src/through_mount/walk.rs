@@ -1,0 +1,122 @@
+//! Follows a local path as the kernel does, but also if its last names do not exist.
+
+use super::table::{Mount, Table};
+use rustix::io::Errno;
+use std::ffi::{OsStr, OsString};
+use std::io::{self, ErrorKind};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+/// Maximum of symbolic links in one path, as in the kernel.
+const LINKS_MAX: usize = 40;
+
+/// Where a path leads.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Place {
+    /// The part that exists, without `.`, `..` and symbolic links. Only its last name can be a link.
+    pub found: PathBuf,
+    /// The names after it.
+    pub missing: Vec<OsString>,
+}
+
+/// Follows a path from a directory. `follows` says if a link at its end counts as its target.
+pub fn walk(start: &Path, typed: &OsStr, follows: impl Fn(&Path) -> bool) -> io::Result<Place> {
+    walk_until(start, typed, follows, |_| false)
+}
+
+/// The first mount of a cluster into which an absolute path leads. No request goes to that mount, or to another server:
+/// most such paths are meant for the cluster, and must not wait for a mount that hangs.
+pub fn entered<'a>(table: &'a Table, typed: &OsStr, follows: bool) -> Option<&'a Mount> {
+    if !Path::new(typed).is_absolute() || !table.has_clusters() {
+        return None;
+    }
+    let stops = |next: &Path| table.cluster_at(next).is_some() || table.is_remote(next);
+    table.cluster_at(&walk_until(Path::new("/"), typed, |_| follows, stops).ok()?.found)
+}
+
+fn walk_until(
+    start: &Path,
+    typed: &OsStr,
+    follows: impl Fn(&Path) -> bool,
+    stops: impl Fn(&Path) -> bool,
+) -> io::Result<Place> {
+    let (mut at, mut left, mut links) = (start.to_owned(), last_first(typed), 0);
+    while let Some(name) = left.pop() {
+        if name == ".." {
+            at.pop();
+        }
+        if name == "." || name == ".." {
+            continue;
+        }
+        let next = at.join(&name);
+        if stops(&next) {
+            return Ok(Place { found: next, missing: vec![] });
+        }
+        match next.symlink_metadata() {
+            Ok(meta) if meta.is_symlink() && (!left.is_empty() || follows(&next)) => {
+                links += 1;
+                if links > LINKS_MAX {
+                    return Err(Errno::LOOP.into());
+                }
+                let target = next.read_link()?;
+                if target.is_absolute() {
+                    at = "/".into();
+                }
+                left.extend(last_first(target.as_os_str()));
+            }
+            Ok(meta) if meta.is_dir() || left.is_empty() => at = next,
+            Ok(_) => return Err(Errno::NOTDIR.into()),
+            // Nobody knows what is above a directory that does not exist.
+            Err(error) if error.kind() == ErrorKind::NotFound && !left.iter().any(|name| name == "..") => {
+                let rest = left.into_iter().rev().filter(|name| name != ".");
+                return Ok(Place { found: at, missing: std::iter::once(name).chain(rest).collect() });
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(Place { found: at, missing: vec![] })
+}
+
+fn last_first(path: &OsStr) -> Vec<OsString> {
+    let names = path.as_bytes().rsplit(|b| *b == b'/').filter(|name| !name.is_empty());
+    names.map(|name| OsStr::from_bytes(name).into()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::symlink;
+
+    #[test]
+    fn a_path_leads_where_the_kernel_goes() {
+        let dir = tempfile::tempdir().unwrap();
+        let top = dir.path().canonicalize().unwrap();
+        std::fs::create_dir_all(top.join("a/b")).unwrap();
+        std::fs::write(top.join("file"), "").unwrap();
+        symlink("a/b", top.join("near")).unwrap();
+        symlink(top.join("a"), top.join("far")).unwrap();
+        symlink("loop", top.join("loop")).unwrap();
+        let leads = |typed: &str, follows: bool| walk(&top, typed.as_ref(), |_| follows);
+        for (typed, follows, found, missing) in [
+            ("near/..", false, "a", &[][..]),
+            ("near", false, "near", &[]),
+            ("near", true, "a/b", &[]),
+            ("near/.", false, "a/b", &[]),
+            ("far//b/new/./x/", false, "a/b", &["new", "x"]),
+        ] {
+            let place = Place { found: top.join(found), missing: missing.iter().map(Into::into).collect() };
+            assert_eq!(leads(typed, follows).unwrap(), place, "{typed}");
+        }
+        for typed in ["new/../file", "file/..", "loop/x"] {
+            assert!(leads(typed, false).is_err(), "{typed}");
+        }
+
+        // The mount point does not exist, so a look at it would fail.
+        symlink("mnt/x", top.join("into")).unwrap();
+        let table =
+            Table::parse(format!("2 1 0:4 / {}/mnt rw - fuse.cairn cairn rw", top.display()).as_bytes());
+        let enters = |typed: &str, follows| entered(&table, top.join(typed).as_os_str(), follows).is_some();
+        assert!(enters("mnt/x", false) && enters("into/y", false) && enters("into", true));
+        assert!(!enters("into", false) && !enters("a/mnt", true));
+    }
+}

@@ -1,0 +1,92 @@
+//! What a mount tells the commands of its machine, so that they can turn a path through it into a path in the cluster.
+
+use client::Client;
+use common::{ClusterId, FileId};
+use rustix::io::Errno;
+use std::ffi::OsStr;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+/// The extended attribute that contains the identity. Each inode has it, but none lists it, so that no program copies it.
+pub(crate) const IDENTITY_XATTR: &str = "system.cairn.mount";
+/// Linux allows no longer value of an extended attribute.
+const VALUE_BYTES_MAX: usize = 64 * 1024;
+
+/// What is mounted. Every user of the mount can read this, so it contains no secret.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Identity {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// The mounted directory. Its inode number is 1, whereas that of every other file is its id.
+    pub root_id: FileId,
+    /// The path that this directory had when it was mounted. It may have been renamed since.
+    pub root: Vec<u8>,
+    /// The addresses of the masters, separated by commas.
+    pub masters: String,
+    /// The credential file of the mount, if it has one.
+    pub credential_file: Option<PathBuf>,
+}
+
+impl Identity {
+    pub(crate) fn new(client: &Client, root_id: FileId, root: &[u8]) -> Identity {
+        Identity {
+            cluster: client.cluster_id(),
+            root_id,
+            root: root.into(),
+            masters: client.masters().join(","),
+            credential_file: client.credential_file(),
+        }
+    }
+
+    /// Asks the mount at a directory, which answers without the masters. Mounts of earlier builds have no identity.
+    pub fn of_mount(point: &Path) -> io::Result<Option<Identity>> {
+        let mut value = vec![0; VALUE_BYTES_MAX];
+        match rustix::fs::getxattr(point, IDENTITY_XATTR, &mut value[..]) {
+            Ok(len) => Ok(Identity::decode(&value[..len])),
+            Err(Errno::NODATA | Errno::OPNOTSUPP) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// The fields, separated by zero bytes. Later builds may append others.
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let file = self.credential_file.as_deref().unwrap_or(Path::new("")).as_os_str();
+        let (cluster, root_id) = (self.cluster.to_string(), self.root_id.0.to_string());
+        [cluster.as_bytes(), root_id.as_bytes(), &self.root, self.masters.as_bytes(), file.as_bytes()]
+            .join(&0)
+    }
+
+    fn decode(value: &[u8]) -> Option<Identity> {
+        let fields: Vec<&[u8]> = value.split(|b| *b == 0).collect();
+        let [cluster, root_id, root, masters, file, ..] = fields[..] else { return None };
+        Some(Identity {
+            cluster: ClusterId(u64::from_str_radix(str::from_utf8(cluster).ok()?, 16).ok()?),
+            root_id: FileId(str::from_utf8(root_id).ok()?.parse().ok()?),
+            root: root.into(),
+            masters: str::from_utf8(masters).ok()?.into(),
+            credential_file: (!file.is_empty()).then(|| OsStr::from_bytes(file).into()),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_identity_keeps_its_format() {
+        let value = b"00000000000000ab\x007\0/h\xffme\0a:1,b:2\0/etc/c.toml";
+        let identity = Identity {
+            cluster: ClusterId(0xab),
+            root_id: FileId(7),
+            root: b"/h\xffme".into(),
+            masters: "a:1,b:2".into(),
+            credential_file: Some("/etc/c.toml".into()),
+        };
+        assert_eq!(identity.encode(), value);
+        assert_eq!(Identity::decode(&[&value[..], b"\0a later field"].concat()), Some(identity));
+        assert_eq!(Identity::decode(b"ab\x001\0/\0a:1\0").unwrap().credential_file, None);
+        assert_eq!(Identity::decode(b"ab\0/"), None);
+    }
+}
