@@ -58,7 +58,7 @@ write_contents() {
     "$binary" completions zsh > "$tree/share/zsh/site-functions/_cairn"
     "$binary" completions fish > "$tree/share/fish/vendor_completions.d/cairn.fish"
 
-    for file in README.md CHANGELOG.md docs/*.md docs/design/*.md; do install -D -m 644 "$file" "$doc/$file"; done
+    for file in README.md CHANGELOG.md docs/*.{md,png} docs/design/*.md; do install -D -m 644 "$file" "$doc/$file"; done
     for file in master chunkserver; do
         "$binary" "$file" --config "ops/packages/$file.toml" --print-config > /dev/null
         install -m 644 "ops/packages/$file.toml" "$doc/examples"
