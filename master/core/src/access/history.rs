@@ -3,11 +3,12 @@
 //! Such a client is a limited one (`limits.rs`), also if its directory is `/`. So it cannot delete snapshots or empty
 //! the trash, and stores let it write only to the chunks of present files, never to those that snapshots keep. It
 //! cannot take snapshots either, since a script that keeps the latest ones would then delete the real ones. This module
-//! adds two rules:
+//! adds three rules:
 //!
 //! - Each name that it removes or replaces goes into the trash, whatever the request and the policy say.
 //! - It cannot move anything to a place where others delete for good: a directory without a trash, or the uploads
 //!   that gateways remove after a week.
+//! - It cannot move a directory with snapshots, since a script for another directory could then delete them.
 //!
 //! It can still overwrite and truncate files, also those in the trash, since programs use files that they have deleted.
 
@@ -50,11 +51,18 @@ impl HistoryKeepers {
     }
 }
 
-/// How a name can be deleted without the trash. By default it cannot.
-#[derive(Clone, Copy, Default)]
+/// How a name can be deleted without the trash.
+#[derive(Clone, Copy)]
 struct Exposure {
     has_no_trash: bool,
+    /// The trash is off here or further up, where one delete can take the whole tree.
+    is_below_no_trash: bool,
     is_in_uploads: bool,
+}
+
+impl Exposure {
+    /// What is in the trash may return to any directory that has one, also if the trash is off in `/`.
+    const DELETED: Exposure = Exposure { has_no_trash: false, is_below_no_trash: true, is_in_uploads: false };
 }
 
 impl Access {
@@ -86,7 +94,10 @@ impl Metadata {
         };
         let others = "use the credential file of an administrator";
         let moves = |from: Option<Exposure>, to: &[u8]| match from.zip(self.exposure(by, to)) {
-            Some((from, to)) if to.has_no_trash && !from.has_no_trash => {
+            Some((from, to))
+                if to.has_no_trash && !from.has_no_trash
+                    || to.is_below_no_trash && !from.is_below_no_trash =>
+            {
                 cannot("move or link anything into a directory whose trash is off", "make a copy instead")
             }
             Some((from, to)) if to.is_in_uploads && !from.is_in_uploads => cannot(
@@ -96,6 +107,15 @@ impl Metadata {
             _ => Ok(()),
         };
         let at = |path: &[u8]| self.exposure(by, path);
+        let has_snapshots = |path: &[u8]| {
+            let id = self.tree.resolve(path).ok();
+            let directory = id.filter(|id| self.tree.is_directory(*id) && self.is_within(by.root, *id));
+            directory.is_some_and(|id| self.refuse_with_snapshots(id, path).is_err())
+        };
+        let renames = |from: &[u8], to: &[u8]| match has_snapshots(from) {
+            true => cannot("move a directory that has snapshots", others),
+            false => moves(at(from), to),
+        };
         match mutation {
             Mutation::Snapshot { .. } => cannot("take snapshots, which could displace older ones", others),
             Mutation::DeleteSnapshot { .. } => cannot("delete snapshots", others),
@@ -109,11 +129,11 @@ impl Metadata {
             Mutation::Rename { from, to, .. }
             | Mutation::Replace { from, to }
             | Mutation::Link { from, to }
-            | Mutation::ByUser { change: NameChange::Rename { from, to, .. }, .. } => moves(at(from), to),
+            | Mutation::ByUser { change: NameChange::Rename { from, to, .. }, .. } => renames(from, to),
             Mutation::Exchange { a, b } | Mutation::ByUser { change: NameChange::Exchange { a, b }, .. } => {
-                moves(at(a), b).and_then(|()| moves(at(b), a))
+                renames(a, b).and_then(|()| renames(b, a))
             }
-            Mutation::Undelete { to, .. } => match moves(Some(Exposure::default()), to) {
+            Mutation::Undelete { to, .. } => match moves(Some(Exposure::DELETED), to) {
                 Ok(()) => Ok(()),
                 Err(_) => cannot(
                     "restore anything to where deletes are final",
@@ -127,7 +147,7 @@ impl Metadata {
                 if Route::of(&from).is_err() || Route::of(&to).is_err() {
                     return cannot("move an object with this key", "make a copy instead");
                 }
-                moves(at(&from), &to)
+                renames(&from, &to)
             }
             _ => Ok(()),
         }
@@ -144,8 +164,10 @@ impl Metadata {
         let is_uploads = |(child, parent): (FileId, FileId)| self.tree.child(parent, uploads) == Some(child);
         let mut upwards =
             std::iter::once(deepest).chain(self.tree.above(deepest)).zip(self.tree.above(deepest));
+        let is_off = |at: FileId| self.tree.policies.get(&at).is_some_and(|own| own.trash == Some(false));
         self.is_within(by.root, deepest).then(|| Exposure {
             has_no_trash: self.tree.policy_of(deepest).trash == Some(false),
+            is_below_no_trash: is_off(deepest) || self.tree.above(deepest).any(is_off),
             is_in_uploads: names.contains(&uploads) || upwards.any(is_uploads),
         })
     }
