@@ -82,11 +82,12 @@ impl Metadata {
         let mut concerned: BTreeSet<FileId> = directories.flat_map(|at| self.quotas_over(at)).collect();
         for file in files.iter().copied() {
             let (old, new) = (before.quotas_of_names(file), self.quotas_of_names(file));
-            if new.is_subset(&old) {
+            // Quotas that contained each other can have become separate. A file that had such names before may keep them.
+            if new.is_subset(&old) && !before.counts_for(file, &old) {
                 continue;
             }
             self.choose_owner(file);
-            if self.quotas_over(self.tree.inodes[&file].parent).len() < new.len() {
+            if !self.counts_for(file, &new) {
                 return Err(Refusal::of_separate_quotas());
             }
             concerned.extend(new.difference(&old));
@@ -108,6 +109,11 @@ impl Metadata {
     /// The same for all names of a file.
     fn quotas_of_names(&self, file: FileId) -> BTreeSet<FileId> {
         self.tree.parents(file).into_iter().flat_map(|directory| self.quotas_over(directory)).collect()
+    }
+
+    /// Whether a file counts towards all of these quotas, which are those of its names.
+    fn counts_for(&self, file: FileId, quotas: &BTreeSet<FileId>) -> bool {
+        self.tree.inodes.get(&file).is_some_and(|inode| self.quotas_over(inode.parent).len() >= quotas.len())
     }
 
     /// Lets a file count in the directory with the most quotas. It leaves no quota for which it counts already.

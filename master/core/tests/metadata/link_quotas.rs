@@ -191,3 +191,16 @@ fn a_quota_counts_each_file_with_a_name_below_it_once() {
         d.reread();
     }
 }
+
+#[test]
+fn a_move_does_not_separate_two_quotas_that_share_a_file() {
+    let mut d = world(RULES);
+    done(&mut d, mkdir("/ann/inner"));
+    limit(&mut d, "/ann/inner", 1000);
+    file(&mut d, "/ann/inner/f", 60);
+    done(&mut d, link("/ann/inner/f", "/ann/f"));
+    assert_eq!(code(&d.mutate(rename("/ann/inner", "/spool/inner"))), FULL);
+    assert_eq!(bytes(&d, "/ann"), 60);
+    done(&mut d, unlink("/ann/f"));
+    done(&mut d, rename("/ann/inner", "/spool/inner"));
+}
