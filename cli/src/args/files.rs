@@ -291,8 +291,9 @@ pub enum Snapshot {
     },
     /// Restore files from a snapshot, with their owners, modes, times, links and extended attributes
     ///
-    /// Files that were created after the snapshot stay, and so do files that have not changed. The others are replaced,
-    /// and go to the trash. To restore something under another name, use `cairn cp -a DIR/.snapshot/NAME/FILE OTHER`.
+    /// Files that were created after the snapshot stay, and so do files that were neither changed nor restored since.
+    /// The others are replaced, and go to the trash. To restore something under another name, use
+    /// `cairn cp -a DIR/.snapshot/NAME/FILE OTHER`.
     ///
     /// JSON: as for `cp`.
     #[command(

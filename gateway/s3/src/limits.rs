@@ -1,7 +1,8 @@
 //! Bounds the number of requests, and the memory of their bodies. One caller cannot take all of either.
 //!
 //! Those who have an S3 key, those who have only a signed URL or form, and those who have nothing each draw on a
-//! pool of their own, so no number of strangers can starve the owners of S3 keys.
+//! pool of their own, so strangers take neither places nor memory from the owners of S3 keys. All of them share the
+//! connections to the stores.
 
 use crate::error::{Kind, Result};
 use common::ClientNumber;
