@@ -103,6 +103,9 @@ fn a_hard_link_does_not_pass_a_quota() {
         for name in ["1", "2"] {
             fs::write(m.at(name), vec![7; 600_000]).unwrap();
         }
+        // Quotas count a file's length when the mount has reported it.
+        let counted = || m.runtime.block_on(m.client.usage(&m.path(""))).unwrap().bytes;
+        until("the masters do not learn the lengths", || counted() == 1_200_000);
         assert_eq!((link("1", "ann/1"), link("2", "ann/2")), (None, Some(libc::EDQUOT)));
         assert_eq!(link("1", "bob/1"), Some(libc::EXDEV));
     });
