@@ -60,7 +60,8 @@ fn a_client_that_keeps_history_works_and_destroys_neither_snapshots_nor_trash() 
         refused("admin empty-trash", "cannot empty the trash");
         refused("admin policy /data --trash off", "is no administrator");
         refused("admin client add other", "is no administrator");
-        refused("mv /data /scratch/data", "whose trash is off");
+        refused("mv /data/edited /scratch/edited", "whose trash is off");
+        refused("mv /data /other", "a directory that has snapshots");
         refused("rm -r /data", "snapshot");
     };
     is_limited();
