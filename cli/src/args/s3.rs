@@ -36,7 +36,7 @@ pub struct S3 {
     /// Keep deleted and replaced objects in the trash, for `cairn undelete`
     #[arg(long)]
     pub trash: bool,
-    /// Let web pages of this origin, such as https://app.example.org, use the gateway; * allows all. Can be repeated
+    /// Let web pages of this origin, such as `https://app.example.org`, use the gateway; `*` allows all. Can be repeated
     ///
     /// A page still needs a presigned URL or form for all that is not public.
     #[arg(long, value_name = "ORIGIN", value_parser = origin)]
