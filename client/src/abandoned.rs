@@ -91,7 +91,9 @@ mod tests {
                     let refusal = self.refusals.lock().unwrap().pop_front().expect("a code for each attempt");
                     MasterReply::refused(refusal, "as instructed")
                 }
-                MasterRequest::Mutate { mutation: Mutation::Empty { .. }, .. } => {
+                MasterRequest::Mutate { mutation, .. }
+                    if matches!(mutation.unconditional(), Mutation::Empty { .. }) =>
+                {
                     self.emptied.fetch_add(1, Ordering::Relaxed);
                     MasterReply::AttrAndChunk { attr, chunk: None }
                 }

@@ -1,9 +1,11 @@
 use super::*;
 use crate::{Config, fakes};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
-use common::wire::client_master::{Attr, MasterReply, MasterRequest, Mutation, WriteReport};
+use common::wire::client_master::{
+    Attr, Condition, Conditional, MasterReply, MasterRequest, Mutation, WriteReport,
+};
 use common::wire::frame::Kind;
-use common::{ChunkHandle, ClusterId, PeerIdentity, Serial};
+use common::{ChunkHandle, ClusterId, Epoch, PeerIdentity, Serial};
 use common_net::{Frame, Handler, Reply, ReplyFuture, serve};
 use std::net::SocketAddr;
 use std::sync::Mutex;
@@ -23,6 +25,8 @@ struct Cluster {
     next: u64,
     /// The lengths to which the file was truncated.
     cuts: Vec<u64>,
+    /// The epochs in which the store was informed of truncations.
+    informed: Vec<Epoch>,
     /// Reports of writes.
     reports: Vec<WriteReport>,
     /// How often the client has said that it overwrites the file, if the masters know that.
@@ -44,8 +48,18 @@ impl Cluster {
         fakes::attr(length, self.chunks.len() as u64, self.chunk_bytes)
     }
 
+    fn epochs(&self, change: &Mutation) -> Condition {
+        let loses_data = change.removes_data_from();
+        let affected = self.chunks.iter().filter(|c| loses_data(c.config.handle, c.start + c.length));
+        Condition::Epochs(affected.map(|c| (c.config.handle, c.config.epoch)).collect())
+    }
+
     fn change(&mut self, mutation: Mutation) -> MasterReply {
         match mutation {
+            Mutation::Conditional(Conditional { condition, change }) if condition == self.epochs(&change) => {
+                self.change(*change)
+            }
+            Mutation::Conditional(_) => MasterReply::refused(Code::StaleEpoch, "a chunk"),
             Mutation::Empty { chunk: true, .. } | Mutation::AddChunk { .. } if self.is_full => {
                 MasterReply::refused(Code::QuotaExceeded, "the file")
             }
@@ -104,7 +118,7 @@ impl Cluster {
         }
     }
 
-    fn asked_of_store(&mut self, request: ClientChunk) -> ClientChunkReply {
+    fn asked_of_store(&mut self, request: ClientChunk, epoch: Epoch) -> ClientChunkReply {
         match request {
             ClientChunk::Write { handle, offset, len, .. } => {
                 let chunk = self.chunks.iter_mut().find(|chunk| chunk.config.handle == handle);
@@ -119,7 +133,10 @@ impl Cluster {
                 chunk.config.sealed = Some(chunk.length);
                 ClientChunkReply::Sealed { length: chunk.length }
             }
-            ClientChunk::Truncated { .. } => ClientChunkReply::Sealed { length: 0 },
+            ClientChunk::Truncated { .. } => {
+                self.informed.push(epoch);
+                ClientChunkReply::Sealed { length: 0 }
+            }
             other => panic!("{other:?}"),
         }
     }
@@ -139,7 +156,10 @@ impl Handler for Fake {
             return Box::pin(std::future::pending());
         }
         let reply = match frame.header.kind == Kind::ClientChunk {
-            true => Reply::new(cluster.asked_of_store(common::wire::decode(&frame.body).unwrap()), vec![]),
+            true => Reply::new(
+                cluster.asked_of_store(common::wire::decode(&frame.body).unwrap(), Epoch(frame.header.epoch)),
+                vec![],
+            ),
             false => Reply::new(cluster.asked(common::wire::decode(&frame.body).unwrap()), vec![]),
         };
         Box::pin(async { reply })
@@ -160,10 +180,20 @@ async fn start_with(chunk_bytes: u64) -> (OpenFile, Arc<Fake>) {
 async fn start_within(chunk_bytes: u64, deadline: Duration) -> (OpenFile, Arc<Fake>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
-    let (chunks, cuts, reports) = (vec![], vec![], vec![]);
+    let (chunks, cuts, informed, reports) = (vec![], vec![], vec![], vec![]);
     let (is_full, unanswered, overwriting) = (false, 0, None);
-    let mut cluster =
-        Cluster { addr, is_full, unanswered, chunks, chunk_bytes, next: 7, cuts, reports, overwriting };
+    let mut cluster = Cluster {
+        addr,
+        is_full,
+        unanswered,
+        chunks,
+        chunk_bytes,
+        next: 7,
+        cuts,
+        informed,
+        reports,
+        overwriting,
+    };
     cluster.add();
     (cluster.chunks[0].length, cluster.chunks[0].config.sealed) = (100, Some(100));
     let (attr, layout) = (cluster.attr(), Layout::new(cluster.chunks.clone(), 0));
@@ -192,6 +222,15 @@ async fn chunks_are_as_long_as_the_masters_say_when_they_are_made() {
     }
     let lengths = || fake.0.lock().unwrap().chunks.iter().map(|chunk| chunk.length).collect::<Vec<_>>();
     assert_eq!(lengths(), [100, 300, 200]);
+}
+
+#[tokio::test]
+async fn the_present_primary_is_informed_of_a_truncation_although_the_layout_is_outdated() {
+    let (file, fake) = start().await;
+    fake.0.lock().unwrap().chunks[0].config.epoch = Epoch(5);
+    file.truncate(0, false).await.unwrap();
+    let cluster = fake.0.lock().unwrap();
+    assert_eq!((&cluster.cuts[..], &cluster.informed[..]), (&[0][..], &[Epoch(5)][..]));
 }
 
 /// A refused write for lack of space, followed by a read or sync, must not bring back the old data.

@@ -8,7 +8,7 @@
 
 use crate::{Client, Error, RETRY, Result};
 use common::Code;
-use common::wire::client_master::{MasterReply, MasterRequest, Mutation, Timed};
+use common::wire::client_master::{Condition, MasterReply, MasterRequest, Mutation};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
@@ -54,8 +54,8 @@ impl LeaderClock {
 }
 
 impl Client {
-    /// Carries out a change that `Timed` allows. After `Error::Unknown` it is in the masters' log, before all
-    /// later changes, or never will be. Masters before `TIMED_RULES` get it without a deadline.
+    /// Carries out a change that `Condition::Before` allows. After `Error::Unknown` it is in the masters' log, before all
+    /// later changes, or never will be. Masters before `CONDITION_RULES` get it without a deadline.
     pub(crate) async fn mutate_in_time(&self, change: Mutation) -> Result<MasterReply> {
         let (masters, deadline) = (&self.inner.masters, self.deadline());
         let last = deadline - MARGIN.min(self.time_limit() / 4);
@@ -63,7 +63,7 @@ impl Client {
             let Some(before_ns) = self.read_leader_clock(deadline).await?.time_ns_at(last) else {
                 return self.for_masters(masters.mutate(change, deadline)).await;
             };
-            let timed = Mutation::Timed(Timed { before_ns, change: Box::new(change.clone()) });
+            let timed = change.clone().only_if(Condition::Before(before_ns));
             match self.for_masters(masters.mutate(timed, deadline)).await {
                 // The leader's clock is ahead of the reading, or the masters were restored to an earlier version.
                 Err(Error::Refused(refusal))

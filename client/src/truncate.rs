@@ -10,7 +10,9 @@ use client_core::{Layout, RetryAction};
 use common::limits::CUT_KNOWN_MS;
 use common::wire::ChunkConfig;
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
-use common::wire::client_master::{ChunkInfo, MasterReply, Mutation, PUNCH_CHUNKS_MAX, PUNCH_RULES};
+use common::wire::client_master::{
+    ChunkInfo, Condition, MasterReply, Mutation, PUNCH_CHUNKS_MAX, PUNCH_RULES,
+};
 use common::{ChunkHandle, Code, FileId};
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -21,6 +23,9 @@ const INFORMED_AT_ONCE: usize = 32;
 /// After this time, a primary that cannot be reached knows of the truncation: it has renewed its lease and
 /// learned of it from the masters, or has lost its lease.
 const GONE: Duration = Duration::from_millis(CUT_KNOWN_MS);
+
+/// Number of attempts to remove data with a current list of chunks. While a large file is repaired, each list can be outdated.
+const CONDITIONAL_ATTEMPTS: usize = 3;
 
 /// Whether the cluster is full, or a quota is used up.
 pub(crate) fn has_no_room(error: &Error) -> bool {
@@ -33,7 +38,7 @@ impl Client {
         let (deadline, mut pause) = (self.deadline(), RETRY.0);
         loop {
             let known = self.lookup_with_chunk(path).await?;
-            match self.truncate_known(known, length, deadline).await {
+            match self.truncate_known(known, length).await {
                 // An appender has added a chunk in the meantime, or another client has truncated the file.
                 Err(e) if has_chunk_changed(&e) && Instant::now() + pause < deadline => {
                     tokio::time::sleep(pause).await;
@@ -44,7 +49,7 @@ impl Client {
         }
     }
 
-    async fn truncate_known(&self, known: CachedStat, length: u64, deadline: Instant) -> Result<ExactStat> {
+    async fn truncate_known(&self, known: CachedStat, length: u64) -> Result<ExactStat> {
         if length == 0
             && known.attr.count <= 1
             && let Some(emptied) = self.empty(known.attr.file, known.chunk.as_slice(), false).await?
@@ -56,10 +61,11 @@ impl Client {
             None => None,
         };
         let file = known.attr.file;
-        let chunks = self.cut_off(known, sealed, length).await?;
-        let attr = self.mutate_for_attr(Mutation::Truncate { file, length }).await?;
-        self.report_truncation(&chunks, length, deadline).await?;
-        Ok(attr.into())
+        let chunks = self.chunks_to_truncate(known, sealed, length).await?;
+        match self.remove_data(file, Mutation::Truncate { file, length }, chunks).await? {
+            MasterReply::Attr(attr) => Ok(attr.into()),
+            _ => Err(Error::unexpected("truncate a file")),
+        }
     }
 
     /// Removes all data of a file that has at most one chunk, with a single request. With `again`, the file
@@ -72,16 +78,16 @@ impl Client {
         has: &[ChunkInfo],
         again: bool,
     ) -> Result<Option<ExactStat>> {
-        let deadline = self.deadline();
         let only = has.first().map(|chunk| chunk.config.handle);
         let near = self.inner.config.rack.clone();
-        let emptied = match self.mutate_file(Mutation::Empty { file, only, chunk: again, near }).await {
-            Err(Error::Refused(r)) if r.code == Code::WrongChunkIndex => return Ok(None),
-            done => done?,
-        };
-        let gone = has.iter().filter(|chunk| chunk.config.handle != ChunkHandle::HOLE);
-        self.report_truncation(&gone.cloned().collect::<Vec<_>>(), 0, deadline).await?;
-        Ok(Some(emptied.into_new()))
+        match self.remove_data(file, Mutation::Empty { file, only, chunk: again, near }, has.to_vec()).await {
+            Ok(MasterReply::AttrAndChunk { attr, chunk }) => {
+                Ok(Some(CachedStat { attr, chunk, reported_length: None, read_ns: 0 }.into_new()))
+            }
+            Ok(_) => Err(Error::unexpected("empty a file")),
+            Err(Error::Refused(r)) if r.code == Code::WrongChunkIndex => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
     /// Makes a file longer, with zeros at its end. What others append at the same time stays. The last chunk
@@ -149,9 +155,9 @@ impl Client {
         }
     }
 
-    /// The chunks of a file that reach beyond `length`. If its last chunk was sealed after the lookup,
+    /// The chunks of a file, or none if it is not longer than `length`. If its last chunk was sealed after the lookup,
     /// `sealed` is the length of that chunk.
-    pub(crate) async fn cut_off(
+    async fn chunks_to_truncate(
         &self,
         known: CachedStat,
         sealed: Option<u64>,
@@ -161,16 +167,10 @@ impl Client {
         if attr.count == 0 || attr.open.is_none() && attr.length <= length {
             return Ok(vec![]);
         }
-        let chunks = match chunk.filter(|_| attr.count == 1) {
-            Some(chunk) => vec![chunk],
-            None => self.layout(attr.file).await?.chunks().to_vec(),
-        };
-        let last = chunks.last().map(|last| last.index);
-        let is_cut = |c: &ChunkInfo| {
-            let bytes = sealed.filter(|_| Some(c.index) == last).unwrap_or(c.length);
-            c.config.handle != ChunkHandle::HOLE && c.start + bytes > length
-        };
-        Ok(chunks.into_iter().filter(is_cut).collect())
+        match chunk.filter(|_| attr.count == 1) {
+            Some(chunk) => Ok(vec![ChunkInfo { length: sealed.unwrap_or(chunk.length), ..chunk }]),
+            None => Ok(self.reported_layout(attr.file).await?.chunks().to_vec()),
+        }
     }
 
     /// Has the masters turn chunks of a file into holes. It does nothing if a master does not support that
@@ -179,23 +179,48 @@ impl Client {
         if chunks.is_empty() || self.status().await?.rules.0 < PUNCH_RULES {
             return Ok(());
         }
-        let deadline = self.deadline();
         for some in chunks.chunks(PUNCH_CHUNKS_MAX) {
             let chunks = some.iter().map(|chunk| chunk.config.handle).collect();
-            self.mutate(Mutation::Punch { file, chunks }).await?;
-            self.report_truncation(some, 0, deadline).await?;
+            self.remove_data(file, Mutation::Punch { file, chunks }, some.to_vec()).await?;
         }
         Ok(())
     }
 
+    /// Has the masters carry out a `Truncate`, `Empty` or `Punch`. When it returns, no write to the removed data is
+    /// acknowledged any more. `chunks` is what this client knows of the file's chunks.
+    async fn remove_data(
+        &self,
+        file: FileId,
+        change: Mutation,
+        mut chunks: Vec<ChunkInfo>,
+    ) -> Result<MasterReply> {
+        let (deadline, loses_data) = (self.deadline(), change.removes_data_from());
+        for _ in 0..CONDITIONAL_ATTEMPTS {
+            chunks.retain(|chunk| loses_data(chunk.config.handle, chunk.start + chunk.length));
+            let epochs = chunks.iter().map(|chunk| (chunk.config.handle, chunk.config.epoch)).collect();
+            let reply = match self.mutate(change.clone().only_if(Condition::Epochs(epochs))).await {
+                Err(Error::Refused(r)) if r.code == Code::StaleEpoch => {
+                    chunks = self.reported_layout(file).await?.chunks().to_vec();
+                    continue;
+                }
+                // Some masters are of an earlier build, so the client has to rely on its list.
+                Err(Error::Refused(r)) if matches!(r.code, Code::UnknownVersion | Code::BadBody) => {
+                    self.mutate(change.clone()).await?
+                }
+                done => done?,
+            };
+            let length = if let Mutation::Truncate { length, .. } = change { length } else { 0 };
+            self.report_truncation(&chunks, length, deadline).await?;
+            return Ok(reply);
+        }
+        let reply = self.mutate(change.clone()).await?;
+        tokio::time::sleep(GONE).await;
+        Ok(reply)
+    }
+
     /// Informs the primaries of truncated chunks. When it returns, they have asked the masters for the new
     /// length.
-    pub(crate) async fn report_truncation(
-        &self,
-        chunks: &[ChunkInfo],
-        length: u64,
-        deadline: Instant,
-    ) -> Result<()> {
+    async fn report_truncation(&self, chunks: &[ChunkInfo], length: u64, deadline: Instant) -> Result<()> {
         let tell =
             |chunk: &ChunkInfo| self.tell_one_cut(chunk.config.clone(), chunk.start < length, deadline);
         let tells: Vec<_> = chunks.iter().map(tell).collect();

@@ -113,6 +113,8 @@ mutants! {
     MadeAfterCut,
     /// A store that is not the primary confirms that a truncation has removed a chunk (I11).
     CutAtOtherStore,
+    /// The masters truncate a file for a client that knows only former primaries of its chunks (I11).
+    CutWithOldEpoch,
     /// A primary admits writes to a chunk that the masters have deleted (I11).
     GoneAdmits,
     /// A store applies answers of the masters that are out of date (I6).

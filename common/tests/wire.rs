@@ -481,13 +481,13 @@ fn extra_bytes_are_refused_after_changes_requests_about_access_and_stored_values
 }
 
 #[test]
-fn a_change_has_at_most_one_deadline() {
-    use common::wire::client_master::Timed;
-    let timed = |change| Mutation::Timed(Timed { before_ns: 7, change: Box::new(change) });
+fn a_change_has_at_most_one_condition() {
+    use common::wire::client_master::Condition;
+    let timed = |change: Mutation| change.only_if(Condition::Before(7));
     let once = timed(Mutation::EndClient);
     assert_eq!(wire::from_slice::<Mutation>(&wire::to_vec(&once)).ok(), Some(once.clone()));
     let twice = wire::to_vec(&timed(once));
     assert!(wire::from_slice::<Mutation>(&twice).is_err());
-    let long_form = [&twice[..2], &[251, twice[2], 0], &twice[3..]].concat();
+    let long_form = [&twice[..3], &[251, twice[3], 0], &twice[4..]].concat();
     assert!(wire::from_slice::<Mutation>(&long_form).is_err());
 }

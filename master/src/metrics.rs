@@ -70,7 +70,7 @@ impl Counters {
     /// Counts a request of a client. Changes are counted by their own kind.
     pub fn on_client(&self, received: &MasterRequest) {
         match received {
-            MasterRequest::Mutate { mutation, .. } => self.mutations.count(mutation.untimed()),
+            MasterRequest::Mutate { mutation, .. } => self.mutations.count(mutation.unconditional()),
             other => self.requests.count(other),
         }
     }

@@ -105,7 +105,9 @@ fn add(kept: &Mutex<Answered>, most: usize, answered: Instant, mut request: Slow
 /// Describes a request without the names in it.
 fn describe(request: &MasterRequest, state: &Metadata) -> SlowRequest {
     let (kind, number) = match request {
-        MasterRequest::Mutate { request, mutation, .. } => (variant(mutation.untimed()), Some(*request)),
+        MasterRequest::Mutate { request, mutation, .. } => {
+            (variant(mutation.unconditional()), Some(*request))
+        }
         MasterRequest::Access(request) => (variant(request), None),
         request => (variant(request), None),
     };

@@ -70,6 +70,7 @@ fn plan_for(mutant: Mutant) -> Option<&'static str> {
     match mutant {
         Mutant::CopyStays => Some(include_str!("plans/copied-twice.json")),
         Mutant::CutAtOtherStore => Some(include_str!("plans/truncation-at-a-new-primary.json")),
+        Mutant::CutWithOldEpoch => Some(include_str!("plans/truncation-at-a-primary-that-was-down.json")),
         Mutant::TakenOverUnasked => Some(include_str!("plans/gone-taken-over.json")),
         _ => None,
     }

@@ -156,6 +156,7 @@ fn plans_that_failed_once() {
         include_str!("plans/answer-to-an-earlier-lease.json"),
         include_str!("plans/truncation-at-a-new-primary.json"),
         include_str!("plans/truncation-at-a-former-replica.json"),
+        include_str!("plans/truncation-at-a-primary-that-was-down.json"),
         include_str!("plans/takeover-for-a-snapshot.json"),
         include_str!("plans/placeholders-of-readers.json"),
         include_str!("plans/refusal-of-an-old-primary.json"),

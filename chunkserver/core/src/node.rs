@@ -604,11 +604,8 @@ impl Node {
     /// A client's request names a chunk that this store does not have. It waits until the masters have sent
     /// the configuration, unless a tombstone says that the chunk is deleted.
     pub(crate) fn unknown_chunk(&mut self, handle: ChunkHandle, ask: ClientRequest, out: &mut Outbox) {
-        if handle == ChunkHandle::HOLE {
+        if self.tombstones.of(handle) == Epoch::DELETED || handle == ChunkHandle::HOLE {
             return refuse(&ask, Code::NoSuchChunk, out);
-        }
-        if self.tombstones.of(handle) == Epoch::DELETED {
-            return refuse(&ask, self.code_for_deleted(&ask), out);
         }
         self.ask_before_making(handle, out);
         self.park(handle, ask, out);
@@ -788,9 +785,6 @@ impl Node {
     /// deleted.
     pub(crate) fn remove(&mut self, order: ReplicaRemoval, ticket: OnDurable, out: &mut Outbox) {
         let ReplicaRemoval { handle, epoch, discard } = order;
-        if epoch == Epoch::DELETED {
-            self.before_deletion(handle, out);
-        }
         self.tombstones.raise(handle, epoch);
         self.copy_overtaken(handle, epoch);
         let stays = self.chunks.get(&handle).is_some_and(|c| c.config().epoch >= epoch);

@@ -6,12 +6,10 @@
 //! creates no chunk for a client or another store before it has asked the masters.
 
 use common::{ChunkHandle, Epoch, Span, Time};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// With this many tombstones a checkpoint is due, since it can drop some.
 const TOMBSTONES_MANY: usize = 1 << 18;
-/// The store remembers so many of the last chunks that were deleted while it was a replica.
-const LAST_REPLICAS_MAX: usize = 4096;
 
 /// The tombstones of a store.
 #[derive(Clone, Debug, Default)]
@@ -27,8 +25,6 @@ pub(crate) struct Tombstones {
     /// records had been queued for the log.
     fresh: BTreeSet<ChunkHandle>,
     since: u64,
-    /// The last chunks that were deleted while this store was one of their replicas.
-    last_replicas: VecDeque<ChunkHandle>,
 }
 
 impl Tombstones {
@@ -58,19 +54,6 @@ impl Tombstones {
         let tombstone = self.of.entry(handle).or_insert(epoch);
         *tombstone = epoch.max(*tombstone);
         self.fresh.insert(handle);
-    }
-
-    /// A chunk is deleted while this store is one of its replicas.
-    pub fn note_last_replica(&mut self, handle: ChunkHandle) {
-        if self.last_replicas.len() == LAST_REPLICAS_MAX {
-            self.last_replicas.pop_front();
-        }
-        self.last_replicas.push_back(handle);
-    }
-
-    /// Whether the store remembers that. If so, no write to the chunk can be committed any more.
-    pub fn was_last_replica(&self, handle: ChunkHandle) -> bool {
-        self.last_replicas.contains(&handle)
     }
 
     /// The masters report that the next chunk will have this handle or a higher one. Chunks below the handle

@@ -114,32 +114,6 @@ impl Node {
         }
     }
 
-    /// The masters have this store delete a chunk. They also tell that to former replicas, without which the others still commit
-    /// writes. So these must not confirm a truncation, and their clients wait until all stores know of it.
-    pub(crate) fn before_deletion(&mut self, handle: ChunkHandle, out: &mut Outbox) {
-        let is_replica = match self.chunks.get(&handle).filter(|chunk| chunk.config().epoch.number() > 0) {
-            Some(chunk) => !chunk.state.removed && chunk.config().members.contains(&self.id),
-            None => !self.tombstones.contains(handle),
-        };
-        if is_replica {
-            self.tombstones.note_last_replica(handle);
-        } else if let Some(chunk) = self.chunks.get_mut(&handle) {
-            for ask in chunk.waiting.extract_if(.., |ask| matches!(ask.msg, ClientChunk::Truncated { .. })) {
-                refuse(&ask, Code::Reconfiguring, out);
-            }
-        }
-    }
-
-    /// The refusal for a request about a chunk that this store has deleted.
-    pub(crate) fn code_for_deleted(&self, ask: &ClientRequest) -> Code {
-        match ask.msg {
-            ClientChunk::Truncated { handle, .. } if !self.tombstones.was_last_replica(handle) => {
-                Code::Reconfiguring
-            }
-            _ => Code::NoSuchChunk,
-        }
-    }
-
     /// Remembers that a chunk was deleted before its first write, and returns the answer for the client. Otherwise a
     /// writer with the old layout could create the chunk, since the masters' instruction to delete it may arrive later.
     fn remember_early_truncation(&mut self, handle: ChunkHandle) -> Code {

@@ -17,6 +17,7 @@ use crate::{
 };
 use bincode::{Decode, Encode};
 
+pub use super::conditions::*;
 pub use super::members::*;
 pub use super::mutations::*;
 pub use super::reply_types::*;
@@ -313,8 +314,8 @@ pub enum MasterRequest {
         /// Begin after this directory; 0 requests the first page.
         after: FileId,
     },
-    /// The clock of the leading master, for `Mutation::Timed`. It is refused with `UnknownVersion` before state
-    /// machine version `TIMED_RULES`. Masters of earlier versions answer `BadBody`.
+    /// The clock of the leading master, for `Condition::Before`. It is refused with `UnknownVersion` before state
+    /// machine version `CONDITION_RULES`. Masters of earlier versions answer `BadBody`.
     Time,
 }
 

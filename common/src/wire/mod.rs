@@ -6,6 +6,7 @@ pub mod chunk_chunk;
 pub mod chunk_master;
 pub mod client_chunk;
 pub mod client_master;
+mod conditions;
 pub mod delegation;
 pub mod figures;
 pub mod frame;

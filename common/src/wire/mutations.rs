@@ -1,14 +1,12 @@
 //! Changes of metadata that clients request from the masters.
 
+use super::conditions::Conditional;
 use super::delegation::DelegationRequest;
 use super::objects::{DeleteObjects, PutObject};
 use super::path::PathBytes;
 use super::reply_types::{FileKind, Quota};
 use crate::limits::{NAME_BYTES_MAX, REPLICATION_MAX};
 use crate::{ChunkHandle, ClientId, FileId, LockRange, LockRanges, Lockable, ServerId, StoreId};
-use bincode::de::Decoder;
-use bincode::de::read::Reader;
-use bincode::error::DecodeError;
 use bincode::{Decode, Encode};
 
 /// A change of metadata.
@@ -401,9 +399,9 @@ pub enum Mutation {
         /// Time of the write, in nanoseconds since 1970.
         mtime_ns: i64,
     },
-    /// Another change, which is refused with `Busy` if it comes too late. Masters accept it from state machine
-    /// version `TIMED_RULES` on.
-    Timed(Timed),
+    /// Another change, which is refused unless a condition holds. Masters accept it from state machine version
+    /// `CONDITION_RULES` on.
+    Conditional(Conditional),
     /// Accepts the present size of the cluster, so that its health has no warning about it. Masters accept it from state
     /// machine version `SIZE_RULES` on.
     AcceptSize {
@@ -411,42 +409,6 @@ pub enum Mutation {
         voters: Option<u32>,
     },
 }
-
-impl Mutation {
-    /// The change itself, without a deadline.
-    pub fn untimed(&self) -> &Mutation {
-        match self {
-            Mutation::Timed(timed) => &timed.change,
-            change => change,
-        }
-    }
-}
-
-/// A change with a deadline.
-#[derive(Clone, Debug, PartialEq, Eq, Encode)]
-pub struct Timed {
-    /// It must enter the log before this time, in nanoseconds since 1970 by the clock of the leading master
-    /// (`MasterRequest::Time`).
-    pub before_ns: i64,
-    /// `PutObject`, `DeleteObjects`, `Publish`, `Rename`, `Replace` or `Unlink`.
-    pub change: Box<Mutation>,
-}
-
-impl<Context> Decode<Context> for Timed {
-    /// Refuses nested deadlines before it decodes them: enough of them would overflow the stack.
-    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Timed, DecodeError> {
-        /// The number of `Mutation::Timed`.
-        const TIMED: u8 = 46;
-        /// A greater first byte begins a longer form of a number, which could be the same one.
-        const SHORT_MAX: u8 = 250;
-        let before_ns = Decode::decode(decoder)?;
-        if decoder.reader().peek_read(1).is_some_and(|next| next[0] == TIMED || next[0] > SHORT_MAX) {
-            return Err(DecodeError::Other("a change has two deadlines"));
-        }
-        Ok(Timed { before_ns, change: Decode::decode(decoder)? })
-    }
-}
-bincode::impl_borrow_decode!(Timed);
 
 /// A change that can remove a name of another user's file.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -505,9 +467,6 @@ pub const DESCRIBED: u32 = 1 << 3;
 
 /// First state machine version with which the masters set `DESCRIBED`, and accept `BeginWrite`.
 pub const DESCRIBED_RULES: u16 = 10;
-
-/// First state machine version with which the masters accept `Timed`.
-pub const TIMED_RULES: u16 = 10;
 
 /// First state machine version with which the masters accept `AcceptSize`.
 pub const SIZE_RULES: u16 = 10;

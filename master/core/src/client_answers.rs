@@ -38,8 +38,7 @@ impl Metadata {
         mutation: &Mutation,
         by: Option<&Limits>,
     ) -> MasterReply {
-        let is_late = matches!(mutation, Mutation::Timed(timed) if entry.wall_ns >= timed.before_ns);
-        let mutation = mutation.untimed();
+        let (whole, mutation) = (mutation, mutation.unconditional());
         let mut client = match self.clients.get(&request.client) {
             Some(client) if client.lowest == FENCED && self.rules >= OBJECT_RULES => {
                 return MasterReply::refused(Code::Forgotten, request);
@@ -76,12 +75,12 @@ impl Metadata {
             self.clients.remove(&request.client);
             return MasterReply::Done;
         }
-        let reply = match by {
+        let reply = match (self.check_condition(entry, whole), by) {
             // This is remembered, too. So no other copy of the request is carried out, whatever clock the next
             // leader has.
-            _ if is_late => MasterReply::refused(Code::Busy, "the change has reached the masters too late"),
-            Some(by) => self.mutate_within(entry, mutation, by),
-            None => self.mutate(entry, mutation, None),
+            (Err(refusal), _) => MasterReply::refused(refusal.code, refusal.about),
+            (Ok(()), Some(by)) => self.mutate_within(entry, mutation, by),
+            (Ok(()), None) => self.mutate(entry, mutation, None),
         };
         let floor = client.lowest;
         client.answers.retain(|(seq, _)| *seq >= floor);

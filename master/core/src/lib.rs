@@ -19,6 +19,7 @@ mod chunks;
 mod client_answers;
 mod clones;
 pub mod command;
+mod conditions;
 mod decisions;
 mod delegations;
 mod details;

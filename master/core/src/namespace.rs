@@ -181,7 +181,7 @@ impl Metadata {
                 self.begin_write(*file, *mtime_ns, sender, now);
                 Ok(MasterReply::Done)
             }
-            Mutation::EndClient | Mutation::Timed(_) => unreachable!("`mutate_once` handles it"),
+            Mutation::EndClient | Mutation::Conditional(_) => unreachable!("`mutate_once` handles it"),
         }
     }
 

@@ -26,7 +26,7 @@ fn name(caller: &PeerIdentity) -> String {
 /// Describes a request in a few words, without secrets.
 fn describe(request: &MasterRequest) -> String {
     let mut text = master_core::describe(request).audit_text.unwrap_or_else(|| match request {
-        MasterRequest::Mutate { mutation, .. } => format!("{:?}", mutation.untimed()),
+        MasterRequest::Mutate { mutation, .. } => format!("{:?}", mutation.unconditional()),
         other => format!("{other:?}"),
     });
     let end = (0..=TEXT_BYTES.min(text.len())).rev().find(|at| text.is_char_boundary(*at));

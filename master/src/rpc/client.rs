@@ -7,7 +7,7 @@ use crate::leader::{NotServing, wall_ns};
 use common::limits::SESSION_MS;
 use common::wire::chunk_master::{DETAILS_RULES, StoreReply};
 use common::wire::client_master::{
-    MasterChange, MasterReply, MasterRequest, Mutation, Remaining, SnapshotInfo, TIMED_RULES,
+    CONDITION_RULES, MasterChange, MasterReply, MasterRequest, Mutation, Remaining, SnapshotInfo,
 };
 use common::{ChunkHandle, Code, Epoch, PeerIdentity, Refusal, RequestId};
 use master_core::leader::WantedRange;
@@ -98,7 +98,7 @@ impl Rpc {
                 .await
             }
             MasterRequest::Time => {
-                self.query(|state| match state.rules() >= TIMED_RULES {
+                self.query(|state| match state.rules() >= CONDITION_RULES {
                     true => Ok(MasterReply::Time(wall_ns())),
                     false => Err(Refusal::new(Code::UnknownVersion, "not all masters know it yet")),
                 })

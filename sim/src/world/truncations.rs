@@ -9,7 +9,7 @@ use chunkserver_core::io::Input;
 use common::limits::{CUT_KNOWN_MS, SESSION_MS};
 use common::wire::ChunkConfig;
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
-use common::wire::client_master::{MasterReply, Mutation};
+use common::wire::client_master::{Condition, MasterReply, Mutation};
 use common::{ChunkHandle, Code, FileId, Refusal, Span, Time};
 use rand::RngExt;
 
@@ -81,7 +81,7 @@ impl World {
                 true => Mutation::Punch { file, chunks: vec![handle] },
                 false => Mutation::Empty { file, only: Some(handle), chunk: false, near: String::new() },
             };
-            match self.mutate(mutation) {
+            match self.remove_data(number, mutation) {
                 MasterReply::AttrAndChunk { .. } | MasterReply::Done => {
                     return self.on_file_truncated(number, 0);
                 }
@@ -90,6 +90,32 @@ impl World {
             }
         }
         self.ask_primary(number);
+    }
+
+    /// Sends the change to the masters, on condition that the client knows the chunk's epoch. If it does not, it asks for
+    /// the configuration and sends the change again.
+    fn remove_data(&mut self, number: usize, change: Mutation) -> MasterReply {
+        let Truncation { handle, file, ref config, .. } = self.truncations[number];
+        let Ok(MasterReply::Layout { mut chunks, .. }) = self.masters.state.layout(file, 0, u32::MAX) else {
+            panic!("{file:?} has no layout");
+        };
+        chunks.retain({
+            let loses_data = change.removes_data_from();
+            move |chunk| loses_data(chunk.config.handle, chunk.start + chunk.length)
+        });
+        let known = |present: &ChunkConfig| {
+            (present.handle, if present.handle == handle { config.epoch } else { present.epoch })
+        };
+        let epochs = chunks.iter().map(|chunk| known(&chunk.config)).collect();
+        match self.mutate(change.clone().only_if(Condition::Epochs(epochs))) {
+            MasterReply::Refused { code: Code::StaleEpoch, .. } => {
+                let present = self.config(handle);
+                assert_ne!(self.truncations[number].config.epoch, present.epoch, "{change:?} is refused");
+                self.truncations[number].config = present;
+                self.remove_data(number, change)
+            }
+            reply => reply,
+        }
     }
 
     /// Asks the primary to seal the chunk, or informs it of the truncation.
@@ -160,7 +186,7 @@ impl World {
         };
         let Truncation { handle, file, .. } = self.truncations[number];
         let length = self.length_in_file(handle, self.now).min(left);
-        let done = self.mutate(Mutation::Truncate { file, length });
+        let done = self.remove_data(number, Mutation::Truncate { file, length });
         assert!(matches!(done, MasterReply::Attr(_)), "{file:?} is not cut: {done:?}");
         self.on_file_truncated(number, length);
     }

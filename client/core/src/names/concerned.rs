@@ -18,7 +18,7 @@ pub fn concerned(mutation: &Mutation) -> (Vec<NameIn>, Vec<FileId>) {
             }
         }
     };
-    match mutation {
+    match mutation.unconditional() {
         Mutation::Mkdir { path: at, .. }
         | Mutation::Create { path: at, .. }
         | Mutation::Publish { path: at, .. }

@@ -176,8 +176,8 @@ impl Metadata {
     }
 
     fn judge_mutation(&self, by: &Limits, mutation: &mut Mutation, replaced: &mut Replaced) -> Answer<()> {
-        if let Mutation::Timed(timed) = mutation {
-            return self.judge_mutation(by, &mut timed.change, replaced);
+        if let Mutation::Conditional(conditional) = mutation {
+            return self.judge_mutation(by, &mut conditional.change, replaced);
         }
         self.guard_history(by, mutation)?;
         let description = describe_mutation(mutation);

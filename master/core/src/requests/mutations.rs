@@ -7,8 +7,9 @@ use crate::{Metadata, Need};
 use common::FileId;
 use common::limits::{CLAIM_RANGES_MAX, NAME_BYTES_MAX, PATH_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
 use common::wire::client_master::{
-    ACL_XATTRS, DESCRIBED_RULES, EXTEND_RULES, Mutation, NameChange, ORPHANS_MAX, OVERWRITING_RULES,
-    PUNCH_CHUNKS_MAX, PUNCH_RULES, REPLACE_RULES, REPORT_FILES_MAX, SIZE_RULES, TIMED_RULES,
+    ACL_XATTRS, CONDITION_RULES, Condition, Conditional, DESCRIBED_RULES, EXTEND_RULES, Mutation, NameChange,
+    ORPHANS_MAX, OVERWRITING_RULES, PUNCH_CHUNKS_MAX, PUNCH_RULES, REPLACE_RULES, REPORT_FILES_MAX,
+    SIZE_RULES,
 };
 use common::wire::delegation::{DELEGATION_RULES, DelegationRequest};
 use common::wire::objects::{DELETIONS_MAX, KEY_BYTES_MAX, LEFT_OUT_MAX, OBJECT_RULES, Source};
@@ -47,20 +48,28 @@ fn unlink(path: &[u8], how: Use) -> Description<'_> {
 /// Describes a change.
 pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
     match mutation {
-        Mutation::Timed(timed) => {
-            let change = describe_mutation(&timed.change);
-            let rules = change.rules.max(TIMED_RULES);
+        Mutation::Conditional(Conditional { condition, change }) => {
             // The leader keeps track of locks, delegations and stores by the changes that it sees itself.
-            let is_of_names = matches!(
-                *timed.change,
-                Mutation::PutObject(_)
-                    | Mutation::DeleteObjects(_)
-                    | Mutation::Publish { .. }
-                    | Mutation::Rename { .. }
-                    | Mutation::Replace { .. }
-                    | Mutation::Unlink { .. }
-            );
-            change.since(rules).invalid_if(!is_of_names, "this change cannot have a deadline")
+            let is_allowed = match condition {
+                Condition::Before(_) => matches!(
+                    **change,
+                    Mutation::PutObject(_)
+                        | Mutation::DeleteObjects(_)
+                        | Mutation::Publish { .. }
+                        | Mutation::Rename { .. }
+                        | Mutation::Replace { .. }
+                        | Mutation::Unlink { .. }
+                ),
+                Condition::Epochs(_) => {
+                    matches!(
+                        **change,
+                        Mutation::Truncate { .. } | Mutation::Empty { .. } | Mutation::Punch { .. }
+                    )
+                }
+            };
+            let change = describe_mutation(change);
+            let rules = change.rules.max(CONDITION_RULES);
+            change.since(rules).invalid_if(!is_allowed, "this change cannot have this condition")
         }
 
         // Names and attributes.

@@ -3,8 +3,8 @@
 use crate::driver::{Driver, code, create};
 use common::wire::chunk_master::TruncationCursor;
 use common::wire::client_master::{
-    ACL_RULES, ACL_XATTRS, Attr, ChunkInfo, ExpectedKind, FileKind, MasterReply, Mutation, NameChange,
-    OVERWRITING, OVERWRITING_MS, Owner, Policy, Quota, SNAPSHOT_DIR, SetTime, WriteReport,
+    ACL_RULES, ACL_XATTRS, Attr, ChunkInfo, Condition, ExpectedKind, FileKind, MasterReply, Mutation,
+    NameChange, OVERWRITING, OVERWRITING_MS, Owner, Policy, Quota, SNAPSHOT_DIR, SetTime, WriteReport,
 };
 use common::wire::path::{entry_path, inode_path};
 use common::*;
@@ -544,6 +544,33 @@ fn chunks_can_be_punched_out_of_a_file() {
     assert!(d.state.chunk(again.handle).is_some());
     assert_eq!(d.state.truncations_for(again.primary, 1, heard).1, Some(vec![again.handle]));
     d.state.check();
+}
+
+#[test]
+fn data_is_removed_only_for_a_client_that_knows_the_epochs_of_its_chunks() {
+    const MIB: u64 = 1024 * 1024;
+    let mut d = Driver::new();
+    d.servers(&["r1", "r2", "r3"], |_| 0);
+    let file = attr(&d.mutate(create("/f", false))).file;
+    d.mutate(Mutation::Truncate { file, length: 192 * MIB });
+    let [a, b, c] = [0, 64, 128].map(|at| {
+        let config =
+            chunk(d.mutate(Mutation::FillHole { file, offset: at * MIB, near: String::new() })).config;
+        (config.handle, config.epoch)
+    });
+    let mut only_with = |change: Mutation, known: &[(ChunkHandle, Epoch)]| {
+        let (handle, epoch) = known[0];
+        let other_epoch = [&[(handle, Epoch(epoch.0 + 1))], &known[1..]].concat();
+        let when = |known: &[_]| change.clone().only_if(Condition::Epochs(known.iter().copied().collect()));
+        for wrong in [&other_epoch[..], &known[1..], &[a, b, c]] {
+            assert_eq!(code(&d.mutate(when(wrong))), Some(Code::StaleEpoch), "{change:?} with {wrong:?}");
+        }
+        assert_eq!(code(&d.mutate(when(known))), None, "{change:?}");
+    };
+    only_with(Mutation::Truncate { file, length: 100 * MIB }, &[b, c]);
+    only_with(Mutation::Punch { file, chunks: vec![b.0] }, &[b]);
+    only_with(Mutation::Truncate { file, length: MIB }, &[a]);
+    only_with(Mutation::Empty { file, only: Some(a.0), chunk: false, near: String::new() }, &[a]);
 }
 
 #[test]

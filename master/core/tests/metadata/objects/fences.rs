@@ -1,7 +1,7 @@
 //! Changes that arrive after their client has given them up.
 
 use super::*;
-use common::wire::client_master::Timed;
+use common::wire::client_master::Condition;
 use master_core::{LogCommand, Reply, describe_mutation};
 
 impl Objects {
@@ -33,7 +33,7 @@ fn an_empty_change_stops_a_late_one_even_if_that_is_the_first_of_its_client() {
 }
 
 fn timed(before_ns: i64, change: Mutation) -> Mutation {
-    Mutation::Timed(Timed { before_ns, change: Box::new(change) })
+    change.only_if(Condition::Before(before_ns))
 }
 
 #[test]

@@ -1,0 +1,92 @@
+//! Conditions of changes. The masters check them when they apply the change, and refuse it if they do not hold.
+
+use super::mutations::Mutation;
+use crate::{ChunkHandle, Epoch};
+use bincode::de::Decoder;
+use bincode::de::read::Reader;
+use bincode::error::DecodeError;
+use bincode::{Decode, Encode};
+use std::collections::BTreeSet;
+
+/// First state machine version with which the masters accept `Mutation::Conditional`.
+pub const CONDITION_RULES: u16 = 10;
+
+/// A change with a condition.
+#[derive(Clone, Debug, PartialEq, Eq, Encode)]
+pub struct Conditional {
+    /// What must hold.
+    pub condition: Condition,
+    /// The change, which is not conditional itself.
+    pub change: Box<Mutation>,
+}
+
+/// What must hold for a change to take effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Condition {
+    /// It enters the log before this time, in nanoseconds since 1970 by the clock of the leading master
+    /// (`MasterRequest::Time`). Otherwise it is refused with `Busy`. For `PutObject`, `DeleteObjects`, `Publish`,
+    /// `Rename`, `Replace` and `Unlink`.
+    Before(i64),
+    /// The client knows which chunks lose data, and their epochs, so it will inform the right primaries. Otherwise it
+    /// is refused with `StaleEpoch`. For `Truncate`, `Empty` and `Punch`.
+    Epochs(EpochDigest),
+}
+
+/// A hash of the handles and epochs of chunks, in the order of their file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct EpochDigest(u64);
+
+impl FromIterator<(ChunkHandle, Epoch)> for EpochDigest {
+    fn from_iter<I: IntoIterator<Item = (ChunkHandle, Epoch)>>(chunks: I) -> EpochDigest {
+        /// It is odd, so each step is reversible, and one other epoch always gives another hash.
+        const FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
+        let numbers = chunks.into_iter().flat_map(|(handle, epoch)| [handle.0, epoch.0]);
+        EpochDigest(numbers.fold(0, |hash: u64, number| (hash.rotate_left(23) ^ number).wrapping_mul(FACTOR)))
+    }
+}
+
+impl Mutation {
+    /// This change with a condition.
+    pub fn only_if(self, condition: Condition) -> Mutation {
+        Mutation::Conditional(Conditional { condition, change: Box::new(self) })
+    }
+
+    /// The change itself, without its condition.
+    pub fn unconditional(&self) -> &Mutation {
+        match self {
+            Mutation::Conditional(conditional) => &conditional.change,
+            change => change,
+        }
+    }
+
+    /// Returns a function that tells whether this change removes data from a chunk of its file. Its arguments are the
+    /// chunk and the offset in the file at which that ends.
+    pub fn removes_data_from(&self) -> impl Fn(ChunkHandle, u64) -> bool {
+        let punched: BTreeSet<ChunkHandle> = match self {
+            Mutation::Punch { chunks, .. } => chunks.iter().copied().collect(),
+            _ => BTreeSet::new(),
+        };
+        move |handle, end| match self {
+            _ if handle == ChunkHandle::HOLE => false,
+            Mutation::Truncate { length, .. } => end > *length,
+            Mutation::Empty { .. } => true,
+            _ => punched.contains(&handle),
+        }
+    }
+}
+
+impl<Context> Decode<Context> for Conditional {
+    /// Refuses nested conditions before it decodes them: enough of them would overflow the stack.
+    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Conditional, DecodeError> {
+        /// The number of `Mutation::Conditional`.
+        const CONDITIONAL: u8 = 46;
+        /// A greater first byte begins a longer form of a number, which could be the same one.
+        const SHORT_MAX: u8 = 250;
+        let condition = Decode::decode(decoder)?;
+        if decoder.reader().peek_read(1).is_some_and(|next| next[0] == CONDITIONAL || next[0] > SHORT_MAX) {
+            return Err(DecodeError::Other("a change has two conditions"));
+        }
+        Ok(Conditional { condition, change: Decode::decode(decoder)? })
+    }
+}
+bincode::impl_borrow_decode!(Conditional);

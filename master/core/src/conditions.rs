@@ -1,0 +1,41 @@
+//! Checks the conditions of changes.
+
+use crate::{Answer, LogCommand, Metadata};
+use common::wire::client_master::{Condition, Conditional, EpochDigest, Mutation};
+use common::{Code, Mutant, Refusal};
+
+impl Metadata {
+    /// Refuses a change whose condition does not hold at this entry of the log.
+    pub(crate) fn check_condition(&self, entry: &LogCommand, mutation: &Mutation) -> Answer<()> {
+        let Mutation::Conditional(Conditional { condition, change }) = mutation else { return Ok(()) };
+        match *condition {
+            Condition::Before(ns) if entry.wall_ns >= ns => {
+                Err(Refusal::new(Code::Busy, "the change has reached the masters too late"))
+            }
+            // Once a chunk is deleted, nobody can say who its last primary was. A former one would confirm the truncation
+            // while its successor still acknowledges writes.
+            Condition::Epochs(known)
+                if self.epochs_of_affected_chunks(change).is_some_and(|present| present != known)
+                    && !Mutant::CutWithOldEpoch.on() =>
+            {
+                Err(Refusal::new(Code::StaleEpoch, "a chunk that would lose data"))
+            }
+            Condition::Before(_) | Condition::Epochs(_) => Ok(()),
+        }
+    }
+
+    /// The digest of the chunks from which a change removes data. `None` if it names no file.
+    fn epochs_of_affected_chunks(&self, change: &Mutation) -> Option<EpochDigest> {
+        let (Mutation::Truncate { file, .. } | Mutation::Empty { file, .. } | Mutation::Punch { file, .. }) =
+            change
+        else {
+            return None;
+        };
+        let (loses_data, mut end) = (change.removes_data_from(), 0);
+        let affected = self.tree.file(*file)?.parts().iter().filter(|part| {
+            end += part.length;
+            loses_data(part.handle, end)
+        });
+        Some(affected.map(|part| (part.handle, self.chunks[&part.handle].epoch)).collect())
+    }
+}
