@@ -126,6 +126,19 @@ fn is_journal(file: &std::fs::Metadata, variable: Option<OsString>) -> bool {
     variable.is_some_and(|stream| stream == *format!("{}:{}", file.dev(), file.ino()))
 }
 
+/// Translates the names that two crates had in earlier releases. A filter matches the beginning of a name, so `gateway`
+/// meant both.
+fn with_present_names(filter: &str) -> String {
+    let translate =
+        |directive: &str| match (directive.strip_prefix("gateway_s3"), directive.strip_prefix("gateway")) {
+            (Some(rest), _) => format!("s3{rest}"),
+            (_, Some(rest)) if filter.contains("gateway_s3") => format!("mount{rest}"),
+            (_, Some(rest)) => format!("mount{rest},s3{rest}"),
+            _ => directive.to_owned(),
+        };
+    filter.split(',').map(translate).collect::<Vec<_>>().join(",")
+}
+
 /// Writes the remaining lines when it is dropped.
 #[must_use = "the last lines are written when it is dropped"]
 pub struct Log(Lines);
@@ -133,7 +146,10 @@ pub struct Log(Lines);
 impl Log {
     /// Starts the log to standard error, at the level in `CAIRN_LOG`, or else at this one.
     pub fn start(otherwise: &str, bound: Bound) -> io::Result<Log> {
-        let filter = EnvFilter::try_from_env("CAIRN_LOG").unwrap_or_else(|_| EnvFilter::new(otherwise));
+        let filter = std::env::var("CAIRN_LOG")
+            .ok()
+            .and_then(|text| EnvFilter::try_new(with_present_names(&text)).ok());
+        let filter = filter.unwrap_or_else(|| EnvFilter::new(otherwise));
         let lines = Lines::start(file::StandardError::new(bound))?;
         let stream = std::env::var_os("JOURNAL_STREAM");
         let is_journal = std::fs::metadata("/proc/self/fd/2").is_ok_and(|file| is_journal(&file, stream));
@@ -217,6 +233,13 @@ mod tests {
         lines.end();
         let line = written.recv().expect("a line");
         assert!(line.starts_with("<3>") && line.ends_with("it is full\n"), "{line}");
+    }
+
+    #[test]
+    fn filters_can_have_the_former_names_of_crates() {
+        assert_eq!(with_present_names("warn,gateway=debug"), "warn,mount=debug,s3=debug");
+        assert_eq!(with_present_names("gateway_s3=off,gateway=info"), "s3=off,mount=info");
+        assert_eq!(with_present_names("info,client=debug"), "info,client=debug");
     }
 
     #[test]

@@ -9,7 +9,7 @@ use anyhow::{Context, bail};
 use client::{Client, RepeatedRequests};
 use common::metrics::{CLIENT_HEDGED_READS, CLIENT_RETRIES, Page};
 use common_net::http::{self, Routes};
-use gateway::Requests;
+use mount::Requests;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -57,7 +57,7 @@ pub fn run(mut args: Mount, cluster: &Option<String>) -> anyhow::Result<()> {
     if let Err(error) = rustix::process::configure_io_flusher_behavior(true) {
         tracing::debug!(%error, "the kernel gives this only to root");
     }
-    let runtime = gateway::runtime()?;
+    let runtime = mount::runtime()?;
     runtime.block_on(wait_for_masters(&config))?;
     // Only mount(8) names a source. It is silent when it succeeds.
     let is_silent = args.in_background || args.source.is_some();
@@ -95,7 +95,7 @@ pub fn run(mut args: Mount, cluster: &Option<String>) -> anyhow::Result<()> {
             }
             tokio::spawn(end(signals, sender, unmounter, shown, stops));
         };
-        let served = gateway::mount(client.clone(), &point, options, mounted, stop.notified()).await;
+        let served = mount::mount(client.clone(), &point, options, mounted, stop.notified()).await;
         client.close().await;
         let about = || format!("mount on {}", point.display());
         match crate::dev_fuse::remedy().filter(|_| served.is_err()) {
@@ -155,7 +155,7 @@ async fn wait_for_masters(config: &client::Config) -> anyhow::Result<()> {
 async fn end(
     mut signals: impl Future<Output = SignalKind> + Unpin,
     client: Client,
-    mut unmounter: gateway::Unmounter,
+    mut unmounter: mount::Unmounter,
     point: PathBuf,
     stop: Arc<Notify>,
 ) {
@@ -204,11 +204,11 @@ fn clean(point: &Path) -> anyhow::Result<PathBuf> {
         found => found.with_context(|| format!("look at {}", point.display()))?,
     };
     match std::fs::metadata(&point) {
-        Ok(_) if gateway::is_mounted(&point)? => bail!("{} is already mounted", point.display()),
+        Ok(_) if mount::is_mounted(&point)? => bail!("{} is already mounted", point.display()),
         Ok(meta) if meta.is_dir() => Ok(point),
         Ok(_) => bail!("{} is not a directory", point.display()),
         Err(e) if e.raw_os_error() == Some(libc::ENOTCONN) => {
-            if !gateway::mounts()?.iter().any(|(mounted, _)| *mounted == point) {
+            if !mount::mounts()?.iter().any(|(mounted, _)| *mounted == point) {
                 bail!(
                     "{} belongs to another mount, whose process has ended: unmount that first",
                     point.display()
@@ -249,7 +249,7 @@ fn detach(args: &Mount, point: &Path) -> anyhow::Result<()> {
             (background::new_log(&path)?, path)
         }
     };
-    background::start(log, &log_path, MOUNTED_WITHIN, || Ok(gateway::is_mounted(point)?))?;
+    background::start(log, &log_path, MOUNTED_WITHIN, || Ok(mount::is_mounted(point)?))?;
     println!(
         "mounted on {}; `umount {}` unmounts it; errors are logged to {}",
         point.display(),

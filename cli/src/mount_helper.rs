@@ -45,7 +45,7 @@ fn umount(words: Vec<OsString>) -> anyhow::Result<Infallible> {
         word.to_str().is_some_and(|word| word.starts_with('-') && word.contains(['f', 'l']))
     };
     if !words[1..].iter().any(is_urgent)
-        && let Err(error) = rustix::fs::getxattr(Path::new(point), gateway::SYNC_XATTR, &mut [0; 0])
+        && let Err(error) = rustix::fs::getxattr(Path::new(point), mount::SYNC_XATTR, &mut [0; 0])
         && error != Errno::NODATA
     {
         eprintln!("{UMOUNT_NAME}: the last changes may be lost: {error}");

@@ -6,7 +6,7 @@ use crate::{background, cluster_config, s3_keys};
 use anyhow::{anyhow, ensure};
 use client::{Client, Config};
 use common_net::http::{self, Routes};
-use gateway_s3::{Gateway, MASTERS_LIMIT, Options};
+use s3::{Gateway, MASTERS_LIMIT, Options};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;

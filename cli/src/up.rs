@@ -306,7 +306,7 @@ fn tell_of_mounts(dir: &Path) {
         named.is_absolute()
             && named.canonicalize().is_ok_and(|path| path == dir || path.parent() == Some(dir))
     };
-    let mounts = gateway::mounts().unwrap_or_default();
+    let mounts = mount::mounts().unwrap_or_default();
     for (point, _) in mounts.into_iter().filter(|(_, source)| is_own(source)) {
         eprint_line(format_args!(
             "cairn: still mounted on {}: `umount {}`, since programs there wait for the servers",

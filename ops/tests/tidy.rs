@@ -23,24 +23,13 @@ const EDGES: &[(&str, &[&str])] = &[
     // `ops` checks the configurations of servers, and reports the exit of chunkservers as their parents
     // would.
     ("ops", &["common", "client", "chunkserver", "master"]),
-    ("gateway", &["common", "client"]),
-    ("gateway/s3", &["common", "common-net", "client"]),
+    ("mount", &["common", "client"]),
+    ("s3", &["common", "common-net", "client"]),
     ("client/store", &["common", "client"]),
     // `cli` joins a cluster before there is a client.
     (
         "cli",
-        &[
-            "common",
-            "common-net",
-            "client",
-            "gateway",
-            "gateway-s3",
-            "master",
-            "chunkserver",
-            "sim",
-            "bench",
-            "ops",
-        ],
+        &["common", "common-net", "client", "mount", "s3", "master", "chunkserver", "sim", "bench", "ops"],
     ),
 ];
 
@@ -56,8 +45,8 @@ const HOUSE: &[&str] = &[
     "sim",
     "bench",
     "ops",
-    "gateway",
-    "gateway-s3",
+    "mount",
+    "s3",
     "cairn-store",
     "cairn",
 ];
@@ -117,7 +106,8 @@ fn cores_name_no_clock_file_socket_or_unordered_map() {
 #[test]
 fn unsafe_code_is_in_the_chunkservers_shell_and_in_one_checksum() {
     let mut files = vec![];
-    for dir in ["common", "master", "client", "sim", "bench", "ops/src", "cli/src", "gateway", "chunkserver"]
+    for dir in
+        ["common", "master", "client", "sim", "bench", "ops/src", "cli/src", "mount", "s3", "chunkserver"]
     {
         sources(&root().join(dir), &mut files);
     }

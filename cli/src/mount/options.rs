@@ -3,7 +3,7 @@
 use crate::args::Mount;
 use anyhow::{Context, bail, ensure};
 use clap::Parser;
-use gateway::{Cache, Options};
+use mount::{Cache, Options};
 use std::time::Duration;
 
 /// Options without effect. They are for mount(8) and systemd, concern access times, which Cairn does not record, or ask
@@ -47,7 +47,7 @@ pub fn apply(args: &mut Mount) -> anyhow::Result<(Options, Duration)> {
         let is_in = |names: &str| names.split_whitespace().any(|known| known == name);
         if let Some((_, why)) = IMPOSSIBLE.iter().find(|(names, _)| is_in(names)) {
             ensure!(is_sloppy && name != "remount", "-o {word}: not supported; {why}");
-        } else if gateway::mount_option(word).is_some() || is_in(LABELS) {
+        } else if mount::mount_option(word).is_some() || is_in(LABELS) {
             // As with mount(8), the last of two opposites counts.
             flags.retain(|earlier| subject(earlier) != subject(word));
             flags.push(word);
@@ -67,14 +67,14 @@ pub fn apply(args: &mut Mount) -> anyhow::Result<(Options, Duration)> {
         !args.write_behind || !(args.strict || flags.contains(&"sync") || flags.contains(&"dirsync")),
         "--write-behind cannot be combined with --strict, -o sync or -o dirsync, which make each change at once"
     );
-    let for_kernel = |flag| gateway::mount_option(flag).unwrap_or_else(|| gateway::kernel_option(flag));
+    let for_kernel = |flag| mount::mount_option(flag).unwrap_or_else(|| mount::kernel_option(flag));
     let options = Options {
         root: args.root.as_deref().map(crate::fs::path).unwrap_or_default(),
         cache: if args.strict { Cache::Strict } else { Cache::CloseToOpen },
         allow_other: args.allow_other,
         local_locks: args.local_locks,
         source: args.source.clone().unwrap_or_else(|| "cairn".into()),
-        threads: args.threads.map_or_else(gateway::threads, usize::from),
+        threads: args.threads.map_or_else(mount::threads, usize::from),
         read_ahead_kib: args.read_ahead,
         mount: flags.into_iter().map(for_kernel).collect(),
         requests: None,
@@ -174,13 +174,13 @@ mod tests {
         }
         let (args, options, _) = parsed("rw,read_ahead=128,log=/a_b,threads=2,read_only").unwrap();
         assert_eq!((options.read_ahead_kib, options.threads, args.log), (128, 2, Some("/a_b".into())));
-        assert_eq!(options.mount, [gateway::mount_option("ro").unwrap()]);
+        assert_eq!(options.mount, [mount::mount_option("ro").unwrap()]);
     }
 
     #[test]
     fn the_last_of_two_opposites_counts() {
         let (_, options, _) = parsed("rw,nosuid,sync,write_behind,ro,suid,async").unwrap();
-        assert_eq!(options.mount, ["ro", "suid", "async"].map(|flag| gateway::mount_option(flag).unwrap()));
+        assert_eq!(options.mount, ["ro", "suid", "async"].map(|flag| mount::mount_option(flag).unwrap()));
         assert!(parsed("async,write_behind,sync").is_err());
     }
 

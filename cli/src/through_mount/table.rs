@@ -1,6 +1,6 @@
 //! The mounts that this process sees, and which of them show a cluster.
 
-use gateway::Identity;
+use mount::Identity;
 use rustix::io::Errno;
 use std::ffi::OsString;
 use std::fs::File;
@@ -75,7 +75,7 @@ impl Mount {
 
     /// Waits until the masters have the changes that a mount with write-behind has delayed.
     pub fn send_changes(&self) -> io::Result<()> {
-        match rustix::fs::getxattr(&self.point, gateway::SYNC_XATTR, &mut [0; 0]) {
+        match rustix::fs::getxattr(&self.point, mount::SYNC_XATTR, &mut [0; 0]) {
             Ok(_) | Err(Errno::NODATA | Errno::OPNOTSUPP) => Ok(()),
             Err(error) => Err(error.into()),
         }

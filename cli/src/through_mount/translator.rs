@@ -11,7 +11,7 @@ use anyhow::{Context, bail};
 use client::{Attr, Client, FileKind};
 use common::wire::path::inode_path;
 use common::{Code, FileId};
-use gateway::Identity;
+use mount::Identity;
 use ops::shell::word;
 use std::collections::HashMap;
 use std::ffi::{OsStr, OsString};

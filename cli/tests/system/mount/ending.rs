@@ -124,7 +124,7 @@ fn signals_end_mounts_and_options_count() {
     assert!(mounts.wait().unwrap().success() && is_mounted(&point));
     // `cairn down` finds it by its source.
     let source = m.cluster.dir().display().to_string();
-    assert!(gateway::mounts().unwrap().contains(&(point.clone(), source)));
+    assert!(mount::mounts().unwrap().contains(&(point.clone(), source)));
     assert!(fs::read_to_string(&log).unwrap().starts_with("a note\n"));
     unmount(&point);
 
