@@ -2,7 +2,8 @@
 //! slow reader never makes them wait. It only reads: there is no method but GET and HEAD, and each connection
 //! serves one request.
 
-use crate::process;
+pub mod process;
+
 use common::metrics::Page;
 use httparse::Status;
 use std::collections::VecDeque;

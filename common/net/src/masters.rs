@@ -1,6 +1,10 @@
 //! Finds the leading master, and repeats a request until it answers. Clients and chunkservers share this.
 //! The time limits here are those for a local network. For clients, they grow with the round trip.
 
+pub(crate) mod identity;
+pub(crate) mod join;
+pub(crate) mod statuses;
+
 use crate::{Conn, Distances, Expected, Introduction, NetError, Patience, Progress};
 use common::limits::{LOCK_WAIT_MS, MASTER_SILENT_MS, RECOVERY_TERMS, SESSION_MS};
 use common::round_trip::RoundTrip;
@@ -638,8 +642,9 @@ impl Masters {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::statuses::tests::status;
-    use crate::{Frame, Handler, Reply, ReplyFuture, serve};
+    use crate::masters::statuses::tests::status;
+    use crate::serve;
+    use crate::{Frame, Handler, Reply, ReplyFuture};
     use common::PeerIdentity;
     use std::sync::atomic::AtomicUsize;
 

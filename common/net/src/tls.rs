@@ -1,9 +1,13 @@
 //! TLS 1.3 without sockets: connections on tokio and those of the stores' data ports both use it.
 
+pub(crate) mod handshake;
+pub(crate) mod records;
+pub(crate) mod sealed;
+
 use crate::Credential;
-use crate::credential::member_of;
-use crate::records::{RECORD_EXTRA, Records};
+use crate::credentials::credential::member_of;
 use common::{ClusterId, PeerIdentity, Principal, PublicKey, ServerId};
+use records::{RECORD_EXTRA, Records};
 use rustls::client::UnbufferedClientConnection;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::UnbufferedServerConnection;
@@ -371,5 +375,4 @@ fn explain(error: Error) -> TlsError {
 }
 
 #[cfg(test)]
-#[path = "tls_test.rs"]
 mod tests;

@@ -27,7 +27,7 @@ pub fn export(page: &mut Page) {
         // One of them is for this list.
         page.add(&PROCESS_OPEN_FDS, &[], open.count().saturating_sub(1));
     }
-    page.add(&PROCESS_MAX_FDS, &[], crate::files::open_max());
+    page.add(&PROCESS_MAX_FDS, &[], crate::host::files::open_max());
     static START: OnceLock<Option<f64>> = OnceLock::new();
     if let Some(start) = START.get_or_init(start) {
         page.add(&PROCESS_START, &[], start);

@@ -1,9 +1,10 @@
 //! Tests of connections that use TLS, and of those that should.
 
-use crate::serve::{HELLO_LIMIT, serve_some};
+use crate::connection::local_socket;
+use crate::connection::serve::{HELLO_LIMIT, serve_some};
 use crate::{
     Authority, Conn, Credential, Credentials, Expected, Frame, Handler, Introduction, Masters, NetError,
-    Plain, Reply, ReplyFuture, Unanswered, Wait, local_socket, serve_as,
+    Plain, Reply, ReplyFuture, Unanswered, Wait, serve_as,
 };
 use bytes::Bytes;
 use common::limits::{CONN_ANSWERS_BYTES_MAX, PIECE_BYTES_MAX};

@@ -1,7 +1,7 @@
 //! Credential files, and what TLS needs of them.
 
-use crate::authority::{public_key, trust_anchor};
-use crate::hex;
+use crate::credentials::authority::{public_key, trust_anchor};
+use crate::credentials::hex;
 use common::{ClusterId, Principal, PublicKey, Secret};
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::{CryptoProvider, ring as provider};

@@ -3,8 +3,8 @@
 //! read something, and this would wake tasks that only wait for answers.
 
 use crate::Progress;
-use crate::sealed::{Incoming, Outgoing, SharedTls};
 use crate::tls::Tls;
+use crate::tls::sealed::{Incoming, Outgoing, SharedTls};
 use rustix::net::{SendAncillaryBuffer, SendFlags, sendmsg};
 use std::io::{self, IoSlice, Read};
 use std::net::{Shutdown, TcpStream};

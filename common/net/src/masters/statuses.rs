@@ -59,7 +59,8 @@ impl Masters {
 #[cfg(test)]
 pub mod tests {
     use super::*;
-    use crate::{Frame, Handler, Reply, ReplyFuture, serve};
+    use crate::serve;
+    use crate::{Frame, Handler, Reply, ReplyFuture};
     use common::wire::Caller;
     use common::{ClusterId, PeerIdentity};
     use std::sync::Arc;

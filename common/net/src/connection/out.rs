@@ -1,7 +1,7 @@
 //! The writing half of a connection, which many callers share. Frames are written whole and in order.
 
 use crate::Payload;
-use crate::stream::WriteHalf;
+use crate::connection::stream::WriteHalf;
 use bytes::{Buf, Bytes};
 use std::io::{self, IoSlice};
 use std::sync::atomic::{AtomicUsize, Ordering};

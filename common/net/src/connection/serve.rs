@@ -1,11 +1,12 @@
 //! The serving side of connections: accepts them, passes requests to a handler, and writes its answers.
 
-use crate::out::{Out, Queued};
-use crate::stream::{self, ReadHalf, WriteHalf};
-use crate::untaken::{ConnAnswers, UntakenAnswers};
+use crate::connection::local_socket;
+use crate::connection::out::{Out, Queued};
+use crate::connection::stream::{self, ReadHalf, WriteHalf};
+use crate::connection::untaken::{ConnAnswers, UntakenAnswers};
 use crate::{
-    Credential, Credentials, Frame, Newcomers, Payload, Place, ReadFrame, TLS_FIRST_BYTE, Tls, local_socket,
-    read_allowed, serve_handshake,
+    Credential, Credentials, Frame, Newcomers, Payload, Place, ReadFrame, TLS_FIRST_BYTE, Tls, read_allowed,
+    serve_handshake,
 };
 use common::limits::CONNS_MAX;
 use common::wire::frame::Kind;
@@ -111,8 +112,8 @@ pub async fn serve_as<H: Handler>(
     with: Credentials,
     handler: Arc<H>,
 ) {
-    let files = crate::files::open_max();
-    let conns = crate::files::conns_max(CONNS_MAX, files, 1);
+    let files = crate::host::files::open_max();
+    let conns = crate::host::files::conns_max(CONNS_MAX, files, 1);
     if conns < CONNS_MAX {
         tracing::warn!(
             files,

@@ -106,7 +106,8 @@ pub async fn within<T>(limit: impl Fn() -> Duration, work: impl Future<Output = 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Frame, Handler, Masters, Reply, ReplyFuture, Wait, serve};
+    use crate::serve;
+    use crate::{Frame, Handler, Masters, Reply, ReplyFuture, Wait};
     use common::wire::Caller;
     use common::wire::client_master::{MasterReply, MasterRequest};
     use common::{ClusterId, PeerIdentity};

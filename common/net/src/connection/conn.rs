@@ -1,9 +1,9 @@
 //! The calling side of a connection, which carries many requests at a time.
 
-use crate::dial::{Dialled, Introduction, dial};
-use crate::distances::{Distance, Distances, Stopwatch, within};
-use crate::out::{Out, Queued};
-use crate::stream::ReadHalf;
+use crate::connection::dial::{Dialled, Introduction, dial};
+use crate::connection::distances::{Distance, Distances, Stopwatch, within};
+use crate::connection::out::{Out, Queued};
+use crate::connection::stream::ReadHalf;
 use crate::{Credential, Credentials, Expected, Frame, Patience, Progress, ReadFrame, read_frame};
 use bytes::Bytes;
 use common::round_trip::RoundTrip;
@@ -454,9 +454,11 @@ async fn write_loop(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::secured_test::{credentials, introduce};
-    use crate::stream::{self, WriteHalf};
-    use crate::{Authority, local_socket, serve};
+    use crate::Authority;
+    use crate::connection::local_socket;
+    use crate::connection::serve;
+    use crate::connection::stream::{self, WriteHalf};
+    use crate::connection::tests::{credentials, introduce};
     use common::limits::PIECE_BYTES_MAX;
     use common::wire::client_chunk::ClientChunk;
     use common::{ChunkHandle, ClientNumber, Principal};

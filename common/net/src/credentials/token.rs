@@ -1,6 +1,6 @@
 //! Join tokens: one line of text with which another host becomes a member of a cluster.
 
-use crate::hex;
+use crate::credentials::hex;
 use common::{ClusterId, PublicKey, Secret};
 use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom, SystemRandom};

@@ -230,7 +230,7 @@ fn read(path: &Path, token: &Token) -> Result<Found, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::statuses::tests::status;
+    use crate::masters::statuses::tests::status;
     use crate::{Authority, Credentials, Frame, Handler, Reply, ReplyFuture, serve_as};
     use common::{ClusterId, Code, PeerIdentity, ServerId};
     use std::os::unix::fs::MetadataExt;

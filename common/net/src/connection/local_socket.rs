@@ -110,7 +110,7 @@ pub fn peer_pid(socket: impl AsFd) -> u32 {
 
 /// The number of this process's PID namespace; 0 if it is unknown.
 pub fn pid_namespace() -> u64 {
-    crate::tune::namespace("pid")
+    crate::host::tune::namespace("pid")
 }
 
 /// By which number a server recognizes itself: its process and PID namespace, and the name under which it

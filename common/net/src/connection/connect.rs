@@ -11,7 +11,7 @@ const NEXT_AFTER: Duration = Duration::from_millis(100);
 
 /// Connects to the first address of `addr` that answers. On the same host, it uses a unix socket.
 pub async fn connect(addr: &str) -> io::Result<TcpStream> {
-    first_of(tokio::net::lookup_host(addr).await?, crate::local_socket::connect).await
+    first_of(tokio::net::lookup_host(addr).await?, crate::connection::local_socket::connect).await
 }
 
 /// Connects to the first of `addrs` that answers by TCP.

@@ -1,11 +1,10 @@
 //! Connects to a server and introduces the caller; by TLS, if the caller has a credential.
 
-use crate::connect::{connect, connect_by_tcp};
-use crate::distances::Stopwatch;
-use crate::stream::{self, ReadHalf, WriteHalf};
-use crate::{
-    Credential, Credentials, Expected, NetError, Progress, ReadFrame, Tls, TlsError, local_socket, read_frame,
-};
+use crate::connection::connect::{connect, connect_by_tcp};
+use crate::connection::distances::Stopwatch;
+use crate::connection::local_socket;
+use crate::connection::stream::{self, ReadHalf, WriteHalf};
+use crate::{Credential, Credentials, Expected, NetError, Progress, ReadFrame, Tls, TlsError, read_frame};
 use common::wire::frame::{Kind, MAGIC};
 use common::wire::{self, Caller, Hello, HelloOk};
 use common::{ClusterId, Code, PeerIdentity, Refusal};

@@ -1,0 +1,16 @@
+//! Framed connections: how they are made, called and served.
+
+pub(crate) mod conn;
+pub(crate) mod connect;
+pub(crate) mod dial;
+pub(crate) mod distances;
+pub mod local_socket;
+pub(crate) mod newcomers;
+pub(crate) mod out;
+pub(crate) mod progress;
+pub(crate) mod serve;
+pub(crate) mod stream;
+pub(crate) mod untaken;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,10 @@
+//! What servers and clients need of their own machine: addresses, files, buffers and options of sockets.
+
+pub mod address;
+pub(crate) mod buffers;
+pub mod config;
+pub mod disk;
+pub mod files;
+pub mod paths;
+pub(crate) mod private_file;
+pub(crate) mod tune;
