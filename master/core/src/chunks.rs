@@ -1,6 +1,11 @@
 //! Chunks: their replicas, epochs and lengths.
 
-use crate::placement::{PlacementRequest, place};
+pub(crate) mod index;
+pub mod placement;
+pub(crate) mod store_details;
+pub(crate) mod store_positions;
+pub(crate) mod stores;
+
 use crate::{Answer, Metadata};
 use bincode::{Decode, Encode};
 use common::limits::{CHUNK_BYTES_MAX, MIN_REPLICAS};
@@ -8,6 +13,7 @@ use common::wire::ChunkConfig;
 use common::wire::chunk_master::StoreReply;
 use common::wire::client_master::{ChunkReport, Policy};
 use common::{ChunkHandle, Code, Epoch, FileId, Refusal, StoreId};
+use placement::{PlacementRequest, place};
 
 /// A chunk, as the masters know it.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

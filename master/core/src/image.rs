@@ -4,29 +4,32 @@
 //! The state is a sequence of parts, each with some rows of one table. A row can have any size: that of a file lists all
 //! its chunks. So parts are bounded by bytes (`parts.rs`), and decoded whatever their size.
 
+pub mod backup;
 mod parts;
+pub mod recovery;
 #[cfg(test)]
 mod tests;
 
 pub use parts::{PART_BYTES_MAX, bounded_parts};
 
 use crate::access::{AuthorityKey, ClientRecord, MemberRecord, S3KeyRecord, Token};
-use crate::changes::RecentChanges;
-use crate::chunk_index::ChunkIndex;
-use crate::clones::Cloning;
-use crate::delegations::DelegationHolder;
-use crate::health::AcceptedSize;
-use crate::inode::Extra;
-use crate::locks::{Claim, Holder};
-use crate::name::Name;
+use crate::answers::exactly_once;
+use crate::chunks::index::ChunkIndex;
+use crate::leader::health::AcceptedSize;
+use crate::namespace::clones::Cloning;
+use crate::namespace::quota::Totals;
+use crate::namespace::trash::{Trashed, UnnamedReason};
 use crate::objects::UploadIndex;
-use crate::overwriting::Mark;
-use crate::packed::Packed;
-use crate::quota::Totals;
+use crate::sharing::changes::RecentChanges;
+use crate::sharing::delegations::DelegationHolder;
+use crate::sharing::locks::{Claim, Holder};
+use crate::sharing::overwriting::Mark;
 use crate::snapshots::{Forking, Snapshot, SnapshotHead};
-use crate::trash::{Trashed, UnnamedReason};
 use crate::tree::Tree;
-use crate::{Body, Chunk, Inode, Metadata, RULES, Repair, StoreRecord, client_answers};
+use crate::tree::inode::Extra;
+use crate::tree::name::Name;
+use crate::tree::packed::Packed;
+use crate::{Body, Chunk, Inode, Metadata, RULES, Repair, StoreRecord};
 use bincode::{Decode, Encode};
 use common::wire::chunk_master::StoreDetails;
 use common::wire::client_master::{Policy, Quota};
@@ -75,7 +78,7 @@ enum Part {
     Sets(Vec<(u32, Vec<StoreId>)>),
     Stores(Vec<(StoreId, StoreRecord)>),
     Servers(Vec<(u128, ServerId)>),
-    Clients(Vec<(ClientId, client_answers::ClientAnswers)>),
+    Clients(Vec<(ClientId, exactly_once::ClientAnswers)>),
     Trash(Vec<((u64, FileId), Trashed)>),
     Unnamed(Vec<(FileId, (u64, UnnamedReason))>),
     Orders(Vec<((StoreId, ChunkHandle), (Epoch, SessionId))>),

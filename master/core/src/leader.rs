@@ -6,10 +6,15 @@
 //! one begins anew.
 
 mod cache_leases;
+pub(crate) mod decisions;
 mod delegation_leases;
+pub(crate) mod failure_detector;
+pub(crate) mod health;
 mod hot_directories;
 mod leases;
 mod lock_queues;
+pub mod members;
+pub(crate) mod metrics;
 mod recalls;
 mod renewals;
 mod repair_step;

@@ -7,84 +7,52 @@
 //! This crate does not know Raft, sockets, clocks or files.
 
 mod access;
-mod acl;
-mod answer;
-mod attributes;
-pub mod backup;
-mod balance;
-mod cached_places;
-mod changes;
-mod chunk_index;
+mod answers;
 mod chunks;
-mod client_answers;
-mod clones;
-pub mod command;
-mod conditions;
-mod decisions;
-mod delegations;
-mod details;
-mod drain;
-mod failure_detector;
-mod files;
-mod frozen_chunks;
-mod health;
-mod holes;
 mod image;
-mod inode;
 pub mod leader;
-mod locks;
-mod lookup;
-mod lost_stores;
-pub mod members;
-mod name;
 mod namespace;
 mod objects;
-mod overwriting;
-mod packed;
-pub mod placement;
-mod quota;
-pub mod recovery;
-mod repair;
+mod replicas;
 mod requests;
+mod sharing;
 mod snapshots;
-mod space;
-mod spread;
-mod store_positions;
-mod stores;
-mod totals;
-mod trash;
 mod tree;
-mod truncations;
 
 pub use access::{
     Access, AccessCommand, AuthorityKey, ClientRecord, Founder, Limits, MemberRecord, Need, RecoveredMaster,
 };
-pub use cached_places::{CachedPlace, Found, PlaceKind};
 pub use chunks::Chunk;
-pub use command::{Command, LogCommand, Reply};
-pub use decisions::Decision;
-pub use delegations::{Asker, DelegationConflict};
-pub use failure_detector::{FailureDetector, FailureReport, StoreLiveness, Verdict};
-pub use health::{COPIES_FIRST, CORRUPTION_MS, LeaderView, MasterView, OLD_COPY_DOWN, REPLICA_DOWN};
+pub use chunks::placement;
+pub use chunks::stores::{StoreRecord, StoreState};
+pub use image::backup;
+pub use image::recovery;
 pub use image::{PART_BYTES_MAX, bounded_parts};
-pub use inode::{Body, Inode};
-pub use locks::LockConflict;
-pub use repair::{Repair, RepairCursor};
+pub use leader::decisions::Decision;
+pub use leader::failure_detector::{FailureDetector, FailureReport, StoreLiveness, Verdict};
+pub use leader::health::{COPIES_FIRST, CORRUPTION_MS, LeaderView, MasterView, OLD_COPY_DOWN, REPLICA_DOWN};
+pub use leader::members;
+pub use namespace::trash::{CROWDED_PER_MILLE, ExpiredBefore, open_before};
+pub use replicas::repair::{Repair, RepairCursor};
+pub use requests::command;
+pub use requests::command::{Command, LogCommand, Reply};
 pub use requests::{Answerer, Audit, Description, describe, describe_mutation};
-pub use stores::{StoreRecord, StoreState};
-pub use trash::{CROWDED_PER_MILLE, ExpiredBefore, open_before};
-pub use truncations::RecentTruncations;
+pub use sharing::cached_places::{CachedPlace, Found, PlaceKind};
+pub use sharing::delegations::{Asker, DelegationConflict};
+pub use sharing::locks::LockConflict;
+pub use sharing::truncations::RecentTruncations;
+pub use tree::inode::{Body, Inode};
 
 use common::limits::PAGE_BYTES_MAX;
 use common::wire::chunk_master::{ReplicaRemoval, StoreDetails, StoreReply};
 use common::wire::client_master::{MasterReply, Policy, Quota};
 use common::{ChunkHandle, ClientId, Epoch, FileId, Lockable, Refusal, ServerId, SessionId, StoreId};
 use imbl::OrdMap;
-use name::Name;
-use packed::{Number, Packed};
 use snapshots::Snapshot;
 use std::collections::{BTreeMap, BTreeSet};
 use tree::Tree;
+use tree::name::Name;
+use tree::packed::{Number, Packed};
 
 /// The latest state machine version that this build knows. A version defines what each entry does to the
 /// state, placement included, and what the reply is. To change that, increase this number, and keep the old
@@ -127,26 +95,26 @@ pub struct Metadata {
     file_policy_ids: OrdMap<Policy, u32>,
     chunks: Packed<ChunkHandle, Chunk>,
     /// The chunks of each replica set.
-    chunk_index: chunk_index::ChunkIndex,
+    chunk_index: chunks::index::ChunkIndex,
     /// Replica sets by number, so that a chunk refers to its replicas with 4 bytes.
     sets: OrdMap<u32, Vec<StoreId>>,
     set_ids: OrdMap<Vec<StoreId>, u32>,
-    /// Pairs of stores that belong to the same replica set (`placement::SCATTER_WIDTH`).
+    /// Pairs of stores that belong to the same replica set (`chunks::placement::SCATTER_WIDTH`).
     partners: OrdMap<(StoreId, StoreId), ()>,
     stores: OrdMap<StoreId, StoreRecord>,
     /// What stores have reported of their hosts, directories and disks.
     details: OrdMap<StoreId, StoreDetails>,
     /// How far their logs have come.
-    positions: store_positions::StorePositions,
+    positions: chunks::store_positions::StorePositions,
     servers: OrdMap<u128, ServerId>,
-    clients: OrdMap<ClientId, client_answers::ClientAnswers>,
+    clients: OrdMap<ClientId, answers::exactly_once::ClientAnswers>,
     /// The entries of the trash by their files.
     trashed: OrdMap<(FileId, u64), ()>,
-    trash: OrdMap<(u64, FileId), trash::Trashed>,
+    trash: OrdMap<(u64, FileId), namespace::trash::Trashed>,
     /// Trash from before this log time cannot be restored, and is deleted in bounded steps.
     emptied_ns: u64,
     /// Files without a name that are kept for now.
-    unnamed: trash::Unnamed,
+    unnamed: namespace::trash::Unnamed,
     /// Replicas that were removed from a chunk while their store had this lease, under which it might still
     /// serve them. An entry stays until the store confirms the removal or the lease ends.
     unconfirmed_removals: OrdMap<(StoreId, ChunkHandle), (Epoch, SessionId)>,
@@ -159,7 +127,7 @@ pub struct Metadata {
     /// Servers in maintenance, and the log time at which that ends.
     maintained: OrdMap<ServerId, u64>,
     /// The size of a cluster that is small on purpose.
-    accepted_size: Option<health::AcceptedSize>,
+    accepted_size: Option<leader::health::AcceptedSize>,
     /// Quotas of directories.
     quotas: OrdMap<FileId, Quota>,
     /// Stores that never come back: declared lost, or removed from the list.
@@ -183,26 +151,26 @@ pub struct Metadata {
     forking: OrdMap<ChunkHandle, snapshots::Forking>,
     forking_at: OrdMap<(ChunkHandle, StoreId), ()>,
     /// Unfinished clones, by the handle of the fork.
-    clones: OrdMap<ChunkHandle, clones::Cloning>,
+    clones: OrdMap<ChunkHandle, namespace::clones::Cloning>,
     /// Clients that may have lock delegations, the delegations, and the same by client.
-    holders: OrdMap<ClientId, locks::Holder>,
-    claims: OrdMap<(Lockable, ClientId), locks::Claim>,
+    holders: OrdMap<ClientId, sharing::locks::Holder>,
+    claims: OrdMap<(Lockable, ClientId), sharing::locks::Claim>,
     claimed: OrdMap<(ClientId, Lockable), ()>,
     /// Log time at which a client last had to return a delegation.
     contended: OrdMap<Lockable, u64>,
     /// Delegations of directories.
-    delegations: delegations::Delegations,
+    delegations: sharing::delegations::Delegations,
     /// Certificates and their members.
     access: Access,
     /// For an inode without a name: the nearest directory above it that a client was limited to when the inode
     /// lost its name. Empty while no client is limited.
     homes: OrdMap<FileId, FileId>,
     /// Files whose data changes without a report.
-    overwriting: overwriting::Overwriting,
+    overwriting: sharing::overwriting::Overwriting,
     /// Recent truncations.
     recent_truncations: RecentTruncations,
     /// Recent changes by clients.
-    recent_changes: changes::RecentChanges,
+    recent_changes: sharing::changes::RecentChanges,
 }
 
 impl Number for FileId {
@@ -254,7 +222,7 @@ impl Metadata {
             file_policies: OrdMap::new(),
             file_policy_ids: OrdMap::new(),
             chunks: Packed::new(),
-            chunk_index: chunk_index::ChunkIndex::default(),
+            chunk_index: chunks::index::ChunkIndex::default(),
             sets: OrdMap::new(),
             set_ids: OrdMap::new(),
             partners: OrdMap::new(),
@@ -265,7 +233,7 @@ impl Metadata {
             clients: OrdMap::new(),
             trash: OrdMap::new(),
             trashed: OrdMap::new(),
-            unnamed: trash::Unnamed::default(),
+            unnamed: namespace::trash::Unnamed::default(),
             unconfirmed_removals: OrdMap::new(),
             deletions: OrdMap::new(),
             removed: OrdMap::new(),
@@ -290,7 +258,7 @@ impl Metadata {
             claims: OrdMap::new(),
             claimed: OrdMap::new(),
             contended: OrdMap::new(),
-            delegations: delegations::Delegations::default(),
+            delegations: sharing::delegations::Delegations::default(),
             access: Access::default(),
             homes: OrdMap::new(),
             overwriting: Default::default(),
@@ -319,7 +287,7 @@ impl Metadata {
     }
 
     fn dispatch(&mut self, entry: &LogCommand) -> Reply {
-        let store = |answer: Answer<_>| Reply::Store(answer.unwrap_or_else(command::refuse_store));
+        let store = |answer: Answer<_>| Reply::Store(answer.unwrap_or_else(requests::command::refuse_store));
         match &entry.command {
             Command::Mutate { request, lowest, mutation } => {
                 Reply::Client(self.mutate_once(entry, *request, *lowest, mutation, None))
@@ -480,7 +448,7 @@ impl Metadata {
         self.check_objects();
         for (at, file) in self.trash.keys() {
             let named = self.tree.inodes.get(file).is_some_and(|inode| inode.parent != FileId(0));
-            let may_be_named = *at > 0 && self.rules >= trash::NAMES_RULES;
+            let may_be_named = *at > 0 && self.rules >= namespace::trash::NAMES_RULES;
             assert!(!named || may_be_named, "{file} lies in the trash, and has a name");
         }
         let by_file = self.trash.keys().map(|(at, file)| (*file, *at)).collect::<BTreeSet<_>>();

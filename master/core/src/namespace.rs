@@ -1,11 +1,19 @@
 //! Changes of names: creating, renaming, linking and deleting files, directories, symlinks and special files.
 
+pub(crate) mod acl;
+pub(crate) mod attributes;
+pub(crate) mod clones;
+pub(crate) mod files;
+pub(crate) mod holes;
+pub(crate) mod lookup;
+pub(crate) mod quota;
+pub(crate) mod space;
+pub(crate) mod trash;
+
 use crate::access::Limits;
-use crate::inode::{Body, Inode};
-use crate::name::Name;
-use crate::quota::Totals;
 use crate::requests::{UsedPath, describe_mutation};
-use crate::trash::NAMES_RULES;
+use crate::tree::inode::{Body, Inode};
+use crate::tree::name::Name;
 use crate::tree::{refuse, route};
 use crate::{Answer, LogCommand, Metadata, ROOT};
 use common::limits::{LINKS_MAX, PATH_BYTES_MAX};
@@ -13,6 +21,8 @@ use common::wire::client_master::{ExpectedKind, FileKind, MasterReply, Mutation,
 use common::wire::objects::ObjectReply;
 use common::wire::path::{Route, entry_path};
 use common::{Code, FileId, Refusal};
+use quota::Totals;
+use trash::NAMES_RULES;
 
 /// Since this version, a refused change leaves the state as it was.
 pub(crate) const UNTRACED_RULES: u16 = 3;

@@ -24,7 +24,7 @@ pub(crate) use tags::Tags;
 pub(crate) use uploads::UploadIndex;
 
 use crate::access::Limits;
-use crate::inode::{Body, Inode, Origin};
+use crate::tree::inode::{Body, Inode, Origin};
 use crate::tree::refuse;
 use crate::{Answer, Metadata};
 use common::wire::objects::{Condition, OBJECT_RULES, Object, ObjectInfo, StatObject, Version};

@@ -16,6 +16,7 @@
 //! A description depends only on the request, and is made several times for each. It is also used when a log
 //! entry is applied, so that of a released change must keep its effect.
 
+pub mod command;
 mod mutations;
 mod others;
 
@@ -23,7 +24,7 @@ pub use mutations::describe_mutation;
 pub use others::describe;
 
 use crate::access::{Limits, Need, Replaced};
-use crate::cached_places::Places;
+use crate::sharing::cached_places::Places;
 use crate::{Answer, Asker, DelegationConflict, Metadata};
 use common::limits::{NAME_BYTES_MAX, PATH_BYTES_MAX};
 use common::wire::client_master::{MasterRequest, Mutation};

@@ -8,8 +8,8 @@
 //! all snapshots up to N that have no older fork.
 
 use crate::access::Limits;
-use crate::inode::{Body, FilePart, Inode};
 use crate::requests::{Description, FileUse};
+use crate::tree::inode::{Body, FilePart, Inode};
 use crate::tree::{Tree, refuse, route};
 use crate::{Answer, Chunk, Metadata, page};
 use bincode::{Decode, Encode};
@@ -59,7 +59,7 @@ impl Snapshot {
 
     /// The same for any chunk: it may have left its file before the snapshot was taken.
     pub(crate) fn holds(&self, handle: ChunkHandle, file: FileId) -> bool {
-        let part_of = |body: &crate::inode::FileBody| body.parts().iter().any(|p| p.handle == handle);
+        let part_of = |body: &crate::tree::inode::FileBody| body.parts().iter().any(|p| p.handle == handle);
         self.holds_live(handle, file) && self.tree.file(file).is_some_and(part_of)
     }
 }

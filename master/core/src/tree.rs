@@ -1,17 +1,21 @@
 //! The tree of names. Its maps share their structure with copies, so copying the tree takes no time, and a
 //! copy never changes.
 
-use crate::inode::{Body, Extra, FileBody, Inode, NOWHERE};
-use crate::name::Name;
+pub(crate) mod inode;
+pub(crate) mod name;
+pub(crate) mod packed;
+
+use crate::namespace::quota::Totals;
 use crate::objects::{Tags, UploadIndex};
-use crate::packed::Packed;
-use crate::quota::Totals;
 use crate::{Answer, ROOT};
 use common::limits::{CHUNK_BYTES_MAX, PATH_BYTES_MAX, REPLICATION_DEFAULT};
 use common::wire::client_master::Policy;
 use common::wire::path::Route;
 use common::{Code, FileId, Refusal};
 use imbl::OrdMap;
+use inode::{Body, Extra, FileBody, Inode, NOWHERE};
+use name::Name;
+use packed::Packed;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

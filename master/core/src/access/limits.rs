@@ -13,9 +13,9 @@
 //!
 //! A client that must keep history (`history.rs`) is limited in the same way, and its root can be `/`.
 
-use crate::inode::NOWHERE;
 use crate::requests::{FileUse, Limited, Use};
 use crate::snapshots::Snapshot;
+use crate::tree::inode::NOWHERE;
 use crate::{Answer, Description, LogCommand, Metadata, describe, describe_mutation};
 use common::wire::access::{ACCESS_RULES, Rights};
 use common::wire::client_master::{MasterReply, MasterRequest, Mutation, NameChange};

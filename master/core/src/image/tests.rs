@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::ROOT;
-use crate::backup::{self, Description};
+use crate::image::backup::{self, Description};
 use common::limits::{
     CHUNK_BYTES_MAX, CLAIM_RANGES_MAX, LINKS_MAX, NAME_BYTES_MAX, PATH_BYTES_MAX, XATTR_BYTES_MAX,
 };

@@ -732,5 +732,4 @@ fn no_lease(pause: Span) -> CacheReply {
 }
 
 #[cfg(test)]
-#[path = "cache_leases_test.rs"]
 mod tests;

@@ -8,9 +8,9 @@ use super::list::{Listing, split_prefix};
 use super::parts::names_of_upload;
 use super::place::is_uploads;
 use crate::access::{Limits, Replaced};
-use crate::cached_places::Places;
-use crate::inode::Origin;
 use crate::requests::Use;
+use crate::sharing::cached_places::Places;
+use crate::tree::inode::Origin;
 use crate::{Answer, Asker, CachedPlace, DelegationConflict, Metadata, PlaceKind};
 use common::wire::client_master::{MasterRequest, Mutation};
 use common::wire::objects::{

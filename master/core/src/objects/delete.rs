@@ -2,7 +2,7 @@
 
 use super::place::{Bucket, Intent, Place, is_uploads};
 use crate::access::Limits;
-use crate::inode::Origin;
+use crate::tree::inode::Origin;
 use crate::tree::refuse;
 use crate::{Answer, Metadata};
 use common::wire::objects::{Condition, DeleteObjects, Deletion, UPLOADS};

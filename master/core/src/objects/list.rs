@@ -4,8 +4,8 @@
 
 use super::place::is_uploads;
 use crate::access::Limits;
-use crate::inode::Body;
-use crate::name::Name;
+use crate::tree::inode::Body;
+use crate::tree::name::Name;
 use crate::{Answer, Metadata};
 use common::limits::NAME_BYTES_MAX;
 use common::wire::objects::{

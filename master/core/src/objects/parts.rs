@@ -5,8 +5,8 @@
 //! client copies them.
 
 use super::place::{Bucket, Place};
-use crate::inode::{Body, Origin};
-use crate::name::Name;
+use crate::tree::inode::{Body, Origin};
+use crate::tree::name::Name;
 use crate::tree::refuse;
 use crate::{Answer, Chunk, Metadata};
 use common::wire::objects::{LEFT_OUT_MAX, UPLOADS, Version, is_key_name};

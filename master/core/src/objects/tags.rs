@@ -1,7 +1,7 @@
 //! The content tags of a tree. Listings need one for each key, so they are kept apart from extended
 //! attributes, which would take several times as much memory.
 
-use crate::packed::Packed;
+use crate::tree::packed::Packed;
 use common::FileId;
 use common::wire::objects::{ContentTag, Crc};
 

@@ -1,6 +1,6 @@
 //! What mounts can have in their caches, and which changes concern it.
 
-use crate::command::{Command, LogCommand, Reply};
+use crate::requests::command::{Command, LogCommand, Reply};
 use crate::requests::{FileUse, Use, describe_mutation};
 use crate::{Metadata, tree::Tree};
 use common::wire::client_master::{Attr, ChunkInfo, MasterReply, Mutation, SNAPSHOT_DIR};

@@ -4,9 +4,9 @@
 mod links;
 
 use crate::access::Limits;
-use crate::inode::{Body, FileBody, NOWHERE};
 use crate::snapshots::PathTarget;
 use crate::tree::Tree;
+use crate::tree::inode::{Body, FileBody, NOWHERE};
 use crate::{Answer, Metadata, page};
 use bincode::{Decode, Encode};
 use common::limits::CHUNK_BYTES_UNIT;

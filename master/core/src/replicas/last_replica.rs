@@ -1,7 +1,7 @@
 //! Chunks with too few live replicas to remove the dead ones. A live replica has every acknowledged write, so it
 //! is copied first. With the new replica enough are live, and the dead ones are removed as usual.
 
-use crate::placement::{PlacementRequest, place_one};
+use crate::chunks::placement::{PlacementRequest, place_one};
 use crate::{Answer, Chunk, Command, Metadata};
 use common::limits::REPLICATION_MAX;
 use common::{ChunkHandle, Code, Refusal, StoreId};

@@ -3,8 +3,8 @@
 //! copy. Such a store is the best place for the next replica, since it has the least to copy. When a chunk
 //! has all its replicas again, its old copies are deleted.
 
-use crate::chunk_index::SetAndWant;
-use crate::placement::{PlacementRequest, place_one};
+use crate::chunks::index::SetAndWant;
+use crate::chunks::placement::{PlacementRequest, place_one};
 use crate::{Answer, Chunk, Metadata};
 use bincode::{Decode, Encode};
 use common::limits::{COPIES_FROM_STORE_MAX, COPIES_TO_STORE_MAX, MIN_REPLICAS, REPLICATION_MAX};

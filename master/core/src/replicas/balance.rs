@@ -2,7 +2,7 @@
 //! removes the old one. If racks differ in size, stores do not become equally full, since replicas stay in different
 //! racks.
 
-use crate::placement::{PlacementRequest, place_one};
+use crate::chunks::placement::{PlacementRequest, place_one};
 use crate::{Answer, Chunk, Command, Metadata, StoreRecord};
 use common::limits::CHUNK_BYTES_MAX;
 use common::wire::chunk_master::StoreReply;

@@ -1,7 +1,7 @@
 //! Carries out the changes of a client in directories that are delegated to it.
 
 use super::ended;
-use crate::inode::{Inode, NOWHERE};
+use crate::tree::inode::{Inode, NOWHERE};
 use crate::tree::{refuse, route};
 use crate::{Answer, Metadata};
 use common::limits::PATH_BYTES_MAX;

@@ -1,7 +1,7 @@
 //! Finds chunks with replicas in the same rack although another rack has space: a server was moved to another
 //! rack, or a rack was down when the chunk was created. One replica of each such chunk moves.
 
-use crate::placement::{PlacementRequest, place_one};
+use crate::chunks::placement::{PlacementRequest, place_one};
 use crate::{Command, Metadata, StoreRecord};
 use common::limits::{CHUNK_BYTES_MAX, has_space};
 use common::{ChunkHandle, StoreId};

@@ -1,7 +1,7 @@
 //! POSIX access control lists, which Linux keeps in extended attributes (acl(5)). The kernels of clients check
 //! them. The masters keep a list and the permission bits in agreement, and let new inodes inherit lists.
 
-use crate::inode::Extra;
+use crate::tree::inode::Extra;
 use crate::{Answer, Metadata};
 use common::acl::Acl;
 use common::wire::client_master::{ACL_RULES, ACL_XATTRS};

@@ -7,7 +7,7 @@
 //! snapshot shows the new data, and the old data is in `FOUND`.
 
 use crate::access::MemberRecord;
-use crate::stores::{StoreRecord, StoreState};
+use crate::chunks::stores::{StoreRecord, StoreState};
 use crate::{Answer, Chunk, Command, LogCommand, Metadata};
 use common::limits::MIN_REPLICAS;
 use common::wire::ChunkConfig;

@@ -1,10 +1,11 @@
 //! Answers to lookups: attributes, and pages of directories and of chunk lists.
 
-use crate::inode::{Body, FilePart, NOWHERE};
-use crate::name::Name;
+use crate::namespace::acl;
 use crate::snapshots::PathTarget;
+use crate::tree::inode::{Body, FilePart, NOWHERE};
+use crate::tree::name::Name;
 use crate::tree::refuse;
-use crate::{Answer, Metadata, ROOT, acl};
+use crate::{Answer, Metadata, ROOT};
 use common::limits::{CHUNK_BYTES_MAX, LAYOUT_PAGE_MAX, LIST_PAGE_MAX, PAGE_BYTES_MAX};
 use common::wire::ChunkConfig;
 use common::wire::client_master::{

@@ -1,9 +1,9 @@
 //! Files: how they are created, and get their chunks and length.
 
-use crate::inode::{Body, FilePart, Inode, NOWHERE};
 use crate::namespace::UNTRACED_RULES;
-use crate::quota::Totals;
-use crate::trash::UnnamedReason;
+use crate::namespace::quota::Totals;
+use crate::namespace::trash::UnnamedReason;
+use crate::tree::inode::{Body, FilePart, Inode, NOWHERE};
 use crate::tree::refuse;
 use crate::{Answer, Metadata};
 use common::limits::CHUNK_BYTES_MAX;

@@ -1,7 +1,7 @@
 //! Which requests concern a directory that is delegated to another client.
 
-use crate::name::Name;
 use crate::requests::Use;
+use crate::tree::name::Name;
 use crate::{Description, Metadata, ROOT, describe, describe_mutation};
 use common::wire::client_master::{MasterRequest, Mutation};
 use common::wire::path::Route;

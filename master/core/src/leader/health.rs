@@ -7,7 +7,7 @@ mod next_failure;
 
 pub(crate) use next_failure::AcceptedSize;
 
-use crate::chunk_index::SetAndWant;
+use crate::chunks::index::SetAndWant;
 use crate::{Metadata, ROOT};
 use common::limits::{MIN_REPLICAS, REPLICATION_DEFAULT};
 use common::wire::client_master::{Policy, RepairItem, ReplicaCount, Space};

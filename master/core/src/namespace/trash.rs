@@ -1,9 +1,9 @@
 //! The trash, and files without a name: both stay for a while, and are then deleted in bounded steps.
 
 use crate::access::Limits;
-use crate::inode::{Body, NOWHERE};
-use crate::name::Name;
-use crate::quota::Totals;
+use crate::namespace::quota::Totals;
+use crate::tree::inode::{Body, NOWHERE};
+use crate::tree::name::Name;
 use crate::{Answer, Metadata, ROOT, page};
 use bincode::{Decode, Encode};
 use common::limits::{

@@ -1,0 +1,8 @@
+//! Decides which chunks get other replicas: after failures, for a drain, and for balance.
+
+pub(crate) mod balance;
+pub(crate) mod drain;
+pub(crate) mod last_replica;
+pub(crate) mod lost_stores;
+pub(crate) mod rack_spread;
+pub(crate) mod repair;
