@@ -91,7 +91,7 @@ fn cores_name_no_clock_file_socket_or_unordered_map() {
     for core in ["master/core/src", "chunkserver/core/src", "client/core/src", "common/src"] {
         let mut files = vec![];
         sources(&root().join(core), &mut files);
-        for file in files.iter().filter(|f| !f.ends_with("index_test.rs")) {
+        for file in files.iter().filter(|f| !f.ends_with("index/tests.rs")) {
             let text = std::fs::read_to_string(file).unwrap();
             // Comments may say what a core does without.
             let code = text.lines().filter(|line| !line.trim_start().starts_with("//"));

@@ -3,7 +3,7 @@
 //! checkpoint.
 
 use crate::node::Replica;
-use crate::state::ChunkState;
+use crate::store::state::ChunkState;
 use common::{ChunkHandle, Mutant};
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;

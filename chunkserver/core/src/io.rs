@@ -1,7 +1,7 @@
 //! The interface of a node: every event that it can receive (`Input`), and every action that it can request
 //! (`Output`).
 
-use crate::renewal::{HeartbeatAnswer, Renewed};
+use crate::server::renewal::{HeartbeatAnswer, Renewed};
 use bytes::Bytes;
 use common::limits::DRIFT_PERCENT;
 use common::wire::ChunkConfig;

@@ -6,40 +6,20 @@
 //!
 //! This crate does no I/O. It does not know tokio, io_uring, sockets or files.
 
-mod answers;
-mod checkpoint;
 mod chunks;
-mod comparison;
-mod copy_receiver;
-mod copy_sender;
-mod copy_throttle;
-mod defrag;
-mod fork;
-pub mod health;
+mod context;
+mod copy;
 pub mod io;
-mod local;
-pub mod master_state;
 mod node;
-pub mod position;
-mod primary;
-mod reads;
-pub mod registration;
-pub mod renewal;
-mod scrub;
-mod secondary;
-mod self_fence;
+mod replica;
 pub mod server;
-mod session;
-#[cfg(test)]
-mod session_test;
-mod staging;
-pub mod state;
 pub mod store;
-mod stragglers;
-mod survivor;
-mod takeover;
-mod timers;
-mod tombstones;
-mod truncations;
+mod upkeep;
 
+pub use node::position;
 pub use node::{ChunkView, Node, Stats};
+pub use server::health;
+pub use server::master_state;
+pub use server::registration;
+pub use server::renewal;
+pub use store::state;

@@ -1,30 +1,34 @@
 //! The node of one store. `Node::step` passes each event to the module that handles it, fires the timers that
 //! are due, and lets the log, the checkpoint and the scrub continue.
 
-use crate::answers::IdleClients;
-use crate::checkpoint::Checkpoint;
+pub(crate) mod lease;
+pub mod position;
+pub(crate) mod self_fence;
+
 use crate::chunks::Chunks;
-use crate::comparison::{Comparisons, Completeness};
-use crate::copy_receiver::IncomingCopy;
-use crate::copy_sender::CopyRequest;
-use crate::copy_throttle::{CopyThrottle, LatencyKind};
-use crate::defrag::Defrag;
+use crate::context::copy_throttle::{CopyThrottle, LatencyKind};
+use crate::context::staging::{StagedPieces, Upstream, piece_len};
+use crate::context::timers::{Timer, Timers};
+use crate::context::tombstones::Tombstones;
+use crate::copy::receiver::IncomingCopy;
+use crate::copy::sender::CopyRequest;
 use crate::io::{ConnId, Input, MasterQuery, Outbox, Output, QueryKind};
-use crate::local::ValidityTokens;
-use crate::primary::Primary;
-use crate::reads::{PendingRead, ReadFor};
-use crate::renewal::Lease;
-use crate::scrub::{Scrub, take_corrupt};
-use crate::secondary::IncomingRecords;
-use crate::staging::{StagedPieces, Upstream, piece_len};
-use crate::state::ChunkState;
+use crate::replica::answers::IdleClients;
+use crate::replica::comparison::{Comparisons, Completeness};
+use crate::replica::direct_read::ValidityTokens;
+use crate::replica::primary::Primary;
+use crate::replica::reads::{PendingRead, ReadFor};
+use crate::replica::secondary::IncomingRecords;
+use crate::replica::stragglers::Stragglers;
+use crate::server::renewal::Lease;
 use crate::store::alloc::Blocks;
 use crate::store::format::Record;
 use crate::store::index::Extent;
+use crate::store::state::ChunkState;
 use crate::store::{OnDurable, OnWritten, Recovered, SpaceClass, Store, StoreEvent};
-use crate::stragglers::Stragglers;
-use crate::timers::{Timer, Timers};
-use crate::tombstones::Tombstones;
+use crate::upkeep::checkpoint::Checkpoint;
+use crate::upkeep::defrag::Defrag;
+use crate::upkeep::scrub::{Scrub, take_corrupt};
 use bytes::Bytes;
 use common::limits::{CHUNK_CLIENTS_MAX, CHUNK_WAITING_MAX, COMMIT_LOGGED_EVERY, REPLICATION_MAX};
 use common::metrics::Histogram;
@@ -110,7 +114,8 @@ impl Replica {
     /// Whether this store is the primary and knows every acknowledged write. It does not know them before it
     /// has committed the records that it adopted in the takeover.
     pub(crate) fn is_authoritative(&self) -> bool {
-        let serving = |primary: &Primary| matches!(primary.phase, crate::takeover::TakeoverPhase::Serving);
+        let serving =
+            |primary: &Primary| matches!(primary.phase, crate::replica::takeover::TakeoverPhase::Serving);
         let resolved = |primary: &Primary| {
             self.state.committed() >= primary.recovered_upto || Mutant::ReadUnresolved.on()
         };

@@ -1,6 +1,11 @@
 //! State of a chunkserver that concerns all its stores: the server's identity, and which stores are out of
 //! service.
 
+pub mod health;
+pub mod master_state;
+pub mod registration;
+pub mod renewal;
+
 use common::{Span, Time};
 
 /// Delay before a failed store is opened again, in milliseconds. It doubles with each further failure.

@@ -9,7 +9,7 @@ use super::format::{
 use super::page_versions::PageVersions;
 use super::recover::{Reader, RecoverError};
 use crate::io::FileRef;
-use crate::state::ChunkState;
+use crate::store::state::ChunkState;
 use common::checksum::crc32c;
 use common::{ChunkHandle, Epoch};
 use std::collections::BTreeMap;

@@ -351,5 +351,4 @@ fn account(old: &Extent, left: Option<&Extent>, right: Option<&Extent>, freed: &
 }
 
 #[cfg(test)]
-#[path = "index_test.rs"]
 mod tests;

@@ -11,9 +11,9 @@ pub mod log;
 mod page_versions;
 pub mod read;
 pub mod recover;
+pub mod state;
 
 use crate::io::{DiskDone, DiskKind, DiskOp, FileRef, Outbox, Output, Token};
-use crate::state::ChunkState;
 use alloc::{Alloc, Blocks};
 use bytes::Bytes;
 use common::Mutant;
@@ -31,6 +31,7 @@ use format::{PAGE_PAIR_BYTES, Page, Record};
 use index::{Extent, Location};
 use log::Log;
 use read::{Part, ReadJob, ReadResult, blocks_of};
+use state::ChunkState;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -758,5 +759,4 @@ pub struct Recovered {
 }
 
 #[cfg(test)]
-#[path = "room_test.rs"]
-mod room_test;
+mod tests;

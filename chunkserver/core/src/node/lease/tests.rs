@@ -2,7 +2,7 @@
 
 use crate::Node;
 use crate::io::{DiskDone, FileRef, Input, MasterQuery, Output, QueryKind, Token};
-use crate::renewal::{HeartbeatAnswer, Lease, RenewalStep, Renewed};
+use crate::server::renewal::{HeartbeatAnswer, Lease, RenewalStep, Renewed};
 use crate::store::StoreConfig;
 use crate::store::checkpoint::first_checkpoint;
 use crate::store::recover::recover;

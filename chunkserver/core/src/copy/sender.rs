@@ -1,13 +1,13 @@
 //! The primary's side of copying a chunk to a joining replica: sends the committed data, pauses writes for
 //! the last round, and asks the masters to add the replica.
 
-use crate::comparison::Completeness;
+use crate::context::timers::Timer;
 use crate::io::{Outbox, Output, QueryKind};
 use crate::node::Node;
-use crate::reads::ReadFor;
+use crate::replica::comparison::Completeness;
+use crate::replica::reads::ReadFor;
+use crate::replica::takeover::TakeoverPhase;
 use crate::store::read::{ReadResult, one_piece, parts_of};
-use crate::takeover::TakeoverPhase;
-use crate::timers::Timer;
 use common::limits::{PIECE_BYTES_MAX, WRITE_PAUSE_MS};
 use common::wire::chunk_chunk::{
     COPY_ANSWERS_MANY, COPY_ANSWERS_MAX, CopyId, LogPoint, Peer, copied_at_once,

@@ -6,9 +6,9 @@
 //! from the moment at which it knows that the write is committed. So replicas may forget a client at
 //! different times, but never while it still retries.
 
+use crate::context::timers::Timer;
 use crate::node::Node;
-use crate::state::ChunkState;
-use crate::timers::Timer;
+use crate::store::state::ChunkState;
 use common::limits::{CHUNK_ANSWERS_KEPT, CHUNK_ANSWERS_MAX, CHUNK_CLIENTS_MAX};
 use common::wire::chunk_chunk::{Answer, Answers, WriteOp};
 use common::{ChunkHandle, ClientId, Mutant, RequestId, Serial, Span, Time};

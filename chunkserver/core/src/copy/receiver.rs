@@ -6,14 +6,14 @@
 //! Before that record nothing refers to the copied extents, so a crash only frees them. An old copy on this
 //! store is the start of the new one, and stays until the record replaces it.
 
-use crate::copy_sender::CopyRequestId;
+use crate::context::timers::Timer;
+use crate::copy::sender::CopyRequestId;
 use crate::io::{Outbox, Output};
 use crate::node::{Node, Replica};
-use crate::state::ChunkState;
 use crate::store::alloc::Blocks;
 use crate::store::format::{Record, RecordPlace, Run};
+use crate::store::state::ChunkState;
 use crate::store::{OnDurable, OnWritten, SpaceClass};
-use crate::timers::Timer;
 use bytes::Bytes;
 use common::limits::{BLOCK_BYTES, COPIES_TO_STORE_MAX, LOG_BATCH_BYTES_MAX};
 use common::wire::chunk_chunk::{Answers, COPY_ANSWERS_MANY, CopyId, LogPoint, Peer};

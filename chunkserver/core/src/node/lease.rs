@@ -4,7 +4,7 @@
 
 use crate::Node;
 use crate::io::{Outbox, Output};
-use crate::renewal::{HeartbeatAnswer, RenewalStep, Renewed};
+use crate::server::renewal::{HeartbeatAnswer, RenewalStep, Renewed};
 use common::wire::chunk_master::ReplicaRemoval;
 use common::wire::local::{Head, ValidityUpdate};
 use common::{ChunkHandle, Mutant, SessionId, Span};
@@ -76,3 +76,6 @@ impl Node {
         self.lease.held_at(self.now)
     }
 }
+
+#[cfg(test)]
+mod tests;

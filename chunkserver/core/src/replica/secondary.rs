@@ -2,9 +2,9 @@
 //! and acknowledges them when they are durable. If it lacks the data of a write, it fetches it from the
 //! primary. This module also receives all messages of other stores.
 
+use crate::context::staging::Upstream;
 use crate::io::{Outbox, Output};
 use crate::node::Node;
-use crate::staging::Upstream;
 use crate::store::alloc::Blocks;
 use crate::store::format::{Inline, Record, RecordPlace, Run};
 use crate::store::{OnDurable, OnWritten, SpaceClass};
@@ -223,7 +223,7 @@ impl Node {
         let last = chunk.state.last_point().1;
         let serial = apply.op.serial;
         if serial <= last {
-            let same = |r: &crate::state::TailRecord| {
+            let same = |r: &crate::store::state::TailRecord| {
                 r.op.origin == apply.op.origin && r.op.request == apply.op.request
             };
             if serial > chunk.state.committed() && !chunk.state.tail_record(serial).is_some_and(same) {
@@ -364,7 +364,7 @@ impl Node {
         if fetch.op.as_ref().is_some_and(|first| *first != op) {
             return;
         }
-        let expected = crate::staging::piece_len(op.len, index);
+        let expected = crate::context::staging::piece_len(op.len, index);
         let Some(piece) = piece.filter(|p| Some(p.len) == expected && p.len as usize == data.len()) else {
             // The other store cannot read the data now. End the fetch. `Gap` makes a primary send the write
             // again.
@@ -425,7 +425,7 @@ impl Node {
         chunk.incoming.fetch = None;
         self.fetching.remove(&handle);
         if op.serial != chunk.state.last_point().1.next() {
-            let blocks = crate::state::blocks_of(&place);
+            let blocks = crate::store::state::blocks_of(&place);
             return self.store.free(blocks);
         }
         if chunk.incoming.queue.front().is_some_and(|f| f.op.serial == op.serial) {

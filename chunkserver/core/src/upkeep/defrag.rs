@@ -13,16 +13,16 @@
 //! either.
 
 use crate::chunks::Chunks;
+use crate::context::timers::Timer;
 use crate::io::Outbox;
 use crate::node::Node;
-use crate::reads::ReadFor;
-use crate::state::ChunkState;
+use crate::replica::reads::ReadFor;
 use crate::store::alloc::{Alloc, Blocks};
 use crate::store::format::{RecordPlace, Run};
 use crate::store::index::{Extent, Extents, Location};
 use crate::store::read::{ReadResult, one_piece, parts_of};
+use crate::store::state::ChunkState;
 use crate::store::{OnWritten, SpaceClass};
-use crate::timers::Timer;
 use common::limits::{BLOCK_BYTES, PIECE_BYTES_MAX};
 use common::{ChunkHandle, Span, Time};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -9,14 +9,14 @@
 //! all their replicas again. The scrub reads these chunks next.
 
 use crate::chunks::Chunks;
+use crate::context::timers::Timer;
 use crate::io::{Outbox, Output, QueryKind};
 use crate::node::Node;
-use crate::reads::ReadFor;
-use crate::state::ChunkState;
+use crate::replica::reads::ReadFor;
 use crate::store::OnDurable;
 use crate::store::format::Record;
 use crate::store::read::parts_of;
-use crate::timers::Timer;
+use crate::store::state::ChunkState;
 use common::limits::PIECE_BYTES_MAX;
 use common::wire::chunk_chunk::Peer;
 use common::wire::chunk_master::ReplicaRemoval;

@@ -7,13 +7,13 @@
 //! A client can also request a fork, to use it as a chunk of another file. The masters have assigned its
 //! handle before, and add it to that file when the client reports its success.
 
+use crate::context::timers::Timer;
 use crate::io::{ConnId, Outbox, Output, QueryKind};
 use crate::node::{ClientRequest, Node, Replica, refuse, reply};
-use crate::state::ChunkState;
+use crate::replica::takeover::TakeoverPhase;
 use crate::store::OnDurable;
 use crate::store::format::Record;
-use crate::takeover::TakeoverPhase;
-use crate::timers::Timer;
+use crate::store::state::ChunkState;
 use common::limits::{APPLY_TIMEOUT_MS, CHUNK_WAITING_MAX};
 use common::wire::ChunkConfig;
 use common::wire::chunk_chunk::{LogPoint, Peer};

@@ -16,7 +16,6 @@
 use crate::chunks::Chunks;
 use crate::io::{FileRef, Outbox};
 use crate::node::Node;
-use crate::state::ChunkState;
 use crate::store::alloc::Blocks;
 use crate::store::checkpoint::{Written, checkpoint_block};
 use crate::store::crc::PageKey;
@@ -25,6 +24,7 @@ use crate::store::format::{
     RecordPlace, Run,
 };
 use crate::store::index::{Extent, Freed, Location};
+use crate::store::state::ChunkState;
 use crate::store::{CheckpointDone, OnWritten, SpaceClass};
 use common::checksum::{first_mismatch, slice_crcs};
 use common::limits::{BLOCK_BYTES, PIECE_BYTES_MAX};

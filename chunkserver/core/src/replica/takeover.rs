@@ -7,12 +7,12 @@
 //! that a replica has recorded does not count, since the replica may have no record of that epoch. Records
 //! after the last common one are removed durably.
 
+use crate::context::timers::Timer;
 use crate::io::{Outbox, Output, QueryKind};
 use crate::node::Node;
-use crate::primary::Primary;
+use crate::replica::primary::Primary;
 use crate::store::OnDurable;
 use crate::store::format::Record;
-use crate::timers::Timer;
 use common::wire::ChunkConfig;
 use common::wire::chunk_chunk::{LogPoint, Peer};
 use common::wire::client_chunk::ClientChunkReply;
@@ -226,7 +226,7 @@ impl Node {
     /// The records of this store, as other replicas report theirs.
     fn report(&self, handle: ChunkHandle) -> TailReport {
         let state = &self.chunks[&handle].state;
-        let point = |r: &crate::state::TailRecord| (r.op.origin, r.op.serial);
+        let point = |r: &crate::store::state::TailRecord| (r.op.origin, r.op.serial);
         TailReport {
             committed: state.committed(),
             tail: state.tail.iter().map(point).collect(),

@@ -6,9 +6,9 @@
 //!
 //! The comparison changes nothing on any disk. If no other replica answers, the store serves what it has, and goes on asking.
 
+use crate::context::timers::Timer;
 use crate::io::{Outbox, Output};
 use crate::node::{ClientRequest, Node, handle_of, reply};
-use crate::timers::Timer;
 use common::limits::APPLY_TIMEOUT_MS;
 use common::wire::chunk_chunk::{ASK_LAST_RECORD, LogPoint, Peer};
 use common::wire::client_chunk::ClientChunkReply;

@@ -2,16 +2,16 @@
 //! When all of them have it durably, it commits the write and answers the client. It also reports silent
 //! replicas to the masters, and seals the chunk.
 
-use crate::copy_sender::Joining;
-use crate::fork::Forking;
+use crate::context::timers::Timer;
+use crate::copy::sender::Joining;
 use crate::io::{ConnId, Outbox, Output, QueryKind};
 use crate::node::{ClientRequest, Node, handle_of, refuse, reply};
+use crate::replica::fork::Forking;
+use crate::replica::stragglers::Slowest;
+use crate::replica::takeover::TakeoverPhase;
+use crate::replica::truncations::Truncations;
 use crate::store::format::{Inline, Record, RecordPlace};
 use crate::store::{OnDurable, SpaceClass};
-use crate::stragglers::Slowest;
-use crate::takeover::TakeoverPhase;
-use crate::timers::Timer;
-use crate::truncations::Truncations;
 use common::limits::{
     APPLY_TIMEOUT_MS, BUSY_TIMEOUT_MS, CHUNK_BYTES_MAX, CHUNK_WINDOW, INLINE_BYTES_MAX, WRITE_BYTES_MAX,
 };

@@ -9,7 +9,7 @@
 
 use crate::io::{Outbox, Output};
 use crate::node::{ClientRequest, Node, handle_of, refuse};
-use crate::reads::ReadFor;
+use crate::replica::reads::ReadFor;
 use crate::store::index::{Extent, Location};
 use common::limits::LOCATED_BYTES_MAX;
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};

@@ -1,15 +1,15 @@
 //! Reads: any replica with a lease returns committed data. If it has records that may not be committed, it
 //! first asks the primary.
 
-use crate::comparison::Completeness;
-use crate::copy_sender::CopyRequestId;
-use crate::copy_throttle::{LatencyKind, SMALL_READ_BYTES};
+use crate::context::copy_throttle::{LatencyKind, SMALL_READ_BYTES};
+use crate::context::timers::Timer;
+use crate::copy::sender::CopyRequestId;
 use crate::io::{ConnId, Outbox, Output};
 use crate::node::{ClientRequest, Node, handle_of, refuse, reply};
+use crate::replica::comparison::Completeness;
 use crate::store::format::RecordPlace;
 use crate::store::index::{Extent, InlineRun, Location};
 use crate::store::read::{Part, ReadResult, one_piece, parts_of};
-use crate::timers::Timer;
 use common::limits::PIECE_BYTES_MAX;
 use common::wire::chunk_chunk::{LogPoint, Peer, WriteOp};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
@@ -255,7 +255,7 @@ impl Node {
         let Some(record) = chunk.state.tail_record(serial) else {
             return;
         };
-        let Some(len) = crate::staging::piece_len(record.op.len, index) else {
+        let Some(len) = crate::context::staging::piece_len(record.op.len, index) else {
             return;
         };
         let from = index as u32 * PIECE_BYTES_MAX as u32;

@@ -1,0 +1,6 @@
+//! What all replicas of a store share: staged data, tombstones, timers and the rate of copies.
+
+pub(crate) mod copy_throttle;
+pub(crate) mod staging;
+pub(crate) mod timers;
+pub(crate) mod tombstones;

@@ -1,0 +1,5 @@
+//! Copies of chunks from one store to another, for repair, drain and balance.
+
+pub(crate) mod receiver;
+pub(crate) mod sender;
+pub(crate) mod survivor;
