@@ -1,12 +1,13 @@
 //! Reads and writes one chunk: chooses replicas, repeats requests under the same number, and verifies
 //! checksums. The time limits here are those for a local network. They grow with the round trip to the store.
 
-use crate::boot_time::boot_time;
-use crate::conns::{Class, is_far};
-use crate::early_read::EarlyRead;
-use crate::error::ASK;
-use crate::local::{LocalRead, LocatedRange, Uncached};
-use crate::requests::{OpenRequest, Requests};
+pub(crate) mod connections;
+pub(crate) mod direct_read;
+pub(crate) mod early_read;
+
+use crate::support::boot_time::boot_time;
+use crate::support::error::ASK;
+use crate::support::in_flight::{OpenRequest, Requests};
 use crate::{Client, Error, Result};
 use bytes::Bytes;
 use client_core::replica_choice::{first_asked, in_turn};
@@ -18,6 +19,9 @@ use common::wire::local::FileTicket;
 use common::wire::{ChunkConfig, Piece};
 use common::{Code, Epoch, Refusal, RequestId, Serial, StoreId};
 use common_net::{Buffer, Conn, NetError, Patience};
+use connections::{Class, is_far};
+use direct_read::{LocalRead, LocatedRange, Uncached};
+use early_read::EarlyRead;
 use futures::future::BoxFuture;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -866,5 +870,4 @@ pub(crate) fn verified(pieces: &[Piece], payload: Bytes, len: u32) -> Option<Vec
 }
 
 #[cfg(test)]
-#[path = "chunk_test.rs"]
-mod chunk_test;
+mod tests;

@@ -1,7 +1,15 @@
 //! Reads and writes files: as a stream, at an offset, and by appending records.
 
-use crate::local::{LocalRead, Uncached};
-use crate::reports::{GATHER_APPENDS, is_described, nanos};
+pub(crate) mod abandoned;
+pub(crate) mod clones;
+pub(crate) mod free_space;
+pub(crate) mod open;
+pub(crate) mod tokio_file;
+pub(crate) mod truncate;
+pub(crate) mod whole_files;
+
+use crate::chunk::direct_read::{LocalRead, Uncached};
+use crate::metadata::length_reports::{GATHER_APPENDS, is_described, nanos};
 use crate::{Attr, Client, Error, Result};
 use bytes::{Bytes, BytesMut};
 use client_core::{ChunkRange, InFlightLimit, Layout};

@@ -1,58 +1,25 @@
 //! The client library: everything that a program does with a Cairn cluster. It runs on tokio, and knows
 //! nothing of FUSE.
 
-mod abandoned;
-mod access;
-mod backup;
-mod begin;
-mod boot_time;
-mod capabilities;
-mod certify;
+mod admin;
 mod chunk;
-mod clones;
-mod conns;
-mod counts;
-mod credentials;
-mod delegations;
-mod early_read;
-mod error;
-#[cfg(test)]
-mod fakes;
-mod figures;
 mod file;
-mod free_space;
-mod health;
-mod last_chunks;
-mod local;
-mod locks;
-mod master_list;
 mod masters;
-mod name_cache;
+mod metadata;
 pub mod objects;
-mod open;
-mod origin;
-mod posix;
-mod probe;
 mod released;
-mod remote_changes;
-mod reports;
-mod requests;
-mod rules;
-mod s3_keys;
-mod timed;
-mod tokio_file;
-mod truncate;
-mod waits;
-mod whole_files;
+mod support;
 
-pub use access::Security;
-pub use backup::Backup;
-pub use begin::begin;
-pub use boot_time::boot_time;
+pub use admin::backup::Backup;
+pub use admin::certificates::Security;
+pub use admin::probe::Probe;
+/// The former name of `LocalRead`. An alias could not be used to import its variants.
+pub use chunk::direct_read::LocalRead as Here;
+pub use chunk::direct_read::{LARGE_BYTES, LocalRead, Uncached};
+pub use chunk::early_read::EarlyRead;
 pub use client_core::file_view;
 pub use client_core::names::{KernelDrop, KernelTimes};
 pub use client_core::write_behind;
-pub use clones::Copied;
 pub use common::Code;
 pub use common::wire::chunk_master::StoreDetails;
 pub use common::wire::client_master::{
@@ -63,24 +30,22 @@ pub use common::wire::client_master::{
 pub use common::wire::figures::StoreScrub;
 pub use common::wire::health::{HealthReport, Problem, Severity};
 pub use common_net::Credentials;
-pub use counts::RepeatedRequests;
-pub use credentials::{CredentialFile as ClientFile, credentials_dir, read_client_file};
-pub use early_read::EarlyRead;
-pub use error::Error;
+pub use file::clones::Copied;
+pub use file::open::{Gathered, KnownErrors, OpenFile, PersistentWrites, StateVersion};
+pub use file::tokio_file::File;
 pub use file::{Appender, FileReader, FileWriter, HOLE_BYTES_MIN};
-/// The former name of `LocalRead`. An alias could not be used to import its variants.
-pub use local::LocalRead as Here;
-pub use local::{LARGE_BYTES, LocalRead, Uncached};
-pub use name_cache::DropInKernel;
-pub use open::{Gathered, KnownErrors, OpenFile, PersistentWrites, StateVersion};
-pub use posix::Changes;
-pub use probe::Probe;
+pub use masters::credentials::{CredentialFile as ClientFile, credentials_dir, read_client_file};
+pub use metadata::name_cache::DropInKernel;
+pub use metadata::posix::Changes;
 #[expect(deprecated, reason = "programs may still use them")]
 pub use released::{Found, Known, Moment, Seen, Story};
-pub use tokio_file::File;
+pub use support::boot_time::boot_time;
+pub use support::counts::RepeatedRequests;
+pub use support::error::Error;
+pub use support::inline_start::begin;
 
-use certify::Certificate;
 use chunk::RETRY;
+use chunk::connections::Conns;
 use client_core::Layout;
 use common::limits::{CHUNK_CLIENT_WINDOW, CLIENT_DEADLINE_MS, LIST_PAGE_MAX};
 use common::wire::chunk_master::DETAILS_RULES;
@@ -92,19 +57,19 @@ use common::wire::slow::SlowRequest;
 use common::wire::{Caller, StoreInfo};
 use common::{ChunkHandle, ClusterId, FileId, Refusal, Serial, ServerId, StoreId};
 use common_net::Introduction;
-use conns::Conns;
+use file::open::has_chunk_changed;
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
-use last_chunks::ReportedLength;
 use masters::Masters;
-use open::has_chunk_changed;
-use requests::Requests;
+use masters::certificate::Certificate;
+use metadata::open_lengths::ReportedLength;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
-use waits::Waits;
+use support::in_flight::Requests;
+use support::waits::Waits;
 
 /// State machine version from which on all masters accept `MasterRequest::ChangeMasters`.
 const CHANGE_RULES: u16 = 3;
@@ -172,29 +137,29 @@ pub(crate) struct Inner {
     pub conns: Conns,
     pub writes: Requests,
     pub hedge: Mutex<client_core::Hedge>,
-    pub counts: counts::Counts,
+    pub counts: support::counts::Counts,
     /// Timeout for sending data along a chain of stores.
     pub pushing: Mutex<client_core::Timeout>,
     /// Stores on this machine.
-    pub local: Arc<local::LocalStores>,
+    pub local: Arc<chunk::direct_read::LocalStores>,
     /// Limits for the memory of open files.
-    pub budget: open::Budget,
+    pub budget: file::open::Budget,
     /// Sends what was written to files that stay open.
-    pub timer: open::Timer,
+    pub timer: file::open::Timer,
     /// See `look_before_sending`.
     before_sending: OnceLock<Box<dyn Fn() + Send + Sync>>,
     /// The open last chunks of files that were looked up recently.
-    pub last_chunks: last_chunks::LastChunks,
+    pub last_chunks: metadata::open_lengths::LastChunks,
     /// Lengths and times of written files that the masters do not know yet.
-    pub reports: reports::Reports,
+    pub reports: metadata::length_reports::Reports,
     /// Files that this client writes, and that have no name yet.
-    pub uploads: abandoned::Uploads,
+    pub uploads: file::abandoned::Uploads,
     /// Files that must stay although they have no name.
     pub holds: objects::Holds,
     /// For the deadlines of changes.
-    pub leader_clock: timed::LeaderClock,
+    pub leader_clock: metadata::deadlines::LeaderClock,
     /// Reports long waits to the user.
-    pub waits: waits::Waits,
+    pub waits: support::waits::Waits,
 }
 
 /// What the masters know of a path.
@@ -365,7 +330,7 @@ impl Client {
             certificate,
             writes: Requests::new(CHUNK_CLIENT_WINDOW),
             hedge: Mutex::default(),
-            counts: counts::Counts::default(),
+            counts: support::counts::Counts::default(),
             pushing: Mutex::new(client_core::Timeout::new(chunk::PUSH_QUIET_MS)),
             local: Default::default(),
             budget: Default::default(),

@@ -1,12 +1,18 @@
 //! Requests to the masters. Changes are carried out exactly once.
 
-use crate::boot_time::boot_time;
-use crate::capabilities::Capabilities;
-use crate::certify::Certificate;
-use crate::error::ASK;
-use crate::name_cache::{CachedBy, ForCache, NameCache};
-use crate::requests::Requests;
+pub(crate) mod capabilities;
+pub(crate) mod certificate;
+pub(crate) mod credentials;
+pub(crate) mod master_list;
+pub(crate) mod origin;
+
+use crate::metadata::name_cache::{CachedBy, ForCache, NameCache};
+use crate::support::boot_time::boot_time;
+use crate::support::error::ASK;
+use crate::support::in_flight::Requests;
 use crate::{Error, Result};
+use capabilities::Capabilities;
+use certificate::Certificate;
 use client_core::{Attempts, Ticket};
 use common::limits::{CLIENT_RETURN_WINDOW, CLIENT_WINDOW};
 use common::round_trip::RoundTrip;
@@ -357,5 +363,4 @@ impl Masters {
 }
 
 #[cfg(test)]
-#[path = "masters_test.rs"]
-mod masters_test;
+mod tests;

@@ -638,4 +638,4 @@ impl Own {
 }
 
 #[cfg(test)]
-mod test;
+mod tests;

@@ -735,5 +735,4 @@ impl Node {
 }
 
 #[cfg(test)]
-#[path = "write_behind/tests.rs"]
 mod tests;

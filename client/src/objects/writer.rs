@@ -2,8 +2,8 @@
 
 use super::holds::Hold;
 use super::{Bucket, Deletion, ObjectReader};
-use crate::clones::may_clone;
-use crate::reports::nanos;
+use crate::file::clones::may_clone;
+use crate::metadata::length_reports::nanos;
 use crate::{Attr, Error, FileWriter, Result};
 use bytes::Bytes;
 use common::wire::client_master::{KEEP_ATTRIBUTES, MasterReply, Mutation};

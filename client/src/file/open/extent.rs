@@ -1,7 +1,7 @@
 //! Changes and finds where a file ends, and where it has holes.
 
 use super::{OpenFile, State, has_chunk_changed};
-use crate::clones::may_clone;
+use crate::file::clones::may_clone;
 use crate::{ExactStat, Result};
 use client_core::Layout;
 use common::ChunkHandle;

@@ -6,7 +6,7 @@
 
 use super::{OpenFile, State, has_chunk_changed};
 use crate::chunk::locks_are_lost;
-use crate::truncate::has_no_room;
+use crate::file::truncate::has_no_room;
 use crate::{Error, ExactStat, RETRY, Result};
 use client_core::Layout;
 use common::wire::client_master::ChunkInfo;

@@ -1,7 +1,7 @@
 //! The cache of names and attributes for a mount. `client_core::names` decides what it may answer; this sends the
 //! requests, and has the kernel drop what other clients are about to change.
 
-use crate::boot_time::boot_time;
+use crate::support::boot_time::boot_time;
 use crate::{Attr, CachedStat, Client, DirEntry, Error, Result};
 use client_core::names::{Asked, KernelDrop, KernelTimes, Known, Leads, NameIn, Names, OwnChange};
 use common::limits::LIST_PAGE_MAX;

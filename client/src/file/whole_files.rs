@@ -10,7 +10,7 @@
 //! }
 //! ```
 
-use crate::reports::nanos;
+use crate::metadata::length_reports::nanos;
 use crate::{Client, Config, Owner, Result, read_client_file};
 use common::{Code, Refusal};
 use rustix::process::{getgid, getuid};

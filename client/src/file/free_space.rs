@@ -75,7 +75,8 @@ impl Client {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Config, fakes};
+    use crate::Config;
+    use crate::support::fakes;
     use common::{ClusterId, PeerIdentity};
     use common_net::{Frame, Handler, Reply, ReplyFuture, serve};
     use std::sync::Arc;

@@ -65,7 +65,8 @@ impl Client {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Config, fakes};
+    use crate::Config;
+    use crate::support::fakes;
     use common::wire::client_master::{Attr, MasterReply, MasterRequest, Mutation};
     use common::{ClusterId, Code, PeerIdentity};
     use common_net::{Frame, Handler, Reply, ReplyFuture, serve};

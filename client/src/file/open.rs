@@ -6,11 +6,12 @@ mod extent;
 mod failures;
 mod timer;
 
+use crate::chunk::direct_read::{LocalRead, Uncached};
 use crate::chunk::locks_are_lost;
 use crate::file::{Appender, are_placed, read_here, read_spans};
-use crate::local::{LocalRead, Uncached};
-use crate::reports::{is_described, nanos};
-use crate::{CachedStat, Changes, Client, Error, ExactStat, RETRY, Result, begin};
+use crate::metadata::length_reports::{is_described, nanos};
+use crate::support::inline_start::begin;
+use crate::{CachedStat, Changes, Client, Error, ExactStat, RETRY, Result};
 use bytes::{Bytes, BytesMut};
 use client_core::{InFlightLimit, Layout};
 use common::limits::{INLINE_BYTES_MAX, WRITE_BYTES_MAX};
@@ -955,5 +956,4 @@ fn overlap(a: &Range<u64>, b: &Range<u64>) -> bool {
 }
 
 #[cfg(test)]
-#[path = "open_test.rs"]
-mod open_test;
+mod tests;

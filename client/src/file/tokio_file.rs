@@ -1,6 +1,6 @@
 //! Files for programs that read and write through the traits of tokio, as they do with `tokio::fs::File`.
 
-use crate::open::{Gathered, KnownErrors, OpenFile};
+use crate::file::open::{Gathered, KnownErrors, OpenFile};
 use crate::{Client, Error, FileKind, Result};
 use bytes::{Buf, Bytes};
 use common::limits::WRITE_BYTES_MAX;

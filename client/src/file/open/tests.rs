@@ -1,5 +1,6 @@
 use super::*;
-use crate::{Config, fakes};
+use crate::Config;
+use crate::support::fakes;
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::wire::client_master::{
     Attr, Condition, Conditional, MasterReply, MasterRequest, Mutation, WriteReport,

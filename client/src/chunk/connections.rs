@@ -1,7 +1,7 @@
 //! Connections to stores. All requests share two for each store: one for small messages, and one for data.
 //! The time limits here are those for a local network. They grow with the round trip to the store.
 
-use crate::certify::Certificate;
+use crate::masters::certificate::Certificate;
 use common::round_trip::RoundTrip;
 use common::wire::StoreInfo;
 use common::{ClusterId, Code, ServerId, StoreId};

@@ -2,9 +2,9 @@
 //! may have the file open, and their writes must not go to a chunk that the file has lost, or beyond the new
 //! end.
 
+use crate::chunk::connections::Class;
 use crate::chunk::{FailedAttempt, RETRY, WRITE_LIMIT};
-use crate::conns::Class;
-use crate::open::has_chunk_changed;
+use crate::file::open::has_chunk_changed;
 use crate::{CachedStat, Client, Error, ExactStat, Result};
 use client_core::{Layout, RetryAction};
 use common::limits::CUT_KNOWN_MS;

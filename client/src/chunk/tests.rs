@@ -1,5 +1,6 @@
 use super::*;
-use crate::{Config, ExactStat, OpenFile, fakes};
+use crate::support::fakes;
+use crate::{Config, ExactStat, OpenFile};
 use client_core::Layout;
 use common::wire::client_chunk::{Capability, LimitedRequest};
 use common::wire::client_master::{Attr, ChunkInfo};

@@ -1,6 +1,6 @@
 //! Requests of administrators about the members of a cluster with certificates.
 
-use crate::error::ASK;
+use crate::support::error::ASK;
 use crate::{Client, ClientFile, Error, Result};
 use common::wire::Caller;
 use common::wire::access::{
@@ -51,7 +51,9 @@ impl Client {
                 let why = "the masters do not know clients that keep history yet: upgrade them";
                 return Err(Refusal::new(Code::UnknownVersion, why).into());
             }
-            Err(error) if error.code() == Some(Code::BadBody) => return Err(crate::s3_keys::needs_upgrade()),
+            Err(error) if error.code() == Some(Code::BadBody) => {
+                return Err(crate::admin::s3_keys::needs_upgrade());
+            }
             reply => reply?,
         };
         let MasterReply::Access(AccessReply::Certificate { who, der, authorities }) = reply else {

@@ -6,7 +6,7 @@
 //! a dead store before its lease is over. So all of this was true when the client looked at the lease. The
 //! client also verifies the checksums. If any check fails, it reads over the network instead.
 
-use crate::boot_time::boot_time;
+use crate::support::boot_time::boot_time;
 use common::checksum::first_mismatch;
 use common::limits::{BLOCK_BYTES, LOCATED_BYTES_MAX};
 use common::wire::client_chunk::SegmentRange;

@@ -2,7 +2,7 @@
 //! their MTU, small messages pass and data does not.
 
 use crate::Client;
-use crate::conns::Class;
+use crate::chunk::connections::Class;
 use bytes::Bytes;
 use common::limits::{PIECE_BYTES_MAX, WRITE_BYTES_MAX};
 use common::wire::Piece;

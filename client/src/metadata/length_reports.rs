@@ -2,7 +2,7 @@
 //! that. So a length is reported a little later, together with those of other files. A program that closes a
 //! file waits until its time is reported (`OpenFile::report`), together with those of others.
 
-use crate::boot_time::boot_time;
+use crate::support::boot_time::boot_time;
 use crate::{Attr, Client, Error, FileKind};
 use common::wire::client_master::{DESCRIBED, Mutation, OVERWRITING_MS, REPORT_FILES_MAX, WriteReport};
 use common::{FileId, Span, Time};

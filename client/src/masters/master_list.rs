@@ -1,7 +1,7 @@
 //! Keeps the addresses of the masters in the client's file up to date. After a change of the group, the file can be used as
 //! before.
 
-use crate::certify::FileOnDisk;
+use crate::masters::certificate::FileOnDisk;
 use crate::{Client, Inner};
 use common::ClusterId;
 use common::wire::client_master::MasterRequest;

@@ -3,7 +3,7 @@
 //! files at a time if a program looks at one after another.
 
 use crate::chunk::ReplicaView;
-use crate::early_read::EarlyRead;
+use crate::chunk::early_read::EarlyRead;
 use crate::{CachedStat, Client, Result};
 use common::wire::ChunkConfig;
 use common::wire::client_master::ChunkInfo;

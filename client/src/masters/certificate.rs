@@ -2,8 +2,9 @@
 //! writes it into its file. A client without a certificate looks for a file that the user has got since then, so
 //! a mount need not be repeated when its cluster is closed.
 
-use crate::credentials::warn_once;
-use crate::{Client, Config, Error, Inner, Result, master_list};
+use crate::masters::credentials::warn_once;
+use crate::masters::master_list;
+use crate::{Client, Config, Error, Inner, Result};
 use common::wire::access::{AccessReply, AccessRequest};
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common::{ClusterId, Principal, PublicKey};

@@ -1,6 +1,6 @@
 //! Copies files by reference: the chunks of the copy begin as forks of the original's chunks.
 
-use crate::conns::Class;
+use crate::chunk::connections::Class;
 use crate::file::{FileWriter, read_spans};
 use crate::{Attr, Client, Error, Result};
 use client_core::Layout;

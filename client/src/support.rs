@@ -1,0 +1,11 @@
+//! What all parts of the client need: errors, clocks, counters and numbers of requests.
+
+pub(crate) mod boot_time;
+pub(crate) mod counts;
+pub(crate) mod error;
+pub(crate) mod in_flight;
+pub(crate) mod inline_start;
+pub(crate) mod waits;
+
+#[cfg(test)]
+pub(crate) mod fakes;
