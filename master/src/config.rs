@@ -1,7 +1,7 @@
 //! The master's configuration: a TOML file, every field checked.
 
-use crate::credential::CREDENTIAL;
-use crate::founding::FOUNDING;
+use crate::certificates::founding::FOUNDING;
+use crate::directory::credential::CREDENTIAL;
 use common::Principal;
 use common_net::{Credential, CredentialFile, config};
 use serde::{Deserialize, Serialize};

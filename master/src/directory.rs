@@ -1,12 +1,15 @@
 //! A master's data directory: which master it belongs to, and the random number by which other masters
 //! recognize it.
 
+pub mod backup;
+pub mod credential;
+pub(crate) mod recover;
+
+use crate::certificates::founding::FOUNDING;
 use crate::config::Config;
-use crate::credential;
-use crate::credential::{CLOSED, CREDENTIAL};
-use crate::founding::FOUNDING;
 use crate::raft::peers::{Peers, needs_credential};
 use anyhow::{Context, bail};
+use credential::{CLOSED, CREDENTIAL};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{ErrorKind, Write};

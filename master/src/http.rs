@@ -1,7 +1,8 @@
 //! The HTTP server of a master. Its thread reads counters, and a copy of the state that takes no time
 //! to make. It never waits for the master's own thread, which keeps leases alive, or makes that wait.
 
-use crate::dashboard::Dashboard;
+pub(crate) mod dashboard;
+
 use crate::rpc::Rpc;
 use common::StoreId;
 use common::limits::{DISK_HUNG_MS, ELECTION_MS_MAX};
@@ -9,6 +10,7 @@ use common::metrics::*;
 use common::wire::client_master::ReplicaCount;
 use common::wire::health::{HealthReport, Severity};
 use common_net::http::{self, Routes};
+use dashboard::Dashboard;
 use master_core::{Metadata, StoreState};
 use openraft::async_runtime::watch::WatchReceiver;
 use std::collections::{BTreeMap, BTreeSet};

@@ -2,22 +2,27 @@
 //! reads may be answered. `master_core::leader` decides about leases of stores, suspicions, repairs and locks; this
 //! passes it the time and the state.
 
-use crate::batcher::Batcher;
-use crate::cache_marks::{CacheMark, CacheWakes};
-use crate::locks::LockQueues;
-use crate::observations::Observations;
+pub(crate) mod batcher;
+pub(crate) mod cache_waits;
+pub(crate) mod lock_waits;
+pub(crate) mod observations;
+
 use crate::raft::deferred_followers::Followers;
 use crate::raft::network::{Acknowledged, SinceBoot};
 use crate::raft::state_machine::Shared;
 use crate::raft::{Logged, Raft, RaftNode, TypeConfig};
+use batcher::Batcher;
+use cache_waits::{CacheMark, CacheWakes};
 use common::limits::ELECTION_MS_MAX;
 use common::metrics::SharedHistogram;
 use common::wire::client_master::RepairItem;
 use common::{ClientId, Code, Secret, SessionId, StoreId, Time};
 use futures::StreamExt;
+use lock_waits::LockQueues;
 use master_core::leader::{Heartbeat, Leadership, PROPOSAL_LIMIT, Renewed};
 use master_core::members::{Member, Members};
 use master_core::{AccessCommand, Command, LogCommand, Metadata, Reply};
+use observations::Observations;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, Fatal, ForwardToLeader, LinearizableReadError, RaftError};
 use openraft::{ReadPolicy, ServerState};

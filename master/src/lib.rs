@@ -1,37 +1,21 @@
 //! The master: keeps the metadata (`master_core::Metadata`), and replicates it with Raft. It never handles
 //! the data of files.
 
-pub mod backup;
-mod batcher;
-mod cache_marks;
-mod callers;
-mod closing;
+mod certificates;
 pub mod config;
-pub mod credential;
-mod dashboard;
-mod digests;
 mod directory;
-pub mod founding;
-mod handover;
-mod histories;
 mod http;
-mod joined;
 mod leader;
-mod leader_tasks;
-mod locks;
-mod membership;
-mod metrics;
-mod observations;
 pub mod raft;
-mod recover;
-mod repair;
-mod rotation;
 mod rpc;
-mod rules;
-mod slow;
+mod tasks;
 
 use anyhow::{Context, bail};
+pub use certificates::founding;
 use config::Config;
+pub use directory::backup;
+pub use directory::credential;
+pub use directory::recover::{AcceptedLoss, Awaited, Source, recover};
 pub use directory::{ADMINISTRATOR, init, prepare};
 pub(crate) use directory::{identity, identity_in, is_its_own};
 use master_core::RULES;
@@ -43,7 +27,6 @@ use raft::log::LogStore;
 use raft::network::{Acknowledged, Network};
 use raft::peers::{Peers, needs_credential};
 use raft::state_machine::StateMachine;
-pub use recover::{AcceptedLoss, Awaited, Source, recover};
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
 use std::io::{self, ErrorKind};
@@ -66,7 +49,7 @@ pub fn run(config: Config) -> anyhow::Result<()> {
 
 async fn serve(config: Config) -> anyhow::Result<()> {
     let started = Instant::now();
-    if let Err(error) = credential::protect(&config.dir) {
+    if let Err(error) = directory::credential::protect(&config.dir) {
         tracing::warn!(
             error = format!("{error:#}"),
             "other users of this machine can read this master's files"
@@ -83,10 +66,11 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     let monitored = Arc::new(OnceLock::new());
     if let Some(addr) = &config.http {
         let addr = common_net::http::parse_address(addr).map_err(anyhow::Error::msg)?;
-        let dashboard = dashboard::Dashboard::new(addr.ip(), config.http_token_file.clone());
+        let dashboard = http::dashboard::Dashboard::new(addr.ip(), config.http_token_file.clone());
         common_net::http::start(addr, http::routes(monitored.clone(), dashboard))?;
     }
-    let (credentials, founding) = (credential::load(&config)?, founding::read(&config.dir)?);
+    let (credentials, founding) =
+        (directory::credential::load(&config)?, certificates::founding::read(&config.dir)?);
     let lock_path = config.dir.join("LOCK");
     let lock = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&lock_path)?;
     let began = Instant::now();
@@ -118,7 +102,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     let (state, images, last_entry) =
         (state_machine.shared(), state_machine.images(), state_machine.last_entry());
     if credentials.get().is_none() && state.read().expect("never poisoned").access().is_founded() {
-        bail!(credential::lost(&config));
+        bail!(directory::credential::lost(&config));
     }
     let cluster = config.cluster_id();
     let acknowledged = Arc::new(Acknowledged::default());
@@ -151,7 +135,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         cluster,
         credentials: credentials.clone(),
         acceptance: Default::default(),
-        closing: closing::Closing::new(config.dir.clone()),
+        closing: certificates::enable::Closing::new(config.dir.clone()),
         callers: Arc::default(),
         last_uses: Default::default(),
         client_ids: Default::default(),
@@ -169,21 +153,21 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     tokio::spawn(common_net::serve_as(listener, cluster, credentials, handler));
     // A master that was open gets its certificate from `closing.rs`.
     if let Some(entry) = founding.filter(|_| !rpc.credentials.accept_plain()) {
-        tokio::spawn(founding::run(rpc.clone(), config.dir.clone(), entry));
+        tokio::spawn(certificates::founding::run(rpc.clone(), config.dir.clone(), entry));
     }
     tokio::spawn(directory.keep_trying());
-    tokio::spawn(handover::watch(leader.clone(), watchdog, config.time_scale));
+    tokio::spawn(tasks::handover::watch(leader.clone(), watchdog, config.time_scale));
     tokio::spawn(raft::compaction::run(raft.clone(), segments.clone(), room.clone()));
-    tokio::spawn(handover::watch_room(leader.clone(), room, segments));
-    tokio::spawn(rules::raise(rpc.clone()));
-    tokio::spawn(membership::watch(rpc.clone()));
-    tokio::spawn(rotation::follow(rpc.clone(), config.dir.clone()));
-    tokio::spawn(closing::run(rpc.clone()));
+    tokio::spawn(tasks::handover::watch_room(leader.clone(), room, segments));
+    tokio::spawn(tasks::version_upgrade::raise(rpc.clone()));
+    tokio::spawn(tasks::membership::watch(rpc.clone()));
+    tokio::spawn(certificates::rotation::follow(rpc.clone(), config.dir.clone()));
+    tokio::spawn(certificates::enable::run(rpc.clone()));
     if config.initial.is_empty() && rpc.credentials.get().is_some() {
-        tokio::spawn(joined::join_group(rpc.clone(), config.dir.clone()));
+        tokio::spawn(tasks::join_group::join_group(rpc.clone(), config.dir.clone()));
     }
-    tokio::spawn(leader_tasks::run(leader.clone(), leader_tasks::from(rpc.clone())));
-    tokio::spawn(observations::keep_report(rpc.clone()));
+    tokio::spawn(tasks::run(leader.clone(), tasks::from(rpc.clone())));
+    tokio::spawn(leader::observations::keep_report(rpc.clone()));
     tokio::spawn(rpc::end_idle_delegations(rpc.clone()));
     // The master with the lowest id founds a new cluster. The others wait until they hear from it.
     let founds = config.initial.iter().map(|m| m.id).min() == Some(config.id);
@@ -195,7 +179,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     }
     tracing::info!(id = config.id, listen = %config.listen, "master started");
     stopped(&raft).await?;
-    handover::leave(&leader).await;
+    tasks::handover::leave(&leader).await;
     raft.shutdown().await.context("stop Raft")?;
     drop(lock);
     Ok(())

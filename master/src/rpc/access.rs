@@ -5,8 +5,8 @@ use super::capabilities::with_capabilities;
 use super::client::{not_serving, refusal};
 use super::{Rpc, audit};
 use crate::leader::NotServing;
-use crate::membership::members;
-use crate::slow::Steps;
+use crate::rpc::slow::Steps;
+use crate::tasks::membership::members;
 use common::limits::{LIST_PAGE_MAX, SESSION_MS};
 use common::wire::access::{
     AccessReply, AccessRequest, Applicant, HISTORY_RULES, LIMITS_RULES, MemberItem, Role,
@@ -155,7 +155,7 @@ impl Rpc {
         request: MasterRequest,
         steps: &mut Steps,
     ) -> MasterReply {
-        if let Some(reply) = crate::closing::answer(self, &caller, &request).await {
+        if let Some(reply) = crate::certificates::enable::answer(self, &caller, &request).await {
             return reply;
         }
         let mut cache = None;

@@ -3,8 +3,8 @@
 
 use super::Rpc;
 use super::client::not_serving;
-use crate::cache_marks::CacheMark;
 use crate::leader::NotServing;
+use crate::leader::cache_waits::CacheMark;
 use common::limits::ELECTION_MS_MAX;
 use common::wire::cache::{
     CACHE_POLL_MS, CachePoll, CacheReply, CacheRequest, CachedReply, CachedRequest, ChangeSeen, MayCache,

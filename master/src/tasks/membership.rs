@@ -75,7 +75,8 @@ pub async fn watch(rpc: Arc<Rpc>) {
                 promote(&rpc).await;
             }
             if round.is_multiple_of(COMPARE_ROUNDS) {
-                crate::digests::compare(&rpc, answers.iter().map(|(id, conn, _)| (*id, conn.clone()))).await;
+                crate::tasks::digests::compare(&rpc, answers.iter().map(|(id, conn, _)| (*id, conn.clone())))
+                    .await;
             }
         }
         conns.extend(answers.into_iter().map(|(id, conn, _)| (id, conn)));

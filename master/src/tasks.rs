@@ -1,8 +1,14 @@
 //! Background tasks of the leader: ends expired leases, starts repairs, writes disk usage to the log, and
 //! deletes what has expired.
 
+pub(crate) mod digests;
+pub(crate) mod handover;
+pub(crate) mod join_group;
+pub(crate) mod membership;
+pub(crate) mod repair;
+pub(crate) mod version_upgrade;
+
 use crate::leader::Leader;
-use crate::repair;
 use crate::rpc::StoreUsage;
 use common::limits::{CHUNK_BYTES_MAX, CLIENT_ANSWERS_MS, ORPHAN_UNEXTENDED_FULL_MS, TRASH_MS, has_space};
 use common::{Principal, SessionId, StoreId};

@@ -101,9 +101,9 @@ impl Certificate {
         let next = self.joining.is_none().then(Authority::new);
         let next = next.map(|next| AuthorityKey { public: next.public(), private: next.secret() });
         state.recover_masters(self.master, next);
-        crate::credential::save(&config.dir, &self.file.renewed(names(state), None))?;
+        crate::directory::credential::save(&config.dir, &self.file.renewed(names(state), None))?;
         match self.master.shown_as {
-            Some(lost) => crate::credential::save_shown_as(&config.dir, lost),
+            Some(lost) => crate::directory::credential::save_shown_as(&config.dir, lost),
             None => Ok(()),
         }
     }
@@ -186,8 +186,10 @@ mod tests {
                 trusted,
                 "with an old authority, a rotation has begun"
             );
-            let credential =
-                crate::credential::load(&new).expect("the master starts").get().expect("it is closed");
+            let credential = crate::directory::credential::load(&new)
+                .expect("the master starts")
+                .get()
+                .expect("it is closed");
             assert_eq!(credential.principal(), Some(Principal::Master(shown)));
             assert_eq!(state.access().key_of(Principal::Master(4)), credential.key());
             let (who, key) = (Principal::Master(shown), credential.key().expect("it has a certificate"));

@@ -4,10 +4,10 @@
 mod acceptance;
 mod trust;
 
-use crate::closing;
-use crate::credential::{self, CREDENTIAL};
-use crate::membership::members;
+use crate::certificates::enable;
+use crate::directory::credential::{self, CREDENTIAL};
 use crate::rpc::Rpc;
+use crate::tasks::membership::members;
 use anyhow::{Context, bail};
 use common::wire::access::{AccessRequest, LIMITS_RULES};
 use common::wire::client_master::{MasterReply, MasterRequest};
@@ -153,7 +153,7 @@ async fn replace_key(rpc: &Rpc, dir: &Path) -> anyhow::Result<()> {
     }
     let Some(leader) = rpc.leader.current_leader() else { return Ok(()) };
     let (conn, _) = rpc.peers.dial(leader, ANSWER_LIMIT).await?;
-    closing::ask(&conn, &MasterRequest::Access(AccessRequest::ReplaceKey { key }), ANSWER_LIMIT).await
+    enable::ask(&conn, &MasterRequest::Access(AccessRequest::ReplaceKey { key }), ANSWER_LIMIT).await
 }
 
 /// The key that this master has made for the rotation in progress, or for an earlier one.

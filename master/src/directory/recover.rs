@@ -138,7 +138,7 @@ fn take(config: &Config, from: &Path) -> anyhow::Result<File> {
 
 /// The state in a backup.
 fn read_backup(config: &Config, from: &Path) -> anyhow::Result<OldGroupState> {
-    let (made, state) = crate::backup::read(from)?;
+    let (made, state) = crate::directory::backup::read(from)?;
     ensure!(
         made.cluster == config.cluster_id(),
         "{} is of another cluster: {}",

@@ -1,8 +1,8 @@
 //! The certificate of a master. Only files in its directory decide whether the master is closed: with a certificate
 //! it speaks nothing but TLS, whatever its state contains, unless the file `plain` says otherwise.
 
+use crate::certificates::founding::FOUNDING;
 use crate::config::Config;
-use crate::founding::FOUNDING;
 use anyhow::{Context, bail, ensure};
 use common::Principal;
 use common::wire::access::ACCESS_RULES;
@@ -145,7 +145,7 @@ pub(crate) fn protect(dir: &Path) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::founding::Founding;
+    use crate::certificates::founding::Founding;
     use common::{ClientNumber, ClusterId};
 
     #[test]
@@ -175,7 +175,7 @@ mod tests {
         assert!(refused(&config(2, "")).contains("of m1, not of master 2"));
         assert!(refused(&config(1, "rules = 3")).contains("needs 4"));
 
-        std::fs::remove_file(dir.join(crate::founding::FOUNDING)).expect("it is there");
+        std::fs::remove_file(dir.join(crate::certificates::founding::FOUNDING)).expect("it is there");
         std::fs::remove_file(dir.join(CREDENTIAL)).expect("it is there");
         assert!(refused(&config(1, "")).contains("credential.toml is missing"), "it has been closed before");
         std::fs::write(dir.join(CREDENTIAL), "").expect("there is space");
