@@ -1,24 +1,33 @@
 //! The control thread: registers the stores with the masters, and passes on the stores' requests to the
 //! masters and the responses. `heartbeat.rs` renews their leases (sessions). It uses ordinary tokio.
 
-use crate::callers_file::{self, KnownCallers};
+pub(crate) mod callers_file;
+pub(crate) mod certificate;
+pub(crate) mod details;
+pub(crate) mod enrolment;
+pub(crate) mod heartbeat;
+pub(crate) mod load;
+pub(crate) mod master_state_file;
+pub(crate) mod monitor;
+pub(crate) mod moved_disk;
+pub(crate) mod position;
+
 use crate::config::Config;
-use crate::credential::{self, CredentialCopy, OwnCredential};
-use crate::files::Files;
-use crate::heartbeat::{LATE_LOOK, Lease, probe};
-use crate::load;
-use crate::master_state_file::MasterStateFile;
-use crate::monitor::Monitor;
-use crate::moved_disk;
+use crate::directory::credential::{self, CredentialCopy, OwnCredential};
+use crate::io::descriptors::Files;
 use crate::now;
-use crate::position::PositionReports;
 use crate::shard::{FromShard, LeaseNews, ShardHandle, ToShard};
 use anyhow::Context;
+use callers_file::KnownCallers;
 use chunkserver_core::registration::{Next, Obstacle, Registration};
 use chunkserver_core::server::Reminder;
 use common::wire::chunk_master::{Register, StoreReply, StoreRequest};
 use common::{ChunkHandle, ClusterId, Code, Refusal, SessionId, Span, StoreId};
 use common_net::{Masters, Unanswered, Wait};
+use heartbeat::{LATE_LOOK, Lease, probe};
+use master_state_file::MasterStateFile;
+use monitor::Monitor;
+use position::PositionReports;
 use std::convert::Infallible;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
@@ -142,7 +151,7 @@ pub async fn store(
     let early = Arc::new(Notify::new());
     let share = shard.share.clone();
     let trust = follow_trust(&server.own, shard.to.clone());
-    let files = crate::known_files::watch(shard.path.clone(), shard.to.clone());
+    let files = crate::directory::known_files::watch(shard.path.clone(), shard.to.clone());
     let mut newest = MasterStateFile::open(&shard.path, &server.config.masters);
     let mut positions = PositionReports::new(&shard);
     let session = async {
@@ -319,7 +328,7 @@ async fn keep_session(
             shard.meta.generation = generation;
             shard.meta.store = store.0;
             shard.meta.cluster = masters.cluster().to_string();
-            crate::dir::write_meta(&shard.path, &shard.meta)?;
+            crate::directory::write_meta(&shard.path, &shard.meta)?;
         }
         tracing::info!(%store, %session, addr = %shard.addr, "in session");
         server.monitor.on_registered(shard.index, store, session);
@@ -328,10 +337,17 @@ async fn keep_session(
         if local.is_empty() {
             let (dir, board) = (shard.path.clone(), shard.validity_table.clone());
             let (asked, meta, path) = (server.masters.clone(), shard.meta.clone(), shard.path.clone());
-            local.spawn(async move { crate::details::tell(&asked, &meta, &path).await });
+            local.spawn(async move { crate::control::details::tell(&asked, &meta, &path).await });
             let (access, conns_max) =
                 ((shard.ticket, server.own.to_others.clone()), server.files.local_conns);
-            local.spawn(crate::local::serve(masters.cluster(), store, dir, board, access, conns_max));
+            local.spawn(crate::shard::direct_read::serve(
+                masters.cluster(),
+                store,
+                dir,
+                board,
+                access,
+                conns_max,
+            ));
         }
         let reports = load::report(server, shard.index, (store, session));
         let lease = Lease { server, shard, store, session, newest, news: &mut news, failed: &failed, early };

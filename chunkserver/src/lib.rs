@@ -2,45 +2,16 @@
 //! io_uring of its own. The control thread talks to the masters with ordinary tokio. Decisions about the
 //! protocol are made in the core.
 
-mod buf;
-mod callers;
-mod callers_file;
 pub mod config;
 mod control;
-mod counters;
-pub mod credential;
-mod details;
-pub mod dir;
-mod disk;
-mod enrolment;
-mod files;
-mod heartbeat;
-mod known_files;
-mod last_scrub;
-mod links;
-mod load;
-mod local;
-mod master_state_file;
-mod monitor;
-mod moved_disk;
-mod net;
+pub mod directory;
+mod io;
 pub mod parent;
-#[cfg(test)]
-mod port_test;
-mod position;
-mod renewal;
-#[cfg(test)]
-mod renewal_test;
-mod ring;
-mod sealed;
 mod service;
 mod shard;
-mod share;
-mod slow;
-mod sock;
-#[cfg(test)]
-mod sock_test;
 
+pub use directory as dir;
+pub use directory::credential;
 pub use service::run;
 pub use shard::check_ring;
 

@@ -4,9 +4,9 @@
 
 use crate::config::Config;
 use crate::control;
-use crate::credential;
-use crate::dir::{read_meta, try_lock};
-use crate::disk::path_of;
+use crate::directory::credential;
+use crate::directory::{read_meta, try_lock};
+use crate::io::disk::path_of;
 use chunkserver_core::io::FileRef;
 use common::limits::SESSION_MS;
 use common::wire::chunk_master::StoreRequest;

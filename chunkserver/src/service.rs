@@ -3,14 +3,14 @@
 //! left (`chunkserver_core::server`).
 
 use crate::config::Config;
+use crate::control::certificate;
+use crate::control::enrolment;
+use crate::control::master_state_file::MasterAddrs;
+use crate::control::monitor::{self, Monitor};
 use crate::control::{self, Server};
-use crate::credential::{self, CredentialCopy};
-use crate::dir::{self, Meta};
-use crate::enrolment;
-use crate::master_state_file::MasterAddrs;
-use crate::monitor::{self, Monitor};
+use crate::directory::credential::{self, CredentialCopy};
+use crate::directory::{self, Meta};
 use crate::now;
-use crate::renewal;
 use crate::shard::{self, ShardHandle};
 use anyhow::Context;
 use chunkserver_core::server::{DirOwner, Next, Stores, server_uuid, wait_for_directories};
@@ -64,7 +64,7 @@ async fn serve(config: Arc<Config>) -> anyhow::Result<()> {
         _ = term.recv() => Ok(()),
         _ = tokio::signal::ctrl_c() => Ok(()),
         Some(ended) = tasks.join_next() => ended?,
-        never = renewal::follow(&server) => match never {},
+        never = certificate::follow(&server) => match never {},
     };
     stop.send_replace(true);
     while tasks.join_next().await.is_some() {}
@@ -150,8 +150,8 @@ fn first_usable<T>(mut copies: Vec<(bool, anyhow::Result<T>)>) -> anyhow::Result
 }
 
 fn said_by(path: &Path) -> anyhow::Result<(Meta, DirOwner)> {
-    let meta = dir::read_meta(path)?;
-    let belongs = dir::belongs(path, &meta)?;
+    let meta = directory::read_meta(path)?;
+    let belongs = directory::belongs(path, &meta)?;
     Ok((meta, belongs))
 }
 
@@ -211,7 +211,7 @@ async fn open(server: Arc<Server>, store: usize) -> anyhow::Result<ShardHandle> 
     let open = move || {
         let config = &server.config;
         let path = &config.data[store];
-        let dir = dir::open(path, config, server.files, server.uuid, server.own.copy().as_ref())
+        let dir = directory::open(path, config, server.files, server.uuid, server.own.copy().as_ref())
             .with_context(|| format!("open data directory {}", path.display()))?;
         shard::start(store, dir, config, (server.files, server.own.to_others.clone()))
     };
@@ -224,7 +224,7 @@ mod tests {
 
     fn meta(uuid: u128) -> String {
         let meta = Meta {
-            format: dir::FORMAT,
+            format: directory::FORMAT,
             cluster: "1f".into(),
             uuid: format!("{uuid:032x}"),
             store: uuid as u32,

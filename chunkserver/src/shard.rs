@@ -1,20 +1,22 @@
 //! A shard: one store with a thread and an io_uring of its own. It passes events to the node, and carries out
 //! what the node requests. The tasks on this thread share their state without locks, and none of them may block it.
 
-use crate::callers::ServedCallers;
+pub(crate) mod callers;
+pub(crate) mod counters;
+pub(crate) mod direct_read;
+pub(crate) mod incoming;
+pub(crate) mod outgoing;
+pub(crate) mod slow;
+
 use crate::config::{Config, EngineChoice};
-use crate::counters::{self, Counters};
-use crate::dir::{DataDir, Meta};
-use crate::disk::{Disk, Engine};
-use crate::files::{self, Files};
-use crate::links::{self, LinkClass};
-use crate::local::ValidityTable;
-use crate::net::{self, Queue, UntakenReplies};
+use crate::directory::capacity::DiskShare;
+use crate::directory::{DataDir, Meta};
+use crate::io::descriptors::{self, Files};
+use crate::io::disk::{Disk, Engine};
+use crate::io::socket::{Listener, Sock};
 use crate::now;
-use crate::share::DiskShare;
-use crate::slow::{Began, Slow};
-use crate::sock::{Listener, Sock};
 use anyhow::Context;
+use callers::ServedCallers;
 use chunkserver_core::health::{self, Health};
 use chunkserver_core::io::{ConnId, DiskDone, DiskKind, Input, MasterQuery, Output};
 use chunkserver_core::renewal::Renewed;
@@ -29,6 +31,11 @@ use common::wire::slow::SLOW_MS;
 use common::wire::{self, Message, StoreInfo};
 use common::{ChunkHandle, ClusterId, PeerIdentity, PublicKey, ServerId, SessionId, Span, StoreId, Time};
 use common_net::{Credentials, Newcomers, local_socket};
+use counters::Counters;
+use direct_read::ValidityTable;
+use incoming::{Queue, UntakenReplies};
+use outgoing::LinkClass;
+use slow::{Began, Slow};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{SocketAddr, TcpStream};
@@ -201,7 +208,7 @@ pub fn start(
         addr,
         meta: dir.meta.clone(),
         path: dir.path.clone(),
-        scrubbed: crate::last_scrub::read(&dir.path),
+        scrubbed: crate::directory::last_scrub::read(&dir.path),
         validity_table: validity_table.clone(),
         ticket,
         dev_ino: dir.dev_ino,
@@ -370,7 +377,7 @@ async fn run(
             ToShard::Node(input) => shard.feed(input),
             ToShard::Table(stores) => {
                 let table = stores.into_iter().map(|s| (s.store, (s.addr, s.server))).collect();
-                links::end_moved(&shard, &table);
+                outgoing::end_moved(&shard, &table);
                 *shard.table.borrow_mut() = table;
                 shard.table_changed.notify_waiters();
             }
@@ -382,7 +389,7 @@ async fn run(
             }
             ToShard::Probe(answer) => {
                 let _ = answer.send(shard.report());
-                crate::buf::free_unused(std::time::Instant::now());
+                crate::io::buffers::free_unused(std::time::Instant::now());
             }
             ToShard::ListChunks(after, answer) => {
                 let _ = answer.send(some_of(shard.node.borrow().chunks_after(after)));
@@ -511,7 +518,7 @@ impl Shard {
             }
             Output::Peer { to, msg, data } => {
                 self.counters.borrow_mut().on_peer(&msg, data.iter().map(|d| d.len()).sum());
-                links::send(self, to, &msg, data)
+                outgoing::send(self, to, &msg, data)
             }
             Output::Master(ask) => {
                 self.counters.borrow_mut().on_query(&ask.kind);
@@ -529,7 +536,7 @@ impl Shard {
                 self.disk_ops.borrow_mut().insert(op.token, now());
                 let shard = self.clone();
                 tokio::task::spawn_local(async move {
-                    if crate::disk::may_wait(&op) {
+                    if crate::io::disk::may_wait(&op) {
                         shard.disk_ops.borrow_mut().remove(&op.token);
                     }
                     let consequence = match op.kind {
@@ -613,12 +620,12 @@ async fn accept(shard: Rc<Shard>, listener: std::net::TcpListener) {
 async fn admit(shard: &Rc<Shard>, accepted: std::io::Result<TcpStream>) {
     let accepted = accepted.and_then(|stream| Sock::new(stream, shard.engine));
     // Other errors concern only this caller, for example if it has closed the connection already.
-    let is_deaf = accepted.as_ref().is_err_and(files::are_none_left);
+    let is_deaf = accepted.as_ref().is_err_and(descriptors::are_none_left);
     shard.not_accepting_since.set(is_deaf.then(|| shard.not_accepting_since.get().unwrap_or_else(now)));
     match accepted {
         Ok(sock) => {
             let place = shard.newcomers.place().await;
-            tokio::task::spawn_local(net::serve(shard.clone(), sock, place));
+            tokio::task::spawn_local(incoming::serve(shard.clone(), sock, place));
         }
         Err(error) => {
             tracing::debug!(%error, "accept failed");

@@ -1,7 +1,7 @@
 //! The capacity of a store. It can change without the store's doing, since others may use the same disk.
 
-use crate::dir::DataDir;
-use crate::disk::room;
+use crate::directory::DataDir;
+use crate::io::disk::room;
 use chunkserver_core::Stats;
 use std::convert::Infallible;
 use std::io;

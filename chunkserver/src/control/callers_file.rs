@@ -1,9 +1,9 @@
 //! The members in the latest list of callers, in each data directory. If the masters have to be recovered from an old
 //! state, stores tell them the list: who was removed since then shall stay removed.
 
+use crate::control::certificate::{ASK_LIMIT, in_data_directories};
 use crate::control::{Server, ask};
-use crate::dir::write_small;
-use crate::renewal::{ASK_LIMIT, in_data_directories};
+use crate::directory::write_small;
 use common::wire::access::{AccessList, REPORTED_MEMBERS_MAX};
 use common::wire::chunk_master::StoreRequest;
 use common::{ClientNumber, ServerId};

@@ -247,7 +247,7 @@ fn read(dir: &Path) -> StateFileContent {
 
 fn write(dir: &Path, content: &StateFileContent) -> anyhow::Result<()> {
     let part = dir.join("masters.toml.tmp");
-    let mut file = crate::disk::own_file().write(true).create(true).truncate(true).open(&part)?;
+    let mut file = crate::io::disk::own_file().write(true).create(true).truncate(true).open(&part)?;
     file.write_all(toml::to_string(content)?.as_bytes())?;
     file.sync_all()?;
     std::fs::rename(&part, dir.join("masters.toml"))?;

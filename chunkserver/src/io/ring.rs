@@ -3,7 +3,7 @@
 
 #![expect(unsafe_code, reason = "submission entries hold raw pointers")]
 
-use crate::buf::AlignedBuf;
+use crate::io::buffers::AlignedBuf;
 use bytes::Bytes;
 use io_uring::{cqueue, opcode, squeue, types};
 use std::io;

@@ -1,9 +1,9 @@
 //! Carries out disk operations, with io_uring or, where that is forbidden, with threads. Writes use
 //! `O_DIRECT`. Reads use the page cache, which keeps frequently read data in memory.
 
-use crate::buf::AlignedBuf;
-use crate::files::are_none_left;
-use crate::ring;
+use crate::io::buffers::AlignedBuf;
+use crate::io::descriptors::are_none_left;
+use crate::io::ring;
 use bytes::Bytes;
 use chunkserver_core::io::{DiskKind, DiskOp, FileRef};
 use common::limits::{BLOCK_BYTES, DISK_RESERVE_BYTES};

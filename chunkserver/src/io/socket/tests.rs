@@ -1,9 +1,9 @@
 //! Connections of the data ports by TLS.
 
-use crate::buf::AlignedBuf;
-use crate::disk::Engine;
-use crate::net::Reader;
-use crate::sock::{Listener, Sock};
+use crate::io::buffers::AlignedBuf;
+use crate::io::disk::Engine;
+use crate::io::socket::{Listener, Sock};
+use crate::shard::incoming::Reader;
 use bytes::Bytes;
 use common::limits::PIECE_BYTES_MAX;
 use common::wire::client_chunk::ClientChunk;

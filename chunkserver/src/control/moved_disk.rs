@@ -2,7 +2,7 @@
 //! with that its store is passed on to this one.
 
 use crate::control::Server;
-use crate::credential;
+use crate::directory::credential;
 use crate::shard::ShardHandle;
 use anyhow::{Context, bail};
 use common::Principal;

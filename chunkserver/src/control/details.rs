@@ -1,7 +1,7 @@
 //! Tells the masters on which host, directory and disk a store is, for administrators who look for a disk.
 
 use crate::control::ask;
-use crate::dir::Meta;
+use crate::directory::Meta;
 use common::limits::{NAME_BYTES_MAX, TEXT_BYTES_MAX};
 use common::wire::chunk_master::{DETAILS_RULES, StoreDetails, StoreReply, StoreRequest};
 use common::wire::client_master::{MasterReply, MasterRequest};

@@ -2,10 +2,10 @@
 //! that an `Apply` never waits behind frames of 256 KiB. Messages go in one direction only; responses come on
 //! connections of the other store.
 
-use crate::disk::Engine;
-use crate::net::{Queue, Reader};
+use crate::io::disk::Engine;
+use crate::io::socket::Sock;
 use crate::shard::Shard;
-use crate::sock::Sock;
+use crate::shard::incoming::{Queue, Reader};
 use bytes::Bytes;
 use chunkserver_core::io::Input;
 use common::wire::chunk_chunk::Peer;

@@ -1,9 +1,9 @@
 //! Renews the lease of a store. This file sends the heartbeats and hands the answers to the shard. The core
 //! decides what they change, and when (`chunkserver_core::renewal`).
 
-use crate::callers_file::KnownCallers;
+use crate::control::callers_file::KnownCallers;
+use crate::control::master_state_file::MasterStateFile;
 use crate::control::{ASK_LIMIT, BEAT_LIMIT, JOIN_AGAIN, Server, ask};
-use crate::master_state_file::MasterStateFile;
 use crate::now;
 use crate::shard::{LeaseNews, Report, ShardHandle, ToShard};
 use chunkserver_core::Stats;
@@ -323,7 +323,7 @@ impl Progress {
         let before = std::mem::replace(&mut self.log_bytes, stats.log_bytes);
         if stats.log_bytes < before / 2 && before > GIVEN_BACK_FROM {
             // A checkpoint has freed the memory of many small writes.
-            tokio::task::spawn_blocking(crate::buf::trim_heap);
+            tokio::task::spawn_blocking(crate::io::buffers::trim_heap);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Encrypts and decrypts the data of a connection. It does no I/O: `Sock` sends and receives.
 
-use crate::buf::AlignedBuf;
+use crate::io::buffers::AlignedBuf;
 use bytes::{Buf, Bytes};
 use common::limits::PIECE_BYTES_MAX;
 use common::{ClusterId, PeerIdentity, PublicKey};

@@ -1,8 +1,8 @@
 //! Reports to the masters how far the log of a store has come, and asks them for that before the store registers. The
 //! core decides what follows from it (`chunkserver_core::position`).
 
+use crate::control::heartbeat::probe_through;
 use crate::control::{ASK_LIMIT, BEAT_LIMIT, Server, ask};
-use crate::heartbeat::probe_through;
 use crate::shard::{ShardHandle, ToShard};
 use chunkserver_core::position::{Comparison, POSITION_EVERY_MS, RecordedPosition};
 use common::wire::chunk_master::{Register, StoreReply, StoreRequest};

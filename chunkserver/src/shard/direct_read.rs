@@ -6,7 +6,7 @@
 //! The listener uses tokio, not io_uring. That way, when the process ends, its connections are closed before
 //! its parent learns of the end, and so before anybody can report the process as dead.
 
-use crate::disk::{open_cached, path_of};
+use crate::io::disk::{open_cached, path_of};
 use chunkserver_core::io::FileRef;
 use common::wire::local::{
     FileRequest, FileTicket, REQUEST_BYTES, TICKET_REQUEST_BYTES, VALIDITY_TABLE_BYTES, ValidityUpdate,

@@ -1,7 +1,7 @@
 //! Reports the load of a store to the leading master, which keeps an hour of it for plots.
 
 use crate::control::{Server, ask};
-use crate::last_scrub;
+use crate::directory::last_scrub;
 use common::wire::chunk_master::StoreRequest;
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common::wire::figures::FIGURES_MS;

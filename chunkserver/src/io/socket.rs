@@ -1,9 +1,9 @@
 //! The sockets of a shard, on io_uring or, where that is forbidden, on tokio.
 
-use crate::buf::AlignedBuf;
-use crate::disk::Engine;
-use crate::ring;
-use crate::sealed::{Sealed, Space};
+use crate::io::buffers::AlignedBuf;
+use crate::io::disk::Engine;
+use crate::io::ring;
+use crate::io::tls::{Sealed, Space};
 use bytes::Bytes;
 use common::wire::frame::MAGIC;
 use common::{ClusterId, PeerIdentity, PublicKey};
@@ -446,3 +446,6 @@ impl Listener {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,10 +1,14 @@
 //! The data directory of a store: to which server it belongs, which process holds it, and its first content.
 
+pub(crate) mod capacity;
+pub mod credential;
+pub(crate) mod known_files;
+pub(crate) mod last_scrub;
+
 use crate::config::Config;
-use crate::credential::{self, CredentialCopy};
-use crate::disk::{allocate, own_file, path_of, space};
-use crate::files::Files;
-use crate::position;
+use crate::control::position;
+use crate::io::descriptors::Files;
+use crate::io::disk::{allocate, own_file, path_of, space};
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use chunkserver_core::io::FileRef;
@@ -13,6 +17,7 @@ use chunkserver_core::store::checkpoint::first_checkpoint;
 use chunkserver_core::store::recover::{ReadFn, recover};
 use chunkserver_core::store::{Recovered, StoreConfig};
 use common::limits::{BLOCK_BYTES, LOG_SEGMENTS};
+use credential::CredentialCopy;
 use rustix::fs::{CWD, FlockOperation, RenameFlags};
 use serde::{Deserialize, Serialize};
 use std::fs::{DirBuilder, File, OpenOptions};
@@ -524,7 +529,7 @@ mod tests {
     /// that.
     #[test]
     fn a_store_is_read_only_after_the_last_write_of_its_previous_process() {
-        use crate::disk::{Disk, Engine};
+        use crate::io::disk::{Disk, Engine};
         use chunkserver_core::io::DiskKind;
         use std::sync::atomic::{AtomicBool, Ordering};
         let (dir, config) = small();

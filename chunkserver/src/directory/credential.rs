@@ -1,6 +1,6 @@
 //! The server's credential. Each data directory has a copy, so that no single disk matters.
 
-use crate::dir::write_small;
+use crate::directory::write_small;
 use anyhow::{Context, anyhow};
 use common::ClusterId;
 use common::wire::Caller;

@@ -1,11 +1,11 @@
 //! Keeps the last report of each store, and exports these reports as metrics by HTTP. The control thread requests them
 //! before each heartbeat anyway, so a scrape costs the stores nothing.
 
-use crate::counters::DISK_OPS;
-use crate::disk::Engine;
-use crate::last_scrub::RECORD_EVERY;
+use crate::directory::last_scrub::RECORD_EVERY;
+use crate::io::disk::Engine;
 use crate::now;
 use crate::shard::Report;
+use crate::shard::counters::DISK_OPS;
 use common::metrics::*;
 use common::wire::figures::StoreFigures;
 use common::wire::slow::SlowRequest;

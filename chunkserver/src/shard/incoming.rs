@@ -1,11 +1,11 @@
 //! Incoming connections: receives and verifies frames for the shard, and sends its responses.
 
-use crate::buf::AlignedBuf;
-use crate::callers::{ServedCallers, may_send};
+use crate::io::buffers::AlignedBuf;
+use crate::io::socket::Sock;
 use crate::now;
 use crate::shard::Shard;
-use crate::slow::Began;
-use crate::sock::Sock;
+use crate::shard::callers::{ServedCallers, may_send};
+use crate::shard::slow::Began;
 use bytes::Bytes;
 use chunkserver_core::io::Input;
 use common::limits::{ANSWERS_BYTES_MAX, ANSWERS_WAIT_MS, CONN_ANSWERS_BYTES_MAX, CONN_QUEUE_BYTES_MAX};
@@ -674,6 +674,8 @@ fn check(piece: &wire::Piece, payload: &Bytes) -> Result<(), Code> {
 
 #[cfg(test)]
 mod tests {
+    mod callers;
+
     use super::*;
 
     #[tokio::test]

@@ -2,8 +2,10 @@
 //! and ends trust in the earlier one after the masters have done so.
 
 use crate::control::Server;
-use crate::credential::{self, CredentialCopy, CredentialText};
-use crate::{callers_file, enrolment, now};
+use crate::control::callers_file;
+use crate::control::enrolment;
+use crate::directory::credential::{self, CredentialCopy, CredentialText};
+use crate::now;
 use anyhow::{Context, anyhow, bail, ensure};
 use chunkserver_core::server::Reminder;
 use common::PublicKey;
@@ -175,6 +177,8 @@ pub async fn in_data_directories<T: Send + 'static>(
 
 #[cfg(test)]
 mod tests {
+    mod enrolment;
+
     use super::*;
     use common::{ClusterId, Principal, ServerId};
     use common_net::{Authority, public_key};

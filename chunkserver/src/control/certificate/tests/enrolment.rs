@@ -2,8 +2,9 @@
 
 use crate::config::Config;
 use crate::control::Server;
-use crate::credential::{self, BEGUN_FILE, EARLIER_FILE, FILE};
-use crate::{enrolment, renewal};
+use crate::control::certificate;
+use crate::control::enrolment;
+use crate::directory::credential::{self, BEGUN_FILE, EARLIER_FILE, FILE};
 use common::wire::access::{AccessReply, AccessRequest};
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common::{ClusterId, Code, PeerIdentity, Principal, PublicKey, ServerId};
@@ -111,7 +112,7 @@ async fn clients_see_the_earlier_certificate_until_a_rotation_is_over() {
     let master = Arc::new(Master::default());
     let credentials = Credentials::from(Credential::of(&of_master).unwrap());
     let server = start(&[&own, &copy, &foreign], &master, credentials.clone()).await;
-    let renew = async || renewal::renew(&server, &server.own.copy().unwrap()).await.unwrap();
+    let renew = async || certificate::renew(&server, &server.own.copy().unwrap()).await.unwrap();
     // The certificates on disk, and how many authorities they trust.
     let state = || {
         let all = [FILE, EARLIER_FILE].map(|name| {

@@ -1,7 +1,7 @@
 //! When the scrub last had read all data of a store. The file `scrubbed` in the store's directory has this time as its
 //! modification time, so that it survives restarts.
 
-use crate::disk::own_file;
+use crate::io::disk::own_file;
 use std::io;
 use std::path::Path;
 use std::time::{Duration, SystemTime};

@@ -2,9 +2,9 @@
 //! cluster becomes permissive. Chunkservers that come later need a join token.
 
 use crate::control::Server;
-use crate::credential::{self, BEGUN_FILE, CredentialCopy, CredentialText};
-use crate::dir::write_small;
-use crate::renewal::{ASK_LIMIT, PERIOD, in_data_directories, replace};
+use crate::control::certificate::{ASK_LIMIT, PERIOD, in_data_directories, replace};
+use crate::directory::credential::{self, BEGUN_FILE, CredentialCopy, CredentialText};
+use crate::directory::write_small;
 use anyhow::{Context, anyhow, bail};
 use common::wire::access::{ACCESS_RULES, AccessReply, AccessRequest};
 use common::wire::client_master::{MasterReply, MasterRequest};

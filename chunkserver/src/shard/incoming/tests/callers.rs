@@ -1,10 +1,11 @@
 //! Tests which callers a store of a closed cluster serves on its data port.
 
 use crate::config::Config;
-use crate::disk::Engine;
-use crate::files::Files;
+use crate::directory;
+use crate::io::descriptors::Files;
+use crate::io::disk::Engine;
+use crate::shard::outgoing;
 use crate::shard::{self, FromShard, ShardHandle, ToShard};
-use crate::{dir, links};
 use chunkserver_core::io::Input;
 use chunkserver_core::renewal::HeartbeatAnswer;
 use common::limits::DEAD_MS;
@@ -62,7 +63,7 @@ fn start_as(with: Credentials, engine: &str) -> (TempDir, ShardHandle) {
     );
     let config: Config = toml::from_str(&text).unwrap();
     let files = Files::allowed(1);
-    let opened = dir::open(dir.path(), &config, files, 7, None).unwrap();
+    let opened = directory::open(dir.path(), &config, files, 7, None).unwrap();
     let shard = shard::start(0, opened, &config, (files, with)).unwrap();
     shard.to.send(ToShard::Begin(StoreId(1), CLUSTER, SessionId(1), ChunkHandle(1))).ok().unwrap();
     shard.to.send(table(&shard, 2)).ok().unwrap();
@@ -202,7 +203,7 @@ async fn in_a_permissive_cluster_a_store_is_called_without_tls_only_if_it_has_no
     of_another_authority.set_plain(Plain::Used);
     for (with, is_called) in [(Credentials::default(), true), (of_another_authority, false)] {
         let (_dir, shard) = start_as(with, "auto");
-        let call = links::connect(shard.addr, ServerId(1), &own, Engine::Threads);
+        let call = outgoing::connect(shard.addr, ServerId(1), &own, Engine::Threads);
         let called = LocalSet::new().run_until(call).await;
         assert_eq!(called.is_ok_and(|sock| !sock.is_sealed()), is_called);
         shard.to.send(ToShard::Stop).ok().unwrap();

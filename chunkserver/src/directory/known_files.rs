@@ -1,7 +1,7 @@
 //! Notices that files of a running store were deleted, moved or replaced. The store has them open, so its reads and
 //! writes would go on without an error, and all its data would be gone at its next start.
 
-use crate::dir::SUBDIRECTORIES;
+use crate::directory::SUBDIRECTORIES;
 use crate::shard::ToShard;
 use chunkserver_core::io::Input;
 use std::collections::BTreeMap;

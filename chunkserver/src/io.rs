@@ -1,0 +1,8 @@
+//! Disks, sockets, buffers and descriptors, on io_uring or without it. Nothing here knows of chunks.
+
+pub(crate) mod buffers;
+pub(crate) mod descriptors;
+pub(crate) mod disk;
+pub(crate) mod ring;
+pub(crate) mod socket;
+pub(crate) mod tls;
