@@ -1,5 +1,11 @@
 //! Settings of the kernel for a mount, and its list of mounts.
 
+pub(crate) mod attr;
+pub(crate) mod errno;
+pub(crate) mod identity;
+pub(crate) mod process;
+pub(crate) mod unmounter;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;

@@ -8,45 +8,20 @@
 //! had closed it before, on any machine. `fsync` returns when the data is durable on every replica. `fsync`
 //! and `close` report errors of earlier writes.
 
-mod acls;
-mod attr;
-mod caller;
-mod contents;
-mod create;
-mod deferred_attrs;
-mod delayed;
-mod early_reads;
-mod early_requests;
-mod errno;
-mod file_views;
-mod filesystem;
-mod handles;
-mod holes;
-mod identity;
+mod fuse;
 mod kernel;
-mod kernel_cache;
-mod kernel_inodes;
-mod listing;
-mod locks;
-mod lookups;
-mod mount_state;
-mod moved_names;
-mod names;
-mod new_contents;
-mod reads;
-mod requests;
-mod same_call;
-mod set_ids;
-mod unmounter;
-mod write_behind;
+mod operations;
+mod pending;
+mod state;
+mod tables;
 
 use client::{Client, FileKind};
 use common::wire::client_master::ACL_RULES;
 use common::wire::delegation::DELEGATION_RULES;
-use filesystem::Gateway;
+use fuse::Gateway;
 use fuser::{Config, MountOption, SessionACL};
 use futures::future::LocalBoxFuture;
-use mount_state::Mount;
+use state::Mount;
 use std::future::Future;
 use std::io;
 use std::path::Path;
@@ -96,11 +71,11 @@ pub enum Cache {
     Strict,
 }
 
-pub use filesystem::SYNC_XATTR;
-pub use identity::Identity;
+pub use fuse::SYNC_XATTR;
+pub use fuse::metrics::Requests;
+pub use kernel::identity::Identity;
+pub use kernel::unmounter::Unmounter;
 pub use kernel::{is_mounted, mounts};
-pub use requests::Requests;
-pub use unmounter::Unmounter;
 
 /// Options of a mount.
 #[derive(Clone, Debug)]
@@ -167,7 +142,7 @@ fn serve<'a>(
             mount.behind = Some(begin_write_behind(&mount, name).await?);
         }
         let mount = Arc::new(mount);
-        mount.client.cache_names(kernel_cache::drops(Arc::downgrade(&mount)));
+        mount.client.cache_names(operations::invalidation::drops(Arc::downgrade(&mount)));
         let locked = Arc::downgrade(&mount);
         mount.client.look_before_sending(move || {
             if let Some(mount) = locked.upgrade() {
@@ -194,7 +169,7 @@ fn serve<'a>(
         if let Err(error) = kernel::read_ahead(&resolved, options.read_ahead_kib) {
             tracing::warn!(%error, "cannot set the read-ahead of the kernel; sequential reads are slower");
         }
-        let kernel = kernel_cache::Kernel::new(session.notifier(), &session)?;
+        let kernel = operations::invalidation::Kernel::new(session.notifier(), &session)?;
         mount.kernel.get_or_init(|| kernel);
         mounted(Unmounter::new(session.unmount_callable(), &resolved)?);
         let served = tokio::select! {
@@ -224,11 +199,11 @@ fn serve<'a>(
     })
 }
 
-async fn begin_write_behind(mount: &Mount, name: String) -> io::Result<Arc<write_behind::Behind>> {
+async fn begin_write_behind(mount: &Mount, name: String) -> io::Result<Arc<pending::sender::Behind>> {
     let agreed = mount.client.wait_for_rules(DELEGATION_RULES, |_| {});
     agreed.await.map_err(io::Error::other)?;
     let (client, handles) = (mount.client.clone(), mount.handles.clone());
-    write_behind::Behind::start(client, handles, name).await.map_err(|error| match &error {
+    pending::sender::Behind::start(client, handles, name).await.map_err(|error| match &error {
         client::Error::Refused(refusal) if refusal.code == common::Code::NoRight => io::Error::other(
             "a client that is limited to a directory, keeps history or may only read cannot delay changes: mount without write-behind",
         ),

@@ -1,9 +1,9 @@
 //! File locks of programs on this machine. The mount decides which program locks which range, within what the
 //! masters have delegated to it (its *claims*). Mostly that is the whole file, and locks need no request.
 
-use crate::caller::{CallingProcess, LockKind};
-use crate::handles::Handles;
-use crate::mount_state::Outcome;
+use crate::kernel::process::{CallingProcess, LockKind};
+use crate::state::Outcome;
+use crate::tables::handles::Handles;
 use client::{Error, boot_time};
 use common::limits::{DRIFT_PERCENT, LOCK_LEASE_MS};
 use common::{ClientId, Code, FileId, LockRange, LockRanges, Lockable, Span, Time};
@@ -367,7 +367,7 @@ fn both(file: FileId) -> [Lockable; 2] {
     [Lockable { file, flock: false }, Lockable { file, flock: true }]
 }
 
-impl crate::mount_state::Mount {
+impl crate::state::Mount {
     /// Locks a range for a program. With `waits`, waits until that is possible.
     pub async fn lock(
         self: &Arc<Self>,
@@ -470,7 +470,11 @@ impl crate::mount_state::Mount {
             }
             Err(e) if e.code() == Some(Code::TooManyLocks) => {
                 drop(changing);
-                return if self.make_room().await? { Ok(false) } else { Err(crate::errno::errno(&e)) };
+                return if self.make_room().await? {
+                    Ok(false)
+                } else {
+                    Err(crate::kernel::errno::errno(&e))
+                };
             }
             Err(e) => self.not_claimed(holder, e, waits)?,
         }
@@ -503,7 +507,7 @@ impl crate::mount_state::Mount {
                 self.locks.lose(holder);
                 Ok(())
             }
-            _ => Err(crate::errno::errno(&error)),
+            _ => Err(crate::kernel::errno::errno(&error)),
         }
     }
 
@@ -519,7 +523,7 @@ impl crate::mount_state::Mount {
         }
         let asked = boot_time();
         let begun = self.client.begin_locks(self.name.clone()).await;
-        let holder = begun.map_err(|e| crate::errno::errno(&e))?;
+        let holder = begun.map_err(|e| crate::kernel::errno::errno(&e))?;
         self.locks.state().lease = Some(Lease { holder, until: asked + LEASE });
         tokio::spawn(self.clone().renew_locks(holder));
         Ok(holder)
@@ -581,7 +585,7 @@ impl crate::mount_state::Mount {
         // made durable, since the next owner must see it.
         let kept = self.locks.keep(of, all);
         let written = match self.handles.get(of.file) {
-            Some(file) if kept.is_some() => file.report().await.map_err(|e| crate::errno::errno(&e)),
+            Some(file) if kept.is_some() => file.report().await.map_err(|e| crate::kernel::errno::errno(&e)),
             _ => Ok(()),
         };
         if let Some((holder, keep)) = kept

@@ -2,11 +2,11 @@
 //! once, and sends the changes a moment later. `client::write_behind` decides what can be answered; this module sends
 //! the changes, renews the delegations, and returns those that other clients need.
 
-use crate::early_requests::{EarlyRequests, Others};
-use crate::errno::errno;
-use crate::handles::Handles;
-use crate::mount_state::Outcome;
-use crate::new_contents::NewContents;
+use crate::kernel::errno::errno;
+use crate::pending::delegate_ahead::{EarlyRequests, Others};
+use crate::pending::new_contents::NewContents;
+use crate::state::Outcome;
+use crate::tables::handles::Handles;
 use client::write_behind::{
     AfterFailure, Change, DelegationReply, DelegationRequest, Named, RESERVED_FILES_MAX,
     RESERVED_NUMBERS_MAX, ReservedFile, WriteBehind,

@@ -6,8 +6,8 @@
 //! renames something reaches a file that it has just reached by another name, the kernel has to drop that name first. If it
 //! cannot, since the rename has locked the directory, the thread gets `ESTALE`, and the kernel begins the call anew.
 
-use crate::caller::CallingProcess;
-use crate::mount_state::{EntryName, Mount, Outcome};
+use crate::kernel::process::CallingProcess;
+use crate::state::{EntryName, Mount, Outcome};
 use client::{Attr, FileKind};
 use common::FileId;
 use common::wire::cache::CACHE_ANSWER_MS;
@@ -119,7 +119,7 @@ impl Mount {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::attr::ATTR;
+    use crate::kernel::attr::ATTR;
 
     fn place(name: &str) -> EntryName {
         (INodeNo(1), name.into())

@@ -1,10 +1,10 @@
 //! Opens, reads and writes files for the kernel.
 
 use crate::Cache;
-use crate::caller::{check_wanted, while_wanted};
-use crate::early_reads::{EARLY_BYTES, FirstRead};
-use crate::errno::errno;
-use crate::mount_state::{Mount, Outcome};
+use crate::kernel::errno::errno;
+use crate::kernel::process::{check_wanted, while_wanted};
+use crate::state::{Mount, Outcome};
+use crate::tables::early_reads::{EARLY_BYTES, FirstRead};
 use bytes::Bytes;
 use client::file_view::Age;
 use client::{Attr, ExactStat, FileKind, Gathered, KnownErrors, LocalRead, OpenFile, Uncached, boot_time};

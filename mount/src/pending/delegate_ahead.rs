@@ -62,7 +62,7 @@ impl EarlyRequests {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::attr::ATTR;
+    use crate::kernel::attr::ATTR;
 
     #[test]
     fn more_directories_are_requested_the_more_were_needed_just_before() {

@@ -86,7 +86,7 @@ impl Acls {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::attr::ATTR;
+    use crate::kernel::attr::ATTR;
 
     #[test]
     fn only_inodes_with_lists_are_asked_for() {

@@ -1,16 +1,17 @@
 //! Receives the kernel's requests, and translates them into operations of `Mount`.
 
-use crate::attr::{dot_attr, exact_nanos, file_type, kind_of, rejected_attr};
-use crate::caller::{CallingProcess, LockKind, check_wanted, while_wanted};
-use crate::errno::errno;
-use crate::file_views::Writing;
-use crate::identity::{IDENTITY_XATTR, Identity};
-use crate::kernel_cache::{Times, Told};
-use crate::listing::Listed;
-use crate::locks::LockRequest;
-use crate::mount_state::{EntryName, Mount, Outcome, refuse};
-use crate::reads::{self, Reads};
-use crate::requests::{Op, Requests, TimedReply, Timing};
+pub(crate) mod metrics;
+pub(crate) mod read_dispatch;
+
+use crate::kernel::attr::{dot_attr, exact_nanos, file_type, kind_of, rejected_attr};
+use crate::kernel::errno::errno;
+use crate::kernel::identity::{IDENTITY_XATTR, Identity};
+use crate::kernel::process::{CallingProcess, LockKind, check_wanted, while_wanted};
+use crate::operations::invalidation::{Times, Told};
+use crate::operations::listing::Listed;
+use crate::operations::locks::LockRequest;
+use crate::state::{EntryName, Mount, Outcome, refuse};
+use crate::tables::file_views::Writing;
 use crate::{BACKGROUND_MAX, Cache, REQUEST_BYTES_MAX};
 use client::file_view::{Age, FileView, WritePath};
 use client::write_behind::NewNode;
@@ -24,6 +25,8 @@ use fuser::{
     ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen,
     ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
 };
+use metrics::{Op, Requests, TimedReply, Timing};
+use read_dispatch::Reads;
 use std::ffi::OsStr;
 use std::future::Future;
 use std::io;
@@ -629,7 +632,7 @@ impl Filesystem for Gateway {
         if lock_owner.is_none() {
             self.mount.kernel_inodes.view(ino, FileView::begin_fill);
         }
-        let wanted = reads::ReadRequest { ino, offset, size, caller: CallingProcess(req.pid()) };
+        let wanted = read_dispatch::ReadRequest { ino, offset, size, caller: CallingProcess(req.pid()) };
         self.reads.answer(wanted, TimedReply(reply, timing));
     }
 

@@ -1,8 +1,8 @@
 //! Creation of files that programs open with `O_CREAT` and that the kernel has not found in its lookup.
 
-use crate::caller::while_wanted;
-use crate::errno::errno;
-use crate::mount_state::{Mount, Outcome};
+use crate::kernel::errno::errno;
+use crate::kernel::process::while_wanted;
+use crate::state::{Mount, Outcome};
 use client::{Error, ExactStat, Owner, Result};
 use common::Code;
 use fuser::{Errno, INodeNo};

@@ -6,7 +6,7 @@
 //! file, the kernel can still have its name. So the mount asks the masters about these files, too, and has the kernel drop
 //! the names of deleted ones.
 
-use crate::mount_state::Mount;
+use crate::state::Mount;
 use common::FileId;
 use fuser::{FileAttr, INodeNo};
 use std::sync::Arc;

@@ -1,11 +1,11 @@
 //! Operations of programs that a mount with write-behind carries out itself. Each returns `None` if the masters have to
 //! carry it out: in directories that are not delegated, and for operations that are never delayed, such as hard links.
 
-use crate::early_reads::FirstRead;
-use crate::kernel_cache::Told;
-use crate::listing::What;
-use crate::mount_state::{Mount, Outcome};
-use crate::write_behind::{Behind, refused};
+use crate::operations::invalidation::Told;
+use crate::operations::listing::What;
+use crate::pending::sender::{Behind, refused};
+use crate::state::{Mount, Outcome};
+use crate::tables::early_reads::FirstRead;
 use client::write_behind::{AttrChange, Found, Local, NewNode, Place};
 use client::{Attr, CachedStat, Changes, DirEntry, ExactStat, FileKind, Owner, SetTime};
 use common::{FileId, Time};
@@ -18,7 +18,7 @@ use tokio::sync::RwLockReadGuard;
 const DELAYED_BYTES_MAX: u64 = 1 << 20;
 
 fn now_ns() -> i64 {
-    crate::attr::nanos(SystemTime::now())
+    crate::kernel::attr::nanos(SystemTime::now())
 }
 
 fn here<T>(outcome: Local<T>) -> Outcome<Option<T>> {
@@ -109,10 +109,11 @@ impl Mount {
         if attr.kind == FileKind::File
             && !self.has_unsent_name(attr.file)
             && let Some(file) = self.handles.get(attr.file)
-            && let Some((length, written)) = file.known().await.map_err(|e| crate::errno::errno(&e))?
+            && let Some((length, written)) =
+                file.known().await.map_err(|e| crate::kernel::errno::errno(&e))?
         {
             attr.length = length;
-            crate::mount_state::written_at(&mut attr, written.map(crate::attr::nanos));
+            crate::state::written_at(&mut attr, written.map(crate::kernel::attr::nanos));
         }
         Ok(attr)
     }

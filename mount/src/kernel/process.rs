@@ -2,7 +2,7 @@
 //! whether a lock comes from `flock` or `fcntl`, nor that a program got a signal while it waits. The mount
 //! reads both in `/proc`, if it can see the program there.
 
-use crate::mount_state::Outcome;
+use crate::state::Outcome;
 use fuser::Errno;
 use std::future::{Future, pending};
 use std::path::Path;

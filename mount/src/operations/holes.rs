@@ -2,8 +2,8 @@
 //! the kernel asks without writing back the pages that programs have changed through mappings, and these are
 //! data.
 
-use crate::errno::errno;
-use crate::mount_state::{Mount, Outcome};
+use crate::kernel::errno::errno;
+use crate::state::{Mount, Outcome};
 use fuser::INodeNo;
 
 impl Mount {

@@ -1,7 +1,7 @@
 //! Open files, each shared by all handles of its inode, and open directories.
 
-use crate::early_reads::{EarlyReads, FirstRead};
-use crate::listing::Listing;
+use crate::operations::listing::Listing;
+use crate::tables::early_reads::{EarlyReads, FirstRead};
 use client::{Client, ExactStat, KnownErrors, OpenFile};
 use common::FileId;
 use std::collections::HashMap;

@@ -1,6 +1,6 @@
 //! The first reads of files that were just opened.
 
-use crate::attr::times;
+use crate::kernel::attr::times;
 use bytes::Bytes;
 use client::{Attr, EarlyRead};
 use common::FileId;

@@ -1,8 +1,8 @@
 //! What the kernel may keep of this mount's answers, and how it drops that when another client is about to change it.
 
 use crate::Cache;
-use crate::attr::file_attr;
-use crate::mount_state::{EntryName, Mount};
+use crate::kernel::attr::file_attr;
+use crate::state::{EntryName, Mount};
 use client::file_view::Age;
 use client::{Attr, DropInKernel, FileKind, KernelDrop};
 use common::limits::CACHE_MS;
@@ -314,7 +314,7 @@ impl Mount {
         if time.is_zero() || !crate::kernel::drops_absent_names() {
             return reply.error(fuser::Errno::ENOENT);
         }
-        let nothing = FileAttr { ino: INodeNo(0), ..crate::attr::dot_attr(INodeNo(0)) };
+        let nothing = FileAttr { ino: INodeNo(0), ..crate::kernel::attr::dot_attr(INodeNo(0)) };
         reply.entry_with_ttls(&Duration::ZERO, &time, &nothing, Generation(0));
         self.expire_late(began, Some(&place), None);
     }

@@ -1,20 +1,20 @@
 //! The state that all requests of a mount share, and changes of names and attributes.
 
-use crate::acls::Acls;
-use crate::caller::{CallingProcess, check_wanted, while_wanted};
-use crate::create::Recreated;
-use crate::deferred_attrs::DeferredAttrs;
-use crate::errno::errno;
-use crate::handles::Handles;
-use crate::kernel_cache::Kernel;
-use crate::kernel_inodes::KernelInodes;
-use crate::listing::Habit;
-use crate::locks::Locks;
-use crate::moved_names::MovedNames;
-use crate::names::KnownNames;
-use crate::same_call::SameCall;
-use crate::set_ids::SetIds;
-use crate::write_behind::Behind;
+use crate::kernel::errno::errno;
+use crate::kernel::process::{CallingProcess, check_wanted, while_wanted};
+use crate::operations::create::Recreated;
+use crate::operations::invalidation::Kernel;
+use crate::operations::listing::Habit;
+use crate::operations::locks::Locks;
+use crate::operations::names::KnownNames;
+use crate::pending::new_file_attrs::DeferredAttrs;
+use crate::pending::sender::Behind;
+use crate::tables::acls::Acls;
+use crate::tables::handles::Handles;
+use crate::tables::inodes::KernelInodes;
+use crate::tables::rename_race::MovedNames;
+use crate::tables::repeated_getattr::SameCall;
+use crate::tables::set_ids::SetIds;
 use crate::{Cache, Options};
 use client::{Attr, Changes, Client, Error, SetTime};
 use common::acl::Acl;

@@ -5,9 +5,9 @@
 //! threads, almost each request would wake a sleeping one. So these threads never wait for a disk, and copy
 //! only short data.
 
-use crate::caller::CallingProcess;
-use crate::mount_state::Mount;
-use crate::requests::TimedReply;
+use crate::fuse::metrics::TimedReply;
+use crate::kernel::process::CallingProcess;
+use crate::state::Mount;
 use client::{LARGE_BYTES, LocalRead, Uncached, begin};
 use fuser::INodeNo;
 use std::cell::RefCell;

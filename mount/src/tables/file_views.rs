@@ -1,9 +1,9 @@
 //! Carries out what `client::file_view` decides: the lengths in answers to the kernel, and the notifications about the
 //! data of files.
 
-use crate::attr::times;
-use crate::kernel_cache::Told;
-use crate::mount_state::{Mount, Outcome};
+use crate::kernel::attr::times;
+use crate::operations::invalidation::Told;
+use crate::state::{Mount, Outcome};
 use bytes::Bytes;
 use client::file_view::{Action, Age, FileView, Measured, Overwrite, Showing, Version, WritePath};
 use client::{Attr, ExactStat, FileKind, boot_time};

@@ -1,9 +1,9 @@
 //! Looks up names and attributes for the kernel.
 
 use crate::Cache;
-use crate::errno::errno;
-use crate::kernel_cache::Told;
-use crate::mount_state::{EntryName, Mount, Outcome, written_at};
+use crate::kernel::errno::errno;
+use crate::operations::invalidation::Told;
+use crate::state::{EntryName, Mount, Outcome, written_at};
 use client::file_view::Age;
 use client::{Attr, CachedStat, ExactStat, FileKind};
 use common::FileId;

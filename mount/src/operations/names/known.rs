@@ -1,7 +1,7 @@
 //! The names that the kernel has for its inodes, as far as this mount's answers tell. The kernel drops names without
 //! saying so, so some of these may be gone already.
 
-use crate::mount_state::EntryName;
+use crate::state::EntryName;
 use fuser::{FileAttr, FileType, INodeNo};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
@@ -129,7 +129,7 @@ impl KnownNames {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::attr::dot_attr;
+    use crate::kernel::attr::dot_attr;
 
     fn place(directory: u64, name: &str) -> EntryName {
         (INodeNo(directory), name.into())

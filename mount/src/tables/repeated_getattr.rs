@@ -2,7 +2,7 @@
 //! asks again to check permissions, or to answer `stat`. A call may see what was there after it began, so the first answer
 //! is right for all of it.
 
-use crate::kernel_cache::Told;
+use crate::operations::invalidation::Told;
 use common::FileId;
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -66,7 +66,7 @@ impl SameCall {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::attr::ATTR;
+    use crate::kernel::attr::ATTR;
 
     #[test]
     fn answers_from_before_a_change_are_not_repeated() {

@@ -1,6 +1,6 @@
 //! Translates refusals and failures into error numbers for programs.
 
-use crate::caller::check_wanted;
+use crate::kernel::process::check_wanted;
 use client::Error;
 use common::{Code, Refusal};
 use fuser::Errno;

@@ -6,9 +6,9 @@
 //! entries while it reads them meets each one once, as on a local disk.
 
 use crate::Cache;
-use crate::errno::errno;
-use crate::kernel_cache::Told;
-use crate::mount_state::{Mount, Outcome};
+use crate::kernel::errno::errno;
+use crate::operations::invalidation::Told;
+use crate::state::{Mount, Outcome};
 use client::DirEntry;
 use client::file_view::Age;
 use common::FileId;

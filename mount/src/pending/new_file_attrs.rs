@@ -4,9 +4,9 @@
 //! is flushed. It sends them earlier if a program on this machine asks for the file or does anything else to
 //! it, and after `LATE` in any case.
 
-use crate::attr::nanos;
-use crate::errno::errno;
-use crate::mount_state::{EntryName, Mount, Outcome, written_at};
+use crate::kernel::attr::nanos;
+use crate::kernel::errno::errno;
+use crate::state::{EntryName, Mount, Outcome, written_at};
 use client::{Attr, Changes, SetTime};
 use common::FileId;
 use common::wire::path::inode_path;
@@ -275,7 +275,7 @@ impl Mount {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::attr::ATTR;
+    use crate::kernel::attr::ATTR;
     use fuser::INodeNo;
     use tokio::sync::Notify;
     use tokio::time::timeout;
