@@ -1,14 +1,20 @@
 //! Reads the body of a request, and checks it against all that the request says about it.
 
-use crate::blocks::{BLOCK_BYTES, Block};
-use crate::checksum::{Algorithm, Expected, Hasher};
-use crate::chunked::Decoder;
-use crate::error::{Kind, Result};
-use crate::hashing::{Digests, Hashing, Lane};
-use crate::request::Head;
-use crate::signature::Payload;
+pub(crate) mod blocks;
+pub(crate) mod checksum;
+pub(crate) mod chunked;
+pub(crate) mod form;
+pub(crate) mod hashing;
+
+use crate::auth::signature::Payload;
+use crate::http::error::{Kind, Result};
+use crate::http::request::Head;
+use blocks::{BLOCK_BYTES, Block};
 use bytes::Bytes;
+use checksum::{Algorithm, Expected, Hasher};
+use chunked::Decoder;
 use futures::stream::{self, BoxStream, StreamExt};
+use hashing::{Digests, Hashing, Lane};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 

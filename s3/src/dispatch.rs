@@ -1,20 +1,21 @@
 //! Takes a request through the checks that all have in common, to its operation.
 
-use crate::answer::{Answer, AnswerBody, Content};
+use crate::Shared;
+use crate::auth::signature::{Claim, FormClaim, Payload, too_weak};
 use crate::body::RawBody;
-use crate::error::{Error, Kind, Result};
-use crate::form::policy::Policy;
-use crate::form::{self, Form};
-use crate::limits::{Caller, Memory};
+use crate::body::form::policy::Policy;
+use crate::body::form::{self, Form};
+use crate::http::answer::{Answer, AnswerBody, Content};
+use crate::http::error::{Error, Kind, Result};
+use crate::http::limits::{Caller, Memory};
+use crate::http::record::Record;
+use crate::http::request::{Head, Target, check_version};
+use crate::http::time;
+use crate::ops::route::Op;
+use crate::ops::route::features::{self, Given};
 use crate::ops::{self, Call};
-use crate::record::Record;
-use crate::request::{Head, Target, check_version};
-use crate::route::Op;
-use crate::route::features::{self, Given};
 use crate::server::Connection;
-use crate::signature::{Claim, FormClaim, Payload, too_weak};
 use crate::web::public;
-use crate::{Shared, time};
 use client::objects::S3Key;
 use hyper::body::Incoming;
 use hyper::http::request::Parts;

@@ -3,37 +3,17 @@
 //! A request passes `server` (connections), `dispatch` (signature, limits, route) and one module of `ops`.
 //! The parsers and the rules of the protocol are modules without I/O.
 
-mod answer;
-mod blocks;
+mod auth;
 mod body;
-mod checksum;
-mod chunked;
-mod conditions;
-mod connections;
 mod dispatch;
 #[cfg(test)]
 mod edit;
-mod error;
-mod form;
-mod hashing;
-mod keys;
-mod limits;
-mod listing;
-mod metadata;
+mod http;
+mod model;
 mod ops;
-mod parts;
-mod range;
-mod record;
-mod request;
-mod route;
 mod server;
-mod signature;
-mod socket;
 mod sweep;
-mod time;
-mod tls;
 mod web;
-mod xml;
 
 use client::objects::Bucket;
 use client::{Client, Code, RepeatedRequests};
@@ -106,11 +86,11 @@ struct Shared {
     encrypted_disks: bool,
     cors: web::cors::Cors,
     public: web::public::Public,
-    keys: keys::Keys,
-    certificate: Option<tls::Certificate>,
-    limits: limits::Limits,
-    unverified: form::Unverified,
-    counts: Arc<record::Counts>,
+    keys: auth::keys::Keys,
+    certificate: Option<http::tls::Certificate>,
+    limits: http::limits::Limits,
+    unverified: body::form::Unverified,
+    counts: Arc<http::record::Counts>,
 }
 
 impl Shared {
@@ -130,13 +110,15 @@ impl Gateway {
     pub fn start(client: Client, options: Options) -> BoxFuture<'static, Result<Gateway, StartError>> {
         Box::pin(async move {
             let certificate = match options.tls {
-                Some(files) => Some(tls::Certificate::read(files).await.map_err(StartError::Certificate)?),
+                Some(files) => {
+                    Some(http::tls::Certificate::read(files).await.map_err(StartError::Certificate)?)
+                }
                 None => None,
             };
             client.wait_for_objects().await?;
             let mut root = if options.root.is_empty() { client.directory().to_vec() } else { options.root };
             while root.pop_if(|byte| *byte == b'/').is_some() {}
-            let keys = keys::Keys::fetch(&client).await?;
+            let keys = auth::keys::Keys::fetch(&client).await?;
             let shared = Arc::new(Shared {
                 public: web::public::Public::bind(&keys, &options.public).map_err(StartError::NoPublicKey)?,
                 keys,
@@ -147,8 +129,8 @@ impl Gateway {
                 encrypted_disks: options.encrypted_disks,
                 cors: web::cors::Cors::new(options.cors),
                 certificate,
-                unverified: form::Unverified::default(),
-                limits: limits::Limits::default(),
+                unverified: body::form::Unverified::default(),
+                limits: http::limits::Limits::default(),
                 counts: Arc::default(),
             });
             shared.root().stat(b"").await.map_err(|error| match error.code() {

@@ -11,24 +11,25 @@ mod list;
 mod list_uploads;
 pub mod post;
 mod put;
+pub(crate) mod route;
 pub mod settings;
 mod source;
 mod tagging;
 pub mod uploads;
 
 use crate::Shared;
-use crate::answer::Answer;
+use crate::auth::signature::Payload;
+use crate::body::checksum::Expected;
 use crate::body::{BodyReader, RawBody};
-use crate::checksum::Expected;
-use crate::error::{Error, Kind, Result};
-use crate::limits::{Memory, Reserved};
-use crate::request::{Head, Target};
-use crate::route::Op;
-use crate::signature::Payload;
+use crate::http::answer::Answer;
+use crate::http::error::{Error, Kind, Result};
+use crate::http::limits::{Memory, Reserved};
+use crate::http::request::{Head, Target};
 use client::Code;
 use client::objects::{Bucket, Object, S3Key};
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use route::Op;
 use std::sync::Arc;
 
 /// Maximum size of the XML of a request. It is enough for 10,000 parts, or 1,000 keys full of entities.

@@ -1,7 +1,7 @@
 //! Accepts connections, speaks HTTP on them, and ends them.
 
-use crate::connections::{Activity, Connections};
-use crate::socket::Socket;
+use crate::http::connections::{Activity, Connections};
+use crate::http::socket::Socket;
 use crate::{Shared, dispatch};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;

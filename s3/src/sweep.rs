@@ -1,8 +1,9 @@
 //! Ends uploads that their clients have forgotten. All gateways do that, and it does no harm if two meet.
 
+use crate::Shared;
+use crate::http::request::is_bucket_name;
+use crate::http::time;
 use crate::ops::uploads;
-use crate::request::is_bucket_name;
-use crate::{Shared, time};
 use client::objects::{Bucket, Listed};
 use futures::TryStreamExt;
 use std::sync::Arc;

@@ -1,13 +1,14 @@
 //! Answers GetObjectAttributes.
 
 use super::{Call, stat};
-use crate::answer::Answer;
-use crate::conditions::etag;
-use crate::error::{Kind, Result, shown};
-use crate::metadata::{self, Note};
-use crate::request::Head;
-use crate::xml::Xml;
-use crate::{parts, time};
+use crate::http::answer::Answer;
+use crate::http::error::{Kind, Result, shown};
+use crate::http::request::Head;
+use crate::http::time;
+use crate::http::xml::Xml;
+use crate::model::conditions::etag;
+use crate::model::metadata::{self, Note};
+use crate::model::parts;
 use client::objects::Object;
 use std::collections::BTreeSet;
 

@@ -2,14 +2,14 @@
 
 use super::settings::OWNER;
 use super::{Call, list, uploads};
-use crate::answer::Answer;
 use crate::body::RawBody;
-use crate::checksum::Expected;
-use crate::error::{Error, Kind, Result};
-use crate::metadata::Note;
-use crate::request::{check_new_bucket, is_bucket_name};
-use crate::time;
-use crate::xml::Xml;
+use crate::body::checksum::Expected;
+use crate::http::answer::Answer;
+use crate::http::error::{Error, Kind, Result};
+use crate::http::request::{check_new_bucket, is_bucket_name};
+use crate::http::time;
+use crate::http::xml::Xml;
+use crate::model::metadata::Note;
 use client::Code;
 use client::objects::{Condition, Content, Deletion, Listed, Put};
 use common::Refusal;

@@ -2,9 +2,9 @@
 //! in the masters' log decides.
 
 use super::{Call, TRIES_MAX, contended};
-use crate::conditions::{Wanted, failed};
-use crate::error::{Error, Result};
-use crate::metadata::Note;
+use crate::http::error::{Error, Result};
+use crate::model::conditions::{Wanted, failed};
+use crate::model::metadata::Note;
 use client::Code;
 use client::objects::{Attributes, Condition, ContentTag, Object, ObjectInfo, Put, check_new_key};
 

@@ -4,16 +4,16 @@
 use super::commit::{Attempt, Commit};
 use super::uploads::{Upload, no_upload};
 use super::{Call, TRIES_MAX, contended};
-use crate::answer::Answer;
 use crate::body::RawBody;
-use crate::checksum::{self, Algorithm, COMPOSITE, Checksum, Expected};
-use crate::conditions::etag;
-use crate::error::{Kind, Result};
-use crate::hashing::{Digests, joined};
-use crate::metadata::{self, Note};
-use crate::parts::{self, Chosen, Part};
-use crate::request::{Head, IN_PATH};
-use crate::xml::Xml;
+use crate::body::checksum::{self, Algorithm, COMPOSITE, Checksum, Expected};
+use crate::body::hashing::{Digests, joined};
+use crate::http::answer::Answer;
+use crate::http::error::{Kind, Result};
+use crate::http::request::{Head, IN_PATH};
+use crate::http::xml::Xml;
+use crate::model::conditions::etag;
+use crate::model::metadata::{self, Note};
+use crate::model::parts::{self, Chosen, Part};
 use client::objects::{Attributes, Listed, ObjectInfo};
 use percent_encoding::utf8_percent_encode;
 

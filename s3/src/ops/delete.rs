@@ -1,15 +1,15 @@
 //! Deletes one object, or many.
 
 use super::{Call, TRIES_MAX, contended, is_missing};
-use crate::answer::Answer;
+use crate::auth::signature::Payload;
 use crate::body::RawBody;
-use crate::checksum::Expected;
-use crate::conditions::Wanted;
-use crate::error::{Error, Kind, Result};
-use crate::request::{check_key, check_version};
-use crate::route::not_implemented;
-use crate::signature::Payload;
-use crate::xml::{Document, Fields, Xml, malformed};
+use crate::body::checksum::Expected;
+use crate::http::answer::Answer;
+use crate::http::error::{Error, Kind, Result};
+use crate::http::request::{check_key, check_version};
+use crate::http::xml::{Document, Fields, Xml, malformed};
+use crate::model::conditions::Wanted;
+use crate::ops::route::not_implemented;
 use client::Code;
 use client::objects::{Condition, Deletion};
 use common::Refusal;

@@ -2,13 +2,15 @@
 
 use super::Call;
 use super::source::Source;
-use crate::answer::{Answer, Content};
-use crate::conditions::{etag, is_modified};
-use crate::error::{Kind, Result};
-use crate::metadata::{self, KEPT_HEADERS, Note, Tags};
-use crate::request::Head;
+use crate::http::answer::{Answer, Content};
+use crate::http::error::{Kind, Result};
+use crate::http::request::Head;
+use crate::http::time;
+use crate::model::conditions::{etag, is_modified};
+use crate::model::metadata::{self, KEPT_HEADERS, Note, Tags};
+use crate::model::parts;
+use crate::model::range;
 use crate::web::sandbox;
-use crate::{parts, range, time};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use hyper::{Method, StatusCode};
 use std::ops::Range;

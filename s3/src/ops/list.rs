@@ -2,13 +2,13 @@
 
 use super::Call;
 use super::settings::OWNER;
-use crate::answer::Answer;
-use crate::conditions::etag;
-use crate::error::{Kind, Result};
-use crate::listing::{Item, Pager, Question};
-use crate::request::{Head, IN_PATH};
-use crate::time;
-use crate::xml::Xml;
+use crate::http::answer::Answer;
+use crate::http::error::{Kind, Result};
+use crate::http::request::{Head, IN_PATH};
+use crate::http::time;
+use crate::http::xml::Xml;
+use crate::model::conditions::etag;
+use crate::model::listing::{Item, Pager, Question};
 use client::objects::{Bucket, is_outside_xml};
 use data_encoding::BASE64URL_NOPAD;
 use percent_encoding::utf8_percent_encode;
@@ -170,7 +170,7 @@ pub async fn versions(call: Call) -> Result<Answer> {
 mod tests {
     use super::*;
     use crate::edit::{edit, text};
-    use crate::request::tests::head;
+    use crate::http::request::tests::head;
     use proptest::prelude::*;
 
     proptest! {

@@ -3,14 +3,14 @@
 use super::Call;
 use super::commit::Commit;
 use super::uploads::Upload;
-use crate::answer::Answer;
+use crate::body::checksum::{Algorithm, Expected};
+use crate::body::hashing::Digests;
 use crate::body::{BodyReader, RawBody};
-use crate::checksum::{Algorithm, Expected};
-use crate::conditions::{etag, etag_of_md5};
-use crate::error::{Kind, Result};
-use crate::hashing::Digests;
-use crate::metadata::{self, Note};
-use crate::parts::part_number;
+use crate::http::answer::Answer;
+use crate::http::error::{Kind, Result};
+use crate::model::conditions::{etag, etag_of_md5};
+use crate::model::metadata::{self, Note};
+use crate::model::parts::part_number;
 use client::objects::{Attributes, Content, ObjectInfo, Staged};
 
 /// Maximum size of a body, and of a part.

@@ -2,14 +2,14 @@
 //! else answers as S3 does where a setting was never made. It accepts only changes that ask for that same state.
 
 use super::{Call, stat};
-use crate::answer::Answer;
 use crate::body::RawBody;
-use crate::error::{Error, Kind, Result};
-use crate::request::Head;
-use crate::route::features::{ACLS, CORS_RULES, ENCRYPTION, POLICIES};
-use crate::route::not_implemented;
+use crate::http::answer::Answer;
+use crate::http::error::{Error, Kind, Result};
+use crate::http::request::Head;
+use crate::http::xml::{self, Xml};
+use crate::ops::route::features::{ACLS, CORS_RULES, ENCRYPTION, POLICIES};
+use crate::ops::route::not_implemented;
 use crate::web::public::is_public;
-use crate::xml::{self, Xml};
 use hyper::StatusCode;
 
 /// S3 keys own nothing, so everything has this owner.

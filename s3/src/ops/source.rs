@@ -2,10 +2,10 @@
 //! place: so a read is only complete when the version, or the CRC, shows that nothing has changed.
 
 use super::{Call, of_lookup};
-use crate::checksum::{Checksum, Hasher};
-use crate::error::{Kind, Result};
-use crate::record::Counts;
-use crate::request::Target;
+use crate::body::checksum::{Checksum, Hasher};
+use crate::http::error::{Kind, Result};
+use crate::http::record::Counts;
+use crate::http::request::Target;
 use bytes::Bytes;
 use client::objects::{Attributes, Bucket, DataState, Object, ObjectInfo, ObjectReader};
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};

@@ -1,10 +1,10 @@
 //! Reads, sets and removes the tags of an object. Its data, its time and its other attributes stay.
 
 use super::{Call, stat};
-use crate::answer::Answer;
 use crate::body::RawBody;
-use crate::error::{Error, Result};
-use crate::metadata::{Note, Tags};
+use crate::http::answer::Answer;
+use crate::http::error::{Error, Result};
+use crate::model::metadata::{Note, Tags};
 use hyper::StatusCode;
 
 pub async fn get(call: Call) -> Result<Answer> {

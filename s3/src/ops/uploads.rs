@@ -4,13 +4,14 @@
 
 use super::Call;
 use super::put::{check_directory, content};
-use crate::answer::Answer;
-use crate::checksum::{self, Algorithm};
-use crate::error::{Error, Kind, Result};
-use crate::hashing::Digests;
-use crate::metadata::{self, Note};
-use crate::xml::Xml;
-use crate::{parts, time};
+use crate::body::checksum::{self, Algorithm};
+use crate::body::hashing::Digests;
+use crate::http::answer::Answer;
+use crate::http::error::{Error, Kind, Result};
+use crate::http::time;
+use crate::http::xml::Xml;
+use crate::model::metadata::{self, Note};
+use crate::model::parts;
 use client::Code;
 use client::objects::{
     Attributes, Bucket, Condition, Content, Deletion, Listed, ObjectInfo, Put, Staged, UPLOADS, check_new_key,

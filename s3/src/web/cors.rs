@@ -1,10 +1,10 @@
 //! Tells browsers which origins may use the gateway (CORS). That grants no rights: a page still needs a
 //! signature for all that is not public.
 
-use crate::answer::Answer;
-use crate::error::{Kind, Result, shown};
-use crate::request::Head;
-use crate::xml::Xml;
+use crate::http::answer::Answer;
+use crate::http::error::{Kind, Result, shown};
+use crate::http::request::Head;
+use crate::http::xml::Xml;
 use hyper::header::HeaderValue;
 
 const METHODS: [&str; 5] = ["GET", "HEAD", "PUT", "POST", "DELETE"];
@@ -87,7 +87,7 @@ impl Cors {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::request::tests::head;
+    use crate::http::request::tests::head;
 
     #[test]
     fn only_an_origin_that_is_listed_exactly_is_allowed() {

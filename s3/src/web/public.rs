@@ -2,11 +2,11 @@
 //! named, and nothing else. The masters decide what lies in the directory of such a key.
 
 use crate::Shared;
-use crate::error::{Error, Kind, Result};
-use crate::keys::Keys;
+use crate::auth::keys::Keys;
+use crate::http::error::{Error, Kind, Result};
+use crate::http::request::{Head, Target};
 use crate::ops::is_missing;
-use crate::request::{Head, Target};
-use crate::route::Op;
+use crate::ops::route::Op;
 use client::Code;
 use client::objects::S3Key;
 use common::ClientNumber;
@@ -106,7 +106,7 @@ fn not_public() -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::request::tests::head;
+    use crate::http::request::tests::head;
 
     #[test]
     fn a_stranger_can_only_ask_for_present_objects() {

@@ -1,7 +1,7 @@
 //! Keeps uploaded pages from using the gateway's origin. All buckets share that origin, and its cookies are
 //! shared with every other port of the host, such as that of the dashboard.
 
-use crate::answer::Answer;
+use crate::http::answer::Answer;
 use hyper::header::CONTENT_TYPE;
 
 /// Without `allow-same-origin`, a page gets an origin that equals no other. It can then do what a page of any

@@ -1,0 +1,148 @@
+//! The gateway's copy of the S3 keys. It is refused when it gets old, so a removed S3 key ends everywhere.
+
+use crate::http::error::{Kind, Result, shown};
+use client::Client;
+use client::objects::S3Key;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::{Notify, watch};
+use tokio::time::{sleep, timeout};
+
+const FETCH_EVERY: Duration = Duration::from_secs(10);
+/// The time between two fetches, however many strangers send unknown IDs.
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+/// With an older list the gateway reports that it is not ready ...
+const READY_AGE_MAX: Duration = Duration::from_secs(15);
+/// ... and with one older than this it answers no request.
+const AGE_MAX: Duration = Duration::from_secs(30);
+/// How long a request with an unknown ID waits for a new list.
+const UNKNOWN_WAIT_MAX: Duration = Duration::from_secs(5);
+/// How much of an unknown ID is logged. It can be a secret in the wrong place.
+const SHOWN_BYTES_MAX: usize = 6;
+
+struct List {
+    by_id: BTreeMap<String, Arc<S3Key>>,
+    /// When the masters were asked for it.
+    asked: Instant,
+    /// Why the last fetch has failed, if so.
+    failure: Option<String>,
+}
+
+impl List {
+    async fn fetch(client: &Client) -> client::Result<List> {
+        let asked = Instant::now();
+        let by_id = client.s3_keys().await?.into_iter().map(|key| (key.id.clone(), Arc::new(key))).collect();
+        Ok(List { by_id, asked, failure: None })
+    }
+
+    fn why_old(&self) -> String {
+        let cause = self.failure.as_deref().unwrap_or("the masters do not answer");
+        format!("the gateway's S3 keys are {} s old: {cause}", self.asked.elapsed().as_secs())
+    }
+}
+
+pub struct Keys {
+    list: watch::Sender<List>,
+    /// Asks for a fetch before its time.
+    wanted: Notify,
+}
+
+impl Keys {
+    pub async fn fetch(client: &Client) -> client::Result<Keys> {
+        Ok(Keys { list: watch::Sender::new(List::fetch(client).await?), wanted: Notify::new() })
+    }
+
+    /// Keeps the list fresh, for ever.
+    pub async fn follow(&self, client: &Client) {
+        loop {
+            sleep(PAUSE_MIN).await;
+            let has_failed = self.list.borrow().failure.is_some();
+            let pause = if has_failed { Duration::from_secs(1) } else { FETCH_EVERY - PAUSE_MIN };
+            let _ = timeout(pause, self.wanted.notified()).await;
+            match List::fetch(client).await {
+                Ok(list) => drop(self.list.send_replace(list)),
+                Err(error) => {
+                    if !has_failed {
+                        tracing::warn!(%error, "cannot fetch the S3 keys; requests fail when they are 30 s old");
+                    }
+                    self.list.send_modify(|list| list.failure = Some(error.to_string()));
+                }
+            }
+        }
+    }
+
+    /// The S3 key with this ID. One that was just added works at once.
+    pub async fn get(&self, id: &str) -> Result<Arc<S3Key>> {
+        if let Some(key) = self.find(id)? {
+            return Ok(key);
+        }
+        let (now, mut lists) = (Instant::now(), self.list.subscribe());
+        self.wanted.notify_one();
+        let is_fresh = timeout(UNKNOWN_WAIT_MAX, lists.wait_for(|list| list.asked >= now)).await.is_ok();
+        self.find(id)?.ok_or_else(|| match is_fresh {
+            true => Kind::InvalidAccessKeyId.because(format!(
+                "this gateway has no S3 key with this ID, which begins with {}; `cairn admin client list` \
+                 shows the S3 keys",
+                shown(&id[..id.floor_char_boundary(SHOWN_BYTES_MAX)])
+            )),
+            false => {
+                Kind::ServiceUnavailable.because("the S3 key is not known, and the masters do not answer")
+            }
+        })
+    }
+
+    /// The S3 key with this access key ID, or else with this name.
+    pub fn named(&self, text: &str) -> Option<Arc<S3Key>> {
+        let keys = &self.list.borrow().by_id;
+        keys.get(text).or_else(|| keys.values().find(|key| key.name == text)).cloned()
+    }
+
+    /// The S3 key with this ID, without waiting for a new list.
+    pub fn find(&self, id: &str) -> Result<Option<Arc<S3Key>>> {
+        let list = self.list.borrow();
+        if list.asked.elapsed() > AGE_MAX {
+            // Strangers can read this, so the cause is only in the log.
+            return Err(Kind::ServiceUnavailable.because("the gateway cannot fetch the S3 keys; see its log"));
+        }
+        Ok(list.by_id.get(id).cloned())
+    }
+
+    pub fn why_not_ready(&self) -> Option<String> {
+        let list = self.list.borrow();
+        (list.failure.is_some() || list.asked.elapsed() > READY_AGE_MAX).then(|| list.why_old())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use common::{ClientNumber, Secret};
+
+    #[tokio::test]
+    async fn a_list_that_is_older_than_30_seconds_refuses_every_request() {
+        let keys_of = |asked| {
+            let (name, id, secret) = ("name".into(), "known".into(), Secret(vec![]));
+            let key = S3Key { client: ClientNumber(1), name, id, secret, write: true };
+            let list = List { by_id: [(key.id.clone(), Arc::new(key))].into(), asked, failure: None };
+            Keys { list: watch::Sender::new(list), wanted: Notify::new() }
+        };
+        let old = keys_of(Instant::now() - Duration::from_millis(30_001));
+        for id in ["known", "unknown"] {
+            assert_eq!(old.get(id).await.unwrap_err().kind, Kind::ServiceUnavailable);
+        }
+        let asked = Instant::now() - Duration::from_secs(29);
+        let is_served = keys_of(asked).get("known").await.is_ok();
+        // On a busy machine, the last second can pass meanwhile.
+        assert!(is_served || asked.elapsed() > Duration::from_secs(30));
+    }
+
+    #[tokio::test]
+    async fn a_secret_in_the_place_of_an_id_is_not_repeated() {
+        let asked = Instant::now() + Duration::from_secs(3600);
+        let list = watch::Sender::new(List { by_id: BTreeMap::new(), asked, failure: None });
+        let error = Keys { list, wanted: Notify::new() }.get("begins-hidden").await.unwrap_err();
+        assert_eq!(error.kind, Kind::InvalidAccessKeyId);
+        assert!(!error.message.contains("hidden"), "{error}");
+    }
+}

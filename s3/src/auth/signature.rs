@@ -1,0 +1,88 @@
+//! Checks signatures: version 4 in a header or a URL, and version 2 in a URL. Forms can have both.
+
+mod form;
+mod v2;
+mod v4;
+
+pub use form::FormClaim;
+pub use v2::too_weak;
+pub use v4::ChunkSigner;
+
+use crate::http::error::{Error, Kind, Result};
+use crate::http::request::{Head, Target};
+
+/// By how much the clocks of client and gateway may differ, in seconds.
+const SKEW_SECONDS_MAX: u64 = 15 * 60;
+/// For how long a URL can be valid, in seconds.
+const URL_SECONDS_MAX: u64 = 7 * 24 * 3600;
+
+/// How a body is sent, and what protects it.
+#[derive(Clone)]
+pub enum Payload {
+    /// As it is.
+    Unsigned,
+    /// As it is, with this SHA-256.
+    Digest([u8; 32]),
+    /// In chunks, which are signed if there is a signer.
+    Chunks { signer: Option<Box<ChunkSigner>>, has_trailer: bool },
+}
+
+/// A signature that is well-formed and in time, but has not been compared.
+pub enum Claim {
+    V2(v2::Claim),
+    V4(v4::Claim),
+}
+
+impl Claim {
+    /// Whether the head of a request has a signature, right or wrong.
+    pub fn is_in(head: &Head) -> bool {
+        head.header("authorization")
+            .or(head.param("X-Amz-Algorithm"))
+            .or(head.param("AWSAccessKeyId"))
+            .is_some()
+    }
+
+    /// Takes the signature out of a request. `now` is in seconds since 1970.
+    pub fn take(head: &mut Head, now: u64) -> Result<Claim> {
+        let has = |name| head.param(name).is_some();
+        match (head.header("authorization"), has("X-Amz-Algorithm"), has("AWSAccessKeyId")) {
+            (Some(_), false, false) => v4::Claim::of_header(head, now).map(Claim::V4),
+            (None, true, false) => v4::Claim::of_url(head, now).map(Claim::V4),
+            (None, false, true) => v2::Claim::of_url(head, now).map(Claim::V2),
+            (None, false, false) => Err(Kind::AccessDenied.because(
+                "the request is not signed, and this gateway has no public objects; `cairn admin client add --s3` \
+                 makes an S3 key",
+            )),
+            _ => Err(Kind::InvalidArgument.because("the request has more than one signature")),
+        }
+    }
+
+    /// The access key ID.
+    pub fn key_id(&self) -> &str {
+        match self {
+            Claim::V2(claim) => &claim.key_id,
+            Claim::V4(claim) => &claim.key_id,
+        }
+    }
+
+    /// Compares the signature with the one that the secret makes.
+    pub fn verify(&self, head: &Head, target: &Target, secret: &[u8]) -> Result<Payload> {
+        match self {
+            Claim::V2(claim) => claim.verify(head, target, secret).map(|()| Payload::Unsigned),
+            Claim::V4(claim) => claim.verify(head, secret),
+        }
+    }
+}
+
+fn mismatch() -> Error {
+    Kind::SignatureDoesNotMatch.because(
+        "the signature is wrong; check the secret of the S3 key, and that no proxy changes host, path or headers",
+    )
+}
+
+fn expired() -> Error {
+    Kind::AccessDenied.because("the URL has expired; ask for a new one")
+}
+
+#[cfg(test)]
+pub mod tests;

@@ -1,0 +1,77 @@
+//! Signatures of version 2, in URLs. They cover little of a request, so all that they leave out is refused.
+
+use super::{SKEW_SECONDS_MAX, URL_SECONDS_MAX, expired, mismatch};
+use crate::http::error::{Error, Kind, Result, shown};
+use crate::http::request::{Head, Target, number};
+use data_encoding::BASE64;
+use ring::hmac;
+
+/// The parameters that a signature covers.
+const SIGNED_PARAMS: [&str; 9] = [
+    "partNumber",
+    "response-cache-control",
+    "response-content-disposition",
+    "response-content-encoding",
+    "response-content-language",
+    "response-content-type",
+    "response-expires",
+    "uploadId",
+    "versionId",
+];
+
+pub struct Claim {
+    pub key_id: String,
+    expires: String,
+    signature: Vec<u8>,
+}
+
+impl Claim {
+    pub fn of_url(head: &mut Head, now: u64) -> Result<Claim> {
+        let mut take = |name: &str| {
+            head.query.remove(name).ok_or_else(|| Kind::AccessDenied.because(format!("the URL lacks {name}")))
+        };
+        let (key_id, expires, signature) = (take("AWSAccessKeyId")?, take("Expires")?, take("Signature")?);
+        let end = number(&expires).ok_or_else(|| Kind::AccessDenied.because("Expires is no number"))?;
+        if end < now {
+            return Err(expired());
+        }
+        if end - now > URL_SECONDS_MAX + SKEW_SECONDS_MAX {
+            return Err(Kind::AccessDenied.because("a URL can be valid for 7 days at most"));
+        }
+        // `boto3` repeats these in the URL. What is signed and used is the header.
+        head.query.retain(|name, _| name != "content-type" && name != "content-md5");
+        let header = head.headers.keys().map(|name| name.as_str()).find(|name| name.starts_with("x-amz-"));
+        let param = head.query.keys().map(String::as_str).find(|name| !SIGNED_PARAMS.contains(name));
+        if let Some(name) = header.or(param) {
+            return Err(too_weak(&shown(name)));
+        }
+        // Values are signed without their encoding, so `a=1%26b=2` has the signature of `a=1&b=2`.
+        let mut inner = head.query.values().flat_map(|value| value.split('&').skip(1));
+        if inner.any(|pair| pair.split_once('=').is_some_and(|(name, _)| SIGNED_PARAMS.contains(&name))) {
+            return Err(too_weak("a parameter within the value of another"));
+        }
+        Ok(Claim { key_id, expires, signature: BASE64.decode(signature.as_bytes()).map_err(|_| mismatch())? })
+    }
+
+    pub fn verify(&self, head: &Head, target: &Target, secret: &[u8]) -> Result<()> {
+        let header = |name| head.headers.get(name).map_or(&[][..], |value| value.as_bytes());
+        if ["content-md5", "content-type"].iter().any(|name| head.headers.get_all(*name).iter().count() > 1) {
+            return Err(mismatch());
+        }
+        let bucket = if target.is_in_host { format!("/{}", target.bucket) } else { String::new() };
+        let mut resource = bucket + &head.path;
+        for (n, (name, value)) in head.query.iter().enumerate() {
+            resource.extend([if n == 0 { "?" } else { "&" }, name, "=", value]);
+        }
+        let (method, expires) = (head.method.as_str().as_bytes(), self.expires.as_bytes());
+        let lines = [method, header("content-md5"), header("content-type"), expires, resource.as_bytes()];
+        let key = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, secret);
+        hmac::verify(&key, &lines.join(&b'\n'), &self.signature).map_err(|_| mismatch())
+    }
+}
+
+/// The error for what needs version 4.
+pub fn too_weak(what: &str) -> Error {
+    let remedy = "sign with version 4 (`signature_version = s3v4`)";
+    Kind::AccessDenied.because(format!("a signature of version 2 does not allow {what}; {remedy}"))
+}

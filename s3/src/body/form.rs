@@ -1,0 +1,195 @@
+//! Reads the form with which a browser uploads a file: first its fields, which have the signature, and then the
+//! file. Anybody can send a form, so only a few bytes are read before the signature is checked.
+
+pub mod policy;
+mod unverified;
+
+pub use unverified::Unverified;
+
+use crate::http::error::{Error, Kind, Result, shown};
+use crate::http::request::{Head, Target};
+use crate::model::metadata::{KEPT_HEADERS, Tags};
+use bytes::Bytes;
+use client::objects::KEY_BYTES_MAX;
+use futures::channel::mpsc::{UnboundedSender, unbounded};
+use futures::stream::BoxStream;
+use futures::{FutureExt, TryStreamExt};
+use hyper::Method;
+use hyper::header::{HeaderMap, HeaderName, HeaderValue};
+use multer::{Field, Multipart};
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::pin::pin;
+
+/// Maximum size of all that comes before the data of the file, and of all that follows it.
+const FIELDS_BYTES_MAX: usize = 32 * 1024;
+const FIELDS_MAX: usize = 100;
+/// As in RFC 2046.
+const BOUNDARY_BYTES_MAX: usize = 70;
+/// In the field `key`, this stands for the name of the file.
+const FILE_NAME: &str = "${filename}";
+
+/// Whether a request without a signature in its head is the upload of a form.
+pub fn is_form(head: &Head, target: &Target) -> bool {
+    head.method == Method::POST
+        && !target.bucket.is_empty()
+        && target.key.is_empty()
+        && head.param("delete").is_none()
+}
+
+/// The fields before the file, by their names in lower case.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Fields(BTreeMap<String, String>);
+
+impl Fields {
+    pub fn get(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str)
+    }
+
+    fn add(&mut self, name: String, value: Vec<u8>) -> Result<()> {
+        if self.0.len() == FIELDS_MAX {
+            return Err(too_large());
+        }
+        match String::from_utf8(value) {
+            Ok(value) if !self.0.contains_key(&name) => self.0.insert(name, value),
+            _ => return Err(malformed(format!("the field {} is repeated, or not UTF-8", shown(&name)))),
+        };
+        Ok(())
+    }
+
+    fn name_file(&mut self, path: &str) -> Result<()> {
+        let Some(key) = self.0.get_mut("key").filter(|key| key.contains(FILE_NAME)) else { return Ok(()) };
+        // Some browsers send the whole path.
+        let name = path.rsplit(['/', '\\']).next().unwrap_or(path);
+        if key.matches(FILE_NAME).count() * name.len() > KEY_BYTES_MAX {
+            return Err(Kind::KeyTooLongError.because("the name of the file is too long for a key"));
+        }
+        *key = key.replace(FILE_NAME, name);
+        Ok(())
+    }
+
+    /// The head of a put that asks for the same. Nothing signs the headers of the form's own request, so of
+    /// these only the host is kept, for the address in the answer.
+    pub fn head(&self, request: &Head) -> Result<Head> {
+        let mut headers = HeaderMap::new();
+        headers.extend(request.headers.get("host").map(|host| (hyper::header::HOST, host.clone())));
+        for (field, value) in &self.0 {
+            let (name, value) = match field.as_str() {
+                "acl" => ("x-amz-acl", value.clone()),
+                "tagging" => ("x-amz-tagging", Tags::of_xml(value.as_bytes())?.note().unwrap_or_default()),
+                name if name.starts_with("x-amz-")
+                    || name == "content-md5"
+                    || KEPT_HEADERS.contains(&name) =>
+                {
+                    (name, value.clone())
+                }
+                _ => continue,
+            };
+            let (Ok(name), Ok(value)) =
+                (HeaderName::try_from(name), HeaderValue::from_bytes(value.as_bytes()))
+            else {
+                return Err(
+                    Kind::InvalidArgument.because(format!("the field {} cannot be a header", shown(field)))
+                );
+            };
+            headers.append(name, value);
+        }
+        Ok(Head { method: Method::POST, path: request.path.clone(), query: BTreeMap::new(), headers })
+    }
+}
+
+/// Gives the parser a piece of the body only when it cannot go on. By itself, the parser would take all that has
+/// arrived, and would search for the end of a header without a limit.
+struct Feeder<'a> {
+    body: BoxStream<'a, Result<Bytes>>,
+    /// What has been received, but not given to the parser.
+    rest: Bytes,
+    to_parser: UnboundedSender<std::result::Result<Bytes, Infallible>>,
+    /// How many more bytes the parser may get.
+    allowance: usize,
+}
+
+impl Feeder<'_> {
+    async fn drive<T>(&mut self, step: impl Future<Output = multer::Result<T>>) -> Result<T> {
+        let mut step = pin!(step);
+        loop {
+            if let Some(done) = step.as_mut().now_or_never() {
+                return done.map_err(malformed);
+            }
+            if self.allowance == 0 {
+                return Err(too_large());
+            }
+            if self.rest.is_empty() {
+                self.rest = self.body.try_next().await?.ok_or_else(|| malformed("it ends too early"))?;
+            }
+            let piece = self.rest.split_to(self.rest.len().min(self.allowance));
+            self.allowance -= piece.len();
+            self.to_parser.unbounded_send(Ok(piece)).expect("the parser keeps its input");
+        }
+    }
+}
+
+/// A form that has been read up to the data of its file.
+pub struct Form<'a> {
+    feeder: Feeder<'a>,
+    parser: Multipart<'static>,
+    file: Field<'static>,
+}
+
+impl<'a> Form<'a> {
+    pub async fn begin(head: &Head, body: BoxStream<'a, Result<Bytes>>) -> Result<(Fields, Form<'a>)> {
+        let boundary = multer::parse_boundary(head.header("content-type").unwrap_or("")).ok();
+        let boundary = boundary.filter(|boundary| (1..=BOUNDARY_BYTES_MAX).contains(&boundary.len()));
+        let boundary =
+            boundary.ok_or_else(|| malformed("its type is not multipart/form-data with a boundary"))?;
+        let (to_parser, input) = unbounded();
+        let mut feeder = Feeder { body, rest: Bytes::new(), to_parser, allowance: FIELDS_BYTES_MAX };
+        let (mut parser, mut fields) = (Multipart::new(input, boundary), Fields::default());
+        while let Some(mut field) = feeder.drive(parser.next_field()).await? {
+            let name = field.name().ok_or_else(|| malformed("a field has no name"))?.to_ascii_lowercase();
+            if name == "file" {
+                fields.name_file(field.file_name().unwrap_or(""))?;
+                feeder.allowance = usize::MAX;
+                return Ok((fields, Form { feeder, parser, file: field }));
+            }
+            let mut value = vec![];
+            while let Some(data) = feeder.drive(field.chunk()).await? {
+                value.extend_from_slice(&data);
+            }
+            fields.add(name, value)?;
+        }
+        Err(Kind::InvalidArgument.because("the form has no field `file`"))
+    }
+
+    /// The next data of the file.
+    pub async fn next(&mut self) -> Result<Option<Bytes>> {
+        self.feeder.drive(self.file.chunk()).await
+    }
+
+    /// Reads what follows the file. As in S3, such fields mean nothing.
+    pub async fn finish(self) -> Result<()> {
+        let Form { mut feeder, mut parser, file } = self;
+        drop(file);
+        feeder.allowance = FIELDS_BYTES_MAX;
+        while let Some(mut field) = feeder.drive(parser.next_field()).await? {
+            if field.name().is_some_and(|name| name.eq_ignore_ascii_case("file")) {
+                return Err(Kind::InvalidArgument.because("a form can have only one file"));
+            }
+            while feeder.drive(field.chunk()).await?.is_some() {}
+        }
+        Ok(())
+    }
+}
+
+fn malformed(why: impl ToString) -> Error {
+    let why: String = why.to_string().chars().take(200).collect();
+    Kind::MalformedPOSTRequest.because(format!("the form cannot be read: {why}"))
+}
+
+fn too_large() -> Error {
+    let limit = format!("{FIELDS_MAX} fields with {} KiB in all", FIELDS_BYTES_MAX / 1024);
+    Kind::MaxPostPreDataLengthExceededError.because(format!("beside its file, a form can have {limit}"))
+}
+
+#[cfg(test)]
+mod tests;

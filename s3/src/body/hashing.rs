@@ -1,0 +1,146 @@
+//! Computes the digests of data while it is stored. MD5 and SHA are slower than a network, so for large data
+//! each runs on a thread of its own.
+
+use crate::body::checksum::{Algorithm, Checksum, Hasher};
+use bytes::Bytes;
+use client::objects::ContentTag;
+use tokio::sync::mpsc;
+use tokio::task::{JoinHandle, spawn_blocking};
+
+/// Less data is hashed in less time than another thread needs to take it over, in bytes.
+const ELSEWHERE_BYTES_MIN: u64 = 256 * 1024;
+/// Number of blocks that wait for a thread. It works on as many more.
+const WAITING_MAX: usize = 2;
+
+/// One digest that is being computed.
+pub enum Lane {
+    Here(Hasher),
+    Elsewhere(mpsc::Sender<Bytes>, JoinHandle<Hasher>),
+}
+
+impl Lane {
+    /// For data of this length.
+    pub fn new(mut hasher: Hasher, length: u64) -> Lane {
+        if length < ELSEWHERE_BYTES_MIN || matches!(hasher, Hasher::Crc(..)) {
+            return Lane::Here(hasher);
+        }
+        let (sender, mut receiver) = mpsc::channel::<Bytes>(WAITING_MAX);
+        // A thread is only taken while there is data, so slow clients cannot use up all of them.
+        let task = tokio::spawn(async move {
+            let mut blocks = vec![];
+            while receiver.recv_many(&mut blocks, WAITING_MAX).await > 0 {
+                let blocks = std::mem::take(&mut blocks);
+                let work = spawn_blocking(move || {
+                    blocks.iter().for_each(|block| hasher.update(block));
+                    hasher
+                });
+                hasher = joined(work).await;
+            }
+            hasher
+        });
+        Lane::Elsewhere(sender, task)
+    }
+
+    pub async fn update(&mut self, data: &Bytes) {
+        match self {
+            Lane::Here(hasher) => hasher.update(data),
+            // If the task has ended, `finish` says why.
+            Lane::Elsewhere(sender, _) => drop(sender.send(data.clone()).await),
+        }
+    }
+
+    pub async fn finish(self) -> Vec<u8> {
+        match self {
+            Lane::Here(hasher) => hasher.finish(),
+            Lane::Elsewhere(sender, task) => {
+                drop(sender);
+                joined(task).await.finish()
+            }
+        }
+    }
+}
+
+/// The result of a task that nobody aborts.
+pub async fn joined<T>(task: JoinHandle<T>) -> T {
+    match task.await.map_err(|error| error.try_into_panic()) {
+        Ok(result) => result,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        // The runtime is stopping, and drops the caller, too.
+        Err(Err(_)) => std::future::pending().await,
+    }
+}
+
+/// The digests of an object or a part.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Digests {
+    pub md5: [u8; 16],
+    /// The CRC that is kept.
+    pub crc: Checksum,
+    /// The client's checksum, if that is of another kind.
+    pub other: Option<Checksum>,
+}
+
+impl Digests {
+    pub fn get(&self, algorithm: Algorithm) -> Option<&Checksum> {
+        self.other.iter().chain([&self.crc]).find(|checksum| checksum.algorithm == algorithm)
+    }
+
+    /// For an object of so many parts; 0 if it has none.
+    pub fn tag(&self, parts: u16) -> Option<ContentTag> {
+        Some(ContentTag { md5: self.md5, parts, crc: self.crc.crc()? })
+    }
+}
+
+/// Computes `Digests`.
+pub struct Hashing {
+    md5: Lane,
+    crc: (Algorithm, Lane),
+    other: Option<(Algorithm, Lane)>,
+}
+
+impl Hashing {
+    pub fn new(crc: Algorithm, of_client: Option<Algorithm>, length: u64) -> Hashing {
+        let lane = |algorithm| (algorithm, Lane::new(Hasher::new(algorithm), length));
+        let other = of_client.filter(|algorithm| *algorithm != crc).map(lane);
+        Hashing { md5: Lane::new(Hasher::md5(), length), crc: lane(crc), other }
+    }
+
+    pub async fn update(&mut self, data: &Bytes) {
+        self.md5.update(data).await;
+        if let Some((_, lane)) = &mut self.other {
+            lane.update(data).await;
+        }
+        self.crc.1.update(data).await;
+    }
+
+    pub async fn finish(self) -> Digests {
+        let other = match self.other {
+            Some(other) => Some(checksum(other).await),
+            None => None,
+        };
+        let md5 = self.md5.finish().await.try_into().expect("an MD5 has 16 bytes");
+        Digests { md5, crc: checksum(self.crc).await, other }
+    }
+}
+
+async fn checksum((algorithm, lane): (Algorithm, Lane)) -> Checksum {
+    Checksum::new(algorithm, lane.finish().await).expect("the algorithm has made it")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn other_threads_compute_the_same_digests() {
+        let mut results = vec![];
+        for announced in [0, u64::MAX] {
+            let mut hashing = Hashing::new(Algorithm::Crc32c, Some(Algorithm::Sha1), announced);
+            for n in 0..200 {
+                hashing.update(&vec![n; 1000].into()).await;
+            }
+            results.push(hashing.finish().await);
+        }
+        assert_eq!(results[0], results[1]);
+    }
+}

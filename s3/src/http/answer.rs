@@ -1,0 +1,202 @@
+//! Answers, and how their bodies are sent.
+
+use crate::http::error::{Error, Kind, Result};
+use crate::http::record::{Outcome, Record};
+use crate::http::xml::{DECLARATION, Xml};
+use bytes::Bytes;
+use futures::stream::{self, BoxStream, StreamExt};
+use hyper::body::{Body, Frame, SizeHint};
+use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
+use hyper::{Response, StatusCode};
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How long a client waits for a byte while its request is worked on.
+const SPACE_EVERY: Duration = Duration::from_secs(5);
+/// The most of a document that HTTP gets at once, in bytes.
+const PIECE_BYTES_MAX: usize = 64 * 1024;
+
+pub enum Content {
+    Whole(Bytes),
+    /// So many bytes of an object. An error ends the connection.
+    Data(u64, BoxStream<'static, Result<Bytes>>),
+    /// A document that is not known yet. An error takes its place.
+    Late(BoxStream<'static, Result<Bytes>>),
+}
+
+pub struct Answer {
+    pub status: StatusCode,
+    pub headers: HeaderMap,
+    pub content: Content,
+}
+
+impl Answer {
+    pub fn new(status: StatusCode) -> Answer {
+        Answer { status, headers: HeaderMap::new(), content: Content::Whole(Bytes::new()) }
+    }
+
+    pub fn ok() -> Answer {
+        Answer::new(StatusCode::OK)
+    }
+
+    pub fn xml(xml: Xml) -> Answer {
+        Answer::of_xml(Content::Whole([DECLARATION, &xml.finish()].concat().into()))
+    }
+
+    fn of_xml(content: Content) -> Answer {
+        Answer { content, ..Answer::ok() }.with(CONTENT_TYPE.as_str(), "application/xml")
+    }
+
+    pub fn error(error: &Error, request_id: &str) -> Answer {
+        Answer { status: error.kind.status(), ..Answer::xml(error.xml(request_id)) }
+    }
+
+    /// The document that `work` makes. If that takes long, the answer begins with status 200 and spaces, so
+    /// that the client does not give up. S3 clients look for an error in such a body.
+    pub async fn patiently(work: impl Future<Output = Result<Xml>> + Send + 'static) -> Result<Answer> {
+        Answer::with_spaces(SPACE_EVERY, work).await
+    }
+
+    async fn with_spaces(
+        every: Duration,
+        work: impl Future<Output = Result<Xml>> + Send + 'static,
+    ) -> Result<Answer> {
+        let mut work = Box::pin(work);
+        if let Ok(done) = timeout(every, &mut work).await {
+            return done.map(Answer::xml);
+        }
+        let rest = stream::unfold(Some(work), move |work| async move {
+            let mut work = work?;
+            Some(match timeout(every, &mut work).await {
+                Ok(done) => (done.map(|xml| xml.finish().into()), None),
+                Err(_) => (Ok(Bytes::from_static(b" ")), Some(work)),
+            })
+        });
+        Ok(Answer::of_xml(Content::Late(stream::iter([Ok(DECLARATION.into())]).chain(rest).boxed())))
+    }
+
+    /// Sets a header, unless HTTP does not allow its value.
+    pub fn with(mut self, name: &str, value: impl AsRef<str>) -> Answer {
+        if let (Ok(name), Ok(value)) =
+            (HeaderName::try_from(name), HeaderValue::from_bytes(value.as_ref().as_bytes()))
+        {
+            self.headers.insert(name, value);
+        }
+        self
+    }
+
+    pub fn into_response(self, mut record: Record) -> Response<AnswerBody> {
+        let Answer { status, headers, content } = self.with("x-amz-request-id", &record.id);
+        if matches!(content, Content::Whole(_)) {
+            record.outcome = Outcome::Answered(status);
+        }
+        let mut response = Response::new(AnswerBody { status, content, record });
+        (*response.status_mut(), *response.headers_mut()) = (status, headers);
+        response
+    }
+}
+
+/// The body of an answer. The request ends when it is dropped.
+pub struct AnswerBody {
+    status: StatusCode,
+    content: Content,
+    record: Record,
+}
+
+impl AnswerBody {
+    fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes>>> {
+        let next = match &mut self.content {
+            // In copied pieces: a document that is not read must keep the place of its request.
+            Content::Whole(data) => {
+                let piece = Bytes::copy_from_slice(&data.split_to(data.len().min(PIECE_BYTES_MAX)));
+                return Poll::Ready((!piece.is_empty()).then_some(Ok(piece)));
+            }
+            Content::Data(_, stream) | Content::Late(stream) => ready!(stream.poll_next_unpin(cx)),
+        };
+        match (&next, &mut self.content) {
+            (Some(Ok(data)), Content::Data(left, _)) => {
+                *left = left.saturating_sub(data.len() as u64);
+                if *left == 0 {
+                    self.record.outcome = Outcome::Answered(self.status);
+                }
+            }
+            (Some(Ok(_)), _) => {}
+            (None, _) => self.record.outcome = Outcome::Answered(self.status),
+            (Some(Err(error)), Content::Late(_)) if error.kind != Kind::NoAnswer => {
+                self.record.on_error(error);
+                self.content = Content::Whole(Bytes::new());
+                return Poll::Ready(Some(Ok(error.xml(&self.record.id).finish().into())));
+            }
+            (Some(Err(error)), _) => {
+                self.record.on_error(error);
+                self.record.outcome = Outcome::Cut;
+            }
+        }
+        Poll::Ready(next)
+    }
+}
+
+impl Body for AnswerBody {
+    type Data = Bytes;
+    type Error = Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>>>> {
+        let next = ready!(self.poll_data(cx));
+        if let Some(Ok(data)) = &next {
+            self.record.sent += data.len() as u64;
+        }
+        Poll::Ready(next.map(|data| data.map(Frame::data)))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.size_hint().exact() == Some(0)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match &self.content {
+            Content::Whole(data) => SizeHint::with_exact(data.len() as u64),
+            Content::Data(left, _) => SizeHint::with_exact(*left),
+            Content::Late(_) => SizeHint::default(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use http_body_util::BodyExt;
+
+    /// The end of the body of an answer that has begun with a space before `result` was known.
+    async fn late(result: Result<Xml>) -> Result<Bytes> {
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        let answer = Answer::with_spaces(Duration::from_millis(1), async { receiver.await.unwrap() }).await;
+        let record = Record::new(&Default::default(), ([127, 0, 0, 1], 1).into());
+        let mut body = answer.unwrap().into_response(record).into_body();
+        for expected in [DECLARATION, " "] {
+            assert_eq!(body.frame().await.unwrap().unwrap().into_data().unwrap(), expected);
+        }
+        assert!(sender.send(result).is_ok());
+        Ok(body.collect().await?.to_bytes())
+    }
+
+    #[tokio::test]
+    async fn after_spaces_comes_the_result_or_the_error_but_never_an_unknown_outcome() {
+        assert_eq!(late(Ok(Xml::without_namespace("A"))).await.unwrap(), "<A></A>");
+        let refused = late(Err(Kind::InvalidPart.because(""))).await.unwrap();
+        assert!(refused.starts_with(b"<Error><Code>InvalidPart<"));
+        assert!(late(Err(Kind::NoAnswer.because(""))).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn a_request_lasts_until_its_large_document_is_taken() {
+        let text = "x".repeat(3 * PIECE_BYTES_MAX);
+        let answer = Answer { content: Content::Whole(text.clone().into()), ..Answer::ok() };
+        let record = Record::new(&Default::default(), ([127, 0, 0, 1], 1).into());
+        let mut body = answer.into_response(record).into_body();
+        let first = body.frame().await.unwrap().unwrap().into_data().unwrap();
+        assert!(!body.is_end_stream());
+        assert!([first, body.collect().await.unwrap().to_bytes()].concat() == text.as_bytes());
+    }
+}

@@ -1,0 +1,166 @@
+//! Bounds the number of requests, and the memory of their bodies. One caller cannot take all of either.
+//!
+//! Those who have an S3 key, those who have only a signed URL or form, and those who have nothing each draw on a
+//! pool of their own, so strangers take neither places nor memory from the owners of S3 keys. All of them share the
+//! connections to the stores.
+
+use crate::http::error::{Kind, Result};
+use common::ClientNumber;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+const REQUESTS_MAX: usize = 512;
+/// The same for public reads. Each prefetches up to 2 MiB.
+const PUBLIC_REQUESTS_MAX: usize = 128;
+/// Further requests, for callers that have at most `FEW_REQUESTS`.
+const SPARE_REQUESTS: usize = 128;
+const FEW_REQUESTS: usize = 16;
+/// Memory for the data of all uploads in one pool.
+const BUDGET_KIB: usize = 1024 * 1024;
+/// The part of it that one caller can take.
+const SHARE_KIB: usize = BUDGET_KIB / 8 * 7;
+/// The most that one upload takes: the writes under way, and the blocks that wait to be hashed.
+const UPLOAD_BYTES_MAX: u64 = 16 << 20;
+/// Smaller bodies never wait behind large ones. The number of requests bounds their memory.
+const COUNTED_BYTES_MIN: u64 = 128 << 10;
+/// How long an upload waits for memory. Clients wait for 30 s or longer.
+const WAIT_MAX: Duration = Duration::from_secs(20);
+
+/// The sender of a request.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Caller {
+    /// It has the secret of this S3 key.
+    Signer(ClientNumber),
+    /// It has a URL or a form that was signed with this S3 key.
+    Guest(ClientNumber),
+    /// It has no signature.
+    Stranger(IpAddr),
+}
+
+pub struct Limits {
+    signers: Pool,
+    guests: Pool,
+    strangers: Pool,
+}
+
+struct Pool {
+    requests: Arc<Semaphore>,
+    spare: Arc<Semaphore>,
+    memory: Arc<Semaphore>,
+    /// Each running request has one reference to the memory of its caller.
+    callers: Mutex<BTreeMap<Caller, Weak<Memory>>>,
+}
+
+/// The place of a request among those that run.
+pub struct Permit {
+    _place: OwnedSemaphorePermit,
+    _caller: Arc<Memory>,
+}
+
+/// The memory that a caller can use.
+#[derive(Clone)]
+pub struct Memory {
+    share: Arc<Semaphore>,
+    all: Arc<Semaphore>,
+}
+
+/// Memory that is in use until this is dropped.
+pub type Reserved = [OwnedSemaphorePermit; 2];
+
+impl Default for Limits {
+    fn default() -> Limits {
+        let [signers, guests, strangers] = [REQUESTS_MAX, REQUESTS_MAX, PUBLIC_REQUESTS_MAX].map(Pool::new);
+        Limits { signers, guests, strangers }
+    }
+}
+
+impl Limits {
+    pub fn admit(&self, caller: Caller) -> Result<(Permit, Memory)> {
+        match caller {
+            Caller::Signer(_) => self.signers.admit(caller),
+            Caller::Guest(_) => self.guests.admit(caller),
+            Caller::Stranger(_) => self.strangers.admit(caller),
+        }
+    }
+}
+
+impl Pool {
+    fn new(requests: usize) -> Pool {
+        let [requests, spare, memory] =
+            [requests, SPARE_REQUESTS, BUDGET_KIB].map(|count| Arc::new(Semaphore::new(count)));
+        Pool { requests, spare, memory, callers: Mutex::default() }
+    }
+
+    fn admit(&self, caller: Caller) -> Result<(Permit, Memory)> {
+        let mut callers = self.callers.lock().expect("never poisoned");
+        let memory = callers.get(&caller).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let memory =
+                Arc::new(Memory { share: Semaphore::new(SHARE_KIB).into(), all: self.memory.clone() });
+            callers.retain(|_, memory| memory.strong_count() > 0);
+            callers.insert(caller, Arc::downgrade(&memory));
+            memory
+        });
+        let place = match self.requests.clone().try_acquire_owned() {
+            Err(_) if Arc::strong_count(&memory) <= FEW_REQUESTS => self.spare.clone().try_acquire_owned(),
+            place => place,
+        };
+        let busy = |_| Kind::SlowDown.because("the gateway is answering too many requests; try again");
+        Ok((Permit { _place: place.map_err(busy)?, _caller: memory.clone() }, Memory::clone(&memory)))
+    }
+}
+
+impl Memory {
+    /// Waits for the memory with which so many bytes can be stored.
+    pub async fn reserve(&self, length: u64) -> Result<Option<Reserved>> {
+        if length < COUNTED_BYTES_MIN {
+            return Ok(None);
+        }
+        let kib = length.min(UPLOAD_BYTES_MAX).div_ceil(1024) as u32;
+        // The share comes first, so that others do not wait behind a caller that has used up its own.
+        let both = async {
+            let share = self.share.clone().acquire_many_owned(kib).await.ok()?;
+            Some([share, self.all.clone().acquire_many_owned(kib).await.ok()?])
+        };
+        match tokio::time::timeout(WAIT_MAX, both).await {
+            Ok(Some(reserved)) => Ok(Some(reserved)),
+            _ => Err(Kind::SlowDown.because("other uploads use all memory of the gateway; try again")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt;
+
+    /// Takes all that a caller can get. Returns the numbers of its requests and large uploads, and their permits.
+    fn take_all(limits: &Limits, caller: Caller) -> ((usize, usize), impl Sized + use<>) {
+        let reserve = |memory: &Memory| tokio::task::unconstrained(memory.reserve(u64::MAX)).now_or_never();
+        let taken: Vec<_> = (0..1000).map_while(|_| limits.admit(caller).ok()).collect();
+        let reserved: Vec<_> = taken.iter().filter_map(|(_, memory)| reserve(memory)).collect();
+        ((taken.len(), reserved.len()), (taken, reserved))
+    }
+
+    #[tokio::test]
+    async fn one_caller_leaves_places_and_memory_to_others() {
+        for caller in [Caller::Signer, Caller::Guest] {
+            let limits = Limits::default();
+            let (greedy, _held) = take_all(&limits, caller(ClientNumber(1)));
+            assert_eq!(greedy, (REQUESTS_MAX, 56));
+            assert_eq!(take_all(&limits, caller(ClientNumber(2))).0, (FEW_REQUESTS, 8));
+        }
+    }
+
+    #[tokio::test]
+    async fn guests_and_strangers_take_nothing_from_those_who_sign() {
+        let limits = Limits::default();
+        let others = (0..20)
+            .flat_map(|n| [Caller::Guest(ClientNumber(n.into())), Caller::Stranger([127, 0, 0, n].into())]);
+        let held: Vec<_> = others.map(|caller| take_all(&limits, caller)).collect();
+        assert_eq!(held.last().unwrap().0, (0, 0));
+        assert_eq!(take_all(&limits, Caller::Signer(ClientNumber(1))).0, (REQUESTS_MAX, 56));
+    }
+}

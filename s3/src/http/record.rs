@@ -1,0 +1,150 @@
+//! Logs and counts each request, once, when it has ended in whatever way.
+
+use crate::http::connections::Busy;
+use crate::http::error::{Error, Kind};
+use crate::http::limits::Permit;
+use crate::http::request::Target;
+use client::objects::S3Key;
+use common::metrics::{Histogram, Page, S3_ACTIVE, S3_BYTES, S3_REQUESTS, S3_TIME, S3_WRONG_TAGS};
+use hyper::StatusCode;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Instant;
+
+/// How a request has ended.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Outcome {
+    Answered(StatusCode),
+    /// The gateway has ended the connection.
+    Cut,
+    /// The client has left, or has not moved for too long.
+    Gone,
+}
+
+impl Outcome {
+    fn label(&self) -> &str {
+        match self {
+            Outcome::Answered(status) => status.as_str(),
+            Outcome::Cut => "cut",
+            Outcome::Gone => "gone",
+        }
+    }
+}
+
+#[derive(Default)]
+pub struct Counts(Mutex<Numbers>);
+
+#[derive(Default)]
+struct Numbers {
+    requests: BTreeMap<(&'static str, Outcome), u64>,
+    times: BTreeMap<&'static str, Histogram>,
+    active: u64,
+    received: u64,
+    sent: u64,
+    wrong_tags: u64,
+}
+
+impl Counts {
+    fn numbers(&self) -> MutexGuard<'_, Numbers> {
+        self.0.lock().expect("never poisoned")
+    }
+
+    pub fn on_wrong_tag(&self) {
+        self.numbers().wrong_tags += 1;
+    }
+
+    pub fn export(&self, page: &mut Page) {
+        let numbers = self.numbers();
+        for ((op, outcome), count) in &numbers.requests {
+            page.add(&S3_REQUESTS, &[op, outcome.label()], count);
+        }
+        for (op, times) in &numbers.times {
+            page.add_histogram(&S3_TIME, &[op], times);
+        }
+        page.add(&S3_ACTIVE, &[], numbers.active);
+        page.add(&S3_BYTES, &["in"], numbers.received);
+        page.add(&S3_BYTES, &["out"], numbers.sent);
+        page.add(&S3_WRONG_TAGS, &[], numbers.wrong_tags);
+    }
+}
+
+/// What is known about a request. It has no query: that of a signed URL is a secret.
+pub struct Record {
+    counts: Arc<Counts>,
+    began: Instant,
+    peer: SocketAddr,
+    /// For `x-amz-request-id`.
+    pub id: String,
+    pub op: &'static str,
+    pub target: Target,
+    /// Set when the signature has been checked.
+    pub s3_key: Option<Arc<S3Key>>,
+    /// Its place among the requests that run at once, and that of its connection.
+    pub permit: Option<(Permit, Busy)>,
+    pub received: u64,
+    pub sent: u64,
+    pub outcome: Outcome,
+    error: Option<Error>,
+}
+
+impl Record {
+    pub fn new(counts: &Arc<Counts>, peer: SocketAddr) -> Record {
+        counts.numbers().active += 1;
+        Record {
+            counts: counts.clone(),
+            began: Instant::now(),
+            peer,
+            id: format!("{:016X}", rand::random::<u64>()),
+            op: "Unknown",
+            target: Target::default(),
+            s3_key: None,
+            permit: None,
+            received: 0,
+            sent: 0,
+            outcome: Outcome::Gone,
+            error: None,
+        }
+    }
+
+    pub fn on_error(&mut self, error: &Error) {
+        self.outcome = match error.kind {
+            Kind::NoAnswer => Outcome::Cut,
+            kind => Outcome::Answered(kind.status()),
+        };
+        self.error = Some(error.clone());
+    }
+}
+
+impl Drop for Record {
+    fn drop(&mut self) {
+        let us = self.began.elapsed().as_micros() as u64;
+        let mut numbers = self.counts.numbers();
+        *numbers.requests.entry((self.op, self.outcome)).or_default() += 1;
+        numbers.times.entry(self.op).or_default().add_time(us);
+        numbers.active -= 1;
+        numbers.received += self.received;
+        numbers.sent += self.sent;
+        drop(numbers);
+        // Fields of the type `str` are logged in quotes and with escapes.
+        tracing::info!(
+            status = %self.outcome.label(),
+            s3_key = self.s3_key.as_ref().map(|key| key.name.as_str()),
+            bucket = cut(&self.target.bucket),
+            key = cut(&self.target.key),
+            received = self.received,
+            sent = self.sent,
+            us,
+            peer = %self.peer,
+            id = %self.id,
+            error = self.error.as_ref().map(ToString::to_string),
+            "{}",
+            self.op
+        );
+    }
+}
+
+/// As much of a name as a valid one can have.
+fn cut(name: &str) -> Option<&str> {
+    Some(&name[..name.floor_char_boundary(client::objects::KEY_BYTES_MAX)]).filter(|name| !name.is_empty())
+}

@@ -1,0 +1,164 @@
+//! Makes one page of an S3 listing from pages of the masters, which can be short or empty, and only know the
+//! delimiter `/`.
+
+use crate::http::request::is_reserved;
+use client::objects::{OBJECT_PAGE_MAX, ObjectInfo, ObjectPage};
+
+/// After a skipped group at least so many keys are requested.
+const AFTER_GROUP_MIN: usize = 16;
+
+/// An object, or without `info` the beginning that a group of keys has in common.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Item {
+    pub key: String,
+    pub info: Option<ObjectInfo>,
+}
+
+/// The beginning of `key` up to the first delimiter after the prefix.
+pub fn group<'a>(key: &'a str, prefix: &str, delimiter: &str) -> Option<&'a str> {
+    let at = key.strip_prefix(prefix).filter(|_| !delimiter.is_empty())?.find(delimiter)?;
+    Some(&key[..prefix.len() + at + delimiter.len()])
+}
+
+/// What to ask the masters for.
+pub struct Question {
+    pub after: Vec<u8>,
+    pub delimited: bool,
+    pub limit: u32,
+}
+
+pub struct Pager<'a> {
+    prefix: &'a str,
+    delimiter: &'a str,
+    marker: &'a str,
+    most: usize,
+    /// One more than `most` shows that the page is not the last.
+    items: Vec<Item>,
+    /// `None` when the masters have no more.
+    after: Option<Vec<u8>>,
+    limit: usize,
+}
+
+impl<'a> Pager<'a> {
+    /// For at most `most` items that are greater than `marker`.
+    pub fn new(prefix: &'a str, delimiter: &'a str, marker: &'a str, most: usize) -> Pager<'a> {
+        let after = Some(marker.into());
+        let mut pager = Pager { prefix, delimiter, marker, most, items: vec![], after, limit: usize::MAX };
+        pager.skip_group_of(marker);
+        pager
+    }
+
+    /// `None` when the page is complete.
+    pub fn question(&self) -> Option<Question> {
+        let missing = self.most + 1 - self.items.len();
+        let limit = missing.min(self.limit).min(OBJECT_PAGE_MAX as usize) as u32;
+        let after = self.after.clone().filter(|_| missing > 0)?;
+        Some(Question { after, delimited: self.delimiter == "/", limit })
+    }
+
+    pub fn on_page(&mut self, page: ObjectPage) {
+        let (before, last) = (self.items.len(), page.items.last().map(|listed| listed.key.clone()));
+        for listed in page.items.into_iter().filter(|listed| !is_reserved(&listed.key)) {
+            let item = match group(&listed.key, self.prefix, self.delimiter) {
+                Some(group) => Item { key: group.into(), info: None },
+                None => Item { key: listed.key, info: Some(listed.info) },
+            };
+            let previous = self.items.last().map_or(self.marker, |item| &item.key);
+            if self.items.len() <= self.most && item.key.as_str() > previous {
+                self.items.push(item);
+            }
+        }
+        self.after = page.next;
+        // Where groups are large, most of a large page would be thrown away.
+        self.limit = match last.is_some_and(|last| !is_reserved(&last) && self.skip_group_of(&last)) {
+            true => AFTER_GROUP_MIN.max(4 * (self.items.len() - before)),
+            false => usize::MAX,
+        };
+    }
+
+    /// Goes on after all keys of this key's group. Returns whether it has one that the masters do not skip.
+    fn skip_group_of(&mut self, key: &str) -> bool {
+        let group = group(key, self.prefix, self.delimiter).filter(|_| self.delimiter != "/");
+        let (Some(group), Some(after)) = (group, &mut self.after) else { return false };
+        // UTF-8 has no byte 0xff.
+        *after = [group.as_bytes(), &[0xff]].concat().max(std::mem::take(after));
+        true
+    }
+
+    /// The items, and whether more follow.
+    pub fn finish(mut self) -> (Vec<Item>, bool) {
+        let is_truncated = self.items.len() > self.most && self.most > 0;
+        self.items.truncate(self.most);
+        (self.items, is_truncated)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::conditions::tests::info;
+    use client::objects::Listed;
+    use proptest::collection::{btree_set, vec};
+    use proptest::prelude::*;
+    use std::collections::BTreeSet;
+
+    /// All items of a listing, and whether they are groups.
+    fn model(keys: &BTreeSet<String>, prefix: &str, delimiter: &str, after: &[u8]) -> Vec<(String, bool)> {
+        let item = |rest: &str| match rest.split_once(delimiter) {
+            Some((start, _)) if !delimiter.is_empty() => (format!("{prefix}{start}{delimiter}"), true),
+            _ => (format!("{prefix}{rest}"), false),
+        };
+        let items: BTreeSet<_> = keys.iter().filter_map(|key| key.strip_prefix(prefix)).map(item).collect();
+        items.into_iter().filter(|(key, _)| key.as_bytes() > after).collect()
+    }
+
+    /// The answer of masters that stop after `effort` items.
+    fn answer(keys: &BTreeSet<String>, prefix: &str, question: Question, effort: usize) -> ObjectPage {
+        let mut all = model(keys, prefix, if question.delimited { "/" } else { "" }, &question.after);
+        let count = effort.min(question.limit as usize);
+        let has_more = all.len() >= count;
+        all.truncate(count);
+        let next = all.last().map_or(question.after, |(key, _)| key.clone().into());
+        let items = all.into_iter().map(|(key, is_prefix)| Listed { key, is_prefix, info: info(0) });
+        ObjectPage { items: items.collect(), next: has_more.then_some(next) }
+    }
+
+    proptest! {
+        #[test]
+        fn pages_add_up_to_the_listing(
+            keys in btree_set("[ab/é-]{1,5}", 0..60),
+            (prefix, delimiter, start) in ("[ab/]{0,2}", "/|[ab/é-]{0,2}", "[ab/é-]{0,3}"),
+            most in 1..8usize,
+            efforts in vec(0..9usize, 0..5),
+        ) {
+            let mut efforts = efforts.into_iter().chain([900]).cycle();
+            let (mut found, mut marker) = (vec![], start.clone());
+            for _ in 0..=keys.len() {
+                let mut pager = Pager::new(&prefix, &delimiter, &marker, most);
+                while let Some(question) = pager.question() {
+                    pager.on_page(answer(&keys, &prefix, question, efforts.next().unwrap()));
+                }
+                let (items, is_truncated) = pager.finish();
+                prop_assert!(items.len() == most || (items.len() < most && !is_truncated));
+                prop_assert!(!items.is_empty() || found.is_empty());
+                found.extend(items.iter().map(|item| (item.key.clone(), item.info.is_none())));
+                let Some(last) = items.last().filter(|_| is_truncated) else { break };
+                marker = last.key.clone();
+            }
+            prop_assert_eq!(found, model(&keys, &prefix, &delimiter, start.as_bytes()));
+        }
+    }
+
+    #[test]
+    fn a_large_group_is_skipped_and_uploads_are_hidden() {
+        let keys =
+            (0..5000).map(|n| format!("a-{n}")).chain(["b".into(), ".cairn-uploads/1".into()]).collect();
+        let (mut pager, mut questions) = (Pager::new("", "-", "", 1000), 0);
+        while let Some(question) = pager.question() {
+            pager.on_page(answer(&keys, "", question, 900));
+            questions += 1;
+        }
+        assert_eq!(pager.finish().0.iter().map(|item| &item.key).collect::<Vec<_>>(), ["a-", "b"]);
+        assert_eq!(questions, 2);
+    }
+}

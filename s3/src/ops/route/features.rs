@@ -1,0 +1,154 @@
+//! The features of S3 that the gateway lacks, and the parameters and headers that ask for them.
+
+use super::not_implemented;
+use crate::http::error::{Kind, Result, shown};
+use crate::http::request::Head;
+use crate::ops::settings::OWNER_ID;
+
+pub const ACLS: &str =
+    "ACLs; each S3 key has a directory, and `cairn s3 --public` lets everybody read the objects in one";
+pub const POLICIES: &str = "bucket policies; each S3 key has a directory, and `cairn s3 --public` lets everybody read the objects in one";
+pub const CORS_RULES: &str =
+    "CORS rules for single buckets; `cairn s3 --cors` allows an origin for all of them";
+pub const ENCRYPTION: &str = "server-side encryption; if the disks of all servers are encrypted, \
+    `cairn s3 --encrypted-disks` accepts requests for AES256";
+const ENCRYPTION_KEYS: &str =
+    "encryption with keys of KMS or of the client; encrypt the data before the upload";
+const LOCKS: &str = "object locks; `cairn snapshot` keeps earlier states";
+const VERSIONS: &str = "versions of objects; `cairn snapshot` keeps earlier states";
+const WEBSITES: &str = "website hosting; `cairn s3 --public` lets everybody read the objects in a directory";
+
+/// Parameters that select an operation of their own. A request with one is never a plain get or listing.
+const SUBRESOURCES: &[(&[&str], &str)] = &[
+    (&["accelerate"], "transfer acceleration"),
+    (&["acl", "ownershipControls"], ACLS),
+    (&["analytics", "inventory", "metrics"], "reports about buckets; `cairn s3 --http` serves metrics"),
+    (&["cors"], CORS_RULES),
+    (&["encryption"], ENCRYPTION),
+    (&["events", "notification"], "event notifications"),
+    (&["intelligent-tiering", "restore"], "archive tiers; all objects can be read at once"),
+    (&["legal-hold", "object-lock", "retention"], LOCKS),
+    (&["lifecycle"], "lifecycle rules"),
+    (&["logging"], "access logs in buckets; the gateway's own log has a line for each request"),
+    (&["metadataConfiguration", "metadataTable"], "metadata tables"),
+    (&["abac", "policy", "policyStatus", "publicAccessBlock"], POLICIES),
+    (&["renameObject"], "renaming through S3; use `cairn mv`"),
+    (&["replication"], "replication to other buckets"),
+    (&["requestPayment"], "payment by the requester"),
+    (&["select", "select-type"], "S3 Select"),
+    (&["session"], "sessions of directory buckets"),
+    (&["tagging"], "tags of buckets; only objects have tags"),
+    (&["torrent"], "torrents"),
+    (&["versioning", "versions"], VERSIONS),
+    (&["website"], WEBSITES),
+];
+/// The same, for operations that the gateway has, though only with other methods or targets.
+const MISPLACED: [&str; 5] = ["attributes", "delete", "location", "uploadId", "uploads"];
+
+/// Refuses a parameter that the operation does not know. A read ignores one that means nothing in S3.
+pub fn check_unknown_param(head: &Head, name: &str) -> Result<()> {
+    match SUBRESOURCES.iter().find(|(names, _)| names.contains(&name)) {
+        Some((_, feature)) => Err(not_implemented(feature)),
+        None if head.is_read() && !MISPLACED.contains(&name) => Ok(()),
+        None => Err(not_implemented(&format!("{} with the parameter {}", head.method, shown(name)))),
+    }
+}
+
+/// Beginnings of headers, their values that ask for nothing, and what other values ask for. The first match
+/// counts.
+const HEADERS: &[(&str, &[&str], &str)] = &[
+    ("x-amz-acl", &["private", "bucket-owner-full-control"], ACLS),
+    ("x-amz-bucket-object-lock-enabled", &["false"], LOCKS),
+    ("x-amz-copy-source-server-side-encryption", &[], ENCRYPTION_KEYS),
+    ("x-amz-grant-", &[], ACLS),
+    ("x-amz-if-match-", &[], "conditions on size or time"),
+    ("x-amz-object-lock-", &["off"], LOCKS),
+    ("x-amz-rename-source", &[], "renaming through S3; use `cairn mv`"),
+    ("x-amz-server-side-encryption-", &["false"], ENCRYPTION_KEYS),
+    ("x-amz-server-side-encryption", &[], ENCRYPTION_KEYS),
+    ("x-amz-website-redirect-location", &[], WEBSITES),
+    ("x-amz-write-offset-bytes", &[], "appending through S3; use a mount"),
+];
+
+/// All of these are stored, and reported, as `STANDARD`.
+const STORAGE_CLASSES: [&str; 8] = [
+    "STANDARD",
+    "STANDARD_IA",
+    "ONEZONE_IA",
+    "INTELLIGENT_TIERING",
+    "REDUCED_REDUNDANCY",
+    "GLACIER",
+    "GLACIER_IR",
+    "DEEP_ARCHIVE",
+];
+
+/// What is true of an object already, so that a request may ask for it.
+#[derive(Clone, Copy, Default)]
+pub struct Given {
+    pub is_public: bool,
+    pub is_encrypted: bool,
+}
+
+/// Refuses headers that ask for what the object would not get.
+pub fn check_headers(head: &Head, given: Given) -> Result<()> {
+    for (name, value) in head.headers.iter().filter(|(_, value)| !value.is_empty()) {
+        let is = |text: &str| value.as_bytes().eq_ignore_ascii_case(text.as_bytes());
+        match name.as_str() {
+            "x-amz-acl" if given.is_public && is("public-read") => {}
+            "x-amz-server-side-encryption" if is("AES256") && given.is_encrypted => {}
+            "x-amz-server-side-encryption" if is("AES256") => return Err(not_implemented(ENCRYPTION)),
+            "x-amz-storage-class" if !STORAGE_CLASSES.into_iter().any(is) => {
+                let message = format!("the storage class must be one of {}", STORAGE_CLASSES.join(", "));
+                return Err(Kind::InvalidStorageClass.because(message));
+            }
+            "x-amz-expected-bucket-owner" | "x-amz-source-expected-bucket-owner" if !is(OWNER_ID) => {
+                let message = format!("{name} names another owner than `{OWNER_ID}`, who owns all buckets");
+                return Err(Kind::AccessDenied.because(message));
+            }
+            name => match HEADERS.iter().find(|(start, ..)| name.starts_with(start)) {
+                Some((_, harmless, feature)) if !harmless.iter().copied().any(is) => {
+                    return Err(not_implemented(feature));
+                }
+                _ => {}
+            },
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::request::tests::head;
+
+    #[test]
+    fn a_header_is_accepted_only_if_the_object_gets_what_it_asks_for() {
+        let (none, both) = (Given::default(), Given { is_public: true, is_encrypted: true });
+        for (name, value, statuses) in [
+            ("x-amz-acl", "private", [200, 200]),
+            ("x-amz-acl", "public-read", [501, 200]),
+            ("x-amz-acl", "public-read-write", [501, 501]),
+            ("x-amz-server-side-encryption", "AES256", [501, 200]),
+            ("x-amz-server-side-encryption", "aws:kms", [501, 501]),
+            ("x-amz-server-side-encryption-customer-algorithm", "AES256", [501, 501]),
+            ("x-amz-storage-class", "STANDARD_IA", [200, 200]),
+            ("x-amz-storage-class", "FAST", [400, 400]),
+            ("x-amz-expected-bucket-owner", "cairn", [200, 200]),
+            ("x-amz-expected-bucket-owner", "123456789012", [403, 403]),
+            ("x-amz-write-offset-bytes", "5", [501, 501]),
+        ] {
+            let head = head("PUT /b/k", &[(name, value)]);
+            let status =
+                |given| check_headers(&head, given).map_or_else(|e| e.kind.status().as_u16(), |()| 200);
+            assert_eq!([none, both].map(status), statuses, "{name}: {value}");
+        }
+    }
+
+    #[test]
+    fn a_refusal_names_its_own_feature_and_no_other() {
+        let message = |name| check_unknown_param(&head("PUT /b", &[]), name).unwrap_err().message;
+        for (name, word) in [("lifecycle", "lifecycle"), ("logging", "access logs"), ("stray", "\"stray\"")] {
+            assert!(message(name).contains(word) && !message(name).contains("snapshot"), "{name}");
+        }
+    }
+}
