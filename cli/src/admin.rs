@@ -1,13 +1,31 @@
 //! Commands for administrators.
 
+pub(crate) mod audit;
+pub(crate) mod backup;
+pub(crate) mod certificates;
+pub(crate) mod diag;
+pub(crate) mod doctor;
+pub(crate) mod explain;
+pub(crate) mod health;
+pub(crate) mod masters;
+pub(crate) mod quotas;
+pub(crate) mod repair;
+pub(crate) mod replicas;
+pub(crate) mod s3_keys;
+pub(crate) mod security;
+pub(crate) mod slow;
+pub(crate) mod status;
+pub(crate) mod stores;
+pub(crate) mod top;
+
 use crate::args::Admin;
-use crate::fs::{path, regular};
-use crate::output::{eprint_line, format_bytes, print, printable};
-use crate::paths::follow;
-use crate::replica_commands::{self, Maintenance};
+use crate::files::{path, regular};
+use crate::support::output::{eprint_line, format_bytes, print, printable};
+use crate::support::paths::follow;
 use client::{Client, Policy, Quota};
 use common::wire::StoreInfo;
 use common::{ChunkHandle, ServerId, StoreId};
+use repair::Maintenance;
 use serde_json::json;
 use std::time::Duration;
 
@@ -24,15 +42,15 @@ pub async fn run(client: Client, command: Admin, json: bool) -> anyhow::Result<(
         | Admin::Slow { .. } => {
             unreachable!("these make their own connections")
         }
-        Admin::AcceptSize { undo } => crate::health::accept_size(&client, undo, json).await,
-        Admin::Servers => crate::stores::run(&client, json).await,
-        Admin::Top { once } => crate::top::run(&client, once, json).await,
+        Admin::AcceptSize { undo } => crate::admin::health::accept_size(&client, undo, json).await,
+        Admin::Servers => crate::admin::stores::run(&client, json).await,
+        Admin::Top { once } => crate::admin::top::run(&client, once, json).await,
         Admin::Chunks { path: p } => chunks(&client, &follow(&client, &p).await?.0, json).await,
-        Admin::Explain { chunk } => crate::explain::run(&client, ChunkHandle(chunk), json).await,
+        Admin::Explain { chunk } => crate::admin::explain::run(&client, ChunkHandle(chunk), json).await,
         Admin::Audit { path: p, from, rate, repair, save } => {
             let from = from.map(|p| path(&p));
-            let options = crate::audit::Options { from, rate, repair, save, json };
-            crate::audit::run(&client, &path(&p), options).await
+            let options = crate::admin::audit::Options { from, rate, repair, save, json };
+            crate::admin::audit::run(&client, &path(&p), options).await
         }
         Admin::Locate { path: p, offset } => {
             locate(&client, &follow(&client, &p).await?.0, offset, json).await
@@ -52,32 +70,30 @@ pub async fn run(client: Client, command: Admin, json: bool) -> anyhow::Result<(
             show_policy(&dir, &policy, json);
             Ok(())
         }
-        Admin::Quota { path: None, .. } => crate::quotas::list(&client, json).await,
+        Admin::Quota { path: None, .. } => crate::admin::quotas::list(&client, json).await,
         Admin::Quota { path: Some(p), entries, bytes, remove } => {
             let (dir, _) = follow(&client, &p).await?;
-            crate::quotas::show_or_set(&client, &dir, Quota { entries, bytes }, remove, json).await
+            crate::admin::quotas::show_or_set(&client, &dir, Quota { entries, bytes }, remove, json).await
         }
-        Admin::Client { command } => crate::access::clients(&client, command, json).await,
-        Admin::Token { master } => crate::access::token(&client, master, json).await,
-        Admin::Certs { command } => crate::access::certificates(&client, command, json).await,
-        Admin::Master { command } => crate::masters::change(&client, command, json).await,
-        Admin::Repair { wait, all } => replica_commands::repair(&client, wait, all, json).await,
+        Admin::Client { command } => crate::admin::certificates::clients(&client, command, json).await,
+        Admin::Token { master } => crate::admin::certificates::token(&client, master, json).await,
+        Admin::Certs { command } => crate::admin::certificates::certificates(&client, command, json).await,
+        Admin::Master { command } => crate::admin::masters::change(&client, command, json).await,
+        Admin::Repair { wait, all } => repair::repair(&client, wait, all, json).await,
         Admin::Drain { server, undo, wait } => {
-            replica_commands::drain(&client, server.map(ServerId), undo, wait, json).await
+            repair::drain(&client, server.map(ServerId), undo, wait, json).await
         }
         Admin::Maintenance { server, minutes, end, force } => {
             let what = match end {
                 true => Maintenance::End,
                 false => Maintenance::Begin { time: Duration::from_secs(minutes * 60), force },
             };
-            replica_commands::maintenance(&client, server.map(ServerId), what, json).await
+            repair::maintenance(&client, server.map(ServerId), what, json).await
         }
-        Admin::Backup { file, replace } => crate::backup::run(&client, &file, replace, json).await,
+        Admin::Backup { file, replace } => crate::admin::backup::run(&client, &file, replace, json).await,
         Admin::Locks => locks(&client, json).await,
-        Admin::AcceptLoss { store, yes } => {
-            replica_commands::accept_loss(&client, StoreId(store), yes, json).await
-        }
-        Admin::Forget { store } => replica_commands::forget(&client, StoreId(store)).await,
+        Admin::AcceptLoss { store, yes } => repair::accept_loss(&client, StoreId(store), yes, json).await,
+        Admin::Forget { store } => repair::forget(&client, StoreId(store)).await,
         Admin::EmptyTrash => Ok(client.empty_trash().await?),
     }
 }

@@ -1,56 +1,14 @@
 //! `cairn`: one binary for servers, clients and administrators.
 
-mod access;
 mod admin;
 mod args;
-mod audit;
-mod background;
-mod backup;
-mod cluster_config;
-mod completions;
-mod copy;
-mod destination;
-mod dev_fuse;
-mod diag;
-mod doctor;
-mod explain;
-mod failures;
-mod fs;
-mod get;
-mod health;
-mod join;
-mod log;
-mod man;
-mod masters;
+mod files;
 mod mount;
-mod mount_helper;
-mod nested;
-mod output;
-mod own_clusters;
-mod owners;
-mod parallel_files;
-mod paths;
-mod put;
-mod quotas;
-mod replica_commands;
-mod replicas;
-mod room;
-mod s3;
-mod s3_keys;
-mod security;
 mod servers;
-mod simulate;
-mod slow;
-mod snapshot;
-mod sparse;
-mod status;
-mod stores;
+mod support;
 mod through_mount;
-mod top;
+mod tools;
 mod transfer;
-mod tree;
-mod undelete;
-mod up;
 
 use anyhow::Context;
 use args::measure::{Bench, BenchCommand};
@@ -66,13 +24,13 @@ const LOOK_WITHIN: Duration = Duration::from_secs(10);
 const CLEAN_UP: Duration = Duration::from_millis(500);
 
 fn main() -> ExitCode {
-    if completions::answer_shell() {
+    if tools::completions::answer_shell() {
         return ExitCode::SUCCESS;
     }
     if let Err(error) = raise_open_files() {
         eprintln!("cairn: cannot raise the limit on open files: {error}");
     }
-    if let Err(error) = mount_helper::run_if_called() {
+    if let Err(error) = mount::helper::run_if_called() {
         eprintln!("mount.cairn: {error:#}");
         // The status that mount(8) defines for a system error.
         return ExitCode::from(2);
@@ -84,13 +42,13 @@ fn main() -> ExitCode {
         Ok(()) => {
             if has_own_log {
                 // It may belong to another user, or be gone.
-                let _ = background::remove_empty_log();
+                let _ = support::background::remove_empty_log();
             }
             ExitCode::SUCCESS
         }
-        Err(error) if error.is::<failures::AlreadyPrinted>() => ExitCode::FAILURE,
+        Err(error) if error.is::<support::failures::AlreadyPrinted>() => ExitCode::FAILURE,
         Err(error) => {
-            output::eprint_line(format_args!("cairn: {error:#}"));
+            support::output::eprint_line(format_args!("cairn: {error:#}"));
             ExitCode::FAILURE
         }
     }
@@ -107,8 +65,8 @@ fn raise_open_files() -> std::io::Result<()> {
 }
 
 /// Starts the log of a command. Servers start their own.
-fn begin(command: &Command) -> anyhow::Result<Option<log::Log>> {
-    background::survive_hangups(command);
+fn begin(command: &Command) -> anyhow::Result<Option<support::log::Log>> {
+    support::background::survive_hangups(command);
     if matches!(command, Command::Up(_) | Command::Master(_) | Command::Chunkserver(_)) {
         return Ok(None);
     }
@@ -118,58 +76,61 @@ fn begin(command: &Command) -> anyhow::Result<Option<log::Log>> {
     }
     let level = match command {
         Command::Mount(_) => "warn",
-        Command::S3(_) => servers::SERVER_LOG,
+        Command::S3(_) => servers::foreground::SERVER_LOG,
         _ => "off",
     };
-    log::Log::start(level, background::bound_of_log(command)).context("start the log").map(Some)
+    support::log::Log::start(level, support::background::bound_of_log(command))
+        .context("start the log")
+        .map(Some)
 }
 
 fn run(mut args: Cairn) -> anyhow::Result<()> {
     through_mount::translate(&mut args)?;
     match args.command {
-        Command::Up(up) => up::up(up, args.cluster.as_deref()),
-        Command::Down { dir } => up::down(&up::local_dir(dir, args.cluster)),
-        Command::Master(master) => servers::master(master, args.json),
-        Command::Chunkserver(server) => servers::chunkserver(server),
-        Command::Completions { shell } => completions::print_script(shell).context("write the completions"),
-        Command::ManPages { dir } => man::write(Cairn::command(), &dir)
+        Command::Up(up) => servers::up::up(up, args.cluster.as_deref()),
+        Command::Down { dir } => servers::up::down(&servers::up::local_dir(dir, args.cluster)),
+        Command::Master(master) => servers::foreground::master(master, args.json),
+        Command::Chunkserver(server) => servers::foreground::chunkserver(server),
+        Command::Completions { shell } => {
+            tools::completions::print_script(shell).context("write the completions")
+        }
+        Command::ManPages { dir } => tools::man::write(Cairn::command(), &dir)
             .with_context(|| format!("write manual pages to {}", dir.display())),
         Command::Drill(options) => drill(options, args.json),
-        Command::Sim(options) => simulate::run(options, args.json),
+        Command::Sim(options) => tools::simulate::run(options, args.json),
         Command::Node => sim::jsonl::run(std::io::BufReader::new(std::io::stdin()), std::io::stdout()),
         Command::Mount(options) => mount::run(options, &args.cluster),
-        Command::S3(options) => s3::run(options, &args.cluster),
-        Command::Fs(command) => with_client(&args.cluster, |client| fs::run(client, command, args.json)),
+        Command::S3(options) => servers::s3::run(options, &args.cluster),
+        Command::Fs(command) => with_client(&args.cluster, |client| files::run(client, command, args.json)),
         Command::Snapshot { command } => {
-            with_client(&args.cluster, |client| snapshot::run(client, command, args.json))
+            with_client(&args.cluster, |client| files::snapshot::run(client, command, args.json))
         }
         Command::Admin { command: args::Admin::Status } => {
-            runtime()?.block_on(status::run(cluster_config::find(&args.cluster)?, args.json))
+            runtime()?.block_on(admin::status::run(support::find_cluster::find(&args.cluster)?, args.json))
         }
-        Command::Admin { command: args::Admin::Health { lasting } } => {
-            runtime()?.block_on(health::run(cluster_config::find(&args.cluster)?, lasting, args.json))
-        }
+        Command::Admin { command: args::Admin::Health { lasting } } => runtime()?
+            .block_on(admin::health::run(support::find_cluster::find(&args.cluster)?, lasting, args.json)),
         Command::Admin { command: args::Admin::Diag { file, names } } => {
-            runtime()?.block_on(diag::run(&args.cluster, file, names, args.json))
+            runtime()?.block_on(admin::diag::run(&args.cluster, file, names, args.json))
         }
         Command::Admin { command: args::Admin::Doctor { config } } => {
-            runtime()?.block_on(doctor::run(&args.cluster, &config, args.json))
+            runtime()?.block_on(admin::doctor::run(&args.cluster, &config, args.json))
         }
         Command::Admin { command: args::Admin::Security { command } } => {
-            runtime()?.block_on(security::run(command, &args.cluster, args.json))
+            runtime()?.block_on(admin::security::run(command, &args.cluster, args.json))
         }
-        Command::Admin { command: args::Admin::Slow { request } } => runtime()?.block_on(slow::run(
-            cluster_config::find(&args.cluster)?,
+        Command::Admin { command: args::Admin::Slow { request } } => runtime()?.block_on(admin::slow::run(
+            support::find_cluster::find(&args.cluster)?,
             request.as_deref(),
             args.json,
         )),
         Command::Admin { command } => {
-            let mut config = cluster_config::find(&args.cluster)?;
+            let mut config = support::find_cluster::find(&args.cluster)?;
             if matches!(command, args::Admin::Servers | args::Admin::Top { .. }) {
                 config.deadline = config.deadline.min(LOOK_WITHIN);
             }
             with_config(config, |client| admin::run(client, command, args.json))
-                .map_err(failures::with_remedy)
+                .map_err(support::failures::with_remedy)
         }
         Command::Bench(bench) => measure(&args.cluster, bench, args.json),
     }
@@ -191,13 +152,13 @@ fn measure(cluster: &Option<String>, args: Bench, json: bool) -> anyhow::Result<
         BenchCommand::GfsPart { part, round, client, of, seconds } => {
             let part = bench::gfs::Part::named(&part).with_context(|| format!("{part}: no part of it"))?;
             let run = bench::gfs::Run { round, client, of, seconds };
-            return runtime()?.block_on(bench::gfs::part(cluster_config::find(cluster)?, part, run));
+            return runtime()?.block_on(bench::gfs::part(support::find_cluster::find(cluster)?, part, run));
         }
         what => what.job().expect("all others are loads"),
     };
-    let scratch = cluster_config::cluster_dir(cluster).unwrap_or_else(std::env::temp_dir);
+    let scratch = support::find_cluster::cluster_dir(cluster).unwrap_or_else(std::env::temp_dir);
     let show = bench::OutputOptions { json, report: args.report, scratch };
-    runtime()?.block_on(bench::run(cluster_config::find(cluster)?, job, plan, show))
+    runtime()?.block_on(bench::run(support::find_cluster::find(cluster)?, job, plan, show))
 }
 
 fn drill(args: args::Drill, json: bool) -> anyhow::Result<()> {
@@ -207,9 +168,9 @@ fn drill(args: args::Drill, json: bool) -> anyhow::Result<()> {
         "list" => {
             for drill in DRILLS {
                 match json {
-                    true => {
-                        output::print(&serde_json::json!({"name": drill.name, "what": drill.description}))
-                    }
+                    true => support::output::print(
+                        &serde_json::json!({"name": drill.name, "what": drill.description}),
+                    ),
                     false => println!("{:<16} {}", drill.name, drill.description),
                 }
             }
@@ -250,7 +211,7 @@ fn with_client<F>(cluster: &Option<String>, work: impl FnOnce(client::Client) ->
 where
     F: Future<Output = anyhow::Result<()>>,
 {
-    with_config(cluster_config::find(cluster)?, work)
+    with_config(support::find_cluster::find(cluster)?, work)
 }
 
 fn with_config<F>(config: client::Config, work: impl FnOnce(client::Client) -> F) -> anyhow::Result<()>
@@ -259,7 +220,7 @@ where
 {
     let runtime = runtime()?;
     let done = runtime.block_on(async {
-        let tell = output::waiting(&config);
+        let tell = support::output::waiting(&config);
         let client = client::Client::connect_telling(config, tell).await?;
         let done = work(client.clone()).await;
         client.close().await;

@@ -1,10 +1,13 @@
 //! `cairn mount`: mounts the cluster in a directory of this machine.
 
+pub(crate) mod dev_fuse;
+pub(crate) mod helper;
 pub mod options;
 
 use crate::args::Mount;
-use crate::output::{eprint_line, print_line};
-use crate::{background, cluster_config};
+use crate::support::background;
+use crate::support::find_cluster;
+use crate::support::output::{eprint_line, print_line};
 use anyhow::{Context, bail};
 use client::{Client, RepeatedRequests};
 use common::metrics::{CLIENT_HEDGED_READS, CLIENT_RETRIES, Page};
@@ -45,11 +48,11 @@ pub fn run(mut args: Mount, cluster: &Option<String>) -> anyhow::Result<()> {
     }
     let (mut options, wait) = options::apply(&mut args)?;
     let point = clean(&args.point)?;
-    if let Some(dir) = cluster_config::running_dir(cluster).filter(|_| args.source.is_none()) {
+    if let Some(dir) = find_cluster::running_dir(cluster).filter(|_| args.source.is_none()) {
         // `cairn down` finds the mount by it.
         options.source = dir.display().to_string();
     }
-    let mut config = client::Config { reads_here: !args.no_local_reads, ..cluster_config::find(cluster)? };
+    let mut config = client::Config { reads_here: !args.no_local_reads, ..find_cluster::find(cluster)? };
     // In the background, the process leaves its working directory.
     config.credential_file = config.credential_file.map(std::path::absolute).transpose()?;
     // To free memory, the kernel may have to write to this mount, which must not wait for that memory then. Threads
@@ -98,7 +101,7 @@ pub fn run(mut args: Mount, cluster: &Option<String>) -> anyhow::Result<()> {
         let served = mount::mount(client.clone(), &point, options, mounted, stop.notified()).await;
         client.close().await;
         let about = || format!("mount on {}", point.display());
-        match crate::dev_fuse::remedy().filter(|_| served.is_err()) {
+        match crate::mount::dev_fuse::remedy().filter(|_| served.is_err()) {
             Some(remedy) => Err(anyhow::anyhow!("{}: {remedy}", about())),
             None => served.with_context(about),
         }
@@ -245,7 +248,7 @@ fn detach(args: &Mount, point: &Path) -> anyhow::Result<()> {
             (log.with_context(|| format!("open {}", path.display()))?, path.clone())
         }
         None => {
-            let path = log_path(point, cluster_config::owner()?.uid);
+            let path = log_path(point, find_cluster::owner()?.uid);
             (background::new_log(&path)?, path)
         }
     };

@@ -14,8 +14,8 @@ mod translator;
 mod walk;
 
 use crate::args::{Cairn, Command, Fs};
-use crate::cluster_config::{self, DEFAULT_DIR};
-use crate::output::printable;
+use crate::support::find_cluster::{self, DEFAULT_DIR};
+use crate::support::output::printable;
 use anyhow::{Context, bail};
 use arguments::Argument;
 use common::wire::path::Route;
@@ -111,7 +111,7 @@ pub fn translate(args: &mut Cairn) -> anyhow::Result<()> {
     {
         here.start().with_context(|| printable(path.typed.as_bytes()))?;
     }
-    let config = cluster_config::find_silently(&args.cluster)?;
+    let config = find_cluster::find_silently(&args.cluster)?;
     crate::with_config(config, async |client| replace(Translator::new(client, &table), &here, paths).await)
 }
 

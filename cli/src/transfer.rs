@@ -1,14 +1,23 @@
 //! What `put`, `get` and `cp` share: progress, which files are unchanged, and the attributes that a copy gets.
 
-use crate::destination::finish_overwriting;
-use crate::failures::Failures;
-use crate::output::{format_bytes, plural, print, printable};
-use crate::parallel_files::ParallelFiles;
+pub(crate) mod copy;
+pub(crate) mod destination;
+pub(crate) mod free_space;
+pub(crate) mod get;
+pub(crate) mod parallel_files;
+pub(crate) mod put;
+pub(crate) mod self_copy;
+pub(crate) mod sparse;
+
+use crate::support::failures::Failures;
+use crate::support::output::{format_bytes, plural, print, printable};
 use anyhow::bail;
 use client::{Attr, Client, DirEntry, FileKind};
 use common::Code;
 use common::wire::path::inode_path;
+use destination::finish_overwriting;
 use indicatif::{ProgressBar, ProgressStyle};
+use parallel_files::ParallelFiles;
 use serde_json::json;
 use std::collections::HashMap;
 use std::io::IsTerminal;

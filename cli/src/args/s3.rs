@@ -96,7 +96,7 @@ pub struct NewClient {
 impl NewClient {
     /// How long its access lasts, in milliseconds.
     pub fn ms(&self) -> Option<u64> {
-        self.days.map(|days| u64::from(days) * crate::access::DAY_MS)
+        self.days.map(|days| u64::from(days) * crate::admin::certificates::DAY_MS)
     }
 }
 

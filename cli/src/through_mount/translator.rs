@@ -3,10 +3,10 @@
 use super::arguments::{LastLink, Use};
 use super::table::{Mount, Table};
 use super::walk::{Place, entered, walk};
-use crate::nested::{self, MOUNTED_INODE};
-use crate::output::{notice, printable};
-use crate::paths::{self, join, names_directory, parent};
+use crate::support::output::{notice, printable};
+use crate::support::paths::{self, join, names_directory, parent};
 use crate::transfer::printable_path;
+use crate::transfer::self_copy::{self, MOUNTED_INODE};
 use anyhow::{Context, bail};
 use client::{Attr, Client, FileKind};
 use common::wire::path::inode_path;
@@ -185,7 +185,7 @@ impl<'a> Translator<'a> {
             let is_same = match identity {
                 Some(_) => found.is_ok_and(|attr| Some(attr.file) == id),
                 // The mount may be of another cluster, which has the same ids. This compares times, too.
-                None => nested::is_same(&self.client, dir, &path).await?,
+                None => self_copy::is_same(&self.client, dir, &path).await?,
             };
             if is_same {
                 return Ok(path);

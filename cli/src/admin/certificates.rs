@@ -1,0 +1,254 @@
+//! `cairn admin client` and `cairn admin certs`: the members of a cluster with certificates.
+
+use crate::admin::s3_keys;
+use crate::args::s3::NewClient;
+use crate::args::{CertsCommand, ClientCommand};
+use crate::support::output::{eprint_line, print, printable};
+use crate::support::paths::follow;
+use anyhow::{Context, anyhow, bail};
+use client::{Client, ClientFile, FileKind, Security};
+use common::wire::access::{MemberItem, Rights, Role};
+use common::wire::path::inode_path;
+use common::{Code, FileId, Principal};
+use ops::files::NewPrivateFile;
+use serde_json::json;
+use std::ffi::OsStr;
+use std::path::PathBuf;
+
+pub const DAY_MS: u64 = 24 * 3600 * 1000;
+
+pub async fn clients(client: &Client, command: ClientCommand, json: bool) -> anyhow::Result<()> {
+    match command {
+        ClientCommand::Add { new, keep_history } => add(client, &new, keep_history, json).await,
+        ClientCommand::List => {
+            let members = client.members().await?;
+            let clients = members.iter().filter(|member| matches!(member.who, Principal::Client(_)));
+            show(client, clients, json).await?;
+            client.list_s3_keys(None).await?.iter().for_each(|key| s3_keys::show(key, json));
+            Ok(())
+        }
+        ClientCommand::Remove { name, yes } => {
+            let members = client.members().await?;
+            let is_named = |m: &&MemberItem| matches!(m.who, Principal::Client(_)) && m.name == name;
+            let who = match members.iter().find(is_named) {
+                Some(member) => member.who,
+                None => {
+                    let key = client.list_s3_keys(None).await?.into_iter().find(|key| key.name == name);
+                    let key =
+                        key.with_context(|| format!("{name}: no such client; see `cairn admin client list`"));
+                    Principal::Client(key?.client)
+                }
+            };
+            if client.principal() == Some(who) && !yes {
+                bail!(
+                    "{name} is the client whose credential file you use: --yes removes it, and ends your own access"
+                );
+            }
+            remove(client, who, &name, json).await
+        }
+    }
+}
+
+pub async fn certificates(client: &Client, command: Option<CertsCommand>, json: bool) -> anyhow::Result<()> {
+    match command {
+        None => show(client, client.members().await?.iter(), json).await,
+        Some(CertsCommand::Revoke { member }) => {
+            let removed = remove(client, member, &member.to_string(), json).await;
+            removed.map_err(|error| {
+                match error.downcast_ref::<client::Error>().and_then(client::Error::code) {
+                    Some(Code::NotFound) => {
+                        anyhow!("{member}: no such member; `cairn admin certs` lists them")
+                    }
+                    _ => error,
+                }
+            })
+        }
+        Some(CertsCommand::Rotate { finish: false, .. }) => {
+            client.rotate_authority().await?;
+            match json {
+                true => print(&json!({"rotation": "begun"})),
+                false => println!(
+                    "servers and clients get new certificates, clients within an hour. `cairn admin certs` shows who has \
+                     an old one; `cairn admin certs rotate --finish` ends its use"
+                ),
+            }
+            Ok(())
+        }
+        Some(CertsCommand::Rotate { finish: true, force }) => {
+            // Otherwise the administrator could be the first who loses the access.
+            client.renew_now().await.map_err(anyhow::Error::msg)?;
+            client.finish_rotation(force).await?;
+            match json {
+                true => print(&json!({"rotation": "finished"})),
+                false => println!("old certificates are not valid any more"),
+            }
+            Ok(())
+        }
+    }
+}
+
+/// The directory to which a client shall be limited: its id, and its path for the credential file.
+async fn directory(client: &Client, typed: &OsStr) -> anyhow::Result<(FileId, String)> {
+    let (path, attr) = follow(client, typed).await?;
+    if attr.kind != FileKind::Directory {
+        bail!("--path {}: not a directory", printable(&path));
+    }
+    // A credential file is text, and a path need not be. Its id leads to the same directory.
+    let id = || String::from_utf8_lossy(&inode_path(attr.file)).into_owned();
+    Ok((attr.file, String::from_utf8(path).unwrap_or_else(|_| id())))
+}
+
+pub async fn token(client: &Client, masters: bool, json: bool) -> anyhow::Result<()> {
+    let token = client.make_join_token(masters).await?;
+    match json {
+        true => print(&json!({"token": token})),
+        false => println!("{token}"),
+    }
+    Ok(())
+}
+
+/// Adds a client, a gateway or an S3 key, and writes its file.
+async fn add(client: &Client, new: &NewClient, keeps_history: bool, json: bool) -> anyhow::Result<()> {
+    let name = &new.name;
+    if name.is_empty() || name.contains('/') {
+        bail!("{name:?}: the name of a client is not empty, and contains no slash");
+    }
+    if new.s3 || new.gateway {
+        s3_keys::need_certificates(client)?;
+    }
+    let directory = match &new.path {
+        Some(path) => Some(directory(client, path).await?),
+        None => None,
+    };
+    let root = directory.as_ref().map_or(FileId::ROOT, |(root, _)| *root);
+    if new.s3 {
+        return s3_keys::add(client, new, root, json).await;
+    }
+    if directory.is_some() && root == FileId::ROOT {
+        bail!("--path /: this is the whole cluster; leave the option out");
+    }
+    let role = match new.gateway {
+        true => Role::Gateway { root, ms: new.ms() },
+        false if keeps_history => Role::HistoryKeeper { root, ms: new.ms() },
+        false => {
+            Role::Client { rights: Rights { root, write: !new.read_only, admin: new.admin }, ms: new.ms() }
+        }
+    };
+    let (path, file) = begin_file(name, "toml")?;
+    let (who, credential) = client.admit(name, role).await?;
+    let credential = ClientFile { path: directory.map(|(_, path)| path), ..credential };
+    finish_file(client, (who, name), file, &toml::to_string(&credential)?).await?;
+    match json {
+        true => print(&json!({"member": who.to_string(), "name": name, "file": path})),
+        false => println!(
+            "wrote {}, with which {name} can {}. It contains a private key: keep it secret",
+            path.display(),
+            if new.gateway { "run `cairn s3`" } else { "use the cluster" }
+        ),
+    }
+    // The client has its file, so an error does not matter here.
+    let is_limited = new.read_only || keeps_history || root != FileId::ROOT;
+    if is_limited && matches!(client.security().await, Ok(Security::Permissive)) {
+        eprint_line(format_args!(
+            "cairn: callers without a certificate are still served, so these limits take effect with \
+             `cairn admin security required`"
+        ));
+    }
+    Ok(())
+}
+
+/// Checks the place for the file of a new client, so that no client is added without a file.
+pub fn begin_file(name: &str, extension: &str) -> anyhow::Result<(PathBuf, NewPrivateFile)> {
+    let path = PathBuf::from(format!("{name}.{extension}"));
+    if path.symlink_metadata().is_ok() {
+        bail!(
+            "{}: the file exists already. If no client uses it any more, delete it, and repeat this",
+            path.display()
+        );
+    }
+    let file = NewPrivateFile::begin(&path)?;
+    Ok((path, file))
+}
+
+/// Writes the file of a client that was just added. If that fails, the client is removed.
+pub async fn finish_file(
+    client: &Client,
+    (who, name): (Principal, &str),
+    file: NewPrivateFile,
+    text: &str,
+) -> anyhow::Result<()> {
+    let Err(error) = file.finish(text) else { return Ok(()) };
+    Err(match client.remove_member(who).await {
+        Ok(()) => error,
+        Err(left) => error.context(format!("{name} was added, and cannot be removed ({left}); file")),
+    })
+}
+
+async fn remove(client: &Client, who: Principal, name: &str, json: bool) -> anyhow::Result<()> {
+    let known: Vec<String> = match who {
+        Principal::Client(id) => {
+            client.list_s3_keys(Some(id)).await?.into_iter().map(|key| key.name).collect()
+        }
+        Principal::Master(_) | Principal::Server(_) => vec![],
+    };
+    client.remove_member(who).await?;
+    match (json, known.is_empty()) {
+        (true, true) => print(&json!({"member": who.to_string(), "name": name, "removed": true})),
+        (true, false) => {
+            print(&json!({"member": who.to_string(), "name": name, "removed": true, "s3_keys": known}));
+        }
+        (false, true) => println!("{name} was removed"),
+        (false, false) => println!(
+            "{name} was removed. It knew the secrets of these S3 keys, and of any that were moved out of its \
+             directory. Replace them unless you still trust its machine: {}",
+            known.join(", ")
+        ),
+    }
+    Ok(())
+}
+
+/// When a client's access ends, for the end of its line.
+pub fn ends_in(ms: Option<u64>) -> String {
+    ms.map_or(String::new(), |ms| format!(", ends in {:.1} days", ms as f64 / DAY_MS as f64))
+}
+
+async fn show<'a>(
+    client: &Client,
+    members: impl Iterator<Item = &'a MemberItem>,
+    json: bool,
+) -> anyhow::Result<()> {
+    let (gateways, keepers) = (client.gateways().await?, client.history_keepers().await?);
+    for MemberItem { who, key, name, rights, ms, last_use, is_outdated } in members {
+        let root = rights.map(|rights| rights.root).filter(|root| *root != FileId::ROOT);
+        let is_gateway = matches!(who, Principal::Client(id) if gateways.contains(id));
+        let keeps_history = matches!(who, Principal::Client(id) if keepers.contains(id));
+        if json {
+            print(&json!({
+                "member": who.to_string(), "name": name, "key": key.to_string(),
+                "write": rights.map(|rights| rights.write), "admin": rights.map(|rights| rights.admin),
+                "root": root.map(|root| root.to_string()),
+                "left_ms": ms, "last_addr": last_use.as_ref().map(|(addr, _)| addr),
+                "last_use_ms": last_use.as_ref().map(|(_, ms)| ms), "outdated": is_outdated,
+                "gateway": is_gateway, "access_key_id": null, "keep_history": keeps_history,
+            }));
+            continue;
+        }
+        let may = rights.map_or("", |rights| match (rights.write, rights.admin) {
+            _ if is_gateway => "S3 gateway",
+            (true, true) => "administrator",
+            (true, false) => "read and write",
+            (false, true) => "read-only, administrator",
+            (false, false) => "read-only",
+        });
+        let used = match last_use {
+            Some((addr, ms)) => format!("used {} s ago from {addr}", ms / 1000),
+            None => "not used since this master leads".into(),
+        };
+        let end = ends_in(*ms);
+        let within = root.map_or(String::new(), |root| format!(", only in {root}"));
+        let keeps = if keeps_history { ", keeps history" } else { "" };
+        let old = if *is_outdated { ", has an old certificate" } else { "" };
+        println!("{:<9} {name:<20} {may:<15} {used}{within}{keeps}{end}{old}", who.to_string());
+    }
+    Ok(())
+}

@@ -1,0 +1,362 @@
+//! `cairn admin doctor`: checks a machine, its disks and its network. It needs no running cluster.
+
+mod judge;
+
+use crate::support::find_cluster::{self, DEFAULT_DIR};
+use crate::support::output::print;
+use anyhow::ensure;
+use client::{Client, Config};
+use judge::{Finding, Level, Role, WriteTimes};
+use rustix::process::{Resource, getrlimit};
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::io;
+use std::net::{TcpListener, ToSocketAddrs};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+/// The usual paths of the servers' configurations, as in `docs/deploy.md`.
+pub const CONFIGS: [&str; 2] = ["/etc/cairn/master.toml", "/etc/cairn/chunkserver.toml"];
+/// Number and size of the test writes.
+const WRITES: u64 = 200;
+const WRITE_BYTES: u64 = 4096;
+/// After this time, no further test write begins.
+const WRITES_LIMIT: Duration = Duration::from_secs(10);
+/// Time limit for each finding about a disk.
+const DISK_LIMIT: Duration = Duration::from_secs(20);
+/// Time limit for a connection, and for the list of stores.
+const CONNECT_LIMIT: Duration = Duration::from_secs(2);
+/// Maximum number of stores to which the network is tested.
+const STORES_MAX: usize = 64;
+
+/// The configuration of a server.
+enum Server {
+    Master(master::config::Config),
+    Chunkserver(chunkserver::config::Config),
+}
+
+impl Server {
+    fn mistakes(&self) -> Vec<String> {
+        match self {
+            Server::Master(config) => config.mistakes(),
+            Server::Chunkserver(config) => config.mistakes(),
+        }
+    }
+}
+
+/// The directories and addresses in the configurations.
+#[derive(Default)]
+struct Named {
+    directories: Vec<(Role, PathBuf)>,
+    /// Addresses at which servers of this machine listen.
+    own: Vec<String>,
+    masters: BTreeSet<String>,
+    /// The number of stores of the largest chunkserver.
+    stores: u64,
+}
+
+/// Prints the findings. Fails if there is an error.
+pub async fn run(cluster: &Option<String>, configs: &[PathBuf], json: bool) -> anyhow::Result<()> {
+    let mut errors = 0;
+    examine(cluster, configs, &mut |finding| {
+        errors += usize::from(finding.level == Level::Error);
+        if json { print(&as_json(&finding)) } else { println!("{}", line(&finding)) }
+    })
+    .await;
+    ensure!(errors == 0, "{errors} of these checks found an error");
+    Ok(())
+}
+
+/// The given configurations, or else those that exist at the usual places.
+pub fn configs_or_usual(configs: &[PathBuf]) -> Vec<PathBuf> {
+    match configs {
+        [] => CONFIGS.iter().map(PathBuf::from).filter(|path| path.exists()).collect(),
+        given => given.to_vec(),
+    }
+}
+
+fn as_json(finding: &Finding) -> serde_json::Value {
+    let Finding { level, check, about, found, remedy } = finding;
+    json!({"level": level.text(), "check": check, "about": about, "found": found, "remedy": remedy})
+}
+
+fn line(finding: &Finding) -> String {
+    let Finding { level, check, about, found, remedy } = finding;
+    let about = if about.is_empty() { String::new() } else { format!(" {about}") };
+    let remedy = if remedy.is_empty() { String::new() } else { format!(". Remedy: {remedy}") };
+    format!("{:<8} {check}{about}: {found}{remedy}", level.text())
+}
+
+async fn examine(cluster: &Option<String>, configs: &[PathBuf], tell: &mut dyn FnMut(Finding)) {
+    let mut named = Named::default();
+    for path in configs_or_usual(configs) {
+        match read(&path) {
+            Ok(server) => {
+                for mistake in server.mistakes() {
+                    let remedy = "correct the file, and restart the server";
+                    tell(
+                        Finding::new(Level::Warning, "configuration", mistake, remedy).about(path.display()),
+                    );
+                }
+                named.add(server);
+            }
+            Err(why) => {
+                let remedy = "correct the file; docs/configuration.md describes each key";
+                tell(Finding::new(Level::Error, "configuration", why, remedy));
+            }
+        }
+    }
+    if let Some(dir) = find_cluster::cluster_dir(cluster) {
+        named.directories.push((Role::Chunkserver, dir));
+    }
+    examine_machine(&named, tell);
+    if named.directories.is_empty() {
+        let remedy = "name the configurations of servers with --config";
+        tell(Finding::new(
+            Level::Warning,
+            "disk",
+            "none is checked, because no configuration is known",
+            remedy,
+        ));
+    }
+    for (role, dir) in &named.directories {
+        examine_in_time(*role, dir, tell);
+    }
+    for addr in &named.own {
+        tell(judge::own_port(listen(addr).err().as_ref()).about(addr));
+    }
+
+    let mut config = None;
+    if cluster.is_some() || Path::new(DEFAULT_DIR).is_dir() {
+        match find_cluster::find(cluster) {
+            Ok(found) => config = Some(found),
+            Err(error) => {
+                let remedy = "start the cluster, or name another one with --cluster";
+                tell(Finding::new(Level::Error, "cluster", format!("{error:#}"), remedy));
+            }
+        }
+    }
+    let masters = config.iter().flat_map(|config| config.masters.iter().cloned());
+    named.masters.extend(masters);
+    let config = config.unwrap_or_else(|| Config::new(named.masters.iter().cloned().collect()));
+    examine_network(&named, config, tell).await;
+}
+
+fn read(path: &Path) -> Result<Server, String> {
+    let text = std::fs::read_to_string(path).map_err(|error| format!("read {}: {error}", path.display()))?;
+    // If the text is not valid, the parser of either configuration says where.
+    let keys: toml::Table = toml::from_str(&text).unwrap_or_default();
+    if keys.contains_key("listen") {
+        master::config::Config::read(path).map(Server::Master)
+    } else {
+        chunkserver::config::Config::read(path).map(Server::Chunkserver)
+    }
+}
+
+impl Named {
+    fn add(&mut self, server: Server) {
+        match server {
+            Server::Master(config) => {
+                self.directories.push((Role::Master, config.dir));
+                self.own.push(config.listen);
+                self.masters.extend(config.initial.into_iter().map(|master| master.addr));
+            }
+            Server::Chunkserver(config) => {
+                // With 0, each store takes any free port.
+                let ports = (config.port..=u16::MAX).take(config.data.len()).filter(|_| config.port != 0);
+                self.own.extend(ports.map(|port| std::net::SocketAddr::new(config.bind, port).to_string()));
+                self.stores = self.stores.max(config.data.len() as u64);
+                self.directories.extend(config.data.into_iter().map(|dir| (Role::Chunkserver, dir)));
+                self.masters.extend(config.masters);
+            }
+        }
+    }
+}
+
+fn examine_machine(named: &Named, tell: &mut dyn FnMut(Finding)) {
+    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
+    tell(judge::kernel(release.trim()));
+    tell(judge::io_uring(chunkserver::check_ring().err().as_ref()));
+    tell(judge::open_files(common_net::files::open_max(), named.stores));
+    tell(judge::locked_memory(getrlimit(Resource::Memlock).current, named.stores));
+}
+
+/// Examines a directory on a thread of its own, because a disk that hangs never answers.
+fn examine_in_time(role: Role, dir: &Path, tell: &mut dyn FnMut(Finding)) {
+    let (findings, received) = mpsc::channel();
+    let examined = dir.to_owned();
+    std::thread::spawn(move || {
+        examine_directory(role, &examined, &mut |finding| drop(findings.send(finding)))
+    });
+    loop {
+        match received.recv_timeout(DISK_LIMIT) {
+            Ok(finding) => tell(finding),
+            Err(mpsc::RecvTimeoutError::Disconnected) => return,
+            Err(mpsc::RecvTimeoutError::Timeout) => {
+                let found = format!("does not answer for {} s", DISK_LIMIT.as_secs());
+                let remedy = "look for errors of this disk with `dmesg`, and replace it";
+                return tell(Finding::new(Level::Error, "disk", found, remedy).about(dir.display()));
+            }
+        }
+    }
+}
+
+/// A data directory need not exist yet. Then the file system of the directory above it is examined.
+fn examine_directory(role: Role, dir: &Path, tell: &mut dyn FnMut(Finding)) {
+    let whole = std::path::absolute(dir).unwrap_or_else(|_| dir.into());
+    let existing = whole.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("/"));
+    if existing != whole {
+        let remedy = "mount its disk, or create the directory for the user of the server";
+        let found = format!("does not exist; the following lines are about {}", existing.display());
+        tell(Finding::new(Level::Warning, "directory", found, remedy).about(whole.display()));
+    }
+    let shown = existing.display().to_string();
+    let unreadable = |what: &'static str, error: io::Error| {
+        let remedy = "run this command as root, or as the user of the server";
+        Finding::new(Level::Error, what, format!("cannot be examined: {error}"), remedy).about(&shown)
+    };
+    match rustix::fs::statfs(existing) {
+        Ok(found) => tell(judge::file_system(found.f_type as u64).about(&shown)),
+        Err(error) => tell(unreadable("file system", error.into())),
+    }
+    match rustix::fs::statvfs(existing) {
+        Ok(disk) => {
+            let (free, total) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
+            tell(judge::space(role, free, total).about(&shown));
+        }
+        Err(error) => tell(unreadable("space", error.into())),
+    }
+    match measure_writes(existing) {
+        Ok(times) => tell(judge::writes(role, &times).about(&shown)),
+        Err(error) => tell(unreadable("disk", error)),
+    }
+}
+
+/// Overwrites a file without a name, and flushes after each write, as servers do with their logs.
+fn measure_writes(dir: &Path) -> io::Result<WriteTimes> {
+    let file = tempfile::tempfile_in(dir)?;
+    file.write_all_at(&vec![0; (WRITES * WRITE_BYTES) as usize], 0)?;
+    file.sync_all()?;
+    let (data, began, mut times) = (vec![1; WRITE_BYTES as usize], Instant::now(), vec![]);
+    for write in 0..WRITES {
+        if began.elapsed() > WRITES_LIMIT {
+            break;
+        }
+        let began = Instant::now();
+        file.write_all_at(&data, write * WRITE_BYTES)?;
+        file.sync_data()?;
+        times.push(began.elapsed());
+    }
+    Ok(WriteTimes::new(times))
+}
+
+fn listen(addr: &str) -> io::Result<()> {
+    let addrs: Vec<_> = addr.to_socket_addrs()?.collect();
+    TcpListener::bind(&addrs[..]).map(drop)
+}
+
+async fn connect(addr: &str) -> io::Result<()> {
+    match tokio::time::timeout(CONNECT_LIMIT, tokio::net::TcpStream::connect(addr)).await {
+        Ok(connected) => connected.map(drop),
+        Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "no answer")),
+    }
+}
+
+fn wall_ns() -> i64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos() as i64
+}
+
+async fn examine_network(named: &Named, config: Config, tell: &mut dyn FnMut(Finding)) {
+    let mut is_any_reachable = false;
+    for addr in named.masters.iter().filter(|addr| !named.own.contains(addr)) {
+        let connected = connect(addr).await;
+        is_any_reachable |= connected.is_ok();
+        tell(judge::port(connected.err().as_ref()).about(addr));
+    }
+    is_any_reachable |=
+        named.masters.iter().any(|addr| named.own.contains(addr) && find_cluster::accepts(addr));
+    let client = match is_any_reachable {
+        true => Client::new(Config { deadline: CONNECT_LIMIT, ..config }).ok(),
+        false => None,
+    };
+    let Some(client) = client else {
+        let remedy = "check that an NTP client runs: `timedatectl`";
+        return tell(Finding::new(
+            Level::Warning,
+            "clock",
+            "not compared, because no master answers yet",
+            remedy,
+        ));
+    };
+    let mut is_compared = false;
+    for addr in &named.masters {
+        let before = wall_ns();
+        if let Some(master) = client.identity_of(addr).await {
+            is_compared = true;
+            tell(
+                judge::clock((before, wall_ns()), master.wall_ns)
+                    .about(format!("of master {} at {addr}", master.id)),
+            );
+        }
+    }
+    if !is_compared {
+        let remedy = "name a credential file with --cluster to examine clocks and stores, too";
+        return tell(Finding::new(
+            Level::Warning,
+            "clock",
+            "not compared: the masters serve only members",
+            remedy,
+        ));
+    }
+    // A cluster that is only being set up has no stores yet.
+    let stores = client.stores().await.unwrap_or_default();
+    for store in stores.iter().filter(|store| store.up).take(STORES_MAX) {
+        let about = format!("to {} at {}", store.store, store.addr);
+        tell(judge::frames(&client.probe(store.store).await).about(about));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_line_says_what_to_do() {
+        let fine = Finding::new(Level::Ok, "kernel", "Linux 6.18", "");
+        assert_eq!(line(&fine), "ok       kernel: Linux 6.18");
+        let full = Finding::new(Level::Error, "space", "1 GiB free", "make room").about("/srv");
+        assert_eq!(line(&full), "error    space /srv: 1 GiB free. Remedy: make room");
+        assert_eq!(as_json(&full)["level"], "error");
+    }
+
+    #[test]
+    fn configurations_name_directories_and_addresses() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("config.toml");
+        let mut named = Named::default();
+        let mut add = |text: &str| {
+            std::fs::write(&path, text).unwrap();
+            read(&path).map(|server| named.add(server))
+        };
+        add("listen = \"10.0.0.1:7000\"\ndir = \"/m\"\n").unwrap();
+        let chunkserver =
+            "masters = [\"10.0.0.1:7000\"]\ndata = [\"/a\", \"/b\"]\nrack = \"r\"\nbind = \"10.0.0.1\"\n";
+        add(&format!("{chunkserver}port = 7100\n")).unwrap();
+        assert!(add("listen = 1\n").unwrap_err().contains("config.toml"));
+        assert!(add("masters = [\n").is_err());
+        assert_eq!(named.own, ["10.0.0.1:7000", "10.0.0.1:7100", "10.0.0.1:7101"]);
+        assert_eq!(named.masters, BTreeSet::from(["10.0.0.1:7000".to_owned()]));
+        let directories = [(Role::Master, "/m"), (Role::Chunkserver, "/a"), (Role::Chunkserver, "/b")];
+        assert_eq!(named.directories, directories.map(|(role, dir)| (role, PathBuf::from(dir))));
+        assert_eq!(named.stores, 2);
+    }
+
+    #[test]
+    fn test_writes_leave_nothing_behind() {
+        let dir = tempfile::tempdir().unwrap();
+        measure_writes(dir.path()).unwrap();
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
+    }
+}

@@ -1,0 +1,430 @@
+//! Judges what `cairn admin doctor` has measured. These functions do not look at the machine themselves.
+
+use crate::support::output::format_bytes;
+use common::limits::{CONNS_MAX, DISK_LATE_MS, FULL_PERMILLE};
+use common_net::files::conns_max;
+use std::io::ErrorKind;
+use std::time::Duration;
+
+/// Locked memory that the kernel may count for the ring of one store, in bytes.
+const RING_BYTES: u64 = 128 * 1024;
+/// A disk cannot make a write durable faster than this.
+const TOO_FAST: Duration = Duration::from_micros(5);
+/// A disk that usually takes longer than this for a small write is a hard disk, or has no power-loss protection.
+const SLOW: Duration = Duration::from_millis(5);
+/// Space that a master needs at least, in bytes.
+const MASTER_BYTES_MIN: u64 = 1 << 30;
+/// Smaller differences between clocks are ignored, in nanoseconds.
+const CLOCK_OFF_NS: i64 = 1_000_000_000;
+
+/// How serious a finding is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Level {
+    /// Nothing needs to be done.
+    Ok,
+    /// Cairn works, but is slower or less safe than it could be.
+    Warning,
+    /// A server will not work.
+    Error,
+}
+
+impl Level {
+    pub fn text(self) -> &'static str {
+        match self {
+            Level::Ok => "ok",
+            Level::Warning => "warning",
+            Level::Error => "error",
+        }
+    }
+}
+
+/// The result of one check.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Finding {
+    pub level: Level,
+    /// The kind of check.
+    pub check: &'static str,
+    /// The checked directory, address or file; empty for the whole machine.
+    pub about: String,
+    pub found: String,
+    /// The remedy; empty if nothing needs to be done.
+    pub remedy: String,
+}
+
+impl Finding {
+    /// A finding about the whole machine.
+    pub fn new(level: Level, check: &'static str, found: impl Into<String>, remedy: &str) -> Finding {
+        Finding { level, check, about: String::new(), found: found.into(), remedy: remedy.into() }
+    }
+
+    /// The same finding about one directory, address or file.
+    pub fn about(self, about: impl ToString) -> Finding {
+        Finding { about: about.to_string(), ..self }
+    }
+}
+
+/// The kind of server that a directory or port belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    Master,
+    Chunkserver,
+}
+
+/// The first two numbers of a kernel's release, such as `6.1.0-30-amd64`.
+fn version(release: &str) -> Option<(u32, u32)> {
+    let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(str::parse::<u32>);
+    Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
+}
+
+pub fn kernel(release: &str) -> Finding {
+    let found = format!("Linux {release}");
+    match version(release) {
+        None => {
+            Finding::new(Level::Warning, "kernel", found, "Cairn needs Linux 6.0 or later for full speed")
+        }
+        Some(version) if version < (5, 3) => Finding::new(
+            Level::Error,
+            "kernel",
+            found,
+            "chunkservers need Linux 5.3 or later: install a newer kernel",
+        ),
+        Some(version) if version < (6, 0) => Finding::new(
+            Level::Warning,
+            "kernel",
+            found,
+            "install Linux 6.0 or later: io_uring is faster there",
+        ),
+        Some(_) => Finding::new(Level::Ok, "kernel", found, ""),
+    }
+}
+
+/// `refused` is the error with which the kernel refused a ring.
+pub fn io_uring(refused: Option<&std::io::Error>) -> Finding {
+    let Some(error) = refused else {
+        return Finding::new(Level::Ok, "io_uring", "allowed", "");
+    };
+    let remedy = match error.kind() {
+        ErrorKind::OutOfMemory => {
+            "set LimitMEMLOCK=infinity in the unit of the chunkserver, or raise `ulimit -l`"
+        }
+        ErrorKind::PermissionDenied => {
+            "set `sysctl kernel.io_uring_disabled=0`; in a container, also allow io_uring_setup, io_uring_enter and \
+             io_uring_register in its seccomp profile"
+        }
+        _ => "use a kernel with io_uring (CONFIG_IO_URING)",
+    };
+    let found = format!("not available ({error}); chunkservers use threads, which are slower");
+    Finding::new(Level::Warning, "io_uring", found, remedy)
+}
+
+/// `limit` is how many files a process may have open, and `ports` the number of data ports of the largest server.
+pub fn open_files(limit: u64, ports: u64) -> Finding {
+    let conns = conns_max(CONNS_MAX, limit, ports.max(1));
+    if conns < CONNS_MAX {
+        let found = format!("{limit} open files, enough for {conns} connections to each port");
+        let remedy = "set LimitNOFILE=1048576 in the units of the servers, or raise `ulimit -Hn`";
+        return Finding::new(Level::Warning, "LimitNOFILE", found, remedy);
+    }
+    Finding::new(Level::Ok, "LimitNOFILE", format!("{limit} open files"), "")
+}
+
+/// `limit` is how many bytes a process may lock in memory; `None` means any number.
+pub fn locked_memory(limit: Option<u64>, stores: u64) -> Finding {
+    let needed = stores.max(1) * RING_BYTES;
+    match limit {
+        None => Finding::new(Level::Ok, "LimitMEMLOCK", "unlimited", ""),
+        Some(limit) if limit >= needed => Finding::new(Level::Ok, "LimitMEMLOCK", format_bytes(limit), ""),
+        Some(limit) => Finding::new(
+            Level::Warning,
+            "LimitMEMLOCK",
+            format!("{}, but io_uring may need {}", format_bytes(limit), format_bytes(needed)),
+            "set LimitMEMLOCK=infinity in the unit of the chunkserver, or raise `ulimit -l`",
+        ),
+    }
+}
+
+/// `kind` is the type of the file system (`f_type` of statfs(2)).
+pub fn file_system(kind: u64) -> Finding {
+    let (level, name, remedy) = match kind {
+        0xef53 => (Level::Ok, "ext4", ""),
+        0x5846_5342 => (Level::Ok, "XFS", ""),
+        0x9123_683e => (
+            Level::Warning,
+            "btrfs, which is not tested with power failures",
+            "use ext4 or XFS, or mount SSDs with `-o ssd`",
+        ),
+        0x0102_1994 | 0x8584_58f6 => (
+            Level::Error,
+            "in memory: a restart of the machine deletes all data",
+            "use a directory on a disk",
+        ),
+        0x794c_7630 => (
+            Level::Error,
+            "overlayfs: the data disappears with the container",
+            "mount a directory of the host, or a volume, at this path",
+        ),
+        0x6969 | 0x6573_5546 | 0xff53_4d42 | 0xfe53_4d42 => {
+            (Level::Error, "a network or FUSE file system", "use a local disk with ext4 or XFS")
+        }
+        _ => (Level::Warning, "a file system that is not tested", "use ext4 or XFS"),
+    };
+    Finding::new(level, "file system", name, remedy)
+}
+
+/// The durations of small durable writes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WriteTimes {
+    sorted: Vec<Duration>,
+}
+
+impl WriteTimes {
+    pub fn new(mut times: Vec<Duration>) -> WriteTimes {
+        times.sort();
+        WriteTimes { sorted: times }
+    }
+
+    /// The time within which so many of 100 writes were durable.
+    fn percentile(&self, percent: usize) -> Duration {
+        let rank = (self.sorted.len() * percent).div_ceil(100);
+        self.sorted.get(rank.saturating_sub(1)).copied().unwrap_or_default()
+    }
+}
+
+pub fn writes(role: Role, times: &WriteTimes) -> Finding {
+    let (p50, p99) = (times.percentile(50), times.percentile(99));
+    let ms = |time: Duration| time.as_secs_f64() * 1000.0;
+    let count = times.sorted.len();
+    let found = format!("{count} durable writes of 4 KiB: p50 {:.2} ms, p99 {:.2} ms", ms(p50), ms(p99));
+    let (level, remedy) = if count == 0 {
+        (Level::Error, "the disk has completed no write: check it, and its cables")
+    } else if p99 > Duration::from_millis(DISK_LATE_MS) {
+        (
+            Level::Error,
+            "Cairn avoids disks that are this slow: stop other programs that write to it, or replace it",
+        )
+    } else if p50 < TOO_FAST {
+        (
+            Level::Warning,
+            "no disk is this fast, so a power failure could delete acknowledged data: look for a layer that ignores \
+             flushes",
+        )
+    } else if role == Role::Master && p50 > SLOW {
+        (Level::Warning, "each change of metadata waits for this disk: use an SSD")
+    } else {
+        (Level::Ok, "")
+    };
+    Finding::new(level, "disk", found, remedy)
+}
+
+/// `free` and `total` are bytes of the file system.
+pub fn space(role: Role, free: u64, total: u64) -> Finding {
+    let found = format!("{} of {} free", format_bytes(free), format_bytes(total));
+    let used_permille = u128::from(total.saturating_sub(free)) * 1000 / u128::from(total.max(1));
+    let (level, remedy) = match role {
+        Role::Master if free < MASTER_BYTES_MIN => (Level::Error, "a master needs at least 1 GiB: make room"),
+        Role::Chunkserver if used_permille >= u128::from(FULL_PERMILLE) => {
+            (Level::Error, "a store on this disk gets no new data: make room, or use another disk")
+        }
+        Role::Chunkserver if used_permille >= 800 => {
+            (Level::Warning, "keep 20 % free, so that Cairn can restore replicas after a failure")
+        }
+        _ => (Level::Ok, ""),
+    };
+    Finding::new(level, "space", found, remedy)
+}
+
+/// `before` and `after` are this machine's time when a master was asked and when it had answered, and `theirs` is the
+/// time in its answer; in nanoseconds since 1970.
+pub fn clock((before, after): (i64, i64), theirs: i64) -> Finding {
+    let behind = if theirs < before { before - theirs } else { (after - theirs).min(0) };
+    if behind.abs() < CLOCK_OFF_NS {
+        return Finding::new(Level::Ok, "clock", "the same as here", "");
+    }
+    let seconds = behind.abs() as f64 / 1e9;
+    let direction = if behind > 0 { "behind" } else { "ahead of" };
+    let found = format!("{seconds:.1} s {direction} this machine's");
+    Finding::new(
+        Level::Warning,
+        "clock",
+        found,
+        "start an NTP client on both machines; `timedatectl` shows its state",
+    )
+}
+
+/// The attempt to connect to another server.
+pub fn port(refused: Option<&std::io::Error>) -> Finding {
+    match refused {
+        None => Finding::new(Level::Ok, "port", "reachable", ""),
+        Some(error) if error.kind() == ErrorKind::ConnectionRefused => Finding::new(
+            Level::Warning,
+            "port",
+            "the machine answers, but no server listens there",
+            "start the server, or correct the address",
+        ),
+        Some(error) => Finding::new(
+            Level::Error,
+            "port",
+            format!("not reachable: {error}"),
+            "check the address, and open the port in all firewalls on the way",
+        ),
+    }
+}
+
+/// The attempt to listen at the address of a server of this machine.
+pub fn own_port(refused: Option<&std::io::Error>) -> Finding {
+    match refused {
+        None => Finding::new(Level::Ok, "own port", "free", ""),
+        Some(error) if error.kind() == ErrorKind::AddrInUse => {
+            Finding::new(Level::Ok, "own port", "in use, as it is while the server runs", "")
+        }
+        Some(error) if error.kind() == ErrorKind::AddrNotAvailable => Finding::new(
+            Level::Error,
+            "own port",
+            "this machine does not have that address",
+            "use one that `ip address` lists",
+        ),
+        Some(error) => {
+            Finding::new(Level::Error, "own port", format!("cannot be used: {error}"), "choose another port")
+        }
+    }
+}
+
+pub fn frames(probe: &client::Probe) -> Finding {
+    match probe {
+        client::Probe::Arrived => Finding::new(Level::Ok, "network", "frames of 256 KiB arrive", ""),
+        client::Probe::Lost(error) => Finding::new(
+            Level::Error,
+            "network",
+            format!("small messages arrive, but a frame of 256 KiB does not: {error}"),
+            "set the same MTU on all machines and switches, and let firewalls pass ICMP",
+        ),
+        client::Probe::Unreachable(error) => Finding::new(
+            Level::Error,
+            "network",
+            format!("not reachable: {error}"),
+            "start the server, or open its port in all firewalls on the way",
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::Error;
+
+    /// A level other than `Ok` always comes with a remedy.
+    fn level(finding: Finding) -> Level {
+        assert_eq!(finding.level == Level::Ok, finding.remedy.is_empty(), "{finding:?}");
+        finding.level
+    }
+
+    fn times(ms: &[u64]) -> WriteTimes {
+        WriteTimes::new(ms.iter().map(|ms| Duration::from_millis(*ms)).collect())
+    }
+
+    #[test]
+    fn old_kernels_are_named() {
+        for (release, expected) in [
+            ("6.18.0-rc1", Level::Ok),
+            ("6.0", Level::Ok),
+            ("10.1.0", Level::Ok),
+            ("5.19.17-generic", Level::Warning),
+            ("5.2.0", Level::Error),
+            ("4.18.0-553.el8_10.x86_64", Level::Error),
+            ("unknown", Level::Warning),
+        ] {
+            assert_eq!(level(kernel(release)), expected, "{release}");
+        }
+    }
+
+    #[test]
+    fn a_refused_ring_has_the_remedy_for_its_reason() {
+        assert_eq!(level(io_uring(None)), Level::Ok);
+        let remedy = |errno| {
+            let finding = io_uring(Some(&Error::from_raw_os_error(errno)));
+            assert_eq!(level(finding.clone()), Level::Warning);
+            finding.remedy
+        };
+        assert!(remedy(libc::EPERM).contains("io_uring_disabled"));
+        assert!(remedy(libc::ENOMEM).contains("LimitMEMLOCK"));
+        assert!(remedy(libc::ENOSYS).contains("CONFIG_IO_URING"));
+    }
+
+    #[test]
+    fn limits_grow_with_the_server() {
+        assert_eq!(level(open_files(1024, 1)), Level::Warning);
+        assert_eq!(level(open_files(16_384, 1)), Level::Ok);
+        assert_eq!(level(open_files(16_384, 2)), Level::Warning);
+        assert_eq!(level(locked_memory(None, 100)), Level::Ok);
+        assert_eq!(level(locked_memory(Some(64 << 10), 0)), Level::Warning);
+        assert_eq!(level(locked_memory(Some(8 << 20), 64)), Level::Ok);
+        assert_eq!(level(locked_memory(Some(8 << 20), 65)), Level::Warning);
+    }
+
+    #[test]
+    fn data_must_lie_on_a_disk() {
+        assert_eq!(level(file_system(0xef53)), Level::Ok);
+        assert_eq!(level(file_system(0x9123_683e)), Level::Warning);
+        assert_eq!(level(file_system(0x0102_1994)), Level::Error);
+        assert_eq!(level(file_system(1)), Level::Warning);
+    }
+
+    #[test]
+    fn disks_are_judged_by_their_typical_and_their_slow_writes() {
+        let (mut fast, mut hard_disk) = (vec![1; 199], vec![8; 199]);
+        fast.push(500);
+        hard_disk.push(20);
+        assert_eq!(
+            level(writes(Role::Master, &times(&fast))),
+            Level::Ok,
+            "one slow write of 200 is no problem"
+        );
+        assert_eq!(level(writes(Role::Master, &times(&hard_disk))), Level::Warning);
+        assert_eq!(level(writes(Role::Chunkserver, &times(&hard_disk))), Level::Ok);
+        fast.extend([500, 500]);
+        assert_eq!(level(writes(Role::Chunkserver, &times(&fast))), Level::Error);
+        assert_eq!(
+            level(writes(Role::Chunkserver, &times(&[0; 200]))),
+            Level::Warning,
+            "flushes are ignored"
+        );
+        assert_eq!(level(writes(Role::Chunkserver, &times(&[]))), Level::Error);
+        let found = writes(Role::Chunkserver, &times(&(1..=100).collect::<Vec<_>>())).found;
+        assert_eq!(found, "100 durable writes of 4 KiB: p50 50.00 ms, p99 99.00 ms");
+    }
+
+    #[test]
+    fn servers_need_space() {
+        let gib = 1 << 30;
+        assert_eq!(level(space(Role::Master, gib - 1, 100 * gib)), Level::Error);
+        assert_eq!(level(space(Role::Master, gib, 100 * gib)), Level::Ok);
+        assert_eq!(level(space(Role::Chunkserver, 5 * gib, 100 * gib)), Level::Error);
+        assert_eq!(level(space(Role::Chunkserver, 20 * gib, 100 * gib)), Level::Warning);
+        assert_eq!(level(space(Role::Chunkserver, 21 * gib, 100 * gib)), Level::Ok);
+        assert_eq!(level(space(Role::Chunkserver, 0, 0)), Level::Ok, "the size is unknown");
+    }
+
+    #[test]
+    fn a_slow_answer_does_not_look_like_a_wrong_clock() {
+        let second = 1_000_000_000;
+        assert_eq!(level(clock((10 * second, 15 * second), 12 * second)), Level::Ok);
+        assert_eq!(level(clock((10 * second, 10 * second), 10 * second + second / 2)), Level::Ok);
+        let ahead = clock((10 * second, 11 * second), 14 * second);
+        let behind = clock((10 * second, 11 * second), 7 * second);
+        assert_eq!((level(ahead.clone()), level(behind.clone())), (Level::Warning, Level::Warning));
+        assert_eq!(ahead.found, "3.0 s ahead of this machine's");
+        assert_eq!(behind.found, "3.0 s behind this machine's");
+    }
+
+    #[test]
+    fn a_stopped_server_is_told_from_a_firewall() {
+        assert_eq!(level(port(None)), Level::Ok);
+        assert_eq!(level(port(Some(&Error::from(ErrorKind::ConnectionRefused)))), Level::Warning);
+        assert_eq!(level(port(Some(&Error::from(ErrorKind::TimedOut)))), Level::Error);
+        assert_eq!(level(own_port(None)), Level::Ok);
+        assert_eq!(level(own_port(Some(&Error::from(ErrorKind::AddrInUse)))), Level::Ok);
+        assert_eq!(level(own_port(Some(&Error::from(ErrorKind::AddrNotAvailable)))), Level::Error);
+        assert_eq!(level(frames(&client::Probe::Arrived)), Level::Ok);
+        assert_eq!(level(frames(&client::Probe::Lost("late".into()))), Level::Error);
+    }
+}

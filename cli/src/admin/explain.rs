@@ -1,0 +1,156 @@
+//! `cairn admin explain`: describes the state of a chunk in sentences.
+
+use crate::support::failures::refusal;
+use crate::support::output::{format_bytes, print, printable};
+use client::{ChunkReport, Client};
+use common::wire::StoreInfo;
+use common::{ChunkHandle, Code, StoreId};
+use serde_json::json;
+
+pub async fn run(client: &Client, handle: ChunkHandle, json: bool) -> anyhow::Result<()> {
+    let story = client.explain(handle).await.map_err(|error| match error.code() {
+        Some(code @ Code::NoSuchChunk) => refusal(
+            code,
+            format!(
+                "{handle}: the cluster has no such chunk; `cairn admin chunks FILE` lists those of a file"
+            ),
+        ),
+        _ => error.into(),
+    })?;
+    let stores = client.stores().await?;
+    let mut views = vec![];
+    for store in &story.config.members {
+        views.push((*store, client.replica(&story.config, *store).await));
+    }
+    let config = &story.config;
+    if json {
+        let ids = |list: &[StoreId]| list.iter().map(|s| s.0).collect::<Vec<_>>();
+        let replicas: Vec<_> = views
+            .iter()
+            .map(|(store, view)| match view {
+                Ok(v) => json!({"store": store.0, "epoch": v.epoch.0, "length": v.length,
+                    "committed": v.committed.0, "applied": v.applied.0}),
+                Err(e) => json!({"store": store.0, "error": e.to_string()}),
+            })
+            .collect();
+        let forks: Vec<_> =
+            story.forks.iter().map(|(h, n)| json!({"handle": h.to_string(), "upto": n})).collect();
+        print(&json!({"handle": handle.to_string(), "epoch": config.epoch.0, "primary": config.primary.0,
+            "want": story.want, "live": views.iter().filter(|(_, view)| view.is_ok()).count(), "length": story.length, "sealed": config.sealed.is_some(), "file": story.file.0,
+            "path": story.path.as_ref().map(|p| printable(p)), "kept_for": story.kept,
+            "fork_of": story.fork_of.map(|(h, n)| json!({"handle": h.to_string(), "upto": n})), "forks": forks,
+            "leaving": ids(&story.leaving), "target": story.target.map(|s| s.0), "old_copies": ids(&story.old),
+            "unconfirmed": ids(&story.unconfirmed), "wait_ms": config.wait_ms,
+            "lacking_ms": story.lacking.as_ref().map(|(ms, _)| *ms),
+            "why": story.lacking.as_ref().map(|(_, why)| why.clone()), "replicas": replicas}));
+        return Ok(());
+    }
+    println!("{}", belongs(handle, &story));
+    let state = match config.sealed {
+        Some(length) => format!("sealed at {} ({length} bytes)", format_bytes(length)),
+        None => format!("open, {} as last reported", format_bytes(story.length)),
+    };
+    let live = views.iter().filter(|(_, view)| view.is_ok()).count();
+    println!("It is {state}, at {}; {live} of {} replicas are live.", config.epoch, story.want);
+    for (store, view) in &views {
+        let role = if *store == config.primary { "primary" } else { "secondary" };
+        let place = place(&stores, *store);
+        match view {
+            Ok(v) => println!(
+                "  {store} ({role}) {place}: {}, {} bytes, committed {}, applied {}",
+                v.epoch, v.length, v.committed, v.applied
+            ),
+            Err(e) => println!("  {store} ({role}) {place}: {e}"),
+        }
+    }
+    for line in doings(&story, &stores) {
+        println!("{line}");
+    }
+    Ok(())
+}
+
+fn place(stores: &[StoreInfo], id: StoreId) -> String {
+    let Some(s) = stores.iter().find(|s| s.store == id) else { return "unknown".into() };
+    let state = match (s.up, s.doubted) {
+        (true, true) => ", which is suspected to be faulty",
+        (true, false) => "",
+        (false, _) if s.given_up => ", which was declared lost",
+        (false, _) => ", which is down",
+    };
+    format!("on {} in rack {} at {}{state}", s.server, s.rack, s.addr)
+}
+
+fn belongs(handle: ChunkHandle, story: &ChunkReport) -> String {
+    let of = match &story.path {
+        Some(path) => printable(path),
+        None => format!("a deleted file ({})", story.file),
+    };
+    match (story.fork_of, story.kept) {
+        (Some((chunk, number)), _) => {
+            format!("{handle} is a copy of {chunk} of {of}, as it was in snapshots up to number {number}.")
+        }
+        (None, Some(number)) => {
+            format!("{handle} was a chunk of {of}, and is kept for snapshots up to number {number}.")
+        }
+        (None, None) => format!("{handle} is a chunk of {of}."),
+    }
+}
+
+/// What is being done about the chunk, and what that waits for.
+fn doings(story: &ChunkReport, stores: &[StoreInfo]) -> Vec<String> {
+    let mut lines = vec![];
+    let list = |stores: &[StoreId]| stores.iter().map(|s| s.to_string()).collect::<Vec<_>>().join(", ");
+    for (fork, number) in &story.forks {
+        lines.push(format!("{fork} is its copy for snapshots up to number {number}."));
+    }
+    if !story.leaving.is_empty() {
+        lines.push(format!(
+            "{} will be removed from it when there are enough other replicas.",
+            list(&story.leaving)
+        ));
+    }
+    if let Some(target) = story.target {
+        lines.push(format!("It is being copied to {target} {}.", place(stores, target)));
+    }
+    if !story.unconfirmed.is_empty() {
+        lines.push(format!(
+            "{} was removed from it, and may still serve it: writes wait for at most {} ms.",
+            list(&story.unconfirmed),
+            story.config.wait_ms
+        ));
+    }
+    if !story.old.is_empty() {
+        lines.push(format!("Outdated copies are on {}.", list(&story.old)));
+    }
+    let is_down = |id: &&StoreId| stores.iter().any(|s| s.store == **id && !s.up && !s.given_up);
+    let down: Vec<StoreId> = story.config.members.iter().filter(is_down).copied().collect();
+    let is_live = |id: &StoreId| stores.iter().any(|s| s.store == *id && s.up);
+    if !down.is_empty() && !story.config.members.iter().any(is_live) {
+        lines.push(format!(
+            "No replica is live: start the server of {}. If a store is lost for good, run `cairn admin accept-loss {}`.",
+            list(&down),
+            down[0]
+        ));
+    } else if !down.is_empty() {
+        lines.push(format!("{} is down: start its server, or wait until it is replaced.", list(&down)));
+    }
+    match &story.lacking {
+        Some((ms, why)) if why.is_empty() => {
+            lines.push(format!(
+                "It has had too few replicas for {:.1} s, and is repaired next.",
+                *ms as f64 / 1e3
+            ));
+        }
+        Some((ms, why)) => {
+            lines.push(format!(
+                "It has had too few replicas for {:.1} s. The repair waits: {why}.",
+                *ms as f64 / 1e3
+            ));
+        }
+        None => {}
+    }
+    if lines.is_empty() {
+        lines.push("Nothing needs to be done.".into());
+    }
+    lines
+}

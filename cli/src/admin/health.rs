@@ -1,0 +1,142 @@
+//! `cairn admin health`: one line for each problem of the cluster, with what to do about it.
+
+use crate::support::failures::AlreadyPrinted;
+use crate::support::output::{format_age, format_bytes, print, printable};
+use client::{Client, Config, HealthReport, Problem};
+use common::limits::REPLICATION_DEFAULT;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+
+/// A problem is marked as new for this time, in milliseconds: a restart ends by itself.
+const NEW_MS: u64 = 60_000;
+
+/// The problems that an administrator can accept.
+const OF_SIZE: [&str; 2] = ["MASTERS_FEW", "REPLICAS_FEW"];
+
+fn line(problem: &Problem) -> String {
+    let Problem { code, severity, items, count, ms, remedy } = problem;
+    let named: Vec<String> = items.iter().map(|item| printable(item.as_bytes())).collect();
+    let items = match (count.saturating_sub(named.len() as u64), named.is_empty()) {
+        (_, true) => count.to_string(),
+        (0, false) => named.join(", "),
+        (_, false) => format!("{count}, such as {}", named.join(", ")),
+    };
+    let new = if *ms < NEW_MS { " (new)" } else { "" };
+    let (severity, age, remedy) = (severity.text(), format_age(*ms), printable(remedy.as_bytes()));
+    format!("{severity} {code} for {age}{new}: {items}. {remedy}")
+}
+
+fn object(problem: &Problem) -> Value {
+    let Problem { code, severity, items, count, ms, remedy } = problem;
+    let severity = severity.text();
+    json!({"code": code, "severity": severity, "items": items, "count": count, "ms": ms, "remedy": remedy})
+}
+
+/// The line for a cluster without problems.
+fn all_is_well(report: &HealthReport) -> String {
+    let lacking = report.chunks.iter().filter(|(want, live, _)| live < want).map(|(.., chunks)| chunks);
+    let lacking: u64 = lacking.sum();
+    let replicas = match lacking {
+        0 => "every chunk has all its live replicas".into(),
+        1 => "1 chunk lacks live replicas at the moment (`cairn admin repair`)".into(),
+        _ => format!("{lacking} chunks lack live replicas at the moment (`cairn admin repair`)"),
+    };
+    format!("no problems: {replicas}; {} can still be stored", format_bytes(report.usable_free))
+}
+
+/// What could be better in a cluster that began with few chunkservers.
+async fn possible_replicas(client: &Client) -> Option<String> {
+    let wanted = client.policy(b"/").await.ok()?.replication.unwrap_or(REPLICATION_DEFAULT);
+    let stores = client.stores().await.ok()?;
+    let servers: BTreeSet<_> = stores.iter().filter(|store| store.up).map(|store| store.server).collect();
+    let possible = REPLICATION_DEFAULT.min(u8::try_from(servers.len()).unwrap_or(u8::MAX));
+    (wanted < possible).then(|| {
+        let replicas = if wanted == 1 { "replica" } else { "replicas" };
+        format!("files have {wanted} {replicas}, and {possible} are possible: `cairn admin policy / --replication {possible}`")
+    })
+}
+
+/// Shows the problems that have lasted for this many minutes. For how long there has been no leader is not known.
+pub async fn run(config: Config, lasting: u64, json: bool) -> anyhow::Result<()> {
+    // This also has to work without a leader.
+    let client = Client::new(config)?;
+    let mut report = client.health_report().await?;
+    let has_lasted =
+        |problem: &Problem| problem.ms / 60_000 >= lasting || problem.code == common::no_leader::CODE;
+    let before = report.problems.len();
+    report.problems.retain(has_lasted);
+    for problem in &report.problems {
+        match json {
+            true => print(&object(problem)),
+            false => println!("{}", line(problem)),
+        }
+    }
+    if !report.problems.is_empty() {
+        return Err(AlreadyPrinted.into());
+    }
+    if json {
+        return Ok(());
+    }
+    match before {
+        0 => println!("{}", all_is_well(&report)),
+        _ => println!("no problem has lasted for {lasting} min; `cairn admin health` shows {before} newer"),
+    }
+    if let Some(line) = possible_replicas(&client).await {
+        println!("{line}");
+    }
+    Ok(())
+}
+
+/// `cairn admin accept-size`.
+pub async fn accept_size(client: &Client, undo: bool, json: bool) -> anyhow::Result<()> {
+    let before = client.health_report().await?.problems;
+    client.accept_size(!undo).await?;
+    let accepted = before.iter().filter(|problem| !undo && OF_SIZE.contains(&problem.code.as_str()));
+    let accepted: Vec<&str> = accepted.map(|problem| problem.code.as_str()).collect();
+    if json {
+        print(&json!({"accepted": !undo, "warnings": accepted}));
+    } else if undo {
+        println!("`cairn admin health` warns again if the cluster has too few masters or servers");
+    } else {
+        println!(
+            "the present size is accepted; `cairn admin health` warns again if the cluster gets smaller"
+        );
+        accepted.iter().for_each(|code| println!("{code} is no longer reported"));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use client::Severity;
+
+    #[test]
+    fn a_problem_takes_one_line() {
+        let mut problem = Problem {
+            code: "ONE_REPLICA".into(),
+            severity: Severity::Critical,
+            items: vec!["/a\nb".into(), "/c".into()],
+            count: 2,
+            ms: 200_000,
+            remedy: "Start cs2.".into(),
+        };
+        assert_eq!(line(&problem), "critical ONE_REPLICA for 3 min: /a\\nb, /c. Start cs2.");
+        problem.ms = 5000;
+        assert!(line(&problem).starts_with("critical ONE_REPLICA for 5 s (new): /a"));
+        problem.ms = 200_000;
+        problem.count = 30;
+        assert!(line(&problem).contains("3 min: 30, such as /a\\nb, /c. "));
+        problem.items.clear();
+        assert!(line(&problem).contains("3 min: 30. Start"));
+    }
+
+    #[test]
+    fn chunks_that_are_being_repaired_are_no_problem() {
+        let mut report = HealthReport { chunks: vec![(3, 3, 7)], usable_free: 1 << 30, ..Default::default() };
+        let well = "no problems: every chunk has all its live replicas; 1.0 GiB can still be stored";
+        assert_eq!(all_is_well(&report), well);
+        report.chunks.push((3, 2, 1));
+        assert!(all_is_well(&report).starts_with("no problems: 1 chunk lacks live replicas"));
+    }
+}

@@ -1,0 +1,149 @@
+//! Changes the group of masters, and finds problems in it.
+
+use crate::args::MasterCommand;
+use crate::servers::join::administrator_name;
+use crate::support::output::{eprint_line, print};
+use client::{Client, MasterChange, MasterIdentity, Status};
+use common::Principal;
+use common::wire::access::MemberItem;
+use serde_json::json;
+use std::time::Duration;
+
+/// If a change takes longer, the user is told what it waits for.
+const SOON: Duration = Duration::from_secs(1);
+
+/// Changes the group, and prints its new state.
+pub async fn change(client: &Client, command: MasterCommand, json: bool) -> anyhow::Result<()> {
+    let (change, force, done) = match command {
+        MasterCommand::Add { id, addr, force } => {
+            (MasterChange::Add { id, addr: addr.clone() }, force, format!("master {id} at {addr} votes"))
+        }
+        MasterCommand::Remove { id, force } => {
+            (MasterChange::Remove { id }, force, format!("master {id} was removed; it can be stopped"))
+        }
+        MasterCommand::Move { id, addr, force } => {
+            let done = format!("the address of master {id} is {addr}");
+            (MasterChange::Move { id, addr }, force, done)
+        }
+        MasterCommand::Transfer { id } => {
+            (MasterChange::Lead { id }, false, format!("leadership was offered to master {id}"))
+        }
+    };
+    let waits = matches!(change, MasterChange::Add { .. });
+    let removed = match change {
+        MasterChange::Remove { id } => Some(id),
+        _ => None,
+    };
+    let mut changed = std::pin::pin!(client.change_masters(change, force));
+    let soon = tokio::time::timeout(SOON, &mut changed).await;
+    match soon {
+        Ok(changed) => changed?,
+        Err(_) => {
+            if waits {
+                eprint_line(format_args!("the new master is catching up; then it will vote"));
+            }
+            changed.await?;
+        }
+    }
+    let voters: Vec<u64> =
+        client.status().await?.masters.iter().filter(|(_, _, votes)| *votes).map(|(id, _, _)| *id).collect();
+    let left = match removed {
+        Some(id) => administrator_of(client, id).await?,
+        None => None,
+    };
+    match json {
+        true => print(&json!({"done": done, "voters": voters, "client": left})),
+        false => {
+            let voters = voters.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
+            println!("{done}. Voting masters: {voters}");
+            if let Some(name) = left {
+                println!(
+                    "The host of this master can still administer the cluster as the client {name}. \
+                     `cairn admin client remove {name}` ends that"
+                );
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The client that `cairn up --join` has made for the host of a master, if the cluster still has it.
+async fn administrator_of(client: &Client, master: u64) -> anyhow::Result<Option<String>> {
+    if !client.has_certificate() {
+        return Ok(None);
+    }
+    let name = administrator_name(master);
+    let is_client = |member: &MemberItem| matches!(member.who, Principal::Client(_)) && member.name == name;
+    Ok(client.members().await?.iter().any(is_client).then_some(name))
+}
+
+/// What an administrator should know of the masters, each with the remedy.
+#[derive(Default)]
+pub struct Findings {
+    /// A master takes no part, so that fewer failures are survived than it seems.
+    pub problems: Vec<String>,
+    /// Nothing is wrong now.
+    pub notes: Vec<String>,
+}
+
+/// Compares what the masters say of themselves and of each other. `masters` has the id and address of each,
+/// whether it votes, and what it answers.
+pub async fn compare(client: &Client, masters: &[(u64, String, bool, Option<Status>)]) -> Findings {
+    let asked = masters.iter().map(|(_, addr, _, _)| client.identity_of(addr));
+    let found: Vec<Option<MasterIdentity>> = futures::future::join_all(asked).await;
+    // The leader has the current list of members. Without one, take the longest list.
+    let told = found.iter().flatten();
+    let group =
+        told.clone().find(|m| m.leader == Some(m.id)).or(told.clone().max_by_key(|m| m.members.len()));
+    let Findings { mut problems, mut notes } = Findings::default();
+    for ((id, addr, _, _), found) in masters.iter().zip(&found) {
+        let Some(found) = found else { continue };
+        let known = group.and_then(|group| group.members.iter().find(|known| known.id == *id));
+        if found.id != *id {
+            problems.push(format!(
+                "master {} answers at {addr}, the address of master {id}. If the disk of master {id} is lost, \
+                 `cairn admin master remove {id}` makes way for the new one. If it has moved, \
+                 `cairn admin master move {id} ADDRESS` tells the others",
+                found.id
+            ));
+        } else if let Some(known) = known
+            && let (Some(known), Some(own)) = (known.directory, found.directory)
+            && known != own
+        {
+            problems.push(format!(
+                "master {id} at {addr} has an empty or foreign data directory, and takes no part. Mount the right disk; if that is lost, \
+                 `cairn admin master remove {id}`, and add a master with a new id"
+            ));
+        }
+    }
+    // Masters that were started with only themselves in `initial` have each founded a cluster of their own.
+    let others = client.masters().iter().filter(|addr| masters.iter().all(|master| master.1 != **addr));
+    let others =
+        futures::future::join_all(others.map(|addr| async move { (addr, client.identity_of(addr).await) }))
+            .await;
+    for (addr, other) in others.iter().filter_map(|(addr, other)| Some((addr, other.as_ref()?))) {
+        if group.is_some_and(|group| other.leader == Some(other.id) && group.leader != other.leader) {
+            notes.push(format!(
+                "master {} at {addr} leads a cluster of its own under the same cluster id: `initial` must list all masters when they are \
+                 first started. Stop it, and add it with a new id, an empty directory and no `initial`",
+                other.id
+            ));
+        }
+    }
+    let known = |master: &(u64, String, bool, Option<Status>)| master.3.as_ref().map(|status| status.rules);
+    let hold = masters.iter().filter_map(known).map(|rules| rules.0).max().unwrap_or(0);
+    let latest = masters.iter().filter_map(known).map(|rules| rules.1).max().unwrap_or(0);
+    for master in masters.iter().filter(|_| hold < latest) {
+        let (id, addr, votes, _) = master;
+        match known(master) {
+            Some((_, own)) if own < latest => notes.push(format!(
+                "rules {latest} wait for master {id}, which knows {own}: restart it with the new build, without `rules` in its configuration"
+            )),
+            None if *votes => notes.push(format!(
+                "rules {latest} wait for master {id}, which does not answer at {addr}: start it, or remove it"
+            )),
+            _ => {}
+        }
+    }
+    Findings { problems, notes }
+}

@@ -1,0 +1,63 @@
+//! `cairn admin quota`: shows or sets the quota of a directory, or lists all quotas.
+
+use crate::support::output::{format_bytes, plural, print, printable};
+use client::{Client, Quota, QuotaItem, Usage};
+use serde_json::{Value, json};
+
+/// Sets the limits that `new` names, or removes all, and prints the usage of the directory.
+pub async fn show_or_set(
+    client: &Client,
+    dir: &[u8],
+    new: Quota,
+    remove: bool,
+    json: bool,
+) -> anyhow::Result<()> {
+    let mut usage = client.usage(dir).await?;
+    if remove || new != Quota::default() {
+        let old = if remove { Quota::default() } else { usage.quota };
+        let quota = Quota { entries: new.entries.or(old.entries), bytes: new.bytes.or(old.bytes) };
+        usage = client.set_quota(dir, quota).await?;
+        if !json {
+            println!("changed the quota of {}", printable(dir));
+        }
+    }
+    if json {
+        print(&as_json(dir, &usage));
+        return Ok(());
+    }
+    let Quota { entries, bytes } = usage.quota;
+    let of = |max: Option<String>| max.map_or("no limit".into(), |max| format!("of {max}"));
+    println!("{}, {}", plural(usage.entries, "entry", "entries"), of(entries.map(|n| n.to_string())));
+    println!("{}, {}", format_bytes(usage.bytes), of(bytes.map(format_bytes)));
+    Ok(())
+}
+
+/// Prints one line for each directory that has a quota.
+pub async fn list(client: &Client, json: bool) -> anyhow::Result<()> {
+    let items = client.quotas().await?;
+    if json {
+        items.iter().for_each(|item| print(&as_json(&item.path, &item.usage)));
+    } else if items.is_empty() {
+        println!("no directory has a quota");
+    } else {
+        println!("{:>10} {:>10}  {:>10} {:>10}  directory", "bytes", "limit", "entries", "limit");
+        items.iter().for_each(|item| println!("{}", line(item)));
+    }
+    Ok(())
+}
+
+fn as_json(dir: &[u8], usage: &Usage) -> Value {
+    json!({"path": printable(dir), "entries": usage.entries, "bytes": usage.bytes,
+        "max_entries": usage.quota.entries, "max_bytes": usage.quota.bytes})
+}
+
+fn line(QuotaItem { path, usage, .. }: &QuotaItem) -> String {
+    format!(
+        "{:>10} {:>10}  {:>10} {:>10}  {}",
+        format_bytes(usage.bytes),
+        usage.quota.bytes.map_or("none".into(), format_bytes),
+        usage.entries,
+        usage.quota.entries.map_or("none".into(), |max| max.to_string()),
+        printable(path)
+    )
+}

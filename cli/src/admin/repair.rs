@@ -1,0 +1,459 @@
+//! Commands about replicas: repair, drain, maintenance, and stores declared lost.
+
+use crate::admin::replicas;
+use crate::support::failures::refusal;
+use crate::support::output::{eprint_line, format_bytes, plural, print, printable};
+use client::{Client, DrainItem, HEALTH_RULES, Health, MaintenanceItem, Remaining};
+use common::limits::DEAD_MS;
+use common::wire::StoreInfo;
+use common::{Code, ServerId, StoreId};
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+/// Interval between requests for the state of repairs or drains that a command waits for.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// After this time, and then at this interval, the user is told what the command waits for.
+const SAY_AFTER: Duration = Duration::from_secs(1);
+const SAY_EVERY: Duration = Duration::from_secs(10);
+/// Chunks that `repair` lists without `--all`.
+const LISTED: usize = 10;
+
+/// Tells the user from time to time what a command waits for.
+struct Waiting {
+    next: Instant,
+    /// The last text that was printed.
+    printed: String,
+}
+
+impl Waiting {
+    fn new() -> Waiting {
+        Waiting { next: Instant::now() + SAY_AFTER, printed: String::new() }
+    }
+
+    /// Waits until the next request, and tells the user what for if it is time.
+    async fn go_on(&mut self, what: impl FnOnce() -> String) {
+        if Instant::now() >= self.next {
+            self.next = Instant::now() + SAY_EVERY;
+            let what = what();
+            if what != self.printed {
+                eprint_line(format_args!("waiting: {what}"));
+                self.printed = what;
+            }
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+/// The number of live replicas; none if the masters are of an earlier version, which does not report it.
+async fn health(client: &Client) -> anyhow::Result<Option<Health>> {
+    match client.status().await?.rules.1 >= HEALTH_RULES {
+        true => Ok(Some(client.health().await?)),
+        false => Ok(None),
+    }
+}
+
+/// Number of servers that may hold replicas, now or after their return.
+fn usable_servers(stores: &[StoreInfo], drained: &BTreeSet<ServerId>) -> usize {
+    let usable = stores.iter().filter(|s| !s.given_up && !drained.contains(&s.server)).map(|s| s.server);
+    usable.collect::<BTreeSet<_>>().len()
+}
+
+/// The reason why waiting does not help any under-replicated chunk; none if it helps.
+fn cannot_be_repaired(health: &Health, servers: usize) -> Option<String> {
+    let lacking = || health.replicas.iter().filter(|c| c.live < c.want);
+    if health.lacking() == 0 {
+        return None;
+    }
+    if health.lacking() == health.lost {
+        return Some(format!(
+            "{} no store left: delete their files, or restore them from a backup",
+            replicas::chunks_have(health.lost)
+        ));
+    }
+    let want = lacking().map(|c| c.want).max()?;
+    lacking().all(|c| c.live > 0 && usize::from(c.live) >= servers).then(|| {
+        format!("{want} replicas are wanted, each on a server of its own, and there are {servers} servers: add one")
+    })
+}
+
+/// Number of chunks for which `repair --wait` waits: those with too few live replicas. Chunks that are only
+/// moved to balance stores do not count, but masters of an earlier version do not distinguish the two.
+fn waited_for(health: Option<&Health>, lacking: u64, copied: u64) -> u64 {
+    if health.is_some() { lacking } else { lacking + copied }
+}
+
+pub async fn repair(client: &Client, wait: bool, all: bool, json: bool) -> anyhow::Result<()> {
+    let mut waiting = Waiting::new();
+    loop {
+        let health = health(client).await?;
+        let lacking = match &health {
+            Some(health) => health.lacking(),
+            None => client.status().await?.degraded,
+        };
+        let (items, count) = client.repairs().await?;
+        let in_vain = match &health {
+            Some(health) if wait && lacking > 0 => {
+                let drained = client.drains().await?.iter().map(|d| d.server).collect();
+                cannot_be_repaired(health, usable_servers(&client.stores().await?, &drained))
+            }
+            _ => None,
+        };
+        if !wait || waited_for(health.as_ref(), lacking, count) == 0 || in_vain.is_some() {
+            show_repairs(health.as_ref(), &items, count, all, json);
+            if let Some(why) = in_vain {
+                anyhow::bail!("waiting does not help: {why}");
+            }
+            let problem = health.as_ref().and_then(replicas::problem);
+            anyhow::ensure!(
+                lacking == 0,
+                problem.unwrap_or(format!("{} too few replicas", replicas::chunks_have(lacking)))
+            );
+            return Ok(());
+        }
+        let up: BTreeSet<ServerId> =
+            client.stores().await?.iter().filter(|s| s.up).map(|s| s.server).collect();
+        let what = || match &health {
+            Some(health) if lacking > 0 => {
+                let mut lines = replicas::lines(health);
+                let want = health.replicas.iter().filter(|c| c.live < c.want).map(|c| c.want).max();
+                if want.is_some_and(|want| usize::from(want) > up.len()) {
+                    lines.push(format!("only {} servers are up: start the others, or add one", up.len()));
+                }
+                lines.join("; ")
+            }
+            _ => format!("being copied or moved: {}", replicas::chunks(count)),
+        };
+        waiting.go_on(what).await;
+    }
+}
+
+pub async fn drain(
+    client: &Client,
+    server: Option<ServerId>,
+    undo: bool,
+    wait: bool,
+    json: bool,
+) -> anyhow::Result<()> {
+    if let Some(server) = server {
+        let was_drained = undo && client.drains().await?.iter().any(|drain| drain.server == server);
+        client.drain(server, !undo).await?;
+        if undo {
+            if !json {
+                let done = if was_drained { "is no longer being drained" } else { "was not being drained" };
+                println!("{server} {done}");
+            }
+            return Ok(());
+        }
+    }
+    let mut waiting = Waiting::new();
+    loop {
+        let drained = client.drains().await?;
+        let servers: BTreeSet<ServerId> = drained.iter().map(|d| d.server).collect();
+        let mut items = drained;
+        items.retain(|i| server.is_none_or(|s| s == i.server));
+        let left: Vec<_> = items.iter().filter(|i| i.chunks + i.copies > 0).collect();
+        let stores = client.stores().await?;
+        if !wait || left.is_empty() {
+            show_drains(&items, &stores, json);
+            return Ok(());
+        }
+        if left.iter().any(|i| i.chunks > 0) {
+            let (want, servers) = (fewest_wanted(client).await?, usable_servers(&stores, &servers));
+            anyhow::ensure!(
+                servers >= want,
+                "waiting does not help: chunks want {want} replicas or more, each on a server of its own, and {servers} other servers are there; add one, or take the drain back with --undo"
+            );
+        }
+        let (most, others) = (most_wanted(client).await?, usable_servers(&stores, &servers));
+        let too_few = match most > others {
+            true => format!(
+                "; some chunks want {most} replicas, and only {others} other servers are there: add one"
+            ),
+            false => String::new(),
+        };
+        let line = |i: &&client::DrainItem| {
+            let is_up = stores.iter().any(|s| s.server == i.server && s.up);
+            let down = match is_up {
+                true => "",
+                false => {
+                    "; it is down: start it, or take each of its stores off the list with `cairn admin forget STORE`"
+                }
+            };
+            format!("{}: {}{down}", i.server, left_on(i))
+        };
+        waiting.go_on(|| left.iter().map(line).collect::<Vec<_>>().join("; ") + &too_few).await;
+    }
+}
+
+/// The highest number of replicas that any chunk should have.
+async fn most_wanted(client: &Client) -> anyhow::Result<usize> {
+    let health = health(client).await?.unwrap_or_default();
+    Ok(health.replicas.iter().map(|c| usize::from(c.want)).max().unwrap_or(0))
+}
+
+/// The lowest number of replicas that any chunk should have.
+async fn fewest_wanted(client: &Client) -> anyhow::Result<usize> {
+    let health = health(client).await?.unwrap_or_default();
+    Ok(health.replicas.iter().map(|c| usize::from(c.want)).min().unwrap_or(0))
+}
+
+/// What an administrator announces about a server.
+#[derive(Clone, Copy)]
+pub enum Maintenance {
+    /// The server may be away for this time. With `force`, even if chunks have too few live replicas then.
+    Begin { time: Duration, force: bool },
+    /// The server is back.
+    End,
+}
+
+pub async fn maintenance(
+    client: &Client,
+    server: Option<ServerId>,
+    what: Maintenance,
+    json: bool,
+) -> anyhow::Result<()> {
+    let is_meant = |i: &MaintenanceItem| server.is_none_or(|s| s == i.server);
+    let was_away = client.maintained().await?.iter().any(|i| server == Some(i.server));
+    if let (Some(server), Maintenance::End) = (server, what) {
+        client.maintain(server, Duration::ZERO).await?;
+        if !json {
+            println!(
+                "{server} {}",
+                if was_away { "is out of maintenance" } else { "was not in maintenance" }
+            );
+        }
+        return Ok(());
+    }
+    let mut forced = false;
+    if let (Some(server), Maintenance::Begin { time, force }) = (server, what) {
+        client.maintain(server, time).await?;
+        forced = force;
+    }
+    let mut items = client.maintained().await?;
+    items.retain(is_meant);
+    let stores = client.stores().await?;
+    let mut unsafe_ones = vec![];
+    for i in &items {
+        let safe = i.at_risk == 0;
+        let is_up = stores.iter().any(|s| s.server == i.server && s.up);
+        if !safe && is_up {
+            unsafe_ones.push(i.server.to_string());
+        }
+        let left = i.left_ms.div_ceil(60_000);
+        match (json, safe) {
+            (false, false) if forced => println!(
+                "{}: {left} min of maintenance left. While it is down, {} of its {} chunks have too few live replicas: \
+                 some files may not be writable or readable",
+                i.server, i.at_risk, i.chunks
+            ),
+            (true, _) => print(&json!({"server": i.server.0, "left_ms": i.left_ms, "chunks": i.chunks,
+                "at_risk": i.at_risk, "safe": safe, "up": is_up})),
+            (false, true) => println!(
+                "{}: {left} min of maintenance left. Safe to stop: its {} enough other live replicas",
+                i.server,
+                replicas::chunks_have(i.chunks)
+            ),
+            (false, false) if is_up => println!(
+                "{}: do NOT stop it: {} of its {} chunks would have too few live replicas (other servers in maintenance count as stopped)",
+                i.server, i.at_risk, i.chunks
+            ),
+            (false, false) => println!(
+                "{}: is down, {left} min of maintenance left. Start it: {} of its {} chunks have too few live replicas",
+                i.server, i.at_risk, i.chunks
+            ),
+        }
+    }
+    if items.is_empty() && !json {
+        println!("no server is in maintenance");
+    }
+    // Without a server in the arguments, the command only lists them.
+    let Some(server) = server.filter(|_| !unsafe_ones.is_empty() && !forced) else { return Ok(()) };
+    if was_away {
+        anyhow::bail!("it is not safe to stop {server}");
+    }
+    client.maintain(server, Duration::ZERO).await?;
+    anyhow::bail!(
+        "it is not safe to stop {server}, so no maintenance was announced; --force announces it anyway"
+    );
+}
+
+/// Removes a store from the list.
+pub async fn forget(client: &Client, store: StoreId) -> anyhow::Result<()> {
+    let done = client.forget_store(store).await;
+    unless_drained(client, store, done).await
+}
+
+/// The result of a request to remove a store. The masters refuse that while the store is in service, and say that its
+/// server should be drained. If it is already, this says what comes next.
+async fn unless_drained(client: &Client, store: StoreId, done: client::Result<()>) -> anyhow::Result<()> {
+    let Err(error) = done else { return Ok(()) };
+    if error.code() == Some(Code::StoreInUse)
+        && let Ok(stores) = client.stores().await
+        && let Some(info) = stores.iter().find(|info| info.store == store && info.up)
+        && let Ok(drains) = client.drains().await
+        && let Some(drain) = drains.iter().find(|drain| drain.server == info.server)
+    {
+        return Err(refusal(Code::StoreInUse, next_after_drain(store, drain)));
+    }
+    Err(error.into())
+}
+
+/// What an administrator does about a store in service whose server is being drained.
+fn next_after_drain(store: StoreId, drain: &DrainItem) -> String {
+    let server = drain.server;
+    match drain.chunks + drain.copies {
+        0 => format!(
+            "{store} is empty, but in service: stop {server}, and repeat the command. In a cluster of `cairn up`, `cairn down` stops it; \
+             delete its directory, which `cairn admin servers` shows, before the next `cairn up`"
+        ),
+        left => format!(
+            "{store} is in service, and {} to leave {server}: `cairn admin drain {server} --wait` returns when it is empty. Then stop it, \
+             and repeat the command",
+            replicas::chunks_have(left)
+        ),
+    }
+}
+
+pub async fn accept_loss(client: &Client, store: StoreId, yes: bool, json: bool) -> anyhow::Result<()> {
+    let Remaining { loss, unreadable, down } = client.remaining(store).await?;
+    if yes {
+        let done = client.give_up(store).await;
+        unless_drained(client, store, done).await?;
+    }
+    if json {
+        let items: Vec<_> = loss
+            .items
+            .iter()
+            .map(|i| {
+                json!({"handle": i.handle.to_string(),
+            "path": i.path.as_ref().map(|p| printable(p)), "length": i.length})
+            })
+            .collect();
+        print(&json!({"store": store.0, "up": loss.up, "chunks": loss.chunks, "single": loss.single,
+            "lost": loss.lost, "given_up": yes, "lost_chunks": items, "unreadable": unreadable,
+            "down": down.iter().map(|s| s.0).collect::<Vec<_>>()}));
+        return Ok(());
+    }
+    println!(
+        "{store} has replicas of {}. Without it, and without the stores that were declared lost before:",
+        replicas::chunks(loss.chunks)
+    );
+    println!("  {} have at least two live replicas", loss.chunks - loss.single - loss.lost - unreadable);
+    println!("  {} have one live replica, which is complete", loss.single);
+    println!(
+        "  {unreadable} have no live replica now, and can be read again when a store that is down returns"
+    );
+    println!("  {} are lost{}", loss.lost, if loss.lost > 0 { ": no other store has them" } else { "" });
+    for i in &loss.items {
+        let path = i.path.as_ref().map_or("a deleted file".into(), |p| printable(p));
+        println!("    {} of {path}, {}", i.handle, format_bytes(i.length));
+    }
+    if loss.lost > loss.items.len() as u64 {
+        println!("    and {} more", loss.lost - loss.items.len() as u64);
+    }
+    if !down.is_empty() {
+        println!("Other stores of these chunks are down: {}", replicas::names(&down));
+    }
+    match (yes, loss.up) {
+        (true, _) => println!(
+            "{store} is declared lost; `cairn admin repair --wait` waits until all chunks are repaired"
+        ),
+        (false, true) => {
+            println!("The store is in service, and cannot be declared lost. To remove it, drain its server.")
+        }
+        (false, false) => println!("Nothing was changed. If the store will never return, add --yes."),
+    }
+    Ok(())
+}
+
+/// What a drained server still has.
+fn left_on(drain: &DrainItem) -> String {
+    let copies = plural(drain.copies, "outdated copy", "outdated copies");
+    format!("{} to move, {copies} to delete", replicas::chunks(drain.chunks))
+}
+
+fn show_drains(items: &[client::DrainItem], stores: &[StoreInfo], json: bool) {
+    for i in items {
+        // The masters assign the server's number, so its addresses are shown, too.
+        let addrs = stores.iter().filter(|s| s.server == i.server).map(|s| s.addr.to_string());
+        let addrs = addrs.collect::<Vec<_>>().join(", ");
+        let safe = i.chunks + i.copies == 0;
+        match (json, safe) {
+            (true, _) => print(
+                &json!({"server": i.server.0, "chunks": i.chunks, "copies": i.copies, "safe": safe, "addrs": addrs}),
+            ),
+            (false, true) => println!("{} at {addrs}: empty, can be removed", i.server),
+            (false, false) => println!("{} at {addrs}: {}", i.server, left_on(i)),
+        }
+    }
+    if items.is_empty() && !json {
+        println!("no server is being drained");
+    }
+}
+
+fn show_repairs(health: Option<&Health>, items: &[client::RepairItem], count: u64, all: bool, json: bool) {
+    if json {
+        for i in items {
+            print(&json!({"handle": i.handle.to_string(), "live": i.live, "want": i.want,
+                "target": i.target.map(|t| t.0), "ms": i.ms, "why": i.why}));
+        }
+        let mut last = json!({});
+        if let Some(health) = health {
+            replicas::add_to(&mut last, health);
+        }
+        last["lacking"] = count.max(health.map_or(0, Health::lacking)).into();
+        return print(&last);
+    }
+    let lacking = health.map_or(count, Health::lacking);
+    if lacking == 0 {
+        println!("every chunk has all its live replicas");
+    }
+    if let Some(health) = health {
+        replicas::lines(health).iter().for_each(|line| println!("{line}"));
+        if lacking > 0 && !health.down.is_empty() {
+            let s = DEAD_MS / 1000;
+            println!("a store that is down for {s} s is replaced, unless its server is in maintenance");
+        }
+    }
+    if items.is_empty() {
+        return;
+    }
+    let copied = items.iter().filter(|i| i.target.is_some()).count();
+    println!("{} being repaired or moved, {copied} of them now:", replicas::chunks(count));
+    let shown = if all { items.len() } else { LISTED };
+    for i in items.iter().take(shown) {
+        let state = match (i.target, i.why.as_str()) {
+            (Some(target), _) => format!("being copied to {target}"),
+            (None, "") => "next".into(),
+            (None, why) => format!("waits: {why}"),
+        };
+        println!("{}  {} of {} replicas  {:>6.1} s  {state}", i.handle, i.live, i.want, i.ms as f64 / 1e3);
+    }
+    let more = count.saturating_sub(shown.min(items.len()) as u64);
+    if more > 0 {
+        println!("and {more} more{}", if all { "" } else { "; --all shows up to 1000" });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repair_does_not_wait_for_chunks_that_are_only_moved() {
+        let health = Health::default();
+        assert_eq!(waited_for(Some(&health), 0, 7), 0);
+        assert_eq!(waited_for(Some(&health), 2, 7), 2);
+        assert_eq!(waited_for(None, 0, 7), 7, "the masters do not say why they are copied");
+    }
+
+    #[test]
+    fn a_store_that_is_drained_is_not_to_be_drained_again() {
+        let drain = |chunks| DrainItem { server: ServerId(2), chunks, copies: 0 };
+        let empty = next_after_drain(StoreId(3), &drain(0));
+        assert!(empty.starts_with("s3 is empty, but in service: stop cs2"), "{empty}");
+        let left = next_after_drain(StoreId(3), &drain(1));
+        assert!(left.contains("1 chunk has to leave cs2: `cairn admin drain cs2 --wait`"), "{left}");
+    }
+}

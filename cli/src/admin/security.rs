@@ -1,0 +1,388 @@
+//! `cairn admin security`: gives an open cluster certificates while it is in use, and then refuses callers without
+//! one.
+
+use crate::args::SecurityCommand;
+use crate::support::find_cluster::{self, DEFAULT_DIR, accepts, cluster_dir};
+use crate::support::output::{eprint_line, print, waiting};
+use crate::support::own_clusters::{self, ADMINISTRATOR_FILE};
+use anyhow::{Context, bail, ensure};
+use client::{Client, ClientFile, Config, Security, read_client_file};
+use common::wire::access::ACCESS_RULES;
+use common::{ClientNumber, Code, Principal, ServerId};
+use master::credential::CREDENTIAL;
+use master::founding::{FOUNDING, Founding};
+use ops::cluster::CLIENT_FILE;
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// The name of the first administrator.
+const ADMINISTRATOR: &str = "admin";
+/// How often to check whether all servers have certificates.
+const LOOK_AGAIN: Duration = Duration::from_millis(200);
+/// Time limit for an answer by TLS. Before the masters have certificates, they refuse it at once.
+const ANSWERED_WITHIN: Duration = Duration::from_secs(3);
+
+pub async fn run(command: SecurityCommand, cluster: &Option<String>, json: bool) -> anyhow::Result<()> {
+    match command {
+        SecurityCommand::Permissive { config } => permissive(cluster, config.as_deref(), json).await,
+        SecurityCommand::Required { yes } => required(cluster, yes, json).await,
+    }
+}
+
+/// The value in JSON.
+pub fn name(security: Security) -> &'static str {
+    match security {
+        Security::Open => "open",
+        Security::Permissive => "permissive",
+        Security::Closed => "closed",
+    }
+}
+
+/// A hint for the administrator of a cluster that is not closed.
+pub fn advice(security: Security) -> Option<&'static str> {
+    match security {
+        Security::Open => Some(
+            "this cluster is open to everybody who reaches its ports; `cairn admin security permissive` begins to close it",
+        ),
+        Security::Permissive => {
+            Some("callers without a certificate are served, too; `cairn admin security required` ends that")
+        }
+        Security::Closed => None,
+    }
+}
+
+/// A master on this machine, and where the administrator's file goes.
+struct Place {
+    master: master::config::Config,
+    administrator: PathBuf,
+}
+
+impl Place {
+    /// With a master's configuration, or in a directory that `cairn up` made.
+    fn find(cluster: &Option<String>, config: Option<&Path>) -> anyhow::Result<Place> {
+        let read = |path: &Path| master::config::Config::read(path).map_err(anyhow::Error::msg);
+        if let Some(config) = config {
+            let administrator = std::path::absolute(ADMINISTRATOR_FILE)?;
+            return Ok(Place { master: read(config)?, administrator });
+        }
+        let dir = cluster_dir(cluster).with_context(|| {
+            format!(
+                "{} is not the directory of a cluster. Run this on the machine of a master, and name the master's \
+                 configuration with --config",
+                cluster.as_deref().unwrap_or(DEFAULT_DIR)
+            )
+        })?;
+        let dir = dir.canonicalize().with_context(|| format!("find {}", dir.display()))?;
+        let names = ops::cluster::names(&dir)?;
+        let masters = names.iter().filter(|name| name.starts_with('m'));
+        let masters = masters.map(|name| read(&dir.join(name).join("config.toml")));
+        let masters = masters.collect::<anyhow::Result<Vec<_>>>()?;
+        let master = masters.into_iter().find(|master| accepts(&master.listen));
+        let master = master.with_context(|| format!("no master in {} is running", dir.display()))?;
+        Ok(Place { master, administrator: dir.join(ADMINISTRATOR_FILE) })
+    }
+
+    /// Whether the master still has to take over the authority.
+    fn is_begun(&self) -> bool {
+        self.master.dir.join(FOUNDING).exists()
+    }
+
+    /// The message if an earlier call has made the administrator's file in another directory, or if the file is lost.
+    fn without_administrator(&self) -> String {
+        let administrator = self.administrator.display();
+        format!(
+            "this cluster has an authority already, but {administrator} is not the file of its administrator. Repeat this in \
+             the directory where it was first given: it has written {ADMINISTRATOR_FILE} there. If that file is lost, make \
+             another administrator: cairn --cluster {} admin client add NAME --admin",
+            ops::shell::word(self.master.dir.join(CREDENTIAL))
+        )
+    }
+
+    /// Makes the authority and the administrator. The master begins when it finds the file in its directory.
+    fn begin(&self, masters: Vec<String>) -> anyhow::Result<ClientFile> {
+        let mut founding = Founding::new(self.master.cluster_id(), masters);
+        let file = founding.admit(Principal::Client(ClientNumber(1)), ADMINISTRATOR);
+        // The administrator's file comes first: without it, a closed cluster could not be administered.
+        ops::files::write_private(&self.administrator, &toml::to_string(&file)?)?;
+        founding.write(&self.master.dir)?;
+        Ok(file)
+    }
+}
+
+async fn permissive(cluster: &Option<String>, config: Option<&Path>, json: bool) -> anyhow::Result<()> {
+    let place = match Place::find(cluster, config) {
+        Ok(place) => Some(place),
+        Err(error) if config.is_some() => return Err(error),
+        // A closed cluster can be opened from anywhere.
+        Err(error) => match find_cluster::find(cluster).and_then(|config| Ok(Client::new(config)?)) {
+            Ok(client) if client.has_certificate() => None,
+            _ => return Err(error),
+        },
+    };
+    let reached = match &place {
+        Some(Place { master, .. }) if config.is_some() => {
+            Config { cluster: Some(master.cluster_id()), ..Config::new(vec![master.listen.clone()]) }
+        }
+        _ => find_cluster::find(cluster)?,
+    };
+    let tell = waiting(&reached);
+    let client = Client::connect_telling(reached, tell).await?;
+    let Some(place) = place.filter(|_| !client.has_certificate()) else {
+        client.require_certificates(false).await?;
+        match json {
+            true => print(&json!({"security": "permissive"})),
+            false => println!("{}", advice(Security::Permissive).unwrap_or_default()),
+        }
+        return Ok(());
+    };
+
+    let waits = |wanting: &str| eprint_line(format_args!("cairn: waiting for {wanting}"));
+    let masters = client.wait_for_rules(ACCESS_RULES, waits).await?;
+    let file = match earlier_attempt(&place).await? {
+        Some(file) => file,
+        None => {
+            // The master would drop a second authority.
+            ensure!(!has_authority(&client).await?, "{}", place.without_administrator());
+            place.begin(masters.clone())?
+        }
+    };
+    let administrator = administrator(&file)?;
+    wait_for_certificates(&client, &administrator, &masters).await?;
+    own_clusters::link(&place.administrator, &file)?;
+    let shown = place.administrator.display();
+    match json {
+        true => print(&json!({"security": "permissive", "file": place.administrator})),
+        false => println!(
+            "all servers have certificates, and callers without one are still served. {shown} is the file of the \
+             administrator: keep it secret.\nNext: `cairn admin client add NAME` for each other client, then `cairn \
+             admin security required`"
+        ),
+    }
+    Ok(())
+}
+
+/// Whether the cluster has an authority. The masters refuse a client without a certificate in any case, but for
+/// different reasons.
+async fn has_authority(client: &Client) -> anyhow::Result<bool> {
+    match client.members().await {
+        Err(client::Error::Refused(refusal)) if refusal.code == Code::Unexpected => Ok(false),
+        Ok(_) | Err(client::Error::Refused(_)) => Ok(true),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn administrator(file: &ClientFile) -> anyhow::Result<Client> {
+    let config = Config::of_file(file).map_err(anyhow::Error::msg)?;
+    Ok(Client::new(Config { deadline: ANSWERED_WITHIN, ..config })?)
+}
+
+/// The administrator's file of an interrupted call, if the masters have its authority or will get it.
+async fn earlier_attempt(place: &Place) -> anyhow::Result<Option<ClientFile>> {
+    if !place.administrator.exists() {
+        ensure!(
+            !place.is_begun(),
+            "{} is missing. If you cannot find it, delete {}, and repeat this",
+            place.administrator.display(),
+            place.master.dir.join(FOUNDING).display()
+        );
+        return Ok(None);
+    }
+    let file = read_client_file(&place.administrator).map_err(anyhow::Error::msg)?;
+    ensure!(
+        file.cluster == place.master.cluster_id().to_string(),
+        "{} belongs to cluster {}: give this command in another directory",
+        place.administrator.display(),
+        file.cluster
+    );
+    if place.is_begun() {
+        return Ok(Some(file));
+    }
+    match administrator(&file)?.members().await {
+        Ok(_) => Ok(Some(file)),
+        // The call ended before the master got anything.
+        Err(client::Error::Refused(_)) => Ok(None),
+        Err(error) => Err(error).with_context(|| {
+            format!(
+                "the masters do not answer; repeat this when they do. If you have deleted `{FOUNDING}` to begin again, \
+                 delete {}, too",
+                place.administrator.display()
+            )
+        }),
+    }
+}
+
+/// Waits until the masters and all chunkservers in use have certificates, and tells the user who has none yet.
+async fn wait_for_certificates(
+    client: &Client,
+    administrator: &Client,
+    masters: &[String],
+) -> anyhow::Result<()> {
+    let mut told = String::new();
+    loop {
+        let found =
+            async { client::Result::Ok((administrator.members().await?, administrator.stores().await?)) };
+        let wanting = match found.await {
+            Ok((members, stores)) => {
+                let have: BTreeSet<Principal> = members.iter().map(|member| member.who).collect();
+                let used = stores.iter().filter(|store| store.up).map(|store| store.server);
+                let lack: BTreeSet<_> =
+                    used.filter(|server| !have.contains(&Principal::Server(*server))).collect();
+                if lack.is_empty() {
+                    return Ok(());
+                }
+                let names: Vec<String> = lack.iter().map(ToString::to_string).collect();
+                format!(
+                    "the certificates of {}. A chunkserver of an earlier version needs an upgrade",
+                    names.join(", ")
+                )
+            }
+            Err(_) => match silent(client, masters).await {
+                Some(addr) => format!("the master at {addr}, which does not answer: start it, or remove it"),
+                None => {
+                    "the certificates of the masters. The log of the leading master names problems".into()
+                }
+            },
+        };
+        if wanting != told {
+            eprint_line(format_args!("cairn: waiting for {wanting}"));
+            told = wanting;
+        }
+        tokio::time::sleep(LOOK_AGAIN).await;
+    }
+}
+
+/// The address of a master that does not answer.
+async fn silent<'a>(client: &Client, masters: &'a [String]) -> Option<&'a str> {
+    for addr in masters {
+        if client.identity_of(addr).await.is_none() {
+            return Some(addr);
+        }
+    }
+    None
+}
+
+async fn required(cluster: &Option<String>, cut_off: bool, json: bool) -> anyhow::Result<()> {
+    let config = find_cluster::find(cluster)?;
+    let tell = waiting(&config);
+    let client = Client::connect_telling(config, tell).await?;
+    ensure!(
+        client.has_certificate(),
+        "this needs the credential file of an administrator. In an open cluster, begin with `cairn admin security \
+         permissive`; it makes one"
+    );
+    let callers = client.callers_without_certificate().await?;
+    for caller in &callers {
+        match json {
+            true => print(
+                &json!({"addr": caller.addr, "kind": format!("{:?}", caller.caller), "idle_ms": caller.idle_ms}),
+            ),
+            false => println!(
+                "{:<22} {:?}, last request {} s ago",
+                caller.addr,
+                caller.caller,
+                caller.idle_ms / 1000
+            ),
+        }
+    }
+    let away = chunkservers_without_certificate(&client).await?;
+    for server in &away {
+        match json {
+            true => print(&json!({"server": server.to_string(), "kind": "Server"})),
+            false => println!("{:<22} Server, does not run", server.to_string()),
+        }
+    }
+    if !callers.is_empty() && !cut_off {
+        bail!(
+            "{} callers have no certificate. `cairn admin client add` makes a file for each machine; --yes cuts them \
+             off",
+            callers.len()
+        );
+    }
+    if !away.is_empty() && !cut_off {
+        bail!(
+            "{} chunkservers have no certificate. Start them, and repeat this. With --yes, they can only come back with \
+             a token (`cairn admin token`)",
+            away.len()
+        );
+    }
+    client.require_certificates(true).await?;
+    if let Some(dir) = cluster_dir(cluster) {
+        let dir = dir.canonicalize()?;
+        if let Some(file) = complete(&dir)? {
+            own_clusters::link(&dir.join(CLIENT_FILE), &file)?;
+        }
+    }
+    match json {
+        true => print(&json!({"security": "required"})),
+        false => println!("the cluster is closed: it serves only members with a certificate"),
+    }
+    Ok(())
+}
+
+/// The chunkservers that do not run and have no certificate: they were down when the others got theirs. Those that run
+/// are in the list of callers.
+async fn chunkservers_without_certificate(client: &Client) -> anyhow::Result<BTreeSet<ServerId>> {
+    let members: BTreeSet<Principal> = client.members().await?.iter().map(|member| member.who).collect();
+    let stores = client.stores().await?;
+    let away = stores.iter().filter(|store| !store.up && !store.given_up).map(|store| store.server);
+    Ok(away.filter(|server| !members.contains(&Principal::Server(*server))).collect())
+}
+
+/// Makes the administrator's file the `cluster.toml` of a directory that `cairn up` made. Earlier builds could not
+/// have read it there. Returns the file if anything was changed.
+fn complete(dir: &Path) -> anyhow::Result<Option<ClientFile>> {
+    let (administrator, cluster) = (dir.join(ADMINISTRATOR_FILE), dir.join(CLIENT_FILE));
+    let read = |path: &Path| read_client_file(path).map_err(anyhow::Error::msg);
+    if administrator.symlink_metadata().is_ok_and(|found| found.is_symlink()) {
+        return Ok(None);
+    }
+    let file = match administrator.exists() {
+        true => {
+            let file = read(&administrator)?;
+            std::fs::rename(&administrator, &cluster)
+                .with_context(|| format!("replace {}", cluster.display()))?;
+            file
+        }
+        // An earlier call may have ended after the step above.
+        false => read(&cluster)?,
+    };
+    if file.certificate.is_none() {
+        return Ok(None);
+    }
+    // Mounts may have been started with this name.
+    symlink(CLIENT_FILE, &administrator).with_context(|| format!("make {}", administrator.display()))?;
+    Ok(Some(file))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use common::ClusterId;
+
+    #[test]
+    fn a_closed_cluster_has_one_copy_of_the_administrators_key() {
+        let dir = tempfile::tempdir().unwrap();
+        let (administrator, cluster) = (dir.path().join(ADMINISTRATOR_FILE), dir.path().join(CLIENT_FILE));
+        let open = "cluster = \"00000000000000aa\"\nmasters = [\"127.0.0.1:7000\"]\n";
+        std::fs::write(&cluster, open).unwrap();
+        assert!(complete(dir.path()).unwrap().is_none());
+        assert_eq!(std::fs::read_to_string(&cluster).unwrap(), open, "there is no administrator");
+        assert!(!administrator.exists());
+        let mut founding = Founding::new(ClusterId(0xaa), vec!["127.0.0.1:7000".into()]);
+        let file = founding.admit(Principal::Client(ClientNumber(1)), ADMINISTRATOR);
+        std::fs::write(&administrator, toml::to_string(&file).unwrap()).unwrap();
+        for is_new in [true, false, true, false] {
+            let completed = complete(dir.path()).unwrap();
+            assert_eq!(completed.map(|completed| completed.key), is_new.then(|| file.key.clone()));
+            assert_eq!(read_client_file(&cluster).unwrap().key, file.key);
+            assert_eq!(std::fs::read_link(&administrator).unwrap(), Path::new(CLIENT_FILE));
+            if !is_new {
+                // As after a crash before the link was made.
+                std::fs::remove_file(&administrator).unwrap();
+            }
+        }
+    }
+}

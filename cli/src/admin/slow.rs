@@ -1,0 +1,117 @@
+//! `cairn admin slow`: requests that took long, with the time of each step.
+
+use crate::support::output::{print, printable};
+use anyhow::{bail, ensure};
+use client::{Client, Config};
+use common::wire::slow::{SLOW_MS, SlowRequest};
+use common::{Code, no_leader};
+use serde_json::{Value, json};
+
+/// A request and the server that remembers it.
+pub type Found = (String, SlowRequest);
+
+/// Shows the requests, the latest last. With a number, only that request.
+pub async fn run(config: Config, number: Option<&str>, json: bool) -> anyhow::Result<()> {
+    // This also has to work without a leader.
+    let (found, silent) = collect(&Client::new(config)?).await?;
+    let shown = select(&found, number);
+    if json {
+        shown.iter().for_each(|found| print(&as_json(found)));
+    } else {
+        shown.iter().for_each(|found| println!("{}", line(found)));
+    }
+    ensure!(silent.is_empty(), "no answer from {}: is it running, and of this build?", silent.join(", "));
+    match number {
+        Some(number) => {
+            ensure!(!shown.is_empty(), "{number}: no such request took longer than {SLOW_MS} ms lately")
+        }
+        None if shown.is_empty() && !json => println!("no request took longer than {SLOW_MS} ms lately"),
+        None => {}
+    }
+    Ok(())
+}
+
+/// The requests that all masters remember, of their own and of stores, the latest last; and the masters that did not
+/// answer.
+async fn collect(client: &Client) -> anyhow::Result<(Vec<Found>, Vec<String>)> {
+    let statuses = client.statuses().await;
+    let Some(latest) = no_leader::latest(&statuses) else {
+        bail!("no master answers; `cairn admin health` says what to do");
+    };
+    let asked = latest.masters.iter().map(|(_, addr, _)| client.list_slow_requests(addr));
+    let answers = futures::future::join_all(asked).await;
+    let (mut found, mut silent) = (vec![], vec![]);
+    for ((id, addr, _), answer) in latest.masters.iter().zip(answers) {
+        let server = format!("master {id}");
+        match answer {
+            Ok(requests) => found.extend(requests.into_iter().map(|request| {
+                let server = request.store.map_or(server.clone(), |store| store.to_string());
+                (server, request)
+            })),
+            Err(error) if matches!(error.code(), Some(Code::NoRight)) => return Err(error.into()),
+            Err(_) => silent.push(format!("{server} at {addr}")),
+        }
+    }
+    found.sort_by_key(|(_, request)| std::cmp::Reverse(request.ago_ms));
+    Ok((found, silent))
+}
+
+fn select<'a>(found: &'a [Found], number: Option<&str>) -> Vec<&'a Found> {
+    let is_wanted = |(_, request): &&Found| match number {
+        Some(number) => request.request.is_some_and(|request| request.to_string() == number),
+        None => true,
+    };
+    found.iter().filter(is_wanted).collect()
+}
+
+/// One line of text.
+pub fn line((server, request): &Found) -> String {
+    let SlowRequest { store: _, kind, request: number, file, chunk, ago_ms, steps } = request;
+    let about = [number.map(|n| n.to_string()), file.map(|f| f.to_string()), chunk.map(|c| c.to_string())];
+    let about: String = about.into_iter().flatten().map(|about| format!(" {about}")).collect();
+    let mut before = 0;
+    let step = |(step, us): &(String, u64)| {
+        let took = us.saturating_sub(std::mem::replace(&mut before, *us));
+        format!("{} after {:.1} ms", printable(step.as_bytes()), took as f64 / 1000.0)
+    };
+    let steps: Vec<String> = steps.iter().map(step).collect();
+    let kind = printable(kind.as_bytes());
+    format!("{:>8.1} s ago  {server}: {kind}{about}: {}", *ago_ms as f64 / 1000.0, steps.join(", "))
+}
+
+fn as_json((server, request): &Found) -> Value {
+    let SlowRequest { store: _, kind, request: number, file, chunk, ago_ms, steps } = request;
+    let steps: Vec<Value> = steps.iter().map(|(step, us)| json!({"step": step, "us": us})).collect();
+    json!({"server": server, "kind": kind, "request": number.map(|n| n.to_string()), "file": file.map(|f| f.0),
+        "handle": chunk.map(|c| c.to_string()), "ago_ms": ago_ms, "steps": steps})
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use common::{ClientId, FileId, RequestId};
+
+    #[test]
+    fn a_request_is_found_by_its_number_and_shows_the_time_of_each_step() {
+        let request = RequestId { client: ClientId(0x1234_5678 << 96), seq: 9 };
+        let steps = vec![("permitted".into(), 2000), ("answered".into(), 252_500)];
+        let slow = SlowRequest {
+            store: None,
+            kind: "Create".into(),
+            request: Some(request),
+            file: Some(FileId(7)),
+            chunk: None,
+            ago_ms: 1500,
+            steps,
+        };
+        let other = SlowRequest { request: None, ..slow.clone() };
+        let found = [("master 1".to_owned(), slow), ("master 2".to_owned(), other)];
+        assert_eq!(select(&found, None).len(), 2);
+        let one = select(&found, Some("c12345678/9"));
+        assert_eq!(one.len(), 1);
+        let text = line(one[0]);
+        let expected = "master 1: Create c12345678/9 f7: permitted after 2.0 ms, answered after 250.5 ms";
+        assert!(text.contains("1.5 s ago") && text.ends_with(expected), "{text}");
+        assert_eq!(as_json(one[0])["steps"][1]["us"], 252_500);
+    }
+}

@@ -1,0 +1,307 @@
+//! `cairn admin status`: shows what each master answers, and how safe the chunks are. It works without a
+//! leader. It exits with 0 only if there is a leader and every chunk has enough live replicas.
+
+use crate::admin::masters::Findings;
+use crate::admin::replicas;
+use crate::admin::security::{advice, name};
+use crate::support::output::{plural, print, printable};
+use client::{Client, Config, HEALTH_RULES, Health, Security, Status};
+use common::limits::ELECTION_MS_MAX;
+use common::no_leader::has_majority;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// How long to wait for the leader's answer: an election, and the time until it has heard from the stores.
+const LEADER_WITHIN: Duration = Duration::from_millis(1500);
+
+/// Additional time if a majority of masters answers that there is no leader, since they will elect one.
+const ELECTED_WITHIN: Duration = Duration::from_secs(5);
+
+/// A master: its id and address, whether it votes, and its answer.
+type Row<'a> = (Option<u64>, String, bool, Option<&'a Status>);
+
+/// The answers of the masters.
+struct MasterAnswers {
+    answers: BTreeMap<u64, Status>,
+    /// The version of each master that has told it.
+    versions: BTreeMap<u64, String>,
+    findings: Findings,
+    /// From the leader, which a majority follows.
+    health: Option<Health>,
+    /// The same.
+    security: Option<Security>,
+    /// Why the masters refuse this caller.
+    refusal: Option<String>,
+}
+
+/// The answer of the master with the latest state.
+fn latest(answers: &BTreeMap<u64, Status>) -> Option<&Status> {
+    answers.values().max_by_key(|s| (s.term, s.leader == Some(s.id), s.applied))
+}
+
+/// Whether a majority answers, but no leader that could tell how safe the chunks are.
+fn elects(answers: &BTreeMap<u64, Status>) -> bool {
+    has_majority(answers) && latest(answers).is_some_and(|latest| latest.rules.1 >= HEALTH_RULES)
+}
+
+/// The problem with chunks according to a leader of an earlier version, which does not count live replicas.
+fn problem_of_earlier(leader: &Status) -> Option<String> {
+    let Status { degraded, chunks, .. } = leader;
+    (*degraded > 0).then(|| format!("{degraded} of {chunks} chunks have too few replicas"))
+}
+
+impl MasterAnswers {
+    /// Asks all masters at the same time: those in the configuration, and those that they name.
+    async fn ask(config: &Config) -> anyhow::Result<MasterAnswers> {
+        let client = Client::new(config.clone())?;
+        let ask = |addr: String| {
+            let client = &client;
+            async move { tokio::join!(client.status_of(&addr), client.version_of(&addr)) }
+        };
+        let all = async {
+            let mut known = config.masters.clone();
+            let mut asked: FuturesUnordered<_> = known.iter().cloned().map(ask).collect();
+            let (mut answers, mut versions) = (BTreeMap::new(), BTreeMap::new());
+            while let Some((answer, version)) = asked.next().await {
+                let Some(status) = answer else { continue };
+                for (_, addr, _) in status.masters.iter().filter(|(id, ..)| *id != status.id) {
+                    if !known.contains(addr) {
+                        known.push(addr.clone());
+                        asked.push(ask(addr.clone()));
+                    }
+                }
+                versions.extend(version.map(|version| (status.id, version)));
+                answers.insert(status.id, status);
+            }
+            let members = latest(&answers).map_or(vec![], |s| s.masters.clone());
+            let members =
+                members.into_iter().map(|(id, addr, votes)| (id, addr, votes, answers.get(&id).cloned()));
+            let findings = crate::admin::masters::compare(&client, &members.collect::<Vec<_>>()).await;
+            (answers, versions, findings)
+        };
+        let mut asked = std::pin::pin!(client.health());
+        let ((answers, versions, findings), mut health) =
+            tokio::join!(all, client.within(LEADER_WITHIN, &mut asked));
+        if health.is_none() && elects(&answers) {
+            health = tokio::time::timeout(ELECTED_WITHIN, asked).await.ok();
+        }
+        if matches!(health, Some(Ok(_))) && !has_majority(&answers) {
+            // For this long, a leader answers as before after the other masters have ended.
+            tokio::time::sleep(Duration::from_millis(ELECTION_MS_MAX)).await;
+            health = client.within(LEADER_WITHIN, client.health()).await;
+        }
+        let refusal = match &health {
+            Some(Err(client::Error::Refused(refusal))) if answers.is_empty() => Some(refusal.to_string()),
+            _ => None,
+        };
+        let health = health.and_then(Result::ok);
+        let security = match &health {
+            Some(_) => client.within(LEADER_WITHIN, client.security()).await.and_then(Result::ok),
+            None => None,
+        };
+        Ok(MasterAnswers { answers, versions, findings, health, security, refusal })
+    }
+
+    fn rows(&self, config: &Config) -> Vec<Row<'_>> {
+        let Some(latest) = latest(&self.answers) else {
+            return config.masters.iter().map(|addr| (None, addr.clone(), true, None)).collect();
+        };
+        let row =
+            |(id, addr, votes): &(u64, String, bool)| (Some(*id), addr.clone(), *votes, self.answers.get(id));
+        latest.masters.iter().map(row).collect()
+    }
+
+    /// Whether the leader is of an earlier version, which does not count live replicas.
+    fn is_earlier(&self) -> bool {
+        let leads = |s: &&Status| s.leader == Some(s.id);
+        self.health.is_none() && self.answers.values().find(leads).is_some_and(|s| s.rules.1 < HEALTH_RULES)
+    }
+
+    /// Why there is no reliable leader; none if there is one.
+    fn without_leader(&self, rows: &[Row]) -> Option<String> {
+        if self.health.is_some() || self.is_earlier() {
+            return None;
+        }
+        let voters = rows.iter().filter(|(_, _, votes, _)| *votes).count();
+        let answer = rows.iter().filter(|(_, _, votes, status)| *votes && status.is_some()).count();
+        Some(match (answer, answer > voters / 2) {
+            (0, _) => match &self.refusal {
+                Some(refusal) => format!("the masters refuse this caller: {refusal}"),
+                None => "no master answers: are they running, and are these their addresses?".into(),
+            },
+            (_, false) => format!(
+                "no majority: {answer} of {voters} masters answer, so that nothing can be read or changed; start the others"
+            ),
+            (_, true) => "the masters have no leader now: an election may be under way, or they do not reach each other".into(),
+        })
+    }
+
+    /// Problems, and then notes that are no problems.
+    fn find_problems(&self, headless: Option<String>) -> (Vec<String>, Vec<String>) {
+        let (has_leader, mut notes) = (headless.is_none(), self.findings.notes.clone());
+        let mut problems: Vec<String> = headless.into_iter().collect();
+        problems.extend(self.findings.problems.iter().cloned());
+        if self.differ() {
+            problems.push("a master has another state than the others".into());
+        }
+        if has_leader {
+            let masters = latest(&self.answers).map_or(&[][..], |s| &s.masters);
+            let silent = masters.iter().filter(|(id, _, votes)| *votes && !self.answers.contains_key(id));
+            problems.extend(silent.map(|(id, addr, _)| {
+                format!(
+                    "master {id} at {addr} does not answer: start it on that host. If its disk is lost, \
+                     `cairn admin master remove {id}` makes way for a new one. If it has another address now, \
+                     `cairn admin master move {id} ADDRESS` tells the others"
+                )
+            }));
+        }
+        match (&self.health, latest(&self.answers)) {
+            (Some(health), _) => problems.extend(replicas::problem(health)),
+            (None, Some(status)) if has_leader => {
+                problems.extend(problem_of_earlier(status));
+                notes.push(
+                    "how many replicas are live is not known: the leading master is of an earlier version"
+                        .into(),
+                );
+            }
+            (None, _) => {}
+        }
+        (problems, notes)
+    }
+
+    fn differ(&self) -> bool {
+        let digests: Vec<(u64, u64)> = self.answers.values().map(|s| s.digest).collect();
+        digests.iter().any(|a| digests.iter().any(|b| a.0 == b.0 && a.1 != b.1))
+    }
+}
+
+pub async fn run(config: Config, json: bool) -> anyhow::Result<()> {
+    let seen = MasterAnswers::ask(&config).await?;
+    let rows = seen.rows(&config);
+    let headless = seen.without_leader(&rows);
+    let differ = seen.differ();
+    let latest = latest(&seen.answers);
+    let leader = latest.and_then(|s| s.leader).filter(|_| headless.is_none());
+    let (problems, notes) = seen.find_problems(headless.clone());
+    if json {
+        let list: Vec<_> = rows
+            .iter()
+            .map(|(id, addr, votes, s)| {
+                json!({"id": id, "addr": addr, "votes": votes, "answers": s.is_some(),
+                       "applied": s.map(|s| s.applied), "last_log": s.map(|s| s.last_log),
+                       "snapshot": s.map(|s| s.snapshot), "rules": s.map(|s| s.rules.1),
+                       "version": s.and_then(|s| seen.versions.get(&s.id))})
+            })
+            .collect();
+        let all_problems: Vec<String> = problems.iter().chain(&notes).cloned().collect();
+        let mut all = json!({"leader": leader, "term": latest.map(|s| s.term), "masters": list,
+            "files": latest.map(|s| s.files), "chunks": latest.map(|s| s.chunks),
+            "degraded": latest.map(|s| s.degraded), "stores": latest.map(|s| s.stores.0),
+            "stores_up": latest.map(|s| s.stores.1), "digests_agree": !differ,
+            "rules": latest.map(|s| s.rules.0), "majority": headless.is_none(), "healthy": problems.is_empty(),
+            "problems": all_problems, "security": seen.security.map(name)});
+        if let Some(health) = &seen.health {
+            all["degraded"] = health.lacking().into();
+            replicas::add_to(&mut all, health);
+        }
+        print(&all);
+    } else {
+        show(&rows, &seen.versions, leader, seen.refusal.is_some());
+        notes.iter().for_each(|problem| println!("{problem}"));
+        if let Some(s) = latest {
+            println!(
+                "term {}, {}, {}, {} of {} stores up, rules {}, digests {}",
+                s.term,
+                plural(s.files, "file", "files"),
+                replicas::chunks(s.chunks),
+                s.stores.1,
+                s.stores.0,
+                s.rules.0,
+                if differ { "DIFFER: a master has drifted" } else { "agree" }
+            );
+        }
+        if let Some(health) = &seen.health {
+            replicas::lines(health).iter().for_each(|line| println!("{line}"));
+            if replicas::problem(health).is_none() {
+                println!("every chunk has all its live replicas");
+            }
+        }
+        if let Some(line) = seen.security.and_then(advice) {
+            println!("{line}");
+        }
+    }
+    anyhow::ensure!(problems.is_empty(), "{}", problems.join("; "));
+    Ok(())
+}
+
+fn show(rows: &[Row], versions: &BTreeMap<u64, String>, leader: Option<u64>, is_refused: bool) {
+    let silent = if is_refused { "gives no answer to this caller" } else { "does not answer" };
+    println!(
+        "{:>6}  {:<22} {:<9} {:>10} {:>10} {:>10}  version",
+        "master", "address", "role", "applied", "log", "snapshot"
+    );
+    for (id, addr, votes, s) in rows {
+        let role = match (id.is_some() && leader == *id, votes) {
+            (true, _) => "leader",
+            (_, true) if s.is_none() || leader.is_none() => "voter",
+            (_, true) => "follower",
+            (_, false) => "learner",
+        };
+        let id = id.map_or("?".into(), |id| id.to_string());
+        match s {
+            Some(s) => println!(
+                "{id:>6}  {addr:<22} {role:<9} {:>10} {:>10} {:>10}  {}",
+                s.applied,
+                s.last_log,
+                s.snapshot,
+                versions.get(&s.id).map_or("unknown".into(), |version| printable(version.as_bytes()))
+            ),
+            None => println!("{id:>6}  {addr:<22} {role:<9} {silent}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_healthy_cluster_is_healthy_under_a_leader_of_an_earlier_version() {
+        let mut leader = Status {
+            id: 1,
+            leader: Some(1),
+            term: 1,
+            applied: 1,
+            last_log: 1,
+            snapshot: 0,
+            masters: vec![(1, "127.0.0.1:7000".into(), true)],
+            files: 1,
+            chunks: 3,
+            degraded: 0,
+            stores: (3, 3),
+            digest: (0, 0),
+            rules: (1, HEALTH_RULES - 1),
+        };
+        let seen = |leader: &Status| MasterAnswers {
+            answers: [(1, leader.clone())].into(),
+            versions: BTreeMap::new(),
+            findings: Findings { problems: vec![], notes: vec!["something to know".into()] },
+            health: None,
+            security: None,
+            refusal: None,
+        };
+        let (problems, notes) = seen(&leader).find_problems(None);
+        assert_eq!((problems, notes.len()), (vec![], 2));
+        leader.degraded = 2;
+        assert_eq!(seen(&leader).find_problems(None).0, ["2 of 3 chunks have too few replicas"]);
+        assert_eq!(seen(&leader).find_problems(Some("no majority".into())).0, ["no majority"]);
+
+        leader.degraded = 0;
+        leader.masters.extend([(2, "127.0.0.1:7001".into(), true), (3, "127.0.0.1:7002".into(), false)]);
+        let problems = seen(&leader).find_problems(None).0;
+        assert!(matches!(&problems[..], [one] if one.starts_with("master 2 at 127.0.0.1:7001 does not")));
+    }
+}

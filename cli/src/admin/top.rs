@@ -1,0 +1,190 @@
+//! `cairn admin top`: the load of each store, busiest first.
+
+use crate::support::failures::with_remedy;
+use crate::support::output::{eprint_line, print, printable, terminal_size};
+use client::{Client, StoreDetails};
+use common::load::Load;
+use common::wire::StoreInfo;
+use common::wire::figures::{FIGURES_MS, StoreHistory};
+use common::{ServerId, StoreId};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::time::Duration;
+
+/// Moves the cursor to the first line, and deletes everything below.
+const CLEAR: &str = "\x1b[H\x1b[J";
+
+/// Maximum length of a host's name in the table.
+const HOST_LENGTH: usize = 15;
+
+/// A line of the table.
+#[derive(Clone, Debug, PartialEq)]
+struct Row {
+    store: StoreId,
+    server: ServerId,
+    host: String,
+    /// Whether the store has a lease.
+    up: bool,
+    /// `None` if it has not reported twice yet, or not for a while.
+    load: Option<Load>,
+}
+
+/// Shows the table once, or again each time that the stores have reported. Then an error is shown, too, and the next
+/// attempt follows.
+pub async fn run(client: &Client, once: bool, json: bool) -> anyhow::Result<()> {
+    loop {
+        let found = look(client).await;
+        let size = terminal_size().filter(|_| !once && !json);
+        let clear = if size.is_some() { CLEAR } else { "" };
+        match found {
+            Ok(rows) if json => rows.iter().for_each(|row| print(&as_json(row))),
+            // The last line remains empty.
+            Ok(rows) => print!("{clear}{}", table(&rows, size.map_or(usize::MAX, |(_, lines)| lines - 1))),
+            Err(error) if once => return Err(error),
+            Err(error) if json => eprint_line(format_args!("cairn: {:#}", with_remedy(error))),
+            Err(error) => println!("{clear}{:#}", with_remedy(error)),
+        }
+        if once {
+            return Ok(());
+        }
+        std::io::stdout().flush()?;
+        tokio::time::sleep(Duration::from_millis(FIGURES_MS)).await;
+    }
+}
+
+async fn look(client: &Client) -> anyhow::Result<Vec<Row>> {
+    let (stores, figures, details) =
+        tokio::try_join!(client.stores(), client.figures(2), client.store_details())?;
+    Ok(rows(&stores, &figures, &details))
+}
+
+fn rows(stores: &[StoreInfo], histories: &[StoreHistory], details: &[(StoreId, StoreDetails)]) -> Vec<Row> {
+    let loads: BTreeMap<StoreId, Load> = histories
+        .iter()
+        .filter_map(|history| Some((history.store, Load::latest(history)?)))
+        // A store that has missed three reports is down or cannot reach the leader.
+        .filter_map(|(store, (age_ms, load))| (age_ms <= 3 * FIGURES_MS).then_some((store, load)))
+        .collect();
+    let hosts: BTreeMap<StoreId, &str> =
+        details.iter().map(|(store, details)| (*store, details.host.as_str())).collect();
+    let row = |info: &StoreInfo| Row {
+        store: info.store,
+        server: info.server,
+        host: hosts.get(&info.store).copied().unwrap_or("?").to_owned(),
+        up: info.up,
+        load: loads.get(&info.store).copied(),
+    };
+    let mut rows: Vec<Row> = stores.iter().filter(|info| !info.given_up).map(row).collect();
+    let operations = |row: &Row| row.load.map_or(-1.0, |load| load.operations());
+    rows.sort_by(|a, b| operations(b).total_cmp(&operations(a)).then(a.store.cmp(&b.store)));
+    rows
+}
+
+/// A duration of a bucket's upper bound.
+fn format_us(us: Option<u64>) -> String {
+    match us {
+        None => "-".into(),
+        Some(u64::MAX) => "> 10 s".into(),
+        Some(us) => format!("{:.1} ms", us as f64 / 1000.0),
+    }
+}
+
+/// The end of a text that is too long is cut off.
+fn cut(text: &str, length: usize) -> String {
+    match text.chars().count() > length {
+        true => text.chars().take(length - 1).chain(['…']).collect(),
+        false => text.to_owned(),
+    }
+}
+
+/// At most so many lines of at most 80 characters.
+fn table(rows: &[Row], lines_max: usize) -> String {
+    let head = format!(
+        "{:>5} {:<15} {:>7} {:>8} {:>7} {:>7} {:>7} {:>8} {:>7}",
+        "store", "host", "reads/s", "writes/s", "rd MB/s", "wr MB/s", "cp MB/s", "p99", "disk"
+    );
+    let line = |Row { store, host, up, load, .. }: &Row| {
+        let start = format!("{:>5} {:<15}", store.to_string(), cut(&printable(host.as_bytes()), HOST_LENGTH));
+        match load {
+            None if *up => format!("{start} no figures yet"),
+            None => format!("{start} down"),
+            Some(load) => format!(
+                "{start} {:>7.0} {:>8.0} {:>7.1} {:>7.1} {:>7.1} {:>8} {:>7}",
+                load.reads,
+                load.writes,
+                load.read_bytes / 1e6,
+                load.written_bytes / 1e6,
+                load.copied_bytes / 1e6,
+                format_us(load.p99_us()),
+                format!("{} ms", load.disk_oldest_ms)
+            ),
+        }
+    };
+    let mut lines: Vec<String> = std::iter::once(head).chain(rows.iter().map(line)).collect();
+    if lines.len() > lines_max {
+        lines.truncate(lines_max.max(2) - 1);
+        lines.push(format!("{} more stores; --once shows all", rows.len() + 1 - lines.len()));
+    }
+    lines.iter().map(|line| format!("{line}\n")).collect()
+}
+
+fn as_json(row: &Row) -> Value {
+    let load = row.load.as_ref();
+    // Above the largest bound, the duration is not known.
+    let p99_us = load.and_then(Load::p99_us).filter(|us| *us < u64::MAX);
+    json!({"store": row.store.0, "server": row.server.0, "host": row.host, "up": row.up,
+        "reads_per_s": load.map(|load| load.reads), "writes_per_s": load.map(|load| load.writes),
+        "read_bytes_per_s": load.map(|load| load.read_bytes),
+        "written_bytes_per_s": load.map(|load| load.written_bytes),
+        "copied_bytes_per_s": load.map(|load| load.copied_bytes),
+        "p99_us": p99_us, "disk_oldest_ms": load.map(|load| load.disk_oldest_ms)})
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use common::wire::figures::StoreFigures;
+
+    fn info(store: u32, up: bool) -> StoreInfo {
+        StoreInfo {
+            store: StoreId(store),
+            server: ServerId(store),
+            rack: "r1".into(),
+            addr: "127.0.0.1:7100".parse().unwrap(),
+            up,
+            capacity: 0,
+            used: 0,
+            doubted: false,
+            given_up: false,
+        }
+    }
+
+    fn history(store: u32, age_ms: u64, reads: u64) -> StoreHistory {
+        let later = StoreFigures { reads, read_bytes: reads * 1_000_000, ..StoreFigures::default() };
+        let samples = vec![(age_ms, later), (age_ms + 5000, StoreFigures::default())];
+        StoreHistory { store: StoreId(store), samples }
+    }
+
+    #[test]
+    fn the_busiest_store_comes_first_and_the_silent_ones_last() {
+        let stores = [info(1, true), info(2, false), info(3, true), info(4, true)];
+        let histories = [history(1, 100, 50), history(2, 60_000, 900), history(3, 4000, 500)];
+        let details = [(StoreId(3), StoreDetails { host: "host3".into(), ..StoreDetails::default() })];
+        let rows = rows(&stores, &histories, &details);
+        assert_eq!(rows.iter().map(|row| row.store.0).collect::<Vec<_>>(), [3, 1, 2, 4]);
+        let text = table(&rows, 5);
+        let lines: Vec<&str> = text.lines().collect();
+        assert!(
+            lines[1].contains("host3") && lines[1].contains(" 100 ") && lines[1].contains(" 100.0 "),
+            "{text}"
+        );
+        assert!(lines[3].ends_with("down") && lines[4].ends_with("no figures yet"), "{text}");
+        assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
+        let few = table(&rows, 3);
+        assert!(few.lines().count() == 3 && few.ends_with("3 more stores; --once shows all\n"), "{few}");
+        assert_eq!(cut("a-long-name.example", 10), "a-long-na…");
+        assert_eq!(as_json(&rows[0])["reads_per_s"], 100.0);
+        assert_eq!(as_json(&rows[3])["reads_per_s"], Value::Null);
+    }
+}

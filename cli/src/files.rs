@@ -1,0 +1,390 @@
+//! Commands on files and directories.
+
+pub(crate) mod owners;
+pub(crate) mod snapshot;
+pub(crate) mod tree;
+pub(crate) mod undelete;
+
+use crate::args::Fs;
+use crate::support::failures::Failures;
+use crate::support::output::{
+    attr_json, format_bytes, format_time, mode, not_text, plural, print, printable, with_seconds,
+};
+use crate::support::paths::{
+    FollowLinks, Target, existing, follow, in_directory, name, parent, resolve, telling_of_made,
+};
+pub use crate::support::paths::{join, path};
+use crate::transfer::CopyOptions;
+use crate::transfer::copy::{self, Keep};
+use anyhow::{Context, bail};
+use client::{Attr, Client, Entry, FileKind};
+use common::Code;
+use futures::StreamExt;
+use indicatif::ProgressBar;
+use owners::Owners;
+use serde_json::json;
+use std::ffi::{OsStr, OsString};
+use std::io::{BufRead, IsTerminal, Write};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+/// How many records `append` reads while an earlier one is being stored.
+const RECORDS_AHEAD: usize = 64;
+/// How many entries of the trash a terminal shows: those that were deleted last.
+const TRASH_LINES: usize = 20;
+
+pub async fn run(client: Client, command: Fs, json: bool) -> anyhow::Result<()> {
+    match command {
+        Fs::Put { recursive, update, paths } => {
+            crate::transfer::put::put(client, CopyOptions { recursive, update }, &paths, json).await
+        }
+        Fs::Get { recursive, update, paths } => {
+            crate::transfer::get::get(client, CopyOptions { recursive, update }, &paths, json).await
+        }
+        Fs::Cat { paths } => each(&paths, async |p| cat(&client, p).await).await,
+        Fs::Ls { long, owners, numeric, human_readable, recursive, path: p, help: _, all: _ } => {
+            let owners = (owners || numeric).then(|| Owners::new(numeric));
+            let form = match long || owners.is_some() {
+                _ if json => Form::Json,
+                true => Form::Long { human_readable, owners },
+                false => Form::Names,
+            };
+            ls(&client, &existing(&client, &or_begin(&client, p)).await?, recursive, form).await
+        }
+        Fs::Stat { paths } => each(&paths, async |p| stat(&client, p, json).await).await,
+        Fs::Mkdir { parents, paths } => each(&paths, async |p| mkdir(&client, p, parents).await).await,
+        Fs::Cp { archive, preserve, recursive, update, paths } => {
+            let keep = if archive || preserve { Keep::Everything } else { Keep::ModeAndTime };
+            copy::cp(client, CopyOptions { recursive: recursive || archive, update }, keep, &paths, json)
+                .await
+        }
+        Fs::Mv { no_clobber, from, to } => mv(&client, &from, &to, no_clobber).await,
+        Fs::Ln { symbolic: true, force, target, name } => symlink(&client, &target, &name, force).await,
+        Fs::Ln { symbolic: false, target, name, .. } => link(&client, &target, &name).await,
+        Fs::Rm { recursive, force, paths } => {
+            each(&paths, async |p| rm(&client, recursive, force, p).await).await
+        }
+        Fs::Tree { path: p } => {
+            crate::files::tree::tree(&client, &existing(&client, &or_begin(&client, p)).await?, json).await
+        }
+        Fs::Du { path: p, .. } => du(&client, &existing(&client, &or_begin(&client, p)).await?, json).await,
+        Fs::Df { path: p, .. } => df(&client, &follow(&client, &or_begin(&client, p)).await?.0, json).await,
+        Fs::Append { lines, path: p, text } => {
+            let file = Target::find(&client, &p, FollowLinks::ToAll).await?.of(b"", false)?;
+            append(&client, &file, text, lines, json).await
+        }
+        Fs::Touch { paths } => each(&paths, async |p| touch(&client, p).await).await,
+        Fs::Truncate { path: p, length } => {
+            let (full, attr) = follow(&client, &p).await?;
+            regular(&full, &attr)?;
+            Ok(client.truncate(&full, length).await.map(drop)?)
+        }
+        Fs::Undelete { path: Some(from), to } => {
+            let from = resolve(&client, &from).await?;
+            let to = match to {
+                Some(to) => {
+                    Target::find(&client, &to, FollowLinks::ToDirectories).await?.of(name(&from), true)?
+                }
+                None => from.clone(),
+            };
+            telling_of_made(&client, &to, crate::files::undelete::run(&client, &from, &to, json)).await
+        }
+        Fs::Undelete { path: None, .. } => trash(&client, json).await,
+    }
+}
+
+/// The directory with which a command begins that got no path.
+fn or_begin(client: &Client, path: Option<OsString>) -> OsString {
+    path.unwrap_or_else(|| OsString::from_vec(client.directory().to_vec()))
+}
+
+/// Calls a function for each path. An error for one path does not prevent the others.
+async fn each(paths: &[OsString], work: impl AsyncFn(&OsStr) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    let mut failures = Failures::new(ProgressBar::hidden());
+    for path in paths {
+        failures.ok_or_print(work(path).await)?;
+    }
+    failures.end()
+}
+
+async fn cat(client: &Client, typed: &OsStr) -> anyhow::Result<()> {
+    let (full, _) = follow(client, typed).await?;
+    let file = client.open(&full).await?;
+    let mut parts = Box::pin(file.stream(0, file.len()));
+    let mut out = std::io::stdout().lock();
+    while let Some(part) = parts.next().await {
+        out.write_all(&part?).context("write to standard output")?;
+    }
+    out.flush().context("write to standard output")
+}
+
+/// How `ls` shows an entry.
+enum Form {
+    Names,
+    Long { human_readable: bool, owners: Option<Owners> },
+    Json,
+}
+
+async fn ls(client: &Client, dir: &[u8], recursive: bool, mut form: Form) -> anyhow::Result<()> {
+    let attr = client.lookup(dir).await?;
+    if attr.kind != FileKind::Directory {
+        let name = dir.rsplit(|b| *b == b'/').next().unwrap_or(dir).to_vec();
+        line(dir, &Entry { name, attr: client.stat(dir).await? }, &mut form);
+        return Ok(());
+    }
+    let mut dirs = vec![dir.to_vec()];
+    while let Some(dir) = dirs.pop() {
+        if recursive && !matches!(form, Form::Json) {
+            println!("{}:", printable(&dir));
+        }
+        let mut below = vec![];
+        let entries = match form {
+            Form::Names => client.list(&dir).await?,
+            Form::Long { .. } | Form::Json => {
+                client.list_exact(&dir).await?.into_iter().map(Entry::from).collect()
+            }
+        };
+        for entry in entries {
+            let full = join(&dir, &entry.name);
+            line(&full, &entry, &mut form);
+            if recursive && entry.attr.kind == FileKind::Directory {
+                below.push(full);
+            }
+        }
+        dirs.extend(below.into_iter().rev());
+    }
+    Ok(())
+}
+
+fn line(full: &[u8], entry: &Entry, form: &mut Form) {
+    let attr = &entry.attr;
+    let slash = if attr.kind == FileKind::Directory { "/" } else { "" };
+    let (human_readable, owners) = match form {
+        Form::Json => return print(&attr_json(full, attr)),
+        Form::Names => return println!("{}{slash}", printable(&entry.name)),
+        Form::Long { human_readable, owners } => (*human_readable, owners),
+    };
+    let size = if human_readable { format_bytes(attr.length) } else { attr.length.to_string() };
+    let owner = owners.as_mut().map_or("", |owners| owners.columns(attr));
+    let target =
+        if attr.target.is_empty() { String::new() } else { format!(" -> {}", printable(&attr.target)) };
+    let (time, name) = (format_time(attr.mtime_ns), printable(&entry.name));
+    println!("{}{owner} {size:>12} {time} {name}{slash}{target}", mode(attr));
+}
+
+/// Makes a directory. As for mkdir(1), links to directories above it are followed, and with `parents` the path itself
+/// may be one.
+async fn mkdir(client: &Client, typed: &OsStr, parents: bool) -> anyhow::Result<()> {
+    if parents
+        && let Ok((_, attr)) = follow(client, typed).await
+        && attr.kind == FileKind::Directory
+    {
+        return Ok(());
+    }
+    let path = resolve(client, typed).await?;
+    in_directory(client, &path, client.mkdir(&path, parents, 0o755).await).await
+}
+
+async fn stat(client: &Client, typed: &OsStr, json: bool) -> anyhow::Result<()> {
+    let full = existing(client, typed).await?;
+    let attr = client.stat(&full).await?;
+    if json {
+        print(&attr_json(&full, &attr));
+        return Ok(());
+    }
+    println!("path    {}", printable(&full));
+    println!("kind    {:?}", attr.kind);
+    println!("mode    {} ({:04o})", mode(&attr), attr.mode);
+    println!("length  {} ({})", attr.length, format_bytes(attr.length));
+    println!("owner   {}:{}", attr.uid, attr.gid);
+    println!("mtime   {} UTC", format_time(attr.mtime_ns));
+    println!("ctime   {} UTC", format_time(attr.ctime_ns));
+    println!("links   {}", attr.links);
+    println!("id      {}", attr.file);
+    let (what, open) = match attr.kind {
+        FileKind::Directory => ("entries", ""),
+        _ => ("chunks ", if attr.open.is_some() { " (the last is open)" } else { "" }),
+    };
+    println!("{what} {}{open}", attr.count);
+    Ok(())
+}
+
+/// Only regular files have a length and chunks.
+pub fn regular(path: &[u8], attr: &Attr) -> anyhow::Result<()> {
+    let what = match attr.kind {
+        FileKind::File => return Ok(()),
+        FileKind::Directory => "a directory",
+        FileKind::Symlink => "a symbolic link",
+        _ => "a special file",
+    };
+    bail!("{}: it is {what}, not a regular file", printable(path))
+}
+
+async fn mv(client: &Client, from: &OsStr, to: &OsStr, no_clobber: bool) -> anyhow::Result<()> {
+    let source = existing(client, from).await?;
+    let to = Target::find(client, to, FollowLinks::ToDirectories).await?;
+    let directory = client.lookup(&source).await?.kind == FileKind::Directory;
+    let to = to.of(name(&source), directory)?;
+    if directory && to.strip_prefix(&source[..]).is_some_and(|rest| rest.starts_with(b"/")) {
+        bail!("{}: a directory cannot be moved into itself, to {}", printable(&source), printable(&to));
+    }
+    let done = match no_clobber {
+        true => client.rename(&source, &to, false).await,
+        false => client.replace(&source, &to).await,
+    };
+    in_directory(client, &to, done).await
+}
+
+async fn link(client: &Client, target: &OsStr, to: &OsStr) -> anyhow::Result<()> {
+    let target = existing(client, target).await?;
+    let to = Target::find(client, to, FollowLinks::Never).await?.of(name(&target), false)?;
+    in_directory(client, &to, client.link(target, to.clone()).await).await.map(drop)
+}
+
+/// Makes a symbolic link, and missing directories above it. An existing name is refused, unless it is to be
+/// replaced: then only a directory is refused.
+async fn symlink(client: &Client, target: &OsStr, to: &OsStr, replace: bool) -> anyhow::Result<()> {
+    let to = Target::find(client, to, FollowLinks::Never).await?.of(name(&path(target)), false)?;
+    if replace {
+        return Ok(telling_of_made(client, &to, client.symlink(&to, target.as_bytes())).await?);
+    }
+    let make = || client.make_symlink(to.clone(), target.as_bytes(), client.owner());
+    let made = match make().await {
+        Err(e) if e.code() == Some(Code::NotFound) => {
+            telling_of_made(client, &to, client.mkdir(parent(&to), true, 0o755)).await?;
+            make().await
+        }
+        done => done,
+    };
+    Ok(made.map(drop)?)
+}
+
+async fn rm(client: &Client, recursive: bool, force: bool, typed: &OsStr) -> anyhow::Result<()> {
+    if matches!(typed.as_bytes().rsplit(|b| *b == b'/').next(), Some(b"." | b"..")) {
+        bail!("{}: a directory is deleted by its name, not as `.` or `..`", printable(typed.as_bytes()));
+    }
+    let found = async {
+        let full = existing(client, typed).await?;
+        let attr = client.lookup(&full).await?;
+        anyhow::Ok((full, attr))
+    };
+    let (full, attr) = match found.await {
+        Err(e) if force && code(&e) == Some(Code::NotFound) => return Ok(()),
+        found => found?,
+    };
+    if full == b"/" {
+        bail!("/: the root directory cannot be deleted");
+    }
+    if attr.kind == FileKind::Directory && !recursive {
+        bail!("{}: is a directory; -r deletes directories", printable(&full));
+    }
+    Ok(client.unlink(&full, recursive).await?)
+}
+
+/// The code of a refusal by the cluster, if it was one.
+fn code(error: &anyhow::Error) -> Option<Code> {
+    error.downcast_ref::<client::Error>().and_then(client::Error::code)
+}
+
+async fn du(client: &Client, root: &[u8], json: bool) -> anyhow::Result<()> {
+    let usage = client.usage(root).await?;
+    match json {
+        true => print(&json!({"path": printable(root), "bytes": usage.bytes, "entries": usage.entries,
+            "quota": {"bytes": usage.quota.bytes, "entries": usage.quota.entries}})),
+        false => {
+            let entries = plural(usage.entries, "entry", "entries");
+            println!("{} in {entries}  {}", format_bytes(usage.bytes), printable(root));
+        }
+    }
+    Ok(())
+}
+
+async fn df(client: &Client, dir: &[u8], json: bool) -> anyhow::Result<()> {
+    let space = client.space(dir).await?;
+    let space =
+        space.context("the masters are of an earlier build; `cairn admin servers` shows their disks")?;
+    let (total, used, free) = (space.total, space.total.saturating_sub(space.free), space.free);
+    if json {
+        print(&json!({"path": printable(dir), "total": total, "used": used, "free": free}));
+        return Ok(());
+    }
+    let percent = if total == 0 { 100.0 } else { used as f64 * 100.0 / total as f64 };
+    let [total, used, free] = [total, used, free].map(format_bytes);
+    println!("{:>10} {:>10} {:>10} {:>6}  directory", "size", "used", "free", "full");
+    println!("{total:>10} {used:>10} {free:>10} {percent:>5.1}%  {}", printable(dir));
+    Ok(())
+}
+
+async fn append(
+    client: &Client,
+    file: &[u8],
+    text: Option<OsString>,
+    lines: bool,
+    json: bool,
+) -> anyhow::Result<()> {
+    // Each line is stored when it comes: the program that writes them may never end.
+    let (tell, mut records) = tokio::sync::mpsc::channel(RECORDS_AHEAD);
+    let send = move |record| tell.blocking_send(record).map_err(std::io::Error::other);
+    let read = tokio::task::spawn_blocking(move || match text {
+        Some(text) => read_records(text.as_bytes(), lines, send),
+        None => read_records(std::io::stdin().lock(), lines, send),
+    });
+    let mut appender = in_directory(client, file, client.appender(file).await).await?;
+    while let Some(record) = records.recv().await {
+        let offset = appender.append(&record).await?;
+        if json {
+            print(&json!({"offset": offset, "bytes": record.len()}));
+        }
+    }
+    appender.close().await?;
+    read.await?.context("read standard input")
+}
+
+/// Passes on each line, or all of the input as one record.
+fn read_records(
+    mut input: impl BufRead,
+    lines: bool,
+    mut send: impl FnMut(Vec<u8>) -> std::io::Result<()>,
+) -> std::io::Result<()> {
+    loop {
+        let mut record = vec![];
+        match lines {
+            true => input.read_until(b'\n', &mut record)?,
+            false => input.read_to_end(&mut record)?,
+        };
+        if record.is_empty() {
+            return Ok(());
+        }
+        send(record)?;
+    }
+}
+
+async fn touch(client: &Client, typed: &OsStr) -> anyhow::Result<()> {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_nanos() as i64;
+    let full = existing(client, typed).await?;
+    match client.set_attr(&full, None, Some(now)).await {
+        Err(e) if e.code() == Some(Code::NotFound) => {
+            in_directory(client, &full, client.create(&full, false).await).await.map(drop)
+        }
+        done => Ok(done?),
+    }
+}
+
+async fn trash(client: &Client, json: bool) -> anyhow::Result<()> {
+    let all = client.trash().await?;
+    // Programs get the whole list.
+    let is_read_by_user = !json && std::io::stdout().is_terminal();
+    let older = if is_read_by_user { all.len().saturating_sub(TRASH_LINES) } else { 0 };
+    for t in &all[older..] {
+        if json {
+            print(&with_seconds(json!({"path": String::from_utf8_lossy(&t.path),
+                "path_bytes": not_text(&t.path), "id": t.file.0, "deleted_ns": t.deleted_ns})));
+        } else {
+            println!("{}  {}", format_time(t.deleted_ns), printable(&t.path));
+        }
+    }
+    if older > 0 {
+        println!("and {older} deleted before; `cairn undelete | less` shows all");
+    }
+    Ok(())
+}

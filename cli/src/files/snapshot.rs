@@ -1,0 +1,111 @@
+//! Commands that create, list, restore and delete snapshots.
+
+use crate::args::Snapshot;
+use crate::support::failures::refusal;
+use crate::support::output::{format_bytes, format_time, print, printable, with_seconds};
+use crate::support::paths::follow;
+use anyhow::bail;
+use client::{Client, FileKind, SnapshotInfo};
+use common::Code;
+use ops::shell::word;
+use serde_json::json;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
+
+pub async fn run(client: Client, command: Snapshot, json: bool) -> anyhow::Result<()> {
+    match command {
+        Snapshot::Create { dir, name } => {
+            let seconds = || SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs());
+            let name = name.map_or_else(|| stamp(seconds()).into_bytes(), |n| n.as_bytes().to_vec());
+            let began = Instant::now();
+            let (dir, attr) = follow(&client, &dir).await?;
+            if attr.kind != FileKind::Directory {
+                bail!("{}: not a directory, and only directories have snapshots", printable(&dir));
+            }
+            let taken = client.take_snapshot(&dir, &name).await;
+            let taken = taken.map_err(|error| about_snapshot(error, &dir, &name))?;
+            let ms = began.elapsed().as_millis() as u64;
+            match json {
+                true => print(&info_json(&taken, Some(ms))),
+                false => println!("{} ({ms} ms)", printable(&seen_as(&taken))),
+            }
+            Ok(())
+        }
+        Snapshot::List { dir } => {
+            let mut all = client.snapshots().await?;
+            if let Some(dir) = dir {
+                let (dir, _) = follow(&client, &dir).await?;
+                all.retain(|s| s.path == dir);
+            }
+            if json {
+                all.iter().for_each(|s| print(&info_json(s, None)));
+                return Ok(());
+            }
+            println!("{:<20} {:>10} {:>8}  seen as", "taken", "kept", "chunks");
+            for s in &all {
+                println!(
+                    "{:<20} {:>10} {:>8}  {}",
+                    format_time(s.taken_ns),
+                    format_bytes(s.bytes),
+                    s.chunks,
+                    printable(&seen_as(s))
+                );
+            }
+            Ok(())
+        }
+        Snapshot::Restore { dir, name, paths } => {
+            crate::transfer::copy::restore(client, (&dir, &name), &paths, json).await
+        }
+        Snapshot::Delete { dir, names } => {
+            let (dir, _) = follow(&client, &dir).await?;
+            if names.is_empty() {
+                bail!(
+                    "name the snapshots of {} to delete; `cairn snapshot list` lists them",
+                    printable(&dir)
+                );
+            }
+            for name in names {
+                let deleted = client.delete_snapshot(&dir, name.as_bytes()).await;
+                deleted.map_err(|error| about_snapshot(error, &dir, name.as_bytes()))?;
+            }
+            Ok(())
+        }
+    }
+}
+
+/// Names the directory as well, if the masters refuse a snapshot by its name alone.
+fn about_snapshot(error: client::Error, dir: &[u8], name: &[u8]) -> anyhow::Error {
+    let code = match &error {
+        client::Error::Refused(refused) if refused.about == String::from_utf8_lossy(name) => refused.code,
+        _ => return error.into(),
+    };
+    let (shown, word, name) = (printable(dir), word(OsStr::from_bytes(dir)), printable(name));
+    let why = match code {
+        Code::Exists => format!("{shown} has a snapshot {name} already; choose another name"),
+        Code::NotFound => {
+            format!("{shown} has no snapshot {name}; `cairn snapshot list {word}` shows those that it has")
+        }
+        Code::BadName => format!("{name}: a snapshot is named like a directory, so without `/`"),
+        _ => return error.into(),
+    };
+    refusal(code, why)
+}
+
+/// A default name: the time in UTC, so that names sort by time.
+fn stamp(seconds: u64) -> String {
+    format_time(seconds as i64 * 1_000_000_000).replace([' ', ':'], "-")
+}
+
+/// The path under which a snapshot can be read.
+fn seen_as(s: &SnapshotInfo) -> Vec<u8> {
+    let dir = if s.path == b"/" { &[][..] } else { &s.path };
+    [dir, b"/.snapshot/", &s.name].concat()
+}
+
+fn info_json(s: &SnapshotInfo, ms: Option<u64>) -> serde_json::Value {
+    with_seconds(
+        json!({"number": s.number, "dir": printable(&s.path), "name": printable(&s.name), "seen_as": printable(&seen_as(s)),
+           "taken_ns": s.taken_ns, "kept_chunks": s.chunks, "kept_bytes": s.bytes, "ms": ms}),
+    )
+}

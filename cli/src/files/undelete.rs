@@ -1,0 +1,221 @@
+//! `cairn undelete`: restores a file or a directory, with what was deleted in it just before.
+
+use crate::support::output::printable;
+use client::{Client, FileKind, TrashEntry};
+use common::Code;
+use common::wire::path::Route;
+use futures::StreamExt;
+use ops::shell::word;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+
+/// `rm -rf` on a mount deletes entry by entry, and the directory last. Entries belong to the same deletion if
+/// the pauses between them are not longer than this.
+const PAUSE_NS: u64 = 10_000_000_000;
+/// Requests that are sent at the same time.
+const AT_A_TIME: usize = 16;
+/// Maximum number of entries that a message names.
+const NAMED_MAX: usize = 5;
+
+/// The earliest of these times that leads up to `last` without a longer pause than `PAUSE_NS`.
+fn began(mut times: Vec<u64>, last: u64) -> u64 {
+    times.retain(|time| *time <= last);
+    times.sort_unstable();
+    times.into_iter().rev().fold(last, |began, time| if began - time <= PAUSE_NS { time } else { began })
+}
+
+/// What was deleted in a directory, and where it is restored. All times are those of the masters' log, in which a
+/// directory is always deleted after its contents.
+struct Contents<'a> {
+    from: &'a [u8],
+    to: &'a [u8],
+    /// When the directory was deleted, or the last of its entries.
+    deleted: u64,
+    /// When another directory with the same path was deleted before. What was in that one does not count.
+    after: u64,
+    /// Whether the directory was restored, and with it the entries that it had in the end.
+    is_whole: bool,
+}
+
+impl Contents<'_> {
+    /// Where an entry is restored. `None` if it was not in the directory.
+    fn target(&self, entry: &TrashEntry) -> Option<Vec<u8>> {
+        let trimmed = |dir| <[u8]>::strip_suffix(dir, b"/").unwrap_or(dir);
+        // Paths of entries begin with the present path of their directory, if it exists.
+        let names = [self.to, self.from].into_iter().find_map(|dir| entry.path.strip_prefix(trimmed(dir)));
+        let names = names.filter(|names| names.len() > 1 && names[0] == b'/')?;
+        let is_of_it = (self.after + 1..=self.deleted).contains(&entry.log_ns);
+        is_of_it.then(|| [trimmed(self.to), names].concat())
+    }
+
+    /// The entries by their targets, of several with the same path the last one.
+    fn of(&self, trash: Vec<TrashEntry>) -> BTreeMap<Vec<u8>, TrashEntry> {
+        trash.into_iter().filter_map(|entry| Some((self.target(&entry)?, entry))).collect()
+    }
+}
+
+/// Those that lie in none of the others.
+fn outermost(entries: &BTreeMap<Vec<u8>, TrashEntry>) -> Vec<(Vec<u8>, TrashEntry)> {
+    let is_within_other = |path: &[u8]| {
+        let mut ends = (1..path.len()).filter(|at| path[*at] == b'/');
+        ends.any(|end| entries.contains_key(&path[..end]))
+    };
+    let all = entries.iter().filter(|(path, _)| !is_within_other(path));
+    all.map(|(path, entry)| (path.clone(), entry.clone())).collect()
+}
+
+/// Those of these paths where nothing exists.
+async fn missing(client: &Client, paths: impl IntoIterator<Item = Vec<u8>>) -> Vec<Vec<u8>> {
+    let look = |path: Vec<u8>| async move {
+        let found = client.lookup(&path).await;
+        found.is_err_and(|error| error.code() == Some(Code::NotFound)).then_some(path)
+    };
+    let found: Vec<_> = futures::stream::iter(paths).map(look).buffered(AT_A_TIME).collect().await;
+    found.into_iter().flatten().collect()
+}
+
+fn named(paths: &[Vec<u8>]) -> String {
+    let names: Vec<String> = paths.iter().take(NAMED_MAX).map(|path| printable(path)).collect();
+    match paths.len().saturating_sub(NAMED_MAX) {
+        0 => names.join(", "),
+        more => format!("{} and {more} more", names.join(", ")),
+    }
+}
+
+pub async fn run(client: &Client, from: &[u8], to: &[u8], json: bool) -> anyhow::Result<()> {
+    let trash = client.trash().await?;
+    let mut same = trash.iter().filter(|t| Route::of(&t.path) == Route::of(from)).rev().map(|t| t.log_ns);
+    let (whole, before) = (same.next(), same.next());
+    let mut contents = Contents { from, to, deleted: u64::MAX, after: whole.unwrap_or(0), is_whole: false };
+    // `rm -r` on a mount empties a directory with snapshots, but cannot delete it.
+    let later = contents.of(trash.clone());
+    let gone = missing(client, later.keys().cloned()).await;
+    if let Some(last) = gone.iter().map(|path| later[path].log_ns).max() {
+        contents.deleted = last;
+    } else {
+        if let Err(error) = client.undelete(from, to).await {
+            let is_replaced = from == to && error.code() == Some(Code::Exists);
+            let error = anyhow::Error::from(error);
+            let hint = format!(
+                "name another path for it, as in `cairn undelete {} OTHER`",
+                word(OsStr::from_bytes(from))
+            );
+            return Err(if is_replaced { error.context(hint) } else { error });
+        }
+        let Some(deleted) = whole else { return Ok(()) };
+        if client.lookup(to).await?.kind != FileKind::Directory {
+            return Ok(());
+        }
+        contents = Contents { from, to, deleted, after: before.unwrap_or(0), is_whole: true };
+    }
+    let restored = restore(client, &contents).await?;
+    if restored.count > 0 && !json {
+        let what = match restored.count {
+            1 => "1 entry that was".into(),
+            count => format!("{count} entries that were"),
+        };
+        match contents.is_whole {
+            true => println!("also restored {what} deleted with {}", printable(from)),
+            false => println!("restored {what} deleted in {}", printable(from)),
+        }
+    }
+    let Restored { failed, earlier, .. } = restored;
+    anyhow::ensure!(
+        failed.is_empty(),
+        "still in the trash: {}: {}",
+        named(&failed.iter().map(|(path, _)| path.clone()).collect::<Vec<_>>()),
+        failed[0].1
+    );
+    anyhow::ensure!(
+        earlier.is_empty(),
+        "still in the trash, because they were deleted over {} s before the others: {}; `cairn undelete {}` restores the last of them",
+        PAUSE_NS / 1_000_000_000,
+        named(&earlier),
+        word(OsStr::from_bytes(to))
+    );
+    Ok(())
+}
+
+struct Restored {
+    count: usize,
+    /// Where something could not be restored, and why.
+    failed: Vec<(Vec<u8>, client::Error)>,
+    /// What is missing because it was deleted before a pause.
+    earlier: Vec<Vec<u8>>,
+}
+
+/// Restores what was deleted in a directory without a longer pause than `PAUSE_NS`.
+async fn restore(client: &Client, contents: &Contents<'_>) -> anyhow::Result<Restored> {
+    let (mut since, mut count, mut failed) = (contents.deleted, 0, vec![]);
+    let mut tried: BTreeSet<Vec<u8>> = BTreeSet::new();
+    // Masters of earlier versions tell the path of an entry only when its directory is restored. So this repeats.
+    loop {
+        let mut entries = contents.of(client.trash().await?);
+        since = began(entries.values().map(|entry| entry.log_ns).collect(), since);
+        entries.retain(|path, _| !tried.contains(path));
+        let (now, earlier): (BTreeMap<_, _>, BTreeMap<_, _>) =
+            entries.into_iter().partition(|(_, entry)| entry.log_ns >= since);
+        if now.is_empty() {
+            let earlier = missing(client, outermost(&earlier).into_iter().map(|(path, _)| path)).await;
+            return Ok(Restored { count, failed, earlier });
+        }
+        let restore = |(path, entry): (Vec<u8>, TrashEntry)| async move {
+            let done = client.undelete(&entry.path, &path).await;
+            (path, done)
+        };
+        let mut done = futures::stream::iter(outermost(&now)).map(restore).buffer_unordered(AT_A_TIME);
+        while let Some((path, done)) = done.next().await {
+            match done {
+                Ok(()) => count += 1,
+                // This is an earlier version of an entry.
+                Err(error) if contents.is_whole && error.code() == Some(Code::Exists) => {}
+                Err(error) => failed.push((path.clone(), error)),
+            }
+            tried.insert(path);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use common::FileId;
+
+    const S: u64 = 1_000_000_000;
+
+    fn entry(path: &str, at: u64) -> TrashEntry {
+        TrashEntry { file: FileId(at), path: path.into(), deleted_ns: 0, log_ns: at * S }
+    }
+
+    #[test]
+    fn a_pause_ends_what_was_deleted_together() {
+        assert_eq!(began(vec![S, 50 * S, 55 * S, 99 * S], 60 * S), 50 * S);
+        assert_eq!(began(vec![], 7), 7);
+    }
+
+    #[test]
+    fn only_what_was_in_the_directory_is_restored_in_it() {
+        let contents =
+            Contents { from: b"/d", to: b"/back/", deleted: 60 * S, after: 20 * S, is_whole: true };
+        let target = |path: &str, at| contents.target(&entry(path, at));
+        assert_eq!(target("/d/a", 60), Some(b"/back/a".into()));
+        assert_eq!(target("/back/sub/a", 21), Some(b"/back/sub/a".into()));
+        for (path, at) in
+            [("/d", 60), ("/dd/a", 60), ("@f9/x", 60), ("/d/later", 61), ("/d/of an older d", 20)]
+        {
+            assert_eq!(target(path, at), None, "{path}");
+        }
+        let root = Contents { from: b"/", to: b"/", deleted: 60 * S, after: 0, is_whole: true };
+        assert_eq!(root.target(&entry("/a", 1)), Some(b"/a".into()));
+    }
+
+    #[test]
+    fn a_directory_comes_before_what_was_deleted_in_it() {
+        let contents = Contents { from: b"/d", to: b"/d", deleted: 60 * S, after: 0, is_whole: true };
+        let trash = ["/d/sub/a", "/d/sub/deep/b", "/d/sub", "/d/subs", "/d/other/c"];
+        let entries = contents.of(trash.map(|path| entry(path, 50)).into());
+        let first: Vec<_> = outermost(&entries).into_iter().map(|(path, _)| path).collect();
+        assert_eq!(first, [&b"/d/other/c"[..], b"/d/sub", b"/d/subs"]);
+    }
+}

@@ -1,0 +1,277 @@
+//! `cairn master` and `cairn chunkserver`.
+
+use crate::args::{Chunkserver, Master};
+use crate::servers::join;
+use crate::support::log::{Bound, Log};
+use crate::support::output::{eprint_line, print, printable};
+use anyhow::{Context, bail, ensure};
+use chunkserver::parent;
+use common::{ClientNumber, Principal, StoreId};
+use master::config::Config;
+use master::founding::Founding;
+use master::{AcceptedLoss, Awaited, FOUND, FoundUpload, Recovered, Source};
+use serde_json::{Value, json};
+use std::path::Path;
+use std::process::Command;
+
+/// The log level of servers, unless `CAIRN_LOG` sets another.
+pub const SERVER_LOG: &str = "info,openraft=error";
+
+fn begin() -> std::io::Result<Log> {
+    let log = Log::start(SERVER_LOG, Bound::None)?;
+    log.ends_with_a_panic();
+    Ok(log)
+}
+
+pub fn master(args: Master, json: bool) -> anyhow::Result<()> {
+    let Master { server, init, recover, credential, rejoin, accept_loss, accept_outdated } = args;
+    if let Some(parent) = server.die_with_parent {
+        parent::die_with_parent(parent);
+    }
+    let config = Config::read(&server.config).map_err(anyhow::Error::msg)?;
+    let mistakes = config.mistakes();
+    if server.print_config {
+        print!("{}", toml::to_string(&config)?);
+        tell_of_mistakes(&mistakes);
+        return Ok(());
+    }
+    // The files of a master contain names and attributes of all files, so only its own user may read them.
+    rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
+    if let Some(token) = &server.join {
+        join::master(&config, token)?;
+        if !init {
+            match join::continue_without_token()? {}
+        }
+        return Ok(());
+    }
+    if init {
+        // The new group would keep this address.
+        let impossible = config.impossible_addresses();
+        ensure!(impossible.is_empty(), "{}: {}", server.config.display(), impossible.join("; "));
+        tell_of_mistakes(&mistakes);
+        return if config.is_without_identity() { found(config) } else { master::init(&config) };
+    }
+    if config.is_without_identity() && recover.is_some() {
+        bail!("--recover: write into the configuration the `cluster`, and an `id` that no master had");
+    }
+    if config.is_without_identity() && config.dir.join(master::credential::CLOSED).exists() {
+        bail!(master::credential::lost(&config));
+    }
+    if config.is_without_identity() {
+        bail!(
+            "{} holds no master. If it should, mount its disk. --init creates a new cluster there, and --join TOKEN joins one (docs/deploy.md)",
+            config.dir.display()
+        );
+    }
+    if let Some(from) = recover {
+        let source = match (credential, rejoin) {
+            (Some(file), _) => Source::File(file),
+            (None, true) => Source::NewAuthority,
+            (None, false) => Source::Nothing,
+        };
+        let stores = accept_loss.into_iter().map(StoreId).collect();
+        let accepted = AcceptedLoss { stores, changes: accept_outdated };
+        return recover_master(&config, &from, &source, &accepted, json);
+    }
+    let _log = begin()?;
+    log_mistakes(&server.config, &mistakes);
+    master::run(config)
+}
+
+/// Prints the probable mistakes in a configuration, if no server is started.
+fn tell_of_mistakes(mistakes: &[String]) {
+    mistakes.iter().for_each(|mistake| eprint_line(format_args!("warning: {mistake}")));
+}
+
+fn log_mistakes(config: &Path, mistakes: &[String]) {
+    for mistake in mistakes {
+        tracing::warn!("{}: {mistake}", config.display());
+    }
+}
+
+/// Creates the first master of a new cluster with certificates.
+fn found(mut config: Config) -> anyhow::Result<()> {
+    let masters = vec![config.listen.clone()];
+    (config.id, config.cluster) = (1, format!("{:016x}", rand::random::<u64>().max(1)));
+    let mut founding = Founding::new(config.cluster_id(), masters);
+    let credential = founding.admit(Principal::Master(config.id), "");
+    let administrator = founding.admit(Principal::Client(ClientNumber(1)), "admin");
+    master::prepare(&config)?;
+    let file = config.dir.join(master::ADMINISTRATOR);
+    common_net::write_private(&file, toml::to_string(&administrator)?.as_bytes())
+        .with_context(|| format!("write {}", file.display()))?;
+    founding.write(&config.dir)?;
+    // The configuration gets its identity from this file. Until it is there, the command begins anew.
+    master::credential::save(&config.dir, &credential)?;
+    master::init(&config)?;
+    println!(
+        "created the new cluster {}. To join an existing one instead, delete {}, and repeat the command with --join TOKEN",
+        config.cluster,
+        config.dir.display()
+    );
+    println!(
+        "start the master, and use the cluster as its administrator: cairn --cluster {} admin status",
+        ops::shell::word(file)
+    );
+    Ok(())
+}
+
+fn recover_master(
+    config: &Config,
+    from: &Path,
+    source: &Source,
+    accepted: &AcceptedLoss,
+    json: bool,
+) -> anyhow::Result<()> {
+    let done = master::recover(config, from, source, accepted, |awaited| match awaited {
+        Awaited::Stores(missing) => {
+            let missing: Vec<String> = missing.iter().map(StoreId::to_string).collect();
+            eprintln!(
+                "waiting for the chunk lists of {}; --accept-loss continues without a store",
+                missing.join(", ")
+            );
+        }
+        Awaited::Nothing(store, refusal) => eprintln!(
+            "{refusal}: {store} was started from an old copy of its directory. Start it from the latest, or continue with \
+             --accept-loss {store}"
+        ),
+        Awaited::Joins(token) => eprintln!(
+            "Now let each chunkserver join again: stop it, delete `credential.toml` in all of its data directories, give this \
+             command, and start it again:\n  cairn chunkserver --config FILE --init --join {token}"
+        ),
+    })?;
+    if json {
+        print(&recovered_json(config, &done, accepted));
+        return Ok(());
+    }
+    println!("master {} has the state of {}. Start it, then add other masters.", config.id, from.display());
+    let file = config.dir.join(master::credential::CREDENTIAL);
+    if matches!(source, Source::NewAuthority) {
+        let file = ops::shell::word(file);
+        println!("Make new files for all clients: cairn --cluster {file} admin client add NAME");
+    } else if file.exists() {
+        println!(
+            "The lost masters had the authority's private key, so a new authority replaces it: when `cairn admin certs` lists no \
+             old certificate any more, give the command `cairn admin certs rotate --finish`"
+        );
+    }
+    println!("chunks whose replicas have changed since: {}", done.moved);
+    println!("chunks of unknown files, each now a file in {FOUND}: {}", done.found);
+    if done.unnamed > 0 {
+        println!("files that had no name yet, now in {FOUND}: {}", done.unnamed);
+    }
+    if !done.uploads.is_empty() {
+        let both = |upload: &FoundUpload| [&upload.object[..], b" has its parts in ", &upload.parts].concat();
+        let uploads: Vec<_> = done.uploads.iter().map(both).collect();
+        println!("{}", list("multipart uploads, which may have been completed since", &uploads));
+    }
+    if done.left > 0 {
+        println!("chunks of unknown files that could not be put there: {}", done.left);
+    }
+    println!("{}", list("files with a missing chunk (deleted since, or lost)", &done.missing));
+    if !done.outdated.is_empty() {
+        println!("{}", list(about_outdated(accepted), &done.outdated));
+        println!("{}", to_do(config, accepted));
+    }
+    if done.uncertain > 0 {
+        println!(
+            "chunks of which one copy is left, which may lack later changes if its store was away before the loss: {}",
+            done.uncertain
+        );
+    }
+    if !done.maybe_longer.is_empty() && done.found > 0 {
+        let what = format!("files that may have grown (the rest is in {FOUND})");
+        println!("{}", list(&what, &done.maybe_longer));
+    }
+    Ok(())
+}
+
+fn about_outdated(accepted: &AcceptedLoss) -> &'static str {
+    match accepted.changes {
+        true => "files with old contents, because only outdated copies of a chunk are left",
+        false => "files that cannot be read, because only outdated copies of a chunk are left",
+    }
+}
+
+/// What the administrator can do about outdated copies.
+fn to_do(config: &Config, accepted: &AcceptedLoss) -> String {
+    match accepted.changes {
+        true => "Compare them with a backup of the files, and delete those that are of no use.".into(),
+        false => format!(
+            "To use these copies, delete {}, and repeat the command with --accept-outdated before you start the master.",
+            config.dir.display()
+        ),
+    }
+}
+
+fn recovered_json(config: &Config, done: &Recovered, accepted: &AcceptedLoss) -> Value {
+    let paths = |files: &[Vec<u8>]| files.iter().map(|path| printable(path)).collect::<Vec<_>>();
+    json!({
+        "id": config.id,
+        "moved": done.moved,
+        "found": done.found,
+        "unnamed": done.unnamed,
+        "uploads": Vec::from_iter(done.uploads.iter().map(|upload| json!({
+            "object": String::from_utf8_lossy(&upload.object),
+            "parts": String::from_utf8_lossy(&upload.parts),
+        }))),
+        "left": done.left,
+        "missing": paths(&done.missing),
+        "outdated": paths(&done.outdated),
+        "outdated_used": accepted.changes,
+        "to_do": (!done.outdated.is_empty()).then(|| to_do(config, accepted)),
+        "uncertain": done.uncertain,
+        "maybe_longer": paths(&done.maybe_longer),
+    })
+}
+
+/// The number of these files, and a line for each.
+fn list(what: &str, files: &[Vec<u8>]) -> String {
+    let lines = files.iter().map(|path| format!("\n  {}", printable(path)));
+    format!("{what}: {}{}", files.len(), lines.collect::<String>())
+}
+
+pub fn chunkserver(Chunkserver { server, init }: Chunkserver) -> anyhow::Result<()> {
+    if let Some(parent) = server.die_with_parent {
+        parent::die_with_parent(parent);
+    }
+    let config = chunkserver::config::Config::read(&server.config).map_err(anyhow::Error::msg)?;
+    if !server.worker {
+        config.check_names().map_err(|why| anyhow::anyhow!("{}: {why}", server.config.display()))?;
+    }
+    if server.print_config {
+        print!("{}", toml::to_string(&config)?);
+        tell_of_mistakes(&config.mistakes());
+        return Ok(());
+    }
+    if let Some(token) = &server.join {
+        join::chunkserver(&config, token)?;
+        if !init {
+            match join::continue_without_token()? {}
+        }
+        return Ok(());
+    }
+    if server.worker {
+        let _log = begin()?;
+        log_mistakes(&server.config, &config.mistakes());
+        return chunkserver::run(config);
+    }
+    let mut worker = Command::new(std::env::current_exe()?);
+    worker.arg("chunkserver").arg("--config").arg(&server.config).arg("--worker");
+    worker.arg("--die-with-parent").arg(std::process::id().to_string());
+    let status = parent::run(&config, worker)?;
+    if !status.success() {
+        bail!("the worker has ended: {status}");
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn listed_names_cannot_control_the_terminal() {
+        let files = [b"/a".to_vec(), b"/\x1b[2J\n".to_vec()];
+        assert_eq!(super::list("lost", &files), "lost: 2\n  /a\n  /\\x1b[2J\\n");
+        assert_eq!(super::list("lost", &[]), "lost: 0");
+    }
+}

@@ -1,0 +1,408 @@
+//! `--join`: makes this host a member of an existing cluster.
+
+use crate::args::Up;
+use crate::servers::up;
+use crate::support::output::{eprint_line, print_line};
+use anyhow::{Context, anyhow, bail};
+use chunkserver::credential::NEW_FILE;
+use client::{Client, ClientFile, Config};
+use common::wire::access::{Rights, Role};
+use common::{Code, FileId, Principal, Secret};
+use common_net::{Credential, JoinError, Standing, Token, join, standing};
+use master::credential::CREDENTIAL;
+use ops::cluster::{Admitted, CLIENT_FILE, Joining};
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::ffi::OsString;
+use std::io::ErrorKind;
+use std::net::{IpAddr, UdpSocket};
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Command;
+
+/// Joins with one chunkserver, and with a master if the cluster has fewer than three. Then starts the same
+/// command without the token. Returns only after an error.
+pub fn host(args: &Up, given: &str) -> anyhow::Result<Infallible> {
+    let file = args.dir.join(CLIENT_FILE);
+    if file.exists() {
+        let own = client::read_client_file(&file).map_err(anyhow::Error::msg)?;
+        check_cluster(&args.dir, &own.cluster, given)?;
+        if !own.authority.is_empty() {
+            let mut token = None;
+            chunkservers_again(&args.dir, given, &mut token)?;
+            // Only a host with a master has got the certificate of an administrator.
+            let has_master = ops::cluster::names(&args.dir)?.iter().any(|name| name.starts_with('m'));
+            if own.certificate.is_some()
+                && !has_master
+                && let Err(error) = master_again(args, given, token)
+            {
+                eprint_line(format_args!(
+                    "cairn: this host has no master any more, and gets none: {error:#}"
+                ));
+            }
+        }
+        return continue_without_token();
+    }
+    let token = read(given)?;
+    let bind = args.bind.or_else(|| own_address(&token.addr));
+    let spec = up::spec_of_joined(
+        args,
+        bind.context("--bind: name the address by which others reach this machine")?,
+    )?;
+    spec.check()?;
+    spec.ports.check(spec.bind)?;
+    let joining = Joining::begin(&args.dir, token.cluster)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    match runtime.block_on(admit(&token, &joining)) {
+        Ok(admitted) => {
+            let own = admitted.master.as_ref().map(|(id, _)| *id);
+            runtime.block_on(refuse_lost_master(&admitted.chunkserver.1, spec.bind, own))?;
+            joining.finish(&spec, &admitted, &std::env::current_exe()?)?;
+        }
+        Err(error) => {
+            // Without a certificate, nothing is worth continuing.
+            if matches!(error.downcast_ref(), Some(JoinError::Refused(_))) && !joining.has_certificate() {
+                joining.undo();
+            }
+            return Err(error);
+        }
+    }
+    continue_without_token()
+}
+
+/// Refuses a host whose former master is still in the group, as after a reinstallation. It would seem to have joined, but
+/// the cluster would lack a master. The certificates that it has got stay, for the next attempt.
+async fn refuse_lost_master(credential: &ClientFile, host: IpAddr, own: Option<u64>) -> anyhow::Result<()> {
+    up::host::lost_master(credential, host, own).await.map_or(Ok(()), |advice| Err(anyhow!(advice)))
+}
+
+/// Gives the chunkservers of this host new credentials if theirs are refused, because they were removed or have missed a
+/// rotation, or if the files were deleted or lost.
+fn chunkservers_again(dir: &Path, given: &str, token: &mut Option<Token>) -> anyhow::Result<()> {
+    for name in ops::cluster::names(dir)?.iter().filter(|name| name.starts_with("cs")) {
+        let path = dir.join(name).join("config.toml");
+        let config = chunkserver::config::Config::read(&path).map_err(anyhow::Error::msg)?;
+        let former = member(&config, given)?;
+        if let Some((_, Standing::Accepted | Standing::Unknown)) = former {
+            continue;
+        }
+        // Standard input has it only once.
+        let token = match token {
+            Some(token) => token,
+            None => token.insert(read(given)?),
+        };
+        let Err(error) = join_chunkserver(&config, token, former.as_ref()) else { continue };
+        if former.is_some() {
+            // The other servers of this host can run.
+            eprint_line(format_args!("cairn: {name}: {error:#}"));
+            continue;
+        }
+        // It has only a key. With that, the chunkserver would not start, and so neither would this host.
+        let _ = std::fs::remove_file(config.data[0].join(CREDENTIAL));
+        return Err(error).with_context(|| {
+            format!(
+                "{name} has no {CREDENTIAL}, and cannot join again. If the masters are on this host, start them by \
+                 `cairn up` without --join, repeat `cairn chunkserver --config {} --init --join TOKEN`, and start \
+                 the host again",
+                ops::shell::word(path)
+            )
+        });
+    }
+    Ok(())
+}
+
+/// Gives this host a master in place of one that was removed, and whose directory was deleted.
+fn master_again(args: &Up, given: &str, token: Option<Token>) -> anyhow::Result<()> {
+    let token = token.map_or_else(|| read(given), Ok)?;
+    let bind = args.bind.or_else(|| Some(up::a_chunkserver(&args.dir)?.bind));
+    let spec = up::spec_of_joined(args, bind.context("--bind: name the address of this machine")?)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    if let Some(credential) = up::host::chunkserver_credential(&args.dir) {
+        runtime.block_on(refuse_lost_master(&credential, spec.bind, None))?;
+    }
+    ops::cluster::add_master(&args.dir, &spec, &std::env::current_exe()?, |file| {
+        match join_as(&token, Role::Master { id: None }, file)? {
+            Principal::Master(id) => Ok((id, credential(file)?)),
+            other => bail!("the masters have admitted {other} in place of a master"),
+        }
+    })
+}
+
+/// Refuses a token of another cluster. The text of a valid directory's token does not matter otherwise.
+fn check_cluster(dir: &Path, cluster: &str, given: &str) -> anyhow::Result<()> {
+    match given.parse::<Token>() {
+        Ok(token) if !cluster.is_empty() && token.cluster.to_string() != cluster => bail!(
+            "{} belongs to cluster {cluster}, but the token to {}: name another directory",
+            dir.display(),
+            token.cluster
+        ),
+        _ => Ok(()),
+    }
+}
+
+/// The token on the command line, or with `-` on standard input.
+fn read(given: &str) -> anyhow::Result<Token> {
+    let mut line = String::new();
+    let text = match given {
+        "-" => {
+            std::io::stdin().read_line(&mut line).context("read the token from standard input")?;
+            &line
+        }
+        given => given,
+    };
+    text.parse().map_err(anyhow::Error::msg)
+}
+
+/// The address by which this host reaches a master. No packet is sent.
+fn own_address(master: &str) -> Option<IpAddr> {
+    let any: [IpAddr; 2] = [[0; 4].into(), [0; 16].into()];
+    let address = |any| {
+        let socket = UdpSocket::bind((any, 0)).ok()?;
+        socket.connect(master).ok()?;
+        Some(socket.local_addr().ok()?.ip())
+    };
+    any.into_iter().find_map(address)
+}
+
+/// Creates the directory of a master that joins.
+pub fn master(config: &master::config::Config, given: &str) -> anyhow::Result<()> {
+    let file = config.dir.join(CREDENTIAL);
+    if let Some(own) = credential(&file).ok().filter(|own| own.certificate.is_some()) {
+        check_cluster(&config.dir, &own.cluster, given)?;
+        check_master(config, &own)?;
+        // An earlier attempt may have been interrupted after the masters had admitted it.
+        return master::init(&joined(config, &own)?);
+    }
+    if !config.initial.is_empty() {
+        bail!("initial: leave it out of the configuration of a master that joins a cluster");
+    }
+    let token = read(given)?;
+    if !config.cluster.is_empty() && config.cluster_id() != token.cluster {
+        bail!("cluster: the configuration names {}, but the token is for {}", config.cluster, token.cluster);
+    }
+    master::prepare(config)?;
+    join_as(&token, Role::Master { id: Some(config.id).filter(|id| *id > 0) }, &file)?;
+    master::init(&joined(config, &credential(&file)?)?)
+}
+
+/// Refuses the directory of a master that was removed: it cannot return under its id.
+fn check_master(config: &master::config::Config, own: &ClientFile) -> anyhow::Result<()> {
+    let Some(credential) = Credential::of(own).map_err(anyhow::Error::msg)? else { return Ok(()) };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    match (runtime.block_on(standing(&credential, &own.masters)), credential.principal()) {
+        (Standing::Refused(refusal), Some(who)) if refusal.code == Code::CredentialRemoved => bail!(
+            "{} is the directory of {who}, which was removed from the cluster. Delete the content of this directory, or \
+             name another one in the configuration, and repeat the command",
+            config.dir.display()
+        ),
+        _ => Ok(()),
+    }
+}
+
+/// The configuration of a master with the id and cluster of its credential.
+fn joined(config: &master::config::Config, own: &ClientFile) -> anyhow::Result<master::config::Config> {
+    let who =
+        Config::of_file(own).map_err(anyhow::Error::msg)?.credentials.get().and_then(|own| own.principal());
+    match who {
+        Some(Principal::Master(id)) => {
+            Ok(master::config::Config { id, cluster: own.cluster.clone(), ..config.clone() })
+        }
+        _ => bail!("{} is no master's", config.dir.join(CREDENTIAL).display()),
+    }
+}
+
+/// Gives a chunkserver its credential, unless the masters accept the one that it has.
+pub fn chunkserver(config: &chunkserver::config::Config, given: &str) -> anyhow::Result<()> {
+    let former = member(config, given)?;
+    match &former {
+        Some((who, Standing::Accepted)) => {
+            print_line(format_args!("this chunkserver is a member of the cluster already: {who}"));
+            Ok(())
+        }
+        Some((who, Standing::Unknown)) => {
+            eprint_line(format_args!(
+                "cairn: this chunkserver has the certificate of {who}. No master answers, so it is unknown whether it is \
+                 still valid"
+            ));
+            Ok(())
+        }
+        _ => join_chunkserver(config, &read(given)?, former.as_ref()),
+    }
+}
+
+/// The member whose credential is in the data directories of a chunkserver, and whether the masters accept it.
+fn member(
+    config: &chunkserver::config::Config,
+    given: &str,
+) -> anyhow::Result<Option<(Principal, Standing)>> {
+    let mut files: Vec<ClientFile> = vec![];
+    for dir in &config.data {
+        let Ok(own) = credential(&dir.join(CREDENTIAL)) else { continue };
+        // Usually, all directories have the same one.
+        if own.certificate.is_some() && files.iter().all(|file| file.certificate != own.certificate) {
+            check_cluster(dir, &own.cluster, given)?;
+            files.push(own);
+        }
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let mut found = None;
+    for file in files {
+        let Some(own) = Credential::of(&file).map_err(anyhow::Error::msg)? else { continue };
+        let Some(who) = own.principal() else { continue };
+        let masters: BTreeSet<_> = config.masters.iter().chain(&file.masters).cloned().collect();
+        let masters: Vec<_> = masters.into_iter().collect();
+        match (runtime.block_on(standing(&own, &masters)), &found) {
+            (Standing::Accepted, _) => return Ok(Some((who, Standing::Accepted))),
+            (Standing::Refused(_), Some(_)) => {}
+            (standing, _) => found = Some((who, standing)),
+        }
+    }
+    Ok(found)
+}
+
+/// Gives a chunkserver a new credential. A `former` one stays until the masters have given the new certificate.
+fn join_chunkserver(
+    config: &chunkserver::config::Config,
+    token: &Token,
+    former: Option<&(Principal, Standing)>,
+) -> anyhow::Result<()> {
+    let (mut stores, given) = (vec![], token.to_string());
+    for dir in &config.data {
+        if !dir.is_dir() {
+            bail!(
+                "{} does not exist; make it first (this protects against an unmounted disk)",
+                dir.display()
+            );
+        }
+        if let Ok(own) = credential(&dir.join(CREDENTIAL))
+            && own.certificate.is_some()
+        {
+            check_cluster(dir, &own.cluster, &given)?;
+        }
+        if let Ok(meta) = chunkserver::dir::read_meta(dir) {
+            check_cluster(dir, &meta.cluster, &given)?;
+            stores.push(
+                u128::from_str_radix(&meta.uuid, 16).with_context(|| format!("{}: uuid", dir.display()))?,
+            );
+        }
+    }
+    let (first, role) = (&config.data[0], Role::Server { stores });
+    let file = first.join(CREDENTIAL);
+    let Some((former, _)) = former else { return join_as(token, role, &file).map(|_| ()) };
+    let new = first.join(NEW_FILE);
+    let who = join_as(token, role, &new).with_context(|| {
+        format!("the masters refuse the certificate of {former}, and it cannot join again")
+    })?;
+    // The server copies its credential into directories that have none.
+    for dir in &config.data[1..] {
+        match std::fs::remove_file(dir.join(CREDENTIAL)) {
+            Err(error) if error.kind() != ErrorKind::NotFound => {
+                return Err(error).with_context(|| format!("remove {}", dir.join(CREDENTIAL).display()));
+            }
+            _ => {}
+        }
+    }
+    std::fs::rename(&new, &file)
+        .and_then(|()| std::fs::File::open(first)?.sync_all())
+        .with_context(|| format!("replace {}", file.display()))?;
+    print_line(format_args!("the masters refuse the certificate of {former}: this chunkserver is {who} now"));
+    Ok(())
+}
+
+/// Requests a certificate. If the masters refuse the host, no file is left.
+fn join_as(token: &Token, role: Role, file: &Path) -> anyhow::Result<Principal> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let joined = runtime.block_on(join(token, role, file));
+    if let Err(JoinError::Refused(_)) = &joined {
+        let _ = std::fs::remove_file(file);
+    }
+    Ok(joined?)
+}
+
+/// Requests the certificates of this host.
+async fn admit(token: &Token, joining: &Joining) -> anyhow::Result<Admitted> {
+    let (master, chunkserver) = (joining.file("master"), joining.file("chunkserver"));
+    let master = match join(token, Role::Master { id: None }, &master).await {
+        Ok(Principal::Master(id)) => Some((id, credential(&master)?)),
+        // There are enough masters, or the token is for chunkservers only. If it is invalid, the next request
+        // is refused, too.
+        Err(JoinError::Refused(refusal)) if refusal.code == Code::NoRight => None,
+        Ok(other) => bail!("the masters have admitted {other} in place of a master"),
+        Err(error) => return Err(error.into()),
+    };
+    let chunkserver = match join(token, Role::Server { stores: vec![] }, &chunkserver).await? {
+        Principal::Server(id) => (id, credential(&chunkserver)?),
+        other => bail!("the masters have admitted {other} in place of a chunkserver"),
+    };
+    let client = match &master {
+        Some((id, credential)) => administrator(*id, credential, joining).await?,
+        // A chunkserver may not give this host access to files.
+        None => ClientFile { certificate: None, key: None, ..chunkserver.1.clone() },
+    };
+    Ok(Admitted { master, chunkserver, client })
+}
+
+/// The name of the administrator that the host of a master gets when it joins.
+pub fn administrator_name(master: u64) -> String {
+    format!("admin-m{master}")
+}
+
+/// Makes an administrator for this host, in the name of its master.
+async fn administrator(id: u64, master: &ClientFile, joining: &Joining) -> anyhow::Result<ClientFile> {
+    let path = joining.file("administrator.key");
+    let key = match std::fs::read(&path) {
+        Ok(key) => Secret(key),
+        Err(_) => {
+            let (key, _) = common_net::new_key();
+            common_net::write_private(&path, &key.0).with_context(|| format!("write {}", path.display()))?;
+            key
+        }
+    };
+    let client = Client::new(Config::of_file(master).map_err(anyhow::Error::msg)?)?;
+    let rights = Rights { root: FileId::ROOT, write: true, admin: true };
+    let role = Role::Client { rights, ms: None };
+    let (_, file) = client.admit_with_key(&administrator_name(id), role, &key).await?;
+    client.close().await;
+    Ok(file)
+}
+
+fn credential(path: &Path) -> anyhow::Result<ClientFile> {
+    client::read_client_file(path).map_err(anyhow::Error::msg)
+}
+
+/// Starts the same command without the token, since every user of this host can see its command lines. Returns
+/// only after an error.
+pub fn continue_without_token() -> anyhow::Result<Infallible> {
+    let args = without_token(std::env::args_os().skip(1));
+    let error = Command::new(std::env::current_exe()?).args(args).exec();
+    Err(anyhow!(error).context("start this command without the token"))
+}
+
+fn without_token(args: impl Iterator<Item = OsString>) -> Vec<OsString> {
+    let mut is_token = false;
+    let is_kept = |word: &OsString| {
+        let is_option = !is_token && word == "--join";
+        let is_dropped = is_token || is_option || word.as_encoded_bytes().starts_with(b"--join=");
+        is_token = is_option;
+        !is_dropped
+    };
+    args.filter(is_kept).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_token_is_left_out() {
+        let words = |text: &str| text.split(' ').map(OsString::from).collect::<Vec<_>>();
+        for given in [
+            "up --join secret --bind 10.0.0.2",
+            "up --join=secret --bind 10.0.0.2",
+            "up --bind 10.0.0.2 --join -",
+            "up --join --join --bind 10.0.0.2",
+        ] {
+            assert_eq!(without_token(words(given).into_iter()), words("up --bind 10.0.0.2"), "{given}");
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! `cairn s3`: runs an S3 gateway.
+
+use crate::admin::s3_keys;
+use crate::args::s3::S3;
+use crate::support::background;
+use crate::support::find_cluster;
+use crate::support::output::print_line;
+use anyhow::{anyhow, ensure};
+use client::{Client, Config};
+use common_net::http::{self, Routes};
+use s3::{Gateway, MASTERS_LIMIT, Options};
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use tokio::net::{TcpListener, TcpSocket};
+use tokio::signal::unix::SignalKind;
+
+/// The line on standard output that says that the gateway is ready begins with this.
+pub const SERVING: &str = "serving S3 on ";
+/// Most connections that wait to be accepted. S3 clients open hundreds at once.
+const BACKLOG: u32 = 4096;
+
+/// Serves until the process is asked to end.
+pub fn run(args: S3, cluster: &Option<String>) -> anyhow::Result<()> {
+    if let Some(parent) = args.die_with_parent {
+        chunkserver::parent::die_with_parent(parent);
+    }
+    ensure!(
+        args.listen.ip().is_loopback() || args.cert.is_some() || args.plain,
+        "--listen {}: other machines reach this address. Encrypt with --cert and --key, or say --plain",
+        args.listen
+    );
+    let config = Config { deadline: MASTERS_LIMIT, ..find_cluster::find(cluster)? };
+    crate::with_config(config, |client| serve(client, args))
+}
+
+async fn serve(client: Client, args: S3) -> anyhow::Result<()> {
+    s3_keys::need_certificates(&client)?;
+    let listener = listen(args.listen).map_err(|error| cannot_listen(args.listen, &error, "--listen"))?;
+    let root = args.root.as_deref().map_or_else(|| client.directory().to_vec(), crate::files::path);
+    let scheme = if args.cert.is_some() { "https" } else { "http" };
+    let options = Options {
+        root,
+        tls: args.cert.zip(args.key),
+        domain: args.domain,
+        trash: args.trash,
+        cors: args.cors,
+        public: args.public,
+        encrypted_disks: args.encrypted_disks,
+    };
+    let gateway = Gateway::start(client, options).await?;
+    if let Some(addr) = args.http {
+        http::start(addr, routes(gateway.clone()))?;
+    }
+    let mut signals = ops::shutdown::service_signal()?;
+    print_line(format_args!("{SERVING}{scheme}://{}", listener.local_addr()?));
+    if let Err(error) = background::tell_systemd() {
+        tracing::warn!(%error, "cannot tell systemd that the gateway is ready");
+    }
+    let stop = async move {
+        (&mut signals).await;
+        // After that, Ctrl-C does not wait for the requests that still run.
+        tokio::spawn(async move {
+            while (&mut signals).await != SignalKind::interrupt() {}
+            std::process::exit(1);
+        });
+    };
+    gateway.serve(listener, stop).await;
+    Ok(())
+}
+
+fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if addr.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    // Connections of the process before must not block a restart.
+    socket.set_reuseaddr(true)?;
+    socket.bind(addr)?;
+    socket.listen(BACKLOG)
+}
+
+/// Explains why an address cannot be used. `option` is the one that names another.
+pub fn cannot_listen(addr: SocketAddr, error: &io::Error, option: &str) -> anyhow::Error {
+    match error.kind() {
+        io::ErrorKind::AddrInUse => anyhow!(
+            "{addr} is in use by another process, which `ss -ltnp` shows: stop that, or name another address with {option}"
+        ),
+        io::ErrorKind::AddrNotAvailable => anyhow!("{option} {addr}: this machine has no such address"),
+        _ => anyhow!("listen on {addr}: {error}"),
+    }
+}
+
+fn routes(gateway: Gateway) -> Routes {
+    Arc::new(move |request| {
+        let ready = || gateway.why_not_ready().map_or(Ok(()), Err);
+        let mut response = http::answer(request, ready, |_| ()).unwrap_or_else(http::not_found);
+        if request.path == "/metrics" {
+            response.body.extend(gateway.metrics().bytes());
+        }
+        response
+    })
+}

@@ -1,0 +1,217 @@
+//! The S3 gateway of `cairn up`: a child process, with its files in the directory `gateway` of the cluster.
+
+use crate::admin::s3_keys::env_file::{self, Pair};
+use crate::admin::s3_keys::{need_certificates, unlimited};
+use crate::args::s3::DEFAULT_ADDRESS;
+use crate::servers::s3::{SERVING, cannot_listen};
+use crate::support::output::{eprint_line, print_line};
+use anyhow::{Context, bail};
+use client::Client;
+use common::wire::access::Role;
+use common::{FileId, Principal};
+use common_net::Credential;
+use ops::cluster::{self, Ports};
+use ops::files::write_private;
+use ops::shell::word;
+use std::fs::{DirBuilder, OpenOptions};
+use std::net::{SocketAddr, TcpListener};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::process::{Child, Command};
+
+/// Said if the cluster runs without the gateway that it had before.
+pub const NO_GATEWAY: &str = "the S3 gateway does not run";
+/// The variables for S3 clients. This file is also where later starts find the address.
+const ENV: &str = "gateway/env";
+const CREDENTIAL: &str = "gateway/credential.toml";
+/// It is full of the names of objects, so it has another name than the logs that `cairn admin diag` collects.
+pub const LOG: &str = "gateway/s3.log";
+const ENDPOINT: &str = "AWS_ENDPOINT_URL";
+/// Gateways accept any region, but many clients need one.
+const REGION: &str = "us-east-1";
+/// Time limit for the process to become ready.
+const READY_WITHIN: Duration = Duration::from_secs(45);
+/// How long running requests may take when the cluster stops.
+const STOP_WITHIN: Duration = Duration::from_secs(10);
+
+/// The value of `--s3`: whether it is given, and its address.
+pub type Asked = Option<Option<SocketAddr>>;
+
+/// The running gateway. It is killed when this is dropped.
+pub struct Gateway {
+    child: Child,
+    log: PathBuf,
+}
+
+/// The address that the gateway of this cluster had before.
+fn earlier_address(dir: &Path) -> Option<SocketAddr> {
+    let endpoint = env_file::value_of(&env_file::read(&dir.join(ENV)).ok()?, ENDPOINT)?;
+    endpoint.strip_prefix("http://")?.parse().ok()
+}
+
+/// Where the gateway shall listen, if there is to be one. Port 0 keeps the port that it has chosen before.
+fn address(dir: &Path, asked: Asked) -> Option<SocketAddr> {
+    match (asked, earlier_address(dir)) {
+        (Some(Some(addr)), Some(earlier)) if addr.port() == 0 && addr.ip() == earlier.ip() => Some(earlier),
+        (Some(Some(addr)), _) => Some(addr),
+        (Some(None), earlier) => earlier.or(Some(DEFAULT_ADDRESS)),
+        (None, earlier) => earlier,
+    }
+}
+
+fn check_free(addr: SocketAddr) -> anyhow::Result<()> {
+    TcpListener::bind(addr).map(drop).map_err(|error| cannot_listen(addr, &error, "--s3"))
+}
+
+/// Refuses `--s3` with an address that cannot be used, before anything is started.
+pub fn check(dir: &Path, asked: Asked) -> anyhow::Result<()> {
+    address(dir, asked).filter(|_| asked.is_some()).map_or(Ok(()), check_free)
+}
+
+/// Prints how to use the gateway, if the cluster has one.
+pub fn tell(dir: &Path) {
+    if let Some(addr) = earlier_address(dir) {
+        let (env, endpoint) = (word(dir.join(ENV)), word(format!("http://{addr}")));
+        print_line(format_args!(
+            "  S3 on http://{addr}: . {env} && aws --endpoint-url {endpoint} s3 mb s3://data"
+        ));
+    }
+}
+
+impl Gateway {
+    /// Starts the gateway if it is asked for, or if the cluster had one before. In the second case a failure
+    /// does not keep the cluster from running. `client` is the administrator, if the masters answer.
+    ///
+    /// Call it from a thread that lives as long as the cluster, because the process ends with its thread.
+    pub async fn start(dir: &Path, asked: Asked, client: Option<&Client>) -> anyhow::Result<Option<Gateway>> {
+        let Some(addr) = address(dir, asked) else { return Ok(None) };
+        let started = async {
+            let client = client.context("a gateway needs a master on this host, and a cluster that is up")?;
+            Gateway::spawn(dir, prepare(dir, addr, client).await?).await
+        };
+        match started.await {
+            Ok(gateway) => Ok(Some(gateway)),
+            Err(error) if asked.is_some() => Err(error.context("--s3")),
+            Err(error) => {
+                eprint_line(format_args!("cairn: {NO_GATEWAY}: {error:#}"));
+                Ok(None)
+            }
+        }
+    }
+
+    async fn spawn(dir: &Path, addr: SocketAddr) -> anyhow::Result<Gateway> {
+        let log = dir.join(LOG);
+        let file = OpenOptions::new().create(true).append(true).mode(0o600).open(&log);
+        let mut child = Command::new(std::env::current_exe()?)
+            .arg("--cluster")
+            .arg(dir.join(CREDENTIAL))
+            .args(["s3", "--listen", &addr.to_string(), "--die-with-parent", &std::process::id().to_string()])
+            // A service that runs `cairn up` is not ready because its gateway is.
+            .env_remove("NOTIFY_SOCKET")
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(file.with_context(|| format!("open {}", log.display()))?)
+            .kill_on_drop(true)
+            .spawn()
+            .context("start the gateway")?;
+        let mut lines = BufReader::new(child.stdout.take().expect("it is piped")).lines();
+        match tokio::time::timeout(READY_WITHIN, lines.next_line()).await {
+            Ok(Ok(Some(line))) if line.starts_with(SERVING) => Ok(Gateway { child, log }),
+            Ok(_) => bail!("the gateway has ended at once; see {}", log.display()),
+            Err(_) => {
+                bail!("the gateway is not ready after {} s; see {}", READY_WITHIN.as_secs(), log.display())
+            }
+        }
+    }
+
+    /// Whether its process has ended, which it tells the user.
+    pub fn has_ended(&mut self) -> bool {
+        let has_ended = matches!(self.child.try_wait(), Ok(Some(_)));
+        if has_ended {
+            print_line(format_args!("the S3 gateway has ended; see {}", self.log.display()));
+        }
+        has_ended
+    }
+
+    /// Lets running requests end, and kills the process if that takes too long.
+    pub async fn stop(mut self) -> anyhow::Result<()> {
+        if let Some(pid) = self.child.id() {
+            cluster::signal(pid, "TERM")?;
+        }
+        if tokio::time::timeout(STOP_WITHIN, self.child.wait()).await.is_err() {
+            self.child.kill().await.context("end the gateway")?;
+        }
+        Ok(())
+    }
+}
+
+/// Writes the gateway's files, and returns its address. It replaces credentials that the masters refuse:
+/// a removed S3 key must not come back with the same secret.
+async fn prepare(dir: &Path, mut addr: SocketAddr, client: &Client) -> anyhow::Result<SocketAddr> {
+    need_certificates(client)?;
+    if addr.port() == 0 {
+        addr = Ports::any_free(addr.ip())?;
+    }
+    check_free(addr)?;
+    let (env, credential) = (dir.join(ENV), dir.join(CREDENTIAL));
+    let home = env.parent().expect("it is in a directory");
+    let made = DirBuilder::new().recursive(true).mode(0o700).create(home);
+    made.with_context(|| format!("make {}", home.display()))?;
+
+    if !is_accepted(&credential, client).await? {
+        let role = Role::Gateway { root: FileId::ROOT, ms: None };
+        let (_, file) = client.admit(&unique_name("gateway"), role).await?;
+        write_private(&credential, &toml::to_string(&file)?)?;
+    }
+    let (earlier, keys) = (Pair::read(&env).ok(), client.list_s3_keys(None).await?);
+    let pair = match earlier {
+        Some(pair) if keys.iter().any(|key| key.id == pair.id) => pair,
+        earlier => {
+            let pair = Pair::random();
+            client.add_s3_key(unlimited(unique_name("s3"), &pair)).await?;
+            if earlier.is_some() {
+                eprint_line(format_args!(
+                    "cairn: {} has a new S3 key, since its last one is gone",
+                    env.display()
+                ));
+            }
+            pair
+        }
+    };
+    let endpoint = format!("http://{addr}");
+    let others = [(ENDPOINT, endpoint.as_str()), ("AWS_REGION", REGION), ("AWS_DEFAULT_REGION", REGION)];
+    let text = others.map(|(name, value)| env_file::line(name, value)).concat() + &pair.text();
+    // A cluster also has to start on a full disk.
+    if env_file::read(&env).ok().as_ref() != Some(&text) {
+        write_private(&env, &text)?;
+    }
+    Ok(addr)
+}
+
+/// Whether the masters accept a credential file. One that has missed a rotation of the authority is removed.
+async fn is_accepted(credential: &Path, client: &Client) -> anyhow::Result<bool> {
+    let Ok(file) = client::read_client_file(credential) else { return Ok(false) };
+    let Ok(Some(own)) = Credential::of(&file) else { return Ok(false) };
+    let members = client.members().await?;
+    let Some(member) = members.iter().find(|member| Some(member.key) == own.key()) else { return Ok(false) };
+    if !member.is_outdated || !matches!(member.who, Principal::Client(_)) {
+        return Ok(true);
+    }
+    // Until the rotation ends, the old certificate is valid, and the gateway renews it.
+    // A connection would not tell: masters that have just started accept an authority for a moment although
+    // its rotation has ended.
+    let trusted = client.trusted_authorities().await?;
+    if own.signer().is_some_and(|signer| trusted.contains(&signer)) {
+        return Ok(true);
+    }
+    client.remove_member(member.who).await?;
+    Ok(false)
+}
+
+/// Each host of a cluster can have a gateway, and an interrupted start can leave a client behind.
+fn unique_name(kind: &str) -> String {
+    format!("up-{kind}-{:08x}", rand::random::<u32>())
+}

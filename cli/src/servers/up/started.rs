@@ -1,0 +1,173 @@
+//! Waits until the servers that `cairn up` has started do their work, and gives up at once if they never can.
+
+use super::{host, is_reached};
+use crate::support::find_cluster::accepts;
+use crate::support::output::eprint_line;
+use anyhow::{anyhow, bail};
+use client::{Client, Status};
+use common::no_leader::latest;
+use ops::cluster::{self, Cluster};
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+/// How long a host waits for the others before its servers count as started.
+const OTHERS_WITHIN: Duration = Duration::from_secs(30);
+/// Pause between two looks at the servers.
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// Masters that have joined vote when there are this many.
+const VOTERS_MIN: usize = 3;
+/// Said in place of "cluster is up" if too few other hosts run.
+pub const WAITS: &str =
+    "the servers of this host run, and wait for other hosts: more than half of the masters must run";
+/// Said in place of it if a new server does not work.
+pub const NOT_JOINED: &str = "this host has not joined completely";
+
+/// Refuses a start that cannot succeed, because all masters belong on this machine, and their directories are missing.
+pub fn check_masters(cluster: &Cluster) -> anyhow::Result<()> {
+    let file = cluster.client_file()?;
+    // A host that has joined without a master has no certificate of an administrator.
+    let had_master = file.certificate.is_some() || file.authority.is_empty();
+    let Some(chunkserver) = super::a_chunkserver(cluster.dir()) else { return Ok(()) };
+    let is_here = |addr: &String| addr.parse::<SocketAddr>().is_ok_and(|at| at.ip() == chunkserver.bind);
+    let has_master = cluster.names()?.len() > cluster.chunkservers()?.len();
+    if had_master && !has_master && file.masters.iter().all(|addr| is_here(addr) && !accepts(addr)) {
+        bail!(
+            "{} has no directory of a master, such as m1, so the cluster cannot start. Put it back, or restore the \
+             metadata from a backup (docs/backup.md)",
+            cluster.dir().display()
+        );
+    }
+    Ok(())
+}
+
+/// Waits until the cluster is healthy. If that needs other hosts, which may start later, this returns `None`
+/// after a while.
+pub async fn wait_until_healthy(cluster: &mut Cluster) -> anyhow::Result<Option<Client>> {
+    if cluster::is_new(cluster.dir()) {
+        return cluster.wait_until_healthy().await.map(Some);
+    }
+    let (own, is_reached) = (host::masters(cluster.dir()), is_reached(cluster.dir()));
+    let (client, ended) = (Client::new(cluster.client_config()?)?, RefCell::new(BTreeSet::new()));
+    let healthy = cluster.wait_until_running_are_healthy(|name, error| {
+        tell_of(&error);
+        ended.borrow_mut().insert(name.to_owned());
+        Ok(())
+    });
+    let healthy = tokio::select! {
+        healthy = healthy => Some(healthy?),
+        error = lack_of_majority(&client, &own, &ended) => return Err(error),
+        () = tokio::time::sleep(OTHERS_WITHIN), if is_reached => None,
+    };
+    if !ended.borrow().is_empty() {
+        eprint_line(format_args!("cairn: the other servers of this host go on"));
+    }
+    if healthy.is_none() {
+        eprint_line(format_args!("cairn: {WAITS}"));
+    }
+    Ok(healthy)
+}
+
+fn tell_of(error: &anyhow::Error) {
+    format!("{error:#}").lines().for_each(|line| eprint_line(format_args!("cairn: {line}")));
+}
+
+/// Returns when so many masters of this host have ended or are missing that the others cannot have a majority.
+async fn lack_of_majority(
+    client: &Client,
+    own: &[master::config::Config],
+    ended: &RefCell<BTreeSet<String>>,
+) -> anyhow::Error {
+    // The masters in `initial` were created together, in this directory. One with another address than a loopback
+    // address may have moved to a host that starts later.
+    let is_loopback = |addr: &str| addr.parse::<SocketAddr>().is_ok_and(|addr| addr.ip().is_loopback());
+    let created = own.iter().flat_map(|config| &config.initial).filter(|master| is_loopback(&master.addr));
+    let created = created.map(|master| master.id);
+    let missing: BTreeSet<u64> = created.filter(|id| own.iter().all(|config| config.id != *id)).collect();
+    loop {
+        tokio::time::sleep(LOOK_EVERY).await;
+        let has_ended = |id: &u64| ended.borrow().contains(&format!("m{id}"));
+        let gone: BTreeSet<u64> = own.iter().map(|config| config.id).filter(has_ended).collect();
+        if gone.is_empty() && missing.is_empty() {
+            continue;
+        }
+        let is_alone = client.masters().iter().all(|addr| own.iter().any(|config| config.listen == *addr));
+        let is_hopeless = (is_alone && gone.len() == own.len()) || {
+            let answers = client.statuses().await;
+            let may_come =
+                |id: u64| answers.contains_key(&id) || !gone.contains(&id) && !missing.contains(&id);
+            latest(&answers)
+                .is_some_and(|status| !status.masters.is_empty() && !has_majority(status, may_come))
+        };
+        if is_hopeless {
+            let names: Vec<String> = gone.union(&missing).map(|id| format!("m{id}")).collect();
+            return anyhow!(
+                "the cluster cannot start without {}. Correct what the log says, put lost data back, or restore the metadata from \
+                 a backup (docs/backup.md)",
+                names.join(", ")
+            );
+        }
+    }
+}
+
+/// Whether most of the masters that vote are among these.
+pub fn has_majority(status: &Status, is_there: impl Fn(u64) -> bool) -> bool {
+    let voters = || status.masters.iter().filter(|(_, _, votes)| *votes);
+    voters().filter(|(id, ..)| is_there(*id)).count() > voters().count() / 2
+}
+
+/// The servers that have joined an existing cluster, and start for the first time.
+pub struct Newcomers(Vec<String>);
+
+impl Newcomers {
+    /// Finds them, before any server is started.
+    pub fn of(cluster: &Cluster) -> anyhow::Result<Newcomers> {
+        let dir = cluster.dir();
+        let is_newcomer = |name: &String| {
+            let has_run = dir.join(name).join("log.txt").exists();
+            match name.starts_with("cs") {
+                true => host::stores(dir, name).is_empty() && (!has_run || is_reached(dir)),
+                false => !has_run,
+            }
+        };
+        let names = if cluster::is_new(dir) { vec![] } else { cluster.names()? };
+        Ok(Newcomers(names.into_iter().filter(is_newcomer).collect()))
+    }
+
+    /// Waits until new chunks can be placed on the chunkservers, and the masters take part. Otherwise it says what is
+    /// lacking, and returns `false`.
+    pub async fn wait(mut self, cluster: &mut Cluster) -> anyhow::Result<bool> {
+        let (began, client) = (Instant::now(), host::client(cluster.dir()));
+        while !self.0.is_empty() {
+            while let Some((_, error)) = cluster.ended() {
+                tell_of(&error);
+            }
+            if cluster.processes.is_empty() {
+                bail!("no server runs");
+            }
+            let status = match client.as_ref().filter(|_| self.0.iter().any(|name| name.starts_with('m'))) {
+                Some(client) => latest(&client.statuses().await).cloned(),
+                None => None,
+            };
+            self.0.retain(|name| match name.starts_with("cs") {
+                true => host::stores(cluster.dir(), name).is_empty(),
+                false => !status.as_ref().is_some_and(|status| takes_part(status, name)),
+            });
+            let is_late = began.elapsed() > OTHERS_WITHIN;
+            if let Some(name) = self.0.iter().find(|name| is_late || cluster.pid(name).is_none()) {
+                let log = cluster.dir().join(name).join("log.txt");
+                eprint_line(format_args!("cairn: {NOT_JOINED}: {name} does not work; see {}", log.display()));
+                return Ok(false);
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+        Ok(true)
+    }
+}
+
+/// Whether a master belongs to the group, and votes if there are enough for that.
+fn takes_part(status: &Status, name: &str) -> bool {
+    let own = status.masters.iter().find(|(id, ..)| format!("m{id}") == name);
+    own.is_some_and(|(_, _, votes)| *votes || status.masters.len() < VOTERS_MIN)
+}

@@ -1,0 +1,207 @@
+//! Output of commands, as text or JSON.
+
+use crate::support::find_cluster::refuses;
+use client::{Attr, FileKind};
+use serde_json::{Value, json};
+use std::io::{IsTerminal, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Nanoseconds of a second.
+const NANOS: i64 = 1_000_000_000;
+
+/// Prints a line to standard output, for the user who started a process that goes on. An error is ignored:
+/// standard output may be a file on a disk that is full by now, and this must not end the process.
+pub fn print_line(line: std::fmt::Arguments) {
+    let _ = writeln!(std::io::stdout(), "{line}");
+}
+
+/// The same, to standard error.
+pub fn eprint_line(line: std::fmt::Arguments) {
+    // In one write, so that lines of several processes do not mix.
+    let _ = std::io::stderr().write_all(format!("{line}\n").as_bytes());
+}
+
+/// Tells the user something about a command that goes on, or that succeeds.
+pub fn notice(what: std::fmt::Arguments) {
+    // Clears the line, which may contain a progress bar.
+    let clear = if std::io::stderr().is_terminal() { "\r\x1b[K" } else { "" };
+    eprint_line(format_args!("{clear}cairn: {what}"));
+}
+
+/// Names directories that a command has made above its target: the path may be mistyped.
+pub fn tell_of_made(dirs: &[String]) {
+    if !dirs.is_empty() {
+        let what = if dirs.len() == 1 { "directory" } else { "directories" };
+        notice(format_args!("made the missing {what} {}", dirs.join(", ")));
+    }
+}
+
+/// Tells the user once what the command waits for, how long at most, and why, if nothing listens at the masters'
+/// addresses.
+pub fn waiting(config: &client::Config) -> impl Fn(&dyn std::fmt::Display) + Send + Sync + use<> {
+    let (told, secs, masters) = (AtomicBool::new(false), config.deadline.as_secs(), config.masters.clone());
+    move |what| {
+        if told.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        let is_silent = masters.iter().all(|addr| refuses(addr));
+        let why = if is_silent { ": nothing accepts connections there" } else { "" };
+        notice(format_args!("waiting for {what}, up to {secs} s{why}"));
+    }
+}
+
+/// The numbers of columns and lines of the terminal to which standard output goes; `None` if it goes elsewhere.
+pub fn terminal_size() -> Option<(usize, usize)> {
+    let (columns, lines) = terminal_size::terminal_size_of(std::io::stdout())?;
+    Some((columns.0.into(), lines.0.into()))
+}
+
+/// A number of bytes with a unit.
+pub fn format_bytes(bytes: u64) -> String {
+    const UNITS: [&str; 6] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
+    let mut value = bytes as f64;
+    let mut unit = 0;
+    while value >= 1024.0 && unit + 1 < UNITS.len() {
+        value /= 1024.0;
+        unit += 1;
+    }
+    if unit == 0 { format!("{bytes} B") } else { format!("{value:.1} {}", UNITS[unit]) }
+}
+
+/// A time in the largest unit that fits: `90 s`, `5 min`, `3 h`, `2 days`.
+pub fn format_age(ms: u64) -> String {
+    match ms / 1000 {
+        seconds @ 0..120 => format!("{seconds} s"),
+        seconds @ 120..7200 => format!("{} min", seconds / 60),
+        seconds @ 7200..172_800 => format!("{} h", seconds / 3600),
+        seconds => format!("{} days", seconds / 86_400),
+    }
+}
+
+/// A number of things: `1 file`, `2 files`.
+pub fn plural(count: u64, one: &str, many: &str) -> String {
+    format!("{count} {}", if count == 1 { one } else { many })
+}
+
+/// A name for display: control characters and bytes that are not UTF-8 are escaped.
+pub fn printable(name: &[u8]) -> String {
+    let text = String::from_utf8_lossy(name);
+    let clean = !text.contains(char::REPLACEMENT_CHARACTER) && !text.chars().any(char::is_control);
+    if clean { text.into_owned() } else { format!("{}", name.escape_ascii()) }
+}
+
+/// The type and permissions, like `drwxr-xr-x`.
+pub fn mode(attr: &Attr) -> String {
+    let kind = match attr.kind {
+        FileKind::File => '-',
+        FileKind::Directory => 'd',
+        FileKind::Symlink => 'l',
+        FileKind::Fifo => 'p',
+        FileKind::Socket => 's',
+        FileKind::CharacterDevice => 'c',
+        FileKind::BlockDevice => 'b',
+    };
+    let bit = |i: u32, c: char| if attr.mode & (1 << i) != 0 { c } else { '-' };
+    let bits: String = (0..9).rev().map(|i| bit(i, ['x', 'w', 'r'][(i % 3) as usize])).collect();
+    format!("{kind}{bits}")
+}
+
+/// Nanoseconds since 1970 as a date and time in UTC.
+pub fn format_time(ns: i64) -> String {
+    let secs = ns.div_euclid(1_000_000_000);
+    let (days, rest) = (secs.div_euclid(86_400), secs.rem_euclid(86_400));
+    // Civil from days (Howard Hinnant, "chrono-compatible low-level date algorithms").
+    let z = days + 719_468;
+    let era = z.div_euclid(146_097);
+    let doe = z.rem_euclid(146_097);
+    let yoe = (doe - doe / 1460 + doe / 36_524 - doe / 146_096) / 365;
+    let doy = doe - (365 * yoe + yoe / 4 - yoe / 100);
+    let mp = (5 * doy + 2) / 153;
+    let day = doy - (153 * mp + 2) / 5 + 1;
+    let month = if mp < 10 { mp + 3 } else { mp - 9 };
+    let year = yoe + era * 400 + i64::from(month <= 2);
+    format!("{year:04}-{month:02}-{day:02} {:02}:{:02}:{:02}", rest / 3600, rest / 60 % 60, rest % 60)
+}
+
+/// Attributes as JSON.
+pub fn attr_json(path: &[u8], attr: &Attr) -> Value {
+    let kind = match attr.kind {
+        FileKind::File => "file",
+        FileKind::Directory => "directory",
+        FileKind::Symlink => "symlink",
+        FileKind::Fifo => "fifo",
+        FileKind::Socket => "socket",
+        FileKind::CharacterDevice => "character device",
+        FileKind::BlockDevice => "block device",
+    };
+    with_seconds(json!({
+        "path": String::from_utf8_lossy(path),
+        "path_bytes": not_text(path),
+        "id": attr.file.0,
+        "kind": kind,
+        "mode": attr.mode,
+        "uid": attr.uid,
+        "gid": attr.gid,
+        "mtime_ns": attr.mtime_ns,
+        "ctime_ns": attr.ctime_ns,
+        "links": attr.links,
+        "length": attr.length,
+        "count": attr.count,
+        "open": attr.open.is_some(),
+        "target": (!attr.target.is_empty()).then(|| String::from_utf8_lossy(&attr.target)),
+    }))
+}
+
+/// The path as bytes, if it is not UTF-8.
+pub fn not_text(path: &[u8]) -> Option<&[u8]> {
+    std::str::from_utf8(path).is_err().then_some(path)
+}
+
+/// Splits each time in nanoseconds: adds `mtime_seconds` and `mtime_nanoseconds` to `mtime_ns`, and so on.
+/// Programs that keep numbers as doubles round the first (RFC 8259, section 6).
+pub fn with_seconds(mut value: Value) -> Value {
+    let time = |(key, ns): (&String, &Value)| Some((key.strip_suffix("_ns")?.to_owned(), ns.as_i64()?));
+    let times: Vec<_> = value.as_object().into_iter().flatten().filter_map(time).collect();
+    for (name, ns) in times {
+        value[format!("{name}_seconds")] = ns.div_euclid(NANOS).into();
+        value[format!("{name}_nanoseconds")] = ns.rem_euclid(NANOS).into();
+    }
+    value
+}
+
+/// Prints a value as one line of JSON.
+pub fn print(value: &Value) {
+    println!("{value}");
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn dates_are_right() {
+        assert_eq!(super::format_time(0), "1970-01-01 00:00:00");
+        assert_eq!(super::format_time(951_782_400_000_000_000), "2000-02-29 00:00:00");
+        assert_eq!(super::format_time(1_795_362_625_000_000_000), "2026-11-22 15:50:25");
+    }
+
+    #[test]
+    fn times_are_exact_for_programs_that_count_in_doubles() {
+        let value =
+            super::with_seconds(serde_json::json!({"a_ns": 1_700_000_000_123_456_789i64, "b_ns": -1}));
+        assert_eq!(value["a_seconds"], 1_700_000_000);
+        assert_eq!(value["a_nanoseconds"], 123_456_789);
+        assert_eq!((&value["b_seconds"], &value["b_nanoseconds"]), (&(-1).into(), &999_999_999.into()));
+        assert_eq!(value["b_ns"], -1);
+    }
+
+    #[test]
+    fn ages_have_a_fitting_unit() {
+        let ages = [0, 119_999, 120_000, 7_200_000, 86_400_000 * 3].map(super::format_age);
+        assert_eq!(ages, ["0 s", "119 s", "2 min", "2 h", "3 days"]);
+    }
+
+    #[test]
+    fn sizes_are_short() {
+        assert_eq!(super::format_bytes(0), "0 B");
+        assert_eq!(super::format_bytes(1536), "1.5 KiB");
+    }
+}

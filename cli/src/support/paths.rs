@@ -1,0 +1,298 @@
+//! Resolves paths in the cluster, and decides where a command puts its results.
+
+use crate::support::failures::refusal;
+use crate::support::output::{printable, tell_of_made};
+use anyhow::{Context, bail};
+use client::{Attr, Client, FileKind};
+use common::Code;
+use common::wire::path::Route;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
+
+/// Maximum of symbolic links followed in a row, as in the kernel.
+const LINKS_MAX: usize = 40;
+
+/// Converts a path in the cluster as typed by a user. It starts at the root, with or without a slash, or at
+/// an inode (`@f7/b`). Resolves `.` and `..`.
+pub fn path(typed: &OsStr) -> Vec<u8> {
+    let mut names: Vec<&[u8]> = vec![];
+    for name in typed.as_bytes().split(|b| *b == b'/') {
+        match name {
+            b"" | b"." => {}
+            b".." => drop(names.pop()),
+            name => names.push(name),
+        }
+    }
+    let mut path = vec![];
+    for name in names {
+        path.push(b'/');
+        path.extend_from_slice(name);
+    }
+    match () {
+        _ if path.is_empty() => vec![b'/'],
+        _ if !typed.as_bytes().starts_with(b"/") && Route::of(&path[1..]).is_ok() => path.split_off(1),
+        _ => path,
+    }
+}
+
+/// Appends a name to a path.
+pub fn join(dir: &[u8], name: &[u8]) -> Vec<u8> {
+    let mut path = dir.to_vec();
+    if path.last() != Some(&b'/') {
+        path.push(b'/');
+    }
+    path.extend_from_slice(name);
+    path
+}
+
+/// The last name of a path; empty for the root.
+pub fn name(path: &[u8]) -> &[u8] {
+    path.rsplit(|b| *b == b'/').next().unwrap_or_default()
+}
+
+/// The name that a source gets in a target directory. It has none if it was typed with `.` or `..` at its end: then, as
+/// for cp(1), its contents go into the target itself.
+pub fn name_in_target<'a>(typed: &OsStr, path: &'a [u8]) -> &'a [u8] {
+    match typed.as_bytes().rsplit(|b| *b == b'/').next() {
+        Some(b"." | b"..") => b"",
+        _ => name(path),
+    }
+}
+
+/// The directory that contains a path.
+pub fn parent(path: &[u8]) -> &[u8] {
+    match path.iter().rposition(|b| *b == b'/') {
+        None | Some(0) => b"/",
+        Some(at) => &path[..at],
+    }
+}
+
+/// Carries out a command that makes missing directories above its target, and then names those that are new.
+pub async fn telling_of_made<T>(client: &Client, target: &[u8], command: impl Future<Output = T>) -> T {
+    let (mut missing, mut dir) = (vec![], parent(target));
+    while dir != b"/" && is_missing(client, dir).await {
+        missing.insert(0, dir);
+        dir = parent(dir);
+    }
+    let done = command.await;
+    let mut made = vec![];
+    for dir in missing {
+        // If the command has failed, they may be missing still.
+        if client.lookup(dir).await.is_err() {
+            break;
+        }
+        made.push(printable(dir));
+    }
+    tell_of_made(&made);
+    done
+}
+
+/// The result of a request that gives something this path. The masters only refuse the path, so this says if what is
+/// missing is the directory for it.
+pub async fn in_directory<T>(client: &Client, path: &[u8], done: client::Result<T>) -> anyhow::Result<T> {
+    let dir = parent(path);
+    match done {
+        Err(error) if error.code() == Some(Code::NotFound) && is_missing(client, dir).await => {
+            let (path, shown, word) =
+                (printable(path), printable(dir), ops::shell::word(OsStr::from_bytes(dir)));
+            let why = format!("{path}: there is no directory {shown}; `cairn mkdir -p {word}` makes it");
+            Err(refusal(Code::NotFound, why))
+        }
+        done => Ok(done?),
+    }
+}
+
+async fn is_missing(client: &Client, path: &[u8]) -> bool {
+    client.lookup(path).await.is_err_and(|error| error.code() == Some(Code::NotFound))
+}
+
+/// Whether a path can only refer to a directory: it ends with a slash, `.` or `..`.
+pub fn names_directory(typed: &OsStr) -> bool {
+    matches!(typed.as_bytes().rsplit(|b| *b == b'/').next(), Some(b"" | b"." | b".."))
+}
+
+/// Resolves symbolic links among the directories of a path, which the masters do not follow. What does not exist stays
+/// as it was typed.
+pub async fn resolve(client: &Client, typed: &OsStr) -> anyhow::Result<Vec<u8>> {
+    let path = path(typed);
+    match client.lookup(&path).await {
+        Err(e) if e.code() == Some(Code::NotADirectory) && path.starts_with(b"/") => {}
+        _ => return Ok(path),
+    }
+    let mut at = b"/".to_vec();
+    let names: Vec<&[u8]> = path.split(|b| *b == b'/').filter(|name| !name.is_empty()).collect();
+    let (last, dirs) = names.split_last().context("the root is a directory")?;
+    for name in dirs {
+        let next = join(&at, name);
+        at = match client.lookup(&next).await {
+            Err(e) if e.code() == Some(Code::NotFound) => next,
+            found => follow_link(client, next, found?).await?.0,
+        };
+    }
+    Ok(join(&at, last))
+}
+
+/// The path of an existing file or directory.
+///
+/// # Errors
+/// The path ends with a slash, and does not refer to a directory.
+pub async fn existing(client: &Client, typed: &OsStr) -> anyhow::Result<Vec<u8>> {
+    let path = resolve(client, typed).await?;
+    if names_directory(typed) && client.lookup(&path).await?.kind != FileKind::Directory {
+        bail!("{}: not a directory", printable(typed.as_bytes()));
+    }
+    Ok(path)
+}
+
+/// What a path refers to after symbolic links are followed, within the cluster.
+pub async fn follow(client: &Client, typed: &OsStr) -> anyhow::Result<(Vec<u8>, Attr)> {
+    let at = existing(client, typed).await?;
+    let attr = client.lookup(&at).await?;
+    follow_link(client, at, attr).await
+}
+
+/// The same for a path that was looked up already.
+pub async fn follow_link(
+    client: &Client,
+    mut at: Vec<u8>,
+    mut attr: Attr,
+) -> anyhow::Result<(Vec<u8>, Attr)> {
+    let first = at.clone();
+    for _ in 0..LINKS_MAX {
+        if attr.kind != FileKind::Symlink {
+            return Ok((at, attr));
+        }
+        at = match attr.target.starts_with(b"/") {
+            true => path(OsStr::from_bytes(&attr.target)),
+            false => path(OsStr::from_bytes(&join(parent(&at), &attr.target))),
+        };
+        attr = client.lookup(&at).await.with_context(|| {
+            format!("{} is a symbolic link to {}", printable(&first), printable(&attr.target))
+        })?;
+    }
+    bail!("{}: too many levels of symbolic links", printable(&first));
+}
+
+/// Where a command puts its results.
+#[derive(Debug)]
+pub struct Target {
+    /// The path in the cluster.
+    pub path: Vec<u8>,
+    /// Whether it is an existing directory, which will contain the results.
+    pub is_directory: bool,
+    /// Whether only a directory can get this path, since it was typed with a slash at the end.
+    wants_directory: bool,
+}
+
+/// Which symbolic links are followed at the end of a target's path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FollowLinks {
+    /// None: the command replaces the link itself.
+    Never,
+    /// Links to directories, as for mv(1).
+    ToDirectories,
+    /// Also links to files, as for cp(1): the data goes to the file.
+    ToAll,
+}
+
+impl Target {
+    /// Finds out what exists at a path.
+    ///
+    /// # Errors
+    /// The path must refer to a directory, but something else exists there.
+    pub async fn find(client: &Client, typed: &OsStr, links: FollowLinks) -> anyhow::Result<Target> {
+        let (mut path, wants_directory) = (resolve(client, typed).await?, names_directory(typed));
+        let attr = match client.lookup(&path).await {
+            Ok(attr) => attr,
+            Err(e) if e.code() == Some(Code::NotFound) => {
+                return Ok(Target { path, is_directory: false, wants_directory });
+            }
+            Err(e) => return Err(e.into()),
+        };
+        let mut is_directory = attr.kind == FileKind::Directory;
+        if attr.kind == FileKind::Symlink && (links != FollowLinks::Never || wants_directory) {
+            match follow_link(client, path.clone(), attr).await {
+                Ok((end, attr)) if attr.kind == FileKind::Directory => (path, is_directory) = (end, true),
+                Ok((end, _)) if links == FollowLinks::ToAll => path = end,
+                // The link leads nowhere, or to a file: the link itself is replaced.
+                _ => {}
+            }
+        }
+        if wants_directory && !is_directory {
+            bail!("{}: not a directory", printable(typed.as_bytes()));
+        }
+        Ok(Target { path, is_directory, wants_directory })
+    }
+
+    /// The path for a result that comes from a source with this name.
+    ///
+    /// # Errors
+    /// The source is not a directory, and the target was typed as a directory that does not exist.
+    pub fn of(&self, name: &[u8], directory: bool) -> anyhow::Result<Vec<u8>> {
+        match self {
+            // A source without a name stands for its contents.
+            Target { is_directory: true, path, .. } if !name.is_empty() => Ok(join(path, name)),
+            Target { wants_directory: true, is_directory: false, path } if !directory => {
+                Err(no_such_directory(path))
+            }
+            Target { path, .. } => Ok(path.clone()),
+        }
+    }
+}
+
+fn no_such_directory(path: &[u8]) -> anyhow::Error {
+    let word = ops::shell::word(OsStr::from_bytes(path));
+    anyhow::anyhow!("{}/: no such directory; `cairn mkdir -p {word}` makes it", printable(path))
+}
+
+/// Splits arguments into sources and the target, which must be a directory if there are several sources.
+pub async fn ends<'a>(client: &Client, paths: &'a [OsString]) -> anyhow::Result<(&'a [OsString], Target)> {
+    let (to, sources) = paths.split_last().context("no target is named")?;
+    let to = Target::find(client, to, FollowLinks::ToAll).await?;
+    if sources.len() > 1 && !to.is_directory && is_missing(client, &to.path).await {
+        return Err(no_such_directory(&to.path));
+    }
+    if sources.len() > 1 && !to.is_directory {
+        bail!("{}: not a directory, and there are {} sources", printable(&to.path), sources.len());
+    }
+    Ok((sources, to))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slash_or_a_dot_at_the_end_names_a_directory() {
+        for typed in ["/", "a/", "/a//", "/a/.", "a/..", ".", ".."] {
+            assert!(names_directory(typed.as_ref()), "{typed}");
+        }
+        for typed in ["a", "/a", "/a/..b", "/a/b."] {
+            assert!(!names_directory(typed.as_ref()), "{typed}");
+        }
+    }
+
+    #[test]
+    fn only_a_directory_gets_a_path_with_a_slash() {
+        let new = |wants_directory| Target { path: b"/new".into(), is_directory: false, wants_directory };
+        assert_eq!(new(false).of(b"f", false).unwrap(), b"/new");
+        assert_eq!(new(true).of(b"d", true).unwrap(), b"/new");
+        assert!(new(true).of(b"f", false).unwrap_err().to_string().contains("no such directory"));
+        let old = Target { path: b"/old".into(), is_directory: true, wants_directory: true };
+        assert_eq!(old.of(b"f", false).unwrap(), b"/old/f");
+    }
+
+    #[test]
+    fn a_dot_at_the_end_stands_for_the_contents() {
+        for (typed, name) in [("site", "site"), ("site/", "site"), ("site/.", ""), (".", ""), ("a/..", "")] {
+            assert_eq!(name_in_target(typed.as_ref(), b"/site"), name.as_bytes(), "{typed}");
+        }
+    }
+
+    #[test]
+    fn parents_and_names_are_those_of_the_path() {
+        for (path, dir, last) in [("/a/b", "/a", "b"), ("/a", "/", "a"), ("/", "/", "")] {
+            assert_eq!((parent(path.as_bytes()), name(path.as_bytes())), (dir.as_bytes(), last.as_bytes()));
+        }
+    }
+}

@@ -1,0 +1,5 @@
+//! Commands that are about the program itself: the simulator, completions and manual pages.
+
+pub(crate) mod completions;
+pub(crate) mod man;
+pub(crate) mod simulate;

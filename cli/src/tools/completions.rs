@@ -1,0 +1,158 @@
+//! Completions of command lines for shells, also of paths in the cluster. The script of a shell calls this program
+//! with the words of the command line.
+
+use crate::support::find_cluster;
+use crate::through_mount::{Names, names_for};
+use clap::builder::ValueParser;
+use clap::{Arg, Command, CommandFactory};
+use clap_complete::engine::{ArgValueCompleter, CompletionCandidate, PathCompleter, ValueCompleter};
+use clap_complete::env::{CompleteEnv, Shells};
+use client::{Client, Config, FileKind};
+use std::collections::BTreeSet;
+use std::ffi::{OsStr, OsString};
+use std::io::{self, Write};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::sync::mpsc;
+use std::time::Duration;
+
+/// Contains the name of the shell that asks.
+const VARIABLE: &str = "CAIRN_COMPLETE";
+/// After this time, nothing is offered: the user still types.
+const ANSWERED_WITHIN: Duration = Duration::from_millis(300);
+/// Maximum of names that are offered.
+const NAMES_MAX: u32 = 1000;
+/// Arguments that are no paths, although they can contain any bytes.
+const NO_PATHS: [&str; 3] = ["text", "name", "names"];
+
+/// Makes bash put paths into quotes where they need them.
+const BASH_QUOTES: &[u8] = br#"_cairn() {
+    _clap_complete_cairn "$@" 2>/dev/null
+    if [[ "${COMPREPLY-}" == */* ]]; then compopt -o filenames 2>/dev/null; fi
+}
+complete -o nospace -o bashdefault -F _cairn cairn
+"#;
+/// zsh loads the script at the first Tab, and this answers it.
+const ZSH_FIRST: &[u8] = br#"if [ "$funcstack[1]" = _cairn ]; then _clap_dynamic_completer_cairn "$@"; fi
+"#;
+
+/// Prints the script that makes a shell ask this program.
+pub fn print_script(shell: clap_complete::Shell) -> io::Result<()> {
+    let (shells, mut script) = (Shells::builtins(), vec![]);
+    let shell = shells.completer(&shell.to_string()).expect("both lists have the same shells");
+    shell.write_registration(VARIABLE, "cairn", "cairn", "cairn", &mut script)?;
+    script.extend_from_slice(match shell.name() {
+        "bash" => BASH_QUOTES,
+        "zsh" => ZSH_FIRST,
+        _ => b"",
+    });
+    io::stdout().write_all(&script)
+}
+
+/// If a shell asks, prints its completions. There are no messages, since they would be in the user's command line.
+pub fn answer_shell() -> bool {
+    if std::env::var_os(VARIABLE).is_none_or(|shell| shell.is_empty() || shell == "0") {
+        return false;
+    }
+    let command = || with_paths(crate::args::Cairn::command());
+    let answer = CompleteEnv::with_factory(command).var(VARIABLE);
+    let _ = answer.try_complete(std::env::args_os(), std::env::current_dir().ok().as_deref());
+    true
+}
+
+/// Adds the completion of paths in the cluster.
+fn with_paths(command: Command) -> Command {
+    // These have paths of both kinds.
+    let is_transfer = matches!(command.get_name(), "put" | "get");
+    let complete = |arg: Arg| {
+        let can_be_path = arg.get_value_parser().type_id() == ValueParser::os_string().type_id();
+        match can_be_path && !NO_PATHS.contains(&arg.get_id().as_str()) {
+            true => arg.add(ArgValueCompleter::new(move |typed: &OsStr| paths(typed, is_transfer))),
+            false => arg,
+        }
+    };
+    command.mut_args(complete).mut_subcommands(with_paths)
+}
+
+/// The paths in the cluster that begin with what was typed, if a master answers in time, and on request local ones.
+fn paths(typed: &OsStr, also_local: bool) -> Vec<CompletionCandidate> {
+    let (cluster, plain) = (named_cluster(std::env::args_os()), without_backslashes(typed.as_bytes()));
+    let names = names_for(OsStr::from_bytes(&plain));
+    if names == Names::Mount {
+        return PathCompleter::any().complete(typed);
+    }
+    let also_local = also_local || names == Names::Both;
+    let (found, answer) = mpsc::channel();
+    std::thread::spawn(move || found.send(find(&cluster, &plain)));
+    let found = answer.recv_timeout(ANSWERED_WITHIN).ok().flatten().unwrap_or_default();
+    let there = found.into_iter().map(|path| CompletionCandidate::new(OsString::from_vec(path)));
+    let here = if also_local { PathCompleter::any().complete(typed) } else { vec![] };
+    let all: BTreeSet<CompletionCandidate> = there.chain(here).collect();
+    all.into_iter().collect()
+}
+
+fn find(cluster: &Option<String>, typed: &[u8]) -> Option<Vec<Vec<u8>>> {
+    let config = Config { deadline: ANSWERED_WITHIN, ..find_cluster::find_silently(cluster).ok()? };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
+    runtime.block_on(async {
+        let client = Client::connect(config).await.ok()?;
+        let (above, begin) = typed.split_at(typed.iter().rposition(|b| *b == b'/').map_or(0, |at| at + 1));
+        let dir = crate::support::paths::path(OsStr::from_bytes(above));
+        let mut entries = client.list_page(&dir, begin, NAMES_MAX).await.ok()?.0;
+        if !begin.is_empty()
+            && let Ok(attr) = client.lookup(&crate::support::paths::path(OsStr::from_bytes(typed))).await
+        {
+            // The page begins after this name.
+            entries.insert(0, client::Entry { name: begin.into(), attr });
+        }
+        let fitting = entries.into_iter().filter(|entry| entry.name.starts_with(begin));
+        let path = |entry: client::Entry| {
+            let slash: &[u8] = if entry.attr.kind == FileKind::Directory { b"/" } else { b"" };
+            [above, &entry.name, slash].concat()
+        };
+        Some(fitting.map(path).collect())
+    })
+}
+
+/// The cluster in the command line, or else in the environment.
+fn named_cluster(words: impl Iterator<Item = OsString>) -> Option<String> {
+    let mut words = words.map(|word| word.to_string_lossy().into_owned()).skip_while(|word| word != "--");
+    let mut named = None;
+    while let Some(word) = words.next() {
+        match word.strip_prefix("--cluster") {
+            Some("") => named = words.next(),
+            Some(value) => named = value.strip_prefix('=').map(str::to_owned),
+            None => {}
+        }
+    }
+    let plain = |word: String| {
+        let word = word.replace(['"', '\'', '\\'], "");
+        match (word.strip_prefix("~/"), std::env::home_dir()) {
+            (Some(below), Some(home)) => home.join(below).to_string_lossy().into_owned(),
+            _ => word,
+        }
+    };
+    named.map(plain).or_else(|| std::env::var("CAIRN_CLUSTER").ok())
+}
+
+/// A word of a command line without the backslashes before its characters.
+fn without_backslashes(word: &[u8]) -> Vec<u8> {
+    let mut is_quoted = false;
+    let plain = |b: &&u8| {
+        is_quoted = **b == b'\\' && !is_quoted;
+        !is_quoted
+    };
+    word.iter().filter(plain).copied().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn words_are_read_as_the_shell_reads_them() {
+        assert_eq!(without_backslashes(br"/it\'s\ \\\ \$x"), br"/it's \ $x");
+        let named = |line: &str| named_cluster(line.split(' ').map(OsString::from));
+        assert_eq!(named("cairn -- cairn --cluster a:1 ls /").as_deref(), Some("a:1"));
+        assert_eq!(named("cairn -- cairn ls / --cluster='dir'").as_deref(), Some("dir"));
+    }
+}

@@ -1,0 +1,315 @@
+//! `cp`: copies files and trees within the cluster. Large parts of files are copied by reference.
+
+mod attributes;
+mod hard_links;
+mod restore;
+
+pub use restore::restore;
+
+use crate::support::failures::Failures;
+use crate::support::output::{format_bytes, print, printable};
+use crate::support::paths::{Target, ends, existing, in_directory, join, name_in_target, telling_of_made};
+use crate::transfer::free_space::{self, Size};
+use crate::transfer::parallel_files::ParallelFiles;
+use crate::transfer::{
+    CopyOptions, Present, copied_mode, count_files, list_source, make_directory, refuse_grown,
+    until_interrupted,
+};
+use anyhow::{Context, bail};
+use client::{Attr, Client, Copied, DirEntry, FileKind};
+use common::{Code, FileId};
+use hard_links::HardLinks;
+use indicatif::ProgressBar;
+use serde_json::json;
+use std::ffi::{OsStr, OsString};
+use std::io::IsTerminal;
+use std::time::Instant;
+
+/// What a copy keeps of its original, beside the contents.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Keep {
+    /// New files get its mode and modification time, and belong to the user who copies.
+    ModeAndTime,
+    /// Owner, mode, times, hard links and extended attributes.
+    Everything,
+    /// The same for an original in a snapshot of the target. Files that have not changed since stay as they are.
+    Snapshot,
+}
+
+/// Copies files, or with `recursive` trees, to a path or into a directory.
+pub async fn cp(
+    client: Client,
+    options: CopyOptions,
+    keep: Keep,
+    paths: &[OsString],
+    json: bool,
+) -> anyhow::Result<()> {
+    let (sources, to) = ends(&client, paths).await?;
+    let mut copier = Copier::new(client.clone(), options, keep);
+    let all = async {
+        for source in sources {
+            let done = copier.copy_named(source, &to).await;
+            copier.failures.ok_or_print(done)?;
+        }
+        copier.finish().await
+    };
+    until_interrupted(telling_of_made(&client, &to.path, all)).await?;
+    copier.report(json)
+}
+
+/// The copies of one command.
+struct Copier {
+    client: Client,
+    options: CopyOptions,
+    keep: Keep,
+    /// Each yields its original, and what was copied: nothing if the target was up to date.
+    under_way: ParallelFiles<(FileId, Option<Copied>)>,
+    hard_links: HardLinks,
+    /// The directories that get attributes in the end, and their originals.
+    directories: Vec<(Vec<u8>, Attr)>,
+    began: Instant,
+    files: u64,
+    /// Files that the target had already.
+    skipped: u64,
+    copied: Copied,
+    failures: Failures,
+}
+
+impl Copier {
+    fn new(client: Client, options: CopyOptions, keep: Keep) -> Copier {
+        Copier {
+            client,
+            options,
+            keep,
+            under_way: ParallelFiles::new(),
+            hard_links: HardLinks::default(),
+            directories: vec![],
+            began: Instant::now(),
+            files: 0,
+            skipped: 0,
+            copied: Copied::default(),
+            failures: Failures::new(ProgressBar::hidden()),
+        }
+    }
+
+    /// Copies a source of the command line.
+    async fn copy_named(&mut self, typed: &OsStr, to: &Target) -> anyhow::Result<()> {
+        let client = &self.client;
+        let source = existing(client, typed).await?;
+        let attr = client.lookup(&source).await?;
+        let target = to.of(name_in_target(typed, &source), attr.kind == FileKind::Directory)?;
+        if target == source || client.lookup(&target).await.is_ok_and(|there| there.file == attr.file) {
+            bail!("{} and {} are the same file", printable(&source), printable(&target));
+        }
+        match attr.kind {
+            FileKind::File | FileKind::Symlink => {}
+            FileKind::Directory if !self.options.recursive => {
+                bail!("{}: is a directory; -r copies directories", printable(&source))
+            }
+            FileKind::Directory if target.starts_with(&join(&source, b"")) => {
+                bail!("{}: is inside {}", printable(&target), printable(&source))
+            }
+            _ if !self.options.recursive => {
+                bail!("{}: skipped, because it is a special file; -r copies it", printable(&source))
+            }
+            _ => {}
+        }
+        check_room(client, &source, &target).await?;
+        self.copy(source, attr, target).await
+    }
+
+    /// Copies a file or a tree, except for what `finish` does.
+    async fn copy(&mut self, from: Vec<u8>, attr: Attr, to: Vec<u8>) -> anyhow::Result<()> {
+        if attr.kind == FileKind::Directory {
+            self.tree(from, to).await?;
+        } else {
+            let state = async |path| self.client.stat(path).await.ok().map(|at| (at.length, at.mtime_ns));
+            let is_present = self.options.update
+                && attr.kind == FileKind::File
+                && matches!((state(&from).await, state(&to).await), (Some(a), Some(b)) if a == b);
+            self.begin_file(from, attr, to, is_present).await?;
+        }
+        while let Some(file) = self.under_way.done().await {
+            self.count(file)?;
+        }
+        Ok(())
+    }
+
+    async fn tree(&mut self, from: Vec<u8>, to: Vec<u8>) -> anyhow::Result<()> {
+        let (client, options, mut left) = (self.client.clone(), self.options, vec![(from, to)]);
+        while let Some((from, to)) = left.pop() {
+            let begun = self.failures.ok_or_print(begin_directory(&client, &from, &to, options).await)?;
+            let Some((attr, entries, is_new)) = begun else { continue };
+            let present =
+                if is_new { Present::default() } else { Present::list(&client, &to, options).await };
+            for DirEntry { name, known, .. } in entries {
+                let (from, to) = (join(&from, &name), join(&to, &name));
+                let Attr { kind, length, mtime_ns, target, .. } = &known.attr;
+                let is_present = match kind {
+                    FileKind::Directory => {
+                        left.push((from, to));
+                        continue;
+                    }
+                    FileKind::File => !known.lacks_length() && present.has_file(&name, *length, *mtime_ns),
+                    FileKind::Symlink => present.has_link(&name, target),
+                    _ => false,
+                };
+                self.begin_file(from, known.attr, to, is_present).await?;
+            }
+            if is_new || self.keep != Keep::ModeAndTime {
+                self.directories.push((to, attr));
+            }
+        }
+        Ok(())
+    }
+
+    /// Begins to copy anything but a directory.
+    async fn begin_file(
+        &mut self,
+        from: Vec<u8>,
+        attr: Attr,
+        to: Vec<u8>,
+        is_present: bool,
+    ) -> anyhow::Result<()> {
+        if self.keep != Keep::ModeAndTime && self.hard_links.defers(&attr, &to) {
+            return Ok(());
+        }
+        if is_present {
+            return self.count(Ok((attr.file, None)));
+        }
+        while self.under_way.is_full()
+            && let Some(file) = self.under_way.done().await
+        {
+            self.count(file)?;
+        }
+        let (client, keep) = (self.client.clone(), self.keep);
+        self.under_way.begin(attr.length, async move {
+            if keep == Keep::Snapshot && !restore::prepare(&client, &attr, &to).await? {
+                return Ok((attr.file, None));
+            }
+            let copied = copy_file(&client, &from, &attr, &to).await?;
+            if keep != Keep::ModeAndTime {
+                attributes::preserve(&client, &attr, &to).await?;
+            }
+            Ok((attr.file, Some(copied)))
+        });
+        Ok(())
+    }
+
+    fn count(&mut self, file: anyhow::Result<(FileId, Option<Copied>)>) -> anyhow::Result<()> {
+        let Some((original, copied)) = self.failures.ok_or_print(file)? else { return Ok(()) };
+        self.hard_links.on_copied(original);
+        match copied {
+            Some(copied) => {
+                self.files += 1;
+                self.copied.bytes += copied.bytes;
+                self.copied.by_reference += copied.by_reference;
+            }
+            None => self.skipped += 1,
+        }
+        Ok(())
+    }
+
+    /// Makes the hard links. Then it sets the attributes of directories, whose times each new name has changed.
+    async fn finish(&mut self) -> anyhow::Result<()> {
+        for (copy, to) in self.hard_links.take_waiting() {
+            let Some(copy) = copy else {
+                self.failures
+                    .add(format_args!("{}: skipped, because its file was not copied", printable(&to)));
+                continue;
+            };
+            match self.failures.ok_or_print(link(&self.client, &copy, &to).await)? {
+                Some(true) => self.files += 1,
+                Some(false) => self.skipped += 1,
+                None => {}
+            }
+        }
+        while let Some((dir, attr)) = self.directories.pop() {
+            let done = match self.keep {
+                Keep::ModeAndTime => (self.client.set_attr(&dir, None, Some(attr.mtime_ns)).await)
+                    .with_context(|| format!("set the time of {}", printable(&dir))),
+                Keep::Everything | Keep::Snapshot => attributes::preserve(&self.client, &attr, &dir).await,
+            };
+            self.failures.ok_or_print(done)?;
+        }
+        Ok(())
+    }
+
+    fn report(self, json: bool) -> anyhow::Result<()> {
+        let (secs, Copied { bytes, by_reference }) = (self.began.elapsed().as_secs_f64(), self.copied);
+        if json {
+            print(
+                &json!({"files": self.files, "bytes": bytes, "by_reference": by_reference, "seconds": secs,
+                "skipped": self.skipped, "failed": self.failures.count}),
+            );
+        } else if std::io::stderr().is_terminal() {
+            let (bytes, by_reference) = (format_bytes(bytes), format_bytes(by_reference));
+            let files = count_files(self.files, self.skipped);
+            eprintln!("{files}, {bytes}, of which {by_reference} by reference, in {secs:.1} s");
+        }
+        self.failures.end()
+    }
+}
+
+/// Quotas count a copy like any other data, but most of it takes no space.
+async fn check_room(client: &Client, from: &[u8], to: &[u8]) -> anyhow::Result<()> {
+    let length = client.usage(from).await.map_or(0, |usage| usage.bytes);
+    free_space::check(client, to, &printable(from), Size { length, data: 0 }).await
+}
+
+async fn copy_file(client: &Client, from: &[u8], attr: &Attr, to: &[u8]) -> anyhow::Result<Copied> {
+    match attr.kind {
+        FileKind::File => {
+            let began = Instant::now();
+            let copied = in_directory(client, to, client.copy(attr, to).await).await;
+            let copied = copied.with_context(|| format!("copy {}", printable(from)))?;
+            refuse_grown(client, attr, copied.bytes, began).await.with_context(|| printable(from))?;
+            return Ok(copied);
+        }
+        FileKind::Symlink => client.symlink(to, &attr.target).await.with_context(|| printable(to))?,
+        kind => {
+            let mode = copied_mode(attr.mode, false);
+            let make = || client.make_special(to.into(), kind, attr.device, mode, client.owner());
+            replacing(client, to, make).await?;
+        }
+    }
+    Ok(Copied::default())
+}
+
+/// Gives a file another name. Returns `false` if it has that name already.
+async fn link(client: &Client, file: &[u8], to: &[u8]) -> anyhow::Result<bool> {
+    let id = client.lookup(file).await?.file;
+    if client.lookup(to).await.is_ok_and(|there| there.file == id) {
+        return Ok(false);
+    }
+    replacing(client, to, || client.link(file.into(), to.into())).await.map(|()| true)
+}
+
+/// Creates a name by a request that replaces nothing. What has that name goes to the trash, unless it is a directory.
+async fn replacing<T, F>(client: &Client, path: &[u8], make: impl Fn() -> F) -> anyhow::Result<()>
+where
+    F: Future<Output = client::Result<T>>,
+{
+    let mut made = make().await.map(drop);
+    if made.as_ref().is_err_and(|error| error.code() == Some(Code::Exists))
+        && client.lookup(path).await?.kind != FileKind::Directory
+    {
+        client.unlink(path, false).await?;
+        made = make().await.map(drop);
+    }
+    in_directory(client, path, made).await
+}
+
+/// Lists a directory, and makes its copy. Returns whether that is new: an existing directory keeps its mode.
+async fn begin_directory(
+    client: &Client,
+    from: &[u8],
+    to: &[u8],
+    options: CopyOptions,
+) -> anyhow::Result<(Attr, Vec<DirEntry>, bool)> {
+    let attr = client.lookup(from).await.with_context(|| printable(from))?;
+    let owner = client.owner();
+    let mode = copied_mode(attr.mode, (attr.uid, attr.gid) == (owner.uid, owner.gid));
+    let is_new = make_directory(client, to, mode).await.with_context(|| printable(to))?;
+    Ok((attr, list_source(client, from, options).await.with_context(|| printable(from))?, is_new))
+}

@@ -1,0 +1,128 @@
+//! How much a command will copy, and whether quotas and disks have room for it. What does not fit is refused before
+//! any data is sent.
+
+use crate::support::output::{format_bytes, printable};
+use crate::support::paths::parent;
+use crate::transfer::self_copy::is_running_cluster;
+use anyhow::bail;
+use client::{Client, Space, Usage};
+use std::fs::Metadata;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+/// Less is not checked: it takes longer to ask than to send it.
+const CHECKED_BYTES: u64 = 1024 * 1024;
+/// The unit of `st_blocks`, in bytes.
+const BLOCK_BYTES: u64 = 512;
+
+/// The size of files.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Size {
+    /// Their lengths, which quotas count.
+    pub length: u64,
+    /// Their data without holes, which takes space.
+    pub data: u64,
+}
+
+impl Size {
+    fn add(&mut self, meta: &Metadata) {
+        if meta.is_file() {
+            self.length += meta.len();
+            self.data += meta.len().min(meta.blocks() * BLOCK_BYTES);
+        }
+    }
+}
+
+/// The size of a local file, or of all files below a local directory. It leaves out what cannot be read, since the
+/// copy reports that, and what `put` leaves out.
+pub fn size_of(path: &Path) -> Size {
+    let mut size = Size::default();
+    let Ok(meta) = std::fs::metadata(path) else { return size };
+    size.add(&meta);
+    let mut dirs = if meta.is_dir() { vec![path.to_path_buf()] } else { vec![] };
+    while let Some(dir) = dirs.pop() {
+        for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
+            match entry.metadata() {
+                Ok(meta) if meta.is_dir() && is_running_cluster(&entry.path()) => {}
+                Ok(meta) if meta.is_dir() => dirs.push(entry.path()),
+                Ok(meta) => size.add(&meta),
+                Err(_) => {}
+            }
+        }
+    }
+    size
+}
+
+/// Refuses to copy `what` to a path if a quota or the disks have no room for it.
+pub async fn check(client: &Client, to: &[u8], what: &str, size: Size) -> anyhow::Result<()> {
+    if size.length < CHECKED_BYTES {
+        return Ok(());
+    }
+    let above = std::iter::successors(Some(to), |at| (*at != b"/").then(|| parent(at)));
+    // A limited client cannot ask for all of them, and the path itself may be new.
+    let usages = above.map(|dir| async move { Some((dir, client.usage(dir).await.ok()?)) });
+    let usages: Vec<(&[u8], Usage)> = futures::future::join_all(usages).await.into_iter().flatten().collect();
+    let replaced = usages.first().filter(|(at, _)| *at == to).map_or(0, |(_, usage)| usage.bytes);
+    let mut least = u64::MAX;
+    for (dir, usage) in &usages {
+        let Some(max) = usage.quota.bytes else { continue };
+        let rest = max.saturating_sub(usage.bytes);
+        least = least.min(rest);
+        if size.length > rest.saturating_add(replaced) {
+            refuse(dir, rest, what, size.length)?;
+        }
+    }
+    let Some((dir, _)) = usages.first() else { return Ok(()) };
+    // Masters of an earlier build do not say it.
+    let Ok(Some(space)) = client.space(dir).await else { return Ok(()) };
+    // If no chunk can be placed at all, the first write says why.
+    let is_of_disks = space.total > 0 && space.free < least;
+    if is_of_disks
+        && is_short(space, replaced, size.data)
+        && (size.data > space.total || !client.frees_space().await)
+    {
+        refuse(b"the cluster", space.free, what, size.data)?;
+    }
+    Ok(())
+}
+
+/// Whether disks cannot take this much data now, if the target has `replaced` bytes already: those are skipped, or their
+/// space becomes free when it is needed.
+fn is_short(space: Space, replaced: u64, data: u64) -> bool {
+    data > space.free.saturating_add(replaced)
+}
+
+fn refuse(place: &[u8], rest: u64, what: &str, needed: u64) -> anyhow::Result<()> {
+    bail!(
+        "{} has room for {}, and {what} needs {}",
+        printable(place),
+        format_bytes(rest),
+        format_bytes(needed)
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_interrupted_upload_can_continue() {
+        let space = Space { total: 1100, free: 500 };
+        assert!(!is_short(space, 500, 600));
+        assert!(is_short(space, 0, 600));
+    }
+
+    #[test]
+    fn holes_and_links_take_no_space() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join("sub")).unwrap();
+        std::fs::write(dir.path().join("sub/data"), vec![1; 5000]).unwrap();
+        std::fs::File::create(dir.path().join("hole")).unwrap().set_len(1 << 30).unwrap();
+        std::os::unix::fs::symlink("sub/data", dir.path().join("link")).unwrap();
+        let size = size_of(dir.path());
+        assert_eq!(size.length, (1 << 30) + 5000);
+        assert!(size.data < 1 << 20, "{size:?}");
+        assert_eq!(size_of(&dir.path().join("link")).length, 5000, "a link that the user names is followed");
+        assert_eq!(size_of(&dir.path().join("missing")), Size::default());
+    }
+}

@@ -1,0 +1,337 @@
+//! `put`: stores local files and trees in the cluster.
+
+use crate::support::output::{notice, printable};
+use crate::support::paths::{Target, ends, join, name_in_target, telling_of_made};
+use crate::transfer::free_space::{self, Size, size_of};
+use crate::transfer::parallel_files::ParallelFiles;
+use crate::transfer::self_copy;
+use crate::transfer::sparse::data_ranges;
+use crate::transfer::{
+    CopyOptions, Present, TransferProgress, copied_mode, make_directory, printable_path, until_interrupted,
+};
+use anyhow::{Context, bail};
+use bytes::{Bytes, BytesMut};
+use client::Client;
+use common::limits::WRITE_BYTES_MAX;
+use indicatif::ProgressBar;
+use std::ffi::{OsStr, OsString};
+use std::fs::{File, Metadata};
+use std::io::{Read, Seek, SeekFrom};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::time::{SystemTime, UNIX_EPOCH};
+use tokio::sync::mpsc;
+
+/// Maximum of blocks read from the local disk ahead of the network.
+const BLOCKS_AHEAD: usize = 4;
+/// The mode of a file whose data comes from a pipe or a device.
+const STREAM_MODE: u32 = 0o644;
+/// Another name of standard input. It is not opened by this name, since it may be a socket.
+const STDIN: &str = "/dev/stdin";
+
+pub async fn put(client: Client, options: CopyOptions, paths: &[OsString], json: bool) -> anyhow::Result<()> {
+    let (sources, to) = ends(&client, paths).await?;
+    let sizes: Vec<Option<Size>> = sources.iter().map(|source| local_size(source, options)).collect();
+    let mut total = TransferProgress::new();
+    if let Some(sizes) = sizes.iter().copied().collect::<Option<Vec<Size>>>() {
+        total.expect(sizes.iter().map(|size| size.length).sum());
+    }
+    let all = async {
+        for (source, size) in sources.iter().zip(sizes) {
+            let done = put_source(&client, (source, size), &to, options, &mut total).await;
+            total.failures.ok_or_print(done)?;
+        }
+        anyhow::Ok(())
+    };
+    until_interrupted(telling_of_made(&client, &to.path, all)).await?;
+    total.done(json, false)
+}
+
+/// The size of a source; none if only its end shows it.
+fn local_size(source: &OsStr, options: CopyOptions) -> Option<Size> {
+    match std::fs::metadata(source) {
+        _ if is_stdin(source) => None,
+        Ok(meta) if meta.is_dir() && !options.recursive => Some(Size::default()),
+        Ok(meta) if !meta.is_dir() && !meta.is_file() => None,
+        _ => Some(size_of(Path::new(source))),
+    }
+}
+
+fn is_stdin(source: &OsStr) -> bool {
+    source == "-" || source == STDIN
+}
+
+/// Stores one source. If the user named a symbolic link, it is followed.
+async fn put_source(
+    client: &Client,
+    (source, size): (&OsStr, Option<Size>),
+    to: &Target,
+    options: CopyOptions,
+    total: &mut TransferProgress,
+) -> anyhow::Result<()> {
+    if is_stdin(source) {
+        if source == "-" && to.is_directory {
+            bail!("{}: it is a directory; standard input needs a file's name", printable(&to.path));
+        }
+        let (target, bar) = (to.of(b"stdin", false)?, total.bar.clone());
+        let read = |send: Blocks| {
+            read_blocks(&mut std::io::stdin(), u64::MAX, &send);
+        };
+        let bytes = put_blocks(client, read, &target, (STREAM_MODE, now_ns()), bar).await;
+        return total.count(bytes.context("store standard input"));
+    }
+    let local = Path::new(source);
+    let meta = std::fs::metadata(local).with_context(|| format!("read {}", printable_path(local)))?;
+    let target = to.of(&name_of(source), meta.is_dir())?;
+    if meta.is_dir() {
+        if !options.recursive {
+            bail!("{}: is a directory; -r stores directories", printable_path(local));
+        }
+        self_copy::refuse_put(client, local, &target).await?;
+    }
+    free_space::check(client, &target, &printable_path(local), size.unwrap_or_default()).await?;
+    if meta.is_dir() {
+        return put_tree(client, local, &target, options, total).await;
+    }
+    if options.update && meta.is_file() {
+        let there = client.stat(&target).await;
+        if there.is_ok_and(|there| (there.length, there.mtime_ns) == (meta.len(), mtime_ns(&meta))) {
+            total.skip(meta.len());
+            return Ok(());
+        }
+    }
+    total.count(put_file(client, local, &target, total.bar.clone()).await)
+}
+
+/// The name that a source gets in a target directory; none if it stands for its contents.
+fn name_of(source: &OsStr) -> Vec<u8> {
+    let name = Path::new(source).file_name().unwrap_or_default();
+    name_in_target(source, name.as_bytes()).to_vec()
+}
+
+async fn put_tree(
+    client: &Client,
+    root: &Path,
+    to: &[u8],
+    options: CopyOptions,
+    total: &mut TransferProgress,
+) -> anyhow::Result<()> {
+    let mut dirs = vec![(root.to_path_buf(), to.to_vec())];
+    let mut made = vec![];
+    let mut under_way = ParallelFiles::new();
+    while let Some((dir, to)) = dirs.pop() {
+        let begun = total.failures.ok_or_print(begin_directory(client, &dir, &to).await)?;
+        let Some((listing, is_new)) = begun else { continue };
+        let present = if is_new { Present::default() } else { Present::list(client, &to, options).await };
+        for entry in listing {
+            let entry = entry.with_context(|| format!("read {}", printable_path(&dir)));
+            let Some(entry) = total.failures.ok_or_print(entry)? else { break };
+            let (local, name) = (entry.path(), entry.file_name());
+            let target = join(&to, name.as_bytes());
+            let meta = entry.metadata().with_context(|| format!("read {}", printable_path(&local)));
+            let Some(meta) = total.failures.ok_or_print(meta)? else { continue };
+            if meta.is_dir() && self_copy::is_running_cluster(&local) {
+                notice(format_args!(
+                    "{}: left out, because it contains the data of a running cluster",
+                    printable_path(&local)
+                ));
+                continue;
+            }
+            if meta.is_dir() {
+                dirs.push((local, target));
+                continue;
+            }
+            if !meta.is_file() && !meta.is_symlink() {
+                let why = "skipped, because it is a special file";
+                total.failures.add(format_args!("{}: {why}", printable_path(&local)));
+                continue;
+            }
+            if meta.is_file() && present.has_file(name.as_bytes(), meta.len(), mtime_ns(&meta)) {
+                total.skip(meta.len());
+                continue;
+            }
+            let text = if meta.is_symlink() { std::fs::read_link(&local).ok() } else { None };
+            if text.is_some_and(|text| present.has_link(name.as_bytes(), text.as_os_str().as_bytes())) {
+                total.skip(0);
+                continue;
+            }
+            total.wait_for_slot(&mut under_way).await?;
+            let (client, bar) = (client.clone(), total.bar.clone());
+            under_way.begin(meta.len(), async move {
+                match meta.is_symlink() {
+                    true => put_link(&client, &local, &target).await,
+                    false => put_file(&client, &local, &target, bar).await,
+                }
+            });
+        }
+        if is_new {
+            made.push((dir, to));
+        }
+    }
+    total.all(&mut under_way).await?;
+    // This comes last, since each file stored in a directory changes the directory's times.
+    for (dir, to) in made.into_iter().rev() {
+        total.failures.ok_or_print(end_directory(client, &dir, &to).await)?;
+    }
+    Ok(())
+}
+
+/// Lists a local directory, and makes the one in the cluster. Returns whether that is new: an existing one keeps its
+/// mode. A new one gets the mode before its first file, so that nobody can read more than in the original.
+async fn begin_directory(client: &Client, dir: &Path, to: &[u8]) -> anyhow::Result<(std::fs::ReadDir, bool)> {
+    let about = || format!("read {}", printable_path(dir));
+    let listing = std::fs::read_dir(dir).with_context(about)?;
+    let mode = mode_for(client, &std::fs::metadata(dir).with_context(about)?);
+    let is_new = make_directory(client, to, mode).await;
+    Ok((listing, is_new.with_context(|| format!("store {}", printable_path(dir)))?))
+}
+
+async fn end_directory(client: &Client, dir: &Path, to: &[u8]) -> anyhow::Result<()> {
+    let about = || format!("store the time of {}", printable_path(dir));
+    let meta = std::fs::metadata(dir).with_context(about)?;
+    client.set_attr(to, None, Some(mtime_ns(&meta))).await.with_context(about)
+}
+
+/// The mode that the copy of a local file or directory gets.
+fn mode_for(client: &Client, meta: &Metadata) -> u32 {
+    let owner = client.owner();
+    copied_mode(meta.mode(), (meta.uid(), meta.gid()) == (owner.uid, owner.gid))
+}
+
+async fn put_link(client: &Client, local: &Path, to: &[u8]) -> anyhow::Result<u64> {
+    let about = || format!("store {}", printable_path(local));
+    let target = std::fs::read_link(local).with_context(about)?;
+    client.symlink(to, target.as_os_str().as_bytes()).await.with_context(about)?;
+    Ok(0)
+}
+
+async fn put_file(client: &Client, local: &Path, to: &[u8], bar: ProgressBar) -> anyhow::Result<u64> {
+    let about = || format!("store {}", printable_path(local));
+    let file = File::open(local).with_context(about)?;
+    let meta = file.metadata().with_context(about)?;
+    if !meta.is_file() {
+        let mut file = file;
+        let read = move |send: Blocks| {
+            read_blocks(&mut file, u64::MAX, &send);
+        };
+        return put_blocks(client, read, to, (STREAM_MODE, now_ns()), bar).await.with_context(about);
+    }
+    let again = file.try_clone().with_context(about)?;
+    let (len, kept) = (meta.len(), (mode_for(client, &meta), mtime_ns(&meta)));
+    let bytes = put_blocks(client, move |send| read_file(file, len, &send), to, kept, bar)
+        .await
+        .with_context(about)?;
+    let after = again.metadata().with_context(about)?;
+    if (after.len(), mtime_ns(&after)) != (meta.len(), mtime_ns(&meta)) {
+        let copy = printable(to);
+        bail!(
+            "{}: changed while it was read, so {copy} may lack a part of it; store it again",
+            printable_path(local)
+        );
+    }
+    Ok(bytes)
+}
+
+/// A part of a file.
+enum Block {
+    Data(Bytes),
+    /// So many zeros that take no space.
+    Hole(u64),
+}
+
+type Blocks = mpsc::Sender<std::io::Result<Block>>;
+
+/// Stores what `read` sends from a thread of its own. The file gets its name when all data is durable.
+async fn put_blocks(
+    client: &Client,
+    read: impl FnOnce(Blocks) + Send + 'static,
+    to: &[u8],
+    (mode, mtime_ns): (u32, i64),
+    bar: ProgressBar,
+) -> anyhow::Result<u64> {
+    let (send, mut blocks) = mpsc::channel(BLOCKS_AHEAD);
+    let reading = tokio::task::spawn_blocking(move || read(send));
+    let mut file = client.put(to);
+    while let Some(block) = blocks.recv().await {
+        match block? {
+            Block::Data(data) => {
+                bar.inc(data.len() as u64);
+                file.write_block(data).await?;
+            }
+            Block::Hole(bytes) => {
+                bar.inc(bytes);
+                file.write_hole(bytes).await?;
+            }
+        }
+    }
+    reading.await?;
+    let bytes = file.len();
+    file.finish(mode, mtime_ns, true).await?;
+    Ok(bytes)
+}
+
+/// Sends the data and holes of a regular file, and what is appended to it meanwhile.
+fn read_file(mut file: File, len: u64, send: &Blocks) {
+    let ranges = data_ranges(&file, len);
+    let mut at = 0;
+    for range in ranges {
+        if range.start > at && send.blocking_send(Ok(Block::Hole(range.start - at))).is_err() {
+            return;
+        }
+        if let Err(e) = file.seek(SeekFrom::Start(range.start)) {
+            // If this fails, the receiver has failed already.
+            let _ = send.blocking_send(Err(e));
+            return;
+        }
+        let wanted = if range.end == len { u64::MAX } else { range.end - range.start };
+        let expected = range.end - range.start;
+        if !read_blocks(&mut (&mut file).take(wanted), expected, send) {
+            return;
+        }
+        at = range.end;
+    }
+    if at < len {
+        // If this fails, the receiver has failed already.
+        let _ = send.blocking_send(Ok(Block::Hole(len - at)));
+    }
+}
+
+/// Sends all data of a reader, probably `len` bytes. Returns whether that was possible.
+fn read_blocks(reader: &mut impl Read, len: u64, send: &Blocks) -> bool {
+    // One byte more than expected, so that the first block shows the end.
+    let mut size = len.saturating_add(1).min(WRITE_BYTES_MAX as u64) as usize;
+    loop {
+        let mut block = BytesMut::zeroed(size);
+        let mut at = 0;
+        while at < block.len() {
+            match reader.read(&mut block[at..]) {
+                Ok(0) => break,
+                Ok(n) => at += n,
+                Err(e) if e.kind() == std::io::ErrorKind::Interrupted => {}
+                Err(e) => {
+                    // If this fails, the receiver has failed already.
+                    let _ = send.blocking_send(Err(e));
+                    return false;
+                }
+            }
+        }
+        block.truncate(at);
+        let end = at < size;
+        size = WRITE_BYTES_MAX;
+        if at > 0 && send.blocking_send(Ok(Block::Data(block.freeze()))).is_err() {
+            return false;
+        }
+        if end {
+            return true;
+        }
+    }
+}
+
+fn mtime_ns(meta: &Metadata) -> i64 {
+    meta.mtime().saturating_mul(1_000_000_000).saturating_add(meta.mtime_nsec())
+}
+
+fn now_ns() -> i64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_nanos() as i64)
+}
