@@ -1,4 +1,4 @@
-//! Simulates stores that are set back to an earlier image of their disk, and what `chunkserver/src/position.rs` does
+//! Simulates stores that are set back to an earlier image of their disk, and what `chunkserver/src/control/position.rs` does
 //! against that. A store that is refused counts as lost.
 
 use super::{Event, World, open, register};

@@ -1,4 +1,4 @@
-//! A mount: the core with the queue, and what `mount/src/write_behind.rs` does with it.
+//! A mount: the core with the queue, and what `mount/src/pending/sender.rs` does with it.
 
 use super::client::{Client, Silence};
 use super::scheduler::Process;
