@@ -1,6 +1,6 @@
 //! Checks the rules for the source code that a program can check.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 fn root() -> PathBuf {
@@ -73,6 +73,188 @@ fn sources(dir: &Path, out: &mut Vec<PathBuf>) {
         }
     }
     out.sort();
+}
+
+/// The folders and files directly in the `src` of a crate.
+struct Layers {
+    krate: &'static str,
+    /// From the top. A file may import its own folder, those after it, and what `lib.rs` or `main.rs` defines.
+    order: &'static str,
+    /// Pairs of a folder and a higher one that it imports all the same. This list may only shrink.
+    exceptions: &'static [(&'static str, &'static str)],
+}
+
+const LAYERS: &[Layers] = &[
+    Layers {
+        krate: "cli",
+        order: "servers mount tools admin files transfer through_mount args support",
+        exceptions: &[
+            ("admin", "servers"),
+            ("args", "admin"),
+            ("support", "args"),
+            ("through_mount", "transfer"),
+        ],
+    },
+    Layers {
+        krate: "master",
+        order: "http tasks certificates rpc leader directory raft config",
+        exceptions: &[
+            ("certificates", "tasks"),
+            ("config", "certificates"),
+            ("config", "directory"),
+            ("directory", "certificates"),
+            ("leader", "rpc"),
+            ("rpc", "certificates"),
+            ("rpc", "tasks"),
+        ],
+    },
+    Layers {
+        krate: "master/core",
+        order: "leader image answers objects sharing namespace snapshots replicas chunks access requests tree",
+        exceptions: &[
+            ("access", "snapshots"),
+            ("image", "leader"),
+            ("requests", "access"),
+            ("requests", "namespace"),
+            ("requests", "objects"),
+            ("requests", "sharing"),
+            ("tree", "namespace"),
+            ("tree", "objects"),
+        ],
+    },
+    Layers {
+        krate: "chunkserver",
+        order: "service parent control shard directory io config",
+        exceptions: &[("directory", "control"), ("directory", "shard")],
+    },
+    Layers {
+        krate: "chunkserver/core",
+        order: "node upkeep copy chunks replica context store io server",
+        exceptions: &[
+            ("chunks", "node"),
+            ("copy", "node"),
+            ("replica", "copy"),
+            ("replica", "node"),
+            ("upkeep", "node"),
+        ],
+    },
+    Layers {
+        krate: "client",
+        order: "released admin objects file metadata chunk masters support",
+        exceptions: &[("masters", "metadata")],
+    },
+    Layers {
+        krate: "mount",
+        order: "fuse operations state pending tables kernel",
+        exceptions: &[
+            ("kernel", "state"),
+            ("pending", "state"),
+            ("state", "operations"),
+            ("tables", "operations"),
+            ("tables", "state"),
+        ],
+    },
+    Layers {
+        krate: "s3",
+        order: "server dispatch sweep ops web model body auth http edit",
+        exceptions: &[
+            ("auth", "body"),
+            ("body", "model"),
+            ("dispatch", "server"),
+            ("model", "ops"),
+            ("web", "ops"),
+        ],
+    },
+    Layers { krate: "common/net", order: "http masters connection tls credentials host", exceptions: &[] },
+];
+
+/// The text of a file without its comments and its module of tests.
+fn product_code(file: &Path) -> String {
+    let text = std::fs::read_to_string(file).unwrap();
+    let product = text.split("\n#[cfg(test)]\nmod tests {").next().unwrap();
+    product.lines().filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n")
+}
+
+fn words(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|c: char| !c.is_alphanumeric() && c != '_').filter(|word| !word.is_empty())
+}
+
+/// The first name of a path, or of each path in a group such as `{a::B, c::{D, E}}`.
+fn first_names(paths: &str) -> Vec<&str> {
+    let (mut starts, mut depth) = (vec![0], 0);
+    for (at, c) in paths.char_indices() {
+        depth += i32::from(c == '{') - i32::from(c == '}');
+        match (depth, c) {
+            (0, _) => break,
+            (1, ',') if !paths[at + 1..].trim_start().starts_with('}') => starts.push(at),
+            _ => {}
+        }
+    }
+    starts.into_iter().filter_map(|at| words(&paths[at..]).next()).collect()
+}
+
+/// Each file of a crate with the folders that it imports, directly or through a re-export at the top.
+fn imports(src: &Path, folders: &[&str]) -> Vec<(PathBuf, BTreeSet<String>)> {
+    let top = ["lib.rs", "main.rs"].map(|name| src.join(name)).into_iter().find(|top| top.exists()).unwrap();
+    let top_code = product_code(&top);
+    let mut homes: BTreeMap<&str, &str> = BTreeMap::new();
+    for statement in top_code.split("use ").skip(1).map(|rest| rest.split(';').next().unwrap()) {
+        let mut names = words(statement).filter(|name| *name != "crate");
+        if let Some(folder) = names.next().filter(|first| folders.contains(first)) {
+            homes.extend(names.map(|name| (name, folder)));
+        }
+    }
+    homes.extend(folders.iter().map(|folder| (*folder, *folder)));
+    let mut files = vec![];
+    sources(src, &mut files);
+    let is_test = |file: &PathBuf| file.ends_with("tests.rs") || file.iter().rev().nth(1).unwrap() == "tests";
+    let imported = |file: PathBuf| {
+        let inner = file.strip_prefix(src).unwrap().to_path_buf();
+        let depth = inner.iter().count() - usize::from(inner.ends_with("mod.rs"));
+        let code = product_code(&file).replace(&"super::".repeat(depth), "crate::");
+        let names = code.split("crate::").skip(1).flat_map(first_names);
+        (inner, names.filter_map(|name| Some(homes.get(name)?.to_string())).collect())
+    };
+    files.into_iter().filter(|file| *file != top && !is_test(file)).map(imported).collect()
+}
+
+#[test]
+fn no_file_imports_a_folder_above_its_own() {
+    let mut faults = vec![];
+    for Layers { krate, order, exceptions } in LAYERS {
+        let order: Vec<&str> = order.split(' ').collect();
+        let mut unused = BTreeSet::from_iter(exceptions.iter().copied());
+        for (file, imported) in imports(&root().join(krate).join("src"), &order) {
+            let own = words(file.to_str().unwrap()).next().unwrap();
+            let Some(level) = order.iter().position(|folder| *folder == own) else {
+                faults.push(format!("{krate}/src/{own} has no place in LAYERS"));
+                continue;
+            };
+            for above in order[..level].iter().filter(|above| imported.contains(**above)) {
+                let pair = (order[level], *above);
+                unused.remove(&pair);
+                if !exceptions.contains(&pair) {
+                    faults
+                        .push(format!("{krate}/src/{} imports {above}, which lies above it", file.display()));
+                }
+            }
+        }
+        faults.extend(unused.iter().map(|pair| format!("{krate} no longer needs the exception {pair:?}")));
+    }
+    assert!(faults.is_empty(), "{}", faults.join("\n"));
+}
+
+#[test]
+fn no_folder_has_more_than_24_files_of_rust() {
+    let mut files = vec![];
+    for (dir, _) in EDGES {
+        sources(&root().join(dir), &mut files);
+    }
+    files.dedup();
+    let mut counts = BTreeMap::<&Path, usize>::new();
+    files.iter().for_each(|file| *counts.entry(file.parent().unwrap()).or_default() += 1);
+    counts.retain(|_, count| *count > 24);
+    assert!(counts.is_empty(), "sort these into further folders: {counts:?}");
 }
 
 #[test]
