@@ -11,7 +11,7 @@ conda_tool() {
     "$prefix/bin/$name" "${@:3}"
 }
 
-# Runs programs on a mount, as `ops/programs.sh` does, except those that take minutes.
+# Runs programs on a mount, as `ops/suites/mount/programs.sh` does, except those that take minutes.
 programs() {
     local dir strict remount rc=0 cairn=$PWD/target/debug/cairn
     dir=$(mktemp -d)
@@ -29,7 +29,8 @@ programs() {
     bash -c "$remount" && mkdir "$dir/mnt/full" && "$cairn" --cluster "$dir/c" admin quota /full --bytes 4MiB || return 1
     chmod 755 "$dir" "$dir/mnt"
     S3=$AWS_ENDPOINT_URL FULL=$dir/mnt/full SPARE=$dir/spare REMOUNT="umount -l '$dir/spare'; $remount" \
-        ALIKE_SEEDS=1 SHARED_SEEDS=1 OTHER=$dir/other STRICT="$dir/strict $dir/strict.too" TOOLS=$PWD/target/tools/bin ops/programs.sh "$dir/mnt" "$@" || rc=1
+        ALIKE_SEEDS=1 SHARED_SEEDS=1 OTHER=$dir/other STRICT="$dir/strict $dir/strict.too" TOOLS=$PWD/target/tools/bin \
+        ops/suites/mount/programs.sh "$dir/mnt" "$@" || rc=1
     umount "$dir"/{mnt,other,spare,strict,strict.too} && "$cairn" down --dir "$dir/c" && rm -rf "$dir" || rc=1
     return $rc
 }
@@ -40,7 +41,7 @@ programs() {
 prefix() {
     local dir mount option check seed rc=0 cairn=$PWD/target/debug/cairn
     dir=$(mktemp -d)
-    ops/prefix.py "$dir" --self-test || return 1
+    ops/suites/mount/crash_order/run.py "$dir" --self-test || return 1
     "$cairn" up --detach --dir "$dir/c" --chunkservers 3 || return 1
     for option in "--threads 1" --write-behind; do
         [ "$option" = --write-behind ] && check=(--limit 20) || check=(--limit 0 --names-only)
@@ -48,7 +49,7 @@ prefix() {
         mount="'$cairn' --cluster '$dir/c' mount --detach --log '$dir/log' $option '$dir/mnt'"
         bash -c "$mount" || return 1
         for seed in $RANDOM $RANDOM $RANDOM; do
-            ops/prefix.py "$dir/mnt" --seed "$seed" "${check[@]}" --pid "$(pgrep -f "mount .*--log $dir/log")" \
+            ops/suites/mount/crash_order/run.py "$dir/mnt" --seed "$seed" "${check[@]}" --pid "$(pgrep -f "mount .*--log $dir/log")" \
                 --remount "umount -l '$dir/mnt'; $mount" || { rc=1; break; }
         done
         umount "$dir/mnt" && rmdir "$dir/mnt" || rc=1
@@ -60,11 +61,13 @@ prefix() {
 # Checks the Python programs that have types. Earlier ones have none.
 typed_python() {
     local tools=$PWD/target/tools/python
-    local programs=(ops/prefix{,_calls,_check}.py ops/shared{,_calls,_races}.py bench/peers/{trees,shared_tree}.py)
+    local folder folders=(ops/suites/mount/{crash_order,locked_files}) peers=(bench/peers/{trees,shared_tree}.py)
     [ -x "$tools/bin/mypy" ] || { python3 -m venv "$tools" && "$tools/bin/pip" install -q ruff==0.17.8 mypy==2.5.0; } || return 1
-    "$tools/bin/ruff" check "${programs[@]}" ops/s3 client/python && "$tools/bin/mypy" --strict "${programs[@]}" || return 1
+    "$tools/bin/ruff" check "${folders[@]}" "${peers[@]}" ops/suites/s3 client/python && "$tools/bin/mypy" --strict "${peers[@]}" || return 1
+    # One folder at a time, since their modules have the same names.
+    for folder in "${folders[@]}"; do "$tools/bin/mypy" --strict "$folder"/*.py || return 1; done
     # boto3 has no types.
-    "$tools/bin/mypy" --strict --ignore-missing-imports ops/s3/{browser,checksums,cluster,programs,proxy,sdk,wire}.py
+    "$tools/bin/mypy" --strict --ignore-missing-imports ops/suites/s3/{browser,checksums,cluster,programs,proxy,sdk,wire}.py
 }
 
 # Checks the alerts, and that Prometheus can read the dashboard's expressions.

@@ -1,4 +1,4 @@
-//! Tests of the S3 gateway that need what no S3 client can make. `ops/s3` has the tests with such clients.
+//! Tests of the S3 gateway that need what no S3 client can make. `ops/suites/s3` has the tests with such clients.
 
 use crate::support::cairn;
 use crate::support::test_cluster::TestCluster;

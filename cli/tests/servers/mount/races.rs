@@ -1,4 +1,4 @@
-//! The races of `ops/shared_races.py` between two machines, with fixed seeds.
+//! The races of `ops/suites/mount/locked_files/races.py` between two machines, with fixed seeds.
 
 use crate::rounds;
 use crate::support::mounted_cluster::Two;
@@ -12,7 +12,11 @@ fn race(name: &str, seeds: usize, args: &[&str]) {
     let two = Two::new(args);
     for seed in 0..seeds {
         let mut python = Command::new("python3");
-        python.args(["-B", concat!(env!("CARGO_MANIFEST_DIR"), "/../ops/shared_races.py"), name]);
+        python.args([
+            "-B",
+            concat!(env!("CARGO_MANIFEST_DIR"), "/../ops/suites/mount/locked_files/races.py"),
+            name,
+        ]);
         let output =
             python.args([seed.to_string(), "12".into()]).arg(two.a("")).arg(two.b("")).output().unwrap();
         let said = [output.stdout, output.stderr].concat();

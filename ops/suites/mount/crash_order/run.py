@@ -4,9 +4,9 @@ the mount, or servers behind it. Afterwards the names must be those after the fi
 the last fsync that returned, and at most LIMIT seconds before the kill. Each file that was closed by then must have
 the bytes and the mode of that moment or of a later one.
 
-usage: prefix.py DIRECTORY --kill 'COMMAND' [--remount 'COMMAND'] [--limit SECONDS] [--seed N] [--seconds N]
-       prefix.py DIRECTORY --pid PID --remount 'COMMAND'
-       prefix.py DIRECTORY --self-test
+usage: run.py DIRECTORY --kill 'COMMAND' [--remount 'COMMAND'] [--limit SECONDS] [--seed N] [--seconds N]
+       run.py DIRECTORY --pid PID --remount 'COMMAND'
+       run.py DIRECTORY --self-test
 
 Without --remount, the mount must survive the kill: then no call may fail, and no change may be missing.
 
@@ -25,8 +25,8 @@ import threading
 import time
 from collections.abc import Callable
 
-from prefix_calls import Call, Piece, Program
-from prefix_check import verdict
+from calls import Call, Piece, Program
+from check import verdict
 
 # Seconds for which programs go on after the kill, if none of their calls fails.
 AFTER = 1.0

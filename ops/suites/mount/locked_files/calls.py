@@ -1,4 +1,4 @@
-"""System calls of `shared.py`. A program makes each of them on a mount and on a local file, and compares the results."""
+"""System calls of `run.py`. A program makes each of them on a mount and on a local file, and compares the results."""
 
 import ctypes
 import errno

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
 
-CAIRN = Path(os.environ.get("CAIRN", Path(__file__).parents[2] / "target/debug/cairn")).resolve()
+CAIRN = Path(os.environ.get("CAIRN", Path(__file__).parents[3] / "target/debug/cairn")).resolve()
 # Seconds after which something that takes a moment on an idle machine counts as failed.
 PATIENCE = 90.0
 

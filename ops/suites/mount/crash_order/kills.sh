@@ -1,11 +1,11 @@
 #!/bin/bash
 # Kills a mount with write-behind, the leading master, a chunkserver, or everything at once, COUNT times in turn, while
-# programs change files. After each kill, prefix.py checks what is left.
+# programs change files. After each kill, run.py checks what is left.
 # usage: kills.sh COUNT        CAIRN names the binary; needs root
 set -euo pipefail
 count=$1
 here=$(cd "$(dirname "$0")" && pwd)
-cairn=$(realpath "${CAIRN:-$here/../target/release/cairn}")
+cairn=$(realpath "${CAIRN:-$here/../../../../target/release/cairn}")
 dir=$(mktemp -d)
 mkdir "$dir/mnt"
 up="'$cairn' up --detach --dir '$dir/c' --masters 3 --chunkservers 3 > /dev/null"
@@ -39,7 +39,7 @@ for ((n = 1; n <= count; n++)); do
     esac
     printf '%d %s: ' "$n" "$what"
     # The last number is larger than the second that the manual promises, since a loaded machine can stall for longer.
-    "$here/prefix.py" "$dir/mnt" --seed "$((${SEED:-0} + n))" --seconds "$seconds" --limit 5 "${check[@]}"
+    "$here/run.py" "$dir/mnt" --seed "$((${SEED:-0} + n))" --seconds "$seconds" --limit 5 "${check[@]}"
     ready
 done
 umount "$dir/mnt"

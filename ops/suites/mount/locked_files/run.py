@@ -2,7 +2,7 @@
 """Runs programs on several mounts that share files under locks, and keep them open or open them anew. Each call must
 have the same result as on a local file. If one differs, prints the fewest steps that show it.
 
-usage: shared.py SEED SECONDS LOCAL MOUNT...        the programs run on the mounts in turn
+usage: run.py SEED SECONDS LOCAL MOUNT...        the programs run on the mounts in turn
 
 LOCAL is a directory of a local file system. All others name the same directory. Mounts may cache what they promise to
 (docs/mount.md), so a program relies on what others did only when it has locked a file, or opened it after they closed it.
@@ -22,8 +22,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from multiprocessing.connection import Connection
 
-import shared_races
-from shared_calls import (
+from calls import (
     FALLOC_FL_KEEP_SIZE,
     FALLOC_FL_PUNCH_HOLE,
     FALLOC_FL_ZERO_RANGE,
@@ -35,6 +34,7 @@ from shared_calls import (
     Slot,
     record,
 )
+from races import RACES, Race
 
 PROGRAMS = 4
 HANDLES = 2
@@ -53,7 +53,7 @@ HANGS = 120
 # Seconds for the search for the fewest steps.
 SHRINKS = 180
 # The share of time for races.
-RACES = 0.3
+RACES_SHARE = 0.3
 # Each race takes up to this many calls of each program.
 ROUNDS = 60
 # What can be left out: locks of parts of files, races between appends and `fallocate`, searches for the end without
@@ -443,11 +443,11 @@ class Run:
     def race(self, rng: random.Random) -> None:
         if rng.random() < 0.3:
             return self.race_for_records(rng)
-        run, rounds = rng.choices(list(shared_races.RACES), list(shared_races.RACES.values()))[0], rng.randrange(1, ROUNDS)
+        run, rounds = rng.choices(list(RACES), list(RACES.values()))[0], rng.randrange(1, ROUNDS)
         name = os.path.join(self.directory, f"race{len(self.log)}")
         here, there = (os.path.join(mount, name) for mount in rng.sample(self.options.mounts * 2, 2))
         self.log.append(f"{run.__name__}: {rounds} rounds with {here} and {there}")
-        run(shared_races.Race(rng, rounds, here, there, self.options.s3 and f"{self.options.s3}/{name}"))
+        run(Race(rng, rounds, here, there, self.options.s3 and f"{self.options.s3}/{name}"))
 
     def race_for_records(self, rng: random.Random) -> None:
         """All programs use a file at the same time, and some of them add records. None may be missing."""
@@ -538,14 +538,14 @@ def main() -> int:
     args = parser.parse_args()
     test = Test(args)
     steps: list[int] = []
-    found = test.run(until(args.seconds * (1 - RACES), steps))
+    found = test.run(until(args.seconds * (1 - RACES_SHARE), steps))
     if found:
         print(f"seed {args.seed}: step {found[0]}: {found[1]}; the last steps:", *test.log[-20:], sep="\n", flush=True)
         found = test.run(test.shrink(steps))
         print("\nThe fewest steps that show a difference:", *test.log, found[1] if found else "not always", sep="\n")
         return 1
     races: list[int] = []
-    found = test.run(until(args.seconds * RACES, races), races=True)
+    found = test.run(until(args.seconds * RACES_SHARE, races), races=True)
     if found:
         print(f"seed {args.seed}: race {found[0]}: {found[1]}; its calls:", *test.log[-PROGRAMS:], sep="\n")
         return 1

@@ -10,7 +10,7 @@
 # CAIRN names the program (target/debug/cairn), and SEED repeats a run. The sizes of `all` suit a release build:
 # FILE_MIB=2048 DIRECTORY_KEYS=100000 BUCKET_KEYS=1000000 APPENDS=25 KILLS=3. They take 20 GiB of TMPDIR.
 set -euo pipefail
-top=$(realpath "$(dirname "$0")/../..")
+top=$(realpath "$(dirname "$0")/../../..")
 tools=$top/target/tools
 fail() { echo "$*" >&2; exit 2; }
 
@@ -22,7 +22,7 @@ esac
 CAIRN=$(realpath -m "${CAIRN:-$top/target/debug/cairn}")
 [ -x "$CAIRN" ] || fail "$CAIRN is missing: run \`cargo build\`, or set CAIRN"
 export CAIRN PYTHONPYCACHEPREFIX=$tools/s3-bytecode
-cd "$top/ops/s3"
+cd "$top/ops/suites/s3"
 
 [ -x "$tools/s3/bin/pip" ] || python3 -m venv "$tools/s3"
 "$tools/s3/bin/pip" install -q --disable-pip-version-check --no-compile -r "$needs/requirements.txt"

@@ -2,9 +2,9 @@
 # Runs the integration suite of `object_store` by its S3 client, through the gateway of a new cluster of $CAIRN
 # (default: target/debug/cairn). The gateway listens on $LISTEN (default: 127.0.0.1:19000).
 set -euo pipefail
-top=$(realpath "$(dirname "$0")/../..")
+top=$(realpath "$(dirname "$0")/../../..")
 cairn=${CAIRN:-$top/target/debug/cairn}
-cargo build --manifest-path "$top/ops/object-store-s3/Cargo.toml" --target-dir "$top/target/object-store-s3"
+cargo build --manifest-path "$top/ops/suites/object-store/Cargo.toml" --target-dir "$top/target/object-store-s3"
 
 dir=$(mktemp -d)
 trap '"$cairn" down --dir "$dir/c" || true; rm -rf "$dir"' EXIT

@@ -403,7 +403,7 @@ run_shared() {
         mkdir "$work/$seed" "$logs/$seed"
         [ -z "${S3:-}" ] || options+=(--s3 "$S3/${work##*/}/$seed")
         [ -z "${SPARE:-}" ] || options+=(--crash "$SPARE/${work##*/}/$seed" "$REMOUNT")
-        "$(dirname "$0")/shared.py" "${options[@]}" "$seed" "${SHARED_SECONDS:-25}" "$logs/$seed" "$work/$seed" \
+        "$(dirname "$0")/locked_files/run.py" "${options[@]}" "$seed" "${SHARED_SECONDS:-25}" "$logs/$seed" "$work/$seed" \
             "$(other "$seed")/$seed" "${strict[@]/%//${work##*/}/$seed}" || return 1
     done
     python3 "$(dirname "$0")/emptied.py" "$work/emptied" "${EMPTIED_ROUNDS:-200}"
@@ -413,7 +413,7 @@ run_shared() {
 # through one mount, through two that cache names for a second, and through some with --strict.
 run_alike() {
     local seed strict steps=${ALIKE_STEPS:-1200}
-    alike() { python3 "$(dirname "$0")/alike.py" "$seed" "$1" "$logs/$seed" "${@:2}" || exit 1; }
+    alike() { python3 "$(dirname "$0")/same_as_local.py" "$seed" "$1" "$logs/$seed" "${@:2}" || exit 1; }
     chmod 755 "$logs"
     for seed in ${ALIKE_SEEDS:-1 $RANDOM}; do
         mkdir "$logs/$seed" "$work/$seed"

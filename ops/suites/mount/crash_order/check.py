@@ -1,4 +1,4 @@
-"""The comparison of prefix.py: whether one moment explains all that is left after a crash."""
+"""The comparison of run.py: whether one moment explains all that is left after a crash."""
 
 import bisect
 import dataclasses
@@ -8,7 +8,7 @@ import os
 import stat
 from collections.abc import Sequence
 
-from prefix_calls import POOL, Call, Piece, Program, Tree
+from calls import POOL, Call, Piece, Program, Tree
 
 
 @dataclasses.dataclass

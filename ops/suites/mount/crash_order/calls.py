@@ -1,4 +1,4 @@
-"""The random programs of prefix.py: their system calls, and the tree of names that these make."""
+"""The random programs of run.py: their system calls, and the tree of names that these make."""
 
 import dataclasses
 import math

@@ -1,7 +1,7 @@
 """Makes random system calls twice: on a reference file system, and on a directory that is visible through one
 or several mounts. Results and errors must be the same. If they differ, prints the fewest steps that show it.
 
-usage: [BELIEVED=SECONDS] alike.py SEED STEPS REFERENCE DIRECTORY [DIRECTORY...]        needs root
+usage: [BELIEVED=SECONDS] same_as_local.py SEED STEPS REFERENCE DIRECTORY [DIRECTORY...]        needs root
 
 All but REFERENCE name the same directory. Without BELIEVED, each step uses a random mount; several mounts must
 then be strict. With it, mounts may cache names and attributes for this many seconds. Then one mount is used for

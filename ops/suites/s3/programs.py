@@ -7,7 +7,7 @@ from pathlib import Path
 
 from cluster import Key
 
-DOCS = Path(__file__).parents[2] / "docs"
+DOCS = Path(__file__).parents[3] / "docs"
 # The programs that pip has installed.
 PYPI = Path(sys.executable).parent
 

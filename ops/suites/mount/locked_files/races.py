@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Races between programs on two mounts. `shared.py` makes one call at a time, and asks for attributes before it relies on
-a length. These programs do neither, so they check what must hold at every moment. `shared.py` runs them, too.
+"""Races between programs on two mounts. `run.py` makes one call at a time, and asks for attributes before it relies on
+a length. These programs do neither, so they check what must hold at every moment. `run.py` runs them, too.
 
-usage: shared_races.py RACE SEED ROUNDS HERE THERE      HERE and THERE name one directory on two mounts
+usage: races.py RACE SEED ROUNDS HERE THERE      HERE and THERE name one directory on two mounts
 """
 
 import ctypes
@@ -24,7 +24,7 @@ from dataclasses import dataclass
 from multiprocessing.synchronize import Event
 from xml.etree import ElementTree
 
-from shared_calls import PAGE, Differs, libc
+from calls import PAGE, Differs, libc
 
 # Seconds after which something that must happen has not.
 PATIENCE = 120
