@@ -1,0 +1,147 @@
+//! The server's side of the beginning of a connection: the TLS handshake, and the check of the caller's `Hello`.
+
+use crate::connection::local_socket;
+use crate::connection::stream::{self, ReadHalf, WriteHalf};
+use crate::{Credential, Credentials, Frame, ReadFrame, TLS_FIRST_BYTE, Tls, read_allowed, serve_handshake};
+use common::wire::frame::Kind;
+use common::wire::{self, Caller, Hello, HelloOk};
+use common::{ClusterId, Code, PeerIdentity, Principal, PublicKey, Refusal};
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Mutex;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+
+/// Maximum number of other clusters whose callers are logged.
+const FOREIGN_LOGGED: usize = 16;
+
+/// Who has connected.
+#[derive(Clone, Debug)]
+pub struct Peer {
+    /// Who its certificate says; `Open` without TLS.
+    pub identity: PeerIdentity,
+    /// The authority that has signed its certificate.
+    pub authority: Option<PublicKey>,
+    /// The kind of program that it says to be.
+    pub caller: Caller,
+    /// Its address; `None` if it is on this host and came by a unix socket.
+    pub addr: Option<SocketAddr>,
+}
+
+/// Reads a caller's greeting and answers it. An error closes the connection.
+pub(crate) async fn greet(
+    read: &mut BufReader<ReadHalf>,
+    write: &mut WriteHalf,
+    cluster: ClusterId,
+    with: &Credentials,
+) -> io::Result<Peer> {
+    let credential = with.get();
+    let (mut caller, mut authority) = (PeerIdentity::Open, None);
+    if let Some(credential) = &credential
+        && read.fill_buf().await?.first() == Some(&TLS_FIRST_BYTE)
+    {
+        let (tls, received) = shake(read, write, credential).await?;
+        (caller, authority) = (tls.identity(cluster), tls.signer(credential));
+        stream::secure(read.get_mut(), write, tls, received);
+    }
+    let is_hello = |kind| if kind == Kind::Hello { Ok(()) } else { Err(Code::Unexpected) };
+    let (hello, process) = match read_allowed(read, is_hello).await {
+        ReadFrame::Frame(_) if caller == PeerIdentity::Open && !with.accept_plain() => {
+            let why = "this cluster needs a credential file: cairn admin client add";
+            (Err(Refusal::new(Code::UnknownVersion, why)), 0)
+        }
+        ReadFrame::Frame(frame) => (judge(&frame, cluster, &caller), frame.header.request),
+        ReadFrame::Bad(code) => (Err(code.into()), 0),
+        ReadFrame::Closed => return Err(io::ErrorKind::UnexpectedEof.into()),
+    };
+    let is_direct =
+        caller != PeerIdentity::Open && local_socket::is_this_process(read.get_ref().socket(), process);
+    let process = if is_direct { process } else { 0 };
+    let answer = match &hello {
+        Ok((version, _)) => wire::frame(cluster, process, 0, &HelloOk { cluster, version: *version }, 0),
+        Err(refusal) => wire::frame(cluster, 0, 0, refusal, 0),
+    };
+    write.write_all(&answer).await?;
+    write.flush().await?;
+    let (_, kind) = hello.map_err(io::Error::other)?;
+    if is_direct {
+        stream::make_plain(read, write)?;
+    }
+    let addr = read.get_ref().socket().peer_addr().ok();
+    Ok(Peer { identity: caller, authority, caller: kind, addr })
+}
+
+/// The serving side of the TLS handshake. It also returns what has arrived after it.
+async fn shake(
+    read: &mut BufReader<ReadHalf>,
+    write: &mut WriteHalf,
+    credential: &Credential,
+) -> io::Result<(Tls, Vec<u8>)> {
+    let mut tls = Tls::serving(credential).map_err(io::Error::other)?;
+    let mut received = vec![];
+    loop {
+        let arrived = read.fill_buf().await?;
+        if arrived.is_empty() {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        received.extend_from_slice(arrived);
+        let len = arrived.len();
+        read.consume(len);
+        let socket = read.get_ref().socket().clone();
+        let hung_up = move || matches!(socket.peek(&mut [0]), Ok(0));
+        match serve_handshake(tls, received, hung_up).await {
+            Ok(shaken) => {
+                write.write_all(&shaken.send).await?;
+                if shaken.is_complete {
+                    return Ok((shaken.tls, shaken.rest));
+                }
+                (tls, received) = (shaken.tls, shaken.rest);
+            }
+            Err((error, reason)) => {
+                write.write_all(&reason).await?;
+                return Err(io::Error::other(error));
+            }
+        }
+    }
+}
+
+/// The version of the protocol for this caller and the kind of program that it is, or why it is refused.
+fn judge(frame: &Frame, cluster: ClusterId, caller: &PeerIdentity) -> Result<(u16, Caller), Refusal> {
+    let theirs = frame.header.cluster;
+    if theirs.0 != 0 && theirs != cluster {
+        let caller = wire::decode::<Hello>(&frame.body).map(|hello| format!("{:?}", hello.caller));
+        log_foreign(theirs, cluster, caller.as_deref().unwrap_or("unknown"));
+        return Err(Refusal::new(Code::WrongCluster, format!("caller is of {theirs}, this is {cluster}")));
+    }
+    let hello: Hello = wire::decode(&frame.body)?;
+    if !may_call(caller, &hello.caller) {
+        let who = match caller {
+            PeerIdentity::Member { who, .. } => who.to_string(),
+            _ => "a caller without a certificate".into(),
+        };
+        return Err(Refusal::new(Code::NoRight, format!("{who} cannot connect as {:?}", hello.caller)));
+    }
+    Ok((hello.agree()?, hello.caller))
+}
+
+/// Whether the certificate allows its owner to call as this kind of program.
+fn may_call(caller: &PeerIdentity, kind: &Caller) -> bool {
+    match caller {
+        PeerIdentity::Open | PeerIdentity::Member { who: Principal::Master(_), .. } => true,
+        PeerIdentity::Stranger | PeerIdentity::Member { who: Principal::Client(_), .. } => {
+            matches!(kind, Caller::Client)
+        }
+        PeerIdentity::Member { who: Principal::Server(_), .. } => {
+            matches!(kind, Caller::Server | Caller::Store(_))
+        }
+    }
+}
+
+/// Logs callers of another cluster, once for each cluster.
+fn log_foreign(theirs: ClusterId, ours: ClusterId, caller: &str) {
+    static LOGGED: Mutex<Vec<ClusterId>> = Mutex::new(vec![]);
+    let mut logged = LOGGED.lock().expect("never poisoned");
+    if !logged.contains(&theirs) && logged.len() < FOREIGN_LOGGED {
+        logged.push(theirs);
+        tracing::warn!(%theirs, %ours, caller, "refused: this caller belongs to another cluster; compare `cluster` in the configurations");
+    }
+}

@@ -1,0 +1,275 @@
+//! Searches for the leader: asks all masters, and those that they name, until one of them answers the request.
+
+use super::{Asked, DIAL_LIMIT, Masters, MaySend};
+use crate::{Conn, NetError, Patience, Progress};
+use common::wire::{FromMaster, Message};
+use common::{Code, Refusal};
+use futures::stream::{FuturesUnordered, StreamExt};
+use std::sync::Mutex;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// A master that does not lead refuses at once. One that has not refused after this time is assumed to be the
+/// leader.
+const REFUSES_WITHIN: Duration = Duration::from_millis(100);
+/// During a search, each further master is asked this much later than the one before it.
+const STAGGER: Duration = Duration::from_millis(20);
+/// Pause between two requests to the same master during a search: the first, and the maximum. Each is
+/// shortened by up to half at random.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(80));
+/// If none of the present masters answers for this time, those in the caller's configuration are asked, too.
+pub(super) const ABSENT_AFTER: Duration = DIAL_LIMIT;
+
+/// Why a search ends at one master.
+enum Final {
+    /// It refuses for good.
+    Refused(Refusal),
+    /// The request may not be sent any more.
+    Over,
+}
+
+/// Result of asking one master.
+enum Visited<A> {
+    Answered(Conn, A),
+    /// The master does not lead or did not answer. Contains the connection to it, if there is one, and the
+    /// leader that it named.
+    Again {
+        conn: Option<Conn>,
+        leader: Option<String>,
+    },
+}
+
+/// One search for a leader.
+struct Search<'a, Q> {
+    request: &'a Q,
+    may_send: MaySend<'a>,
+    /// Maximum time to wait for the answer of one master.
+    most: Duration,
+    /// A leader that has already been asked and is silent.
+    silent: Option<&'a str>,
+    /// Masters that are being asked at the moment.
+    visited: Mutex<Vec<String>>,
+    /// When a known master last answered.
+    heard: Progress,
+    /// The result of the last attempt.
+    last: Mutex<String>,
+    /// The last refusal for good, while other masters are still being asked.
+    refused: Mutex<Option<String>>,
+}
+
+impl Masters {
+    /// Asks all masters except for `silent` until one of them leads and answers, beginning with `first`. One
+    /// task searches at a time, and the others use its result.
+    pub(super) async fn search<Q: Message, A: FromMaster>(
+        &self,
+        (silent, first): (Option<&Conn>, Option<&str>),
+        (request, may_send): (&Q, MaySend<'_>),
+        patience: Patience,
+        limit: Duration,
+    ) -> Asked<A> {
+        let mut found = self.leader.subscribe();
+        let other = |leader: &Option<Conn>| {
+            leader.as_ref().is_some_and(|now| self.is_usable(now) && silent.is_none_or(|old| !now.is(old)))
+        };
+        let search = Search {
+            request,
+            may_send,
+            most: patience.most,
+            silent: silent.map(Conn::addr),
+            visited: Mutex::default(),
+            heard: Progress::default(),
+            last: Mutex::new("no master was reached".into()),
+            refused: Mutex::default(),
+        };
+        let looks = async {
+            let _turn = tokio::select! {
+                biased;
+                _ = found.wait_for(other) => return Asked::Again("another leads".into()),
+                turn = self.search.lock() => turn,
+            };
+            let mut addrs = self.addrs.known.lock().expect("never poisoned").clone();
+            let next = self.next.fetch_add(1, Ordering::Relaxed) % addrs.len().max(1);
+            addrs.rotate_left(next);
+            if let Some(first) = first {
+                self.remember(first);
+                addrs.retain(|addr| addr != first);
+                addrs.insert(0, first.into());
+            }
+            let others = self.addrs.configured.iter().filter(|addr| !addrs.contains(addr)).cloned();
+            addrs.extend(others.collect::<Vec<_>>());
+            search.heard.record();
+            addrs.retain(|addr| Some(addr.as_str()) != search.silent);
+            let mut asked: FuturesUnordered<_> =
+                (0..).zip(&addrs).map(|(n, addr)| self.ask_around(&search, addr, STAGGER * n)).collect();
+            let mut refused = None;
+            while let Some(found) = asked.next().await {
+                match found {
+                    Ok((conn, answer)) => {
+                        let learning = self.learn_members(&conn, true);
+                        let is_alone = self.addrs.known.lock().expect("never poisoned").len() < 2;
+                        if let Some(learning) = learning.filter(|_| is_alone) {
+                            // If this leader died before that, nobody could be asked for the next one.
+                            let _ = learning.await;
+                        }
+                        self.leader.send_replace(Some(conn));
+                        return Asked::Answered(answer);
+                    }
+                    // One address may be wrong, or belong to another cluster by now. The others can still be
+                    // right.
+                    Err(Final::Refused(refusal)) => refused = Some(refusal),
+                    Err(Final::Over) => return Asked::Over,
+                }
+            }
+            match refused {
+                // The silent leader may still answer.
+                Some(refusal) if silent.is_none() => Asked::Refused(refusal),
+                // No other address is known.
+                _ => std::future::pending().await,
+            }
+        };
+        match tokio::time::timeout(limit, looks).await {
+            Ok(asked) => asked,
+            Err(_) => {
+                // A master that refuses says more than others that cannot be reached.
+                let refused = search.refused.lock().expect("never poisoned").take();
+                Asked::Again(refused.unwrap_or_else(|| search.last.lock().expect("never poisoned").clone()))
+            }
+        }
+    }
+
+    /// Asks one master repeatedly, and the leaders that it names, until one of them leads or the master
+    /// refuses for good.
+    async fn ask_around<Q: Message, A: FromMaster>(
+        &self,
+        search: &Search<'_, Q>,
+        addr: &str,
+        after: Duration,
+    ) -> Result<(Conn, A), Final> {
+        tokio::time::sleep(after).await;
+        let mut kept = None;
+        let mut pause = PAUSE.0;
+        loop {
+            // A master that was removed, and starts from an old copy of its data, may believe that it leads.
+            while !self.is_known(addr) && search.heard.quiet() < self.round_trip().for_reply(ABSENT_AFTER) {
+                tokio::time::sleep(PAUSE.1).await;
+            }
+            let hint = match self.visit(search, addr, kept.take()).await? {
+                Visited::Answered(conn, answer) => return Ok((conn, answer)),
+                Visited::Again { conn, leader } => {
+                    kept = conn;
+                    leader.filter(|leader| leader != addr && Some(leader.as_str()) != search.silent)
+                }
+            };
+            if let Some(hint) = hint {
+                self.remember(&hint);
+                // The named address may belong to another cluster by now. That is no reason to give up the
+                // master that named it.
+                if let Ok(Visited::Answered(conn, answer)) = self.visit(search, &hint, None).await {
+                    return Ok((conn, answer));
+                }
+            }
+            tokio::time::sleep(pause.mul_f64(rand::random_range(0.5..1.0))).await;
+            pause = (pause * 2).min(PAUSE.1);
+        }
+    }
+
+    /// Asks one master once, unless another part of this search is asking it already. It uses the connection
+    /// `kept` if there is one.
+    async fn visit<Q: Message, A: FromMaster>(
+        &self,
+        search: &Search<'_, Q>,
+        addr: &str,
+        kept: Option<Conn>,
+    ) -> Result<Visited<A>, Final> {
+        {
+            let mut visited = search.visited.lock().expect("never poisoned");
+            if visited.iter().any(|other| other == addr) {
+                return Ok(Visited::Again { conn: kept, leader: None });
+            }
+            visited.push(addr.into());
+        }
+        let answer = match self.reach(addr, kept).await {
+            Ok(_) if !(search.may_send)() => return Err(Final::Over),
+            Ok(conn) => self.call::<Q, A>(search, conn).await,
+            Err(e) => Err(e),
+        };
+        let (said, again) = match answer {
+            Ok((conn, answer)) => match answer.not_leader() {
+                None => return Ok(Visited::Answered(conn, answer)),
+                Some((refusal, leader)) => {
+                    self.lost(&conn);
+                    if self.is_known(addr) {
+                        search.heard.record();
+                    }
+                    let leader = leader.map(str::to_owned);
+                    (format!("{addr}: {refusal}"), Visited::Again { conn: Some(conn), leader })
+                }
+            },
+            Err(NetError::Refused { refusal, addr })
+                if matches!(
+                    refusal.code,
+                    Code::WrongCluster
+                        | Code::UnknownVersion
+                        | Code::CredentialRemoved
+                        // An earlier build, which does not know the request.
+                        | Code::BadBody
+                ) =>
+            {
+                *search.refused.lock().expect("never poisoned") = Some(format!("{addr} refuses: {refusal}"));
+                // If others name it as the leader, it is asked again: it may only be replacing its certificate.
+                search.visited.lock().expect("never poisoned").retain(|other| *other != addr);
+                return Err(Final::Refused(refusal));
+            }
+            Err(e) => (e.to_string(), Visited::Again { conn: None, leader: None }),
+        };
+        *search.last.lock().expect("never poisoned") = said;
+        search.visited.lock().expect("never poisoned").retain(|other| other != addr);
+        Ok(again)
+    }
+
+    /// A connection to one master: the one that is kept, or a new one.
+    async fn reach(&self, addr: &str, kept: Option<Conn>) -> Result<Conn, NetError> {
+        let conn = match kept.filter(|conn| self.is_usable(conn)) {
+            Some(conn) => conn,
+            None => self.dial(addr).await?,
+        };
+        self.settle(&conn)?;
+        Ok(conn)
+    }
+
+    /// Adopts the cluster of the first master that was reached, and refuses others.
+    fn settle(&self, conn: &Conn) -> Result<(), NetError> {
+        let mut cluster = self.cluster.lock().expect("never poisoned");
+        if cluster.0 == 0 {
+            *cluster = conn.cluster();
+        }
+        if *cluster == conn.cluster() {
+            return Ok(());
+        }
+        let refusal = Refusal::new(Code::WrongCluster, conn.cluster());
+        Err(NetError::Refused { addr: conn.addr().into(), refusal })
+    }
+
+    /// Asks one master. If it does not refuse at once, it is assumed to be the leader in the meantime.
+    async fn call<Q: Message, A: FromMaster>(
+        &self,
+        search: &Search<'_, Q>,
+        conn: Conn,
+    ) -> Result<(Conn, A), NetError> {
+        let mut call = Box::pin(conn.call::<_, A>(search.request, 0, vec![], search.most));
+        let answer = match tokio::time::timeout(conn.round_trip().for_reply(REFUSES_WITHIN), &mut call).await
+        {
+            Ok(answer) => answer,
+            Err(_) => {
+                self.leader.send_replace(Some(conn.clone()));
+                let answer = (&mut call).await;
+                if answer.is_err() {
+                    self.lost(&conn);
+                }
+                answer
+            }
+        };
+        drop(call);
+        Ok((conn, answer?.0))
+    }
+}
