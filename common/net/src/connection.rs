@@ -1,4 +1,5 @@
-//! Framed connections: how they are made, called and served.
+//! Framed connections: how they are made, called and served. This folder owns their sockets and tasks. It
+//! imports `tls`, `credentials` and `host`, and understands no message but the greeting.
 
 pub(crate) mod conn;
 pub(crate) mod connect;

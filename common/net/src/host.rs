@@ -1,4 +1,5 @@
-//! What servers and clients need of their own machine: addresses, files, buffers and options of sockets.
+//! What servers and clients need of their own machine: its name, addresses, files, buffers and options of
+//! sockets. This folder imports no other, and talks to no other machine.
 
 pub mod address;
 pub(crate) mod buffers;

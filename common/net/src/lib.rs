@@ -38,5 +38,5 @@ pub use host::tune::{listen, socket, time_namespace, tune};
 pub use http::process;
 pub use masters::join::{JoinError, Standing, join, standing};
 pub use masters::{Masters, Unanswered, Wait};
-pub use tls::handshake::{Shaken, serve_handshake};
+pub use tls::handshake::{HandshakeStep, serve_handshake};
 pub use tls::{Expected, Opened, RECORD_BYTES, TLS_FIRST_BYTE, Tls, TlsError, sealed_len};

@@ -1,18 +1,22 @@
-//! Finds the leading master, and repeats a request until it answers. Clients and chunkservers share this.
-//! The time limits here are those for a local network. For clients, they grow with the round trip.
+//! Finds the leading master, and repeats a request until it answers. Clients and chunkservers share this. The
+//! time limits here are those for a local network. For clients, they grow with the round trip.
+//!
+//! Only this folder looks into messages. It reaches the network through `connection` alone.
 
-pub(crate) mod identity;
+mod addresses;
+mod identity;
 pub(crate) mod join;
 mod search;
 pub(crate) mod statuses;
 
 use crate::{Conn, Distances, Expected, Introduction, NetError, Patience};
-use common::limits::{LOCK_WAIT_MS, MASTER_SILENT_MS, RECOVERY_TERMS, SESSION_MS};
+use addresses::Addresses;
+use common::limits::{LOCK_WAIT_MS, MASTER_SILENT_MS, SESSION_MS};
 use common::round_trip::RoundTrip;
-use common::wire::client_master::{MasterReply, MasterRequest, Status};
+use common::wire::client_master::{MasterReply, MasterRequest};
 use common::wire::{Caller, FromMaster, Message};
 use common::{ClusterId, Code, Refusal};
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
@@ -82,68 +86,29 @@ pub enum Unanswered {
 }
 
 /// Result of asking the leader or searching for one.
-enum Asked<A> {
+enum Attempt<A> {
     Answered(A),
     /// There is another leader or none, so the request must be repeated. The text is the reason.
     Again(String),
     /// As in `Unanswered`.
     Refused(Refusal),
     /// The request may not be sent any more.
-    Over,
-}
-
-/// Maximum number of addresses that are remembered.
-const ADDRS_MAX: usize = 64;
-
-/// The known addresses.
-struct Addrs {
-    /// Those in the caller's configuration. They stay, since they can be host names, or lead through a router.
-    configured: Vec<String>,
-    /// Those of all masters, as the leader has named them.
-    members: watch::Sender<Vec<String>>,
-    /// How often the masters had been recovered by then, and how much of their log the leader had applied. Masters that
-    /// were removed, or are cut off, know less.
-    state: Mutex<(u64, u64)>,
-    /// The members, or the configured addresses before these are known, and the leaders that other masters have named
-    /// since then.
-    known: Mutex<Vec<String>>,
-    /// When the leader was last asked.
-    asked: Mutex<Option<Instant>>,
-}
-
-impl Addrs {
-    /// Replaces the list by that in the status of a leader, unless it is older.
-    fn set_members(&self, status: Status) {
-        let state = (status.term / RECOVERY_TERMS, status.applied);
-        {
-            let mut latest = self.state.lock().expect("never poisoned");
-            if state < *latest {
-                return;
-            }
-            *latest = state;
-        }
-        let members: Vec<String> = status.masters.into_iter().map(|(_, addr, _)| addr).collect();
-        *self.known.lock().expect("never poisoned") = members.clone();
-        self.members.send_if_modified(|before| {
-            let has_changed = *before != members;
-            *before = members;
-            has_changed
-        });
-    }
+    Cancelled,
 }
 
 /// The masters of a cluster.
 pub struct Masters {
     /// Its cluster is replaced by the one below.
     who: Introduction,
-    addrs: Arc<Addrs>,
+    addrs: Arc<Addresses>,
+    /// When the leader was last asked for the addresses of all masters.
+    members_asked: Mutex<Option<Instant>>,
     /// The requested cluster, or that of the first master that answered. Masters of other clusters are
     /// refused.
     cluster: Mutex<ClusterId>,
     leader: watch::Sender<Option<Conn>>,
     /// The task that holds this lock searches for the leader. Others wait for its result.
     search: tokio::sync::Mutex<()>,
-    next: AtomicUsize,
     /// Empty if the caller is a server.
     distances: Distances,
 }
@@ -159,18 +124,12 @@ impl Masters {
     /// Like `new`, but by TLS if the caller has a credential.
     pub fn new_as(who: Introduction, addrs: Vec<String>) -> Masters {
         Masters {
-            addrs: Arc::new(Addrs {
-                known: Mutex::new(addrs.clone()),
-                configured: addrs,
-                members: watch::Sender::default(),
-                state: Mutex::default(),
-                asked: Mutex::default(),
-            }),
+            addrs: Arc::new(Addresses::new(addrs)),
+            members_asked: Mutex::default(),
             cluster: Mutex::new(who.cluster),
             who,
             leader: watch::Sender::new(None),
             search: tokio::sync::Mutex::new(()),
-            next: AtomicUsize::new(0),
             distances: Distances::default(),
         }
     }
@@ -193,7 +152,7 @@ impl Masters {
 
     /// The addresses of all masters, as the leader has last named them; empty before that.
     pub fn members(&self) -> watch::Receiver<Vec<String>> {
-        self.addrs.members.subscribe()
+        self.addrs.members()
     }
 
     /// The number of the last snapshot of which the caller has heard. Connections to stores share it.
@@ -257,10 +216,10 @@ impl Masters {
                 None => Box::pin(self.search((None, None), request, patience, left)).await,
             };
             match asked {
-                Asked::Answered(answer) => return Ok(answer),
-                Asked::Refused(refusal) => return Err(refusal.into()),
-                Asked::Over => return late(last),
-                Asked::Again(why) => last = why,
+                Attempt::Answered(answer) => return Ok(answer),
+                Attempt::Refused(refusal) => return Err(refusal.into()),
+                Attempt::Cancelled => return late(last),
+                Attempt::Again(why) => last = why,
             }
         }
     }
@@ -281,25 +240,14 @@ impl Masters {
     }
 
     /// Forgets `conn` as the connection to the leader.
-    fn lost(&self, conn: &Conn) {
+    fn forget_leader(&self, conn: &Conn) {
         self.leader.send_if_modified(|leader| {
-            let lost = leader.as_ref().is_some_and(|now| now.is(conn));
-            if lost {
+            let is_lost = leader.as_ref().is_some_and(|now| now.is(conn));
+            if is_lost {
                 *leader = None;
             }
-            lost
+            is_lost
         });
-    }
-
-    fn remember(&self, addr: &str) {
-        let mut addrs = self.addrs.known.lock().expect("never poisoned");
-        if addrs.len() < ADDRS_MAX && !addrs.iter().any(|known| known == addr) {
-            addrs.push(addr.into());
-        }
-    }
-
-    fn is_known(&self, addr: &str) -> bool {
-        self.addrs.known.lock().expect("never poisoned").iter().any(|known| known == addr)
     }
 
     /// Learns the addresses of all masters from the leader, if that was long ago or `is_new`. After a
@@ -307,7 +255,7 @@ impl Masters {
     fn learn_members(&self, leader: &Conn, is_new: bool) -> Option<JoinHandle<()>> {
         let pause = if self.who.caller == Caller::Client { LEARN_EVERY.0 } else { LEARN_EVERY.1 };
         {
-            let mut asked = self.addrs.asked.lock().expect("never poisoned");
+            let mut asked = self.members_asked.lock().expect("never poisoned");
             if !is_new && asked.is_some_and(|asked| asked.elapsed() < pause) {
                 return None;
             }
@@ -332,9 +280,9 @@ impl Masters {
         leader: &Conn,
         request: (&Q, MaySend<'_>),
         patience: Patience,
-    ) -> Asked<A> {
+    ) -> Attempt<A> {
         if !request.1() {
-            return Asked::Over;
+            return Attempt::Cancelled;
         }
         let began = Instant::now();
         let rest = || patience.most.saturating_sub(began.elapsed());
@@ -354,25 +302,25 @@ impl Masters {
             Ok((answer, _)) => match answer.not_leader() {
                 None => {
                     self.learn_members(leader, false);
-                    Asked::Answered(answer)
+                    Attempt::Answered(answer)
                 }
                 Some((refusal, hint)) => {
-                    self.lost(leader);
+                    self.forget_leader(leader);
                     match hint.filter(|hint| *hint != leader.addr()) {
                         Some(hint) => {
                             Box::pin(self.search((None, Some(hint)), request, patience, rest())).await
                         }
-                        None => Asked::Again(format!("{}: {refusal}", leader.addr())),
+                        None => Attempt::Again(format!("{}: {refusal}", leader.addr())),
                     }
                 }
             },
             // A leader of an earlier build, which does not know the request.
             Err(NetError::Refused { refusal, .. }) if refusal.code == Code::BadBody => {
-                Asked::Refused(refusal)
+                Attempt::Refused(refusal)
             }
             Err(e) => {
-                self.lost(leader);
-                Asked::Again(e.to_string())
+                self.forget_leader(leader);
+                Attempt::Again(e.to_string())
             }
         }
     }

@@ -1,4 +1,5 @@
-//! TLS 1.3 without sockets: connections on tokio and those of the stores' data ports both use it.
+//! TLS 1.3 without sockets: connections on tokio and those of the stores' data ports both use it. This folder
+//! owns the keys of a session, and imports only `credentials`.
 
 pub(crate) mod handshake;
 pub(crate) mod records;

@@ -165,14 +165,14 @@ impl<'a> Dialling<'a> {
         expected: Expected,
     ) -> Result<Dialled, NetError> {
         let cluster = credential.cluster();
-        let (tls, received) = self.shake(credential, expected).await?;
+        let (tls, received) = self.handshake(credential, expected).await?;
         let identity = tls.identity(cluster);
         stream::secure(self.read.get_mut(), &mut self.write, tls, received);
         self.greet(who, cluster, identity).await
     }
 
     /// The calling side of the handshake. It also returns what has arrived after it.
-    async fn shake(
+    async fn handshake(
         &mut self,
         credential: &Credential,
         expected: Expected,
@@ -190,11 +190,11 @@ impl<'a> Dialling<'a> {
         let (mut received, mut send) = (vec![], vec![]);
         let began = Instant::now();
         loop {
-            let shaken = tls.shake(&mut received, &mut send);
+            let step = tls.shake(&mut received, &mut send);
             // After an error, this tells the server the reason.
             self.write.write_all(&send).await.map_err(failed(addr))?;
             send.clear();
-            let (taken, is_complete) = shaken.map_err(fail)?;
+            let (taken, is_complete) = step.map_err(fail)?;
             received.drain(..taken);
             if is_complete {
                 return Ok((tls, received));

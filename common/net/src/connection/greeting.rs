@@ -39,7 +39,7 @@ pub(crate) async fn greet(
     if let Some(credential) = &credential
         && read.fill_buf().await?.first() == Some(&TLS_FIRST_BYTE)
     {
-        let (tls, received) = shake(read, write, credential).await?;
+        let (tls, received) = handshake(read, write, credential).await?;
         (caller, authority) = (tls.identity(cluster), tls.signer(credential));
         stream::secure(read.get_mut(), write, tls, received);
     }
@@ -49,7 +49,7 @@ pub(crate) async fn greet(
             let why = "this cluster needs a credential file: cairn admin client add";
             (Err(Refusal::new(Code::UnknownVersion, why)), 0)
         }
-        ReadFrame::Frame(frame) => (judge(&frame, cluster, &caller), frame.header.request),
+        ReadFrame::Frame(frame) => (check_hello(&frame, cluster, &caller), frame.header.request),
         ReadFrame::Bad(code) => (Err(code.into()), 0),
         ReadFrame::Closed => return Err(io::ErrorKind::UnexpectedEof.into()),
     };
@@ -71,7 +71,7 @@ pub(crate) async fn greet(
 }
 
 /// The serving side of the TLS handshake. It also returns what has arrived after it.
-async fn shake(
+async fn handshake(
     read: &mut BufReader<ReadHalf>,
     write: &mut WriteHalf,
     credential: &Credential,
@@ -89,12 +89,12 @@ async fn shake(
         let socket = read.get_ref().socket().clone();
         let hung_up = move || matches!(socket.peek(&mut [0]), Ok(0));
         match serve_handshake(tls, received, hung_up).await {
-            Ok(shaken) => {
-                write.write_all(&shaken.send).await?;
-                if shaken.is_complete {
-                    return Ok((shaken.tls, shaken.rest));
+            Ok(step) => {
+                write.write_all(&step.send).await?;
+                if step.is_complete {
+                    return Ok((step.tls, step.rest));
                 }
-                (tls, received) = (shaken.tls, shaken.rest);
+                (tls, received) = (step.tls, step.rest);
             }
             Err((error, reason)) => {
                 write.write_all(&reason).await?;
@@ -105,7 +105,7 @@ async fn shake(
 }
 
 /// The version of the protocol for this caller and the kind of program that it is, or why it is refused.
-fn judge(frame: &Frame, cluster: ClusterId, caller: &PeerIdentity) -> Result<(u16, Caller), Refusal> {
+fn check_hello(frame: &Frame, cluster: ClusterId, caller: &PeerIdentity) -> Result<(u16, Caller), Refusal> {
     let theirs = frame.header.cluster;
     if theirs.0 != 0 && theirs != cluster {
         let caller = wire::decode::<Hello>(&frame.body).map(|hello| format!("{:?}", hello.caller));

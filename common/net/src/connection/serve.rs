@@ -116,7 +116,7 @@ pub(crate) async fn serve_some<H: Handler>(
         tracing::warn!(%error, "cannot set socket options");
     }
     let here = listener.local_addr().ok().and_then(local_socket::Listener::new);
-    let places = Places {
+    let limits = Limits {
         newcomers: Newcomers::beside(conns),
         members: Arc::new(Semaphore::new(conns)),
         untaken: Arc::default(),
@@ -124,10 +124,10 @@ pub(crate) async fn serve_some<H: Handler>(
     loop {
         match local_socket::accept_any(&listener, &here).await.and_then(stream::split) {
             Ok(stream) => {
-                let place = places.newcomers.place().await;
-                let (with, handler, places) = (with.clone(), handler.clone(), places.clone());
+                let place = limits.newcomers.place().await;
+                let (with, handler, limits) = (with.clone(), handler.clone(), limits.clone());
                 tokio::spawn(
-                    async move { connection(stream, cluster, &with, handler, place, &places).await },
+                    async move { connection(stream, cluster, &with, handler, place, &limits).await },
                 );
             }
             Err(error) => {
@@ -142,7 +142,7 @@ pub(crate) async fn serve_some<H: Handler>(
 
 /// What the connections of a server share.
 #[derive(Clone)]
-struct Places {
+struct Limits {
     newcomers: Arc<Newcomers>,
     members: Arc<Semaphore>,
     untaken: Arc<UntakenAnswers>,
@@ -185,7 +185,7 @@ async fn connection<H: Handler>(
     with: &Credentials,
     handler: Arc<H>,
     place: Place,
-    places: &Places,
+    limits: &Limits,
 ) {
     let mut read = BufReader::with_capacity(32 * 1024, read);
     let greeted = tokio::select! {
@@ -204,7 +204,7 @@ async fn connection<H: Handler>(
         (Some(place), None)
     } else {
         let permit = tokio::select! {
-            permit = places.members.clone().acquire_owned() => permit,
+            permit = limits.members.clone().acquire_owned() => permit,
             () = place.ended() => return,
         };
         drop(place);
@@ -215,7 +215,7 @@ async fn connection<H: Handler>(
     let out = Arc::new(Out::new(write));
     let mut writer = tokio::spawn(write_answers(out.clone(), queued));
     let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
-    let untaken = ConnAnswers::new(&places.untaken);
+    let untaken = ConnAnswers::new(&limits.untaken);
     let answers = ReplyQueue { cluster, out, queue, in_flight, untaken: untaken.clone() };
     let served = async {
         answer_requests(&mut read, &peer, answers, &*handler).await;

@@ -1,12 +1,11 @@
 //! Searches for the leader: asks all masters, and those that they name, until one of them answers the request.
 
-use super::{Asked, DIAL_LIMIT, Masters, MaySend};
+use super::{Attempt, DIAL_LIMIT, Masters, MaySend};
 use crate::{Conn, NetError, Patience, Progress};
 use common::wire::{FromMaster, Message};
 use common::{Code, Refusal};
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::sync::Mutex;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// A master that does not lead refuses at once. One that has not refused after this time is assumed to be the
@@ -21,11 +20,11 @@ const PAUSE: (Duration, Duration) = (Duration::from_millis(5), Duration::from_mi
 pub(super) const ABSENT_AFTER: Duration = DIAL_LIMIT;
 
 /// Why a search ends at one master.
-enum Final {
+enum Abort {
     /// It refuses for good.
     Refused(Refusal),
     /// The request may not be sent any more.
-    Over,
+    Cancelled,
 }
 
 /// Result of asking one master.
@@ -66,7 +65,7 @@ impl Masters {
         (request, may_send): (&Q, MaySend<'_>),
         patience: Patience,
         limit: Duration,
-    ) -> Asked<A> {
+    ) -> Attempt<A> {
         let mut found = self.leader.subscribe();
         let other = |leader: &Option<Conn>| {
             leader.as_ref().is_some_and(|now| self.is_usable(now) && silent.is_none_or(|old| !now.is(old)))
@@ -81,76 +80,68 @@ impl Masters {
             last: Mutex::new("no master was reached".into()),
             refused: Mutex::default(),
         };
-        let looks = async {
+        let find_leader = async {
             let _turn = tokio::select! {
                 biased;
-                _ = found.wait_for(other) => return Asked::Again("another leads".into()),
+                _ = found.wait_for(other) => return Attempt::Again("another leads".into()),
                 turn = self.search.lock() => turn,
             };
-            let mut addrs = self.addrs.known.lock().expect("never poisoned").clone();
-            let next = self.next.fetch_add(1, Ordering::Relaxed) % addrs.len().max(1);
-            addrs.rotate_left(next);
-            if let Some(first) = first {
-                self.remember(first);
-                addrs.retain(|addr| addr != first);
-                addrs.insert(0, first.into());
-            }
-            let others = self.addrs.configured.iter().filter(|addr| !addrs.contains(addr)).cloned();
-            addrs.extend(others.collect::<Vec<_>>());
+            let mut addrs = self.addrs.for_search(first);
             search.heard.record();
             addrs.retain(|addr| Some(addr.as_str()) != search.silent);
             let mut asked: FuturesUnordered<_> =
-                (0..).zip(&addrs).map(|(n, addr)| self.ask_around(&search, addr, STAGGER * n)).collect();
+                (0..).zip(&addrs).map(|(n, addr)| self.poll_master(&search, addr, STAGGER * n)).collect();
             let mut refused = None;
             while let Some(found) = asked.next().await {
                 match found {
                     Ok((conn, answer)) => {
                         let learning = self.learn_members(&conn, true);
-                        let is_alone = self.addrs.known.lock().expect("never poisoned").len() < 2;
-                        if let Some(learning) = learning.filter(|_| is_alone) {
+                        if let Some(learning) = learning.filter(|_| !self.addrs.has_several()) {
                             // If this leader died before that, nobody could be asked for the next one.
                             let _ = learning.await;
                         }
                         self.leader.send_replace(Some(conn));
-                        return Asked::Answered(answer);
+                        return Attempt::Answered(answer);
                     }
                     // One address may be wrong, or belong to another cluster by now. The others can still be
                     // right.
-                    Err(Final::Refused(refusal)) => refused = Some(refusal),
-                    Err(Final::Over) => return Asked::Over,
+                    Err(Abort::Refused(refusal)) => refused = Some(refusal),
+                    Err(Abort::Cancelled) => return Attempt::Cancelled,
                 }
             }
             match refused {
                 // The silent leader may still answer.
-                Some(refusal) if silent.is_none() => Asked::Refused(refusal),
+                Some(refusal) if silent.is_none() => Attempt::Refused(refusal),
                 // No other address is known.
                 _ => std::future::pending().await,
             }
         };
-        match tokio::time::timeout(limit, looks).await {
+        match tokio::time::timeout(limit, find_leader).await {
             Ok(asked) => asked,
             Err(_) => {
                 // A master that refuses says more than others that cannot be reached.
                 let refused = search.refused.lock().expect("never poisoned").take();
-                Asked::Again(refused.unwrap_or_else(|| search.last.lock().expect("never poisoned").clone()))
+                Attempt::Again(refused.unwrap_or_else(|| search.last.lock().expect("never poisoned").clone()))
             }
         }
     }
 
     /// Asks one master repeatedly, and the leaders that it names, until one of them leads or the master
     /// refuses for good.
-    async fn ask_around<Q: Message, A: FromMaster>(
+    async fn poll_master<Q: Message, A: FromMaster>(
         &self,
         search: &Search<'_, Q>,
         addr: &str,
         after: Duration,
-    ) -> Result<(Conn, A), Final> {
+    ) -> Result<(Conn, A), Abort> {
         tokio::time::sleep(after).await;
         let mut kept = None;
         let mut pause = PAUSE.0;
         loop {
             // A master that was removed, and starts from an old copy of its data, may believe that it leads.
-            while !self.is_known(addr) && search.heard.quiet() < self.round_trip().for_reply(ABSENT_AFTER) {
+            while !self.addrs.is_known(addr)
+                && search.heard.quiet() < self.round_trip().for_reply(ABSENT_AFTER)
+            {
                 tokio::time::sleep(PAUSE.1).await;
             }
             let hint = match self.visit(search, addr, kept.take()).await? {
@@ -161,7 +152,7 @@ impl Masters {
                 }
             };
             if let Some(hint) = hint {
-                self.remember(&hint);
+                self.addrs.remember(&hint);
                 // The named address may belong to another cluster by now. That is no reason to give up the
                 // master that named it.
                 if let Ok(Visited::Answered(conn, answer)) = self.visit(search, &hint, None).await {
@@ -180,7 +171,7 @@ impl Masters {
         search: &Search<'_, Q>,
         addr: &str,
         kept: Option<Conn>,
-    ) -> Result<Visited<A>, Final> {
+    ) -> Result<Visited<A>, Abort> {
         {
             let mut visited = search.visited.lock().expect("never poisoned");
             if visited.iter().any(|other| other == addr) {
@@ -189,7 +180,7 @@ impl Masters {
             visited.push(addr.into());
         }
         let answer = match self.reach(addr, kept).await {
-            Ok(_) if !(search.may_send)() => return Err(Final::Over),
+            Ok(_) if !(search.may_send)() => return Err(Abort::Cancelled),
             Ok(conn) => self.call::<Q, A>(search, conn).await,
             Err(e) => Err(e),
         };
@@ -197,8 +188,8 @@ impl Masters {
             Ok((conn, answer)) => match answer.not_leader() {
                 None => return Ok(Visited::Answered(conn, answer)),
                 Some((refusal, leader)) => {
-                    self.lost(&conn);
-                    if self.is_known(addr) {
+                    self.forget_leader(&conn);
+                    if self.addrs.is_known(addr) {
                         search.heard.record();
                     }
                     let leader = leader.map(str::to_owned);
@@ -218,7 +209,7 @@ impl Masters {
                 *search.refused.lock().expect("never poisoned") = Some(format!("{addr} refuses: {refusal}"));
                 // If others name it as the leader, it is asked again: it may only be replacing its certificate.
                 search.visited.lock().expect("never poisoned").retain(|other| *other != addr);
-                return Err(Final::Refused(refusal));
+                return Err(Abort::Refused(refusal));
             }
             Err(e) => (e.to_string(), Visited::Again { conn: None, leader: None }),
         };
@@ -233,12 +224,12 @@ impl Masters {
             Some(conn) => conn,
             None => self.dial(addr).await?,
         };
-        self.settle(&conn)?;
+        self.check_cluster(&conn)?;
         Ok(conn)
     }
 
     /// Adopts the cluster of the first master that was reached, and refuses others.
-    fn settle(&self, conn: &Conn) -> Result<(), NetError> {
+    fn check_cluster(&self, conn: &Conn) -> Result<(), NetError> {
         let mut cluster = self.cluster.lock().expect("never poisoned");
         if cluster.0 == 0 {
             *cluster = conn.cluster();
@@ -264,7 +255,7 @@ impl Masters {
                 self.leader.send_replace(Some(conn.clone()));
                 let answer = (&mut call).await;
                 if answer.is_err() {
-                    self.lost(&conn);
+                    self.forget_leader(&conn);
                 }
                 answer
             }

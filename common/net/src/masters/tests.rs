@@ -9,7 +9,7 @@ use common::PeerIdentity;
 use common::limits::RECOVERY_TERMS;
 use common::wire::client_master::Status;
 use futures::stream::{FuturesUnordered, StreamExt};
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 const CLUSTER: ClusterId = ClusterId(7);
 /// Longer than any of these tests takes.
@@ -162,7 +162,7 @@ async fn a_master_that_is_named_as_leader_is_asked_and_remembered() {
     ask(&masters).await.expect("one leads");
     group.leader.store(1, Ordering::SeqCst);
     ask(&masters).await.expect("one leads");
-    assert!(masters.addrs.known.lock().expect("never poisoned").contains(&group.addrs[2]));
+    assert!(masters.addrs.is_known(&group.addrs[2]));
 }
 
 /// The caller has talked to the same leader all the time, while the two others were replaced.
@@ -174,7 +174,7 @@ async fn masters_that_have_replaced_all_others_are_found_when_the_leader_dies() 
     let members = [&old.addrs[0], &new.addrs[0], &new.addrs[1]].map(|addr| (0, addr.clone(), true));
     *old.members.lock().expect("never poisoned") = members.to_vec();
     // A minute passes.
-    *masters.addrs.asked.lock().expect("never poisoned") = None;
+    *masters.members_asked.lock().expect("never poisoned") = None;
     ask(&masters).await.expect("it leads");
     masters.members().wait_for(|members| !members.is_empty()).await.expect("it exists");
     old.silent.store(0, Ordering::SeqCst);

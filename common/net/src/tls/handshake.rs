@@ -12,7 +12,7 @@ static PERMITS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| {
 });
 
 /// A connection after a step of its handshake.
-pub struct Shaken {
+pub struct HandshakeStep {
     /// The connection.
     pub tls: Tls,
     /// What has to be sent.
@@ -32,7 +32,7 @@ pub async fn serve_handshake(
     mut tls: Tls,
     mut received: Vec<u8>,
     mut hung_up: impl FnMut() -> bool + Send + 'static,
-) -> Result<Shaken, (TlsError, Vec<u8>)> {
+) -> Result<HandshakeStep, (TlsError, Vec<u8>)> {
     let broken = |text: &str| (TlsError::Broken(text.into()), vec![]);
     let permit = PERMITS.clone().acquire_owned().await.map_err(|_| broken("the process ends"))?;
     let compute = move || {
@@ -44,7 +44,7 @@ pub async fn serve_handshake(
         match tls.shake(&mut received, &mut send) {
             Ok((taken, is_complete)) => {
                 received.drain(..taken);
-                Ok(Shaken { tls, send, rest: received, is_complete })
+                Ok(HandshakeStep { tls, send, rest: received, is_complete })
             }
             Err(error) => Err((error, send)),
         }
