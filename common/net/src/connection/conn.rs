@@ -69,24 +69,13 @@ impl Conn {
         cluster: ClusterId,
         limit: Duration,
     ) -> Result<Conn, NetError> {
-        Conn::dial_after(addr, caller, cluster, limit, Arc::default()).await
-    }
-
-    /// Like `dial`. Requests contain the number in `snapshot`: the last snapshot of which any connection that
-    /// shares it has heard.
-    pub async fn dial_after(
-        addr: &str,
-        caller: Caller,
-        cluster: ClusterId,
-        limit: Duration,
-        snapshot: Arc<AtomicU64>,
-    ) -> Result<Conn, NetError> {
-        let who = Introduction { caller, cluster, credentials: Credentials::default(), snapshot };
-        Conn::dial_as(addr, &who, Expected::Master, limit).await
+        let (credentials, snapshot) = Default::default();
+        Conn::dial_as(addr, &Introduction { caller, cluster, credentials, snapshot }, Expected::Master, limit)
+            .await
     }
 
     /// Connects by TLS if the caller has a credential, and then only to the `expected` server. Otherwise it is
-    /// like `dial_after`.
+    /// like `dial`.
     pub fn dial_as<'a>(
         addr: &'a str,
         who: &'a Introduction,
@@ -232,17 +221,6 @@ impl Conn {
     ) -> Result<(R, Frame), NetError> {
         let answer = self.send(message, epoch, payload).await?;
         self.answer(answer, limit).await
-    }
-
-    /// Like `call`, for a large answer: it waits as long as data arrives, within the limits of `patience`.
-    pub async fn call_patiently<M: Message, R: Message>(
-        &self,
-        message: &M,
-        epoch: u64,
-        patience: Patience,
-    ) -> Result<(R, Frame), NetError> {
-        let answer = self.send(message, epoch, vec![]).await?;
-        self.answer_patiently(answer, patience, self.receive_progress()).await
     }
 
     /// Sends a request and returns a receiver for the answer. Requests are sent in the order of the calls.
