@@ -35,6 +35,7 @@ use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::wire::client_master::{MasterReply, Mutation, Owner};
 use common::wire::{ChunkConfig, Piece};
 use common::{ChunkHandle, ClientId, Code, Epoch, Refusal, RequestId, SessionId, StoreId, Time};
+use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use master_core::{Command, LogCommand, Metadata, Reply};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, VecDeque};
@@ -365,7 +366,7 @@ impl<W: Write> JsonNode<W> {
         }
         self.link_send(
             &name,
-            json!({"client": conn, "msg": hex(&common::wire::encode(&msg)), "data": hex(&data)}),
+            json!({"client": conn, "msg": HEXLOWER.encode(&common::wire::encode(&msg)), "data": HEXLOWER.encode(&data)}),
         )
     }
 
@@ -411,8 +412,7 @@ impl<W: Write> JsonNode<W> {
                     Output::Disk(op) => inputs.push_back(Input::Disk(self.disk.perform(op))),
                     Output::Peer { to, msg, data } => {
                         let name = self.names[to.0 as usize - 1].clone();
-                        let line =
-                            json!({"peer": hex(&common::wire::encode(&msg)), "data": hex(&data.concat())});
+                        let line = json!({"peer": HEXLOWER.encode(&common::wire::encode(&msg)), "data": HEXLOWER.encode(&data.concat())});
                         self.link_send(&name, line)?;
                     }
                     // The upper half of a connection number is the node that asks; 0 stands for this one.
@@ -420,8 +420,7 @@ impl<W: Write> JsonNode<W> {
                         0 => self.write_progress(conn, msg)?,
                         asker => {
                             let name = self.names[asker as usize - 1].clone();
-                            let line =
-                                json!({"reply": conn & 0xffff_ffff, "msg": hex(&common::wire::encode(&msg))});
+                            let line = json!({"reply": conn & 0xffff_ffff, "msg": HEXLOWER.encode(&common::wire::encode(&msg))});
                             self.link_send(&name, line)?;
                         }
                     },
@@ -581,18 +580,8 @@ fn hash(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |h, b| (h ^ *b as u64).wrapping_mul(0x100_0000_01b3))
 }
 
-fn hex(bytes: &[u8]) -> String {
-    use std::fmt::Write;
-    bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut s, b| {
-        write!(s, "{b:02x}").expect("writing to a string does not fail");
-        s
-    })
-}
-
 fn unhex(text: &str) -> Option<Vec<u8>> {
-    let digit = |b: u8| (b as char).to_digit(16).map(|d| d as u8);
-    let pairs = text.as_bytes().chunks(2);
-    pairs.map(|p| Some(digit(p[0])? << 4 | digit(*p.get(1)?)?)).collect()
+    HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()
 }
 
 /// Formats JSON with a space after each colon and comma, and with `type` first, like the samples.

@@ -1,22 +1,26 @@
 //! A small HTTP server for monitoring. It has a thread of its own: it answers while the others are busy, and a
 //! slow reader never makes them wait. It only reads: there is no method but GET and HEAD, and each connection
-//! serves one request.
+//! serves one request. It knows of the process only what its routes tell it, and imports only `host`.
 
 pub mod process;
 
+use bytes::Bytes;
 use common::metrics::Page;
-use httparse::Status;
+use futures::FutureExt;
+use http_body_util::Full;
+use hyper::{Method, body::Incoming, server::conn::http1, service::service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use tokio::task::AbortHandle;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// Maximum number of connections. Another one replaces the oldest that has sent no request, or waits.
 const CONNS_MAX: usize = 32;
@@ -36,8 +40,6 @@ const ACCEPT_AGAIN: Duration = Duration::from_millis(50);
 /// A GET or HEAD request.
 #[derive(Clone, Debug)]
 pub struct Request {
-    /// Whether the client wants the headers only.
-    is_head: bool,
     /// The path, as it was sent: without the query, and not decoded.
     pub path: String,
     /// The part after the question mark; empty without one.
@@ -48,10 +50,10 @@ pub struct Request {
 }
 
 impl Request {
-    /// A request with these headers and no query, for tests of routes.
+    /// A request with these headers and no query.
     pub fn new(path: &str, from: SocketAddr, headers: &[(&str, &str)]) -> Request {
         let headers = headers.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
-        Request { is_head: false, path: path.into(), query: String::new(), from, headers }
+        Request { path: path.into(), query: String::new(), from, headers }
     }
 
     /// The first header of this name, in any case. A value that is no UTF-8 text counts as missing.
@@ -83,39 +85,15 @@ impl Response {
         Response::new(status, "text/plain; charset=utf-8", format!("{line}\n"))
     }
 
-    fn encode(&self, has_body: bool) -> Vec<u8> {
-        let mut head = format!("HTTP/1.1 {} {}\r\n", self.status, reason(self.status));
-        let length = self.body.len().to_string();
-        let always = [
-            ("Content-Length", length.as_str()),
-            ("Connection", "close"),
-            ("Cache-Control", "no-store"),
-            ("X-Content-Type-Options", "nosniff"),
-        ];
-        let own = self.headers.iter().map(|(name, value)| (*name, value.as_str()));
-        for (name, value) in own.chain(always) {
+    fn into_http(self) -> hyper::http::Result<hyper::Response<Full<Bytes>>> {
+        let mut response = hyper::Response::builder().status(self.status);
+        for (name, value) in self.headers {
             // A line break would begin another header.
-            let value: String = value.chars().filter(|c| !c.is_control()).collect();
-            head += &format!("{name}: {value}\r\n");
+            response = response.header(name, value.replace(char::is_control, ""));
         }
-        head += "\r\n";
-        [head.as_bytes(), if has_body { &self.body } else { &[] }].concat()
-    }
-}
-
-/// The text of a status code. Clients ignore it.
-fn reason(status: u16) -> &'static str {
-    match status {
-        200 => "OK",
-        303 => "See Other",
-        400 => "Bad Request",
-        401 => "Unauthorized",
-        403 => "Forbidden",
-        404 => "Not Found",
-        405 => "Method Not Allowed",
-        431 => "Request Header Fields Too Large",
-        503 => "Service Unavailable",
-        _ => "Other",
+        let response =
+            response.header("Cache-Control", "no-store").header("X-Content-Type-Options", "nosniff");
+        response.body(self.body.into())
     }
 }
 
@@ -213,7 +191,7 @@ async fn accept(listener: TcpListener, routes: Routes) {
             }
             Err(error) => {
                 tracing::debug!(%error, "accept failed");
-                tokio::time::sleep(ACCEPT_AGAIN).await;
+                sleep(ACCEPT_AGAIN).await;
             }
         }
     }
@@ -225,68 +203,49 @@ async fn connection(
     routes: Routes,
     has_asked: &AtomicBool,
 ) -> io::Result<()> {
-    let received = timeout(REQUEST_LIMIT, receive(&mut stream, from)).await??;
-    has_asked.store(true, Ordering::Relaxed);
-    let has_body = !received.as_ref().is_ok_and(|request| request.is_head);
-    let response = match received {
-        Ok(request) => {
-            tokio::task::spawn_blocking(move || routes(&request)).await.map_err(io::Error::other)?
-        }
-        Err(refusal) => refusal,
+    let answered = Notify::new();
+    let service = service_fn(|request| async {
+        has_asked.store(true, Ordering::Relaxed);
+        let response = respond(request, from, routes.clone()).await?;
+        answered.notify_one();
+        response.into_http().map_err(io::Error::other)
+    });
+    let mut server = http1::Builder::new();
+    server.timer(TokioTimer::new()).header_read_timeout(REQUEST_LIMIT);
+    server.max_headers(HEADERS_MAX).max_header_size(HEAD_BYTES_MAX);
+    // With `half_close`, a client that leaves keeps its place among `CONNS_MAX` until its route has returned.
+    server.keep_alive(false).half_close(true).title_case_headers(true).auto_date_header(false);
+    let served = tokio::select! {
+        served = server.serve_connection(TokioIo::new(&mut stream), service) => served,
+        () = answered.notified().then(|()| sleep(RESPONSE_LIMIT)) => return Err(io::ErrorKind::TimedOut.into()),
     };
-    timeout(RESPONSE_LIMIT, stream.write_all(&response.encode(has_body))).await??;
-    stream.shutdown().await?;
     // If this side closed first, with data that was not read, the client could lose the response.
-    let rest = async { tokio::io::copy(&mut stream.take(LINGER_BYTES), &mut tokio::io::sink()).await };
-    let _ = timeout(LINGER, rest).await;
-    Ok(())
-}
-
-/// Receives a request. The inner error is the response to one that is refused.
-async fn receive(stream: &mut TcpStream, from: SocketAddr) -> io::Result<Result<Request, Response>> {
-    let mut head = vec![];
-    loop {
-        let mut part = [0; 1024];
-        let len = stream.read(&mut part).await?;
-        if len == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        head.extend_from_slice(&part[..len]);
-        match parse(&head, from) {
-            Some(parsed) => return Ok(parsed),
-            None if head.len() >= HEAD_BYTES_MAX => return Ok(Err(too_large())),
-            None => {}
-        }
+    if served.as_ref().err().is_none_or(hyper::Error::is_parse) {
+        let _ =
+            timeout(LINGER, tokio::io::copy(&mut stream.take(LINGER_BYTES), &mut tokio::io::sink())).await;
     }
+    served.map_err(io::Error::other)
 }
 
-fn too_large() -> Response {
-    Response::text(431, "the request is too large")
-}
-
-/// Parses a request; `None` if it is incomplete.
-fn parse(head: &[u8], from: SocketAddr) -> Option<Result<Request, Response>> {
-    let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
-    let mut parsed = httparse::Request::new(&mut headers);
-    match parsed.parse(head) {
-        Ok(Status::Complete(_)) => {}
-        Ok(Status::Partial) => return None,
-        Err(httparse::Error::TooManyHeaders) => return Some(Err(too_large())),
-        Err(error) => return Some(Err(Response::text(400, &format!("this is no HTTP request: {error}")))),
-    }
-    if !matches!(parsed.method, Some("GET" | "HEAD")) {
+async fn respond(
+    request: hyper::Request<Incoming>,
+    from: SocketAddr,
+    routes: Routes,
+) -> io::Result<Response> {
+    let (head, _) = request.into_parts();
+    if !matches!(head.method, Method::GET | Method::HEAD) {
         let mut refusal = Response::text(405, "this server answers GET and HEAD requests only");
         refusal.headers.push(("Allow", "GET, HEAD".into()));
-        return Some(Err(refusal));
+        return Ok(refusal);
     }
-    let target = parsed.path.unwrap_or_default();
-    let (path, query) = target.split_once('?').unwrap_or((target, ""));
-    let text = |header: &httparse::Header| {
-        Some((header.name.to_owned(), std::str::from_utf8(header.value).ok()?.to_owned()))
-    };
-    let headers = parsed.headers.iter().filter_map(text).collect();
-    let is_head = parsed.method == Some("HEAD");
-    Some(Ok(Request { is_head, path: path.into(), query: query.into(), from, headers }))
+    // Not `Uri::path`: a target that names a host of its own must match no route.
+    let target = head.uri.to_string();
+    let (path, query) = target.split_once('?').unwrap_or((&target, ""));
+    let headers = head.headers.iter();
+    let headers =
+        headers.filter_map(|(name, value)| Some((name.as_str(), str::from_utf8(value.as_bytes()).ok()?)));
+    let request = Request { query: query.into(), ..Request::new(path, from, &headers.collect::<Vec<_>>()) };
+    tokio::task::spawn_blocking(move || routes(&request)).await.map_err(io::Error::other)
 }
 
 /// Answers the paths that all processes have: `/healthz`, `/readyz` and `/metrics`. `ready` says why the process
@@ -357,6 +316,10 @@ mod tests {
         assert!(not_ready.starts_with("HTTP/1.1 503 ") && not_ready.ends_with("why, a b\n"), "{not_ready}");
         assert!(get("/metrics").contains("\nprocess_open_fds "));
         assert!(get("/").starts_with("HTTP/1.1 404 "));
+        assert!(get("http://other/healthz").starts_with("HTTP/1.1 404 "));
+        for header in ["Connection: close", "Cache-Control: no-store", "X-Content-Type-Options: nosniff"] {
+            assert!(get("/healthz").contains(&format!("\r\n{header}\r\n")), "{header}");
+        }
         let post = ask(addr, b"POST /metrics HTTP/1.1\r\nContent-Length: 3\r\n\r\nabc");
         assert!(post.starts_with("HTTP/1.1 405 ") && post.contains("\r\nAllow: GET, HEAD\r\n"), "{post}");
         // Health checks often ask for the headers only.
@@ -389,7 +352,10 @@ mod tests {
     fn a_value_cannot_begin_another_header() {
         let mut response = Response::text(200, "");
         response.headers.push(("Location", "/a\r\nSet-Cookie: b".into()));
-        let text = String::from_utf8(response.encode(true)).unwrap();
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let addr = listener.local_addr().unwrap();
+        serve(listener, Arc::new(move |_| response.clone())).unwrap();
+        let text = ask(addr, b"GET / HTTP/1.1\r\n\r\n");
         assert!(text.contains("\r\nLocation: /aSet-Cookie: b\r\n"), "{text}");
     }
 

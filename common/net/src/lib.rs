@@ -7,6 +7,7 @@
 mod connection;
 mod credentials;
 mod host;
+#[cfg(feature = "http")]
 pub mod http;
 mod masters;
 mod tls;
@@ -35,6 +36,7 @@ pub use host::files;
 pub use host::paths;
 pub use host::private_file::{change_private, write_for_owner_of_directory, write_private};
 pub use host::tune::{listen, socket, time_namespace, tune};
+#[cfg(feature = "http")]
 pub use http::process;
 pub use masters::join::{JoinError, Standing, join, standing};
 pub use masters::{Masters, Unanswered, Wait};
