@@ -1,5 +1,5 @@
 //! Framed connections: how they are made, called and served. This folder owns their sockets and tasks. It
-//! imports `tls`, `credentials` and `host`, and understands no message but the greeting.
+//! imports `tls`, `credentials` and `host`, and understands no message but greetings and refusals.
 
 pub(crate) mod conn;
 pub(crate) mod connect;

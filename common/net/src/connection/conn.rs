@@ -242,38 +242,10 @@ impl Conn {
         progress: Option<Progress>,
     ) -> Result<oneshot::Receiver<Frame>, NetError> {
         let slot = self.queue.reserve().await.map_err(|_| self.closed())?;
-        let (answer, frame, alone) = self.prepare(message, epoch, payload, progress)?;
-        self.shared.out.put(slot, frame, alone);
-        Ok(answer)
-    }
-
-    /// Like `send`, but without waiting; `None` if the queue is full.
-    pub fn try_send<M: Message>(
-        &self,
-        message: &M,
-        epoch: u64,
-        payload: Payload,
-    ) -> Result<Option<oneshot::Receiver<Frame>>, NetError> {
-        let Ok(slot) = self.queue.try_reserve() else {
-            return Ok(None);
-        };
-        let (answer, frame, alone) = self.prepare(message, epoch, payload, None)?;
-        self.shared.out.put(slot, frame, alone);
-        Ok(Some(answer))
-    }
-
-    /// Encodes a request. The last value tells whether the caller shall write it at once, because there is no
-    /// other frame to write with it. A thread that runs no task always does so, since it would have to wake a
-    /// task otherwise.
-    fn prepare<M: Message>(
-        &self,
-        message: &M,
-        epoch: u64,
-        payload: Payload,
-        progress: Option<Progress>,
-    ) -> Result<(oneshot::Receiver<Frame>, Queued, bool), NetError> {
         let request = self.shared.next.fetch_add(1, Ordering::Relaxed);
         let (tx, rx) = oneshot::channel();
+        // The caller writes the frame at once if there is no other frame to write with it. A thread that runs no
+        // task always does so, since it would have to wake a task otherwise.
         let alone = match &mut *self.shared.pending.lock().expect("never poisoned") {
             Some(pending) => {
                 if pending.is_empty() {
@@ -287,7 +259,8 @@ impl Conn {
         let len = payload.iter().map(|p| p.len()).sum();
         let frame = wire::frame(self.shared.cluster, request, epoch, message, len);
         let head = wire::with_snapshot(frame, self.shared.snapshot.load(Ordering::Acquire));
-        Ok((rx, (head.into(), payload), alone))
+        self.shared.out.put(slot, (head.into(), payload), alone);
+        Ok(rx)
     }
 
     /// Waits for an answer and decodes it.

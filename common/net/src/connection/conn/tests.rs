@@ -9,6 +9,7 @@ use crate::connection::tests::{credentials, introduce};
 use common::limits::PIECE_BYTES_MAX;
 use common::wire::client_chunk::ClientChunk;
 use common::{ChunkHandle, ClientNumber, Principal};
+use futures::FutureExt;
 use std::ops::Range;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
@@ -129,6 +130,12 @@ fn stat(n: u64) -> ClientChunk {
     ClientChunk::Stat { handle: ChunkHandle(n) }
 }
 
+/// `None` if the queue is full.
+fn send_without_yielding(conn: &Conn, n: u64, payload: Payload) -> Option<oneshot::Receiver<Frame>> {
+    let sent = tokio::task::unconstrained(conn.send(&stat(n), 0, payload)).now_or_never()?;
+    Some(sent.expect("it is open"))
+}
+
 async fn expect_frame(n: u64, read: &mut BufReader<ReadHalf>) {
     let frame = tokio::time::timeout(LIMIT, read_frame(read)).await.expect("in time");
     let ReadFrame::Frame(frame) = frame else { panic!("no frame") };
@@ -141,10 +148,10 @@ async fn a_frame_does_not_overtake_a_queued_one() {
     for (near, by_tls) in [(true, false), (false, true)] {
         let (conn, mut read, _write) = connected(near, by_tls).await;
         let held = conn.shared.out.hold();
-        let first = conn.try_send(&stat(1), 0, vec![]).expect("it is open");
+        let first = send_without_yielding(&conn, 1, vec![]);
         // The connection's task has not run since then, because this test has not yielded.
         drop(held);
-        let second = conn.try_send(&stat(2), 0, vec![]).expect("it is open");
+        let second = send_without_yielding(&conn, 2, vec![]);
         assert!(first.is_some() && second.is_some(), "there is space");
         expect_frame(1, &mut read).await;
         expect_frame(2, &mut read).await;
@@ -160,7 +167,7 @@ async fn the_rest_of_the_last_frame_is_sent() {
     let mut sent = 0;
     while !conn.shared.out.has_encrypted() {
         let payload = Bytes::from(vec![7; 10_000]);
-        assert!(conn.try_send(&stat(sent), 0, vec![payload]).expect("it is open").is_some());
+        assert!(send_without_yielding(&conn, sent, vec![payload]).is_some());
         sent += 1;
     }
     for n in 0..sent {
