@@ -16,6 +16,7 @@ mod principal;
 mod released;
 pub mod round_trip;
 pub mod time;
+pub mod units;
 #[cfg(target_arch = "x86_64")]
 mod wide_crc;
 pub mod wire;

@@ -1,6 +1,9 @@
 //! Output of commands, as text or JSON.
 
+pub use common::units::{format_age, format_bytes};
+
 use crate::support::find_cluster::refuses;
+use chrono::DateTime;
 use client::{Attr, FileKind};
 use serde_json::{Value, json};
 use std::io::{IsTerminal, Write};
@@ -56,28 +59,6 @@ pub fn terminal_size() -> Option<(usize, usize)> {
     Some((columns.0.into(), lines.0.into()))
 }
 
-/// A number of bytes with a unit.
-pub fn format_bytes(bytes: u64) -> String {
-    const UNITS: [&str; 6] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
-    let mut value = bytes as f64;
-    let mut unit = 0;
-    while value >= 1024.0 && unit + 1 < UNITS.len() {
-        value /= 1024.0;
-        unit += 1;
-    }
-    if unit == 0 { format!("{bytes} B") } else { format!("{value:.1} {}", UNITS[unit]) }
-}
-
-/// A time in the largest unit that fits: `90 s`, `5 min`, `3 h`, `2 days`.
-pub fn format_age(ms: u64) -> String {
-    match ms / 1000 {
-        seconds @ 0..120 => format!("{seconds} s"),
-        seconds @ 120..7200 => format!("{} min", seconds / 60),
-        seconds @ 7200..172_800 => format!("{} h", seconds / 3600),
-        seconds => format!("{} days", seconds / 86_400),
-    }
-}
-
 /// A number of things: `1 file`, `2 files`.
 pub fn plural(count: u64, one: &str, many: &str) -> String {
     format!("{count} {}", if count == 1 { one } else { many })
@@ -108,19 +89,7 @@ pub fn mode(attr: &Attr) -> String {
 
 /// Nanoseconds since 1970 as a date and time in UTC.
 pub fn format_time(ns: i64) -> String {
-    let secs = ns.div_euclid(1_000_000_000);
-    let (days, rest) = (secs.div_euclid(86_400), secs.rem_euclid(86_400));
-    // Civil from days (Howard Hinnant, "chrono-compatible low-level date algorithms").
-    let z = days + 719_468;
-    let era = z.div_euclid(146_097);
-    let doe = z.rem_euclid(146_097);
-    let yoe = (doe - doe / 1460 + doe / 36_524 - doe / 146_096) / 365;
-    let doy = doe - (365 * yoe + yoe / 4 - yoe / 100);
-    let mp = (5 * doy + 2) / 153;
-    let day = doy - (153 * mp + 2) / 5 + 1;
-    let month = if mp < 10 { mp + 3 } else { mp - 9 };
-    let year = yoe + era * 400 + i64::from(month <= 2);
-    format!("{year:04}-{month:02}-{day:02} {:02}:{:02}:{:02}", rest / 3600, rest / 60 % 60, rest % 60)
+    DateTime::from_timestamp_nanos(ns).format("%Y-%m-%d %H:%M:%S").to_string()
 }
 
 /// Attributes as JSON.
@@ -178,6 +147,7 @@ pub fn print(value: &Value) {
 mod tests {
     #[test]
     fn dates_are_right() {
+        assert_eq!(super::format_time(-1), "1969-12-31 23:59:59");
         assert_eq!(super::format_time(0), "1970-01-01 00:00:00");
         assert_eq!(super::format_time(951_782_400_000_000_000), "2000-02-29 00:00:00");
         assert_eq!(super::format_time(1_795_362_625_000_000_000), "2026-11-22 15:50:25");
@@ -191,17 +161,5 @@ mod tests {
         assert_eq!(value["a_nanoseconds"], 123_456_789);
         assert_eq!((&value["b_seconds"], &value["b_nanoseconds"]), (&(-1).into(), &999_999_999.into()));
         assert_eq!(value["b_ns"], -1);
-    }
-
-    #[test]
-    fn ages_have_a_fitting_unit() {
-        let ages = [0, 119_999, 120_000, 7_200_000, 86_400_000 * 3].map(super::format_age);
-        assert_eq!(ages, ["0 s", "119 s", "2 min", "2 h", "3 days"]);
-    }
-
-    #[test]
-    fn sizes_are_short() {
-        assert_eq!(super::format_bytes(0), "0 B");
-        assert_eq!(super::format_bytes(1536), "1.5 KiB");
     }
 }

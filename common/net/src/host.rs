@@ -9,3 +9,8 @@ pub mod files;
 pub mod paths;
 pub(crate) mod private_file;
 pub(crate) mod tune;
+
+/// The name of this machine; empty if the kernel does not show it.
+pub fn host_name() -> String {
+    std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().into()
+}

@@ -28,14 +28,10 @@ pub use credentials::capability;
 pub use credentials::capability::StoreKey;
 pub use credentials::credential::{Credential, CredentialFile, Credentials, Plain};
 pub use credentials::token::{Token, hash_of};
-pub use host::address;
 pub use host::buffers::Buffer;
-pub use host::config;
-pub use host::disk;
-pub use host::files;
-pub use host::paths;
 pub use host::private_file::{change_private, write_for_owner_of_directory, write_private};
 pub use host::tune::{listen, socket, time_namespace, tune};
+pub use host::{address, config, disk, files, host_name, paths};
 #[cfg(feature = "http")]
 pub use http::process;
 pub use masters::join::{JoinError, Standing, join, standing};

@@ -1,9 +1,9 @@
-//! Writes files that contain private keys.
+//! Writes small files atomically, so that only their owner can read them. Many contain private keys.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// Replaces or creates a file that only its owner may read, from its first byte on. After a crash it has its old
 /// content or the new one.
@@ -18,9 +18,7 @@ pub fn write_for_owner_of_directory(path: &Path, bytes: &[u8]) -> io::Result<()>
 }
 
 fn write(path: &Path, bytes: &[u8], owner: Option<(u32, u32)>) -> io::Result<()> {
-    let mut aside = path.as_os_str().to_owned();
-    aside.push(".tmp");
-    let aside = PathBuf::from(aside);
+    let aside = path.with_added_extension("tmp");
     // One that is left from an earlier attempt may have another mode.
     match std::fs::remove_file(&aside) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -73,9 +71,7 @@ fn lock(path: &Path) -> io::Result<File> {
 /// Replaces a file with a private key. Owner and mode stay: the user of this process may be another one.
 fn replace_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let old = path.metadata()?;
-    let mut aside = path.as_os_str().to_owned();
-    aside.push(format!(".{:08x}.tmp", rand::random::<u32>()));
-    let aside = PathBuf::from(aside);
+    let aside = path.with_added_extension(format!("{:08x}.tmp", rand::random::<u32>()));
     let mut file = create(&aside)?;
     let mut write = || {
         let new = file.metadata()?;

@@ -136,8 +136,7 @@ pub async fn join(token: &Token, role: Role, path: &Path) -> Result<Principal, J
         }
     };
     let key = crate::public_key(&secret).map_err(fail)?;
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    let applicant = Applicant { key, role, name: host.trim().into() };
+    let applicant = Applicant { key, role, name: crate::host_name() };
     let request = AccessRequest::Join { secret: token.secret.clone(), applicant };
     let stranger = Credential::stranger(token.cluster, token.authority);
     let reply = ask(token, Caller::Client, stranger, &MasterRequest::Access(request), JOIN_LIMIT).await;
