@@ -154,17 +154,7 @@ const LAYERS: &[Layers] = &[
             ("tables", "state"),
         ],
     },
-    Layers {
-        krate: "s3",
-        order: "server dispatch sweep ops web model body auth http edit",
-        exceptions: &[
-            ("auth", "body"),
-            ("body", "model"),
-            ("dispatch", "server"),
-            ("model", "ops"),
-            ("web", "ops"),
-        ],
-    },
+    Layers { krate: "s3", order: "server dispatch sweep ops web model body auth http edit", exceptions: &[] },
     Layers { krate: "common/net", order: "http masters connection tls credentials host", exceptions: &[] },
 ];
 

@@ -1,9 +1,9 @@
-//! Reads the body of a request, and checks it against all that the request says about it.
+//! Reads the body of a request, and checks it against all that the request says about it. This folder imports
+//! `auth` and `http`, and stores nothing.
 
 pub(crate) mod blocks;
 pub(crate) mod checksum;
 pub(crate) mod chunked;
-pub(crate) mod form;
 pub(crate) mod hashing;
 
 use crate::auth::signature::Payload;

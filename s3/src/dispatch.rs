@@ -1,11 +1,10 @@
 //! Takes a request through the checks that all have in common, to its operation.
 
 use crate::Shared;
-use crate::auth::signature::{Claim, FormClaim, Payload, too_weak};
+use crate::auth::signature::{Claim, Payload, too_weak};
 use crate::body::RawBody;
-use crate::body::form::policy::Policy;
-use crate::body::form::{self, Form};
 use crate::http::answer::{Answer, AnswerBody, Content};
+use crate::http::connections::Activity;
 use crate::http::error::{Error, Kind, Result};
 use crate::http::limits::{Caller, Memory};
 use crate::http::record::Record;
@@ -14,14 +13,25 @@ use crate::http::time;
 use crate::ops::route::Op;
 use crate::ops::route::features::{self, Given};
 use crate::ops::{self, Call};
-use crate::server::Connection;
+use crate::web::form::policy::Policy;
+use crate::web::form::{self, Form, FormClaim};
 use crate::web::public;
 use client::objects::S3Key;
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{Method, Request, Response};
+use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// What the requests of one connection share.
+pub struct Connection {
+    pub shared: Arc<Shared>,
+    pub peer: SocketAddr,
+    pub activity: Activity,
+    /// Whether the client may still be sending the body of the last request.
+    pub has_unread_body: AtomicBool,
+}
 
 /// An error ends the connection without an answer.
 pub async fn answer(connection: Arc<Connection>, request: Request<Incoming>) -> Result<Response<AnswerBody>> {
@@ -112,7 +122,7 @@ impl Exchange<'_> {
 
     async fn unsigned(mut self, head: Head, target: Target, body: &mut RawBody) -> Result<Answer> {
         let shared = &self.connection.shared;
-        let op = public::operation(&head, &target)?;
+        let op = public_operation(&head, &target)?;
         self.record.op = op.name();
         check_target(op, &head, &target)?;
         let memory = self.admit(Caller::Stranger(self.connection.peer.ip()))?;
@@ -155,6 +165,17 @@ impl Exchange<'_> {
     }
 }
 
+/// The operation of an unsigned request, if a stranger may ask for it.
+fn public_operation(head: &Head, target: &Target) -> Result<Op> {
+    let op = Op::of(head, target).ok().filter(|op| matches!(op, Op::GetObject | Op::HeadObject));
+    let op = op.filter(|_| !public::is_in_snapshot(target)).ok_or_else(public::not_public)?;
+    // Otherwise a link could turn any public file into a page, or into a download with any name.
+    if head.query.keys().any(|name| name.starts_with("response-")) {
+        return Err(Kind::InvalidRequest.because("the parameters response-* need a signed request"));
+    }
+    Ok(op)
+}
+
 fn check_writer(s3_key: &S3Key) -> Result<()> {
     match s3_key.write {
         true => Ok(()),
@@ -181,4 +202,27 @@ async fn check_wishes(shared: &Shared, head: &Head, target: &Target) -> Result<(
 
 fn with_encryption(shared: &Shared, answer: Answer) -> Answer {
     if shared.encrypted_disks { answer.with("x-amz-server-side-encryption", "AES256") } else { answer }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::request::tests::head;
+
+    #[test]
+    fn a_stranger_can_only_ask_for_present_objects() {
+        let op = |line: &str| {
+            let head = head(line, &[]);
+            public_operation(&head, &Target::of(&head, None).unwrap()).ok()
+        };
+        assert_eq!([op("GET /b/k?v=1"), op("HEAD /b/k")], [Some(Op::GetObject), Some(Op::HeadObject)]);
+        let reads = ["/", "/b", "/b/k?acl", "/b/k?tagging", "/b/k?attributes", "/b/k?uploadId=1"];
+        let others = ["/b/k?response-content-type=a", "/b/.snapshot/s/k", "/b/d/%2Esnapshot/s/k"];
+        for path in reads.iter().chain(&others) {
+            assert_eq!(op(&format!("GET {path}")), None, "{path}");
+        }
+        for line in ["PUT /b/k", "DELETE /b/k", "POST /b/k?uploads", "HEAD /b"] {
+            assert_eq!(op(line), None, "{line}");
+        }
+    }
 }

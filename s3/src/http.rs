@@ -1,4 +1,5 @@
-//! Requests and answers as HTTP has them, with their errors, documents and limits.
+//! Requests and answers as HTTP has them, with their errors, documents and limits. This folder imports no
+//! other, and sends no request to the cluster.
 
 pub(crate) mod answer;
 pub(crate) mod connections;

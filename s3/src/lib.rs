@@ -89,7 +89,7 @@ struct Shared {
     keys: auth::keys::Keys,
     certificate: Option<http::tls::Certificate>,
     limits: http::limits::Limits,
-    unverified: body::form::Unverified,
+    unverified: web::form::Unverified,
     counts: Arc<http::record::Counts>,
 }
 
@@ -129,7 +129,7 @@ impl Gateway {
                 encrypted_disks: options.encrypted_disks,
                 cors: web::cors::Cors::new(options.cors),
                 certificate,
-                unverified: body::form::Unverified::default(),
+                unverified: web::form::Unverified::default(),
                 limits: http::limits::Limits::default(),
                 counts: Arc::default(),
             });

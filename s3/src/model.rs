@@ -1,4 +1,5 @@
-//! How the objects, listings and uploads of S3 map to files.
+//! How the objects, listings and uploads of S3 map to files. This folder does no I/O. It imports `http`, and
+//! the checksums of `body`.
 
 pub(crate) mod conditions;
 pub(crate) mod listing;

@@ -1,4 +1,5 @@
-//! The operations of S3, and what several of them need.
+//! The operations of S3. Each gets a `Call` that `dispatch` has checked, and may import all other folders. No
+//! other folder changes the cluster.
 
 mod attributes;
 mod buckets;
@@ -22,10 +23,9 @@ use crate::auth::signature::Payload;
 use crate::body::checksum::Expected;
 use crate::body::{BodyReader, RawBody};
 use crate::http::answer::Answer;
-use crate::http::error::{Error, Kind, Result};
+use crate::http::error::{Error, Kind, Result, is_missing};
 use crate::http::limits::{Memory, Reserved};
 use crate::http::request::{Head, Target};
-use client::Code;
 use client::objects::{Bucket, Object, S3Key};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -140,11 +140,6 @@ impl Call {
         }
         reader.finish().await.map(|_| (document, memory))
     }
-}
-
-/// Whether a key has no object. That is also so if a file is in the place of a directory, or the reverse.
-pub fn is_missing(error: &client::Error) -> bool {
-    matches!(error.code(), Some(Code::NotFound | Code::NotADirectory | Code::IsADirectory))
 }
 
 fn of_lookup(error: client::Error, key: &str) -> Error {

@@ -1,15 +1,15 @@
 //! Accepts connections, speaks HTTP on them, and ends them.
 
+use crate::Shared;
+use crate::dispatch::{self, Connection};
 use crate::http::connections::{Activity, Connections};
 use crate::http::socket::Socket;
-use crate::{Shared, dispatch};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -28,15 +28,6 @@ const STOP_MAX: Duration = Duration::from_secs(30);
 /// For how long the body of a refused request is thrown away: in all, and after its last byte.
 const LINGER_MAX: Duration = Duration::from_secs(20);
 const LINGER_IDLE_MAX: Duration = Duration::from_secs(2);
-
-/// What the requests of one connection share.
-pub struct Connection {
-    pub shared: Arc<Shared>,
-    pub peer: SocketAddr,
-    pub activity: Activity,
-    /// Whether the client may still be sending the body of the last request.
-    pub has_unread_body: AtomicBool,
-}
 
 pub async fn serve(shared: &Arc<Shared>, listener: TcpListener, stop: impl Future<Output = ()>) {
     let (mut stop, stopping, mut connections) = (pin!(stop), watch::Sender::new(()), JoinSet::new());

@@ -1,10 +1,8 @@
-//! Checks signatures: version 4 in a header or a URL, and version 2 in a URL. Forms can have both.
+//! Checks signatures: version 4 in a header or a URL, and version 2 in a URL.
 
-mod form;
 mod v2;
-mod v4;
+pub mod v4;
 
-pub use form::FormClaim;
 pub use v2::too_weak;
 pub use v4::ChunkSigner;
 

@@ -134,6 +134,16 @@ impl From<client::Error> for Error {
     }
 }
 
+/// `what` names the feature, and can go on with what to use instead.
+pub fn not_implemented(what: &str) -> Error {
+    Kind::NotImplemented.because(format!("Cairn does not support {what}"))
+}
+
+/// Whether a key has no object. That is also so if a file is in the place of a directory, or the reverse.
+pub fn is_missing(error: &client::Error) -> bool {
+    matches!(error.code(), Some(Code::NotFound | Code::NotADirectory | Code::IsADirectory))
+}
+
 /// The beginning of a client's text, in quotes, for a message.
 pub fn shown(text: &str) -> String {
     format!("{:?}", text.chars().take(100).collect::<String>())

@@ -1,9 +1,8 @@
 //! ETags, and the conditions of requests.
 
-use crate::http::error::{Error, Kind, Result};
+use crate::http::error::{Error, Kind, Result, not_implemented};
 use crate::http::request::Head;
 use crate::http::time;
-use crate::ops::route::not_implemented;
 use client::objects::{ContentTag, ObjectInfo, Version};
 use data_encoding::HEXLOWER;
 

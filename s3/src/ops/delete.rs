@@ -1,15 +1,14 @@
 //! Deletes one object, or many.
 
-use super::{Call, TRIES_MAX, contended, is_missing};
+use super::{Call, TRIES_MAX, contended};
 use crate::auth::signature::Payload;
 use crate::body::RawBody;
 use crate::body::checksum::Expected;
 use crate::http::answer::Answer;
-use crate::http::error::{Error, Kind, Result};
+use crate::http::error::{Error, Kind, Result, is_missing, not_implemented};
 use crate::http::request::{check_key, check_version};
 use crate::http::xml::{Document, Fields, Xml, malformed};
 use crate::model::conditions::Wanted;
-use crate::ops::route::not_implemented;
 use client::Code;
 use client::objects::{Condition, Deletion};
 use common::Refusal;

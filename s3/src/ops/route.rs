@@ -3,7 +3,7 @@
 
 pub mod features;
 
-use crate::http::error::{Error, Kind, Result};
+use crate::http::error::{Kind, Result};
 use crate::http::request::{Head, Target};
 use crate::ops::settings::{self, Setting};
 use hyper::Method;
@@ -150,11 +150,6 @@ fn of_object(head: &Head) -> Option<Op> {
         Method::POST if has("uploads") => Op::CreateMultipartUpload,
         _ => return None,
     })
-}
-
-/// `what` names the feature, and can go on with what to use instead.
-pub fn not_implemented(what: &str) -> Error {
-    Kind::NotImplemented.because(format!("Cairn does not support {what}"))
 }
 
 #[cfg(test)]

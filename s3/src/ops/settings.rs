@@ -4,11 +4,10 @@
 use super::{Call, stat};
 use crate::body::RawBody;
 use crate::http::answer::Answer;
-use crate::http::error::{Error, Kind, Result};
+use crate::http::error::{Error, Kind, Result, not_implemented};
 use crate::http::request::Head;
 use crate::http::xml::{self, Xml};
 use crate::ops::route::features::{ACLS, CORS_RULES, ENCRYPTION, POLICIES};
-use crate::ops::route::not_implemented;
 use crate::web::public::is_public;
 use hyper::StatusCode;
 

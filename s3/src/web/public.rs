@@ -3,10 +3,8 @@
 
 use crate::Shared;
 use crate::auth::keys::Keys;
-use crate::http::error::{Error, Kind, Result};
-use crate::http::request::{Head, Target};
-use crate::ops::is_missing;
-use crate::ops::route::Op;
+use crate::http::error::{Error, Kind, Result, is_missing};
+use crate::http::request::Target;
 use client::Code;
 use client::objects::S3Key;
 use common::ClientNumber;
@@ -42,19 +40,8 @@ impl Public {
     }
 }
 
-/// The operation of an unsigned request, if a stranger may ask for it.
-pub fn operation(head: &Head, target: &Target) -> Result<Op> {
-    let op = Op::of(head, target).ok().filter(|op| matches!(op, Op::GetObject | Op::HeadObject));
-    let op = op.filter(|_| !is_in_snapshot(target)).ok_or_else(not_public)?;
-    // Otherwise a link could turn any public file into a page, or into a download with any name.
-    if head.query.keys().any(|name| name.starts_with("response-")) {
-        return Err(Kind::InvalidRequest.because("the parameters response-* need a signed request"));
-    }
-    Ok(op)
-}
-
 /// Snapshots keep what was deleted so that nobody should see it any more.
-fn is_in_snapshot(target: &Target) -> bool {
+pub fn is_in_snapshot(target: &Target) -> bool {
     target.key.split('/').any(|name| name.as_bytes() == SNAPSHOT_DIR)
 }
 
@@ -99,31 +86,13 @@ pub fn screened(error: Error) -> Error {
     }
 }
 
-fn not_public() -> Error {
+pub fn not_public() -> Error {
     Kind::AccessDenied.because("the request is not signed, and asks for something else than a public object")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::request::tests::head;
-
-    #[test]
-    fn a_stranger_can_only_ask_for_present_objects() {
-        let op = |line: &str| {
-            let head = head(line, &[]);
-            operation(&head, &Target::of(&head, None).unwrap()).ok()
-        };
-        assert_eq!([op("GET /b/k?v=1"), op("HEAD /b/k")], [Some(Op::GetObject), Some(Op::HeadObject)]);
-        let reads = ["/", "/b", "/b/k?acl", "/b/k?tagging", "/b/k?attributes", "/b/k?uploadId=1"];
-        let others = ["/b/k?response-content-type=a", "/b/.snapshot/s/k", "/b/d/%2Esnapshot/s/k"];
-        for path in reads.iter().chain(&others) {
-            assert_eq!(op(&format!("GET {path}")), None, "{path}");
-        }
-        for line in ["PUT /b/k", "DELETE /b/k", "POST /b/k?uploads", "HEAD /b"] {
-            assert_eq!(op(line), None, "{line}");
-        }
-    }
 
     #[test]
     fn a_stranger_learns_no_addresses_or_paths() {

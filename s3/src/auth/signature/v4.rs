@@ -9,7 +9,7 @@ use percent_encoding::{percent_decode_str, percent_encode, utf8_percent_encode};
 use ring::digest::{Digest, SHA256, digest};
 use ring::hmac;
 
-pub(super) const ALGORITHM: &str = "AWS4-HMAC-SHA256";
+pub const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 const CONTENT_SHA256: &str = "x-amz-content-sha256";
 const SHA256_OF_NOTHING: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
@@ -169,7 +169,7 @@ fn skewed(stamp: &str, now: u64) -> crate::http::error::Error {
 }
 
 /// The access key ID and the scope. Any region will do.
-pub(super) fn credential(text: &str, stamp: &str, kind: Kind) -> Result<(String, String)> {
+pub fn credential(text: &str, stamp: &str, kind: Kind) -> Result<(String, String)> {
     match text.rsplitn(5, '/').collect::<Vec<_>>()[..] {
         ["aws4_request", "s3", _region, day, id] if stamp.get(..8) == Some(day) => {
             Ok((id.into(), text[id.len() + 1..].into()))
@@ -180,7 +180,7 @@ pub(super) fn credential(text: &str, stamp: &str, kind: Kind) -> Result<(String,
     }
 }
 
-pub(super) fn signing_key(secret: &[u8], scope: &str) -> hmac::Key {
+pub fn signing_key(secret: &[u8], scope: &str) -> hmac::Key {
     let key_of = |bytes: &[u8]| hmac::Key::new(hmac::HMAC_SHA256, bytes);
     scope.split('/').fold(key_of(&[b"AWS4", secret].concat()), |key, part| {
         key_of(hmac::sign(&key, part.as_bytes()).as_ref())
@@ -188,7 +188,7 @@ pub(super) fn signing_key(secret: &[u8], scope: &str) -> hmac::Key {
 }
 
 /// Takes the same time wherever a signature is wrong.
-pub(super) fn is_signature(key: &hmac::Key, text: &str, hex: &str) -> bool {
+pub fn is_signature(key: &hmac::Key, text: &str, hex: &str) -> bool {
     HEXLOWER.decode(hex.as_bytes()).is_ok_and(|tag| hmac::verify(key, text.as_bytes(), &tag).is_ok())
 }
 

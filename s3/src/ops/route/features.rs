@@ -1,7 +1,6 @@
 //! The features of S3 that the gateway lacks, and the parameters and headers that ask for them.
 
-use super::not_implemented;
-use crate::http::error::{Kind, Result, shown};
+use crate::http::error::{Kind, Result, not_implemented, shown};
 use crate::http::request::Head;
 use crate::ops::settings::OWNER_ID;
 

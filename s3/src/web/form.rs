@@ -2,8 +2,10 @@
 //! file. Anybody can send a form, so only a few bytes are read before the signature is checked.
 
 pub mod policy;
+mod signature;
 mod unverified;
 
+pub use signature::FormClaim;
 pub use unverified::Unverified;
 
 use crate::http::error::{Error, Kind, Result, shown};

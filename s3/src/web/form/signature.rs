@@ -1,7 +1,7 @@
 //! The signature of a form, in version 4 or 2. Both sign the policy, which covers all other fields.
 
-use super::v4::{ALGORITHM, credential, is_signature, signing_key};
-use crate::body::form::Fields;
+use super::Fields;
+use crate::auth::signature::v4::{ALGORITHM, credential, is_signature, signing_key};
 use crate::http::error::{Kind, Result};
 use data_encoding::BASE64;
 use ring::hmac;
