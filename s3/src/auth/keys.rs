@@ -35,11 +35,6 @@ impl List {
         let by_id = client.s3_keys().await?.into_iter().map(|key| (key.id.clone(), Arc::new(key))).collect();
         Ok(List { by_id, asked, failure: None })
     }
-
-    fn why_old(&self) -> String {
-        let cause = self.failure.as_deref().unwrap_or("the masters do not answer");
-        format!("the gateway's S3 keys are {} s old: {cause}", self.asked.elapsed().as_secs())
-    }
 }
 
 pub struct Keys {
@@ -110,7 +105,10 @@ impl Keys {
 
     pub fn why_not_ready(&self) -> Option<String> {
         let list = self.list.borrow();
-        (list.failure.is_some() || list.asked.elapsed() > READY_AGE_MAX).then(|| list.why_old())
+        let (age, cause) =
+            (list.asked.elapsed(), list.failure.as_deref().unwrap_or("the masters do not answer"));
+        let is_old = list.failure.is_some() || age > READY_AGE_MAX;
+        is_old.then(|| format!("the gateway's S3 keys are {} s old: {cause}", age.as_secs()))
     }
 }
 

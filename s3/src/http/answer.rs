@@ -41,6 +41,10 @@ impl Answer {
         Answer::new(StatusCode::OK)
     }
 
+    pub fn no_content() -> Answer {
+        Answer::new(StatusCode::NO_CONTENT)
+    }
+
     pub fn xml(xml: Xml) -> Answer {
         Answer::of_xml(Content::Whole([DECLARATION, &xml.finish()].concat().into()))
     }
@@ -85,6 +89,10 @@ impl Answer {
             self.headers.insert(name, value);
         }
         self
+    }
+
+    pub fn with_optional(self, name: &str, value: Option<impl AsRef<str>>) -> Answer {
+        value.into_iter().fold(self, |answer, value| answer.with(name, value))
     }
 
     pub fn into_response(self, mut record: Record) -> Response<AnswerBody> {

@@ -41,10 +41,12 @@ impl Xml {
     }
 
     pub fn optional(&mut self, name: &str, value: Option<impl Display>) -> &mut Xml {
-        match value {
-            Some(value) => self.text(name, value),
-            None => self,
-        }
+        self.each(name, value)
+    }
+
+    /// Adds an element for each value.
+    pub fn each(&mut self, name: &str, values: impl IntoIterator<Item = impl Display>) -> &mut Xml {
+        values.into_iter().fold(self, |xml, value| xml.text(name, value))
     }
 
     /// Adds an element with others in it.

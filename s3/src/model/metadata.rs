@@ -95,14 +95,9 @@ pub fn checksum(info: &ObjectInfo, attributes: &Attributes) -> Option<(Algorithm
 
 /// The attributes for the headers and the tags of a request.
 pub fn of_new_object(head: &Head, key: &str) -> Result<Attributes> {
-    let mut attributes = of_request(head, key)?;
+    let mut attributes = of_headers(&head.headers, key)?;
     Note::Tags.add(&mut attributes, Tags::of_request(head)?.note());
     Ok(attributes)
-}
-
-/// The attributes for the headers of a request.
-pub fn of_request(head: &Head, key: &str) -> Result<Attributes> {
-    of_headers(&head.headers, key)
 }
 
 /// The attributes with which the object `key` has these headers.
@@ -171,12 +166,12 @@ mod tests {
         let sent =
             head("PUT /b/k", &[kept[0], kept[1], ("content-encoding", "aws-chunked, gzip"), ("host", "h")]);
         for (key, count) in [("a.TXT", 2), ("a.png", 3)] {
-            let attributes = of_request(&sent, key).unwrap();
+            let attributes = of_headers(&sent.headers, key).unwrap();
             assert_eq!(attributes.len(), count);
             assert_eq!(headers(&attributes, key), head("PUT /b/k", &kept).headers);
         }
         let large = head("PUT /b/k", &[("x-amz-meta-a", &"x".repeat(HEADERS_BYTES_MAX))]);
-        assert_eq!(of_request(&large, "k").unwrap_err().kind, Kind::MetadataTooLarge);
+        assert_eq!(of_headers(&large.headers, "k").unwrap_err().kind, Kind::MetadataTooLarge);
     }
 
     #[test]
@@ -221,7 +216,7 @@ mod tests {
         ) {
             let texts: Vec<String> = lines.iter().map(|line| line.join(",")).collect();
             let sent: Vec<_> = texts.iter().map(|text| ("content-encoding", &**text)).collect();
-            let found = headers(&of_request(&head("PUT /b/k", &sent), "k").unwrap(), "k");
+            let found = headers(&of_headers(&head("PUT /b/k", &sent).headers, "k").unwrap(), "k");
             let found = found.get("content-encoding").map(|value| value.to_str().unwrap());
             let mut kept = lines.concat();
             kept.retain(|coding| !["aws-chunked", " AWS-Chunked "].contains(coding));

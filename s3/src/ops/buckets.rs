@@ -15,7 +15,6 @@ use client::objects::{Condition, Content, Deletion, Listed, Put};
 use common::Refusal;
 use common::wire::client_master::SNAPSHOT_DIR;
 use futures::{StreamExt, TryStreamExt};
-use hyper::StatusCode;
 
 const BUCKETS_MAX: usize = 10_000;
 /// Number of buckets about which the masters are asked at once.
@@ -108,7 +107,7 @@ pub async fn delete(call: Call) -> Result<Answer> {
         uploads::end_all(&call.unrestricted(), i64::MAX).await.map_err(Error::of_change)?;
         deleted = delete().await;
     }
-    deleted.map(|()| Answer::new(StatusCode::NO_CONTENT)).map_err(|error| match error.code() {
+    deleted.map(|()| Answer::no_content()).map_err(|error| match error.code() {
         Some(Code::NotEmpty) => not_empty("new objects, or files that are no objects; `cairn ls` shows them"),
         Some(Code::NotFound) => Kind::NoSuchBucket.because(format!("there is no bucket {name:?}")),
         _ => Error::of_change(error),

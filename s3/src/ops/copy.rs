@@ -47,7 +47,7 @@ impl Changes {
     /// The attributes of the copy, without the notes about its data.
     fn attributes(&self, call: &Call, from: &Target, source: &Source) -> Result<Attributes> {
         let mut attributes = match self.replaces_metadata {
-            true => metadata::of_request(&call.head, call.key())?,
+            true => metadata::of_headers(&call.head.headers, call.key())?,
             false => metadata::of_headers(&metadata::headers(&source.attributes, &from.key), call.key())?,
         };
         let tags = self.tags.clone().unwrap_or_else(|| Tags::of_object(&source.attributes));

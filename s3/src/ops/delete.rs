@@ -12,7 +12,6 @@ use crate::model::conditions::Wanted;
 use client::Code;
 use client::objects::{Condition, Deletion};
 use common::Refusal;
-use hyper::StatusCode;
 
 const KEYS_MAX: usize = 1000;
 
@@ -22,7 +21,7 @@ pub async fn one(call: Call) -> Result<Answer> {
         Wanted::Absent => return Err(not_implemented("If-None-Match in a delete")),
         wanted => if_matching(&call, call.key(), &wanted).await?,
     }
-    Ok(Answer::new(StatusCode::NO_CONTENT))
+    Ok(Answer::no_content())
 }
 
 fn deletion(key: &str, condition: Condition) -> Deletion {

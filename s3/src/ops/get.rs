@@ -37,15 +37,11 @@ async fn attempt(call: &Call) -> Result<Answer> {
     let mut answer = Answer { headers: metadata::headers(&source.attributes, call.key()), ..Answer::ok() };
     answer = answer.with("etag", &etag).with("last-modified", &modified).with("accept-ranges", "bytes");
     for name in KEPT_HEADERS {
-        if let Some(value) = head.param(&format!("response-{name}")) {
-            answer = answer.with(name, value);
-        }
+        answer = answer.with_optional(name, head.param(&format!("response-{name}")));
     }
     answer = sandbox::confine(answer);
     let tags = Tags::of_object(&source.attributes).count();
-    if tags > 0 {
-        answer = answer.with("x-amz-tagging-count", tags.to_string());
-    }
+    answer = answer.with_optional("x-amz-tagging-count", (tags > 0).then(|| tags.to_string()));
     if !is_modified(head, "", &etag, source.info.mtime_ns)? {
         return Ok(Answer { status: StatusCode::NOT_MODIFIED, ..answer });
     }
@@ -56,9 +52,7 @@ async fn attempt(call: &Call) -> Result<Answer> {
         (Some(header), None) => range::of_header(header, length)?,
         (None, Some(number)) => {
             let (range, count) = part(&source, parts::part_number(Some(number))?)?;
-            if let Some(count) = count {
-                answer = answer.with("x-amz-mp-parts-count", count.to_string());
-            }
+            answer = answer.with_optional("x-amz-mp-parts-count", count.map(|count| count.to_string()));
             Some(range)
         }
         (Some(_), Some(_)) => return Err(Kind::InvalidRequest.because("use Range or partNumber, not both")),

@@ -92,7 +92,7 @@ fn success(call: &Call, fields: &Fields, etag: &str) -> Answer {
             xml.text("Location", &location).text("Bucket", bucket).text("Key", key).text("ETag", etag);
             Answer { status: StatusCode::CREATED, ..Answer::xml(xml) }
         }
-        _ => Answer::new(StatusCode::NO_CONTENT),
+        _ => Answer::no_content(),
     };
     answer.with("etag", etag).with("location", location)
 }

@@ -9,7 +9,6 @@ use crate::http::request::Head;
 use crate::http::xml::{self, Xml};
 use crate::ops::route::features::{ACLS, CORS_RULES, ENCRYPTION, POLICIES};
 use crate::web::public::is_public;
-use hyper::StatusCode;
 
 /// S3 keys own nothing, so everything has this owner.
 pub const OWNER_ID: &str = "cairn";
@@ -175,6 +174,6 @@ pub(super) async fn delete(call: Call) -> Result<Answer> {
         // These clients want to end an access, which would go on.
         "cors" if !call.shared.cors.is_off() => Err(not_implemented(CORS_RULES)),
         "policy" if is_public(&call.shared, &call.target).await? => Err(not_implemented(POLICIES)),
-        _ => Ok(Answer::new(StatusCode::NO_CONTENT)),
+        _ => Ok(Answer::no_content()),
     }
 }

@@ -5,7 +5,6 @@ use crate::body::RawBody;
 use crate::http::answer::Answer;
 use crate::http::error::{Error, Result};
 use crate::model::metadata::{Note, Tags};
-use hyper::StatusCode;
 
 pub async fn get(call: Call) -> Result<Answer> {
     Ok(Answer::xml(Tags::of_object(&stat(&call.bucket, call.key()).await?.attributes).xml()))
@@ -17,7 +16,7 @@ pub async fn put(call: Call, body: &mut RawBody) -> Result<Answer> {
 }
 
 pub async fn delete(call: Call) -> Result<Answer> {
-    set(&call, &Tags::default()).await.map(|()| Answer::new(StatusCode::NO_CONTENT))
+    set(&call, &Tags::default()).await.map(|()| Answer::no_content())
 }
 
 async fn set(call: &Call, tags: &Tags) -> Result<()> {

@@ -18,7 +18,6 @@ use client::objects::{
 };
 use common::ClientNumber;
 use futures::stream::{Stream, StreamExt, TryStreamExt};
-use hyper::StatusCode;
 use std::future::ready;
 use std::pin::pin;
 
@@ -121,12 +120,8 @@ pub(super) async fn create(call: Call) -> Result<Answer> {
     call.unrestricted().put(name.as_bytes(), Content::Empty, put).await.map_err(Error::of_change)?;
     let mut xml = Xml::new("InitiateMultipartUploadResult");
     xml.text("Bucket", &call.target.bucket).text("Key", key).text("UploadId", id);
-    let chosen = [
-        ("x-amz-checksum-algorithm", algorithm.map(Algorithm::name)),
-        ("x-amz-checksum-type", checksum_type),
-    ];
-    let chosen = chosen.into_iter().filter_map(|(name, value)| Some((name, value?)));
-    Ok(chosen.fold(Answer::xml(xml), |answer, (name, value)| answer.with(name, value)))
+    let answer = Answer::xml(xml).with_optional("x-amz-checksum-algorithm", algorithm.map(Algorithm::name));
+    Ok(answer.with_optional("x-amz-checksum-type", checksum_type))
 }
 
 pub(super) async fn abort(call: Call) -> Result<Answer> {
@@ -136,7 +131,7 @@ pub(super) async fn abort(call: Call) -> Result<Answer> {
         false => call.unrestricted().delete_one(Deletion::Upload(upload.id.into())).await,
     };
     ended.map_err(Error::of_change)?;
-    Ok(Answer::new(StatusCode::NO_CONTENT))
+    Ok(Answer::no_content())
 }
 
 /// The IDs of a bucket's uploads, each with the time of its last part.

@@ -48,10 +48,8 @@ impl Cors {
         let answer = Answer::ok()
             .with("access-control-allow-methods", METHODS.join(", "))
             .with("access-control-max-age", REMEMBERED_SECONDS.to_string());
-        Ok(match head.header("access-control-request-headers") {
-            Some(names) => answer.with("access-control-allow-headers", names),
-            None => answer,
-        })
+        Ok(answer
+            .with_optional("access-control-allow-headers", head.header("access-control-request-headers")))
     }
 
     /// Lets a page of an allowed origin read an answer with all its headers, also if it is an error.
@@ -70,15 +68,8 @@ impl Cors {
     pub fn describe(&self) -> Xml {
         let mut xml = Xml::new("CORSConfiguration");
         xml.element("CORSRule", |xml| {
-            for origin in &self.0 {
-                xml.text("AllowedOrigin", origin);
-            }
-            for method in METHODS {
-                xml.text("AllowedMethod", method);
-            }
-            xml.text("AllowedHeader", "*")
-                .text("ExposeHeader", "ETag")
-                .text("MaxAgeSeconds", REMEMBERED_SECONDS);
+            xml.each("AllowedOrigin", &self.0).each("AllowedMethod", METHODS).text("AllowedHeader", "*");
+            xml.text("ExposeHeader", "ETag").text("MaxAgeSeconds", REMEMBERED_SECONDS);
         });
         xml
     }
