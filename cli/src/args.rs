@@ -3,23 +3,22 @@
 mod admin;
 mod files;
 mod help;
-pub mod measure;
 mod mount;
-pub mod s3;
-mod security;
 mod servers;
+mod tools;
 
+pub use admin::security::{CertsCommand, ClientCommand, DAY_MS, NewClient, SecurityCommand};
 pub use admin::{Admin, MasterCommand};
 pub use files::{Fs, Snapshot};
 pub use mount::Mount;
-pub use security::{CertsCommand, ClientCommand, SecurityCommand};
-pub use servers::{Chunkserver, Master, Up};
+pub use servers::{Chunkserver, Master, Up, s3};
+pub use tools::bench::{Bench, BenchCommand};
+pub use tools::{Drill, Sim};
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::error::{ContextKind, ContextValue};
-use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use common_net::config::parse_bytes as bytes;
-use ops::drill::FileSystem;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
@@ -93,7 +92,7 @@ pub enum Command {
         command: Admin,
     },
     /// Measure the performance of a running cluster
-    Bench(measure::Bench),
+    Bench(Bench),
     /// Cause a failure in a new cluster under load, and verify all data
     Drill(Drill),
     /// Simulate clusters with random failures, and check every guarantee
@@ -113,69 +112,6 @@ pub enum Command {
         /// Existing directory
         dir: PathBuf,
     },
-}
-
-/// How long a command runs that may take hours.
-#[derive(Clone, Copy, Debug, Args)]
-pub struct LifetimeOptions {
-    /// Continue when the process that started this command ends (needed with nohup)
-    #[arg(long, global = true)]
-    pub keep_running: bool,
-}
-
-impl LifetimeOptions {
-    /// Ties the command to the process that started it, if it shall not go on alone.
-    pub fn end_with_parent(self) -> std::io::Result<()> {
-        if self.keep_running { Ok(()) } else { ops::shutdown::end_with_parent() }
-    }
-}
-
-/// Which drill, and how.
-#[derive(Args)]
-pub struct Drill {
-    /// Name of the drill; `list` lists them, `all` runs all
-    pub name: String,
-    /// Number of repetitions
-    #[arg(long, default_value_t = 1)]
-    pub repeats: u32,
-    /// Directory for the cluster [default: the temporary directory of the system]
-    #[arg(long)]
-    pub dir: Option<PathBuf>,
-    /// File system of the disks that it makes: ext4, xfs or btrfs
-    #[arg(long, default_value = "ext4")]
-    pub file_system: FileSystem,
-    /// File in which to update the table of results: NAME.csv, or Markdown
-    #[arg(long)]
-    pub table: Option<PathBuf>,
-    #[command(flatten)]
-    pub life: LifetimeOptions,
-}
-
-#[derive(Args)]
-pub struct Sim {
-    /// Scenario; `list` lists them, `all` runs all. In `varied`, each seed draws its own rates of faults
-    #[arg(long, default_value = "varied")]
-    pub scenario: String,
-    /// Number of seeds for each scenario
-    #[arg(long, default_value_t = 1000)]
-    pub seeds: u64,
-    /// First seed
-    #[arg(long, default_value_t = 0)]
-    pub seed: u64,
-    /// Threads [default: one per core]
-    #[arg(long)]
-    pub jobs: Option<usize>,
-    /// Directory for the shortened plan and the trace of a failed run
-    #[arg(long, default_value = ".")]
-    pub save: PathBuf,
-    /// Print a hash of all that the stores send and write, to compare two builds. Names do not change it
-    #[arg(long)]
-    pub fingerprint: bool,
-    /// Run a saved plan once, and print its trace
-    #[arg(long, conflicts_with_all = ["scenario", "seeds", "seed"])]
-    pub replay: Option<PathBuf>,
-    #[command(flatten)]
-    pub life: LifetimeOptions,
 }
 
 /// The command line of this process. If it is wrong or asks for help, the process ends.
@@ -205,56 +141,10 @@ fn nonempty_path() -> impl TypedValueParser<Value = OsString> {
     OsStringValueParser::new().try_map(refuse)
 }
 
-/// The number of a server: `cs2`, or `2`.
-fn server_id(text: &str) -> Result<u32, String> {
-    let number = text.strip_prefix("cs").unwrap_or(text);
-    number.parse().map_err(|_| "a server is named as `admin servers` shows it: cs2".into())
-}
-
-/// The id of a master: `2` as in `admin status`, or `m2` as in `admin certs`.
-fn master_id(text: &str) -> Result<u64, String> {
-    let number = text.strip_prefix('m').unwrap_or(text);
-    number
-        .parse()
-        .map_err(|_| "a master is named as `admin status` or `admin certs` shows it: 2 or m2".into())
-}
-
-/// An address for the list of masters, which all servers and clients get.
-fn master_address(text: &str) -> Result<String, String> {
-    common_net::address::check(text).map(|()| text.into())
-}
-
 /// The number of a store: `s3`, or `3`.
 fn store_id(text: &str) -> Result<u32, String> {
     let number = text.strip_prefix('s').unwrap_or(text);
     number.parse().map_err(|_| "a store is named as `admin servers` shows it: s3".into())
-}
-
-/// A member of a cluster with certificates: `m2`, `cs2` or `client3`.
-fn member(text: &str) -> Result<common::Principal, String> {
-    use common::{ClientNumber, Principal, ServerId};
-    let digits = text.trim_start_matches(|c: char| c.is_ascii_lowercase());
-    let found = match &text[..text.len() - digits.len()] {
-        "m" => digits.parse().ok().map(Principal::Master),
-        "cs" => digits.parse().ok().map(|n| Principal::Server(ServerId(n))),
-        "client" => digits.parse().ok().map(|n| Principal::Client(ClientNumber(n))),
-        _ => None,
-    };
-    found.ok_or_else(|| "a member is named as `admin certs` shows it: m2, cs2 or client3".into())
-}
-
-fn on_or_off(text: &str) -> Result<bool, String> {
-    match text {
-        "on" => Ok(true),
-        "off" => Ok(false),
-        _ => Err("`on` or `off`".into()),
-    }
-}
-
-/// The number of a chunk: `ch_00042`, or `42`.
-fn chunk_handle(text: &str) -> Result<u64, String> {
-    let number = text.strip_prefix("ch_").unwrap_or(text);
-    number.parse().map_err(|_| "a chunk is named as `admin chunks` shows it: ch_00042".into())
 }
 
 #[cfg(test)]

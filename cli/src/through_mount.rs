@@ -9,11 +9,13 @@
 //! shows. If a path cannot be replaced, the whole command is refused before it has changed anything.
 
 mod arguments;
+pub mod same_directory;
 mod table;
 mod translator;
 mod walk;
 
 use crate::args::{Cairn, Command, Fs};
+use crate::support::connect::with_config;
 use crate::support::find_cluster::{self, DEFAULT_DIR};
 use crate::support::output::printable;
 use anyhow::{Context, bail};
@@ -112,7 +114,7 @@ pub fn translate(args: &mut Cairn) -> anyhow::Result<()> {
         here.start().with_context(|| printable(path.typed.as_bytes()))?;
     }
     let config = find_cluster::find_silently(&args.cluster)?;
-    crate::with_config(config, async |client| replace(Translator::new(client, &table), &here, paths).await)
+    with_config(config, async |client| replace(Translator::new(client, &table), &here, paths).await)
 }
 
 async fn replace(

@@ -10,7 +10,7 @@ pub(crate) mod self_copy;
 pub(crate) mod sparse;
 
 use crate::support::failures::Failures;
-use crate::support::output::{format_bytes, plural, print, printable};
+use crate::support::output::{format_bytes, plural, print};
 use anyhow::bail;
 use client::{Attr, Client, DirEntry, FileKind};
 use common::Code;
@@ -21,8 +21,6 @@ use parallel_files::ParallelFiles;
 use serde_json::json;
 use std::collections::HashMap;
 use std::io::IsTerminal;
-use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// The set-user-ID and set-group-ID bits of a mode.
@@ -192,11 +190,6 @@ impl TransferProgress {
 pub fn count_files(files: u64, skipped: u64) -> String {
     let files = plural(files, "file", "files");
     if skipped == 0 { files } else { format!("{files} (and {skipped} unchanged)") }
-}
-
-/// A local path for display.
-pub fn printable_path(path: &Path) -> String {
-    printable(path.as_os_str().as_bytes())
 }
 
 /// The mode of a copy. If it belongs to another user, it must not let programs run with that user's rights.

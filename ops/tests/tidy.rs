@@ -88,12 +88,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         krate: "cli",
         order: "servers mount tools admin files transfer through_mount args support",
-        exceptions: &[
-            ("admin", "servers"),
-            ("args", "admin"),
-            ("support", "args"),
-            ("through_mount", "transfer"),
-        ],
+        exceptions: &[],
     },
     Layers {
         krate: "master",

@@ -1,8 +1,7 @@
 //! `cairn admin client` and `cairn admin certs`: the members of a cluster with certificates.
 
 use crate::admin::s3_keys;
-use crate::args::s3::NewClient;
-use crate::args::{CertsCommand, ClientCommand};
+use crate::args::{CertsCommand, ClientCommand, DAY_MS, NewClient};
 use crate::support::output::{eprint_line, print, printable};
 use crate::support::paths::follow;
 use anyhow::{Context, anyhow, bail};
@@ -14,8 +13,6 @@ use ops::files::NewPrivateFile;
 use serde_json::json;
 use std::ffi::OsStr;
 use std::path::PathBuf;
-
-pub const DAY_MS: u64 = 24 * 3600 * 1000;
 
 pub async fn clients(client: &Client, command: ClientCommand, json: bool) -> anyhow::Result<()> {
     match command {

@@ -1,7 +1,6 @@
 //! Changes the group of masters, and finds problems in it.
 
 use crate::args::MasterCommand;
-use crate::servers::join::administrator_name;
 use crate::support::output::{eprint_line, print};
 use client::{Client, MasterChange, MasterIdentity, Status};
 use common::Principal;
@@ -146,4 +145,9 @@ pub async fn compare(client: &Client, masters: &[(u64, String, bool, Option<Stat
         }
     }
     Findings { problems, notes }
+}
+
+/// The name of the administrator that the host of a master gets when it joins.
+pub fn administrator_name(master: u64) -> String {
+    format!("admin-m{master}")
 }

@@ -3,7 +3,7 @@
 pub mod env_file;
 
 use crate::admin::certificates::{self, ends_in};
-use crate::args::s3::NewClient;
+use crate::args::NewClient;
 use crate::support::output::print;
 use anyhow::ensure;
 use client::Client;

@@ -1,9 +1,8 @@
-//! The command lines of `cairn admin`, except those for security.
+//! The command lines of `cairn admin`.
 
-use super::{
-    CertsCommand, ClientCommand, SecurityCommand, bytes, chunk_handle, master_address, master_id, on_or_off,
-    server_id, store_id,
-};
+pub mod security;
+
+use super::{CertsCommand, ClientCommand, SecurityCommand, bytes, store_id};
 use clap::Subcommand;
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -394,4 +393,37 @@ pub enum MasterCommand {
         #[arg(value_parser = master_id)]
         id: u64,
     },
+}
+
+/// The number of a server: `cs2`, or `2`.
+fn server_id(text: &str) -> Result<u32, String> {
+    let number = text.strip_prefix("cs").unwrap_or(text);
+    number.parse().map_err(|_| "a server is named as `admin servers` shows it: cs2".into())
+}
+
+/// The id of a master: `2` as in `admin status`, or `m2` as in `admin certs`.
+fn master_id(text: &str) -> Result<u64, String> {
+    let number = text.strip_prefix('m').unwrap_or(text);
+    number
+        .parse()
+        .map_err(|_| "a master is named as `admin status` or `admin certs` shows it: 2 or m2".into())
+}
+
+/// An address for the list of masters, which all servers and clients get.
+fn master_address(text: &str) -> Result<String, String> {
+    common_net::address::check(text).map(|()| text.into())
+}
+
+fn on_or_off(text: &str) -> Result<bool, String> {
+    match text {
+        "on" => Ok(true),
+        "off" => Ok(false),
+        _ => Err("`on` or `off`".into()),
+    }
+}
+
+/// The number of a chunk: `ch_00042`, or `42`.
+fn chunk_handle(text: &str) -> Result<u64, String> {
+    let number = text.strip_prefix("ch_").unwrap_or(text);
+    number.parse().map_err(|_| "a chunk is named as `admin chunks` shows it: ch_00042".into())
 }

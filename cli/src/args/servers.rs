@@ -1,6 +1,8 @@
-//! The command lines of `cairn up`, `cairn master` and `cairn chunkserver`.
+//! The command lines of `cairn up`, `cairn master`, `cairn chunkserver` and `cairn s3`.
 
-use super::{bytes, s3, store_id};
+pub mod s3;
+
+use super::{bytes, store_id};
 use clap::Args;
 use std::net::IpAddr;
 use std::path::PathBuf;

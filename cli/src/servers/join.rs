@@ -1,7 +1,8 @@
 //! `--join`: makes this host a member of an existing cluster.
 
+use crate::admin::masters::administrator_name;
 use crate::args::Up;
-use crate::servers::up;
+use crate::servers::{host, spec};
 use crate::support::output::{eprint_line, print_line};
 use anyhow::{Context, anyhow, bail};
 use chunkserver::credential::NEW_FILE;
@@ -45,7 +46,7 @@ pub fn host(args: &Up, given: &str) -> anyhow::Result<Infallible> {
     }
     let token = read(given)?;
     let bind = args.bind.or_else(|| own_address(&token.addr));
-    let spec = up::spec_of_joined(
+    let spec = spec::spec_of_joined(
         args,
         bind.context("--bind: name the address by which others reach this machine")?,
     )?;
@@ -73,7 +74,7 @@ pub fn host(args: &Up, given: &str) -> anyhow::Result<Infallible> {
 /// Refuses a host whose former master is still in the group, as after a reinstallation. It would seem to have joined, but
 /// the cluster would lack a master. The certificates that it has got stay, for the next attempt.
 async fn refuse_lost_master(credential: &ClientFile, host: IpAddr, own: Option<u64>) -> anyhow::Result<()> {
-    up::host::lost_master(credential, host, own).await.map_or(Ok(()), |advice| Err(anyhow!(advice)))
+    host::lost_master(credential, host, own).await.map_or(Ok(()), |advice| Err(anyhow!(advice)))
 }
 
 /// Gives the chunkservers of this host new credentials if theirs are refused, because they were removed or have missed a
@@ -114,10 +115,10 @@ fn chunkservers_again(dir: &Path, given: &str, token: &mut Option<Token>) -> any
 /// Gives this host a master in place of one that was removed, and whose directory was deleted.
 fn master_again(args: &Up, given: &str, token: Option<Token>) -> anyhow::Result<()> {
     let token = token.map_or_else(|| read(given), Ok)?;
-    let bind = args.bind.or_else(|| Some(up::a_chunkserver(&args.dir)?.bind));
-    let spec = up::spec_of_joined(args, bind.context("--bind: name the address of this machine")?)?;
+    let bind = args.bind.or_else(|| Some(host::a_chunkserver(&args.dir)?.bind));
+    let spec = spec::spec_of_joined(args, bind.context("--bind: name the address of this machine")?)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    if let Some(credential) = up::host::chunkserver_credential(&args.dir) {
+    if let Some(credential) = host::chunkserver_credential(&args.dir) {
         runtime.block_on(refuse_lost_master(&credential, spec.bind, None))?;
     }
     ops::cluster::add_master(&args.dir, &spec, &std::env::current_exe()?, |file| {
@@ -340,11 +341,6 @@ async fn admit(token: &Token, joining: &Joining) -> anyhow::Result<Admitted> {
         None => ClientFile { certificate: None, key: None, ..chunkserver.1.clone() },
     };
     Ok(Admitted { master, chunkserver, client })
-}
-
-/// The name of the administrator that the host of a master gets when it joins.
-pub fn administrator_name(master: u64) -> String {
-    format!("admin-m{master}")
 }
 
 /// Makes an administrator for this host, in the name of its master.

@@ -3,8 +3,6 @@
 //! The new process begins in the process group of the command: while a directory is being mounted on demand, the
 //! kernel lets only that group use it. When it is ready, it leaves the group, the terminal and the directory.
 
-use crate::args::Command as Subcommand;
-use crate::support::log::Bound;
 use anyhow::{Context, bail};
 use rustix::process::{Pid, setsid, test_kill_process_group};
 use std::ffi::{OsStr, OsString};
@@ -48,29 +46,6 @@ pub fn remove_empty_log() -> io::Result<()> {
         std::fs::remove_file(path)?;
     }
     Ok(())
-}
-
-/// Lets a service without a terminal ignore SIGHUP. That signal then comes from a program such as logrotate, and not from a
-/// terminal that closes.
-pub fn survive_hangups(command: &Subcommand) {
-    let has_terminal = || File::open("/dev/tty").is_ok();
-    let survives = match command {
-        Subcommand::Up(up) => up.in_background || !up.detach && !has_terminal(),
-        Subcommand::Mount(mount) => mount.in_background,
-        Subcommand::Master(_) | Subcommand::Chunkserver(_) | Subcommand::S3(_) => !has_terminal(),
-        _ => false,
-    };
-    if survives {
-        chunkserver::parent::ignore_hangups();
-    }
-}
-
-/// A mount in the background limits its own log. `cairn up` limits those of its servers.
-pub fn bound_of_log(command: &Subcommand) -> Bound {
-    match command {
-        Subcommand::Mount(mount) if mount.in_background => Bound::Own,
-        _ => Bound::None,
-    }
 }
 
 /// Detaches this process from the terminal and the directory in which its command was given.

@@ -7,6 +7,8 @@ use chrono::DateTime;
 use client::{Attr, FileKind};
 use serde_json::{Value, json};
 use std::io::{IsTerminal, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Nanoseconds of a second.
@@ -69,6 +71,11 @@ pub fn printable(name: &[u8]) -> String {
     let text = String::from_utf8_lossy(name);
     let clean = !text.contains(char::REPLACEMENT_CHARACTER) && !text.chars().any(char::is_control);
     if clean { text.into_owned() } else { format!("{}", name.escape_ascii()) }
+}
+
+/// A local path for display.
+pub fn printable_path(path: &Path) -> String {
+    printable(path.as_os_str().as_bytes())
 }
 
 /// The type and permissions, like `drwxr-xr-x`.

@@ -258,6 +258,11 @@ pub async fn ends<'a>(client: &Client, paths: &'a [OsString]) -> anyhow::Result<
     Ok((sources, to))
 }
 
+/// Whether a local target means standard output.
+pub fn is_stdout(target: &OsStr) -> bool {
+    target == "-" || target == "/dev/stdout"
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -3,7 +3,7 @@
 use super::table::{Mount, Table};
 use super::walk;
 use crate::args::{Admin, ClientCommand, Command, Fs, Snapshot};
-use crate::support::paths::names_directory;
+use crate::support::paths::{is_stdout, names_directory};
 use std::ffi::OsString;
 
 /// What a command does with a symbolic link at the end of a path.
@@ -94,7 +94,7 @@ fn of_fs(command: &mut Fs) -> Vec<Argument<'_>> {
         Fs::Get { paths, recursive, .. } => {
             let sources = paths.len().saturating_sub(1).max(1);
             let how = match paths.get(sources) {
-                Some(to) if crate::transfer::get::is_stdout(to) => READS,
+                Some(to) if is_stdout(to) => READS,
                 _ if *recursive => SHOWS,
                 _ => FETCHES,
             };

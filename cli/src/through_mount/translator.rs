@@ -1,12 +1,11 @@
 //! Finds the path in the cluster for a local path, and has the masters confirm it.
 
 use super::arguments::{LastLink, Use};
+use super::same_directory::{self, MOUNTED_INODE};
 use super::table::{Mount, Table};
 use super::walk::{Place, entered, walk};
-use crate::support::output::{notice, printable};
+use crate::support::output::{notice, printable, printable_path};
 use crate::support::paths::{self, join, names_directory, parent};
-use crate::transfer::printable_path;
-use crate::transfer::self_copy::{self, MOUNTED_INODE};
 use anyhow::{Context, bail};
 use client::{Attr, Client, FileKind};
 use common::wire::path::inode_path;
@@ -185,7 +184,7 @@ impl<'a> Translator<'a> {
             let is_same = match identity {
                 Some(_) => found.is_ok_and(|attr| Some(attr.file) == id),
                 // The mount may be of another cluster, which has the same ids. This compares times, too.
-                None => self_copy::is_same(&self.client, dir, &path).await?,
+                None => same_directory::is_same(&self.client, dir, &path).await?,
             };
             if is_same {
                 return Ok(path);

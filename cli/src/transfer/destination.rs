@@ -1,9 +1,9 @@
 //! Where the data of a fetched file goes on this machine, and the temporary file that holds it until it is
 //! complete.
 
-use crate::support::output::eprint_line;
+use crate::support::output::{eprint_line, printable_path};
+use crate::transfer::SET_ID_BITS;
 use crate::transfer::sparse::data_ranges;
-use crate::transfer::{SET_ID_BITS, printable_path};
 use anyhow::{Context, bail};
 use rustix::fs::{FallocateFlags, Gid, Uid, fallocate, fchown, flistxattr_query, listxattr_query};
 use rustix::io::Errno;

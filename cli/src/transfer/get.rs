@@ -1,12 +1,14 @@
 //! `get`: fetches files and trees from the cluster. A local file gets its name when it is complete.
 
-use crate::support::output::{printable, tell_of_made};
-use crate::support::paths::{existing, follow, follow_link, join, name_in_target, names_directory};
+use crate::support::output::{printable, printable_path, tell_of_made};
+use crate::support::paths::{
+    existing, follow, follow_link, is_stdout, join, name_in_target, names_directory,
+};
 use crate::transfer::destination::{Destination, Partial, dir_of, find_destination};
 use crate::transfer::parallel_files::ParallelFiles;
 use crate::transfer::self_copy;
 use crate::transfer::{
-    CopyOptions, TransferProgress, copied_mode, list_source, printable_path, refuse_grown, until_interrupted,
+    CopyOptions, TransferProgress, copied_mode, list_source, refuse_grown, until_interrupted,
 };
 use anyhow::{Context, bail};
 use bytes::Bytes;
@@ -47,10 +49,6 @@ impl Target {
             _ => Target::Path(path),
         }
     }
-}
-
-pub fn is_stdout(target: &OsStr) -> bool {
-    target == "-" || target == "/dev/stdout"
 }
 
 /// Fetches files. Without a target, they go into the current directory.

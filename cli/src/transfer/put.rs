@@ -1,13 +1,13 @@
 //! `put`: stores local files and trees in the cluster.
 
-use crate::support::output::{notice, printable};
+use crate::support::output::{notice, printable, printable_path};
 use crate::support::paths::{Target, ends, join, name_in_target, telling_of_made};
 use crate::transfer::free_space::{self, Size, size_of};
 use crate::transfer::parallel_files::ParallelFiles;
 use crate::transfer::self_copy;
 use crate::transfer::sparse::data_ranges;
 use crate::transfer::{
-    CopyOptions, Present, TransferProgress, copied_mode, make_directory, printable_path, until_interrupted,
+    CopyOptions, Present, TransferProgress, copied_mode, make_directory, until_interrupted,
 };
 use anyhow::{Context, bail};
 use bytes::{Bytes, BytesMut};

@@ -1,7 +1,8 @@
 //! `cairn down`.
 
 use super::started::has_majority;
-use super::{STATUS_WITHIN, host, tell_of_mounts};
+use super::{STATUS_WITHIN, tell_of_mounts};
+use crate::servers::host;
 use crate::support::output::eprint_line;
 use anyhow::bail;
 use client::Status;

@@ -1,6 +1,6 @@
 //! Waits until the servers that `cairn up` has started do their work, and gives up at once if they never can.
 
-use super::{host, is_reached};
+use crate::servers::host::{self, is_reached};
 use crate::support::find_cluster::accepts;
 use crate::support::output::eprint_line;
 use anyhow::{anyhow, bail};
@@ -29,7 +29,7 @@ pub fn check_masters(cluster: &Cluster) -> anyhow::Result<()> {
     let file = cluster.client_file()?;
     // A host that has joined without a master has no certificate of an administrator.
     let had_master = file.certificate.is_some() || file.authority.is_empty();
-    let Some(chunkserver) = super::a_chunkserver(cluster.dir()) else { return Ok(()) };
+    let Some(chunkserver) = host::a_chunkserver(cluster.dir()) else { return Ok(()) };
     let is_here = |addr: &String| addr.parse::<SocketAddr>().is_ok_and(|at| at.ip() == chunkserver.bind);
     let has_master = cluster.names()?.len() > cluster.chunkservers()?.len();
     if had_master && !has_master && file.masters.iter().all(|addr| is_here(addr) && !accepts(addr)) {

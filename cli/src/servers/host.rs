@@ -33,7 +33,7 @@ pub fn client(dir: &Path) -> Option<Client> {
 
 /// The credential of a chunkserver in this directory, with the masters of its configuration.
 pub fn chunkserver_credential(dir: &Path) -> Option<ClientFile> {
-    let config = super::a_chunkserver(dir)?;
+    let config = a_chunkserver(dir)?;
     let own = client::read_client_file(&config.data.first()?.join(chunkserver::credential::FILE)).ok()?;
     Some(ClientFile { masters: config.masters, ..own })
 }
@@ -54,4 +54,18 @@ pub async fn lost_master(credential: &ClientFile, host: IpAddr, own: Option<u64>
          its place. If that directory is lost, run `cairn admin master remove {id}` and `cairn admin token --master` on \
          another host, and then `cairn up --join TOKEN` on this one"
     ))
+}
+
+/// The configuration of a chunkserver that an existing cluster has in this directory.
+pub fn a_chunkserver(dir: &Path) -> Option<chunkserver::config::Config> {
+    if !dir.join(CLIENT_FILE).exists() {
+        return None;
+    }
+    let name = names(dir).ok()?.into_iter().find(|name| name.starts_with("cs"))?;
+    chunkserver::config::Config::read(&dir.join(name).join("config.toml")).ok()
+}
+
+/// Whether other hosts reach the servers in this directory.
+pub fn is_reached(dir: &Path) -> bool {
+    a_chunkserver(dir).is_some_and(|config| !config.bind.is_loopback())
 }

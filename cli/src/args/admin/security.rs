@@ -1,7 +1,8 @@
 //! The command lines of `cairn admin security`, `client` and `certs`.
 
-use super::{member, s3};
-use clap::Subcommand;
+use crate::args::nonempty_path;
+use clap::{Args, Subcommand};
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 #[derive(Subcommand)]
@@ -48,7 +49,7 @@ pub enum ClientCommand {
     )]
     Add {
         #[command(flatten)]
-        new: s3::NewClient,
+        new: NewClient,
         /// Do not let it delete or take snapshots, empty the trash, or delete files without the trash
         ///
         /// It can still overwrite files. Only snapshots protect against that.
@@ -101,4 +102,58 @@ pub enum CertsCommand {
         #[arg(long, requires = "finish")]
         force: bool,
     },
+}
+
+/// A new client, gateway or S3 key.
+#[derive(Args)]
+pub struct NewClient {
+    /// Unique name, such as that of the machine
+    pub name: String,
+    /// Let it read files, but not change them
+    #[arg(long)]
+    pub read_only: bool,
+    /// Let it run all `cairn admin` commands. Others run only some, such as `status` and `health`
+    #[arg(long, conflicts_with = "path")]
+    pub admin: bool,
+    /// Let it see and change nothing outside this directory
+    #[arg(long, value_name = "DIR", value_parser = nonempty_path())]
+    pub path: Option<OsString>,
+    /// End its access after this many days
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=36_500))]
+    pub days: Option<u32>,
+    /// Let it run `cairn s3`: it gets the secrets of all S3 keys within its directory
+    #[arg(long, conflicts_with_all = ["admin", "read_only", "s3"])]
+    pub gateway: bool,
+    /// Make an S3 key, and write it to NAME.env. Needs --path, where / means everything
+    #[arg(long, requires = "path", conflicts_with = "admin")]
+    pub s3: bool,
+    /// With --s3: take the key from a file that sets AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and write
+    /// none
+    ///
+    /// This restores an S3 key after a recovery, or takes over one of another S3 server. The file can also be an
+    /// AWS credentials file, whose only profile or profile `default` is used.
+    #[arg(long, value_name = "FILE", requires = "s3")]
+    pub from: Option<PathBuf>,
+}
+
+pub const DAY_MS: u64 = 24 * 3600 * 1000;
+
+impl NewClient {
+    /// How long its access lasts, in milliseconds.
+    pub fn ms(&self) -> Option<u64> {
+        self.days.map(|days| u64::from(days) * DAY_MS)
+    }
+}
+
+/// A member of a cluster with certificates: `m2`, `cs2` or `client3`.
+fn member(text: &str) -> Result<common::Principal, String> {
+    use common::{ClientNumber, Principal, ServerId};
+    let digits = text.trim_start_matches(|c: char| c.is_ascii_lowercase());
+    let found = match &text[..text.len() - digits.len()] {
+        "m" => digits.parse().ok().map(Principal::Master),
+        "cs" => digits.parse().ok().map(|n| Principal::Server(ServerId(n))),
+        "client" => digits.parse().ok().map(|n| Principal::Client(ClientNumber(n))),
+        _ => None,
+    };
+    found.ok_or_else(|| "a member is named as `admin certs` shows it: m2, cs2 or client3".into())
 }

@@ -1,6 +1,6 @@
-//! The command lines of `cairn s3` and `cairn admin client add`.
+//! The command line of `cairn s3`.
 
-use super::nonempty_path;
+use crate::args::nonempty_path;
 use clap::Args;
 use std::ffi::OsString;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -59,45 +59,6 @@ pub struct S3 {
     /// End when the process with this id, the parent, ends.
     #[arg(long, hide = true)]
     pub die_with_parent: Option<u32>,
-}
-
-/// A new client, gateway or S3 key.
-#[derive(Args)]
-pub struct NewClient {
-    /// Unique name, such as that of the machine
-    pub name: String,
-    /// Let it read files, but not change them
-    #[arg(long)]
-    pub read_only: bool,
-    /// Let it run all `cairn admin` commands. Others run only some, such as `status` and `health`
-    #[arg(long, conflicts_with = "path")]
-    pub admin: bool,
-    /// Let it see and change nothing outside this directory
-    #[arg(long, value_name = "DIR", value_parser = nonempty_path())]
-    pub path: Option<OsString>,
-    /// End its access after this many days
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=36_500))]
-    pub days: Option<u32>,
-    /// Let it run `cairn s3`: it gets the secrets of all S3 keys within its directory
-    #[arg(long, conflicts_with_all = ["admin", "read_only", "s3"])]
-    pub gateway: bool,
-    /// Make an S3 key, and write it to NAME.env. Needs --path, where / means everything
-    #[arg(long, requires = "path", conflicts_with = "admin")]
-    pub s3: bool,
-    /// With --s3: take the key from a file that sets AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and write
-    /// none
-    ///
-    /// This restores an S3 key after a recovery, or takes over one of another S3 server. The file can also be an
-    /// AWS credentials file, whose only profile or profile `default` is used.
-    #[arg(long, value_name = "FILE", requires = "s3")]
-    pub from: Option<PathBuf>,
-}
-
-impl NewClient {
-    /// How long its access lasts, in milliseconds.
-    pub fn ms(&self) -> Option<u64> {
-        self.days.map(|days| u64::from(days) * crate::admin::certificates::DAY_MS)
-    }
 }
 
 fn address(text: &str) -> Result<SocketAddr, String> {

@@ -1,0 +1,107 @@
+//! `cairn admin chunks` and `cairn admin locate`: where the data of a file is.
+
+use crate::files::regular;
+use crate::support::output::{eprint_line, print};
+use client::Client;
+use common::wire::StoreInfo;
+use common::{ChunkHandle, StoreId};
+use serde_json::json;
+use std::time::Duration;
+
+/// How long the primary of a chunk has to tell its length.
+const LENGTH_WITHIN: Duration = Duration::from_secs(2);
+
+fn rack(stores: &[StoreInfo], id: StoreId) -> &str {
+    stores.iter().find(|s| s.store == id).map_or("?", |s| s.rack.as_str())
+}
+
+pub async fn list(client: &Client, file: &[u8], json: bool) -> anyhow::Result<()> {
+    let attr = client.lookup(file).await?;
+    regular(file, &attr)?;
+    let layout = match tokio::time::timeout(LENGTH_WITHIN, client.layout(attr.file)).await {
+        Ok(layout) => layout?,
+        Err(_) => {
+            eprint_line(format_args!(
+                "cairn: the primary of the last chunk does not answer: its length is as last reported"
+            ));
+            client.reported_layout(attr.file).await?
+        }
+    };
+    let stores = client.stores().await?;
+    for chunk in layout.chunks() {
+        let config = &chunk.config;
+        if config.handle == ChunkHandle::HOLE {
+            if json {
+                print(
+                    &json!({"index": chunk.index, "hole": true, "start": chunk.start, "length": chunk.length}),
+                );
+            } else {
+                println!("{:>5} hole at {} length {}", chunk.index, chunk.start, chunk.length);
+            }
+            continue;
+        }
+        let mut replicas = vec![];
+        for store in &config.members {
+            replicas.push((*store, client.replica(config, *store).await));
+        }
+        if json {
+            let list: Vec<_> = replicas
+                .iter()
+                .map(|(store, view)| match view {
+                    Ok(v) => json!({"store": store.0, "rack": rack(&stores, *store), "epoch": v.epoch.0,
+                        "length": v.length, "committed": v.committed.0, "applied": v.applied.0}),
+                    Err(e) => {
+                        json!({"store": store.0, "rack": rack(&stores, *store), "error": e.to_string()})
+                    }
+                })
+                .collect();
+            print(
+                &json!({"index": chunk.index, "handle": config.handle.to_string(), "epoch": config.epoch.0,
+                "start": chunk.start, "length": chunk.length, "sealed": config.sealed.is_some(),
+                "primary": config.primary.0, "replicas": list}),
+            );
+            continue;
+        }
+        let state = if config.sealed.is_some() { "sealed" } else { "open" };
+        println!(
+            "{:>5} {} {} start {} length {} {state} primary {}",
+            chunk.index, config.handle, config.epoch, chunk.start, chunk.length, config.primary
+        );
+        for (store, view) in replicas {
+            let place = format!("{store} on rack {}", rack(&stores, store));
+            match view {
+                Ok(v) => println!(
+                    "      {place}: {}, serials committed {} applied {}, {} bytes",
+                    v.epoch, v.committed, v.applied, v.length
+                ),
+                Err(e) => println!("      {place}: {e}"),
+            }
+        }
+    }
+    Ok(())
+}
+
+pub async fn locate(client: &Client, file: &[u8], offset: u64, json: bool) -> anyhow::Result<()> {
+    let attr = client.lookup(file).await?;
+    regular(file, &attr)?;
+    let layout = client.layout(attr.file).await?;
+    let stores = client.stores().await?;
+    let Some(span) = layout.spans(offset, 1, 1).into_iter().next() else {
+        anyhow::bail!("offset {offset} is beyond the end of the file ({} bytes)", layout.len());
+    };
+    let config = &layout.chunks()[span.chunk].config;
+    for store in &config.members {
+        let info = stores.iter().find(|s| s.store == *store);
+        let (rack, addr) = info.map_or(("?".into(), "?".into()), |s| (s.rack.clone(), s.addr.to_string()));
+        let role = if *store == config.primary { "primary" } else { "secondary" };
+        if json {
+            print(
+                &json!({"handle": config.handle.to_string(), "offset_in_chunk": span.offset, "store": store.0,
+                "rack": rack, "addr": addr, "role": role}),
+            );
+        } else {
+            println!("{} + {}: {store} ({role}) on rack {rack} at {addr}", config.handle, span.offset);
+        }
+    }
+    Ok(())
+}

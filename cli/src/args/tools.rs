@@ -1,0 +1,70 @@
+//! The command lines of `cairn drill`, `cairn sim` and `cairn bench`.
+
+pub mod bench;
+
+use clap::Args;
+use ops::drill::FileSystem;
+use std::path::PathBuf;
+
+/// How long a command runs that may take hours.
+#[derive(Clone, Copy, Debug, Args)]
+pub struct LifetimeOptions {
+    /// Continue when the process that started this command ends (needed with nohup)
+    #[arg(long, global = true)]
+    pub keep_running: bool,
+}
+
+impl LifetimeOptions {
+    /// Ties the command to the process that started it, if it shall not go on alone.
+    pub fn end_with_parent(self) -> std::io::Result<()> {
+        if self.keep_running { Ok(()) } else { ops::shutdown::end_with_parent() }
+    }
+}
+
+/// Which drill, and how.
+#[derive(Args)]
+pub struct Drill {
+    /// Name of the drill; `list` lists them, `all` runs all
+    pub name: String,
+    /// Number of repetitions
+    #[arg(long, default_value_t = 1)]
+    pub repeats: u32,
+    /// Directory for the cluster [default: the temporary directory of the system]
+    #[arg(long)]
+    pub dir: Option<PathBuf>,
+    /// File system of the disks that it makes: ext4, xfs or btrfs
+    #[arg(long, default_value = "ext4")]
+    pub file_system: FileSystem,
+    /// File in which to update the table of results: NAME.csv, or Markdown
+    #[arg(long)]
+    pub table: Option<PathBuf>,
+    #[command(flatten)]
+    pub life: LifetimeOptions,
+}
+
+#[derive(Args)]
+pub struct Sim {
+    /// Scenario; `list` lists them, `all` runs all. In `varied`, each seed draws its own rates of faults
+    #[arg(long, default_value = "varied")]
+    pub scenario: String,
+    /// Number of seeds for each scenario
+    #[arg(long, default_value_t = 1000)]
+    pub seeds: u64,
+    /// First seed
+    #[arg(long, default_value_t = 0)]
+    pub seed: u64,
+    /// Threads [default: one per core]
+    #[arg(long)]
+    pub jobs: Option<usize>,
+    /// Directory for the shortened plan and the trace of a failed run
+    #[arg(long, default_value = ".")]
+    pub save: PathBuf,
+    /// Print a hash of all that the stores send and write, to compare two builds. Names do not change it
+    #[arg(long)]
+    pub fingerprint: bool,
+    /// Run a saved plan once, and print its trace
+    #[arg(long, conflicts_with_all = ["scenario", "seeds", "seed"])]
+    pub replay: Option<PathBuf>,
+    #[command(flatten)]
+    pub life: LifetimeOptions,
+}

@@ -1,0 +1,105 @@
+//! What `cairn up` and `cairn down` tell the user about the cluster.
+
+use super::STATUS_WITHIN;
+use crate::servers::host::{self, a_chunkserver, is_reached};
+use crate::servers::spec::MASTERS;
+use crate::support::output::{eprint_line, print_line};
+use client::Client;
+use common::limits::REPLICATION_DEFAULT;
+use ops::cluster;
+use ops::shell::word;
+use std::io::IsTerminal;
+use std::path::Path;
+use std::time::Duration;
+
+/// Names the directories of this machine where the cluster is mounted, before it stops.
+pub fn tell_of_mounts(dir: &Path) {
+    let is_own = |source: &str| {
+        // As `mount.cairn` gets it: with a directory of the cluster.
+        let named = Path::new(source.split_once(":/").map_or(source, |(named, _)| named));
+        named.is_absolute()
+            && named.canonicalize().is_ok_and(|path| path == dir || path.parent() == Some(dir))
+    };
+    let mounts = mount::mounts().unwrap_or_default();
+    for (point, _) in mounts.into_iter().filter(|(_, source)| is_own(source)) {
+        eprint_line(format_args!(
+            "cairn: still mounted on {}: `umount {}`, since programs there wait for the servers",
+            point.display(),
+            word(&point)
+        ));
+    }
+}
+
+/// Prints where a master in this directory serves the dashboard.
+pub fn tell_of_dashboard(dir: &Path) {
+    let http = |name: &String| master::config::Config::read(&dir.join(name).join("config.toml")).ok()?.http;
+    let names = cluster::names(dir).unwrap_or_default();
+    if let Some(addr) = names.iter().filter(|name| name.starts_with('m')).find_map(http) {
+        print_line(format_args!("  watch it: http://{addr}/"));
+    }
+}
+
+/// Says what to do if the directory of this host's master was deleted, but the cluster still counts on that master.
+pub async fn tell_of_lost_master(dir: &Path) {
+    let (Some(credential), Some(config)) = (host::chunkserver_credential(dir), a_chunkserver(dir)) else {
+        return;
+    };
+    if let Some(advice) = host::lost_master(&credential, config.bind, None).await {
+        eprint_line(format_args!("cairn: {advice}"));
+    }
+}
+
+/// Warns the user about too few chunkservers.
+pub fn tell_of_few(replicas: Option<u8>, others_join: bool) {
+    if others_join {
+        print_line(format_args!(
+            "  files can be stored when a second host has joined. If this host stays alone: `cairn down`, then `cairn up --chunkservers 3`"
+        ));
+    }
+    if let Some(n) = replicas {
+        print_line(format_args!(
+            "files have {n} of {REPLICATION_DEFAULT} replicas; `cairn admin policy /` changes that when there are more chunkservers"
+        ));
+    }
+}
+
+/// Says how other hosts can join, until there are enough masters. Only a terminal may show the token: whoever
+/// reads a log could use it.
+pub async fn invite(dir: &Path, client: &Client) {
+    let is_closed = client::read_client_file(&dir.join(cluster::CLIENT_FILE))
+        .is_ok_and(|file| file.certificate.is_some());
+    if !is_closed || !is_reached(dir) {
+        return;
+    }
+    let masters = tokio::time::timeout(STATUS_WITHIN, client.status()).await;
+    if !matches!(masters, Ok(Ok(status)) if status.masters.len() < MASTERS as usize) {
+        return;
+    }
+    if !std::io::stdout().is_terminal() {
+        print_line(format_args!("  add a host: `cairn admin token --master` prints the token for it"));
+        return;
+    }
+    match client.make_join_token(true).await {
+        Ok(token) => print_line(format_args!("  add a host, within an hour: cairn up --join {token}")),
+        Err(error) => eprint_line(format_args!("cairn: no join token could be made: {error}")),
+    }
+}
+
+/// The state of the cluster in one line, if the leading master answers at once.
+pub async fn status_line(client: &Client) -> Option<String> {
+    // A leader that was just elected answers the second request only when it has heard from the stores.
+    let asked = async { anyhow::Ok((client.status().await?, client.health().await?)) };
+    let (s, health) = tokio::time::timeout(Duration::from_millis(500), asked).await.ok()?.ok()?;
+    let fewest = health.replicas.iter().find(|c| c.live < c.want);
+    let replicas = match (health.lacking(), fewest) {
+        (0, _) | (_, None) => "all replicas live".into(),
+        (lacking, Some(fewest)) => {
+            format!("{lacking} with too few live replicas, some with {}", fewest.live)
+        }
+    };
+    let leader = s.leader.map_or("none".into(), |l| format!("m{l}"));
+    Some(format!(
+        "leader {leader} (term {})  stores {}/{}  files {}  chunks {} ({replicas})",
+        s.term, s.stores.1, s.stores.0, s.files, s.chunks
+    ))
+}

@@ -1,0 +1,55 @@
+//! Recognizes a directory of the cluster in a mount that does not name its cluster.
+
+use super::FUSE_MAGIC;
+use crate::support::output::printable_path;
+use anyhow::Context;
+use client::{Client, FileKind};
+use rustix::fs::statfs;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::time::Duration;
+
+/// The inode number of a mounted directory, whatever its id is.
+pub const MOUNTED_INODE: u64 = 1;
+/// A mount may show older times for a second.
+const TRIES: u32 = 4;
+const AGAIN: Duration = Duration::from_millis(400);
+
+/// Whether a local directory is one of the cluster's, seen through a mount. Directories of another cluster can have
+/// the same number, but were not changed at the same nanosecond.
+pub async fn is_same(client: &Client, local: &Path, path: &[u8]) -> anyhow::Result<bool> {
+    let about = || format!("read {}", printable_path(local));
+    if statfs(local).with_context(about)?.f_type != FUSE_MAGIC {
+        return Ok(false);
+    }
+    for _ in 0..TRIES {
+        let Ok(attr) = client.lookup(path).await else { return Ok(false) };
+        let meta = std::fs::metadata(local).with_context(about)?;
+        let has_same_id = match meta.ino() {
+            MOUNTED_INODE => has_same_entry(client, local, path).await,
+            ino => ino == attr.file.0,
+        };
+        if !has_same_id || attr.kind != FileKind::Directory {
+            return Ok(false);
+        }
+        if meta.ctime() * 1_000_000_000 + meta.ctime_nsec() == attr.ctime_ns {
+            return Ok(true);
+        }
+        tokio::time::sleep(AGAIN).await;
+    }
+    Ok(false)
+}
+
+/// Whether the first entry of a directory in the cluster is in a local one, too, or both are empty.
+async fn has_same_entry(client: &Client, local: &Path, path: &[u8]) -> bool {
+    let Ok((entries, _)) = client.list_page(path, b"", 1).await else { return false };
+    match entries.first() {
+        Some(first) => {
+            let here = local.join(OsStr::from_bytes(&first.name)).symlink_metadata();
+            here.is_ok_and(|meta| meta.ino() == first.attr.file.0)
+        }
+        None => local.read_dir().is_ok_and(|mut all| all.next().is_none()),
+    }
+}
