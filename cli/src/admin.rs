@@ -1,4 +1,5 @@
-//! Commands for administrators.
+//! Commands for administrators, each in a file of its own or with related ones. They start no server, and may
+//! import `files` and the folders below it.
 
 pub(crate) mod audit;
 pub(crate) mod backup;

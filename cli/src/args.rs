@@ -1,4 +1,5 @@
-//! The command line.
+//! The command line and its help texts, with one file for each folder of commands. This folder only parses,
+//! and imports no other.
 
 mod admin;
 mod files;

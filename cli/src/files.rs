@@ -1,4 +1,4 @@
-//! Commands on files and directories.
+//! Commands on files, directories and snapshots. They use the client library, and `transfer` for copies.
 
 pub(crate) mod owners;
 pub(crate) mod snapshot;
@@ -11,11 +11,10 @@ use crate::support::output::{
     attr_json, format_bytes, format_time, mode, not_text, plural, print, printable, with_seconds,
 };
 use crate::support::paths::{
-    FollowLinks, Target, existing, follow, in_directory, name, parent, resolve, telling_of_made,
+    FollowLinks, Target, existing, follow, in_directory, join, name, parent, path, resolve, telling_of_made,
 };
-pub use crate::support::paths::{join, path};
-use crate::transfer::CopyOptions;
 use crate::transfer::copy::{self, Keep};
+use crate::transfer::{CopyOptions, get, put};
 use anyhow::{Context, bail};
 use client::{Attr, Client, Entry, FileKind};
 use common::Code;
@@ -36,10 +35,10 @@ const TRASH_LINES: usize = 20;
 pub async fn run(client: Client, command: Fs, json: bool) -> anyhow::Result<()> {
     match command {
         Fs::Put { recursive, update, paths } => {
-            crate::transfer::put::put(client, CopyOptions { recursive, update }, &paths, json).await
+            put::put(client, CopyOptions { recursive, update }, &paths, json).await
         }
         Fs::Get { recursive, update, paths } => {
-            crate::transfer::get::get(client, CopyOptions { recursive, update }, &paths, json).await
+            get::get(client, CopyOptions { recursive, update }, &paths, json).await
         }
         Fs::Cat { paths } => each(&paths, async |p| cat(&client, p).await).await,
         Fs::Ls { long, owners, numeric, human_readable, recursive, path: p, help: _, all: _ } => {
@@ -65,7 +64,7 @@ pub async fn run(client: Client, command: Fs, json: bool) -> anyhow::Result<()> 
             each(&paths, async |p| rm(&client, recursive, force, p).await).await
         }
         Fs::Tree { path: p } => {
-            crate::files::tree::tree(&client, &existing(&client, &or_begin(&client, p)).await?, json).await
+            tree::tree(&client, &existing(&client, &or_begin(&client, p)).await?, json).await
         }
         Fs::Du { path: p, .. } => du(&client, &existing(&client, &or_begin(&client, p)).await?, json).await,
         Fs::Df { path: p, .. } => df(&client, &follow(&client, &or_begin(&client, p)).await?.0, json).await,
@@ -87,7 +86,7 @@ pub async fn run(client: Client, command: Fs, json: bool) -> anyhow::Result<()> 
                 }
                 None => from.clone(),
             };
-            telling_of_made(&client, &to, crate::files::undelete::run(&client, &from, &to, json)).await
+            telling_of_made(&client, &to, undelete::run(&client, &from, &to, json)).await
         }
         Fs::Undelete { path: None, .. } => trash(&client, json).await,
     }

@@ -1,4 +1,5 @@
-//! `cairn mount`: mounts the cluster in a directory of this machine.
+//! `cairn mount`: mounts the cluster in a directory of this machine. This folder owns the options, the
+//! process and its signals; the crate `mount` answers the kernel. It imports `args` and `support`.
 
 pub(crate) mod dev_fuse;
 pub(crate) mod helper;

@@ -1,4 +1,5 @@
-//! Commands that run servers: one in the foreground, or all those of a host.
+//! Commands that run servers: one in the foreground, or all those of a host. This folder starts and stops
+//! their processes, and sets up their directories. It may import all other folders.
 
 pub(crate) mod foreground;
 mod host;

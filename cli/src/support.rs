@@ -1,4 +1,5 @@
-//! What all commands need: finding the cluster, paths, output and the log.
+//! What all commands need: the cluster and a client for it, paths, output and the log. This folder knows no
+//! command and no option, and imports no other.
 
 pub(crate) mod background;
 pub(crate) mod connect;

@@ -1,5 +1,5 @@
 //! Replaces paths that lead through a mount by paths in the cluster, before a command begins. The commands themselves
-//! know only the latter.
+//! know only the latter. This folder changes no file, and imports `args` and `support`.
 //!
 //! - In a working directory within a mount, a relative path means the file that it means to the shell.
 //! - So does an absolute path through a mount, unless the cluster has that path itself.

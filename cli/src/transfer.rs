@@ -1,4 +1,5 @@
-//! What `put`, `get` and `cp` share: progress, which files are unchanged, and the attributes that a copy gets.
+//! Copies files and trees: `put`, `get` and `cp`. This folder owns temporary files and progress, and imports
+//! `through_mount` and `support`. This file has what the three commands share.
 
 pub(crate) mod copy;
 pub(crate) mod destination;

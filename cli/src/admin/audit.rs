@@ -1,8 +1,8 @@
 //! `cairn admin audit`: compares the replicas of chunks with each other.
 
 use crate::admin::replicas;
-use crate::files::join;
 use crate::support::output::{format_bytes, plural, print, printable};
+use crate::support::paths::join;
 use anyhow::{Context, bail};
 use client::{Client, Error, FileKind};
 use common::checksum::crc32c;

@@ -69,7 +69,7 @@ pub fn apply(args: &mut Mount) -> anyhow::Result<(Options, Duration)> {
     );
     let for_kernel = |flag| mount::mount_option(flag).unwrap_or_else(|| mount::kernel_option(flag));
     let options = Options {
-        root: args.root.as_deref().map(crate::files::path).unwrap_or_default(),
+        root: args.root.as_deref().map(crate::support::paths::path).unwrap_or_default(),
         cache: if args.strict { Cache::Strict } else { Cache::CloseToOpen },
         allow_other: args.allow_other,
         local_locks: args.local_locks,

@@ -33,7 +33,7 @@ pub fn client(dir: &Path) -> Option<Client> {
 
 /// The credential of a chunkserver in this directory, with the masters of its configuration.
 pub fn chunkserver_credential(dir: &Path) -> Option<ClientFile> {
-    let config = a_chunkserver(dir)?;
+    let config = chunkserver_config(dir)?;
     let own = client::read_client_file(&config.data.first()?.join(chunkserver::credential::FILE)).ok()?;
     Some(ClientFile { masters: config.masters, ..own })
 }
@@ -57,7 +57,7 @@ pub async fn lost_master(credential: &ClientFile, host: IpAddr, own: Option<u64>
 }
 
 /// The configuration of a chunkserver that an existing cluster has in this directory.
-pub fn a_chunkserver(dir: &Path) -> Option<chunkserver::config::Config> {
+pub fn chunkserver_config(dir: &Path) -> Option<chunkserver::config::Config> {
     if !dir.join(CLIENT_FILE).exists() {
         return None;
     }
@@ -66,6 +66,6 @@ pub fn a_chunkserver(dir: &Path) -> Option<chunkserver::config::Config> {
 }
 
 /// Whether other hosts reach the servers in this directory.
-pub fn is_reached(dir: &Path) -> bool {
-    a_chunkserver(dir).is_some_and(|config| !config.bind.is_loopback())
+pub fn is_reachable(dir: &Path) -> bool {
+    chunkserver_config(dir).is_some_and(|config| !config.bind.is_loopback())
 }

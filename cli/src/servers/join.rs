@@ -46,7 +46,7 @@ pub fn host(args: &Up, given: &str) -> anyhow::Result<Infallible> {
     }
     let token = read(given)?;
     let bind = args.bind.or_else(|| own_address(&token.addr));
-    let spec = spec::spec_of_joined(
+    let spec = spec::of_joining_host(
         args,
         bind.context("--bind: name the address by which others reach this machine")?,
     )?;
@@ -115,8 +115,8 @@ fn chunkservers_again(dir: &Path, given: &str, token: &mut Option<Token>) -> any
 /// Gives this host a master in place of one that was removed, and whose directory was deleted.
 fn master_again(args: &Up, given: &str, token: Option<Token>) -> anyhow::Result<()> {
     let token = token.map_or_else(|| read(given), Ok)?;
-    let bind = args.bind.or_else(|| Some(host::a_chunkserver(&args.dir)?.bind));
-    let spec = spec::spec_of_joined(args, bind.context("--bind: name the address of this machine")?)?;
+    let bind = args.bind.or_else(|| Some(host::chunkserver_config(&args.dir)?.bind));
+    let spec = spec::of_joining_host(args, bind.context("--bind: name the address of this machine")?)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     if let Some(credential) = host::chunkserver_credential(&args.dir) {
         runtime.block_on(refuse_lost_master(&credential, spec.bind, None))?;

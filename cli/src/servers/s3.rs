@@ -38,7 +38,7 @@ pub fn run(args: S3, cluster: &Option<String>) -> anyhow::Result<()> {
 async fn serve(client: Client, args: S3) -> anyhow::Result<()> {
     s3_keys::need_certificates(&client)?;
     let listener = listen(args.listen).map_err(|error| cannot_listen(args.listen, &error, "--listen"))?;
-    let root = args.root.as_deref().map_or_else(|| client.directory().to_vec(), crate::files::path);
+    let root = args.root.as_deref().map_or_else(|| client.directory().to_vec(), crate::support::paths::path);
     let scheme = if args.cert.is_some() { "https" } else { "http" };
     let options = Options {
         root,

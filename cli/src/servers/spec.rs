@@ -1,7 +1,7 @@
 //! Which servers the options of `cairn up` ask for, and where they differ from those that exist.
 
 use crate::args::Up;
-use crate::servers::host::a_chunkserver;
+use crate::servers::host::chunkserver_config;
 use anyhow::bail;
 use ops::cluster::{Cluster, Ports, Security, Spec};
 use std::collections::BTreeSet;
@@ -15,13 +15,13 @@ const RACKS: u32 = 3;
 
 /// Whether a new cluster begins with one master and one chunkserver on this host, and others shall join.
 pub fn is_for_several_hosts(args: &Up) -> bool {
-    let is_reached = args.bind.is_some_and(|bind| !bind.is_loopback());
-    is_reached && args.masters.is_none() && args.chunkservers.is_none() && args.racks.is_none()
+    let is_reachable = args.bind.is_some_and(|bind| !bind.is_loopback());
+    is_reachable && args.masters.is_none() && args.chunkservers.is_none() && args.racks.is_none()
 }
 
 /// The properties of a new cluster, or of new chunkservers of an existing one.
 pub fn spec(args: &Up) -> anyhow::Result<Spec> {
-    let existing = a_chunkserver(&args.dir);
+    let existing = chunkserver_config(&args.dir);
     let bind = args.bind.or(existing.as_ref().map(|config| config.bind));
     let bind = bind.unwrap_or(Ipv4Addr::LOCALHOST.into());
     if existing.is_none() && is_for_several_hosts(args) {
@@ -36,7 +36,7 @@ pub fn spec(args: &Up) -> anyhow::Result<Spec> {
 }
 
 /// The properties of the servers of a host that joins a cluster.
-pub fn spec_of_joined(args: &Up, bind: IpAddr) -> anyhow::Result<Spec> {
+pub fn of_joining_host(args: &Up, bind: IpAddr) -> anyhow::Result<Spec> {
     let ports = if bind.is_loopback() { Ports::Any } else { Ports::Fixed };
     spec_with(args, bind, ports, (1, 1, 0))
 }
@@ -94,7 +94,7 @@ pub fn refuse_other_masters(cluster: &Cluster, wanted: Option<u32>) -> anyhow::R
 }
 
 /// Options for new servers that differ from what the existing servers have.
-pub fn of_new_servers(args: &Up, cluster: &Cluster) -> anyhow::Result<Vec<&'static str>> {
+pub fn ignored_options(args: &Up, cluster: &Cluster) -> anyhow::Result<Vec<&'static str>> {
     let configs = cluster
         .chunkservers()?
         .into_iter()

@@ -11,14 +11,14 @@ pub use down::down;
 pub use named::local_dir;
 
 use crate::args::Up;
-use crate::servers::host::is_reached;
+use crate::servers::host::is_reachable;
 use crate::servers::join;
 use crate::servers::spec::{is_for_several_hosts, refuse_other_masters, spec};
 use crate::support::output::{eprint_line, format_age, print_line};
 use crate::support::{background, log, own_clusters};
 use anyhow::{Context, bail};
 use client::{Client, Config};
-use notices::{invite, status_line, tell_of_dashboard, tell_of_few, tell_of_mounts};
+use notices::{invite, status_line, tell_of_dashboard, tell_of_mounts, warn_of_few_replicas};
 use ops::cluster::{self, Cluster, Spec};
 use ops::shell::word;
 use s3_gateway::{Gateway, NO_GATEWAY};
@@ -123,7 +123,7 @@ async fn run(args: &Up, spec: &Spec) -> anyhow::Result<()> {
             cluster.dir().display()
         ));
     }
-    tell_of_few(few, is_new && is_for_several_hosts(args));
+    warn_of_few_replicas(few, is_new && is_for_several_hosts(args));
     match &client {
         Some(client) => {
             print_line(format_args!("  use it: cairn --cluster {} ls /", word(cluster.dir())));
@@ -153,7 +153,7 @@ async fn run(args: &Up, spec: &Spec) -> anyhow::Result<()> {
         tokio::select! {
             _ = ticks.tick() => {}
             _ = masters.tick() => {
-                if let Some(client) = client.as_ref().filter(|_| is_reached(cluster.dir())) {
+                if let Some(client) = client.as_ref().filter(|_| is_reachable(cluster.dir())) {
                     record_masters(&cluster, client).await;
                 }
             }
@@ -272,7 +272,7 @@ fn detach(args: &Up) -> anyhow::Result<()> {
         tell_of_dashboard(&args.dir);
     }
     let others_join = is_for_several_hosts(args);
-    tell_of_few(few_replicas(&args.dir)?.filter(|_| is_new && !others_join), is_new && others_join);
+    warn_of_few_replicas(few_replicas(&args.dir)?.filter(|_| is_new && !others_join), is_new && others_join);
     // Its log must not contain a token.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {

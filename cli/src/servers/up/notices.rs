@@ -1,7 +1,7 @@
 //! What `cairn up` and `cairn down` tell the user about the cluster.
 
 use super::STATUS_WITHIN;
-use crate::servers::host::{self, a_chunkserver, is_reached};
+use crate::servers::host::{self, chunkserver_config, is_reachable};
 use crate::servers::spec::MASTERS;
 use crate::support::output::{eprint_line, print_line};
 use client::Client;
@@ -41,7 +41,8 @@ pub fn tell_of_dashboard(dir: &Path) {
 
 /// Says what to do if the directory of this host's master was deleted, but the cluster still counts on that master.
 pub async fn tell_of_lost_master(dir: &Path) {
-    let (Some(credential), Some(config)) = (host::chunkserver_credential(dir), a_chunkserver(dir)) else {
+    let (Some(credential), Some(config)) = (host::chunkserver_credential(dir), chunkserver_config(dir))
+    else {
         return;
     };
     if let Some(advice) = host::lost_master(&credential, config.bind, None).await {
@@ -50,7 +51,7 @@ pub async fn tell_of_lost_master(dir: &Path) {
 }
 
 /// Warns the user about too few chunkservers.
-pub fn tell_of_few(replicas: Option<u8>, others_join: bool) {
+pub fn warn_of_few_replicas(replicas: Option<u8>, others_join: bool) {
     if others_join {
         print_line(format_args!(
             "  files can be stored when a second host has joined. If this host stays alone: `cairn down`, then `cairn up --chunkservers 3`"
@@ -68,7 +69,7 @@ pub fn tell_of_few(replicas: Option<u8>, others_join: bool) {
 pub async fn invite(dir: &Path, client: &Client) {
     let is_closed = client::read_client_file(&dir.join(cluster::CLIENT_FILE))
         .is_ok_and(|file| file.certificate.is_some());
-    if !is_closed || !is_reached(dir) {
+    if !is_closed || !is_reachable(dir) {
         return;
     }
     let masters = tokio::time::timeout(STATUS_WITHIN, client.status()).await;

@@ -3,7 +3,7 @@
 use super::notices::tell_of_lost_master;
 use super::started::{self, Newcomers};
 use crate::args::Up;
-use crate::servers::spec::{MASTERS, of_new_servers};
+use crate::servers::spec::{MASTERS, ignored_options};
 use crate::support::find_cluster::owner;
 use crate::support::output::eprint_line;
 use anyhow::bail;
@@ -35,7 +35,7 @@ pub async fn start(cluster: &mut Cluster, spec: &Spec, args: &Up) -> anyhow::Res
     if more > 0 {
         cluster.set_stores_on_disk(spec.chunkservers)?;
     } else if !cluster::is_new(cluster.dir()) {
-        for option in of_new_servers(args, cluster)? {
+        for option in ignored_options(args, cluster)? {
             eprint_line(format_args!(
                 "cairn: {option} has no effect: it applies to new servers, and {} has a cluster already. For a new \
                  cluster, name another directory with --dir",

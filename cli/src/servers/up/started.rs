@@ -1,6 +1,6 @@
 //! Waits until the servers that `cairn up` has started do their work, and gives up at once if they never can.
 
-use crate::servers::host::{self, is_reached};
+use crate::servers::host::{self, is_reachable};
 use crate::support::find_cluster::accepts;
 use crate::support::output::eprint_line;
 use anyhow::{anyhow, bail};
@@ -29,7 +29,7 @@ pub fn check_masters(cluster: &Cluster) -> anyhow::Result<()> {
     let file = cluster.client_file()?;
     // A host that has joined without a master has no certificate of an administrator.
     let had_master = file.certificate.is_some() || file.authority.is_empty();
-    let Some(chunkserver) = host::a_chunkserver(cluster.dir()) else { return Ok(()) };
+    let Some(chunkserver) = host::chunkserver_config(cluster.dir()) else { return Ok(()) };
     let is_here = |addr: &String| addr.parse::<SocketAddr>().is_ok_and(|at| at.ip() == chunkserver.bind);
     let has_master = cluster.names()?.len() > cluster.chunkservers()?.len();
     if had_master && !has_master && file.masters.iter().all(|addr| is_here(addr) && !accepts(addr)) {
@@ -48,7 +48,7 @@ pub async fn wait_until_healthy(cluster: &mut Cluster) -> anyhow::Result<Option<
     if cluster::is_new(cluster.dir()) {
         return cluster.wait_until_healthy().await.map(Some);
     }
-    let (own, is_reached) = (host::masters(cluster.dir()), is_reached(cluster.dir()));
+    let (own, is_reachable) = (host::masters(cluster.dir()), is_reachable(cluster.dir()));
     let (client, ended) = (Client::new(cluster.client_config()?)?, RefCell::new(BTreeSet::new()));
     let healthy = cluster.wait_until_running_are_healthy(|name, error| {
         tell_of(&error);
@@ -58,7 +58,7 @@ pub async fn wait_until_healthy(cluster: &mut Cluster) -> anyhow::Result<Option<
     let healthy = tokio::select! {
         healthy = healthy => Some(healthy?),
         error = lack_of_majority(&client, &own, &ended) => return Err(error),
-        () = tokio::time::sleep(OTHERS_WITHIN), if is_reached => None,
+        () = tokio::time::sleep(OTHERS_WITHIN), if is_reachable => None,
     };
     if !ended.borrow().is_empty() {
         eprint_line(format_args!("cairn: the other servers of this host go on"));
@@ -127,7 +127,7 @@ impl Newcomers {
         let is_newcomer = |name: &String| {
             let has_run = dir.join(name).join("log.txt").exists();
             match name.starts_with("cs") {
-                true => host::stores(dir, name).is_empty() && (!has_run || is_reached(dir)),
+                true => host::stores(dir, name).is_empty() && (!has_run || is_reachable(dir)),
                 false => !has_run,
             }
         };
