@@ -6,7 +6,7 @@ pub(crate) mod tree;
 pub(crate) mod undelete;
 
 use crate::args::Fs;
-use crate::support::failures::Failures;
+use crate::support::failures::{Failures, code_of};
 use crate::support::output::{
     attr_json, format_bytes, format_time, mode, not_text, plural, print, printable, with_seconds,
 };
@@ -127,8 +127,7 @@ enum Form {
 async fn ls(client: &Client, dir: &[u8], recursive: bool, mut form: Form) -> anyhow::Result<()> {
     let attr = client.lookup(dir).await?;
     if attr.kind != FileKind::Directory {
-        let name = dir.rsplit(|b| *b == b'/').next().unwrap_or(dir).to_vec();
-        line(dir, &Entry { name, attr: client.stat(dir).await? }, &mut form);
+        line(dir, &Entry { name: name(dir).into(), attr: client.stat(dir).await? }, &mut form);
         return Ok(());
     }
     let mut dirs = vec![dir.to_vec()];
@@ -268,7 +267,7 @@ async fn rm(client: &Client, recursive: bool, force: bool, typed: &OsStr) -> any
         anyhow::Ok((full, attr))
     };
     let (full, attr) = match found.await {
-        Err(e) if force && code(&e) == Some(Code::NotFound) => return Ok(()),
+        Err(e) if force && code_of(&e) == Some(Code::NotFound) => return Ok(()),
         found => found?,
     };
     if full == b"/" {
@@ -278,11 +277,6 @@ async fn rm(client: &Client, recursive: bool, force: bool, typed: &OsStr) -> any
         bail!("{}: is a directory; -r deletes directories", printable(&full));
     }
     Ok(client.unlink(&full, recursive).await?)
-}
-
-/// The code of a refusal by the cluster, if it was one.
-fn code(error: &anyhow::Error) -> Option<Code> {
-    error.downcast_ref::<client::Error>().and_then(client::Error::code)
 }
 
 async fn du(client: &Client, root: &[u8], json: bool) -> anyhow::Result<()> {

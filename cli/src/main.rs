@@ -75,7 +75,9 @@ fn begin(command: &Command) -> anyhow::Result<Option<Log>> {
         Command::S3(_) => servers::foreground::SERVER_LOG,
         _ => "off",
     };
-    Log::start(level, bound_of_log(command)).context("start the log").map(Some)
+    // A mount in the background limits its own log. `cairn up` limits those of its servers.
+    let is_own = matches!(command, Command::Mount(mount) if mount.in_background);
+    Log::start(level, if is_own { Bound::Own } else { Bound::None }).context("start the log").map(Some)
 }
 
 /// Lets a service without a terminal ignore SIGHUP. That signal then comes from a program such as logrotate, and not from a
@@ -93,38 +95,29 @@ fn survive_hangups(command: &Command) {
     }
 }
 
-/// A mount in the background limits its own log. `cairn up` limits those of its servers.
-fn bound_of_log(command: &Command) -> Bound {
-    match command {
-        Command::Mount(mount) if mount.in_background => Bound::Own,
-        _ => Bound::None,
-    }
-}
-
 fn run(mut args: Cairn) -> anyhow::Result<()> {
     through_mount::translate(&mut args)?;
-    match args.command {
-        Command::Up(up) => servers::up::up(up, args.cluster.as_deref()),
-        Command::Down { dir } => servers::up::down(&servers::up::local_dir(dir, args.cluster)),
-        Command::Master(master) => servers::foreground::master(master, args.json),
+    let Cairn { command, cluster, json } = args;
+    match command {
+        Command::Up(up) => servers::up::up(up, cluster.as_deref()),
+        Command::Down { dir } => servers::up::down(&servers::up::local_dir(dir, cluster)),
+        Command::Master(master) => servers::foreground::master(master, json),
         Command::Chunkserver(server) => servers::foreground::chunkserver(server),
         Command::Completions { shell } => {
             tools::completions::print_script(shell).context("write the completions")
         }
         Command::ManPages { dir } => tools::man::write(Cairn::command(), &dir)
             .with_context(|| format!("write manual pages to {}", dir.display())),
-        Command::Drill(options) => tools::drill::run(options, args.json),
-        Command::Sim(options) => tools::simulate::run(options, args.json),
+        Command::Drill(options) => tools::drill::run(options, json),
+        Command::Sim(options) => tools::simulate::run(options, json),
         Command::Node => sim::jsonl::run(std::io::BufReader::new(std::io::stdin()), std::io::stdout()),
-        Command::Mount(options) => mount::run(options, &args.cluster),
-        Command::S3(options) => servers::s3::run(options, &args.cluster),
-        Command::Fs(command) => {
-            with_config(find(&args.cluster)?, |client| files::run(client, command, args.json))
-        }
+        Command::Mount(options) => mount::run(options, &cluster),
+        Command::S3(options) => servers::s3::run(options, &cluster),
+        Command::Fs(command) => with_config(find(&cluster)?, |client| files::run(client, command, json)),
         Command::Snapshot { command } => {
-            with_config(find(&args.cluster)?, |client| files::snapshot::run(client, command, args.json))
+            with_config(find(&cluster)?, |client| files::snapshot::run(client, command, json))
         }
-        Command::Admin { command } => admin::run(command, &args.cluster, args.json),
-        Command::Bench(bench) => tools::benchmark::run(&args.cluster, bench, args.json),
+        Command::Admin { command } => admin::run(command, &cluster, json),
+        Command::Bench(bench) => tools::benchmark::run(&cluster, bench, json),
     }
 }

@@ -14,7 +14,6 @@ use client::{Client, RepeatedRequests};
 use common::metrics::{CLIENT_HEDGED_READS, CLIENT_RETRIES, Page};
 use common_net::http::{self, Routes};
 use mount::Requests;
-use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -244,10 +243,7 @@ fn warning_of_hidden_entries(point: &Path) -> Option<String> {
 /// Runs the same command in the background, and waits until the cluster is mounted.
 fn detach(args: &Mount, point: &Path) -> anyhow::Result<()> {
     let (log, log_path) = match &args.log {
-        Some(path) => {
-            let log = File::options().append(true).create(true).open(path);
-            (log.with_context(|| format!("open {}", path.display()))?, path.clone())
-        }
+        Some(path) => (background::open_log(path)?, path.clone()),
         None => {
             let path = log_path(point, find_cluster::owner()?.uid);
             (background::new_log(&path)?, path)

@@ -98,7 +98,7 @@ pub async fn make_directory(client: &Client, path: &[u8], mode: u32) -> client::
 
 /// Carries out a copy until a signal ends the process. Dropping it removes incomplete files, except those that are being
 /// overwritten.
-pub async fn until_interrupted(copy: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+pub async fn until_interrupted<T>(copy: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let asked = ops::shutdown::shutdown_signal()?;
     tokio::select! {
         done = copy => done,

@@ -393,8 +393,7 @@ fn tell_difference(path: &[u8], found: &Difference, places: &Places, repaired: O
             "wrong": ids(&wrong), "made_anew": repaired.map(|s| s.0)}),
         );
     }
-    let list = |stores: &[StoreId]| stores.iter().map(|s| s.to_string()).collect::<Vec<_>>().join(", ");
-    let camps = found.camps.iter().map(|camp| list(camp)).collect::<Vec<_>>().join(" | ");
+    let camps = found.camps.iter().map(|camp| replicas::names(camp)).collect::<Vec<_>>().join(" | ");
     let (path, at) = (printable(path), found.at);
     println!("{path}: the replicas of {handle} differ, first at byte {at} of the chunk: {camps}");
     match repaired {

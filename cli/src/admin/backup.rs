@@ -2,6 +2,7 @@
 
 use crate::support::output::{format_bytes, format_time, print, with_seconds};
 use crate::transfer::destination::{Partial, dir_of};
+use crate::transfer::until_interrupted;
 use anyhow::{Context, bail, ensure};
 use client::Client;
 use common::Code;
@@ -18,12 +19,8 @@ pub async fn run(client: &Client, path: &Path, replace: bool, json: bool) -> any
     ensure!(replace || path.symlink_metadata().is_err(), exists(path));
     // Only this user can read it, since it contains the names of all files.
     let (part, file) = Partial::file(path)?;
-    let asked = ops::shutdown::shutdown_signal()?;
     // If interrupted, an incomplete file is removed.
-    let (bytes, made) = tokio::select! {
-        made = make(client, file, part, path, replace) => made?,
-        _ = asked => bail!("interrupted"),
-    };
+    let (bytes, made) = until_interrupted(make(client, file, part, path, replace)).await?;
     match json {
         true => print(&with_seconds(
             json!({"file": path.to_string_lossy(), "bytes": bytes, "cluster": made.cluster.to_string(),

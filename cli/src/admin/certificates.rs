@@ -2,6 +2,7 @@
 
 use crate::admin::s3_keys;
 use crate::args::{CertsCommand, ClientCommand, DAY_MS, NewClient};
+use crate::support::failures::code_of;
 use crate::support::output::{eprint_line, print, printable};
 use crate::support::paths::follow;
 use anyhow::{Context, anyhow, bail};
@@ -51,13 +52,11 @@ pub async fn certificates(client: &Client, command: Option<CertsCommand>, json: 
         None => show(client, client.members().await?.iter(), json).await,
         Some(CertsCommand::Revoke { member }) => {
             let removed = remove(client, member, &member.to_string(), json).await;
-            removed.map_err(|error| {
-                match error.downcast_ref::<client::Error>().and_then(client::Error::code) {
-                    Some(Code::NotFound) => {
-                        anyhow!("{member}: no such member; `cairn admin certs` lists them")
-                    }
-                    _ => error,
+            removed.map_err(|error| match code_of(&error) {
+                Some(Code::NotFound) => {
+                    anyhow!("{member}: no such member; `cairn admin certs` lists them")
                 }
+                _ => error,
             })
         }
         Some(CertsCommand::Rotate { finish: false, .. }) => {

@@ -4,7 +4,7 @@ mod clean;
 
 use crate::admin::doctor;
 use crate::support::find_cluster;
-use crate::support::output::{eprint_line, format_time, print};
+use crate::support::output::{eprint_line, format_time, now_ns, print};
 use anyhow::{Context, ensure};
 use clean::{NameCleaner, quoted_paths, without_secrets};
 use client::{Client, Config};
@@ -15,7 +15,7 @@ use std::io::{Read, Seek, SeekFrom};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// The output of these commands is collected. The last value tells whether it can contain names of files.
@@ -65,8 +65,7 @@ pub async fn run(
     names: bool,
     json: bool,
 ) -> anyhow::Result<()> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let time = format_time(now.as_nanos() as i64).replace(' ', "-").replace(':', "");
+    let time = format_time(now_ns()).replace(' ', "-").replace(':', "");
     let top = format!("cairn-diag-{time}");
     let file = file.unwrap_or_else(|| format!("{top}.tar.gz").into());
     ensure!(!file.exists(), "{} exists: remove it, or name another file", file.display());

@@ -3,7 +3,7 @@
 mod judge;
 
 use crate::support::find_cluster::{self, DEFAULT_DIR};
-use crate::support::output::print;
+use crate::support::output::{now_ns, print};
 use anyhow::ensure;
 use client::{Client, Config};
 use judge::{Finding, Level, Role, WriteTimes};
@@ -15,7 +15,7 @@ use std::net::{TcpListener, ToSocketAddrs};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 /// The usual paths of the servers' configurations, as in `docs/deploy.md`.
 pub const CONFIGS: [&str; 2] = ["/etc/cairn/master.toml", "/etc/cairn/chunkserver.toml"];
@@ -96,15 +96,13 @@ async fn examine(cluster: &Option<String>, configs: &[PathBuf], tell: &mut dyn F
             Ok(server) => {
                 for mistake in server.mistakes() {
                     let remedy = "correct the file, and restart the server";
-                    tell(
-                        Finding::new(Level::Warning, "configuration", mistake, remedy).about(path.display()),
-                    );
+                    tell(Finding::warning("configuration", mistake, remedy).about(path.display()));
                 }
                 named.add(server);
             }
             Err(why) => {
                 let remedy = "correct the file; docs/configuration.md describes each key";
-                tell(Finding::new(Level::Error, "configuration", why, remedy));
+                tell(Finding::error("configuration", why, remedy));
             }
         }
     }
@@ -114,12 +112,7 @@ async fn examine(cluster: &Option<String>, configs: &[PathBuf], tell: &mut dyn F
     examine_machine(&named, tell);
     if named.directories.is_empty() {
         let remedy = "name the configurations of servers with --config";
-        tell(Finding::new(
-            Level::Warning,
-            "disk",
-            "none is checked, because no configuration is known",
-            remedy,
-        ));
+        tell(Finding::warning("disk", "none is checked, because no configuration is known", remedy));
     }
     for (role, dir) in &named.directories {
         examine_in_time(*role, dir, tell);
@@ -134,7 +127,7 @@ async fn examine(cluster: &Option<String>, configs: &[PathBuf], tell: &mut dyn F
             Ok(found) => config = Some(found),
             Err(error) => {
                 let remedy = "start the cluster, or name another one with --cluster";
-                tell(Finding::new(Level::Error, "cluster", format!("{error:#}"), remedy));
+                tell(Finding::error("cluster", format!("{error:#}"), remedy));
             }
         }
     }
@@ -197,7 +190,7 @@ fn examine_in_time(role: Role, dir: &Path, tell: &mut dyn FnMut(Finding)) {
             Err(mpsc::RecvTimeoutError::Timeout) => {
                 let found = format!("does not answer for {} s", DISK_LIMIT.as_secs());
                 let remedy = "look for errors of this disk with `dmesg`, and replace it";
-                return tell(Finding::new(Level::Error, "disk", found, remedy).about(dir.display()));
+                return tell(Finding::error("disk", found, remedy).about(dir.display()));
             }
         }
     }
@@ -210,12 +203,12 @@ fn examine_directory(role: Role, dir: &Path, tell: &mut dyn FnMut(Finding)) {
     if existing != whole {
         let remedy = "mount its disk, or create the directory for the user of the server";
         let found = format!("does not exist; the following lines are about {}", existing.display());
-        tell(Finding::new(Level::Warning, "directory", found, remedy).about(whole.display()));
+        tell(Finding::warning("directory", found, remedy).about(whole.display()));
     }
     let shown = existing.display().to_string();
     let unreadable = |what: &'static str, error: io::Error| {
         let remedy = "run this command as root, or as the user of the server";
-        Finding::new(Level::Error, what, format!("cannot be examined: {error}"), remedy).about(&shown)
+        Finding::error(what, format!("cannot be examined: {error}"), remedy).about(&shown)
     };
     match rustix::fs::statfs(existing) {
         Ok(found) => tell(judge::file_system(found.f_type as u64).about(&shown)),
@@ -264,10 +257,6 @@ async fn connect(addr: &str) -> io::Result<()> {
     }
 }
 
-fn wall_ns() -> i64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos() as i64
-}
-
 async fn examine_network(named: &Named, config: Config, tell: &mut dyn FnMut(Finding)) {
     let mut is_any_reachable = false;
     for addr in named.masters.iter().filter(|addr| !named.own.contains(addr)) {
@@ -283,32 +272,22 @@ async fn examine_network(named: &Named, config: Config, tell: &mut dyn FnMut(Fin
     };
     let Some(client) = client else {
         let remedy = "check that an NTP client runs: `timedatectl`";
-        return tell(Finding::new(
-            Level::Warning,
-            "clock",
-            "not compared, because no master answers yet",
-            remedy,
-        ));
+        return tell(Finding::warning("clock", "not compared, because no master answers yet", remedy));
     };
     let mut is_compared = false;
     for addr in &named.masters {
-        let before = wall_ns();
+        let before = now_ns();
         if let Some(master) = client.identity_of(addr).await {
             is_compared = true;
             tell(
-                judge::clock((before, wall_ns()), master.wall_ns)
+                judge::clock((before, now_ns()), master.wall_ns)
                     .about(format!("of master {} at {addr}", master.id)),
             );
         }
     }
     if !is_compared {
         let remedy = "name a credential file with --cluster to examine clocks and stores, too";
-        return tell(Finding::new(
-            Level::Warning,
-            "clock",
-            "not compared: the masters serve only members",
-            remedy,
-        ));
+        return tell(Finding::warning("clock", "not compared: the masters serve only members", remedy));
     }
     // A cluster that is only being set up has no stores yet.
     let stores = client.stores().await.unwrap_or_default();
@@ -324,9 +303,9 @@ mod tests {
 
     #[test]
     fn each_line_says_what_to_do() {
-        let fine = Finding::new(Level::Ok, "kernel", "Linux 6.18", "");
+        let fine = Finding::ok("kernel", "Linux 6.18");
         assert_eq!(line(&fine), "ok       kernel: Linux 6.18");
-        let full = Finding::new(Level::Error, "space", "1 GiB free", "make room").about("/srv");
+        let full = Finding::error("space", "1 GiB free", "make room").about("/srv");
         assert_eq!(line(&full), "error    space /srv: 1 GiB free. Remedy: make room");
         assert_eq!(as_json(&full)["level"], "error");
     }

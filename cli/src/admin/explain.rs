@@ -1,5 +1,6 @@
 //! `cairn admin explain`: describes the state of a chunk in sentences.
 
+use crate::admin::replicas::names;
 use crate::support::failures::refusal;
 use crate::support::output::{format_bytes, print, printable};
 use client::{ChunkReport, Client};
@@ -99,14 +100,13 @@ fn belongs(handle: ChunkHandle, story: &ChunkReport) -> String {
 /// What is being done about the chunk, and what that waits for.
 fn doings(story: &ChunkReport, stores: &[StoreInfo]) -> Vec<String> {
     let mut lines = vec![];
-    let list = |stores: &[StoreId]| stores.iter().map(|s| s.to_string()).collect::<Vec<_>>().join(", ");
     for (fork, number) in &story.forks {
         lines.push(format!("{fork} is its copy for snapshots up to number {number}."));
     }
     if !story.leaving.is_empty() {
         lines.push(format!(
             "{} will be removed from it when there are enough other replicas.",
-            list(&story.leaving)
+            names(&story.leaving)
         ));
     }
     if let Some(target) = story.target {
@@ -115,12 +115,12 @@ fn doings(story: &ChunkReport, stores: &[StoreInfo]) -> Vec<String> {
     if !story.unconfirmed.is_empty() {
         lines.push(format!(
             "{} was removed from it, and may still serve it: writes wait for at most {} ms.",
-            list(&story.unconfirmed),
+            names(&story.unconfirmed),
             story.config.wait_ms
         ));
     }
     if !story.old.is_empty() {
-        lines.push(format!("Outdated copies are on {}.", list(&story.old)));
+        lines.push(format!("Outdated copies are on {}.", names(&story.old)));
     }
     let is_down = |id: &&StoreId| stores.iter().any(|s| s.store == **id && !s.up && !s.given_up);
     let down: Vec<StoreId> = story.config.members.iter().filter(is_down).copied().collect();
@@ -128,26 +128,18 @@ fn doings(story: &ChunkReport, stores: &[StoreInfo]) -> Vec<String> {
     if !down.is_empty() && !story.config.members.iter().any(is_live) {
         lines.push(format!(
             "No replica is live: start the server of {}. If a store is lost for good, run `cairn admin accept-loss {}`.",
-            list(&down),
+            names(&down),
             down[0]
         ));
     } else if !down.is_empty() {
-        lines.push(format!("{} is down: start its server, or wait until it is replaced.", list(&down)));
+        lines.push(format!("{} is down: start its server, or wait until it is replaced.", names(&down)));
     }
-    match &story.lacking {
-        Some((ms, why)) if why.is_empty() => {
-            lines.push(format!(
-                "It has had too few replicas for {:.1} s, and is repaired next.",
-                *ms as f64 / 1e3
-            ));
-        }
-        Some((ms, why)) => {
-            lines.push(format!(
-                "It has had too few replicas for {:.1} s. The repair waits: {why}.",
-                *ms as f64 / 1e3
-            ));
-        }
-        None => {}
+    if let Some((ms, why)) = &story.lacking {
+        let since = format!("It has had too few replicas for {:.1} s", *ms as f64 / 1e3);
+        lines.push(match why.is_empty() {
+            true => format!("{since}, and is repaired next."),
+            false => format!("{since}. The repair waits: {why}."),
+        });
     }
     if lines.is_empty() {
         lines.push("Nothing needs to be done.".into());

@@ -34,8 +34,7 @@ pub async fn change(client: &Client, command: MasterCommand, json: bool) -> anyh
         _ => None,
     };
     let mut changed = std::pin::pin!(client.change_masters(change, force));
-    let soon = tokio::time::timeout(SOON, &mut changed).await;
-    match soon {
+    match tokio::time::timeout(SOON, &mut changed).await {
         Ok(changed) => changed?,
         Err(_) => {
             if waits {

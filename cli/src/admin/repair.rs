@@ -158,14 +158,13 @@ pub async fn drain(
             show_drains(&items, &stores, json);
             return Ok(());
         }
+        let ((fewest, most), others) = (wanted(client).await?, usable_servers(&stores, &servers));
         if left.iter().any(|i| i.chunks > 0) {
-            let (want, servers) = (fewest_wanted(client).await?, usable_servers(&stores, &servers));
             anyhow::ensure!(
-                servers >= want,
-                "waiting does not help: chunks want {want} replicas or more, each on a server of its own, and {servers} other servers are there; add one, or take the drain back with --undo"
+                others >= fewest,
+                "waiting does not help: chunks want {fewest} replicas or more, each on a server of its own, and {others} other servers are there; add one, or take the drain back with --undo"
             );
         }
-        let (most, others) = (most_wanted(client).await?, usable_servers(&stores, &servers));
         let too_few = match most > others {
             true => format!(
                 "; some chunks want {most} replicas, and only {others} other servers are there: add one"
@@ -186,16 +185,11 @@ pub async fn drain(
     }
 }
 
-/// The highest number of replicas that any chunk should have.
-async fn most_wanted(client: &Client) -> anyhow::Result<usize> {
+/// The lowest and the highest number of replicas that any chunk should have.
+async fn wanted(client: &Client) -> anyhow::Result<(usize, usize)> {
     let health = health(client).await?.unwrap_or_default();
-    Ok(health.replicas.iter().map(|c| usize::from(c.want)).max().unwrap_or(0))
-}
-
-/// The lowest number of replicas that any chunk should have.
-async fn fewest_wanted(client: &Client) -> anyhow::Result<usize> {
-    let health = health(client).await?.unwrap_or_default();
-    Ok(health.replicas.iter().map(|c| usize::from(c.want)).min().unwrap_or(0))
+    let wanted = health.replicas.iter().map(|c| usize::from(c.want));
+    Ok((wanted.clone().min().unwrap_or(0), wanted.max().unwrap_or(0)))
 }
 
 /// What an administrator announces about a server.

@@ -2,11 +2,11 @@
 //! one.
 
 use crate::args::SecurityCommand;
-use crate::support::find_cluster::{self, DEFAULT_DIR, accepts, cluster_dir};
+use crate::support::find_cluster::{self, DEFAULT_DIR, accepts, cluster_dir, read_file};
 use crate::support::output::{eprint_line, print, waiting};
 use crate::support::own_clusters::{self, ADMINISTRATOR_FILE};
 use anyhow::{Context, bail, ensure};
-use client::{Client, ClientFile, Config, Security, read_client_file};
+use client::{Client, ClientFile, Config, Security};
 use common::wire::access::ACCESS_RULES;
 use common::{ClientNumber, Code, Principal, ServerId};
 use master::credential::CREDENTIAL;
@@ -190,7 +190,7 @@ async fn earlier_attempt(place: &Place) -> anyhow::Result<Option<ClientFile>> {
         );
         return Ok(None);
     }
-    let file = read_client_file(&place.administrator).map_err(anyhow::Error::msg)?;
+    let file = read_file(&place.administrator)?;
     ensure!(
         file.cluster == place.master.cluster_id().to_string(),
         "{} belongs to cluster {}: give this command in another directory",
@@ -335,19 +335,18 @@ async fn chunkservers_without_certificate(client: &Client) -> anyhow::Result<BTr
 /// have read it there. Returns the file if anything was changed.
 fn complete(dir: &Path) -> anyhow::Result<Option<ClientFile>> {
     let (administrator, cluster) = (dir.join(ADMINISTRATOR_FILE), dir.join(CLIENT_FILE));
-    let read = |path: &Path| read_client_file(path).map_err(anyhow::Error::msg);
     if administrator.symlink_metadata().is_ok_and(|found| found.is_symlink()) {
         return Ok(None);
     }
     let file = match administrator.exists() {
         true => {
-            let file = read(&administrator)?;
+            let file = read_file(&administrator)?;
             std::fs::rename(&administrator, &cluster)
                 .with_context(|| format!("replace {}", cluster.display()))?;
             file
         }
         // An earlier call may have ended after the step above.
-        false => read(&cluster)?,
+        false => read_file(&cluster)?,
     };
     if file.certificate.is_none() {
         return Ok(None);
@@ -377,7 +376,7 @@ mod tests {
         for is_new in [true, false, true, false] {
             let completed = complete(dir.path()).unwrap();
             assert_eq!(completed.map(|completed| completed.key), is_new.then(|| file.key.clone()));
-            assert_eq!(read_client_file(&cluster).unwrap().key, file.key);
+            assert_eq!(read_file(&cluster).unwrap().key, file.key);
             assert_eq!(std::fs::read_link(&administrator).unwrap(), Path::new(CLIENT_FILE));
             if !is_new {
                 // As after a crash before the link was made.

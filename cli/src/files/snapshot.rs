@@ -2,7 +2,7 @@
 
 use crate::args::Snapshot;
 use crate::support::failures::refusal;
-use crate::support::output::{format_bytes, format_time, print, printable, with_seconds};
+use crate::support::output::{format_bytes, format_time, now_ns, print, printable, with_seconds};
 use crate::support::paths::follow;
 use anyhow::bail;
 use client::{Client, FileKind, SnapshotInfo};
@@ -11,13 +11,12 @@ use ops::shell::word;
 use serde_json::json;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::Instant;
 
 pub async fn run(client: Client, command: Snapshot, json: bool) -> anyhow::Result<()> {
     match command {
         Snapshot::Create { dir, name } => {
-            let seconds = || SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs());
-            let name = name.map_or_else(|| stamp(seconds()).into_bytes(), |n| n.as_bytes().to_vec());
+            let name = name.map_or_else(|| stamp().into_bytes(), |n| n.as_bytes().to_vec());
             let began = Instant::now();
             let (dir, attr) = follow(&client, &dir).await?;
             if attr.kind != FileKind::Directory {
@@ -93,8 +92,8 @@ fn about_snapshot(error: client::Error, dir: &[u8], name: &[u8]) -> anyhow::Erro
 }
 
 /// A default name: the time in UTC, so that names sort by time.
-fn stamp(seconds: u64) -> String {
-    format_time(seconds as i64 * 1_000_000_000).replace([' ', ':'], "-")
+fn stamp() -> String {
+    format_time(now_ns()).replace([' ', ':'], "-")
 }
 
 /// The path under which a snapshot can be read.

@@ -125,11 +125,8 @@ fn recover_master(
 ) -> anyhow::Result<()> {
     let done = master::recover(config, from, source, accepted, |awaited| match awaited {
         Awaited::Stores(missing) => {
-            let missing: Vec<String> = missing.iter().map(StoreId::to_string).collect();
-            eprintln!(
-                "waiting for the chunk lists of {}; --accept-loss continues without a store",
-                missing.join(", ")
-            );
+            let missing = crate::admin::replicas::names(missing);
+            eprintln!("waiting for the chunk lists of {missing}; --accept-loss continues without a store");
         }
         Awaited::Nothing(store, refusal) => eprintln!(
             "{refusal}: {store} was started from an old copy of its directory. Start it from the latest, or continue with \

@@ -3,6 +3,7 @@
 use crate::admin::masters::administrator_name;
 use crate::args::Up;
 use crate::servers::{host, spec};
+use crate::support::find_cluster::read_file;
 use crate::support::output::{eprint_line, print_line};
 use anyhow::{Context, anyhow, bail};
 use chunkserver::credential::NEW_FILE;
@@ -26,7 +27,7 @@ use std::process::Command;
 pub fn host(args: &Up, given: &str) -> anyhow::Result<Infallible> {
     let file = args.dir.join(CLIENT_FILE);
     if file.exists() {
-        let own = client::read_client_file(&file).map_err(anyhow::Error::msg)?;
+        let own = read_file(&file)?;
         check_cluster(&args.dir, &own.cluster, given)?;
         if !own.authority.is_empty() {
             let mut token = None;
@@ -123,7 +124,7 @@ fn master_again(args: &Up, given: &str, token: Option<Token>) -> anyhow::Result<
     }
     ops::cluster::add_master(&args.dir, &spec, &std::env::current_exe()?, |file| {
         match join_as(&token, Role::Master { id: None }, file)? {
-            Principal::Master(id) => Ok((id, credential(file)?)),
+            Principal::Master(id) => Ok((id, read_file(file)?)),
             other => bail!("the masters have admitted {other} in place of a master"),
         }
     })
@@ -168,7 +169,7 @@ fn own_address(master: &str) -> Option<IpAddr> {
 /// Creates the directory of a master that joins.
 pub fn master(config: &master::config::Config, given: &str) -> anyhow::Result<()> {
     let file = config.dir.join(CREDENTIAL);
-    if let Some(own) = credential(&file).ok().filter(|own| own.certificate.is_some()) {
+    if let Some(own) = read_file(&file).ok().filter(|own| own.certificate.is_some()) {
         check_cluster(&config.dir, &own.cluster, given)?;
         check_master(config, &own)?;
         // An earlier attempt may have been interrupted after the masters had admitted it.
@@ -183,7 +184,7 @@ pub fn master(config: &master::config::Config, given: &str) -> anyhow::Result<()
     }
     master::prepare(config)?;
     join_as(&token, Role::Master { id: Some(config.id).filter(|id| *id > 0) }, &file)?;
-    master::init(&joined(config, &credential(&file)?)?)
+    master::init(&joined(config, &read_file(&file)?)?)
 }
 
 /// Refuses the directory of a master that was removed: it cannot return under its id.
@@ -238,7 +239,7 @@ fn member(
 ) -> anyhow::Result<Option<(Principal, Standing)>> {
     let mut files: Vec<ClientFile> = vec![];
     for dir in &config.data {
-        let Ok(own) = credential(&dir.join(CREDENTIAL)) else { continue };
+        let Ok(own) = read_file(&dir.join(CREDENTIAL)) else { continue };
         // Usually, all directories have the same one.
         if own.certificate.is_some() && files.iter().all(|file| file.certificate != own.certificate) {
             check_cluster(dir, &own.cluster, given)?;
@@ -275,7 +276,7 @@ fn join_chunkserver(
                 dir.display()
             );
         }
-        if let Ok(own) = credential(&dir.join(CREDENTIAL))
+        if let Ok(own) = read_file(&dir.join(CREDENTIAL))
             && own.certificate.is_some()
         {
             check_cluster(dir, &own.cluster, &given)?;
@@ -324,7 +325,7 @@ fn join_as(token: &Token, role: Role, file: &Path) -> anyhow::Result<Principal> 
 async fn admit(token: &Token, joining: &Joining) -> anyhow::Result<Admitted> {
     let (master, chunkserver) = (joining.file("master"), joining.file("chunkserver"));
     let master = match join(token, Role::Master { id: None }, &master).await {
-        Ok(Principal::Master(id)) => Some((id, credential(&master)?)),
+        Ok(Principal::Master(id)) => Some((id, read_file(&master)?)),
         // There are enough masters, or the token is for chunkservers only. If it is invalid, the next request
         // is refused, too.
         Err(JoinError::Refused(refusal)) if refusal.code == Code::NoRight => None,
@@ -332,7 +333,7 @@ async fn admit(token: &Token, joining: &Joining) -> anyhow::Result<Admitted> {
         Err(error) => return Err(error.into()),
     };
     let chunkserver = match join(token, Role::Server { stores: vec![] }, &chunkserver).await? {
-        Principal::Server(id) => (id, credential(&chunkserver)?),
+        Principal::Server(id) => (id, read_file(&chunkserver)?),
         other => bail!("the masters have admitted {other} in place of a chunkserver"),
     };
     let client = match &master {
@@ -360,10 +361,6 @@ async fn administrator(id: u64, master: &ClientFile, joining: &Joining) -> anyho
     let (_, file) = client.admit_with_key(&administrator_name(id), role, &key).await?;
     client.close().await;
     Ok(file)
-}
-
-fn credential(path: &Path) -> anyhow::Result<ClientFile> {
-    client::read_client_file(path).map_err(anyhow::Error::msg)
 }
 
 /// Starts the same command without the token, since every user of this host can see its command lines. Returns

@@ -15,7 +15,7 @@ use crate::servers::host::is_reachable;
 use crate::servers::join;
 use crate::servers::spec::{is_for_several_hosts, refuse_other_masters, spec};
 use crate::support::output::{eprint_line, format_age, print_line};
-use crate::support::{background, log, own_clusters};
+use crate::support::{background, find_cluster, log, own_clusters};
 use anyhow::{Context, bail};
 use client::{Client, Config};
 use notices::{invite, status_line, tell_of_dashboard, tell_of_mounts, warn_of_few_replicas};
@@ -276,8 +276,7 @@ fn detach(args: &Up) -> anyhow::Result<()> {
     // Its log must not contain a token.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        let file =
-            client::read_client_file(&args.dir.join(cluster::CLIENT_FILE)).map_err(anyhow::Error::msg)?;
+        let file = find_cluster::read_file(&args.dir.join(cluster::CLIENT_FILE))?;
         if file.certificate.is_some() {
             invite(&args.dir, &Client::new(Config::of_file(&file).map_err(anyhow::Error::msg)?)?).await;
         }

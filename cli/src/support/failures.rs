@@ -97,16 +97,14 @@ pub fn with_remedy(error: anyhow::Error) -> anyhow::Error {
 }
 
 /// An error whose reasons were printed already.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("not everything was done")]
 pub struct AlreadyPrinted;
 
-impl fmt::Display for AlreadyPrinted {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "not everything was done")
-    }
+/// The code of a refusal by the cluster, if it was one.
+pub fn code_of(error: &anyhow::Error) -> Option<Code> {
+    error.downcast_ref::<client::Error>().and_then(client::Error::code)
 }
-
-impl std::error::Error for AlreadyPrinted {}
 
 #[cfg(test)]
 mod tests {

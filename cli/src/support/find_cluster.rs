@@ -29,6 +29,11 @@ pub fn find_silently(cluster: &Option<String>) -> anyhow::Result<Config> {
     Ok(Config { owner: owner()?, ..locate(cluster)?.0 })
 }
 
+/// Reads the file that names a cluster, and may contain a credential.
+pub fn read_file(path: &Path) -> anyhow::Result<client::ClientFile> {
+    client::read_client_file(path).map_err(anyhow::Error::msg)
+}
+
 /// The user and group of this process.
 pub fn owner() -> anyhow::Result<Owner> {
     let own = std::fs::metadata("/proc/self").context("look at /proc/self")?;
@@ -81,7 +86,7 @@ fn local(dir: &Path, file: &Path) -> anyhow::Result<(Config, Option<String>)> {
         );
     }
     let path = file;
-    let file = client::read_client_file(path).map_err(anyhow::Error::msg)?;
+    let file = read_file(path)?;
     // Its servers may also have been started one by one, without `cairn up`.
     if matches!(cluster::running_pid(dir), Ok(None)) && !file.masters.iter().any(|addr| accepts(addr)) {
         bail!(

@@ -78,20 +78,29 @@ pub fn printable_path(path: &Path) -> String {
     printable(path.as_os_str().as_bytes())
 }
 
+fn letter_and_name(kind: FileKind) -> (char, &'static str) {
+    match kind {
+        FileKind::File => ('-', "file"),
+        FileKind::Directory => ('d', "directory"),
+        FileKind::Symlink => ('l', "symlink"),
+        FileKind::Fifo => ('p', "fifo"),
+        FileKind::Socket => ('s', "socket"),
+        FileKind::CharacterDevice => ('c', "character device"),
+        FileKind::BlockDevice => ('b', "block device"),
+    }
+}
+
 /// The type and permissions, like `drwxr-xr-x`.
 pub fn mode(attr: &Attr) -> String {
-    let kind = match attr.kind {
-        FileKind::File => '-',
-        FileKind::Directory => 'd',
-        FileKind::Symlink => 'l',
-        FileKind::Fifo => 'p',
-        FileKind::Socket => 's',
-        FileKind::CharacterDevice => 'c',
-        FileKind::BlockDevice => 'b',
-    };
+    let (kind, _) = letter_and_name(attr.kind);
     let bit = |i: u32, c: char| if attr.mode & (1 << i) != 0 { c } else { '-' };
     let bits: String = (0..9).rev().map(|i| bit(i, ['x', 'w', 'r'][(i % 3) as usize])).collect();
     format!("{kind}{bits}")
+}
+
+/// The time of this machine, in nanoseconds since 1970.
+pub fn now_ns() -> i64 {
+    std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos() as i64
 }
 
 /// Nanoseconds since 1970 as a date and time in UTC.
@@ -101,20 +110,11 @@ pub fn format_time(ns: i64) -> String {
 
 /// Attributes as JSON.
 pub fn attr_json(path: &[u8], attr: &Attr) -> Value {
-    let kind = match attr.kind {
-        FileKind::File => "file",
-        FileKind::Directory => "directory",
-        FileKind::Symlink => "symlink",
-        FileKind::Fifo => "fifo",
-        FileKind::Socket => "socket",
-        FileKind::CharacterDevice => "character device",
-        FileKind::BlockDevice => "block device",
-    };
     with_seconds(json!({
         "path": String::from_utf8_lossy(path),
         "path_bytes": not_text(path),
         "id": attr.file.0,
-        "kind": kind,
+        "kind": letter_and_name(attr.kind).1,
         "mode": attr.mode,
         "uid": attr.uid,
         "gid": attr.gid,

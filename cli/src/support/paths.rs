@@ -10,7 +10,7 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
 /// Maximum of symbolic links followed in a row, as in the kernel.
-const LINKS_MAX: usize = 40;
+pub const LINKS_MAX: usize = 40;
 
 /// Converts a path in the cluster as typed by a user. It starts at the root, with or without a slash, or at
 /// an inode (`@f7/b`). Resolves `.` and `..`.

@@ -1,14 +1,12 @@
 //! Follows a local path as the kernel does, but also if its last names do not exist.
 
 use super::table::{Mount, Table};
+use crate::support::paths::LINKS_MAX;
 use rustix::io::Errno;
 use std::ffi::{OsStr, OsString};
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-
-/// Maximum of symbolic links in one path, as in the kernel.
-const LINKS_MAX: usize = 40;
 
 /// Where a path leads.
 #[derive(Debug, PartialEq, Eq)]

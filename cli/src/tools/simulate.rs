@@ -1,6 +1,7 @@
 //! `cairn sim`: runs seeds on several threads, prints a table, and saves a short plan of each failure.
 
 use crate::args::Sim;
+use crate::support::output::print;
 use anyhow::{Context, bail};
 use serde_json::json;
 use sim::run::{Failure, RunStats, run as run_plan, run_with, shrink};
@@ -23,7 +24,7 @@ pub fn run(options: Sim, json: bool) -> anyhow::Result<()> {
     if options.scenario == "list" {
         for (name, options) in &all {
             match json {
-                true => println!("{}", json!({"name": name, "what": describe(options)})),
+                true => print(&json!({"name": name, "what": describe(options)})),
                 false => println!("{name:<18} {}", describe(options)),
             }
         }
@@ -115,9 +116,8 @@ fn one(name: &str, scenario: &Options, options: &Sim, jobs: usize, json: bool) -
     failures.sort_by_key(|(seed, _)| *seed);
     let wall = began.elapsed().as_secs_f64();
     match json {
-        true => println!(
-            "{}",
-            json!({"scenario": name, "first_seed": options.seed, "seeds": seeds, "failed": failures.len(), "acknowledged": done.acked, "reads": done.reads, "repairs": done.repairs, "lost": done.lost, "clones": done.clones, "virtual_ms": done.ms, "wall_s": wall, "fingerprint": options.fingerprint.then(|| format!("{:016x}", done.fingerprint))})
+        true => print(
+            &json!({"scenario": name, "first_seed": options.seed, "seeds": seeds, "failed": failures.len(), "acknowledged": done.acked, "reads": done.reads, "repairs": done.repairs, "lost": done.lost, "clones": done.clones, "virtual_ms": done.ms, "wall_s": wall, "fingerprint": options.fingerprint.then(|| format!("{:016x}", done.fingerprint))}),
         ),
         false => println!(
             "{name:<18} {seeds:>7} seeds {:>3} failed {:>9} acknowledged {:>9} reads {:>7} repairs {:>5} lost {:>6} clones {:>7.0} s virtual {wall:>6.1} s {:>7.0} seeds/min",
@@ -177,14 +177,14 @@ fn replay(path: &Path, json: bool) -> anyhow::Result<()> {
     match run_plan(&plan) {
         Ok(done) => {
             match json {
-                true => println!("{}", json!({"failed": false, "acknowledged": done.acked})),
+                true => print(&json!({"failed": false, "acknowledged": done.acked})),
                 false => println!("no guarantee was broken; {} writes acknowledged", done.acked),
             }
             Ok(())
         }
         Err(failure) => {
             match json {
-                true => println!("{}", json!({"failed": true, "what": failure.what, "trace": failure.trace})),
+                true => print(&json!({"failed": true, "what": failure.what, "trace": failure.trace})),
                 false => failure.trace.iter().for_each(|line| println!("{line}")),
             }
             bail!("{}", failure.what)

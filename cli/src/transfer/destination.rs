@@ -2,6 +2,7 @@
 //! complete.
 
 use crate::support::output::{eprint_line, printable_path};
+use crate::support::paths::LINKS_MAX;
 use crate::transfer::SET_ID_BITS;
 use crate::transfer::sparse::data_ranges;
 use anyhow::{Context, bail};
@@ -16,9 +17,6 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt
 use std::path::{Path, PathBuf};
 use std::sync::RwLock;
 use tempfile::TempPath;
-
-/// Maximum of symbolic links followed in a row, as in the kernel.
-const LINKS_MAX: usize = 40;
 
 /// Shared by all that overwrite a file, which has neither its old nor its new contents meanwhile.
 static OVERWRITING: RwLock<()> = RwLock::new(());

@@ -93,12 +93,8 @@ fn is_short(space: Space, replaced: u64, data: u64) -> bool {
 }
 
 fn refuse(place: &[u8], rest: u64, what: &str, needed: u64) -> anyhow::Result<()> {
-    bail!(
-        "{} has room for {}, and {what} needs {}",
-        printable(place),
-        format_bytes(rest),
-        format_bytes(needed)
-    )
+    let [rest, needed] = [rest, needed].map(format_bytes);
+    bail!("{} has room for {rest}, and {what} needs {needed}", printable(place))
 }
 
 #[cfg(test)]

@@ -157,7 +157,7 @@ async fn get_source(
 
 async fn write_stdout(client: &Client, attr: Attr, bar: &ProgressBar) -> anyhow::Result<u64> {
     let file = open(client, attr).await?;
-    copy_out(&file, || Ok(std::io::stdout()), bar).await
+    copy_range(&file, 0..file.len(), || Ok(std::io::stdout()), bar).await
 }
 
 async fn get_tree(
@@ -263,7 +263,7 @@ async fn get_file(client: &Client, attr: Attr, place: Destination, bar: Progress
         Destination::Stream(to) => {
             // Opening a pipe waits for its reader, so this happens on another thread.
             let open = move || OpenOptions::new().write(true).truncate(true).open(to);
-            return copy_out(&file, open, &bar).await;
+            return copy_range(&file, 0..file.len(), open, &bar).await;
         }
     };
     let (partial, local) = Partial::file(&to)?;
@@ -298,16 +298,7 @@ fn keep_attributes(local: &File, attr: &Attr) -> std::io::Result<()> {
     local.set_permissions(Permissions::from_mode(mode))
 }
 
-/// Writes all of a file to what `open` returns, on a thread that may block.
-async fn copy_out<W: Write + 'static>(
-    file: &FileReader,
-    open: impl FnOnce() -> std::io::Result<W> + Send + 'static,
-    bar: &ProgressBar,
-) -> anyhow::Result<u64> {
-    copy_range(file, 0..file.len(), open, bar).await
-}
-
-/// The same for a part of a file.
+/// Writes a part of a file to what `open` returns, on a thread that may block.
 async fn copy_range<W: Write + 'static>(
     file: &FileReader,
     range: Range<u64>,

@@ -1,6 +1,6 @@
 //! `put`: stores local files and trees in the cluster.
 
-use crate::support::output::{notice, printable, printable_path};
+use crate::support::output::{notice, now_ns, printable, printable_path};
 use crate::support::paths::{Target, ends, join, name_in_target, telling_of_made};
 use crate::transfer::free_space::{self, Size, size_of};
 use crate::transfer::parallel_files::ParallelFiles;
@@ -20,7 +20,6 @@ use std::io::{Read, Seek, SeekFrom};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::time::{SystemTime, UNIX_EPOCH};
 use tokio::sync::mpsc;
 
 /// Maximum of blocks read from the local disk ahead of the network.
@@ -330,8 +329,4 @@ fn read_blocks(reader: &mut impl Read, len: u64, send: &Blocks) -> bool {
 
 fn mtime_ns(meta: &Metadata) -> i64 {
     meta.mtime().saturating_mul(1_000_000_000).saturating_add(meta.mtime_nsec())
-}
-
-fn now_ns() -> i64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_nanos() as i64)
 }

@@ -57,6 +57,18 @@ impl Finding {
         Finding { level, check, about: String::new(), found: found.into(), remedy: remedy.into() }
     }
 
+    pub fn ok(check: &'static str, found: impl Into<String>) -> Finding {
+        Finding::new(Level::Ok, check, found, "")
+    }
+
+    pub fn warning(check: &'static str, found: impl Into<String>, remedy: &str) -> Finding {
+        Finding::new(Level::Warning, check, found, remedy)
+    }
+
+    pub fn error(check: &'static str, found: impl Into<String>, remedy: &str) -> Finding {
+        Finding::new(Level::Error, check, found, remedy)
+    }
+
     /// The same finding about one directory, address or file.
     pub fn about(self, about: impl ToString) -> Finding {
         Finding { about: about.to_string(), ..self }
@@ -79,29 +91,21 @@ fn version(release: &str) -> Option<(u32, u32)> {
 pub fn kernel(release: &str) -> Finding {
     let found = format!("Linux {release}");
     match version(release) {
-        None => {
-            Finding::new(Level::Warning, "kernel", found, "Cairn needs Linux 6.0 or later for full speed")
+        None => Finding::warning("kernel", found, "Cairn needs Linux 6.0 or later for full speed"),
+        Some(version) if version < (5, 3) => {
+            Finding::error("kernel", found, "chunkservers need Linux 5.3 or later: install a newer kernel")
         }
-        Some(version) if version < (5, 3) => Finding::new(
-            Level::Error,
-            "kernel",
-            found,
-            "chunkservers need Linux 5.3 or later: install a newer kernel",
-        ),
-        Some(version) if version < (6, 0) => Finding::new(
-            Level::Warning,
-            "kernel",
-            found,
-            "install Linux 6.0 or later: io_uring is faster there",
-        ),
-        Some(_) => Finding::new(Level::Ok, "kernel", found, ""),
+        Some(version) if version < (6, 0) => {
+            Finding::warning("kernel", found, "install Linux 6.0 or later: io_uring is faster there")
+        }
+        Some(_) => Finding::ok("kernel", found),
     }
 }
 
 /// `refused` is the error with which the kernel refused a ring.
 pub fn io_uring(refused: Option<&std::io::Error>) -> Finding {
     let Some(error) = refused else {
-        return Finding::new(Level::Ok, "io_uring", "allowed", "");
+        return Finding::ok("io_uring", "allowed");
     };
     let remedy = match error.kind() {
         ErrorKind::OutOfMemory => {
@@ -114,7 +118,7 @@ pub fn io_uring(refused: Option<&std::io::Error>) -> Finding {
         _ => "use a kernel with io_uring (CONFIG_IO_URING)",
     };
     let found = format!("not available ({error}); chunkservers use threads, which are slower");
-    Finding::new(Level::Warning, "io_uring", found, remedy)
+    Finding::warning("io_uring", found, remedy)
 }
 
 /// `limit` is how many files a process may have open, and `ports` the number of data ports of the largest server.
@@ -123,19 +127,18 @@ pub fn open_files(limit: u64, ports: u64) -> Finding {
     if conns < CONNS_MAX {
         let found = format!("{limit} open files, enough for {conns} connections to each port");
         let remedy = "set LimitNOFILE=1048576 in the units of the servers, or raise `ulimit -Hn`";
-        return Finding::new(Level::Warning, "LimitNOFILE", found, remedy);
+        return Finding::warning("LimitNOFILE", found, remedy);
     }
-    Finding::new(Level::Ok, "LimitNOFILE", format!("{limit} open files"), "")
+    Finding::ok("LimitNOFILE", format!("{limit} open files"))
 }
 
 /// `limit` is how many bytes a process may lock in memory; `None` means any number.
 pub fn locked_memory(limit: Option<u64>, stores: u64) -> Finding {
     let needed = stores.max(1) * RING_BYTES;
     match limit {
-        None => Finding::new(Level::Ok, "LimitMEMLOCK", "unlimited", ""),
-        Some(limit) if limit >= needed => Finding::new(Level::Ok, "LimitMEMLOCK", format_bytes(limit), ""),
-        Some(limit) => Finding::new(
-            Level::Warning,
+        None => Finding::ok("LimitMEMLOCK", "unlimited"),
+        Some(limit) if limit >= needed => Finding::ok("LimitMEMLOCK", format_bytes(limit)),
+        Some(limit) => Finding::warning(
             "LimitMEMLOCK",
             format!("{}, but io_uring may need {}", format_bytes(limit), format_bytes(needed)),
             "set LimitMEMLOCK=infinity in the unit of the chunkserver, or raise `ulimit -l`",
@@ -238,31 +241,24 @@ pub fn space(role: Role, free: u64, total: u64) -> Finding {
 pub fn clock((before, after): (i64, i64), theirs: i64) -> Finding {
     let behind = if theirs < before { before - theirs } else { (after - theirs).min(0) };
     if behind.abs() < CLOCK_OFF_NS {
-        return Finding::new(Level::Ok, "clock", "the same as here", "");
+        return Finding::ok("clock", "the same as here");
     }
     let seconds = behind.abs() as f64 / 1e9;
     let direction = if behind > 0 { "behind" } else { "ahead of" };
     let found = format!("{seconds:.1} s {direction} this machine's");
-    Finding::new(
-        Level::Warning,
-        "clock",
-        found,
-        "start an NTP client on both machines; `timedatectl` shows its state",
-    )
+    Finding::warning("clock", found, "start an NTP client on both machines; `timedatectl` shows its state")
 }
 
 /// The attempt to connect to another server.
 pub fn port(refused: Option<&std::io::Error>) -> Finding {
     match refused {
-        None => Finding::new(Level::Ok, "port", "reachable", ""),
-        Some(error) if error.kind() == ErrorKind::ConnectionRefused => Finding::new(
-            Level::Warning,
+        None => Finding::ok("port", "reachable"),
+        Some(error) if error.kind() == ErrorKind::ConnectionRefused => Finding::warning(
             "port",
             "the machine answers, but no server listens there",
             "start the server, or correct the address",
         ),
-        Some(error) => Finding::new(
-            Level::Error,
+        Some(error) => Finding::error(
             "port",
             format!("not reachable: {error}"),
             "check the address, and open the port in all firewalls on the way",
@@ -273,33 +269,28 @@ pub fn port(refused: Option<&std::io::Error>) -> Finding {
 /// The attempt to listen at the address of a server of this machine.
 pub fn own_port(refused: Option<&std::io::Error>) -> Finding {
     match refused {
-        None => Finding::new(Level::Ok, "own port", "free", ""),
+        None => Finding::ok("own port", "free"),
         Some(error) if error.kind() == ErrorKind::AddrInUse => {
-            Finding::new(Level::Ok, "own port", "in use, as it is while the server runs", "")
+            Finding::ok("own port", "in use, as it is while the server runs")
         }
-        Some(error) if error.kind() == ErrorKind::AddrNotAvailable => Finding::new(
-            Level::Error,
+        Some(error) if error.kind() == ErrorKind::AddrNotAvailable => Finding::error(
             "own port",
             "this machine does not have that address",
             "use one that `ip address` lists",
         ),
-        Some(error) => {
-            Finding::new(Level::Error, "own port", format!("cannot be used: {error}"), "choose another port")
-        }
+        Some(error) => Finding::error("own port", format!("cannot be used: {error}"), "choose another port"),
     }
 }
 
 pub fn frames(probe: &client::Probe) -> Finding {
     match probe {
-        client::Probe::Arrived => Finding::new(Level::Ok, "network", "frames of 256 KiB arrive", ""),
-        client::Probe::Lost(error) => Finding::new(
-            Level::Error,
+        client::Probe::Arrived => Finding::ok("network", "frames of 256 KiB arrive"),
+        client::Probe::Lost(error) => Finding::error(
             "network",
             format!("small messages arrive, but a frame of 256 KiB does not: {error}"),
             "set the same MTU on all machines and switches, and let firewalls pass ICMP",
         ),
-        client::Probe::Unreachable(error) => Finding::new(
-            Level::Error,
+        client::Probe::Unreachable(error) => Finding::error(
             "network",
             format!("not reachable: {error}"),
             "start the server, or open its port in all firewalls on the way",

@@ -32,9 +32,7 @@ pub fn tell_of_mounts(dir: &Path) {
 
 /// Prints where a master in this directory serves the dashboard.
 pub fn tell_of_dashboard(dir: &Path) {
-    let http = |name: &String| master::config::Config::read(&dir.join(name).join("config.toml")).ok()?.http;
-    let names = cluster::names(dir).unwrap_or_default();
-    if let Some(addr) = names.iter().filter(|name| name.starts_with('m')).find_map(http) {
+    if let Some(addr) = host::masters(dir).into_iter().find_map(|config| config.http) {
         print_line(format_args!("  watch it: http://{addr}/"));
     }
 }
