@@ -32,31 +32,46 @@ fn bytes(n: u64) -> Vec<u8> {
     bytes
 }
 
+/// Runs `work` for the number of each file, with several clients.
+pub(super) async fn with_each<F>(
+    config: &Config,
+    (files, clients): (u64, u64),
+    work: impl Fn(Client, u64) -> F + Copy + Send + 'static,
+) -> anyhow::Result<()>
+where
+    F: Future<Output = anyhow::Result<()>> + Send,
+{
+    let next = Arc::new(AtomicU64::new(0));
+    let mut workers = vec![];
+    for _ in 0..clients {
+        let (client, next) = (Client::connect(config.clone()).await?, next.clone());
+        workers.push(tokio::spawn(async move {
+            loop {
+                let n = next.fetch_add(1, Ordering::Relaxed);
+                if n >= files {
+                    return anyhow::Ok(());
+                }
+                work(client.clone(), n).await.with_context(|| format!("file {n}"))?;
+            }
+        }));
+    }
+    for worker in workers {
+        worker.await??;
+    }
+    Ok(())
+}
+
 /// Creates small files with many clients. `what` returns the path and content of a file.
 pub(super) async fn make_files(
     config: &Config,
     files: u64,
     what: fn(u64) -> (Vec<u8>, Vec<u8>),
 ) -> anyhow::Result<()> {
-    let next = Arc::new(AtomicU64::new(0));
-    let mut makers = vec![];
-    for _ in 0..MAKERS {
-        let (client, next) = (Client::connect(config.clone()).await?, next.clone());
-        makers.push(tokio::spawn(async move {
-            loop {
-                let n = next.fetch_add(1, Ordering::Relaxed);
-                if n >= files {
-                    return anyhow::Ok(());
-                }
-                let (path, bytes) = what(n);
-                client.create_with(&path, &bytes).await?;
-            }
-        }));
-    }
-    for maker in makers {
-        maker.await??;
-    }
-    Ok(())
+    let make = move |client: Client, n| async move {
+        let (path, bytes) = what(n);
+        Ok(client.create_with(&path, &bytes).await.map(drop)?)
+    };
+    with_each(config, (files, MAKERS), make).await
 }
 
 /// Creates files one after another until it is stopped. Returns the longest wait.

@@ -5,13 +5,14 @@
 //! created and deleted.
 
 use super::faults::wait_until_repaired;
+use super::many::with_each;
 use super::outcome::Outcome;
 use crate::cluster::{Cluster, Spec};
 use anyhow::{Context, bail};
 use client::{Client, Config};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// Number of files in the tree, number of files in each directory, and size of a file in bytes.
@@ -57,43 +58,14 @@ fn fate(n: u64) -> Fate {
     }
 }
 
-/// Runs `work` for each file, with several clients.
-async fn with_each<F>(
-    config: &Config,
-    work: impl Fn(Client, u64) -> F + Copy + Send + 'static,
-) -> anyhow::Result<()>
-where
-    F: Future<Output = anyhow::Result<()>> + Send,
-{
-    let next = Arc::new(AtomicU64::new(0));
-    let mut workers = vec![];
-    for _ in 0..WORKERS {
-        let (client, next) = (Client::connect(config.clone()).await?, next.clone());
-        workers.push(tokio::spawn(async move {
-            loop {
-                let n = next.fetch_add(1, Ordering::Relaxed);
-                if n >= FILES {
-                    return anyhow::Ok(());
-                }
-                work(client.clone(), n).await.with_context(|| format!("file {n}"))?;
-            }
-        }));
-    }
-    for worker in workers {
-        worker.await??;
-    }
-    Ok(())
-}
-
 async fn fill(config: &Config, tree: &'static str) -> anyhow::Result<()> {
     let client = Client::connect(config.clone()).await?;
     for n in 0..FILES.div_ceil(DIRECTORY) {
         client.mkdir(&format!("{tree}/{n}").into_bytes(), true, 0o755).await?;
     }
-    with_each(
-        config,
-        move |client, n| async move { Ok(client.create_with(&path(tree, n), &bytes(n)).await?) },
-    )
+    with_each(config, (FILES, WORKERS), move |client, n| async move {
+        Ok(client.create_with(&path(tree, n), &bytes(n)).await?)
+    })
     .await
 }
 
@@ -245,7 +217,7 @@ async fn one(cluster: &mut Cluster, outcome: &mut Outcome) -> anyhow::Result<()>
 
     let changing = tokio::spawn({
         let config = config.clone();
-        async move { with_each(&config, change).await }
+        async move { with_each(&config, (FILES, WORKERS), change).await }
     });
     tokio::time::sleep(Duration::from_millis(1500)).await;
     cluster.kill("cs2")?;
@@ -257,7 +229,7 @@ async fn one(cluster: &mut Cluster, outcome: &mut Outcome) -> anyhow::Result<()>
     changing.await?.context("change the tree")?;
     wait_until_repaired(&client).await?;
     let changed = used(&client).await?;
-    with_each(&config, verify).await.context("verify the snapshot")?;
+    with_each(&config, (FILES, WORKERS), verify).await.context("verify the snapshot")?;
     outcome.count("files verified, in the snapshot and out of it", FILES);
 
     client.delete_snapshot(b"/tree", b"before").await?;
@@ -275,8 +247,10 @@ async fn one(cluster: &mut Cluster, outcome: &mut Outcome) -> anyhow::Result<()>
         emptied.as_secs()
     ));
     fill(&config, "/storm").await.context("storm")?;
-    with_each(&config, |client, n| async move { Ok(client.unlink(&path("/storm", n), false).await?) })
-        .await?;
+    with_each(&config, (FILES, WORKERS), |client, n| async move {
+        Ok(client.unlink(&path("/storm", n), false).await?)
+    })
+    .await?;
     client.unlink(b"/storm", true).await?;
     client.empty_trash().await?;
     let emptied = gone(&client, at_first).await.context("after the storm")?;
