@@ -2,7 +2,10 @@
 
 pub(crate) mod backup;
 pub(crate) mod certificates;
+pub(crate) mod directories;
 pub(crate) mod health;
-pub(crate) mod load;
+pub(crate) mod masters;
 pub(crate) mod probe;
+pub(crate) mod replicas;
 pub(crate) mod s3_keys;
+pub(crate) mod stores;

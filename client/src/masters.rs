@@ -3,10 +3,10 @@
 pub(crate) mod capabilities;
 pub(crate) mod certificate;
 pub(crate) mod credentials;
+pub(crate) mod deadlines;
 pub(crate) mod master_list;
-pub(crate) mod origin;
+pub(crate) mod name_cache;
 
-use crate::metadata::name_cache::{CachedBy, ForCache, NameCache};
 use crate::support::boot_time::boot_time;
 use crate::support::error::ASK;
 use crate::support::in_flight::Requests;
@@ -23,6 +23,7 @@ use common::wire::slow::SlowRequest;
 use common::{ClientId, ClusterId, Code, wire};
 use common_net::{Distances, Introduction, Unanswered, Wait};
 use futures::future::BoxFuture;
+use name_cache::{CachedBy, ForCache, NameCache};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};

@@ -1,5 +1,6 @@
 //! What all parts of the client need: errors, clocks, counters and numbers of requests.
 
+pub(crate) mod backoff;
 pub(crate) mod boot_time;
 pub(crate) mod counts;
 pub(crate) mod error;

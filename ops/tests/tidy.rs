@@ -135,8 +135,8 @@ const LAYERS: &[Layers] = &[
     },
     Layers {
         krate: "client",
-        order: "released admin objects file metadata chunk masters support",
-        exceptions: &[("masters", "metadata")],
+        order: "released admin objects file metadata layout chunk masters stat config support",
+        exceptions: &[],
     },
     Layers {
         krate: "mount",

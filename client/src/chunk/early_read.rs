@@ -1,10 +1,15 @@
 //! The first read of a small file, sent while `open` asks for the length: programs mostly read what they open, and then
 //! need not wait for a server twice.
 
-use crate::chunk::verified;
+use crate::Client;
+use crate::chunk::connections::{Class, is_far};
+use crate::chunk::control::{ReplicaView, state_in};
+use crate::chunk::read::verified;
 use bytes::Bytes;
-use common::wire::client_chunk::ClientChunkReply;
+use common::wire::ChunkConfig;
+use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common_net::{Conn, Frame};
+use futures::future::BoxFuture;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
@@ -12,6 +17,10 @@ use tokio::sync::oneshot;
 const FRESH: Duration = Duration::from_millis(10);
 /// Longest wait for the answer. After that, other replicas are asked.
 const WAIT: Duration = Duration::from_millis(10);
+/// The same on a connection for data. After that, the store is asked again on the other one.
+const EARLY_LIMIT: Duration = Duration::from_millis(25);
+/// With this many requests waiting there, it would take too long.
+const EARLY_WAITING_MAX: usize = 16;
 
 /// The request for the first bytes of a file.
 pub struct EarlyRead {
@@ -19,6 +28,31 @@ pub struct EarlyRead {
     answer: oneshot::Receiver<Frame>,
     len: u32,
     asked: Instant,
+}
+
+impl Client {
+    /// Asks the primary for the state of a chunk, and right after that for its first bytes. It answers in this order, so the
+    /// bytes contain all writes up to the number in its first answer. `None` if that takes long: the connection is one for
+    /// data, since small requests must not wait behind these bytes.
+    pub(crate) fn stat_and_read<'a>(
+        &'a self,
+        config: &'a ChunkConfig,
+        len: u32,
+    ) -> BoxFuture<'a, Option<((u64, ReplicaView), EarlyRead)>> {
+        Box::pin(async move {
+            let (store, handle, began) = (config.primary, config.handle, Instant::now());
+            if self.inner.conns.waiting(store, Class::Bulk) > EARLY_WAITING_MAX {
+                return None;
+            }
+            // From a distant store, the bytes would be too old when they arrive, and would be requested again.
+            let conn = self.conn(store, Class::Bulk).await.ok().filter(|conn| !is_far(conn.round_trip()))?;
+            let send = async |msg| self.send_to_store(&conn, (config, store), msg, vec![], None).await.ok();
+            let asked = send(ClientChunk::Stat { handle }).await?;
+            let read = send(ClientChunk::Read { handle, offset: 0, len, stale: false }).await?;
+            let seen = state_in(conn.answer(asked, EARLY_LIMIT).await.ok()?.0, store).ok()?;
+            Some((seen, EarlyRead::new(conn, read, len, began)))
+        })
+    }
 }
 
 impl EarlyRead {

@@ -1,14 +1,16 @@
 use super::*;
 use crate::support::fakes;
 use crate::{Config, ExactStat, OpenFile};
+use bytes::Bytes;
 use client_core::Layout;
 use common::wire::client_chunk::{Capability, LimitedRequest};
 use common::wire::client_master::{Attr, ChunkInfo};
 use common::wire::frame::Kind;
-use common::{ClusterId, PeerIdentity};
+use common::{ClusterId, PeerIdentity, Serial};
 use common_net::{Frame, Handler, Reply, ReplyFuture, serve};
 use std::collections::VecDeque;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use tokio::net::TcpListener;
 

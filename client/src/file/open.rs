@@ -4,48 +4,38 @@
 mod emptied;
 mod extent;
 mod failures;
+mod send;
+mod sync;
 mod timer;
+mod write;
 
 use crate::chunk::direct_read::{LocalRead, Uncached};
-use crate::chunk::locks_are_lost;
-use crate::file::{Appender, are_placed, read_here, read_spans};
+use crate::chunk::locate::{are_placed, read_here};
+use crate::chunk::read::read_spans;
+use crate::file::appender::Appender;
+use crate::layout::has_chunk_changed;
 use crate::metadata::length_reports::{is_described, nanos};
-use crate::support::inline_start::begin;
-use crate::{CachedStat, Changes, Client, Error, ExactStat, RETRY, Result};
+use crate::{CachedStat, Client, ExactStat, Result};
 use bytes::{Bytes, BytesMut};
 use client_core::{InFlightLimit, Layout};
-use common::limits::{INLINE_BYTES_MAX, WRITE_BYTES_MAX};
+use common::FileId;
 use common::time::after_write;
-use common::wire::ChunkConfig;
-use common::wire::client_master::{Attr, ChunkInfo, MasterReply, Mutation, WriteReport};
+use common::wire::client_master::{Attr, ChunkInfo};
 use common::wire::path::inode_path;
-use common::{ChunkHandle, Code, FileId};
 use emptied::{Emptied, nothing};
 use failures::Failures;
 pub use failures::KnownErrors;
-use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use send::Done;
 use std::ops::{Deref, Range};
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Instant, SystemTime};
 pub(crate) use timer::Timer;
-use tokio::runtime::Handle;
-use tokio::sync::oneshot::error::RecvError;
 use tokio::sync::{Mutex, Notify, Semaphore, oneshot};
-use tokio::time::timeout;
 
-/// Maximum size of collected data of all open files of a client, in bytes. Above it, data is sent as it
-/// comes.
-const GATHERED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Maximum size of data in flight of all open files of a client, in bytes. Above it, writers wait.
 const UNDER_WAY_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// The masters set a file's time when they create or truncate it. Writes within this time after that do not
-/// change it. So the masters need no further report of the time for each small file.
-const MOMENT: Duration = Duration::from_millis(20);
-/// If `sync` tells the masters of overwritten data again within this time, it sends `Overwriting`.
-const OFTEN: Duration = Duration::from_secs(1);
 /// Unit in which data in flight is counted, in bytes.
 const UNIT_BYTES: usize = 4096;
 
@@ -154,21 +144,6 @@ pub enum Gathered {
     Full,
     /// It was not collected: call `write`.
     Not,
-}
-
-struct Done {
-    took: Duration,
-    void: Arc<AtomicBool>,
-    range: Range<u64>,
-    data: Bytes,
-    outcome: Result<ChunkConfig>,
-}
-
-/// Whether the chunk has changed since the write was planned, because another client has sealed, truncated or
-/// deleted it.
-pub(crate) fn has_chunk_changed(error: &Error) -> bool {
-    let moved = [Code::Sealed, Code::ChunkFull, Code::BeyondEnd, Code::NoSuchChunk, Code::WrongChunkIndex];
-    matches!(error, Error::Refused(r) if moved.contains(&r.code))
 }
 
 impl OpenFile {
@@ -352,282 +327,6 @@ impl OpenFile {
         }
     }
 
-    /// Collects data that follows the last write, if this is possible at once.
-    pub fn try_gather(&self, offset: u64, data: &[u8]) -> Gathered {
-        let Ok(mut state) = self.state.try_lock() else { return Gathered::Not };
-        if state.lacks_room() || state.is_described() {
-            return Gathered::Not;
-        }
-        if state.gathered.is_empty() {
-            (state.at, state.gathered_void) = (offset, self.void());
-        }
-        let (at, len) = (state.at, state.gathered.len());
-        let room = (WRITE_BYTES_MAX as u64 - at % WRITE_BYTES_MAX as u64) as usize - len;
-        let all = &self.client.inner.budget.gathered;
-        let full = all.load(Ordering::Relaxed) + data.len() > GATHERED_BYTES_MAX;
-        let follows = offset == at + len as u64 && !state.gathered_void.load(Ordering::Acquire);
-        if full || data.len() > room || !follows || !self.start_timer(&mut state) {
-            return Gathered::Not;
-        }
-        self.is_written(&mut state);
-        if len == 0 {
-            state.gathered.reserve(data.len().clamp(64 * 1024, WRITE_BYTES_MAX));
-        }
-        state.gathered.extend_from_slice(data);
-        all.fetch_add(data.len(), Ordering::Relaxed);
-        if data.len() == room { Gathered::Full } else { Gathered::Taken }
-    }
-
-    /// Sends the collected data. It returns when the limits for data in flight allow it to be sent. `sync`
-    /// returns its errors, too.
-    pub async fn send_gathered(&self) -> Result<()> {
-        let mut state = self.state.lock().await;
-        self.send(&mut state).await
-    }
-
-    /// Writes at an offset. It returns when the data was taken, not when it is durable.
-    pub async fn write(&self, offset: u64, mut data: &[u8]) -> Result<()> {
-        let mut state = self.state.lock().await;
-        if data.is_empty() && state.is_described() {
-            return Ok(());
-        }
-        // A write that finds no space must leave the description of the data.
-        if (state.lacks_room() || state.is_described()) && !data.is_empty() {
-            self.make_room(&mut state, offset).await?;
-        }
-        self.begin_write(&mut state).await?;
-        self.is_written(&mut state);
-        let mut at = offset;
-        while !data.is_empty() {
-            let follows = at == state.at + state.gathered.len() as u64;
-            if !state.gathered.is_empty() && (!follows || state.gathered_void.load(Ordering::Acquire)) {
-                self.send(&mut state).await?;
-            }
-            if state.gathered.is_empty() {
-                (state.at, state.gathered_void) = (at, self.void());
-                state.gathered.reserve(data.len().clamp(64 * 1024, WRITE_BYTES_MAX));
-            }
-            // Writes end at multiples of their maximum size, as those of a stream do. So each lies in one
-            // chunk.
-            let room =
-                (WRITE_BYTES_MAX as u64 - state.at % WRITE_BYTES_MAX as u64) as usize - state.gathered.len();
-            let (now, later) = data.split_at(data.len().min(room));
-            state.gathered.extend_from_slice(now);
-            let gathered = &self.client.inner.budget.gathered;
-            let all = gathered.fetch_add(now.len(), Ordering::Relaxed) + now.len();
-            (data, at) = (later, at + now.len() as u64);
-            if now.len() == room || all > GATHERED_BYTES_MAX {
-                self.send(&mut state).await?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Writes at an offset. All replicas have the data when this returns. Others can use the file meanwhile.
-    pub async fn write_through(&self, offset: u64, data: &[u8]) -> Result<()> {
-        let known = self.known_errors();
-        self.write(offset, data).await?;
-        self.send_gathered().await?;
-        let range = offset..offset + data.len() as u64;
-        loop {
-            let mut ended = pin!(self.write_ended.notified());
-            ended.as_mut().enable();
-            {
-                let mut state = self.state.lock().await;
-                self.take_note(&mut state).await;
-                if !state.ranges.iter().any(|sent| overlap(sent, &range)) {
-                    return self.failures.since(known);
-                }
-            }
-            ended.await;
-        }
-    }
-
-    /// Appends a record at the current end of the file. It is durable when this returns. Returns its offset.
-    pub async fn append(&self, record: &[u8]) -> Result<u64> {
-        let mut state = self.state.lock().await;
-        self.drain(&mut state).await?;
-        if state.emptied.is_some() {
-            self.make_room(&mut state, 0).await?;
-        } else if state.is_described() {
-            let end = self.layout(&mut state).await?.len();
-            self.make_room(&mut state, end).await?;
-        }
-        self.begin_write(&mut state).await?;
-        self.is_written(&mut state);
-        let deadline = self.client.deadline();
-        let (appender, offset) = loop {
-            state.layout = None;
-            let mut appender = match state.appender.take() {
-                Some(appender) => appender,
-                None => {
-                    let last = self.layout(&mut state).await?.chunks().last().cloned();
-                    Appender::at_end(self.client.clone(), self.file, last, state.chunk_bytes)
-                }
-            };
-            appender.void = self.void();
-            match appender.append(record).await {
-                // Another client has truncated the file.
-                Err(e) if has_chunk_changed(&e) && Instant::now() < deadline => {}
-                done => break (appender, done?),
-            }
-        };
-        state.appender = Some(appender);
-        state.layout = None;
-        state.moves_on();
-        Ok(offset)
-    }
-
-    /// Waits until everything that was written is durable, and other clients do not take older data for the
-    /// current one.
-    ///
-    /// # Errors
-    /// The first error of a write since the last call. It is returned once.
-    pub async fn sync(&self) -> Result<()> {
-        let mut state = self.state.lock().await;
-        self.drain(&mut state).await?;
-        self.report_overwrites(&mut state).await;
-        self.failures.take()
-    }
-
-    /// The same for one of several users, who knows these errors.
-    ///
-    /// # Errors
-    /// The last error of a write, whoever else was told of it.
-    pub async fn sync_for(&self, known: KnownErrors) -> Result<()> {
-        let mut state = self.state.lock().await;
-        self.drain(&mut state).await?;
-        self.report_overwrites(&mut state).await;
-        self.failures.since(known)
-    }
-
-    /// The last error of a write that a user does not know, as far as writes have ended.
-    pub(crate) fn errors_since(&self, known: KnownErrors) -> Result<()> {
-        self.failures.since(known)
-    }
-
-    /// The errors that a user knows who was just told of one, or who has just opened the file.
-    pub fn known_errors(&self) -> KnownErrors {
-        self.failures.told()
-    }
-
-    /// The same for a file with `PersistentWrites`. `false` if the stores have not taken everything within
-    /// the time limit of a request: then the writes go on.
-    pub async fn sync_persistently(&self, known: KnownErrors) -> Result<bool> {
-        let mut state = self.state.lock().await;
-        match self.drain(&mut state).await {
-            Ok(()) => self.failures.since(known).map(|()| true),
-            Err(_) => Ok(false),
-        }
-    }
-
-    /// Tells the masters of writes that other clients notice only by the file's time. An error is remembered.
-    async fn report_overwrites(&self, state: &mut State) {
-        if !state.overwrote || self.client.is_overwriting(self.file) {
-            return;
-        }
-        // For the second time in a short while: there may be many more.
-        if state.overwrites_told.replace(Instant::now()).is_some_and(|told| told.elapsed() < OFTEN) {
-            match self.client.begin_overwriting(self.file, state.time_written().map(nanos)).await {
-                Ok(()) => return,
-                // Not all masters know the request yet.
-                Err(Error::Refused(_)) => state.overwrites_told = None,
-                Err(error) => return self.failures.add(error),
-            }
-        }
-        if let Err(error) = self.report_writes(state).await {
-            self.failures.add(error);
-        }
-    }
-
-    /// Has the masters drop what describes the old data, if anything does.
-    async fn begin_write(&self, state: &mut State) -> Result<()> {
-        if state.is_described() {
-            Box::pin(self.client.begin_write(self.file)).await?;
-        }
-        state.was_described = false;
-        Ok(())
-    }
-
-    fn is_written(&self, state: &mut State) {
-        state.moves_on();
-        state.written = Some(SystemTime::now());
-        state.keeps_time = state.made.is_some_and(|made| made.elapsed() < MOMENT);
-        self.has_bytes.store(true, Ordering::Relaxed);
-        self.start_timer(state);
-    }
-
-    /// Records the failure of something that was reported as done. `sync` returns the error.
-    pub async fn fails(&self, error: Error) {
-        self.failures.add(error);
-    }
-
-    /// Discards writes after the loss of the lock under which they were made: collected data is not sent, and
-    /// data in flight is not sent again. If there is any, `sync` returns an error.
-    pub fn abandon(&self) {
-        std::mem::take(&mut *self.void.lock().expect("never poisoned")).store(true, Ordering::Release);
-    }
-
-    fn void(&self) -> Arc<AtomicBool> {
-        self.void.lock().expect("never poisoned").clone()
-    }
-
-    /// Prepares for a change of the file's time: earlier writes must not change it afterwards.
-    pub async fn forget_time(&self) {
-        {
-            let mut state = self.state.lock().await;
-            state.was_described = state.is_described();
-            (state.keeps_time, state.made) = (true, None);
-            state.emptied.iter_mut().for_each(|emptied| emptied.mtime_ns = None);
-        }
-        self.client.forget_mtime(self.file).await;
-    }
-
-    /// Reports writes to the masters. They know the modification time when this returns, so that it is the
-    /// same for all clients from then on. The length follows a little later, since clients that open the file
-    /// get it from the primary of the last chunk.
-    pub async fn report(&self) -> Result<()> {
-        let mut state = self.state.lock().await;
-        self.drain(&mut state).await?;
-        self.report_writes(&mut state).await
-    }
-
-    async fn report_writes(&self, state: &mut State) -> Result<()> {
-        if state.written.is_none() {
-            return Ok(());
-        }
-        // The state stays locked, so that no other caller finds the file clean, or its time unknown, before
-        // this is true.
-        let mtime_ns = self.queue_report(state).await?;
-        let (written, overwrote) = (state.written.take(), std::mem::take(&mut state.overwrote));
-        let reported = match (overwrote, mtime_ns) {
-            (true, Some(_)) => self.client.send_reports().await,
-            // Other clients learn only from the change time that their cached data is out of date.
-            (true, None) => self.client.change(inode_path(self.file), Changes::default()).await.map(drop),
-            (false, Some(_)) => {
-                // The data is durable, so a writer does not wait for masters that cannot be reached.
-                self.client.send_reports_with_patience().await;
-                Ok(())
-            }
-            (false, None) => Ok(()),
-        };
-        if overwrote && reported.is_err() {
-            // Others may still use older data, so the next `fsync` reports this again.
-            (state.written, state.overwrote) = (written, true);
-        }
-        reported
-    }
-
-    /// Queues a report of what was written. Returns the new modification time, unless the file keeps its time.
-    async fn queue_report(&self, state: &mut State) -> Result<Option<i64>> {
-        let layout = self.layout(state).await?;
-        let open = layout.chunks().last().filter(|c| c.config.sealed.is_none());
-        let open = open.map(|chunk| (chunk.config.handle, chunk.length));
-        let mtime_ns = state.time_written().map(nanos);
-        self.client.report_later(WriteReport { file: self.file, open, mtime_ns }).await;
-        Ok(mtime_ns)
-    }
-
     async fn layout(&self, state: &mut State) -> Result<Arc<Layout>> {
         if state.emptied.is_some() {
             return Ok(Arc::new(nothing()));
@@ -639,199 +338,6 @@ impl OpenFile {
         let layout = Arc::new(state.with_writes(self.client.layout(self.file).await?));
         state.layout = Some(layout.clone());
         Ok(layout)
-    }
-
-    /// Waits for all writes in flight. Their first error is remembered.
-    ///
-    /// # Errors
-    /// Some are still in flight after the time limit of a request.
-    async fn drain(&self, state: &mut State) -> Result<()> {
-        // Collected data stays so until it can be sent.
-        while state.must_wait(&(state.at..state.gathered_to())) {
-            self.one_done_in_time(state).await?;
-        }
-        // `send` remembers its error.
-        let _ = self.send(state).await;
-        while !state.ranges.is_empty() {
-            self.one_done_in_time(state).await?;
-        }
-        Ok(())
-    }
-
-    /// Sends the collected data. An error is also remembered, since the data may come from earlier calls.
-    async fn send(&self, state: &mut State) -> Result<()> {
-        let data = state.gathered.split().freeze();
-        self.client.inner.budget.gathered.fetch_sub(data.len(), Ordering::Relaxed);
-        let (at, void) = (state.at, state.gathered_void.clone());
-        let sent = self.send_bytes(state, at, data, void).await;
-        if let Err(e) = &sent {
-            self.failures.add(e.clone());
-        }
-        sent
-    }
-
-    /// Sends each part of the data to its chunk, unless `void` is set. Missing chunks are added.
-    async fn send_bytes(
-        &self,
-        state: &mut State,
-        mut at: u64,
-        mut data: Bytes,
-        void: Arc<AtomicBool>,
-    ) -> Result<()> {
-        let deadline = self.client.deadline();
-        while !data.is_empty() {
-            if void.load(Ordering::Acquire) {
-                return Err(locks_are_lost().into());
-            }
-            // Wait before looking for the place, since other writes can change it.
-            let most = at..at + data.len().min(WRITE_BYTES_MAX) as u64;
-            while state.must_wait(&most) {
-                self.one_done(state).await;
-            }
-            let place = match self.place(state, at).await {
-                // Another client has truncated the file or written to it: look at it again.
-                Err(e) if has_chunk_changed(&e) && Instant::now() < deadline => {
-                    state.layout = None;
-                    tokio::time::sleep(RETRY.0).await;
-                    None
-                }
-                place => place?,
-            };
-            let Some((config, within, room)) = place else { continue };
-            let part = data.split_to(data.len().min(room as usize).min(WRITE_BYTES_MAX));
-            let range = at..at + part.len() as u64;
-            at = range.end;
-            if let Some(layout) = state.layout.as_mut().filter(|layout| layout.len() < range.end) {
-                let layout = Arc::make_mut(layout);
-                let start = layout.chunks().last().expect("it has a chunk to write to").start;
-                layout.set_last_length(range.end - start);
-            }
-            let units = part.len().div_ceil(UNIT_BYTES) as u32;
-            let room = self.client.inner.budget.under_way.clone().acquire_many_owned(units).await;
-            let room = room.expect("it is never closed");
-            state.ranges.push(range.clone());
-            let (client, mut config, void) = (self.client.clone(), config, void.clone());
-            let (persistent, ended) = (self.persistent.clone(), self.write_ended.clone());
-            let (tell, done) = oneshot::channel();
-            state.under_way.push(done);
-            let is_small = part.len() <= INLINE_BYTES_MAX;
-            let write = async move {
-                let began = Instant::now();
-                let mut written = client.write_unless(&void, &mut config, Some(within), part.clone()).await;
-                while matches!(written, Err(Error::Unknown { .. })) && persistent.load(Ordering::Acquire) > 0
-                {
-                    written = client.write_anew(&void, &mut config, within, part.clone()).await;
-                }
-                let took = began.elapsed();
-                drop(room);
-                // The data is needed again only if the write failed.
-                let data = if written.is_ok() { Bytes::new() } else { part };
-                // If the file was closed without a `sync`, nobody waits for the result.
-                let _ = tell.send(Done { took, void, range, data, outcome: written.map(|_| config) });
-                ended.notify_waiters();
-            };
-            // Sending a large write takes time, so another thread does it.
-            let runtime = Handle::current();
-            if is_small { begin(&runtime, write) } else { drop(runtime.spawn(write)) }
-        }
-        Ok(())
-    }
-
-    /// The chunk for the data at an offset, the offset in this chunk, and the space there. `None` if the file
-    /// had to be changed first. Refused if the file has changed unexpectedly.
-    async fn place(&self, state: &mut State, at: u64) -> Result<Option<(ChunkConfig, u64, u64)>> {
-        let layout = self.layout(state).await?;
-        let near = || self.client.inner.config.rack.clone();
-        let last = layout.chunks().last();
-        let open = last.filter(|c| c.config.sealed.is_none() && at >= c.start);
-        if let Some(chunk) = open.filter(|c| at - c.start < state.chunk_bytes) {
-            // The report will have no time, so the new data would keep the version of the old.
-            state.overwrote |= at < layout.len() && state.keeps_time;
-            let within = at - chunk.start;
-            return Ok(Some((chunk.config.clone(), within, state.chunk_bytes - within)));
-        }
-        if at < layout.len() {
-            state.overwrote = true;
-            let index = layout.chunks().partition_point(|c| c.start + c.length <= at);
-            let chunk = &layout.chunks()[index];
-            let within = at - chunk.start;
-            if chunk.config.handle != ChunkHandle::HOLE {
-                return Ok(Some((chunk.config.clone(), within, chunk.length - within)));
-            }
-            let fill = Mutation::FillHole { file: self.file, offset: at, near: near() };
-            self.client.make_chunk(fill, true).await?;
-        } else if let Some(chunk) = open {
-            while !state.ranges.is_empty() {
-                self.one_done(state).await;
-            }
-            self.client.seal(chunk.config.handle).await?;
-        } else {
-            let (file, index) = (self.file, layout.chunks().len() as u32);
-            let part = if at > layout.len() {
-                self.client.extend(file, &layout, at).await?
-            } else {
-                let add = Mutation::AddChunk { file, index, declare: None, near: near() };
-                let MasterReply::Chunk(chunk) = self.client.make_chunk(add, true).await? else {
-                    return Err(Error::unexpected("add a chunk"));
-                };
-                state.chunk_bytes = self.client.chunk_bytes(file, index, state.chunk_bytes).await;
-                chunk
-            };
-            state.add_part(part);
-            return Ok(None);
-        }
-        state.layout = None;
-        Ok(None)
-    }
-
-    /// Waits for one write, but no longer than for a request.
-    async fn one_done_in_time(&self, state: &mut State) -> Result<()> {
-        let limit = self.client.time_limit();
-        match timeout(limit, state.under_way.next()).await {
-            Ok(done) => self.on_done(state, done).await,
-            Err(_) => {
-                let (action, ms) = (format!("write to {}", self.file), limit.as_millis() as u64);
-                return Err(Error::Unknown { action, ms, last: "no store has taken the data".into() });
-            }
-        }
-        Ok(())
-    }
-
-    /// Waits for one write.
-    async fn one_done(&self, state: &mut State) {
-        let done = state.under_way.next().await;
-        self.on_done(state, done).await;
-    }
-
-    /// A write has ended. If its chunk was gone, the data is sent to the chunk that is there now.
-    async fn on_done(&self, state: &mut State, done: Option<std::result::Result<Done, RecvError>>) {
-        let done = done.expect("each range has a write in flight");
-        let Done { took, void, range, data, outcome } =
-            done.expect("a write that has begun tells how it ended");
-        let known = state.ranges.iter().position(|r| *r == range);
-        state.ranges.swap_remove(known.expect("it was under way"));
-        state.window.done(took.as_millis() as u64);
-        state.moves_on();
-        match outcome {
-            Ok(config) => {
-                // If the chunk is gone, another client has truncated the file. Then the layout may have counted
-                // this write as a part of the chunk that is there now.
-                if !state.layout.as_mut().is_none_or(|layout| Arc::make_mut(layout).set_config(config)) {
-                    state.layout = None;
-                }
-            }
-            Err(e) if has_chunk_changed(&e) => {
-                state.layout = None;
-                if let Err(e) = Box::pin(self.send_bytes(state, range.start, data, void)).await {
-                    self.failures.add(e);
-                }
-            }
-            Err(e) => {
-                // The file may be shorter than its layout says.
-                state.layout = None;
-                self.failures.add(e);
-            }
-        }
     }
 }
 

@@ -10,15 +10,35 @@
 //! }
 //! ```
 
+use crate::chunk::read::read_spans;
+use crate::layout::clones::may_clone;
+use crate::masters::credentials::read_client_file;
 use crate::metadata::length_reports::nanos;
-use crate::{Client, Config, Owner, Result, read_client_file};
-use common::{Code, Refusal};
+use crate::{Client, Config, Error, FileWriter, Owner, Result};
+use bytes::Bytes;
+use client_core::Layout;
+use common::limits::{CHUNK_BYTES_MAX, WRITE_BYTES_MAX};
+use common::wire::ChunkConfig;
+use common::wire::client_master::{Attr, ChunkInfo, MasterReply, Mutation, WriteReport};
+use common::{Code, FileId, Refusal};
 use rustix::process::{getgid, getuid};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::SystemTime;
 
 /// The mode of a new file.
 const FILE_MODE: u32 = 0o644;
+/// The set-user-ID and set-group-ID bits of a mode.
+const SET_ID_BITS: u32 = 0o6000;
+
+/// The result of a copy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Copied {
+    /// Length of the file in bytes, including holes.
+    pub bytes: u64,
+    /// How much of it was copied by reference.
+    pub by_reference: u64,
+}
 
 impl Client {
     /// Connects to the cluster whose directory `cairn up` has made, or that a client's file names. New files belong to
@@ -45,4 +65,98 @@ impl Client {
         file.write(data.as_ref()).await?;
         file.finish(FILE_MODE, nanos(SystemTime::now()), true).await.map(drop)
     }
+
+    /// Creates a small file with this content. It is visible at once, and durable when this returns.
+    pub async fn create_with(&self, path: &[u8], data: &[u8]) -> Result<()> {
+        create_with(self, path, data).await
+    }
+
+    /// Copies a file to another path, and replaces the contents of a file there. `attr` comes from an earlier lookup, but the
+    /// data is the current one. Large chunks are copied by reference.
+    pub async fn copy(&self, attr: &Attr, to: &[u8]) -> Result<Copied> {
+        let layout = Arc::new(self.layout(attr.file).await?);
+        let mut writer = FileWriter::new(self.clone(), to);
+        let mut copied = Copied::default();
+        for chunk in layout.chunks() {
+            if may_clone(chunk) && writer.clone_chunk(chunk, layout.snapshot()).await? {
+                copied.by_reference += chunk.length;
+            } else {
+                self.copy_bytes(&layout, chunk, &mut writer).await?;
+            }
+            copied.bytes += chunk.length;
+        }
+        // A program of another user must not run with the rights of the one who copies it.
+        let owner = self.owner();
+        let is_own = (attr.uid, attr.gid) == (owner.uid, owner.gid);
+        let mode = if is_own { attr.mode } else { attr.mode & !SET_ID_BITS };
+        writer.finish(mode, attr.mtime_ns, false).await?;
+        Ok(copied)
+    }
+
+    async fn copy_bytes(
+        &self,
+        layout: &Arc<Layout>,
+        chunk: &ChunkInfo,
+        writer: &mut FileWriter,
+    ) -> Result<()> {
+        for offset in (0..chunk.length).step_by(WRITE_BYTES_MAX) {
+            let len = (chunk.length - offset).min(WRITE_BYTES_MAX as u64);
+            for part in read_spans(self, layout, chunk.start + offset, len).await? {
+                writer.write(&part).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Creates a file with this content. The name and the first chunk are one entry of the masters' log, and the
+/// data follows.
+pub(crate) async fn create_with(client: &Client, path: &[u8], data: &[u8]) -> Result<()> {
+    if data.len() as u64 > CHUNK_BYTES_MAX {
+        let about = "this call writes at most 64 MiB; `Client::put` writes files of any length";
+        return Err(Refusal::new(Code::BadArgument, about).into());
+    }
+    let near = client.inner.config.rack.clone();
+    let mutation = Mutation::Create {
+        path: path.into(),
+        mode: 0o644,
+        owner: client.inner.config.owner,
+        exclusive: true,
+        parents: false,
+        chunk: !data.is_empty(),
+        near,
+    };
+    let MasterReply::AttrAndChunk { attr, chunk } = client.make_chunk(mutation, false).await? else {
+        return Err(Error::unexpected("create"));
+    };
+    let Some(chunk) = chunk.filter(|_| !data.is_empty()) else {
+        return Ok(());
+    };
+    let (mut config, length) = (chunk.config, data.len() as u64);
+    if let Err(error) = write_all(client, &mut config, data).await {
+        // The caller gets this error, whether the file can be deleted or not.
+        let _ = remove_failed(client, path, attr.file).await;
+        return Err(error);
+    }
+    let report = WriteReport { file: attr.file, open: Some((config.handle, length)), mtime_ns: None };
+    client.report_later(report).await;
+    Ok(())
+}
+
+async fn write_all(client: &Client, config: &mut ChunkConfig, data: &[u8]) -> Result<()> {
+    let mut at = 0;
+    for part in data.chunks(WRITE_BYTES_MAX) {
+        client.write_chunk(config, Some(at), Bytes::copy_from_slice(part)).await?;
+        at += part.len() as u64;
+    }
+    Ok(())
+}
+
+/// Moves a new file that did not get all of its data into the trash, unless another one has its name by now. Others may
+/// have written to it, so its data stays.
+async fn remove_failed(client: &Client, path: &[u8], file: FileId) -> Result<()> {
+    if client.lookup(path).await?.file == file {
+        client.unlink(path, false).await?;
+    }
+    Ok(())
 }

@@ -1,16 +1,11 @@
 //! Capabilities: they prove to a store that a client which is limited to a directory may read or write a chunk. Other
 //! clients get none, and need none.
 
-use crate::Client;
-use common::wire::ChunkConfig;
-use common::wire::client_chunk::{Capability, ClientChunk, ClientChunkReply, LimitedRequest};
+use common::wire::client_chunk::Capability;
 use common::{ChunkHandle, StoreId};
-use common_net::{Conn, Frame, NetError, Payload, Progress};
 use std::collections::HashMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
-use tokio::sync::oneshot;
 
 /// Number of capabilities that are kept. The masters send new ones at any time.
 const KEPT_MAX: usize = 65_536;
@@ -39,45 +34,10 @@ impl Capabilities {
         self.are_needed.load(Ordering::Acquire)
     }
 
-    fn of(&self, chunk: ChunkHandle, store: StoreId) -> Option<Capability> {
+    pub fn of(&self, chunk: ChunkHandle, store: StoreId) -> Option<Capability> {
         // Most clients need none, and save the lock.
         let kept = || self.kept.lock().expect("never poisoned").get(&(chunk, store)).copied();
         self.are_needed().then(kept).flatten()
-    }
-}
-
-impl Client {
-    /// Sends a request about a chunk to one of its stores, with the capability for it if there is one. The arrival of
-    /// the answer counts as `progress`, even if the caller has given up by then.
-    pub(crate) async fn send_to_store(
-        &self,
-        conn: &Conn,
-        (config, store): (&ChunkConfig, StoreId),
-        request: ClientChunk,
-        payload: Payload,
-        progress: Option<Progress>,
-    ) -> Result<oneshot::Receiver<Frame>, NetError> {
-        let epoch = config.epoch.0;
-        match self.inner.masters.capabilities().of(config.handle, store) {
-            Some(capability) => {
-                let request = LimitedRequest { capability, request };
-                conn.send_noting(&request, epoch, payload, progress).await
-            }
-            None => conn.send_noting(&request, epoch, payload, progress).await,
-        }
-    }
-
-    /// Like `send_to_store`, and waits for the answer.
-    pub(crate) async fn call_store(
-        &self,
-        conn: &Conn,
-        chunk: (&ChunkConfig, StoreId),
-        request: ClientChunk,
-        payload: Payload,
-        limit: Duration,
-    ) -> Result<ClientChunkReply, NetError> {
-        let answer = self.send_to_store(conn, chunk, request, payload, None).await?;
-        Ok(conn.answer(answer, limit).await?.0)
     }
 }
 

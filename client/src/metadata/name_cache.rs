@@ -1,194 +1,20 @@
-//! The cache of names and attributes for a mount. `client_core::names` decides what it may answer; this sends the
-//! requests, and has the kernel drop what other clients are about to change.
+//! Answers the lookups of a mount from its cache of names, and fills the cache with the answers of the masters.
 
+use crate::masters::name_cache::{Ahead, CachedBy, DropInKernel, ForCache, NameCache};
 use crate::support::boot_time::boot_time;
 use crate::{Attr, CachedStat, Client, DirEntry, Error, Result};
-use client_core::names::{Asked, KernelDrop, KernelTimes, Known, Leads, NameIn, Names, OwnChange};
+use client_core::names::{KernelTimes, Known, Leads, NameIn, Names};
 use common::limits::LIST_PAGE_MAX;
-use common::wire::cache::{CacheLease, CacheReply, ChangeSeen, MayCache};
-use common::wire::client_master::{EntryPlus, MasterReply, MasterRequest, Mutation};
+use common::wire::client_master::{EntryPlus, MasterReply, MasterRequest};
 use common::wire::path::{entry_path, inode_path};
 use common::{ClientId, Code, FileId, Refusal, Time};
-use std::future::Future;
-use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
-
-/// A message about the cache is sent again after this time.
-const ATTEMPT: Duration = Duration::from_millis(250);
-/// While programs use the cache, but there is no lease, this is how often to look whether one can be requested.
-const LOOK_AGAIN: Duration = Duration::from_millis(2);
-/// The kernel drops most names within this time.
-const SOON: Duration = Duration::from_millis(2);
-/// Masters of an earlier build are asked again for a lease after this time: they may have been upgraded.
-const OLD_MASTERS_MS: u64 = 60_000;
 
 /// Lookups count as in order if they skip fewer names than this.
 const NEAR: usize = 8;
 /// Maximum number of files whose lengths are requested together.
 const AHEAD_MAX: usize = 64;
-
-/// Has the kernel drop something. The result is ready when that is done.
-pub type DropInKernel = Box<dyn Fn(KernelDrop) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send + Sync>;
-
-/// The lease of a mount, and the number of its change.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct CachedBy {
-    pub lease: CacheLease,
-    pub number: u64,
-}
-
-/// What came with an answer for the cache.
-#[derive(Debug)]
-pub(crate) struct ForCache {
-    pub read_ns: u64,
-    pub may: MayCache,
-    pub seen: Option<ChangeSeen>,
-}
-
-/// The names and attributes that a mount has in its cache.
-pub(crate) struct NameCache {
-    names: Mutex<Names>,
-    drop_in_kernel: DropInKernel,
-    /// Wakes the task that requests leases.
-    used: Notify,
-    ahead: Mutex<Ahead>,
-}
-
-/// The last files whose lengths were requested together: the directory, the last name, and their number.
-#[derive(Default)]
-struct Ahead {
-    directory: FileId,
-    last: Vec<u8>,
-    count: usize,
-}
-
-/// A change by this mount. Nobody knows whether it takes effect if this is dropped before it has ended.
-pub(crate) struct ChangeHere {
-    cache: Arc<NameCache>,
-    own: Option<OwnChange>,
-    has_names: bool,
-}
-
-impl ChangeHere {
-    pub fn by(&self) -> Option<CachedBy> {
-        let OwnChange { number, asked } = self.own?;
-        asked.lease.map(|lease| CachedBy { lease, number })
-    }
-
-    /// The masters have answered, or not. Returns when the kernel has dropped what it does not change itself.
-    pub async fn end(mut self, done: &Result<(MasterReply, Option<ForCache>)>) {
-        let seen = match done {
-            Ok((_, Some(ForCache { read_ns, seen, .. }))) => {
-                Some((seen.clone().unwrap_or_default(), *read_ns))
-            }
-            // Without a lease, the masters tell this mount of the change as they do others. A refused one changes nothing.
-            Ok((_, None)) | Err(Error::Refused(_)) => {
-                Some((ChangeSeen { changed: Some(vec![]), after: vec![] }, 0))
-            }
-            Err(_) => None,
-        };
-        let own = self.own.take().expect("it has not ended");
-        let drop = self.cache.names().end_change(boot_time(), own, seen);
-        if !drop.names.is_empty() || !self.has_names {
-            // The kernel holds the lock of the directory until it gets the answer; or no program waits for this.
-            if !drop.names.is_empty() || !drop.inodes.is_empty() {
-                tokio::spawn(self.cache.clone().drop_own(drop));
-            }
-        } else if !drop.inodes.is_empty() {
-            self.cache.clone().drop_own(drop).await;
-        }
-    }
-}
-
-impl Drop for ChangeHere {
-    fn drop(&mut self) {
-        if let Some(own) = self.own.take() {
-            let drop = self.cache.names().end_change(boot_time(), own, None);
-            tokio::spawn(self.cache.clone().drop_own(drop));
-        }
-    }
-}
-
-impl NameCache {
-    fn names(&self) -> MutexGuard<'_, Names> {
-        self.names.lock().expect("never poisoned")
-    }
-
-    fn ask(&self) -> Asked {
-        let asked = self.names().ask(boot_time());
-        if asked.lease.is_none() {
-            self.used.notify_one();
-        }
-        asked
-    }
-
-    pub fn begin_change(self: &Arc<Self>, mutation: &Mutation) -> ChangeHere {
-        self.ask();
-        let (names, inodes) = client_core::names::concerned(mutation);
-        let has_names = !names.is_empty();
-        let own = self.names().begin_change(boot_time(), names, inodes);
-        ChangeHere { cache: self.clone(), own: Some(own), has_names }
-    }
-
-    /// Has the kernel drop what a change of this mount concerned, or what it was told of a directory.
-    async fn drop_own(self: Arc<Self>, drop: KernelDrop) {
-        (self.drop_in_kernel)(drop.clone()).await;
-        self.names().dropped(&drop);
-    }
-
-    // --- the lease -------------------------------------------------------------------------------
-
-    async fn keep_lease(self: Arc<Self>, client: Client) {
-        loop {
-            let used = self.used.notified();
-            tokio::pin!(used);
-            used.as_mut().enable();
-            if !self.clone().poll(client.clone()).await {
-                let is_used = self.names().is_used(boot_time());
-                match is_used {
-                    true => tokio::time::sleep(LOOK_AGAIN).await,
-                    false => used.await,
-                }
-            }
-        }
-    }
-
-    /// Sends the next message about the cache, if there is one, and waits for the answer.
-    fn poll(self: Arc<Self>, client: Client) -> Pin<Box<dyn Future<Output = bool> + Send>> {
-        Box::pin(async move {
-            let sent = boot_time();
-            let Some(request) = self.names().next_request(sent) else { return false };
-            let message = MasterRequest::Cache(request.clone());
-            let reply = match client.inner.masters.ask(&message, Instant::now() + ATTEMPT).await {
-                Ok(MasterReply::Cache(reply)) => reply,
-                Err(Error::Refused(_)) => CacheReply::NoLease { pause_ms: OLD_MASTERS_MS },
-                Ok(_) | Err(_) => return true,
-            };
-            let drops = self.names().on_reply(boot_time(), sent, &request, &reply);
-            let drops =
-                drops.into_iter().map(|drop| tokio::spawn(self.clone().drop_here(drop, client.clone())));
-            // Mostly this takes no longer, and the next message confirms it.
-            let _ = tokio::time::timeout(SOON, futures::future::join_all(drops)).await;
-            true
-        })
-    }
-
-    async fn drop_here(self: Arc<Self>, drop: KernelDrop, client: Client) {
-        let polls = self.names().polls();
-        (self.drop_in_kernel)(drop.clone()).await;
-        let is_late = {
-            let mut names = self.names();
-            names.dropped(&drop);
-            names.polls() != polls
-        };
-        if is_late {
-            // The message that is under way does not confirm it.
-            self.poll(client).await;
-        }
-    }
-}
 
 impl Client {
     /// Caches names and attributes from now on, for a mount. `drop_in_kernel` is called with what the kernel has to drop.
@@ -407,11 +233,5 @@ impl Client {
     /// The attributes of an inode and when the masters have read them, if they are in the cache.
     pub fn known_attr(&self, inode: FileId) -> Option<(Attr, u64)> {
         self.name_cache()?.names().attr(boot_time(), inode).map(|known| (known.attr.clone(), known.read_ns))
-    }
-}
-
-impl From<Known> for CachedStat {
-    fn from(Known { attr, chunk, lacks_xattrs: _, read_ns }: Known) -> CachedStat {
-        CachedStat { attr, chunk, reported_length: None, read_ns }
     }
 }

@@ -2,12 +2,13 @@
 //! chunks of files that were looked up, asks the primary while it asks the masters, and asks for the lengths of several
 //! files at a time if a program looks at one after another.
 
-use crate::chunk::ReplicaView;
+use crate::chunk::control::ReplicaView;
 use crate::chunk::early_read::EarlyRead;
+use crate::stat::ReportedLength;
 use crate::{CachedStat, Client, Result};
+use common::FileId;
 use common::wire::ChunkConfig;
 use common::wire::client_master::ChunkInfo;
-use common::{FileId, Serial};
 use std::collections::HashMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -30,13 +31,6 @@ struct LastChunk {
     config: ChunkConfig,
     /// The last answer of its primary, and when that was asked.
     length: Option<(ReportedLength, Instant)>,
-}
-
-/// What the primary of a chunk has reported.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ReportedLength {
-    pub length: u64,
-    pub serial: Serial,
 }
 
 impl LastChunks {

@@ -3,11 +3,13 @@
 //! all get it from the chunk's primary.
 
 use super::{Bucket, Condition, Object, ObjectInfo, ObjectPage};
-use crate::{Attr, CachedStat, Error, LENGTHS_AT_ONCE, Result};
+use crate::metadata::lookups::LENGTHS_AT_ONCE;
+use crate::{Attr, CachedStat, Error, Result};
 use common::Code;
 use common::wire::client_master::{ChunkInfo, Mutation, WriteReport};
 use common::wire::objects::OpenItem;
-use futures::stream::{self, StreamExt};
+use futures::stream;
+use futures::stream::StreamExt;
 
 /// Gives an object the length that its data really has.
 pub(super) fn set_length(info: &mut ObjectInfo, length: u64) {

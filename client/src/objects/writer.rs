@@ -2,7 +2,7 @@
 
 use super::holds::Hold;
 use super::{Bucket, Deletion, ObjectReader};
-use crate::file::clones::may_clone;
+use crate::layout::clones::may_clone;
 use crate::metadata::length_reports::nanos;
 use crate::{Attr, Error, FileWriter, Result};
 use bytes::Bytes;

@@ -83,7 +83,7 @@ impl World {
         }
         match msg {
             ClientChunkReply::Forked { length } => {
-                // Like `client/src/file/clones.rs`: a truncated file may have less data than its chunk.
+                // Like `client/src/layout/clones.rs`: a truncated file may have less data than its chunk.
                 let left = self.clones[number as usize].left;
                 self.end_clone(number, Some(length).filter(|length| left == u64::MAX || *length == left))
             }

@@ -4,10 +4,12 @@
 //! when there is space. If nothing can be written, the file keeps its old data. So it does if another client changes it
 //! meanwhile: that change came after the truncation, and must stay.
 
-use super::{OpenFile, State, has_chunk_changed};
-use crate::chunk::locks_are_lost;
-use crate::file::truncate::has_no_room;
-use crate::{Error, ExactStat, RETRY, Result};
+use super::{OpenFile, State};
+use crate::chunk::write::locks_are_lost;
+use crate::layout::allocation::has_no_room;
+use crate::layout::has_chunk_changed;
+use crate::support::backoff::RETRY;
+use crate::{Error, ExactStat, Result};
 use client_core::Layout;
 use common::wire::client_master::ChunkInfo;
 use common::wire::path::inode_path;

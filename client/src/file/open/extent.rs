@@ -1,7 +1,8 @@
 //! Changes and finds where a file ends, and where it has holes.
 
-use super::{OpenFile, State, has_chunk_changed};
-use crate::file::clones::may_clone;
+use super::{OpenFile, State};
+use crate::layout::clones::may_clone;
+use crate::layout::has_chunk_changed;
 use crate::{ExactStat, Result};
 use client_core::Layout;
 use common::ChunkHandle;

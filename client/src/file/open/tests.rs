@@ -6,11 +6,13 @@ use common::wire::client_master::{
     Attr, Condition, Conditional, MasterReply, MasterRequest, Mutation, WriteReport,
 };
 use common::wire::frame::Kind;
-use common::{ChunkHandle, ClusterId, Epoch, PeerIdentity, Serial};
+use common::{ChunkHandle, ClusterId, Code, Epoch, PeerIdentity, Serial};
 use common_net::{Frame, Handler, Reply, ReplyFuture, serve};
 use std::net::SocketAddr;
 use std::sync::Mutex;
+use std::time::Duration;
 use tokio::net::TcpListener;
+use tokio::time::timeout;
 
 /// A fake server that is master and store at the same time, with a single file.
 struct Cluster {
@@ -299,7 +301,7 @@ async fn a_truncation_and_a_write_do_not_outlive_their_lock() {
 async fn persistent_writes_go_on_when_their_time_limit_is_over() {
     for is_persistent in [true, false] {
         // The time limit is over with the first attempt.
-        let (file, fake) = start_within(1 << 26, crate::chunk::WRITE_LIMIT).await;
+        let (file, fake) = start_within(1 << 26, crate::chunk::write::WRITE_LIMIT).await;
         let persistent = is_persistent.then(|| file.persist());
         fake.0.lock().unwrap().unanswered = 1;
         file.write(0, b"old").await.unwrap();

@@ -4,7 +4,6 @@
 use super::{OpenFile, Shared, State};
 use crate::{Changes, Client, Inner, Result};
 use common::wire::path::inode_path;
-use futures::{FutureExt, StreamExt};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::{Duration, Instant};
@@ -79,12 +78,6 @@ impl Client {
         let _ = self.inner.before_sending.set(Box::new(look));
     }
 
-    pub(crate) fn look_at_locks(&self) {
-        if let Some(look) = self.inner.before_sending.get() {
-            look();
-        }
-    }
-
     /// Has what programs have written to files that they keep open sent now. Returns before that is done.
     pub fn send_open_files(&self) {
         self.inner.timer.send(Instant::now() + WAIT);
@@ -152,12 +145,5 @@ impl OpenFile {
             let _ = self.send(state).await;
         }
         Ok(state.gathered.is_empty() && state.ranges.is_empty())
-    }
-
-    /// Takes note of the writes that have ended.
-    pub(super) async fn take_note(&self, state: &mut State) {
-        while let Some(Some(done)) = state.under_way.next().now_or_never() {
-            self.on_done(state, Some(done)).await;
-        }
     }
 }

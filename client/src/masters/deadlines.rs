@@ -6,7 +6,8 @@
 //! of day does not matter. If that clock is set back, or the next leader's is behind, by more than `MARGIN`,
 //! changes are accepted for so much longer.
 
-use crate::{Client, Error, RETRY, Result};
+use crate::support::backoff::RETRY;
+use crate::{Client, Error, Result};
 use common::Code;
 use common::wire::client_master::{Condition, MasterReply, MasterRequest, Mutation};
 use std::sync::Mutex;

@@ -1,34 +1,29 @@
 //! Handles full disks. Deleted files stay in the trash for a day, but the masters delete them earlier if
 //! space is needed, and writers wait for that. If nothing can be deleted, the writer gets an error at once.
 
+use crate::chunk::AGAIN;
 use crate::{Client, Error, Result};
+use client_core::Layout;
 use common::limits::{CHUNK_BYTES_MAX, has_space};
-use common::wire::client_master::{MasterReply, MasterRequest, Mutation};
+use common::wire::client_master::{ChunkInfo, MasterReply, MasterRequest, Mutation};
 use common::wire::path::inode_path;
 use common::{Code, FileId, Refusal};
 use futures::future::BoxFuture;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-/// Pause before the client asks again for space or for a server.
-const AGAIN: Duration = Duration::from_millis(100);
 /// How often every writer asks again for a server. If a machine pauses for seconds, the leases of its stores
 /// end, and they need a moment to get new ones.
 const AGAIN_FOR_LEASES: u32 = 20;
+
+/// Whether the cluster is full, or a quota is used up.
+pub(crate) fn has_no_room(error: &Error) -> bool {
+    matches!(error, Error::Refused(r) if matches!(r.code, Code::NoServers | Code::QuotaExceeded))
+}
 
 impl Client {
     /// Whether deleted files will make space on full disks, for writers that wait for it.
     pub async fn frees_space(&self) -> bool {
         self.ask(MasterRequest::SpaceExpected).await.is_ok()
-    }
-
-    /// Whether space may become free soon. If so, it returns after a short pause.
-    pub(crate) async fn room_comes(&self, deadline: Instant) -> bool {
-        // Masters that do not support the request do not free space either.
-        let comes = Instant::now() + AGAIN < deadline && self.frees_space().await;
-        if comes {
-            tokio::time::sleep(AGAIN).await;
-        }
-        comes
     }
 
     /// Carries out a change that adds a chunk. If no server has space, it waits for the trash to be deleted.
@@ -69,6 +64,25 @@ impl Client {
             return Err(refusal.into());
         }
         Ok(())
+    }
+
+    /// Makes a file longer, with zeros at its end. What others append at the same time stays. The last chunk
+    /// must be sealed. `layout` is what is known of the file, which is shorter than `length`. Returns the
+    /// file's last part.
+    pub(crate) async fn extend(&self, file: FileId, layout: &Layout, length: u64) -> Result<ChunkInfo> {
+        let extended = match self.mutate(Mutation::Extend { file, length }).await {
+            // Some masters are of an earlier build. This change removes nothing either, but the file can
+            // become too long if another client changes its length at the same time.
+            Err(Error::Refused(r)) if matches!(r.code, Code::UnknownVersion | Code::BadBody) => {
+                let (index, length) = (layout.chunks().len() as u32, length - layout.len());
+                self.mutate(Mutation::AddHole { file, index, length }).await
+            }
+            done => done,
+        };
+        match extended? {
+            MasterReply::Chunk(last) => Ok(last),
+            _ => Err(Error::unexpected("extend a file")),
+        }
     }
 }
 

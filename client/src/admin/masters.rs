@@ -1,0 +1,91 @@
+//! The state of single masters, and changes of their group.
+
+use crate::{Client, Error, Result};
+use common::wire::client_master::{MasterChange, MasterIdentity, MasterReply, MasterRequest, Status};
+use common::wire::slow::SlowRequest;
+use common::{Code, Refusal};
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+/// State machine version from which on all masters accept `MasterRequest::ChangeMasters`.
+const CHANGE_RULES: u16 = 3;
+/// Time limit for adding a master. It may have to receive a Raft snapshot with a hundred million files.
+const CHANGE_LIMIT: Duration = Duration::from_secs(700);
+
+impl Client {
+    /// The state of the cluster, from the leading master.
+    pub async fn status(&self) -> Result<Status> {
+        let MasterReply::Status(status) = self.ask(MasterRequest::Status).await? else {
+            return Err(Error::unexpected("status"));
+        };
+        Ok(status)
+    }
+
+    /// The state of one master; `None` if it does not answer.
+    pub async fn status_of(&self, addr: &str) -> Option<Status> {
+        self.inner.masters.status_of(addr).await
+    }
+
+    /// The version of one master's build; `None` if it does not answer, or is of an earlier build.
+    pub async fn version_of(&self, addr: &str) -> Option<String> {
+        self.inner.masters.version_of(addr).await
+    }
+
+    /// The states of all masters that answer, by id. This needs no leader.
+    pub async fn statuses(&self) -> BTreeMap<u64, Status> {
+        self.inner.masters.statuses(self.masters()).await
+    }
+
+    /// The identity of the master at an address; `None` if there is none.
+    pub async fn identity_of(&self, addr: &str) -> Option<MasterIdentity> {
+        self.inner.masters.identity_of(addr).await
+    }
+
+    /// The requests that took long at the master at an address, the latest first; `None` if it does not answer, or is
+    /// of an earlier build.
+    pub async fn slow_requests_of(&self, addr: &str) -> Option<Vec<SlowRequest>> {
+        self.list_slow_requests(addr).await.ok()
+    }
+
+    /// The same, with the reason if there is no answer.
+    pub async fn list_slow_requests(&self, addr: &str) -> Result<Vec<SlowRequest>> {
+        self.inner.masters.slow_of(addr).await
+    }
+
+    /// Adds a running master without data.
+    pub async fn add_master(&self, id: u64, addr: String) -> Result<()> {
+        self.change_masters(MasterChange::Add { id, addr }, false).await
+    }
+
+    /// Removes a master.
+    pub async fn remove_master(&self, id: u64) -> Result<()> {
+        self.change_masters(MasterChange::Remove { id }, false).await
+    }
+
+    /// Makes another master the leader.
+    pub async fn transfer_leader(&self, id: u64) -> Result<()> {
+        self.change_masters(MasterChange::Lead { id }, false).await
+    }
+
+    /// Changes the group of masters. With `force` it does so even if no majority of live masters remains, or
+    /// if nothing answers at a new address. A new master may take minutes to catch up.
+    pub async fn change_masters(&self, change: MasterChange, force: bool) -> Result<()> {
+        // Masters of an earlier build cannot decode the new request, and one of them may be the leader.
+        let is_known = self.status().await?.rules.0 >= CHANGE_RULES;
+        let deadline = match change {
+            MasterChange::Add { .. } => Instant::now() + CHANGE_LIMIT,
+            _ => self.deadline(),
+        };
+        let request = match change {
+            change if is_known => MasterRequest::ChangeMasters { change, force },
+            MasterChange::Add { id, addr } if !force => MasterRequest::AddMaster { id, addr },
+            MasterChange::Remove { id } if !force => MasterRequest::RemoveMaster { id },
+            MasterChange::Lead { id } => MasterRequest::TransferLeader { id },
+            _ => {
+                let why = "not all masters know this change yet; `cairn admin status` names those that are waited for";
+                return Err(Refusal::new(Code::UnknownVersion, why).into());
+            }
+        };
+        self.inner.masters.ask(&request, deadline).await.map(drop)
+    }
+}

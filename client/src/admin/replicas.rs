@@ -1,0 +1,68 @@
+//! Inspects chunks and their replicas.
+
+use crate::chunk::control::ReplicaView;
+use crate::{Client, Error, Result};
+use common::wire::client_master::{ChunkReport, Health, MasterReply, MasterRequest, RepairItem};
+use common::{ChunkHandle, Code, StoreId};
+
+impl Client {
+    /// Under-replicated chunks, those with the fewest live replicas first, and their total number.
+    pub async fn repairs(&self) -> Result<(Vec<RepairItem>, u64)> {
+        match self.ask(MasterRequest::Repairs).await? {
+            MasterReply::Repairs { items, count } => Ok((items, count)),
+            _ => Err(Error::unexpected("repairs")),
+        }
+    }
+
+    /// How many chunks have how many live replicas. Masters of earlier versions do not answer this
+    /// (`HEALTH_RULES`).
+    pub async fn health(&self) -> Result<Health> {
+        match self.ask(MasterRequest::Health).await? {
+            MasterReply::Health(health) => Ok(health),
+            _ => Err(Error::unexpected("health")),
+        }
+    }
+
+    /// Everything that the leader knows of a chunk.
+    pub async fn explain(&self, handle: ChunkHandle) -> Result<ChunkReport> {
+        match self.ask(MasterRequest::Explain { handle }).await? {
+            MasterReply::Explained(story) => Ok(story),
+            _ => Err(Error::unexpected("explain")),
+        }
+    }
+
+    /// The configuration of a chunk.
+    pub async fn config(&self, handle: ChunkHandle) -> Result<common::wire::ChunkConfig> {
+        match self.ask(MasterRequest::Config { handle, snapshot: 0 }).await? {
+            MasterReply::Config(config) => Ok(config),
+            _ => Err(Error::unexpected("config")),
+        }
+    }
+
+    /// The state of a chunk at one of its replicas.
+    pub async fn replica(&self, config: &common::wire::ChunkConfig, store: StoreId) -> Result<ReplicaView> {
+        self.replica_view(config, store).await
+    }
+
+    /// Reads a range of a chunk from one of its replicas: at most `PIECE_BYTES_MAX`, or less if the chunk
+    /// ends before. The data is verified. `Code::Corrupt` means that the replica is damaged.
+    pub async fn read_replica(
+        &self,
+        config: &common::wire::ChunkConfig,
+        store: StoreId,
+        offset: u64,
+        len: u32,
+    ) -> Result<Vec<bytes::Bytes>> {
+        let read = self.read_from(config, store, offset, len).await;
+        let what = format!("{} on {store}", config.handle);
+        read.map_err(|(code, last)| match code {
+            Some(Code::Corrupt) => common::Refusal::new(Code::Corrupt, what).into(),
+            _ => Error::Unreadable { what, last },
+        })
+    }
+
+    /// Reports a replica that differs from the others. The masters remove it and add a new one.
+    pub async fn condemn(&self, handle: ChunkHandle, epoch: common::Epoch, store: StoreId) -> Result<()> {
+        self.ask(MasterRequest::Condemn { handle, epoch, store }).await.map(drop)
+    }
+}

@@ -1,0 +1,221 @@
+//! Requests about a chunk that carry no data: asks for its length, seals it, announces a truncation, and forks it.
+
+use super::FailedAttempt;
+use crate::chunk::connections::Class;
+use crate::chunk::write::WRITE_LIMIT;
+use crate::support::backoff::RETRY;
+use crate::support::error::ASK;
+use crate::{Client, Error, Result};
+use client_core::RetryAction;
+use common::limits::{APPLY_TIMEOUT_MS, CUT_KNOWN_MS};
+use common::wire::ChunkConfig;
+use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
+use common::wire::client_master::ChunkInfo;
+use common::{ChunkHandle, Code, Epoch, Refusal, Serial, StoreId};
+use futures::future::BoxFuture;
+use futures::{StreamExt, TryStreamExt, stream};
+use std::time::{Duration, Instant};
+
+/// Time limit for asking a replica for the state of a chunk.
+pub(super) const STAT_LIMIT: Duration = Duration::from_millis(1000);
+/// Number of primaries that are informed at the same time.
+const INFORMED_AT_ONCE: usize = 32;
+/// After this time, a primary that cannot be reached knows of the truncation: it has renewed its lease and
+/// learned of it from the masters, or has lost its lease.
+pub(crate) const GONE: Duration = Duration::from_millis(CUT_KNOWN_MS);
+/// Time limit for a fork. The primary first waits until all writes to the chunk are committed, and then for
+/// the other replicas.
+const FORK_LIMIT: Duration = Duration::from_millis(2 * APPLY_TIMEOUT_MS + 500);
+
+/// The state of a chunk at one of its replicas.
+#[derive(Clone, Debug)]
+pub struct ReplicaView {
+    /// Its store.
+    pub store: StoreId,
+    /// Length of the data that it knows to be committed, in bytes.
+    pub length: u64,
+    /// The epoch.
+    pub epoch: Epoch,
+    /// Last sequence number that it knows to be committed.
+    pub committed: Serial,
+    /// Last sequence number that is durable there.
+    pub applied: Serial,
+}
+
+/// Why a fork was not made.
+pub(crate) enum Miss {
+    /// The chunk has another configuration now.
+    Elsewhere,
+    /// The data must be copied.
+    No(String),
+}
+
+impl Client {
+    /// The committed length of an open chunk and its last sequence number, from its primary. For a sealed
+    /// chunk the number is 0. `config` is updated if another store is the primary by now.
+    pub(crate) fn chunk_length<'a>(
+        &'a self,
+        config: &'a mut ChunkConfig,
+        snapshot: u64,
+    ) -> BoxFuture<'a, Result<(u64, Serial)>> {
+        Box::pin(async move {
+            let began = Instant::now();
+            let deadline = began + self.inner.config.deadline;
+            let mut pause = RETRY.0;
+            loop {
+                if let Some(sealed) = config.sealed {
+                    return Ok((sealed, Serial(0)));
+                }
+                let (last, silent) = match self.stat_replica(config, config.primary).await {
+                    Ok((length, view)) => return Ok((length, view.committed)),
+                    Err(miss) if miss.next == RetryAction::GiveUp => (miss.last, false),
+                    Err(miss) => (miss.last, miss.silent),
+                };
+                if Instant::now() + pause >= deadline {
+                    let action = format!("{ASK}for the length of {}", config.handle);
+                    return Err(Error::Unknown { action, ms: began.elapsed().as_millis() as u64, last });
+                }
+                self.refresh(config, snapshot, silent, deadline).await?;
+                tokio::time::sleep(pause).await;
+                pause = (pause * 2).min(RETRY.1);
+            }
+        })
+    }
+
+    pub(crate) async fn stat_replica(
+        &self,
+        config: &ChunkConfig,
+        store: StoreId,
+    ) -> std::result::Result<(u64, ReplicaView), FailedAttempt> {
+        let conn = self.conn(store, Class::Control).await.map_err(FailedAttempt::net)?;
+        let msg = ClientChunk::Stat { handle: config.handle };
+        let answer = self.call_store(&conn, (config, store), msg, vec![], STAT_LIMIT).await;
+        state_in(answer.map_err(FailedAttempt::net)?, store)
+    }
+
+    pub(crate) async fn replica_view(&self, config: &ChunkConfig, store: StoreId) -> Result<ReplicaView> {
+        let view = self.stat_replica(config, store).await;
+        view.map(|(_, view)| view).map_err(|miss| Error::Unreadable {
+            what: format!("{} on {store}", config.handle),
+            last: miss.last,
+        })
+    }
+
+    /// Seals a chunk at its present length.
+    pub(crate) fn seal(&self, handle: ChunkHandle) -> BoxFuture<'_, Result<u64>> {
+        Box::pin(async move {
+            let began = Instant::now();
+            let deadline = began + self.inner.config.deadline;
+            let mut config = self.config(handle).await?;
+            let mut pause = RETRY.0;
+            loop {
+                if let Some(sealed) = config.sealed {
+                    return Ok(sealed);
+                }
+                let miss = match self.end_at(&config, ClientChunk::Seal { handle }).await {
+                    Ok(length) => return Ok(length),
+                    Err(miss) => miss,
+                };
+                if Instant::now() + pause >= deadline {
+                    let (action, ms) = (format!("seal {handle}"), began.elapsed().as_millis() as u64);
+                    return Err(Error::Unknown { action, ms, last: miss.last });
+                }
+                self.refresh(&mut config, 0, miss.silent, deadline).await?;
+                tokio::time::sleep(pause).await;
+                pause = (pause * 2).min(RETRY.1);
+            }
+        })
+    }
+
+    /// Has the primary of a chunk seal it or confirm a truncation, and returns the chunk's length.
+    async fn end_at(
+        &self,
+        config: &ChunkConfig,
+        msg: ClientChunk,
+    ) -> std::result::Result<u64, FailedAttempt> {
+        let conn = self.conn(config.primary, Class::Control).await.map_err(FailedAttempt::net)?;
+        let answer = self.call_store(&conn, (config, config.primary), msg, vec![], WRITE_LIMIT).await;
+        match answer.map_err(FailedAttempt::net)? {
+            ClientChunkReply::Sealed { length } => Ok(length),
+            ClientChunkReply::Refused(refusal) => Err(FailedAttempt::refused(refusal)),
+            _ => Err(FailedAttempt {
+                refusal: None,
+                last: "an answer that does not fit".into(),
+                next: RetryAction::Wait,
+                silent: false,
+            }),
+        }
+    }
+
+    /// Informs the primaries of truncated chunks. When it returns, they have asked the masters for the new
+    /// length.
+    pub(crate) async fn report_truncation(
+        &self,
+        chunks: &[ChunkInfo],
+        length: u64,
+        deadline: Instant,
+    ) -> Result<()> {
+        let tell =
+            |chunk: &ChunkInfo| self.tell_one_cut(chunk.config.clone(), chunk.start < length, deadline);
+        let tells: Vec<_> = chunks.iter().map(tell).collect();
+        stream::iter(tells).buffer_unordered(INFORMED_AT_ONCE).try_collect().await
+    }
+
+    async fn tell_one_cut(&self, mut config: ChunkConfig, within: bool, deadline: Instant) -> Result<()> {
+        let (began, handle, mut pause) = (Instant::now(), config.handle, RETRY.0);
+        let told = async {
+            loop {
+                let miss = match self.end_at(&config, ClientChunk::Truncated { handle, within }).await {
+                    Err(miss) if miss.refusal.as_ref().is_none_or(|r| r.code != Code::NoSuchChunk) => miss,
+                    _ => return Ok(()),
+                };
+                if Instant::now() + pause >= deadline {
+                    let action = format!("tell of a cut of {handle}");
+                    let ms = began.elapsed().as_millis() as u64;
+                    return Err(Error::Unknown { action, ms, last: miss.last });
+                }
+                match self.refresh(&mut config, 0, miss.silent, deadline).await {
+                    Err(Error::Refused(r)) if r.code == Code::NoSuchChunk => {}
+                    refreshed => refreshed?,
+                }
+                tokio::time::sleep(pause).await;
+                pause = (pause * 2).min(RETRY.1);
+            }
+        };
+        tokio::time::timeout(GONE, told).await.unwrap_or(Ok(()))
+    }
+
+    /// Has the replicas fork a chunk, and returns the length of the fork.
+    pub(crate) async fn fork(&self, of: &ChunkConfig, to: ChunkConfig) -> std::result::Result<u64, Miss> {
+        let net = |e: common_net::NetError| Miss::No(e.to_string());
+        let conn = self.conn(of.primary, Class::Control).await.map_err(net)?;
+        let msg = ClientChunk::Fork { handle: of.handle, to };
+        match conn.call(&msg, of.epoch.0, vec![], FORK_LIMIT).await.map_err(net)?.0 {
+            ClientChunkReply::Forked { length } => Ok(length),
+            ClientChunkReply::Refused(Refusal {
+                code: Code::StaleEpoch | Code::NotPrimary | Code::Reconfiguring,
+                ..
+            }) => Err(Miss::Elsewhere),
+            ClientChunkReply::Refused(refusal) => Err(Miss::No(refusal.to_string())),
+            _ => Err(Miss::No("an answer that does not fit".into())),
+        }
+    }
+}
+
+pub(super) fn state_in(
+    answer: ClientChunkReply,
+    store: StoreId,
+) -> std::result::Result<(u64, ReplicaView), FailedAttempt> {
+    match answer {
+        ClientChunkReply::Stat { length, epoch, committed, applied, .. } => {
+            Ok((length, ReplicaView { store, length, epoch, committed, applied }))
+        }
+        ClientChunkReply::Refused(refusal) => Err(FailedAttempt::refused(refusal)),
+        _ => Err(FailedAttempt {
+            last: "an answer that does not fit".into(),
+            refusal: None,
+            next: RetryAction::GiveUp,
+            silent: false,
+        }),
+    }
+}

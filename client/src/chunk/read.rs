@@ -1,0 +1,274 @@
+//! Reads a range of a chunk: from the disk of a store on this host if possible, and otherwise from the replica that
+//! answers first. All data is verified.
+
+use crate::chunk::connections::{Class, is_far};
+use crate::support::backoff::RETRY;
+use crate::{Client, Error, Result};
+use bytes::Bytes;
+use client_core::replica_choice::{first_asked, in_turn};
+use client_core::{ChunkRange, InFlightLimit, Layout};
+use common::limits::{INLINE_BYTES_MAX, PIECE_BYTES_MAX};
+use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
+use common::wire::{ChunkConfig, Piece};
+use common::{ChunkHandle, Code, StoreId};
+use common_net::Patience;
+use futures::future::BoxFuture;
+use futures::stream::{FuturesOrdered, FuturesUnordered};
+use futures::{Stream, StreamExt, TryStreamExt, stream};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Time limits for one attempt of a read: without any progress, and in all.
+const READ: Patience = Patience { quiet: Duration::from_millis(1000), most: Duration::from_secs(10) };
+/// A read of more than this many bytes can take long on a shared link. As long as data arrives from the first
+/// replica, the client asks no other one before `SLOW_READ` has passed, since that would only make the links
+/// busier.
+const LARGE_READ_BYTES: u32 = INLINE_BYTES_MAX as u32;
+/// See `LARGE_READ_BYTES`.
+const SLOW_READ: Duration = Duration::from_millis(1000);
+
+impl Client {
+    /// Reads a range of a chunk, or less if the chunk ends before. All data is verified. If `snapshot` is not
+    /// 0, the data is that of the snapshot.
+    pub(crate) fn read_chunk<'a>(
+        &'a self,
+        config: &'a ChunkConfig,
+        snapshot: u64,
+        offset: u64,
+        len: u32,
+    ) -> BoxFuture<'a, Result<Vec<Bytes>>> {
+        Box::pin(async move {
+            let deadline = Instant::now() + self.inner.config.deadline;
+            let mut config = config.clone();
+            let mut pause = RETRY.0;
+            let mut tries = 0;
+            loop {
+                if self.reads_here() && snapshot == 0 {
+                    let order = self.local_order(&config, offset, tries);
+                    if let Some(data) = self.read_here(&config, &order, offset, len).await {
+                        return Ok(vec![data]);
+                    }
+                }
+                let order = self.remote_order(&config, offset, tries);
+                let last = match self.read_hedged(&config, &order, offset, len).await {
+                    Ok(data) => return Ok(data),
+                    Err(miss) => miss,
+                };
+                if Instant::now() + pause >= deadline {
+                    return Err(Error::Unreadable { what: config.handle.to_string(), last });
+                }
+                self.inner.counts.on_retry();
+                // The other replicas may need the primary's commit point. The masters replace it only if it is gone.
+                self.refresh(&mut config, snapshot, tries % 2 == 1, deadline).await?;
+                // No replica has answered. The servers may have restarted with other addresses.
+                self.stores().await?;
+                order.iter().for_each(|store| self.inner.conns.needs(self.inner.masters.cluster(), *store));
+                tokio::time::sleep(pause).await;
+                pause = (pause * 2).min(RETRY.1);
+                tries += 1;
+            }
+        })
+    }
+
+    /// The replicas in the order of their turns for an offset, but those in the client's rack first.
+    pub(super) fn order(
+        &self,
+        config: &ChunkConfig,
+        offset: u64,
+        stripe_bytes: u64,
+        tries: usize,
+    ) -> Vec<StoreId> {
+        let mut order = in_turn((config.handle, &config.members), offset, stripe_bytes, tries);
+        let rack = &self.inner.config.rack;
+        if !rack.is_empty() {
+            order.sort_by_key(|s| self.inner.conns.rack(*s).as_ref() != Some(rack));
+        }
+        order
+    }
+
+    /// The order in which replicas are asked over the network.
+    fn remote_order(&self, config: &ChunkConfig, offset: u64, tries: usize) -> Vec<StoreId> {
+        let mut order = self.order(config, offset, PIECE_BYTES_MAX as u64, tries);
+        let (conns, rack) = (&self.inner.conns, &self.inner.config.rack);
+        let near = |store: &StoreId| conns.rack(*store).as_ref() == Some(rack);
+        let as_near = order.iter().take_while(|store| rack.is_empty() || near(store) == near(&order[0]));
+        let waiting: Vec<usize> = as_near.map(|store| conns.waiting(*store, Class::Bulk)).collect();
+        if let Some(passed) = order.get_mut(..=first_asked(&waiting)) {
+            passed.rotate_right(1);
+        }
+        order
+    }
+
+    /// Asks replicas in this order. The next one is asked if one refuses, cannot be reached, or is slow.
+    async fn read_hedged(
+        &self,
+        config: &ChunkConfig,
+        order: &[StoreId],
+        offset: u64,
+        len: u32,
+    ) -> std::result::Result<Vec<Bytes>, String> {
+        let mut under_way = FuturesUnordered::new();
+        let mut rest = order.iter();
+        let mut last = String::from("no replica is known");
+        let mut asked = None;
+        let began = Instant::now();
+        let mut asked_at = began;
+        let hedge_after = {
+            let hedge = self.inner.hedge.lock().expect("never poisoned");
+            Duration::from_micros(hedge.after_us())
+        };
+        let mut wait = hedge_after;
+        loop {
+            if under_way.is_empty() {
+                (asked, asked_at, wait) = (rest.next(), Instant::now(), hedge_after);
+                match asked {
+                    Some(store) => under_way.push(self.read_one(config, *store, offset, len)),
+                    None => return Err(last),
+                }
+            }
+            match tokio::time::timeout(wait, under_way.next()).await {
+                Ok(Some(Ok(data))) => {
+                    let us = began.elapsed().as_micros() as u64;
+                    self.inner.hedge.lock().expect("never poisoned").answered(us);
+                    return Ok(data);
+                }
+                Ok(Some(Err(why))) => last = why,
+                Ok(None) => {}
+                Err(_) => {
+                    let round_trip = self.inner.conns.round_trip(order);
+                    let quiet = round_trip.for_transfer(hedge_after);
+                    let early = quiet.saturating_sub(asked_at.elapsed());
+                    wait = if early.is_zero() { hedge_after } else { early };
+                    let comes = |store: &StoreId| self.inner.conns.is_heard(*store, Class::Bulk, quiet);
+                    let may_be_slow =
+                        is_far(round_trip) || len > LARGE_READ_BYTES && began.elapsed() < SLOW_READ;
+                    if !early.is_zero() || may_be_slow && asked.is_some_and(comes) {
+                        continue;
+                    }
+                    if let Some(store) = rest.next() {
+                        self.inner.counts.on_hedged_read();
+                        (asked, asked_at) = (Some(store), Instant::now());
+                        under_way.push(self.read_one(config, *store, offset, len));
+                    } else if let Some(answer) = under_way.next().await {
+                        match answer {
+                            Ok(data) => return Ok(data),
+                            Err(why) => last = why,
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    async fn read_one(
+        &self,
+        config: &ChunkConfig,
+        store: StoreId,
+        offset: u64,
+        len: u32,
+    ) -> std::result::Result<Vec<Bytes>, String> {
+        self.read_from(config, store, offset, len).await.map_err(|(_, why)| why)
+    }
+
+    /// Reads from one replica. If the store refuses, the error contains the code.
+    pub(crate) async fn read_from(
+        &self,
+        config: &ChunkConfig,
+        store: StoreId,
+        offset: u64,
+        len: u32,
+    ) -> std::result::Result<Vec<Bytes>, (Option<Code>, String)> {
+        let failed = |why: String| (None, why);
+        let conn = self.conn(store, Class::Bulk).await.map_err(|e| failed(e.to_string()))?;
+        let msg = ClientChunk::Read { handle: config.handle, offset, len, stale: false };
+        let answer = self.send_to_store(&conn, (config, store), msg, vec![], None).await;
+        let answer = answer.map_err(|e| failed(e.to_string()))?;
+        let answer = conn
+            .answer_patiently::<ClientChunkReply>(
+                answer,
+                self.patience_on(&conn, READ),
+                conn.receive_progress(),
+            )
+            .await;
+        let (reply, frame) = answer.map_err(|e| failed(e.to_string()))?;
+        match reply {
+            ClientChunkReply::Data { pieces } => verified(&pieces, frame.payload, len)
+                .ok_or_else(|| failed(format!("{store}: the bytes do not match their checksums"))),
+            ClientChunkReply::Refused(refusal) => Err((Some(refusal.code), format!("{store}: {refusal}"))),
+            _ => Err(failed(format!("{store}: an answer that does not fit a read"))),
+        }
+    }
+}
+
+/// Reads spans, several at a time, and returns their data in order.
+pub(crate) fn ahead<S: Iterator<Item = ChunkRange> + Send>(
+    client: Client,
+    layout: Arc<Layout>,
+    spans: S,
+) -> impl Stream<Item = Result<Vec<Bytes>>> + Send + use<S> {
+    let read = move |span| {
+        let (client, layout) = (client.clone(), layout.clone());
+        async move {
+            let began = Instant::now();
+            let read = read_span(&client, &layout, span).await;
+            (began.elapsed(), read)
+        }
+    };
+    let begun = (read, spans, FuturesOrdered::new(), InFlightLimit::of_reads());
+    stream::unfold(begun, async |(read, mut rest, mut under_way, mut window)| {
+        while !window.is_full(under_way.len())
+            && let Some(span) = rest.next()
+        {
+            under_way.push_back(read(span));
+        }
+        let (took, parts) = under_way.next().await?;
+        window.done(took.as_millis() as u64);
+        Some((parts, (read, rest, under_way, window)))
+    })
+}
+
+/// The data of a span. Where the chunk has less than its length in the layout, the rest is zeros.
+async fn read_span(client: &Client, layout: &Layout, span: ChunkRange) -> Result<Vec<Bytes>> {
+    let config = &layout.chunks()[span.chunk].config;
+    let mut parts = match config.handle {
+        ChunkHandle::HOLE => vec![],
+        handle => {
+            let read = client.read_chunk(config, layout.snapshot(), span.offset, span.len as u32);
+            client.inner.waits.on(std::fmt::from_fn(|f| write!(f, "a store to read {handle}")), read).await?
+        }
+    };
+    let got: u64 = parts.iter().map(|p| p.len() as u64).sum();
+    if got < span.len {
+        parts.push(vec![0; (span.len - got) as usize].into());
+    }
+    Ok(parts)
+}
+
+/// Reads a range in parts, or less at the end of the file.
+pub(crate) async fn read_spans(
+    client: &Client,
+    layout: &Arc<Layout>,
+    offset: u64,
+    len: u64,
+) -> Result<Vec<Bytes>> {
+    let spans = layout.spans(offset, len, PIECE_BYTES_MAX as u64).into_iter();
+    let parts: Vec<Vec<Bytes>> = ahead(client.clone(), layout.clone(), spans).try_collect().await?;
+    Ok(parts.into_iter().flatten().collect())
+}
+
+/// The data of a read, if it matches its checksums and is not longer than requested.
+pub(crate) fn verified(pieces: &[Piece], payload: Bytes, len: u32) -> Option<Vec<Bytes>> {
+    let mut out = vec![];
+    let mut rest = payload;
+    let mut total = 0;
+    for piece in pieces {
+        if piece.invalid().is_some() || piece.len as usize > rest.len() {
+            return None;
+        }
+        let bytes = rest.split_to(piece.len as usize);
+        piece.verify(&bytes).ok()?;
+        total += piece.len;
+        out.push(bytes);
+    }
+    (rest.is_empty() && total <= len).then_some(out)
+}

@@ -1,0 +1,351 @@
+//! Writes to a chunk exactly once: sends the data along a chain of stores, and has the primary commit it.
+
+use super::FailedAttempt;
+use crate::chunk::connections::Class;
+use crate::support::backoff::RETRY;
+use crate::support::boot_time::boot_time;
+use crate::support::in_flight::{OpenRequest, Requests};
+use crate::{Client, Error, Result};
+use bytes::Bytes;
+use client_core::{Attempts, RetryAction, Ticket};
+use common::limits::{INLINE_BYTES_MAX, PIECE_BYTES_MAX};
+use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
+use common::wire::{ChunkConfig, Piece};
+use common::{Code, Refusal, RequestId, StoreId};
+use common_net::{NetError, Patience};
+use futures::future::BoxFuture;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+/// Time limit for one attempt of a write. The primary may be waiting for a new configuration.
+pub(crate) const WRITE_LIMIT: Duration = Duration::from_millis(700);
+/// A transfer along the chain of stores fails if no fragment has passed the chain for this time, in
+/// milliseconds. If writes take long, the limit is longer.
+pub(crate) const PUSH_QUIET_MS: u64 = 700;
+/// Time limit for such a transfer, even if fragments pass the chain.
+const PUSH_MOST: Duration = Duration::from_secs(10);
+/// From the third unanswered attempt of a write on, its time limit is doubled, at most this often. The links
+/// may be too busy for all who use them.
+const DOUBLED_MAX: u32 = 3;
+
+/// The place of a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct WritePlace {
+    pub offset: u64,
+}
+
+/// The refusal for a write that is not sent because the client has lost its locks.
+pub(crate) fn locks_are_lost() -> Refusal {
+    Refusal::new(Code::ClientEnded, "locks were lost before this was written")
+}
+
+/// Whether the chunk was deleted, or has forgotten the client's requests. In both cases an earlier attempt
+/// may have appended the record, and others may have read it.
+fn is_gone(refusal: &Refusal) -> bool {
+    matches!(refusal.code, Code::NoSuchChunk | Code::OutsideWindow)
+}
+
+/// Whether a store that refuses a write with this code has not taken the write. With other codes, it can
+/// refuse one that it and other replicas already have.
+fn was_refused_at_once(code: Code) -> bool {
+    matches!(
+        code,
+        Code::StaleEpoch
+            | Code::UnknownEpoch
+            | Code::NotPrimary
+            | Code::Busy
+            | Code::PieceMissing
+            | Code::NoCapability
+    )
+}
+
+impl Client {
+    /// Writes to a chunk, at an offset or at its end. The write takes effect exactly once, because all
+    /// attempts have the same request number.
+    pub(crate) async fn write_chunk(
+        &self,
+        config: &mut ChunkConfig,
+        offset: Option<u64>,
+        data: Bytes,
+    ) -> Result<WritePlace> {
+        self.write_unless(&AtomicBool::new(false), config, offset, data).await
+    }
+
+    /// Like `write_chunk`, but sends nothing (more) after `void` was set.
+    pub(crate) async fn write_unless(
+        &self,
+        void: &AtomicBool,
+        config: &mut ChunkConfig,
+        offset: Option<u64>,
+        data: Bytes,
+    ) -> Result<WritePlace> {
+        self.write_as(&self.inner.writes, void, config, offset, data).await
+    }
+
+    /// Writes at an offset to which a write with an unknown outcome was sent before. It gets an id of its
+    /// own, so that other writes need not wait for it.
+    pub(crate) async fn write_anew(
+        &self,
+        void: &AtomicBool,
+        config: &mut ChunkConfig,
+        offset: u64,
+        data: Bytes,
+    ) -> Result<WritePlace> {
+        self.write_as(&Requests::new(1), void, config, Some(offset), data).await
+    }
+
+    fn write_as<'a>(
+        &'a self,
+        requests: &'a Requests,
+        void: &'a AtomicBool,
+        config: &'a mut ChunkConfig,
+        offset: Option<u64>,
+        data: Bytes,
+    ) -> BoxFuture<'a, Result<WritePlace>> {
+        Box::pin(async move {
+            let open = requests.begin().await;
+            let (primary, handle) = (config.primary, config.handle);
+            let what = std::fmt::from_fn(move |f| write!(f, "{primary} to write to {handle}"));
+            self.inner.waits.on(what, self.write_until_answered(void, config, offset, data, &open)).await
+        })
+    }
+
+    async fn write_until_answered(
+        &self,
+        void: &AtomicBool,
+        config: &mut ChunkConfig,
+        offset: Option<u64>,
+        data: Bytes,
+        open: &OpenRequest<'_>,
+    ) -> Result<WritePlace> {
+        let request = open.id();
+        let began = Instant::now();
+        let deadline = began + self.inner.config.deadline;
+        let mut pause = RETRY.0;
+        let mut chain = self.chain(config);
+        let inline = (data.len() <= INLINE_BYTES_MAX).then(|| Piece::of(&data));
+        let mut pushed = inline.is_some();
+        let mut attempts = Attempts::of_write();
+        // An attempt was sent, and it is unknown whether the store has taken it.
+        let mut may_be_done = false;
+        // The refusal of the data, after an earlier `Write` got no answer.
+        let mut refused = None;
+        let mut silent = 0u32;
+        let handle = config.handle;
+        let unknown = |last: String| {
+            let action = format!("write {} bytes to {}", data.len(), handle);
+            Err(Error::Unknown { action, ms: began.elapsed().as_millis() as u64, last })
+        };
+        loop {
+            let mut sent = false;
+            let longer = 1 << silent.saturating_sub(1).min(DOUBLED_MAX);
+            let tried = async {
+                if !pushed {
+                    self.push_timed(config, &chain, request, &data).await?;
+                    pushed = true;
+                }
+                self.look_at_locks();
+                if void.load(Ordering::Acquire) {
+                    let refusal = locks_are_lost();
+                    return Ok(if may_be_done { unknown(refusal.to_string()) } else { Err(refusal.into()) });
+                }
+                // Nothing is sent until the primary is reached, however long that takes.
+                self.conn(config.primary, Class::Control).await.map_err(FailedAttempt::net)?;
+                if !attempts.begin(boot_time()) {
+                    return Ok(unknown("the chunk may not remember it any more".into()));
+                }
+                sent = true;
+                self.commit(config, offset, &data, open, inline.clone(), WRITE_LIMIT * longer).await
+            };
+            let tried = tried.await;
+            let refusal = match &tried {
+                Ok(Err(Error::Refused(refusal))) => Some(refusal),
+                Ok(_) => None,
+                Err(miss) => miss.refusal.as_ref(),
+            };
+            // The retry has the same request number, so the write still takes effect only once.
+            if refusal.is_some_and(|r| r.code == Code::DiskFull) && self.room_comes(deadline).await {
+                continue;
+            }
+            let miss = match tried {
+                Ok(Err(Error::Refused(r))) if may_be_done && offset.is_none() && is_gone(&r) => {
+                    return unknown(r.to_string());
+                }
+                Ok(done) => return done,
+                Err(miss) => miss,
+            };
+            self.inner.counts.on_retry();
+            may_be_done |= sent && miss.refusal.as_ref().is_none_or(|r| !was_refused_at_once(r.code));
+            tracing::debug!(
+                chunk = %config.handle, epoch = config.epoch.0, primary = %config.primary, %request, pushed,
+                ms = began.elapsed().as_millis() as u64, next = ?miss.next, last = miss.last, "retrying a write"
+            );
+            silent += u32::from(sent && miss.refusal.is_none());
+            // A final refusal before any `Write` was sent: nothing was written.
+            if let (RetryAction::GiveUp, false, Some(refusal)) =
+                (miss.next, attempts.have_begun(), &miss.refusal)
+            {
+                return Err(refusal.clone().into());
+            }
+            if let (RetryAction::GiveUp, Some(refusal)) = (miss.next, &miss.refusal) {
+                // An earlier attempt may have succeeded. If so, the primary answers one more `Write` without
+                // data.
+                pushed = true;
+                refused = Some(refusal.clone());
+                continue;
+            }
+            let lost = refused.is_some() && miss.next == RetryAction::PushAgain;
+            if lost || Instant::now() + pause >= deadline {
+                return unknown(refused.map_or(miss.last, |r| r.to_string()));
+            }
+            match miss.next {
+                RetryAction::PushAgain => {
+                    // A server of the chain does not answer. It is unknown which one.
+                    chain.iter().filter(|m| **m != config.primary).for_each(|m| self.inner.conns.suspect(*m));
+                    // Send the data to the primary alone, which forwards it to the others.
+                    pushed = inline.is_some();
+                    chain = vec![config.primary];
+                }
+                RetryAction::Refresh => {
+                    let before = (config.epoch, config.primary);
+                    match self.refresh(config, 0, miss.silent, deadline).await {
+                        Err(Error::Refused(r)) if may_be_done && offset.is_none() && is_gone(&r) => {
+                            return unknown(r.to_string());
+                        }
+                        refreshed => refreshed?,
+                    }
+                    if config.primary != before.1 {
+                        pushed = inline.is_some() || refused.is_some();
+                    }
+                    if config.epoch != before.0 {
+                        // Replicas that were removed must not be in the chain any more.
+                        chain = vec![config.primary];
+                        continue;
+                    }
+                }
+                RetryAction::Wait | RetryAction::Elsewhere | RetryAction::GiveUp => {}
+            }
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(RETRY.1);
+        }
+    }
+
+    /// The stores that forward the data, in order: those in the client's rack first, whether they are primary
+    /// or not. If a replica is suspected, only the primary gets the data, and forwards it to the others.
+    fn chain(&self, config: &ChunkConfig) -> Vec<StoreId> {
+        if config.members.iter().any(|m| self.inner.conns.is_suspect(self.inner.masters.cluster(), *m)) {
+            return vec![config.primary];
+        }
+        let mut chain = config.members.clone();
+        let rack = &self.inner.config.rack;
+        if !rack.is_empty() {
+            chain.sort_by_key(|s| self.inner.conns.rack(*s).as_ref() != Some(rack));
+        }
+        chain
+    }
+
+    /// Sends data along the chain, and measures the time that it takes.
+    async fn push_timed(
+        &self,
+        config: &ChunkConfig,
+        chain: &[StoreId],
+        request: RequestId,
+        data: &Bytes,
+    ) -> std::result::Result<(), FailedAttempt> {
+        let timeout = || self.inner.pushing.lock().expect("never poisoned");
+        let (began, then) = (Instant::now(), *timeout());
+        let patience = Patience { quiet: Duration::from_millis(then.ms()), most: PUSH_MOST };
+        let pushed = self.push(config, chain, request, data, patience).await;
+        match &pushed {
+            Ok(()) => timeout().answered(began.elapsed().as_millis() as u64),
+            Err(miss) if miss.refusal.is_none() => timeout().late(then),
+            Err(_) => {}
+        }
+        pushed
+    }
+
+    /// Sends the fragments of a write along the chain, all at the same time.
+    async fn push(
+        &self,
+        config: &ChunkConfig,
+        chain: &[StoreId],
+        request: RequestId,
+        data: &Bytes,
+        patience: Patience,
+    ) -> std::result::Result<(), FailedAttempt> {
+        let again =
+            |last: String| FailedAttempt { last, refusal: None, next: RetryAction::PushAgain, silent: false };
+        let first_is_away = |e: NetError| {
+            // The first store of the chain cannot be reached, but the primary may be. If the first store is
+            // the primary, the masters must learn of it.
+            if chain[0] == config.primary { FailedAttempt::net(e) } else { again(e.to_string()) }
+        };
+        let conn = self.conn(chain[0], Class::Bulk).await;
+        let conn = conn.map_err(first_is_away)?;
+        let (passed, patience) = (self.inner.conns.chain(chain), self.patience_on(&conn, patience));
+        let mut answers = vec![];
+        for (index, at) in (0..data.len()).step_by(PIECE_BYTES_MAX).enumerate() {
+            let part = data.slice(at..(at + PIECE_BYTES_MAX).min(data.len()));
+            let msg = ClientChunk::Push {
+                request,
+                handle: config.handle,
+                index: index as u16,
+                total: data.len() as u32,
+                chain: chain[1..].to_vec(),
+                piece: Piece::of(&part),
+            };
+            let chunk = (config, chain[0]);
+            let sent = self.send_to_store(&conn, chunk, msg, vec![part], Some(passed.clone())).await;
+            answers.push(sent.map_err(|e| again(e.to_string()))?);
+        }
+        for answer in answers {
+            match conn.answer_patiently(answer, patience, &passed).await {
+                Ok((ClientChunkReply::Staged, _)) => {}
+                Ok((ClientChunkReply::Refused(refusal), _))
+                    if refusal.code == Code::NotInSession && chain[0] != config.primary =>
+                {
+                    return Err(again(refusal.to_string()));
+                }
+                Ok((ClientChunkReply::Refused(refusal), _)) => return Err(FailedAttempt::refused(refusal)),
+                Ok(_) => return Err(again("an answer that does not fit a push".into())),
+                // Any server of a longer chain can be the one that does not answer.
+                Err(e) if chain.len() > 1 => return Err(again(e.to_string())),
+                Err(e) => return Err(first_is_away(e)),
+            }
+        }
+        Ok(())
+    }
+
+    async fn commit(
+        &self,
+        config: &ChunkConfig,
+        offset: Option<u64>,
+        data: &Bytes,
+        open: &OpenRequest<'_>,
+        inline: Option<Piece>,
+        limit: Duration,
+    ) -> std::result::Result<Result<WritePlace>, FailedAttempt> {
+        let Ticket { request, lowest } = open.ticket();
+        let payload = if inline.is_some() { vec![data.clone()] } else { vec![] };
+        let create = config.sealed.is_none().then(|| config.clone());
+        let msg = ClientChunk::Write {
+            request,
+            lowest,
+            handle: config.handle,
+            offset,
+            len: data.len() as u32,
+            inline,
+            create,
+        };
+        let conn = self.conn(config.primary, Class::Control).await.map_err(FailedAttempt::net)?;
+        let chunk = (config, config.primary);
+        match self.call_store(&conn, chunk, msg, payload, limit).await.map_err(FailedAttempt::net)? {
+            ClientChunkReply::Written { offset, .. } => Ok(Ok(WritePlace { offset })),
+            ClientChunkReply::Refused(refusal) => {
+                let miss = FailedAttempt::refused(refusal.clone());
+                if miss.next == RetryAction::GiveUp { Ok(Err(refusal.into())) } else { Err(miss) }
+            }
+            _ => Ok(Err(Error::unexpected("write"))),
+        }
+    }
+}

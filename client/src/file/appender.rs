@@ -1,0 +1,164 @@
+//! Appends records to a file, to which other clients may append at the same time.
+
+use crate::metadata::length_reports::{GATHER_APPENDS, is_described, nanos};
+use crate::{Client, Error, Result};
+use bytes::Bytes;
+use common::wire::client_master::{ChunkInfo, MasterReply, Mutation, WriteReport};
+use common::{ChunkHandle, Code, FileId, Refusal};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::SystemTime;
+
+/// A file to which records are appended. Each record is written exactly once and lies in one chunk.
+pub struct Appender {
+    client: Client,
+    file: FileId,
+    last: Option<ChunkInfo>,
+    /// Set when records must not be sent any more.
+    pub(crate) void: Arc<AtomicBool>,
+    /// Size at which a chunk is full, and how much of the last one is known to be used.
+    chunk_bytes: u64,
+    reached: u64,
+    /// Whether each record is reported to the masters soon. A mount makes its own reports.
+    reports: bool,
+    /// Whether the masters must drop the metadata of an object before the first record.
+    is_described: bool,
+}
+
+impl Client {
+    /// Opens a file for appending records, and creates it if necessary.
+    pub async fn appender(&self, path: &[u8]) -> Result<Appender> {
+        Appender::open(self.clone(), path).await
+    }
+}
+
+impl Appender {
+    pub(crate) async fn open(client: Client, path: &[u8]) -> Result<Appender> {
+        let near = client.inner.config.rack.clone();
+        let mutation = Mutation::Create {
+            path: path.into(),
+            mode: 0o644,
+            owner: client.inner.config.owner,
+            exclusive: false,
+            parents: false,
+            chunk: true,
+            near,
+        };
+        match client.make_chunk(mutation, false).await? {
+            MasterReply::AttrAndChunk { attr, chunk } => {
+                let appender = Appender::at_end(client, attr.file, chunk, attr.chunk_bytes);
+                Ok(Appender { reports: true, is_described: is_described(&attr), ..appender })
+            }
+            _ => Err(Error::unexpected("open for append")),
+        }
+    }
+
+    /// Appends to a file whose last chunk is `last`.
+    pub(crate) fn at_end(
+        client: Client,
+        file: FileId,
+        last: Option<ChunkInfo>,
+        chunk_bytes: u64,
+    ) -> Appender {
+        Appender {
+            client,
+            file,
+            last,
+            chunk_bytes,
+            reached: 0,
+            reports: false,
+            is_described: false,
+            void: Arc::default(),
+        }
+    }
+
+    /// Appends a record, which is durable when this returns. Returns its offset in the file.
+    pub async fn append(&mut self, record: &[u8]) -> Result<u64> {
+        if record.is_empty() || record.len() > common::limits::APPEND_BYTES_MAX {
+            return Err(Refusal::new(Code::BadArgument, "a record has 1 byte to 1 MiB").into());
+        }
+        let data = Bytes::copy_from_slice(record);
+        loop {
+            let mut chunk = match self.last.take() {
+                Some(chunk) if chunk.config.sealed.is_none() && chunk.config.handle != ChunkHandle::HOLE => {
+                    chunk
+                }
+                last => {
+                    let is_first = last.is_none();
+                    self.last = match self.next_chunk(last).await {
+                        // The file has fewer chunks now, because it was truncated or holes were punched.
+                        Err(Error::Refused(r)) if r.code == Code::WrongChunkIndex && !is_first => None,
+                        // Another client may have added this chunk. It can also be a hole, or already full.
+                        next => Some(next?),
+                    };
+                    continue;
+                }
+            };
+            // Near the limit of a quota, a chunk is full earlier. Then the masters decide whether there is
+            // another one.
+            if self.reached.max(chunk.length) >= self.chunk_bytes {
+                let length = self.client.seal(chunk.config.handle).await?;
+                chunk.config.sealed = Some(length);
+                chunk.length = length;
+                (self.last, self.reached) = (Some(chunk), 0);
+                continue;
+            }
+            if self.is_described {
+                self.last = Some(chunk);
+                self.client.begin_write(self.file).await?;
+                self.is_described = false;
+                continue;
+            }
+            let done = self.client.write_unless(&self.void, &mut chunk.config, None, data.clone()).await;
+            match done {
+                Ok(written) => {
+                    let offset = chunk.start + written.offset;
+                    self.reached = written.offset + data.len() as u64;
+                    if self.reports {
+                        let (open, mtime_ns) =
+                            ((chunk.config.handle, self.reached), nanos(SystemTime::now()));
+                        let report =
+                            WriteReport { file: self.file, open: Some(open), mtime_ns: Some(mtime_ns) };
+                        self.client.report_within(GATHER_APPENDS, report).await;
+                    }
+                    self.last = Some(chunk);
+                    return Ok(offset);
+                }
+                // The chunk has refused the record for good, so it does not contain it. The record goes to
+                // the next chunk.
+                Err(Error::Refused(r)) if matches!(r.code, Code::ChunkFull | Code::Sealed) => {
+                    let length = self.client.seal(chunk.config.handle).await?;
+                    chunk.config.sealed = Some(length);
+                    chunk.length = length;
+                    (self.last, self.reached) = (Some(chunk), 0);
+                }
+                Err(e) => {
+                    self.last = Some(chunk);
+                    return Err(e);
+                }
+            }
+        }
+    }
+
+    /// The chunk after this one. Another client may have added it already.
+    async fn next_chunk(&mut self, last: Option<ChunkInfo>) -> Result<ChunkInfo> {
+        let index = last.map_or(0, |c| c.index + 1);
+        let near = self.client.inner.config.rack.clone();
+        let mutation = Mutation::AddChunk { file: self.file, index, declare: None, near };
+        let MasterReply::Chunk(chunk) = self.client.make_chunk(mutation, false).await? else {
+            return Err(Error::unexpected("add a chunk"));
+        };
+        self.chunk_bytes = self.client.chunk_bytes(self.file, index, self.chunk_bytes).await;
+        Ok(chunk)
+    }
+
+    /// Reports the length to the masters, so that listings show it.
+    pub async fn close(self) -> Result<()> {
+        if let Some(last) = self.last.filter(|c| c.config.sealed.is_none()) {
+            let (length, _) = self.client.chunk_length(&mut last.config.clone(), 0).await?;
+            self.client.mutate(Mutation::ReportLength { handle: last.config.handle, length }).await?;
+            self.client.send_reports().await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,124 @@
+//! Overwrites, extends and truncates a file by its path. The masters know the result when a call returns.
+
+use crate::layout::has_chunk_changed;
+use crate::metadata::length_reports::{is_described, nanos};
+use crate::support::backoff::RETRY;
+use crate::{Client, Error, ExactStat, Result};
+use bytes::Bytes;
+use client_core::Layout;
+use common::limits::WRITE_BYTES_MAX;
+use common::wire::client_master::{Attr, Mutation, WriteReport};
+use common::{ChunkHandle, Code, FileId};
+use std::time::{Instant, SystemTime};
+
+impl Client {
+    /// Writes at an offset of an existing file, and extends it if necessary.
+    pub async fn write_at(&self, path: &[u8], offset: u64, data: &[u8]) -> Result<()> {
+        write_at(self, path, offset, data).await
+    }
+
+    /// Truncates a file, or extends it with zeros. Returns its new state.
+    pub async fn truncate(&self, path: &[u8], length: u64) -> Result<ExactStat> {
+        let (deadline, mut pause) = (self.deadline(), RETRY.0);
+        loop {
+            let known = self.lookup_with_chunk(path).await?;
+            match self.truncate_known(known, length).await {
+                // An appender has added a chunk in the meantime, or another client has truncated the file.
+                Err(e) if has_chunk_changed(&e) && Instant::now() + pause < deadline => {
+                    tokio::time::sleep(pause).await;
+                    pause = (pause * 2).min(RETRY.1);
+                }
+                done => return done,
+            }
+        }
+    }
+}
+
+/// Writes at an offset of an existing file.
+pub(crate) async fn write_at(client: &Client, path: &[u8], offset: u64, data: &[u8]) -> Result<()> {
+    let attr = client.lookup(path).await?;
+    let mut has_description = is_described(&attr);
+    let mut at = offset;
+    let mut rest = data;
+    let mut overwrote = false;
+    while !rest.is_empty() {
+        let layout = client.layout(attr.file).await?;
+        if at < layout.len() {
+            if std::mem::take(&mut has_description) {
+                client.begin_write(attr.file).await?;
+            }
+            overwrote = true;
+            at = overwrite(client, attr.file, &layout, at, &mut rest).await?;
+        } else {
+            at = extend(client, &attr, &layout, at, &mut rest).await?;
+            // Not before, since there may be no space. A content tag has gone with the new chunk.
+            if std::mem::take(&mut has_description) {
+                client.begin_write(attr.file).await?;
+            }
+        }
+    }
+    if !overwrote {
+        // The masters have learned of the added data with its chunks.
+        return Ok(());
+    }
+    // Otherwise other clients would take their cached data for the current one.
+    let report = WriteReport { file: attr.file, open: None, mtime_ns: Some(nanos(SystemTime::now())) };
+    client.mutate(Mutation::ReportWrites { files: vec![report] }).await.map(drop)
+}
+
+/// Overwrites existing data, up to the end of the file or to a hole. A hole gets a chunk, and the caller
+/// tries again.
+async fn overwrite(client: &Client, file: FileId, layout: &Layout, at: u64, rest: &mut &[u8]) -> Result<u64> {
+    let mut at = at;
+    for span in layout.spans(at, rest.len() as u64, WRITE_BYTES_MAX as u64) {
+        let mut config = layout.chunks()[span.chunk].config.clone();
+        if config.handle == ChunkHandle::HOLE {
+            let near = client.inner.config.rack.clone();
+            client.make_chunk(Mutation::FillHole { file, offset: at, near }, false).await?;
+            return Ok(at);
+        }
+        let (now, later) = rest.split_at(span.len as usize);
+        match client.write_chunk(&mut config, Some(span.offset), Bytes::copy_from_slice(now)).await {
+            // Another client has sealed the chunk since the masters answered.
+            Err(error) if error.code() == Some(Code::Sealed) => return Ok(at),
+            written => written?,
+        };
+        *rest = later;
+        at += span.len;
+    }
+    Ok(at)
+}
+
+/// Writes beyond the end: to the open last chunk while it has space, and else to a new one.
+async fn extend(client: &Client, attr: &Attr, layout: &Layout, at: u64, rest: &mut &[u8]) -> Result<u64> {
+    let open = layout.chunks().last().filter(|c| c.config.sealed.is_none());
+    let room = open.and_then(|c| attr.chunk_bytes.checked_sub(at - c.start)).filter(|room| *room > 0);
+    if let (Some(chunk), Some(room)) = (open, room) {
+        let n = rest.len().min(room as usize).min(WRITE_BYTES_MAX);
+        let (now, later) = rest.split_at(n);
+        let mut config = chunk.config.clone();
+        client.write_chunk(&mut config, Some(at - chunk.start), Bytes::copy_from_slice(now)).await?;
+        let length = at - chunk.start + n as u64;
+        client.mutate(Mutation::ReportLength { handle: config.handle, length }).await?;
+        *rest = later;
+        return Ok(at + n as u64);
+    }
+    if let Some(chunk) = open {
+        client.seal(chunk.config.handle).await?;
+        return Ok(at);
+    }
+    let index = layout.chunks().len() as u32;
+    let extended = match at - layout.len() {
+        0 => {
+            let near = String::new();
+            client.mutate(Mutation::AddChunk { file: attr.file, index, declare: None, near }).await.map(drop)
+        }
+        _ => client.extend(attr.file, layout, at).await.map(drop),
+    };
+    match extended {
+        Ok(()) => Ok(at),
+        // Another client was faster. The caller looks at the file again.
+        Err(Error::Refused(r)) if r.code == Code::WrongChunkIndex => Ok(at),
+        Err(e) => Err(e),
+    }
+}

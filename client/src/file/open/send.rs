@@ -1,0 +1,232 @@
+//! Sends the collected data of an open file to its chunks, and waits for the writes in flight.
+
+use super::{OpenFile, State, UNIT_BYTES};
+use crate::chunk::write::locks_are_lost;
+use crate::layout::has_chunk_changed;
+use crate::support::backoff::RETRY;
+use crate::support::inline_start::begin;
+use crate::{Error, Result};
+use bytes::Bytes;
+use common::ChunkHandle;
+use common::limits::{INLINE_BYTES_MAX, WRITE_BYTES_MAX};
+use common::wire::ChunkConfig;
+use common::wire::client_master::{MasterReply, Mutation};
+use futures::{FutureExt, StreamExt};
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+use tokio::sync::oneshot::error::RecvError;
+use tokio::time::timeout;
+
+pub(super) struct Done {
+    took: Duration,
+    void: Arc<AtomicBool>,
+    range: Range<u64>,
+    data: Bytes,
+    outcome: Result<ChunkConfig>,
+}
+
+impl OpenFile {
+    /// Waits for all writes in flight. Their first error is remembered.
+    ///
+    /// # Errors
+    /// Some are still in flight after the time limit of a request.
+    pub(super) async fn drain(&self, state: &mut State) -> Result<()> {
+        // Collected data stays so until it can be sent.
+        while state.must_wait(&(state.at..state.gathered_to())) {
+            self.one_done_in_time(state).await?;
+        }
+        // `send` remembers its error.
+        let _ = self.send(state).await;
+        while !state.ranges.is_empty() {
+            self.one_done_in_time(state).await?;
+        }
+        Ok(())
+    }
+
+    /// Sends the collected data. An error is also remembered, since the data may come from earlier calls.
+    pub(super) async fn send(&self, state: &mut State) -> Result<()> {
+        let data = state.gathered.split().freeze();
+        self.client.inner.budget.gathered.fetch_sub(data.len(), Ordering::Relaxed);
+        let (at, void) = (state.at, state.gathered_void.clone());
+        let sent = self.send_bytes(state, at, data, void).await;
+        if let Err(e) = &sent {
+            self.failures.add(e.clone());
+        }
+        sent
+    }
+
+    /// Sends each part of the data to its chunk, unless `void` is set. Missing chunks are added.
+    async fn send_bytes(
+        &self,
+        state: &mut State,
+        mut at: u64,
+        mut data: Bytes,
+        void: Arc<AtomicBool>,
+    ) -> Result<()> {
+        let deadline = self.client.deadline();
+        while !data.is_empty() {
+            if void.load(Ordering::Acquire) {
+                return Err(locks_are_lost().into());
+            }
+            // Wait before looking for the place, since other writes can change it.
+            let most = at..at + data.len().min(WRITE_BYTES_MAX) as u64;
+            while state.must_wait(&most) {
+                self.one_done(state).await;
+            }
+            let place = match self.place(state, at).await {
+                // Another client has truncated the file or written to it: look at it again.
+                Err(e) if has_chunk_changed(&e) && Instant::now() < deadline => {
+                    state.layout = None;
+                    tokio::time::sleep(RETRY.0).await;
+                    None
+                }
+                place => place?,
+            };
+            let Some((config, within, room)) = place else { continue };
+            let part = data.split_to(data.len().min(room as usize).min(WRITE_BYTES_MAX));
+            let range = at..at + part.len() as u64;
+            at = range.end;
+            if let Some(layout) = state.layout.as_mut().filter(|layout| layout.len() < range.end) {
+                let layout = Arc::make_mut(layout);
+                let start = layout.chunks().last().expect("it has a chunk to write to").start;
+                layout.set_last_length(range.end - start);
+            }
+            let units = part.len().div_ceil(UNIT_BYTES) as u32;
+            let room = self.client.inner.budget.under_way.clone().acquire_many_owned(units).await;
+            let room = room.expect("it is never closed");
+            state.ranges.push(range.clone());
+            let (client, mut config, void) = (self.client.clone(), config, void.clone());
+            let (persistent, ended) = (self.persistent.clone(), self.write_ended.clone());
+            let (tell, done) = oneshot::channel();
+            state.under_way.push(done);
+            let is_small = part.len() <= INLINE_BYTES_MAX;
+            let write = async move {
+                let began = Instant::now();
+                let mut written = client.write_unless(&void, &mut config, Some(within), part.clone()).await;
+                while matches!(written, Err(Error::Unknown { .. })) && persistent.load(Ordering::Acquire) > 0
+                {
+                    written = client.write_anew(&void, &mut config, within, part.clone()).await;
+                }
+                let took = began.elapsed();
+                drop(room);
+                // The data is needed again only if the write failed.
+                let data = if written.is_ok() { Bytes::new() } else { part };
+                // If the file was closed without a `sync`, nobody waits for the result.
+                let _ = tell.send(Done { took, void, range, data, outcome: written.map(|_| config) });
+                ended.notify_waiters();
+            };
+            // Sending a large write takes time, so another thread does it.
+            let runtime = Handle::current();
+            if is_small { begin(&runtime, write) } else { drop(runtime.spawn(write)) }
+        }
+        Ok(())
+    }
+
+    /// The chunk for the data at an offset, the offset in this chunk, and the space there. `None` if the file
+    /// had to be changed first. Refused if the file has changed unexpectedly.
+    pub(super) async fn place(&self, state: &mut State, at: u64) -> Result<Option<(ChunkConfig, u64, u64)>> {
+        let layout = self.layout(state).await?;
+        let near = || self.client.inner.config.rack.clone();
+        let last = layout.chunks().last();
+        let open = last.filter(|c| c.config.sealed.is_none() && at >= c.start);
+        if let Some(chunk) = open.filter(|c| at - c.start < state.chunk_bytes) {
+            // The report will have no time, so the new data would keep the version of the old.
+            state.overwrote |= at < layout.len() && state.keeps_time;
+            let within = at - chunk.start;
+            return Ok(Some((chunk.config.clone(), within, state.chunk_bytes - within)));
+        }
+        if at < layout.len() {
+            state.overwrote = true;
+            let index = layout.chunks().partition_point(|c| c.start + c.length <= at);
+            let chunk = &layout.chunks()[index];
+            let within = at - chunk.start;
+            if chunk.config.handle != ChunkHandle::HOLE {
+                return Ok(Some((chunk.config.clone(), within, chunk.length - within)));
+            }
+            let fill = Mutation::FillHole { file: self.file, offset: at, near: near() };
+            self.client.make_chunk(fill, true).await?;
+        } else if let Some(chunk) = open {
+            while !state.ranges.is_empty() {
+                self.one_done(state).await;
+            }
+            self.client.seal(chunk.config.handle).await?;
+        } else {
+            let (file, index) = (self.file, layout.chunks().len() as u32);
+            let part = if at > layout.len() {
+                self.client.extend(file, &layout, at).await?
+            } else {
+                let add = Mutation::AddChunk { file, index, declare: None, near: near() };
+                let MasterReply::Chunk(chunk) = self.client.make_chunk(add, true).await? else {
+                    return Err(Error::unexpected("add a chunk"));
+                };
+                state.chunk_bytes = self.client.chunk_bytes(file, index, state.chunk_bytes).await;
+                chunk
+            };
+            state.add_part(part);
+            return Ok(None);
+        }
+        state.layout = None;
+        Ok(None)
+    }
+
+    /// Waits for one write, but no longer than for a request.
+    async fn one_done_in_time(&self, state: &mut State) -> Result<()> {
+        let limit = self.client.time_limit();
+        match timeout(limit, state.under_way.next()).await {
+            Ok(done) => self.on_done(state, done).await,
+            Err(_) => {
+                let (action, ms) = (format!("write to {}", self.file), limit.as_millis() as u64);
+                return Err(Error::Unknown { action, ms, last: "no store has taken the data".into() });
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for one write.
+    async fn one_done(&self, state: &mut State) {
+        let done = state.under_way.next().await;
+        self.on_done(state, done).await;
+    }
+
+    /// Takes note of the writes that have ended.
+    pub(super) async fn take_note(&self, state: &mut State) {
+        while let Some(Some(done)) = state.under_way.next().now_or_never() {
+            self.on_done(state, Some(done)).await;
+        }
+    }
+
+    /// A write has ended. If its chunk was gone, the data is sent to the chunk that is there now.
+    async fn on_done(&self, state: &mut State, done: Option<std::result::Result<Done, RecvError>>) {
+        let done = done.expect("each range has a write in flight");
+        let Done { took, void, range, data, outcome } =
+            done.expect("a write that has begun tells how it ended");
+        let known = state.ranges.iter().position(|r| *r == range);
+        state.ranges.swap_remove(known.expect("it was under way"));
+        state.window.done(took.as_millis() as u64);
+        state.moves_on();
+        match outcome {
+            Ok(config) => {
+                // If the chunk is gone, another client has truncated the file. Then the layout may have counted
+                // this write as a part of the chunk that is there now.
+                if !state.layout.as_mut().is_none_or(|layout| Arc::make_mut(layout).set_config(config)) {
+                    state.layout = None;
+                }
+            }
+            Err(e) if has_chunk_changed(&e) => {
+                state.layout = None;
+                if let Err(e) = Box::pin(self.send_bytes(state, range.start, data, void)).await {
+                    self.failures.add(e);
+                }
+            }
+            Err(e) => {
+                // The file may be shorter than its layout says.
+                state.layout = None;
+                self.failures.add(e);
+            }
+        }
+    }
+}

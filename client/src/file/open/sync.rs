@@ -1,0 +1,137 @@
+//! Waits until the writes to an open file are durable, returns their errors, and reports them to the masters.
+
+use super::{OpenFile, State};
+use crate::file::open::failures::KnownErrors;
+use crate::metadata::length_reports::nanos;
+use crate::{Changes, Error, Result};
+use common::wire::client_master::WriteReport;
+use common::wire::path::inode_path;
+use std::time::{Duration, Instant};
+
+/// If `sync` tells the masters of overwritten data again within this time, it sends `Overwriting`.
+const OFTEN: Duration = Duration::from_secs(1);
+
+impl OpenFile {
+    /// Waits until everything that was written is durable, and other clients do not take older data for the
+    /// current one.
+    ///
+    /// # Errors
+    /// The first error of a write since the last call. It is returned once.
+    pub async fn sync(&self) -> Result<()> {
+        let mut state = self.state.lock().await;
+        self.drain(&mut state).await?;
+        self.report_overwrites(&mut state).await;
+        self.failures.take()
+    }
+
+    /// The same for one of several users, who knows these errors.
+    ///
+    /// # Errors
+    /// The last error of a write, whoever else was told of it.
+    pub async fn sync_for(&self, known: KnownErrors) -> Result<()> {
+        let mut state = self.state.lock().await;
+        self.drain(&mut state).await?;
+        self.report_overwrites(&mut state).await;
+        self.failures.since(known)
+    }
+
+    /// The same for a file with `PersistentWrites`. `false` if the stores have not taken everything within
+    /// the time limit of a request: then the writes go on.
+    pub async fn sync_persistently(&self, known: KnownErrors) -> Result<bool> {
+        let mut state = self.state.lock().await;
+        match self.drain(&mut state).await {
+            Ok(()) => self.failures.since(known).map(|()| true),
+            Err(_) => Ok(false),
+        }
+    }
+
+    /// The last error of a write that a user does not know, as far as writes have ended.
+    pub(crate) fn errors_since(&self, known: KnownErrors) -> Result<()> {
+        self.failures.since(known)
+    }
+
+    /// The errors that a user knows who was just told of one, or who has just opened the file.
+    pub fn known_errors(&self) -> KnownErrors {
+        self.failures.told()
+    }
+
+    /// Records the failure of something that was reported as done. `sync` returns the error.
+    pub async fn fails(&self, error: Error) {
+        self.failures.add(error);
+    }
+
+    /// Tells the masters of writes that other clients notice only by the file's time. An error is remembered.
+    async fn report_overwrites(&self, state: &mut State) {
+        if !state.overwrote || self.client.is_overwriting(self.file) {
+            return;
+        }
+        // For the second time in a short while: there may be many more.
+        if state.overwrites_told.replace(Instant::now()).is_some_and(|told| told.elapsed() < OFTEN) {
+            match self.client.begin_overwriting(self.file, state.time_written().map(nanos)).await {
+                Ok(()) => return,
+                // Not all masters know the request yet.
+                Err(Error::Refused(_)) => state.overwrites_told = None,
+                Err(error) => return self.failures.add(error),
+            }
+        }
+        if let Err(error) = self.report_writes(state).await {
+            self.failures.add(error);
+        }
+    }
+
+    /// Prepares for a change of the file's time: earlier writes must not change it afterwards.
+    pub async fn forget_time(&self) {
+        {
+            let mut state = self.state.lock().await;
+            state.was_described = state.is_described();
+            (state.keeps_time, state.made) = (true, None);
+            state.emptied.iter_mut().for_each(|emptied| emptied.mtime_ns = None);
+        }
+        self.client.forget_mtime(self.file).await;
+    }
+
+    /// Reports writes to the masters. They know the modification time when this returns, so that it is the
+    /// same for all clients from then on. The length follows a little later, since clients that open the file
+    /// get it from the primary of the last chunk.
+    pub async fn report(&self) -> Result<()> {
+        let mut state = self.state.lock().await;
+        self.drain(&mut state).await?;
+        self.report_writes(&mut state).await
+    }
+
+    async fn report_writes(&self, state: &mut State) -> Result<()> {
+        if state.written.is_none() {
+            return Ok(());
+        }
+        // The state stays locked, so that no other caller finds the file clean, or its time unknown, before
+        // this is true.
+        let mtime_ns = self.queue_report(state).await?;
+        let (written, overwrote) = (state.written.take(), std::mem::take(&mut state.overwrote));
+        let reported = match (overwrote, mtime_ns) {
+            (true, Some(_)) => self.client.send_reports().await,
+            // Other clients learn only from the change time that their cached data is out of date.
+            (true, None) => self.client.change(inode_path(self.file), Changes::default()).await.map(drop),
+            (false, Some(_)) => {
+                // The data is durable, so a writer does not wait for masters that cannot be reached.
+                self.client.send_reports_with_patience().await;
+                Ok(())
+            }
+            (false, None) => Ok(()),
+        };
+        if overwrote && reported.is_err() {
+            // Others may still use older data, so the next `fsync` reports this again.
+            (state.written, state.overwrote) = (written, true);
+        }
+        reported
+    }
+
+    /// Queues a report of what was written. Returns the new modification time, unless the file keeps its time.
+    pub(super) async fn queue_report(&self, state: &mut State) -> Result<Option<i64>> {
+        let layout = self.layout(state).await?;
+        let open = layout.chunks().last().filter(|c| c.config.sealed.is_none());
+        let open = open.map(|chunk| (chunk.config.handle, chunk.length));
+        let mtime_ns = state.time_written().map(nanos);
+        self.client.report_later(WriteReport { file: self.file, open, mtime_ns }).await;
+        Ok(mtime_ns)
+    }
+}

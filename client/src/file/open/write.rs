@@ -1,0 +1,173 @@
+//! Takes the data that programs write to an open file, and collects it in a buffer.
+
+use super::{Gathered, OpenFile, State, overlap};
+use crate::Result;
+use crate::file::appender::Appender;
+use crate::layout::has_chunk_changed;
+use common::limits::WRITE_BYTES_MAX;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant, SystemTime};
+
+/// Maximum size of collected data of all open files of a client, in bytes. Above it, data is sent as it
+/// comes.
+const GATHERED_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// The masters set a file's time when they create or truncate it. Writes within this time after that do not
+/// change it. So the masters need no further report of the time for each small file.
+const MOMENT: Duration = Duration::from_millis(20);
+
+impl OpenFile {
+    /// Collects data that follows the last write, if this is possible at once.
+    pub fn try_gather(&self, offset: u64, data: &[u8]) -> Gathered {
+        let Ok(mut state) = self.state.try_lock() else { return Gathered::Not };
+        if state.lacks_room() || state.is_described() {
+            return Gathered::Not;
+        }
+        if state.gathered.is_empty() {
+            (state.at, state.gathered_void) = (offset, self.void());
+        }
+        let (at, len) = (state.at, state.gathered.len());
+        let room = (WRITE_BYTES_MAX as u64 - at % WRITE_BYTES_MAX as u64) as usize - len;
+        let all = &self.client.inner.budget.gathered;
+        let full = all.load(Ordering::Relaxed) + data.len() > GATHERED_BYTES_MAX;
+        let follows = offset == at + len as u64 && !state.gathered_void.load(Ordering::Acquire);
+        if full || data.len() > room || !follows || !self.start_timer(&mut state) {
+            return Gathered::Not;
+        }
+        self.is_written(&mut state);
+        if len == 0 {
+            state.gathered.reserve(data.len().clamp(64 * 1024, WRITE_BYTES_MAX));
+        }
+        state.gathered.extend_from_slice(data);
+        all.fetch_add(data.len(), Ordering::Relaxed);
+        if data.len() == room { Gathered::Full } else { Gathered::Taken }
+    }
+
+    /// Sends the collected data. It returns when the limits for data in flight allow it to be sent. `sync`
+    /// returns its errors, too.
+    pub async fn send_gathered(&self) -> Result<()> {
+        let mut state = self.state.lock().await;
+        self.send(&mut state).await
+    }
+
+    /// Writes at an offset. It returns when the data was taken, not when it is durable.
+    pub async fn write(&self, offset: u64, mut data: &[u8]) -> Result<()> {
+        let mut state = self.state.lock().await;
+        if data.is_empty() && state.is_described() {
+            return Ok(());
+        }
+        // A write that finds no space must leave the description of the data.
+        if (state.lacks_room() || state.is_described()) && !data.is_empty() {
+            self.make_room(&mut state, offset).await?;
+        }
+        self.begin_write(&mut state).await?;
+        self.is_written(&mut state);
+        let mut at = offset;
+        while !data.is_empty() {
+            let follows = at == state.at + state.gathered.len() as u64;
+            if !state.gathered.is_empty() && (!follows || state.gathered_void.load(Ordering::Acquire)) {
+                self.send(&mut state).await?;
+            }
+            if state.gathered.is_empty() {
+                (state.at, state.gathered_void) = (at, self.void());
+                state.gathered.reserve(data.len().clamp(64 * 1024, WRITE_BYTES_MAX));
+            }
+            // Writes end at multiples of their maximum size, as those of a stream do. So each lies in one
+            // chunk.
+            let room =
+                (WRITE_BYTES_MAX as u64 - state.at % WRITE_BYTES_MAX as u64) as usize - state.gathered.len();
+            let (now, later) = data.split_at(data.len().min(room));
+            state.gathered.extend_from_slice(now);
+            let gathered = &self.client.inner.budget.gathered;
+            let all = gathered.fetch_add(now.len(), Ordering::Relaxed) + now.len();
+            (data, at) = (later, at + now.len() as u64);
+            if now.len() == room || all > GATHERED_BYTES_MAX {
+                self.send(&mut state).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes at an offset. All replicas have the data when this returns. Others can use the file meanwhile.
+    pub async fn write_through(&self, offset: u64, data: &[u8]) -> Result<()> {
+        let known = self.known_errors();
+        self.write(offset, data).await?;
+        self.send_gathered().await?;
+        let range = offset..offset + data.len() as u64;
+        loop {
+            let mut ended = pin!(self.write_ended.notified());
+            ended.as_mut().enable();
+            {
+                let mut state = self.state.lock().await;
+                self.take_note(&mut state).await;
+                if !state.ranges.iter().any(|sent| overlap(sent, &range)) {
+                    return self.failures.since(known);
+                }
+            }
+            ended.await;
+        }
+    }
+
+    /// Appends a record at the current end of the file. It is durable when this returns. Returns its offset.
+    pub async fn append(&self, record: &[u8]) -> Result<u64> {
+        let mut state = self.state.lock().await;
+        self.drain(&mut state).await?;
+        if state.emptied.is_some() {
+            self.make_room(&mut state, 0).await?;
+        } else if state.is_described() {
+            let end = self.layout(&mut state).await?.len();
+            self.make_room(&mut state, end).await?;
+        }
+        self.begin_write(&mut state).await?;
+        self.is_written(&mut state);
+        let deadline = self.client.deadline();
+        let (appender, offset) = loop {
+            state.layout = None;
+            let mut appender = match state.appender.take() {
+                Some(appender) => appender,
+                None => {
+                    let last = self.layout(&mut state).await?.chunks().last().cloned();
+                    Appender::at_end(self.client.clone(), self.file, last, state.chunk_bytes)
+                }
+            };
+            appender.void = self.void();
+            match appender.append(record).await {
+                // Another client has truncated the file.
+                Err(e) if has_chunk_changed(&e) && Instant::now() < deadline => {}
+                done => break (appender, done?),
+            }
+        };
+        state.appender = Some(appender);
+        state.layout = None;
+        state.moves_on();
+        Ok(offset)
+    }
+
+    /// Has the masters drop what describes the old data, if anything does.
+    pub(super) async fn begin_write(&self, state: &mut State) -> Result<()> {
+        if state.is_described() {
+            Box::pin(self.client.begin_write(self.file)).await?;
+        }
+        state.was_described = false;
+        Ok(())
+    }
+
+    pub(super) fn is_written(&self, state: &mut State) {
+        state.moves_on();
+        state.written = Some(SystemTime::now());
+        state.keeps_time = state.made.is_some_and(|made| made.elapsed() < MOMENT);
+        self.has_bytes.store(true, Ordering::Relaxed);
+        self.start_timer(state);
+    }
+
+    /// Discards writes after the loss of the lock under which they were made: collected data is not sent, and
+    /// data in flight is not sent again. If there is any, `sync` returns an error.
+    pub fn abandon(&self) {
+        std::mem::take(&mut *self.void.lock().expect("never poisoned")).store(true, Ordering::Release);
+    }
+
+    pub(super) fn void(&self) -> Arc<AtomicBool> {
+        self.void.lock().expect("never poisoned").clone()
+    }
+}

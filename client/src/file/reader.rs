@@ -1,0 +1,114 @@
+//! Reads files, with several ranges in flight.
+
+use crate::chunk::read::ahead;
+use crate::{Client, Result};
+use bytes::Bytes;
+use client_core::Layout;
+use common::limits::PIECE_BYTES_MAX;
+use common::wire::client_master::{Attr, FileKind};
+use common::{ChunkHandle, Code, Refusal};
+use futures::{Stream, StreamExt, stream};
+use std::ops::Range;
+use std::sync::Arc;
+
+/// A file that is open for reading.
+#[derive(Clone)]
+pub struct FileReader {
+    client: Client,
+    attr: Attr,
+    layout: Arc<Layout>,
+}
+
+impl FileReader {
+    pub(crate) fn new(client: Client, mut attr: Attr, layout: Layout) -> FileReader {
+        attr.length = layout.len();
+        FileReader { client, attr, layout: Arc::new(layout) }
+    }
+
+    /// The chunks at the time of opening.
+    pub(crate) fn layout(&self) -> &Arc<Layout> {
+        &self.layout
+    }
+
+    /// Attributes at the time of opening, with the exact length.
+    pub fn attr(&self) -> &Attr {
+        &self.attr
+    }
+
+    /// Length in bytes at the time of opening.
+    pub fn len(&self) -> u64 {
+        self.layout.len()
+    }
+
+    /// Whether the file was empty.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// The parts of the file that are no holes, in order.
+    pub fn data_ranges(&self) -> Vec<Range<u64>> {
+        let mut ranges: Vec<Range<u64>> = vec![];
+        for chunk in self.layout.chunks().iter().filter(|chunk| chunk.config.handle != ChunkHandle::HOLE) {
+            let (start, end) = (chunk.start, chunk.start + chunk.length);
+            match ranges.last_mut() {
+                Some(last) if last.end == start => last.end = end,
+                _ => ranges.push(start..end),
+            }
+        }
+        ranges
+    }
+
+    /// Reads a range, or less at the end of the file.
+    pub async fn read_at(&self, offset: u64, len: u64) -> Result<Vec<u8>> {
+        let mut out = vec![];
+        let mut parts = Box::pin(self.stream(offset, len));
+        while let Some(part) = parts.next().await {
+            out.extend_from_slice(&part?);
+        }
+        Ok(out)
+    }
+
+    /// Reads a range as a stream. Parts arrive in order, and the following ones are read in advance.
+    pub fn stream(&self, offset: u64, len: u64) -> impl Stream<Item = Result<Bytes>> + Send + use<> {
+        let spans = Layout::spans_of(self.layout.clone(), offset, len, PIECE_BYTES_MAX as u64);
+        ahead(self.client.clone(), self.layout.clone(), spans).flat_map(|parts| {
+            let parts: Vec<Result<Bytes>> = match parts {
+                Ok(parts) => parts.into_iter().map(Ok).collect(),
+                Err(e) => vec![Err(e)],
+            };
+            stream::iter(parts)
+        })
+    }
+}
+
+impl Client {
+    /// Opens a file for reading. The reader sees everything that was acknowledged before.
+    pub async fn open(&self, path: &[u8]) -> Result<FileReader> {
+        let attr = self.lookup(path).await?;
+        match attr.kind {
+            FileKind::File => {}
+            FileKind::Directory => {
+                return Err(Refusal::new(Code::IsADirectory, String::from_utf8_lossy(path)).into());
+            }
+            FileKind::Symlink => {
+                return Err(Refusal::new(Code::BadArgument, "it is a symlink").into());
+            }
+            _ => return Err(Refusal::new(Code::BadArgument, "it is a special file").into()),
+        }
+        self.open_file(attr).await
+    }
+
+    /// Opens a file whose attributes were just read.
+    pub async fn open_file(&self, attr: Attr) -> Result<FileReader> {
+        let layout = match attr.length == 0 && attr.open.is_none() {
+            true => Default::default(),
+            false => self.layout(attr.file).await?,
+        };
+        Ok(FileReader::new(self.clone(), attr, layout))
+    }
+
+    /// Number of bytes that this client has read directly from stores on its host.
+    pub fn bytes_read_here(&self) -> u64 {
+        self.inner.local.bytes()
+    }
+}

@@ -1,0 +1,266 @@
+//! Writes a new file as a stream, and gives it its name when all data is durable.
+
+use crate::{Client, Error, Result};
+use bytes::{Bytes, BytesMut};
+use client_core::InFlightLimit;
+use common::limits::WRITE_BYTES_MAX;
+use common::wire::ChunkConfig;
+use common::wire::client_master::{Attr, ChunkInfo, KEEP_ATTRIBUTES, MasterReply, Mutation};
+use common::{ChunkHandle, FileId};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::task::JoinSet;
+
+/// Shorter holes are stored as zeros, in bytes: each hole takes a few requests to the masters.
+pub const HOLE_BYTES_MIN: u64 = 1024 * 1024;
+
+/// Writes a new file from its beginning. The file has no name until `finish`. Without that, its data is deleted.
+pub struct FileWriter {
+    client: Client,
+    path: Vec<u8>,
+    file: Option<FileId>,
+    chunk_bytes: u64,
+    chunk: Option<ChunkInfo>,
+    /// Length of the file before the current chunk, and length of the data for that chunk.
+    before: u64,
+    in_chunk: u64,
+    buffer: BytesMut,
+    under_way: JoinSet<(Duration, Result<ChunkConfig>)>,
+    window: InFlightLimit,
+    /// Tells `Client::close` that this writer exists.
+    _counted: Arc<()>,
+}
+
+impl Drop for FileWriter {
+    fn drop(&mut self) {
+        if let Some(file) = self.file {
+            self.under_way.abort_all();
+            self.client.abandon(file);
+        }
+    }
+}
+
+impl Client {
+    /// Writes a new file, which gets its name when it is finished and then replaces a file of this name. No
+    /// request is sent before the first data, so errors come no earlier either.
+    pub fn put(&self, path: &[u8]) -> FileWriter {
+        FileWriter::new(self.clone(), path)
+    }
+}
+
+impl FileWriter {
+    pub(crate) fn new(client: Client, path: &[u8]) -> FileWriter {
+        FileWriter {
+            _counted: client.inner.uploads.writers.clone(),
+            client,
+            path: path.into(),
+            file: None,
+            chunk_bytes: 0,
+            chunk: None,
+            before: 0,
+            in_chunk: 0,
+            buffer: BytesMut::new(),
+            under_way: JoinSet::new(),
+            window: InFlightLimit::of_writes(),
+        }
+    }
+
+    /// The file. It is created when it is first needed, together with its first chunk if there is data.
+    async fn file(&mut self, has_bytes: bool) -> Result<FileId> {
+        if let Some(file) = self.file {
+            return Ok(file);
+        }
+        let near = self.client.inner.config.rack.clone();
+        let mutation = Mutation::CreateUnnamed { like: self.path.clone(), chunk: has_bytes, near };
+        let MasterReply::AttrAndChunk { attr, chunk } = self.client.make_chunk(mutation, false).await? else {
+            return Err(Error::unexpected("create"));
+        };
+        if has_bytes && chunk.is_none() {
+            return Err(Error::unexpected("create a file with a chunk"));
+        }
+        (self.file, self.chunk_bytes, self.chunk) = (Some(attr.file), attr.chunk_bytes, chunk);
+        Ok(attr.file)
+    }
+
+    /// Number of bytes written so far.
+    pub fn len(&self) -> u64 {
+        self.before + self.in_chunk + self.buffer.len() as u64
+    }
+
+    /// Whether nothing was written.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Adds data. It returns when the data is being sent, not when it is durable.
+    pub async fn write(&mut self, mut data: &[u8]) -> Result<()> {
+        while !data.is_empty() {
+            if self.buffer.is_empty() {
+                self.buffer.reserve(WRITE_BYTES_MAX.min(data.len().max(64 * 1024)));
+            }
+            let n = data.len().min(WRITE_BYTES_MAX - self.buffer.len());
+            self.buffer.extend_from_slice(&data[..n]);
+            data = &data[n..];
+            if self.buffer.len() == WRITE_BYTES_MAX {
+                self.send().await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds a buffer of exactly the size of a write, without copying it.
+    pub async fn write_block(&mut self, block: Bytes) -> Result<()> {
+        if block.len() != WRITE_BYTES_MAX || !self.buffer.is_empty() {
+            return self.write(&block).await;
+        }
+        self.send_bytes(block).await
+    }
+
+    async fn send(&mut self) -> Result<()> {
+        let data = self.buffer.split().freeze();
+        self.send_bytes(data).await
+    }
+
+    async fn send_bytes(&mut self, data: Bytes) -> Result<()> {
+        let takes_more = |chunk: &ChunkInfo| chunk.config.sealed.is_none();
+        if self.in_chunk == self.chunk_bytes || !self.chunk.as_ref().is_some_and(takes_more) {
+            self.next_chunk().await?;
+        }
+        while self.window.is_full(self.under_way.len()) {
+            self.one_done().await?;
+        }
+        let mut config = self.chunk.as_ref().expect("just made").config.clone();
+        let (client, offset) = (self.client.clone(), self.in_chunk);
+        self.in_chunk += data.len() as u64;
+        self.under_way.spawn(async move {
+            let began = Instant::now();
+            let written = client.write_chunk(&mut config, Some(offset), data).await;
+            (began.elapsed(), written.map(|_| config))
+        });
+        Ok(())
+    }
+
+    async fn one_done(&mut self) -> Result<()> {
+        match self.under_way.join_next().await {
+            Some(Ok((took, done))) => {
+                self.window.done(took.as_millis() as u64);
+                let config = done?;
+                let chunk = self.chunk.as_mut().expect("it was written to");
+                if chunk.config.handle == config.handle && chunk.config.epoch < config.epoch {
+                    chunk.config = config;
+                }
+                Ok(())
+            }
+            Some(Err(join)) => std::panic::resume_unwind(join.into_panic()),
+            None => Ok(()),
+        }
+    }
+
+    async fn next_chunk(&mut self) -> Result<()> {
+        let Some(file) = self.file else {
+            return self.file(true).await.map(drop);
+        };
+        let index = self.chunk.as_ref().map_or(0, |c| c.index + 1);
+        let declare = (index > 0).then_some(self.in_chunk);
+        let near = self.client.inner.config.rack.clone();
+        let mutation = Mutation::AddChunk { file, index, declare, near };
+        let MasterReply::Chunk(chunk) = self.client.make_chunk(mutation, false).await? else {
+            return Err(Error::unexpected("add a chunk"));
+        };
+        self.chunk = Some(chunk);
+        self.before += self.in_chunk;
+        self.in_chunk = 0;
+        Ok(())
+    }
+
+    /// Adds the data of another file's chunk or hole by reference. Returns whether that was possible.
+    pub(crate) async fn clone_chunk(&mut self, of: &ChunkInfo, snapshot: u64) -> Result<bool> {
+        if of.config.handle == ChunkHandle::HOLE {
+            return self.add_hole(of.length).await.map(|()| true);
+        }
+        let (file, _) = self.end_chunk().await?;
+        let at = self.len();
+        let Some(chunk) = self.client.clone_chunk(of, snapshot, file, at).await? else { return Ok(false) };
+        (self.before, self.in_chunk) = (at, chunk.length);
+        self.chunk = Some(chunk);
+        Ok(true)
+    }
+
+    /// Adds zeros that take no space, unless there are only few of them.
+    pub async fn write_hole(&mut self, length: u64) -> Result<()> {
+        if length >= HOLE_BYTES_MIN {
+            return self.add_hole(length).await;
+        }
+        self.write(&vec![0; length as usize]).await
+    }
+
+    async fn add_hole(&mut self, length: u64) -> Result<()> {
+        let (file, index) = self.end_chunk().await?;
+        let MasterReply::Chunk(hole) = self.client.mutate(Mutation::AddHole { file, index, length }).await?
+        else {
+            return Err(Error::unexpected("add a hole"));
+        };
+        (self.before, self.in_chunk) = (self.len(), hole.length);
+        self.chunk = Some(hole);
+        Ok(())
+    }
+
+    /// Seals the last chunk. Returns the file, and the index of its next chunk.
+    async fn end_chunk(&mut self) -> Result<(FileId, u32)> {
+        self.drain().await?;
+        let file = self.file(false).await?;
+        let Some(chunk) = &mut self.chunk else { return Ok((file, 0)) };
+        if chunk.config.sealed.is_none() {
+            chunk.config.sealed = Some(self.client.seal(chunk.config.handle).await?);
+        }
+        Ok((file, chunk.index + 1))
+    }
+
+    async fn drain(&mut self) -> Result<()> {
+        if !self.buffer.is_empty() {
+            self.send().await?;
+        }
+        while !self.under_way.is_empty() {
+            self.one_done().await?;
+        }
+        Ok(())
+    }
+
+    /// The file, once it has been created.
+    pub(crate) fn id(&self) -> Option<FileId> {
+        self.file
+    }
+
+    /// Waits until all data is durable. Returns the file and its length; the caller must name or delete it.
+    pub(crate) async fn into_unnamed(mut self) -> Result<(FileId, u64)> {
+        self.drain().await?;
+        let file = self.file(false).await?;
+        self.file = None;
+        Ok((file, self.len()))
+    }
+
+    /// Waits until all data is durable, and gives the file its name. If there is a file with this name, its contents
+    /// are replaced: its owner, mode, attributes and other names stay.
+    pub async fn finish(mut self, mode: u32, mtime_ns: i64, parents: bool) -> Result<Attr> {
+        self.drain().await?;
+        let length = self.before + self.in_chunk;
+        let file = self.file(false).await?;
+        let path = self.path.clone();
+        let owner = self.client.inner.config.owner;
+        let mode = mode | KEEP_ATTRIBUTES;
+        let mutation = Mutation::Publish { file, path, length, mode, owner, mtime_ns, parents };
+        // Without an answer, the file may have its name already. After a refusal, a late copy of the request can
+        // still give it one. Then the masters delete its data if that has not happened within an hour.
+        self.file = None;
+        match self.client.mutate_in_time(mutation).await {
+            Ok(MasterReply::Attr(attr)) => Ok(attr),
+            Ok(_) => Err(Error::unexpected("publish")),
+            Err(error) => {
+                let is_final =
+                    matches!(error, Error::Refused(_)) && !self.client.inner.masters.have_late_copies();
+                self.file = Some(file).filter(|_| is_final);
+                Err(error)
+            }
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! Copies files by reference: the chunks of the copy begin as forks of the original's chunks.
+
+use crate::chunk::control::Miss;
+use crate::{Client, Error, Result};
+use common::wire::client_master::{ChunkInfo, MasterReply, Mutation};
+use common::{ChunkHandle, Code, FileId};
+use std::time::Duration;
+
+/// Smaller chunks are copied, in bytes. That takes no longer, and the copies share no blocks.
+pub(crate) const CLONE_BYTES_MIN: u64 = 256 * 1024;
+/// Number of attempts if the configuration of a chunk changes in the meantime, and the pause between them.
+const TRIES: u32 = 4;
+const AGAIN: Duration = Duration::from_millis(20);
+
+impl Client {
+    /// Adds a fork of a chunk at the end of a file, which must be at `at` and must not grow meanwhile. The
+    /// fork contains the data that the chunk had at some moment during this call. The result is `None` if the
+    /// data must be copied.
+    pub(crate) async fn clone_chunk(
+        &self,
+        of: &ChunkInfo,
+        snapshot: u64,
+        file: FileId,
+        at: u64,
+    ) -> Result<Option<ChunkInfo>> {
+        for _ in 0..TRIES {
+            let begin = Mutation::BeginClone { of: of.config.handle, snapshot, file, at };
+            let (source, to) = match self.mutate(begin).await {
+                Ok(MasterReply::Clone { of, to }) => (of, to),
+                Ok(_) => return Err(Error::unexpected("begin a clone")),
+                Err(Error::Refused(refusal)) => {
+                    tracing::debug!(%refusal, "cannot share this chunk; copying its data");
+                    return Ok(None);
+                }
+                Err(e) => return Err(e),
+            };
+            let fork = to.handle;
+            let made = match self.fork(&source, to).await {
+                // The chunk has grown, so the fork contains more data than requested.
+                Ok(length) if length != of.length => Err(Miss::No(format!("it has {length} bytes by now"))),
+                made => made,
+            };
+            match made {
+                Ok(length) => {
+                    match self.mutate(Mutation::EndClone { to: fork, length: Some(length) }).await {
+                        Ok(MasterReply::Chunk(chunk)) => return Ok(Some(chunk)),
+                        Ok(_) => return Err(Error::unexpected("end a clone")),
+                        Err(Error::Refused(refusal)) if refusal.code == Code::StaleEpoch => {}
+                        Err(Error::Refused(_)) => return Ok(None),
+                        Err(e) => return Err(e),
+                    }
+                }
+                Err(miss) => {
+                    match self.mutate(Mutation::EndClone { to: fork, length: None }).await {
+                        // The masters may have given up the clone already.
+                        Ok(_) | Err(Error::Refused(_)) => {}
+                        Err(e) => return Err(e),
+                    }
+                    if let Miss::No(why) = miss {
+                        tracing::debug!(chunk = %source.handle, why, "cannot share this chunk; copying its data");
+                        return Ok(None);
+                    }
+                }
+            }
+            tokio::time::sleep(AGAIN).await;
+        }
+        Ok(None)
+    }
+}
+
+/// Whether a chunk should be copied by reference.
+pub(crate) fn may_clone(chunk: &ChunkInfo) -> bool {
+    chunk.config.handle == ChunkHandle::HOLE || chunk.length >= CLONE_BYTES_MIN
+}

@@ -1,0 +1,119 @@
+//! Truncates files. After a truncation the client informs the primaries of the affected chunks. Other clients
+//! may have the file open, and their writes must not go to a chunk that the file has lost, or beyond the new
+//! end.
+
+use crate::chunk::control::GONE;
+use crate::{CachedStat, Client, Error, ExactStat, Result};
+use common::wire::client_master::{
+    ChunkInfo, Condition, MasterReply, Mutation, PUNCH_CHUNKS_MAX, PUNCH_RULES,
+};
+use common::{Code, FileId};
+
+/// Number of attempts to remove data with a current list of chunks. While a large file is repaired, each list can be outdated.
+const CONDITIONAL_ATTEMPTS: usize = 3;
+
+impl Client {
+    pub(crate) async fn truncate_known(&self, known: CachedStat, length: u64) -> Result<ExactStat> {
+        if length == 0
+            && known.attr.count <= 1
+            && let Some(emptied) = self.empty(known.attr.file, known.chunk.as_slice(), false).await?
+        {
+            return Ok(emptied);
+        }
+        let sealed = match known.attr.open {
+            Some(handle) => Some(self.seal(handle).await?),
+            None => None,
+        };
+        let file = known.attr.file;
+        let chunks = self.chunks_to_truncate(known, sealed, length).await?;
+        match self.remove_data(file, Mutation::Truncate { file, length }, chunks).await? {
+            MasterReply::Attr(attr) => Ok(attr.into()),
+            _ => Err(Error::unexpected("truncate a file")),
+        }
+    }
+
+    /// Removes all data of a file that has at most one chunk, with a single request. With `again`, the file
+    /// also gets a new chunk for further writes, and the request is refused if there is no space for it. The
+    /// result is `None`, and nothing has changed, if the file has other chunks or if a snapshot needs its
+    /// open chunk.
+    pub(crate) async fn empty(
+        &self,
+        file: FileId,
+        has: &[ChunkInfo],
+        again: bool,
+    ) -> Result<Option<ExactStat>> {
+        let only = has.first().map(|chunk| chunk.config.handle);
+        let near = self.inner.config.rack.clone();
+        match self.remove_data(file, Mutation::Empty { file, only, chunk: again, near }, has.to_vec()).await {
+            Ok(MasterReply::AttrAndChunk { attr, chunk }) => {
+                Ok(Some(CachedStat { attr, chunk, reported_length: None, read_ns: 0 }.into_new()))
+            }
+            Ok(_) => Err(Error::unexpected("empty a file")),
+            Err(Error::Refused(r)) if r.code == Code::WrongChunkIndex => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The chunks of a file, or none if it is not longer than `length`. If its last chunk was sealed after the lookup,
+    /// `sealed` is the length of that chunk.
+    async fn chunks_to_truncate(
+        &self,
+        known: CachedStat,
+        sealed: Option<u64>,
+        length: u64,
+    ) -> Result<Vec<ChunkInfo>> {
+        let CachedStat { attr, chunk, .. } = known;
+        if attr.count == 0 || attr.open.is_none() && attr.length <= length {
+            return Ok(vec![]);
+        }
+        match chunk.filter(|_| attr.count == 1) {
+            Some(chunk) => Ok(vec![ChunkInfo { length: sealed.unwrap_or(chunk.length), ..chunk }]),
+            None => Ok(self.reported_layout(attr.file).await?.chunks().to_vec()),
+        }
+    }
+
+    /// Has the masters turn chunks of a file into holes. It does nothing if a master does not support that
+    /// yet.
+    pub(crate) async fn punch(&self, file: FileId, chunks: &[ChunkInfo]) -> Result<()> {
+        if chunks.is_empty() || self.status().await?.rules.0 < PUNCH_RULES {
+            return Ok(());
+        }
+        for some in chunks.chunks(PUNCH_CHUNKS_MAX) {
+            let chunks = some.iter().map(|chunk| chunk.config.handle).collect();
+            self.remove_data(file, Mutation::Punch { file, chunks }, some.to_vec()).await?;
+        }
+        Ok(())
+    }
+
+    /// Has the masters carry out a `Truncate`, `Empty` or `Punch`. When it returns, no write to the removed data is
+    /// acknowledged any more. `chunks` is what this client knows of the file's chunks.
+    async fn remove_data(
+        &self,
+        file: FileId,
+        change: Mutation,
+        mut chunks: Vec<ChunkInfo>,
+    ) -> Result<MasterReply> {
+        let (deadline, loses_data) = (self.deadline(), change.removes_data_from());
+        for _ in 0..CONDITIONAL_ATTEMPTS {
+            chunks.retain(|chunk| loses_data(chunk.config.handle, chunk.start + chunk.length));
+            let epochs = chunks.iter().map(|chunk| (chunk.config.handle, chunk.config.epoch)).collect();
+            let reply = match self.mutate(change.clone().only_if(Condition::Epochs(epochs))).await {
+                Err(Error::Refused(r)) if r.code == Code::StaleEpoch => {
+                    chunks = self.reported_layout(file).await?.chunks().to_vec();
+                    continue;
+                }
+                // Some masters are of an earlier build, so the client has to rely on its list.
+                Err(Error::Refused(r)) if matches!(r.code, Code::UnknownVersion | Code::BadBody) => {
+                    self.mutate(change.clone()).await?
+                }
+                done => done?,
+            };
+            let length = if let Mutation::Truncate { length, .. } = change { length } else { 0 };
+            self.report_truncation(&chunks, length, deadline).await?;
+            return Ok(reply);
+        }
+        let reply = self.mutate(change.clone()).await?;
+        tokio::time::sleep(GONE).await;
+        Ok(reply)
+    }
+}

@@ -1,0 +1,174 @@
+//! Looks up paths and lists directories.
+
+use crate::layout::{exactly, has_chunk_changed};
+use crate::stat::ReportedLength;
+use crate::{CachedStat, Client, DirEntry, Error, ExactStat, Result};
+use client_core::Layout;
+use common::limits::LIST_PAGE_MAX;
+use common::wire::client_master::{
+    Attr, Entry, EntryPlus, FileKind, MasterReply, MasterRequest, WriteReport,
+};
+use common::wire::path::{Route, inode_path};
+use futures::{StreamExt, stream};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
+
+/// Number of primaries that are asked for lengths at the same time.
+pub(crate) const LENGTHS_AT_ONCE: usize = 64;
+
+impl Client {
+    /// Attributes of a path. The length of an open file comes from its primary.
+    pub async fn stat(&self, path: &[u8]) -> Result<Attr> {
+        Ok(self.stat_with_layout(path).await?.attr)
+    }
+
+    /// Attributes and chunks of a path. The length of an open file comes from its primary.
+    pub async fn stat_with_layout(&self, path: &[u8]) -> Result<ExactStat> {
+        self.exact_stat(self.lookup_with_chunk(path).await?).await
+    }
+
+    /// What the masters know of a path.
+    pub async fn lookup_with_chunk(&self, path: &[u8]) -> Result<CachedStat> {
+        match self.ask(MasterRequest::Lookup { path: path.into() }).await? {
+            MasterReply::AttrAndChunk { attr, chunk } => {
+                self.inner.last_chunks.remember(attr.file, chunk.as_ref());
+                Ok(CachedStat { attr, chunk, reported_length: None, read_ns: 0 })
+            }
+            _ => Err(Error::unexpected("look")),
+        }
+    }
+
+    /// Completes a lookup with the length of an open file from its primary. If the file was truncated in the
+    /// meantime, it is looked up again.
+    pub async fn exact_stat(&self, mut known: CachedStat) -> Result<ExactStat> {
+        let (file, deadline) = (known.attr.file, self.deadline());
+        loop {
+            match self.measured(known).await {
+                Err(e) if has_chunk_changed(&e) && Instant::now() < deadline => {
+                    known = self.lookup_with_chunk(&inode_path(file)).await?
+                }
+                done => return done,
+            }
+        }
+    }
+
+    async fn measured(&self, known: CachedStat) -> Result<ExactStat> {
+        let CachedStat { mut attr, chunk, reported_length: said, read_ns } = known;
+        let is_one = attr.count == 1;
+        let layout = match chunk {
+            Some(chunk) => match said {
+                Some(said) => exactly(Layout::new(vec![chunk], 0), said.length, said.serial),
+                None => {
+                    let (last, asked) = (chunk.clone(), Instant::now());
+                    let layout = self.exact(Layout::new(vec![chunk], 0)).await?;
+                    if let Some(now) = layout.chunks().last() {
+                        if now.config.epoch != last.config.epoch {
+                            // Otherwise the next request would go to a store that may be dead, too.
+                            self.forget_known(attr.file);
+                        }
+                        let length = ReportedLength { length: now.length, serial: layout.serial() };
+                        self.inner.last_chunks.set_length(attr.file, now, length, asked);
+                    }
+                    layout
+                }
+            },
+            None if attr.open.is_some() => self.layout(attr.file).await?,
+            None => {
+                let is_empty = attr.kind == FileKind::File && attr.count == 0;
+                let layout = is_empty.then(|| Layout::new(vec![], attr.file.snapshot_and_file().0));
+                return Ok(ExactStat { layout, read_ns, ..ExactStat::from(attr) });
+            }
+        };
+        attr.length = layout.len();
+        let serial = layout.serial();
+        let layout = Some(layout).filter(|_| is_one);
+        Ok(ExactStat { serial, layout, read_ns, ..ExactStat::from(attr) })
+    }
+
+    /// Attributes as the masters have them. The length of an open file may be out of date.
+    pub async fn lookup(&self, path: &[u8]) -> Result<Attr> {
+        match self.ask(MasterRequest::Stat { path: path.into() }).await? {
+            MasterReply::Attr(attr) => Ok(attr),
+            _ => Err(Error::unexpected("stat")),
+        }
+    }
+
+    /// One page of a directory, in byte order: the names after `after`, and whether there are more.
+    pub async fn list_page(&self, path: &[u8], after: &[u8], limit: u32) -> Result<(Vec<Entry>, bool)> {
+        let request = MasterRequest::List { path: path.into(), after: after.into(), limit };
+        match self.ask(request).await? {
+            MasterReply::Entries { entries, more } => Ok((entries, more)),
+            _ => Err(Error::unexpected("list")),
+        }
+    }
+
+    /// Like `list_page`, with a lookup of each entry and whether it has extended attributes.
+    pub async fn list_page_plus(
+        &self,
+        path: &[u8],
+        after: &[u8],
+        limit: u32,
+    ) -> Result<(Vec<DirEntry>, bool)> {
+        if let Some(cache) = self.inner.masters.names().get()
+            && let Ok(Route { from, names }) = Route::of(path)
+            && names.is_empty()
+        {
+            return self.list_page_cached(cache, from, (after, limit)).await;
+        }
+        let request = MasterRequest::ListPlus { path: path.into(), after: after.into(), limit };
+        let MasterReply::EntriesPlus { entries, more } = self.ask(request).await? else {
+            return Err(Error::unexpected("look in"));
+        };
+        for EntryPlus { attr, chunk, .. } in &entries {
+            self.inner.last_chunks.remember(attr.file, chunk.as_ref());
+        }
+        Ok((entries.into_iter().map(DirEntry::from).collect(), more))
+    }
+
+    /// All entries of a directory.
+    pub async fn list(&self, path: &[u8]) -> Result<Vec<Entry>> {
+        let mut all: Vec<Entry> = vec![];
+        loop {
+            let after = all.last().map(|e| e.name.clone()).unwrap_or_default();
+            let (page, more) = self.list_page(path, &after, LIST_PAGE_MAX).await?;
+            all.extend(page);
+            if !more {
+                return Ok(all);
+            }
+        }
+    }
+
+    /// The same with exact lengths. The masters may not know yet how much was appended to a file, and learn it from
+    /// this client then. An entry still lacks its length (`CachedStat::lacks_length`) if no primary has answered.
+    pub async fn list_exact(&self, path: &[u8]) -> Result<Vec<DirEntry>> {
+        let mut all: Vec<DirEntry> = vec![];
+        let is_silent = AtomicBool::new(false);
+        loop {
+            let after = all.last().map(|e| e.name.clone()).unwrap_or_default();
+            let (page, more) = self.list_page_plus(path, &after, LIST_PAGE_MAX).await?;
+            let exact = page.into_iter().map(|entry| self.with_exact_length(entry, &is_silent));
+            all.extend(stream::iter(exact).buffered(LENGTHS_AT_ONCE).collect::<Vec<_>>().await);
+            if !more {
+                return Ok(all);
+            }
+        }
+    }
+
+    /// Once a primary was silent, no further ones are asked: a listing must not wait for each of its files.
+    async fn with_exact_length(&self, mut entry: DirEntry, is_silent: &AtomicBool) -> DirEntry {
+        let known = &mut entry.known;
+        if known.lacks_length() && !is_silent.load(Ordering::Relaxed) {
+            self.ask_length(known).await;
+            is_silent.fetch_or(known.lacks_length(), Ordering::Relaxed);
+        }
+        if let (Some(reported), Some(chunk)) = (known.reported_length, &known.chunk) {
+            let length = chunk.start + reported.length;
+            if length > known.attr.length {
+                let open = Some((chunk.config.handle, reported.length));
+                self.report_later(WriteReport { file: known.attr.file, open, mtime_ns: None }).await;
+                known.attr.length = length;
+            }
+        }
+        entry
+    }
+}

@@ -1,0 +1,82 @@
+//! Creates, renames and deletes files and directories, and restores them from the trash.
+
+use crate::{Changes, Client, Error, Result};
+use common::FileId;
+use common::limits::LIST_PAGE_MAX;
+use common::wire::client_master::{
+    Attr, ExpectedKind, MasterReply, MasterRequest, Mutation, REPLACE_RULES, SetTime, TrashEntry,
+};
+
+impl Client {
+    /// Creates a directory. With `parents`, missing parents are created, and an existing directory is no
+    /// error.
+    pub async fn mkdir(&self, path: &[u8], parents: bool, mode: u32) -> Result<()> {
+        let (path, owner) = (path.into(), self.inner.config.owner);
+        self.mutate(Mutation::Mkdir { path, parents, mode, owner }).await.map(drop)
+    }
+
+    /// Creates an empty file if there is none.
+    pub async fn create(&self, path: &[u8], exclusive: bool) -> Result<Attr> {
+        Ok(self.create_file(path.into(), 0o644, self.inner.config.owner, exclusive, false).await?.attr)
+    }
+
+    /// Creates a symlink. A file with this path is replaced.
+    pub async fn symlink(&self, path: &[u8], target: &[u8]) -> Result<()> {
+        let owner = self.inner.config.owner;
+        let mutation = Mutation::Symlink { path: path.into(), target: target.into(), parents: true, owner };
+        self.mutate(mutation).await.map(drop)
+    }
+
+    /// Sets permission bits and modification time.
+    pub async fn set_attr(&self, path: &[u8], mode: Option<u32>, mtime_ns: Option<i64>) -> Result<()> {
+        let mtime = mtime_ns.map_or(SetTime::Keep, SetTime::At);
+        if mtime_ns.is_some() {
+            // Later, the times of earlier writes would replace this one.
+            self.send_reports().await?;
+        }
+        self.change(path.into(), Changes { mode, mtime, ..Default::default() }).await.map(drop)
+    }
+
+    /// Renames a file or directory, atomically.
+    pub async fn rename(&self, from: &[u8], to: &[u8], replace: bool) -> Result<()> {
+        self.mutate_in_time(Mutation::Rename { from: from.into(), to: to.into(), replace }).await.map(drop)
+    }
+
+    /// Renames a file or directory atomically. A file that is replaced goes into the trash, if all masters
+    /// support that.
+    pub async fn replace(&self, from: &[u8], to: &[u8]) -> Result<()> {
+        if self.status().await?.rules.0 < REPLACE_RULES {
+            return self.rename(from, to, true).await;
+        }
+        self.mutate_in_time(Mutation::Replace { from: from.into(), to: to.into() }).await.map(drop)
+    }
+
+    /// Moves a file or directory into the trash.
+    pub async fn unlink(&self, path: &[u8], recursive: bool) -> Result<()> {
+        let (path, only) = (path.into(), ExpectedKind::Anything);
+        self.mutate_in_time(Mutation::Unlink { path, recursive, only }).await.map(drop)
+    }
+
+    /// Restores the newest entry of the trash that had this path.
+    pub async fn undelete(&self, path: &[u8], to: &[u8]) -> Result<()> {
+        self.mutate(Mutation::Undelete { path: path.into(), to: to.into() }).await.map(drop)
+    }
+
+    /// All entries of the trash, oldest first.
+    pub async fn trash(&self) -> Result<Vec<TrashEntry>> {
+        let mut all: Vec<TrashEntry> = vec![];
+        loop {
+            let after = all.last().map_or((0, FileId(0)), TrashEntry::key);
+            match self.ask(MasterRequest::Trash { after, limit: LIST_PAGE_MAX }).await? {
+                MasterReply::Trash(page) if page.is_empty() => return Ok(all),
+                MasterReply::Trash(page) => all.extend(page),
+                _ => return Err(Error::unexpected("trash")),
+            }
+        }
+    }
+
+    /// Deletes everything in the trash for good.
+    pub async fn empty_trash(&self) -> Result<()> {
+        self.mutate(Mutation::EmptyTrash { before_ns: u64::MAX }).await.map(drop)
+    }
+}

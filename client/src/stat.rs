@@ -1,0 +1,126 @@
+//! What lookups and listings return: attributes, with as much as is known of the chunks and the length.
+
+use client_core::Layout;
+use client_core::names::Known;
+use common::Serial;
+use common::wire::client_master::{Attr, ChunkInfo, Entry, EntryPlus, FileKind, OVERWRITING};
+
+/// What the masters know of a path.
+#[derive(Clone, Debug)]
+pub struct CachedStat {
+    /// The attributes. The length of an open file may be out of date.
+    pub attr: Attr,
+    /// For a file: its last chunk, if that is open or the only one.
+    pub(crate) chunk: Option<ChunkInfo>,
+    /// The length that the primary of an open last chunk has reported since then.
+    pub(crate) reported_length: Option<ReportedLength>,
+    /// The log time at which the masters have read this for a mount with a cache; else 0.
+    pub(crate) read_ns: u64,
+}
+
+impl CachedStat {
+    /// Whether a later answer has the same length and last sequence number as the primary has reported.
+    pub fn agrees(&self, seen: &ExactStat) -> bool {
+        self.reported_length.is_some_and(|l| (l.length, l.serial) == (seen.attr.length, seen.serial))
+    }
+
+    /// Whether the length must still be requested from the primary of an open last chunk.
+    pub fn lacks_length(&self) -> bool {
+        let is_open = self.chunk.as_ref().is_some_and(|chunk| chunk.config.sealed.is_none());
+        is_open && self.reported_length.is_none()
+    }
+
+    /// For a file that was just created or emptied, so that it has no data yet.
+    pub(crate) fn into_new(self) -> ExactStat {
+        let layout = Some(Layout::new(self.chunk.into_iter().collect(), 0));
+        ExactStat { layout, ..ExactStat::from(self.attr) }
+    }
+}
+
+impl From<Attr> for CachedStat {
+    fn from(attr: Attr) -> CachedStat {
+        CachedStat { attr, chunk: None, reported_length: None, read_ns: 0 }
+    }
+}
+
+impl From<Known> for CachedStat {
+    fn from(Known { attr, chunk, lacks_xattrs: _, read_ns }: Known) -> CachedStat {
+        CachedStat { attr, chunk, reported_length: None, read_ns }
+    }
+}
+
+/// What the primary of a chunk has reported.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReportedLength {
+    pub length: u64,
+    pub serial: Serial,
+}
+
+/// An entry of a directory.
+#[derive(Clone, Debug)]
+pub struct DirEntry {
+    /// Its name.
+    pub name: Vec<u8>,
+    /// What the masters know of it.
+    pub known: CachedStat,
+    /// Whether it may have extended attributes.
+    pub may_have_xattrs: bool,
+}
+
+impl From<EntryPlus> for DirEntry {
+    fn from(EntryPlus { name, attr, chunk, has_xattrs }: EntryPlus) -> DirEntry {
+        DirEntry {
+            name,
+            known: CachedStat { attr, chunk, reported_length: None, read_ns: 0 },
+            may_have_xattrs: has_xattrs,
+        }
+    }
+}
+
+impl From<Entry> for DirEntry {
+    fn from(Entry { name, attr }: Entry) -> DirEntry {
+        DirEntry { name, known: CachedStat::from(attr), may_have_xattrs: true }
+    }
+}
+
+impl From<DirEntry> for Entry {
+    fn from(DirEntry { name, known, .. }: DirEntry) -> Entry {
+        Entry { name, attr: known.attr }
+    }
+}
+
+/// The state of a path at one moment.
+#[derive(Clone, Debug)]
+pub struct ExactStat {
+    /// Its attributes, with the exact length.
+    pub attr: Attr,
+    /// Sequence number of the open last chunk, which changes with each write to it; 0 if there is none.
+    pub serial: Serial,
+    /// Modification and change time as the masters know them, in nanoseconds since 1970. `attr` can contain
+    /// the time of a later write by this client.
+    pub reported_times: (i64, i64),
+    /// The log time at which the masters have read this for a mount with a cache; else 0.
+    pub read_ns: u64,
+    /// The chunks, if they are known.
+    pub(crate) layout: Option<Layout>,
+}
+
+impl From<Attr> for ExactStat {
+    fn from(attr: Attr) -> ExactStat {
+        let (reported_times, serial) = ((attr.mtime_ns, attr.ctime_ns), Serial(0));
+        ExactStat { reported_times, attr, serial, read_ns: 0, layout: None }
+    }
+}
+
+impl ExactStat {
+    /// The times by which a later answer shows whether the file has changed. `None` if its data can change without that.
+    pub fn version(&self) -> Option<(i64, i64)> {
+        let overwriting = self.attr.kind == FileKind::File && self.attr.device & OVERWRITING != 0;
+        (!overwriting).then_some(self.reported_times)
+    }
+
+    /// The state of a new file without data, and with this chunk.
+    pub fn of_new(attr: Attr, chunk: Option<ChunkInfo>) -> ExactStat {
+        CachedStat { attr, chunk, reported_length: None, read_ns: 0 }.into_new()
+    }
+}
