@@ -9,17 +9,24 @@ pub(crate) mod locate;
 pub(crate) mod read;
 pub(crate) mod write;
 
-use crate::{Client, Error, Result};
-use client_core::{RetryAction, next_after};
-use common::wire::ChunkConfig;
+use crate::masters::Masters;
+use crate::support::counts::Counts;
+use crate::support::in_flight::Requests;
+use crate::{Config, Error, Result};
+use client_core::{Hedge, RetryAction, Timeout, next_after};
+use common::limits::CHUNK_CLIENT_WINDOW;
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply, LimitedRequest};
 use common::wire::client_master::{MasterReply, MasterRequest};
-use common::{Code, Refusal, StoreId};
+use common::wire::{ChunkConfig, StoreInfo};
+use common::{ChunkHandle, ClientId, Code, Refusal, StoreId};
 use common_net::{Conn, Frame, NetError, Patience, Payload, Progress};
-use connections::{Class, is_far};
+use connections::{Class, Conns, is_far};
+use direct_read::LocalStores;
 use futures::future::BoxFuture;
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
+use write::PUSH_QUIET_MS;
 
 /// Time limit for asking the masters whether a store has another address.
 const TABLE_LIMIT: Duration = Duration::from_millis(100);
@@ -59,31 +66,95 @@ impl FailedAttempt {
     }
 }
 
-impl Client {
+/// The connections to stores, and what a client has learned of them.
+pub(crate) struct ChunkIo {
+    config: Arc<Config>,
+    masters: Arc<Masters>,
+    conns: Conns,
+    /// Numbers the writes, so that each takes effect once.
+    writes: Requests,
+    hedge: Mutex<Hedge>,
+    counts: Counts,
+    /// Timeout for sending data along a chain of stores.
+    pushing: Mutex<Timeout>,
+    /// Stores on this host.
+    local: Arc<LocalStores>,
+    /// The callback of `Client::look_before_sending`.
+    before_sending: OnceLock<Box<dyn Fn() + Send + Sync>>,
+}
+
+impl ChunkIo {
+    pub fn new(config: Arc<Config>, masters: Arc<Masters>) -> ChunkIo {
+        let (introduction, certificate) = (masters.introduction().clone(), masters.certificate().clone());
+        ChunkIo {
+            conns: Conns::new(introduction, certificate, masters.group().distances().clone()),
+            config,
+            masters,
+            writes: Requests::new(CHUNK_CLIENT_WINDOW),
+            hedge: Mutex::default(),
+            counts: Counts::default(),
+            pushing: Mutex::new(Timeout::new(PUSH_QUIET_MS)),
+            local: Arc::default(),
+            before_sending: OnceLock::new(),
+        }
+    }
+
+    pub fn counts(&self) -> &Counts {
+        &self.counts
+    }
+
+    /// The id under which this client writes.
+    pub fn writer(&self) -> ClientId {
+        self.writes.client()
+    }
+
+    pub fn set_before_sending(&self, callback: Box<dyn Fn() + Send + Sync>) {
+        let _ = self.before_sending.set(callback);
+    }
+
+    /// Asks the masters for all stores, and remembers their addresses.
+    pub async fn stores(&self) -> Result<Vec<StoreInfo>> {
+        match self.masters.ask(MasterRequest::Stores).await? {
+            MasterReply::Stores { stores, .. } => {
+                self.conns.set_table(&stores);
+                Ok(stores)
+            }
+            _ => Err(Error::unexpected("stores")),
+        }
+    }
+
+    /// The configuration of a chunk.
+    pub async fn chunk_config(&self, handle: ChunkHandle) -> Result<ChunkConfig> {
+        match self.masters.ask(MasterRequest::Config { handle, snapshot: 0 }).await? {
+            MasterReply::Config(config) => Ok(config),
+            _ => Err(Error::unexpected("config")),
+        }
+    }
+
     /// Asks the masters where the stores are now. Without an answer, the known addresses are tried.
     fn ask_for_addresses(&self) -> BoxFuture<'_, ()> {
-        let asked = async { drop(self.within(TABLE_LIMIT, self.stores()).await) };
+        let asked = async { drop(self.masters.within(TABLE_LIMIT, self.stores()).await) };
         Box::pin(asked)
     }
 
-    pub(crate) async fn conn(&self, store: StoreId, class: Class) -> std::result::Result<Conn, NetError> {
-        if self.inner.conns.may_have_moved(store, class) {
+    pub async fn conn(&self, store: StoreId, class: Class) -> std::result::Result<Conn, NetError> {
+        if self.conns.may_have_moved(store, class) {
             self.ask_for_addresses().await;
         }
-        self.inner.conns.get(self.inner.masters.cluster(), store, class).await
+        self.conns.get(self.masters.cluster(), store, class).await
     }
 
     /// A distant client waits until its deadline as long as data moves.
     fn patience_on(&self, conn: &Conn, near: Patience) -> Patience {
         match is_far(conn.round_trip()) {
-            true => Patience { most: near.most.max(self.inner.config.deadline), ..near },
+            true => Patience { most: near.most.max(self.config.deadline), ..near },
             false => near,
         }
     }
 
     /// Asks the masters for the current configuration of a chunk. If `snapshot` is not 0, the result is the
     /// chunk with the data of that snapshot. `silent` reports that the primary could not be reached.
-    pub(crate) fn refresh<'a>(
+    fn refresh<'a>(
         &'a self,
         config: &'a mut ChunkConfig,
         snapshot: u64,
@@ -96,9 +167,9 @@ impl Client {
                 true => MasterRequest::PrimarySilent { handle, epoch: config.epoch },
                 false => MasterRequest::Config { handle, snapshot },
             };
-            let mut answer = self.inner.masters.ask(&request, deadline).await;
+            let mut answer = self.masters.ask_until(&request, deadline).await;
             if silent && snapshot > 0 && answer.is_ok() {
-                answer = self.inner.masters.ask(&MasterRequest::Config { handle, snapshot }, deadline).await;
+                answer = self.masters.ask_until(&MasterRequest::Config { handle, snapshot }, deadline).await;
             }
             match answer {
                 Ok(MasterReply::Config(now)) => {
@@ -110,11 +181,11 @@ impl Client {
                 Err(Error::Refused(r)) if r.code == Code::Frozen => {}
                 Err(e) => return Err(e),
             }
-            if config.members.iter().any(|m| self.inner.conns.rack(*m).is_none()) || silent {
+            if config.members.iter().any(|m| self.conns.rack(*m).is_none()) || silent {
                 self.stores().await?;
             }
             if silent && config.primary == before {
-                self.inner.conns.needs(self.inner.masters.cluster(), before);
+                self.conns.needs(self.masters.cluster(), before);
             }
             Ok(())
         })
@@ -122,7 +193,7 @@ impl Client {
 
     /// Sends a request about a chunk to one of its stores, with the capability for it if there is one. The arrival of
     /// the answer counts as `progress`, even if the caller has given up by then.
-    pub(crate) async fn send_to_store(
+    async fn send_to_store(
         &self,
         conn: &Conn,
         (config, store): (&ChunkConfig, StoreId),
@@ -131,7 +202,7 @@ impl Client {
         progress: Option<Progress>,
     ) -> std::result::Result<oneshot::Receiver<Frame>, NetError> {
         let epoch = config.epoch.0;
-        match self.inner.masters.capabilities().of(config.handle, store) {
+        match self.masters.capabilities().of(config.handle, store) {
             Some(capability) => {
                 let request = LimitedRequest { capability, request };
                 conn.send_noting(&request, epoch, payload, progress).await
@@ -141,7 +212,7 @@ impl Client {
     }
 
     /// Like `send_to_store`, and waits for the answer.
-    pub(crate) async fn call_store(
+    async fn call_store(
         &self,
         conn: &Conn,
         chunk: (&ChunkConfig, StoreId),
@@ -153,8 +224,13 @@ impl Client {
         Ok(conn.answer(answer, limit).await?.0)
     }
 
+    /// Whether deleted files will make space on full disks, for writers that wait for it.
+    pub async fn frees_space(&self) -> bool {
+        self.masters.ask(MasterRequest::SpaceExpected).await.is_ok()
+    }
+
     /// Whether space may become free soon. If so, it returns after a short pause.
-    pub(crate) async fn room_comes(&self, deadline: Instant) -> bool {
+    pub async fn room_comes(&self, deadline: Instant) -> bool {
         // Masters that do not support the request do not free space either.
         let comes = Instant::now() + AGAIN < deadline && self.frees_space().await;
         if comes {
@@ -163,8 +239,8 @@ impl Client {
         comes
     }
 
-    pub(crate) fn look_at_locks(&self) {
-        if let Some(look) = self.inner.before_sending.get() {
+    pub fn look_at_locks(&self) {
+        if let Some(look) = self.before_sending.get() {
             look();
         }
     }

@@ -4,10 +4,13 @@ pub(crate) mod allocation;
 pub(crate) mod clones;
 pub(crate) mod truncate;
 
-use crate::{Client, Error, Result};
+use crate::chunk::ChunkIo;
+use crate::masters::Masters;
+use crate::{Error, Result};
 use client_core::Layout;
 use common::wire::client_master::{ChunkInfo, MasterReply, MasterRequest};
 use common::{Code, FileId, Serial};
+use std::sync::Arc;
 use std::time::Instant;
 
 /// Whether the chunk has changed since the write was planned, because another client has sealed, truncated or
@@ -25,12 +28,24 @@ pub(crate) fn exactly(mut layout: Layout, length: u64, serial: Serial) -> Layout
     layout
 }
 
-impl Client {
+/// Reads and changes the lists of chunks of files. It caches nothing.
+pub(crate) struct Layouts {
+    masters: Arc<Masters>,
+    io: Arc<ChunkIo>,
+    /// The client's rack, near which new chunks are placed.
+    rack: String,
+}
+
+impl Layouts {
+    pub fn new(masters: Arc<Masters>, io: Arc<ChunkIo>, rack: String) -> Layouts {
+        Layouts { masters, io, rack }
+    }
+
     /// All chunks of a file, with the exact length of the last one.
-    pub async fn layout(&self, file: FileId) -> Result<Layout> {
-        let deadline = self.deadline();
+    pub async fn exact(&self, file: FileId) -> Result<Layout> {
+        let deadline = self.masters.deadline();
         loop {
-            match self.exact(self.chunks(file).await?).await {
+            match self.with_exact_length(self.reported(file).await?).await {
                 // Another client has truncated the file since the masters answered.
                 Err(e) if has_chunk_changed(&e) && Instant::now() < deadline => {}
                 done => return done,
@@ -38,17 +53,13 @@ impl Client {
         }
     }
 
-    /// Like `layout`, but with the length of an open last chunk as the masters know it.
-    pub async fn reported_layout(&self, file: FileId) -> Result<Layout> {
-        self.chunks(file).await
-    }
-
-    async fn chunks(&self, file: FileId) -> Result<Layout> {
+    /// The same with the length of an open last chunk as the masters know it.
+    pub async fn reported(&self, file: FileId) -> Result<Layout> {
         let mut chunks: Vec<ChunkInfo> = vec![];
         loop {
             let limit = common::limits::LAYOUT_PAGE_MAX;
             let request = MasterRequest::Layout { file, from: chunks.len() as u32, limit };
-            let MasterReply::Layout { chunks: page, count } = self.ask(request).await? else {
+            let MasterReply::Layout { chunks: page, count } = self.masters.ask(request).await? else {
                 return Err(Error::unexpected("layout"));
             };
             // A hole was filled or punched between two pages.
@@ -66,10 +77,10 @@ impl Client {
     }
 
     /// The same layout with the length of an open last chunk as its primary knows it.
-    pub(crate) async fn exact(&self, mut layout: Layout) -> Result<Layout> {
+    pub async fn with_exact_length(&self, mut layout: Layout) -> Result<Layout> {
         let last = layout.chunks().last().filter(|c| c.config.sealed.is_none());
         if let Some(mut config) = last.map(|last| last.config.clone()) {
-            let (length, serial) = self.chunk_length(&mut config, layout.snapshot()).await?;
+            let (length, serial) = self.io.chunk_length(&mut config, layout.snapshot()).await?;
             layout.set_config(config);
             return Ok(exactly(layout, length, serial));
         }

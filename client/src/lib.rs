@@ -52,19 +52,20 @@ pub use support::counts::RepeatedRequests;
 pub use support::error::Error;
 pub use support::inline_start::begin;
 
-use chunk::connections::Conns;
-use common::limits::CHUNK_CLIENT_WINDOW;
-use common::wire::Caller;
+use chunk::ChunkIo;
 use common::wire::client_master::{MasterReply, MasterRequest, Mutation};
 use common::{ClusterId, Refusal};
-use common_net::Introduction;
+use file::abandoned::Uploads;
+use file::open::{Budget, Timer};
 use futures::future::BoxFuture;
+use layout::Layouts;
 use masters::Masters;
-use masters::certificate::Certificate;
+use metadata::length_reports::Reports;
+use metadata::open_lengths::{LastChunks, Prefetch};
+use objects::Holds;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, OnceLock};
-use std::time::{Duration, Instant};
-use support::in_flight::Requests;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use support::waits::Waits;
 
 /// A result of this library.
@@ -76,36 +77,19 @@ pub struct Client {
     inner: Arc<Inner>,
 }
 
-pub(crate) struct Inner {
-    pub config: Config,
-    pub certificate: Arc<Certificate>,
-    pub masters: Masters,
-    pub conns: Conns,
-    pub writes: Requests,
-    pub hedge: Mutex<client_core::Hedge>,
-    pub counts: support::counts::Counts,
-    /// Timeout for sending data along a chain of stores.
-    pub pushing: Mutex<client_core::Timeout>,
-    /// Stores on this machine.
-    pub local: Arc<chunk::direct_read::LocalStores>,
-    /// Limits for the memory of open files.
-    pub budget: file::open::Budget,
-    /// Sends what was written to files that stay open.
-    pub timer: file::open::Timer,
-    /// See `look_before_sending`.
-    before_sending: OnceLock<Box<dyn Fn() + Send + Sync>>,
-    /// The open last chunks of files that were looked up recently.
-    pub last_chunks: metadata::open_lengths::LastChunks,
-    /// Lengths and times of written files that the masters do not know yet.
-    pub reports: metadata::length_reports::Reports,
-    /// Files that this client writes, and that have no name yet.
-    pub uploads: file::abandoned::Uploads,
-    /// Files that must stay although they have no name.
-    pub holds: objects::Holds,
-    /// For the deadlines of changes.
-    pub leader_clock: masters::deadlines::LeaderClock,
-    /// Reports long waits to the user.
-    pub waits: support::waits::Waits,
+/// The owners of a client's state. None of them can see the others, except for those that it was given.
+struct Inner {
+    config: Arc<Config>,
+    masters: Arc<Masters>,
+    io: Arc<ChunkIo>,
+    layouts: Layouts,
+    reports: Arc<Reports>,
+    last_chunks: LastChunks,
+    prefetch: Mutex<Prefetch>,
+    budget: Budget,
+    timer: Timer,
+    uploads: Uploads,
+    holds: Holds,
 }
 
 impl Client {
@@ -141,34 +125,21 @@ impl Client {
         if config.masters.is_empty() {
             return Err(Refusal::new(Code::BadArgument, "no master's address is given").into());
         }
-        let config = config.with_own_credential()?;
-        let introduction = Introduction {
-            caller: Caller::Client,
-            cluster: config.cluster.unwrap_or_default(),
-            credentials: config.credentials.clone(),
-            snapshot: Arc::default(),
-        };
-        let certificate = Arc::new(Certificate::new(config.clone()));
-        let masters = Masters::new(introduction.clone(), config.masters.clone(), certificate.clone());
+        let config = Arc::new(config.with_own_credential()?);
+        let masters = Arc::new(Masters::new(config.clone(), waits));
+        let io = Arc::new(ChunkIo::new(config.clone(), masters.clone()));
         let inner = Inner {
-            conns: Conns::new(introduction, certificate.clone(), masters.distances().clone()),
-            masters,
-            certificate,
-            writes: Requests::new(CHUNK_CLIENT_WINDOW),
-            hedge: Mutex::default(),
-            counts: support::counts::Counts::default(),
-            pushing: Mutex::new(client_core::Timeout::new(chunk::write::PUSH_QUIET_MS)),
-            local: Default::default(),
-            budget: Default::default(),
-            timer: Default::default(),
-            before_sending: Default::default(),
-            uploads: Default::default(),
-            holds: Default::default(),
-            last_chunks: Default::default(),
-            reports: Default::default(),
-            leader_clock: Default::default(),
-            waits,
+            layouts: Layouts::new(masters.clone(), io.clone(), config.rack.clone()),
+            reports: Arc::new(Reports::new(masters.clone())),
+            last_chunks: LastChunks::default(),
+            prefetch: Mutex::default(),
+            budget: Budget::default(),
+            timer: Timer::default(),
+            uploads: Uploads::default(),
+            holds: Holds::default(),
             config,
+            masters,
+            io,
         };
         Ok(Client { inner: Arc::new(inner) })
     }
@@ -176,25 +147,15 @@ impl Client {
     /// Waits for something that needs the masters; `None` if that takes too long. `floor` is the time limit on a local
     /// network. It grows with the distance of the masters.
     pub async fn within<T>(&self, floor: Duration, work: impl Future<Output = T>) -> Option<T> {
-        common_net::within(|| self.inner.masters.round_trip().for_transfer(floor), work).await
+        self.inner.masters.within(floor, work).await
     }
 
-    fn deadline(&self) -> Instant {
-        Instant::now() + self.inner.config.deadline
+    fn ask(&self, request: MasterRequest) -> impl Future<Output = Result<MasterReply>> {
+        self.inner.masters.ask(request)
     }
 
-    async fn ask(&self, request: MasterRequest) -> Result<MasterReply> {
-        self.for_masters(self.inner.masters.ask(&request, self.deadline())).await
-    }
-
-    async fn mutate(&self, mutation: Mutation) -> Result<MasterReply> {
-        self.for_masters(self.inner.masters.mutate(mutation, self.deadline())).await
-    }
-
-    fn for_masters<T>(&self, answer: impl Future<Output = T>) -> impl Future<Output = T> {
-        self.keep_file();
-        let addrs = std::fmt::from_fn(|f| write!(f, "the masters {}", self.inner.config.masters.join(", ")));
-        self.inner.waits.on(addrs, answer)
+    fn mutate(&self, mutation: Mutation) -> impl Future<Output = Result<MasterReply>> {
+        self.inner.masters.mutate(mutation)
     }
 
     /// Time after which a request is given up.
@@ -224,18 +185,19 @@ impl Client {
 
     /// The credential file of this client, if it has one.
     pub fn credential_file(&self) -> Option<PathBuf> {
-        self.inner.certificate.file()
+        self.inner.masters.certificate().file()
     }
 
     /// Ends this client at the masters, after it has deleted the data of failed uploads. It sends no further
     /// requests.
     pub async fn close(self) {
         self.abandoned_are_deleted().await;
-        self.send_reports_with_patience().await;
-        let end = async {
-            self.for_masters(self.inner.masters.end(self.deadline())).await;
-            self.file_was_checked().await;
-        };
-        self.within(Duration::from_millis(500), end).await;
+        self.inner.reports.send_with_patience().await;
+        self.within(Duration::from_millis(500), self.inner.masters.end()).await;
+    }
+
+    /// How often requests to stores were repeated.
+    pub fn repeated_requests(&self) -> RepeatedRequests {
+        self.inner.io.counts().repeated_requests()
     }
 }

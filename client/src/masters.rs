@@ -10,29 +10,29 @@ pub(crate) mod name_cache;
 use crate::support::boot_time::boot_time;
 use crate::support::error::ASK;
 use crate::support::in_flight::Requests;
-use crate::{Error, Result};
+use crate::support::waits::Waits;
+use crate::{Config, Error, Result};
 use capabilities::Capabilities;
 use certificate::Certificate;
+use client_core::names::Asked;
 use client_core::{Attempts, Ticket};
 use common::limits::{CLIENT_RETURN_WINDOW, CLIENT_WINDOW};
-use common::round_trip::RoundTrip;
+use common::wire::Caller;
 use common::wire::access::AccessRequest;
 use common::wire::cache::{CachedReply, CachedRequest};
-use common::wire::client_master::{MasterIdentity, MasterReply, MasterRequest, Mutation, Status};
-use common::wire::slow::SlowRequest;
+use common::wire::client_master::{Attr, MasterIdentity, MasterReply, MasterRequest, Mutation, Status};
 use common::{ClientId, ClusterId, Code, wire};
-use common_net::{Distances, Introduction, Unanswered, Wait};
+use common_net::{Introduction, Unanswered, Wait};
+use deadlines::LeaderClock;
 use futures::future::BoxFuture;
 use name_cache::{CachedBy, ForCache, NameCache};
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
-use tokio::sync::watch;
 use tokio::time::timeout_at;
 
 /// Time limit for asking one master for its state.
-const STATUS_LIMIT: Duration = Duration::from_millis(500);
+pub(crate) const STATUS_LIMIT: Duration = Duration::from_millis(500);
 
 /// Why a change is not sent again, and what to do.
 const FORGOTTEN: &str =
@@ -41,15 +41,23 @@ const FORGOTTEN: &str =
 /// If a request takes longer, the log says so. An election takes less.
 const SLOW: Duration = Duration::from_secs(5);
 
+/// The client's connection to the leader, and what goes with each request. Background tasks hold it weakly, and end
+/// with it.
 pub(crate) struct Masters {
-    masters: common_net::Masters,
+    config: Arc<Config>,
+    group: common_net::Masters,
+    /// How the client introduces itself to servers.
+    introduction: Introduction,
     requests: Requests,
     certificate: Arc<Certificate>,
     capabilities: Capabilities,
+    /// For the deadlines of changes.
+    leader_clock: LeaderClock,
     /// The id under which this client has delegations of directories, if it has any.
     holder: Mutex<Option<ClientId>>,
     /// The names and attributes that a mount has in its cache.
     names: OnceLock<Arc<NameCache>>,
+    waits: Waits,
     /// Whether the log says that requests wait.
     is_slow: AtomicBool,
     /// Whether a change was sent more than once.
@@ -78,39 +86,44 @@ fn is_change(request: &MasterRequest) -> bool {
 }
 
 impl Masters {
-    pub fn new(introduction: Introduction, addrs: Vec<String>, certificate: Arc<Certificate>) -> Masters {
-        let masters = common_net::Masters::new_as(introduction, addrs);
-        let (requests, capabilities) = (Requests::new(CLIENT_WINDOW), Capabilities::default());
+    pub fn new(config: Arc<Config>, waits: Waits) -> Masters {
+        let introduction = Introduction {
+            caller: Caller::Client,
+            cluster: config.cluster.unwrap_or_default(),
+            credentials: config.credentials.clone(),
+            snapshot: Arc::default(),
+        };
         Masters {
-            masters,
-            requests,
-            certificate,
-            capabilities,
+            group: common_net::Masters::new_as(introduction.clone(), config.masters.clone()),
+            certificate: Arc::new(Certificate::new(Config::clone(&config))),
+            config,
+            introduction,
+            requests: Requests::new(CLIENT_WINDOW),
+            capabilities: Capabilities::default(),
+            leader_clock: LeaderClock::default(),
             holder: Mutex::default(),
             names: OnceLock::new(),
+            waits,
             is_slow: AtomicBool::default(),
             has_repeated: AtomicBool::default(),
         }
     }
 
-    /// Makes a new connection for the next request.
-    pub fn reconnect(&self) {
-        self.masters.reconnect();
+    /// For requests to single masters, and for the round trips to all servers.
+    pub fn group(&self) -> &common_net::Masters {
+        &self.group
     }
 
-    /// The addresses of all masters, as the leader has last named them.
-    pub fn members(&self) -> watch::Receiver<Vec<String>> {
-        self.masters.members()
+    pub fn introduction(&self) -> &Introduction {
+        &self.introduction
     }
 
-    /// The round trips to all servers.
-    pub fn distances(&self) -> &Distances {
-        self.masters.distances()
+    pub fn certificate(&self) -> &Arc<Certificate> {
+        &self.certificate
     }
 
-    /// The round trip to the leader.
-    pub fn round_trip(&self) -> RoundTrip {
-        self.masters.round_trip()
+    pub fn waits(&self) -> &Waits {
+        &self.waits
     }
 
     /// What the masters have sent for the stores.
@@ -120,7 +133,7 @@ impl Masters {
 
     /// The cluster; 0 before the first answer.
     pub fn cluster(&self) -> ClusterId {
-        self.masters.cluster()
+        self.group.cluster()
     }
 
     /// Sends requests about names with this id from now on.
@@ -129,8 +142,52 @@ impl Masters {
     }
 
     /// What this client caches for a mount.
-    pub fn names(&self) -> &OnceLock<Arc<NameCache>> {
-        &self.names
+    pub fn name_cache(&self) -> Option<&Arc<NameCache>> {
+        self.names.get()
+    }
+
+    /// When a request that begins now is given up.
+    pub fn deadline(&self) -> Instant {
+        Instant::now() + self.config.deadline
+    }
+
+    /// See `Client::within`.
+    pub async fn within<T>(&self, floor: Duration, work: impl Future<Output = T>) -> Option<T> {
+        common_net::within(|| self.group.round_trip().for_transfer(floor), work).await
+    }
+
+    /// Wraps a request for which a caller waits: the user is told if it takes long. The first one also starts the
+    /// background tasks, since a client can be created outside a runtime.
+    pub fn in_foreground<T>(self: &Arc<Self>, answer: impl Future<Output = T>) -> impl Future<Output = T> {
+        self.certificate.start_refresh(self);
+        let addrs = std::fmt::from_fn(|f| write!(f, "the masters {}", self.config.masters.join(", ")));
+        self.waits.on(addrs, answer)
+    }
+
+    /// Sends a request in the foreground, with the usual deadline.
+    pub async fn ask(self: &Arc<Self>, request: MasterRequest) -> Result<MasterReply> {
+        self.in_foreground(self.ask_until(&request, self.deadline())).await
+    }
+
+    /// The same for a change.
+    pub async fn mutate(self: &Arc<Self>, mutation: Mutation) -> Result<MasterReply> {
+        self.in_foreground(self.mutate_until(mutation, self.deadline())).await
+    }
+
+    /// The state of the cluster, from the leader.
+    pub async fn status(self: &Arc<Self>) -> Result<Status> {
+        match self.ask(MasterRequest::Status).await? {
+            MasterReply::Status(status) => Ok(status),
+            _ => Err(Error::unexpected("status")),
+        }
+    }
+
+    /// The attributes of a path.
+    pub async fn attr(self: &Arc<Self>, path: &[u8]) -> Result<Attr> {
+        match self.ask(MasterRequest::Stat { path: path.into() }).await? {
+            MasterReply::Attr(attr) => Ok(attr),
+            _ => Err(Error::unexpected("stat")),
+        }
     }
 
     /// A request with what the masters need to know about this client: the id under which it has delegations, for requests
@@ -167,7 +224,7 @@ impl Masters {
             }
             attempts.begin(now)
         };
-        let mut answer = std::pin::pin!(self.masters.ask_while(&may_send, sent, wait, deadline));
+        let mut answer = std::pin::pin!(self.group.ask_while(&may_send, sent, wait, deadline));
         let answer = match tokio::time::timeout(SLOW, &mut answer).await {
             Ok(answer) => answer,
             Err(_) => {
@@ -188,19 +245,20 @@ impl Masters {
     }
 
     /// Repeats a request until a leader answers or the deadline passes.
-    pub async fn ask(&self, request: &MasterRequest, deadline: Instant) -> Result<MasterReply> {
+    pub async fn ask_until(&self, request: &MasterRequest, deadline: Instant) -> Result<MasterReply> {
         let attempts = if is_change(request) { Attempts::of_change() } else { Attempts::of_question() };
         self.ask_again(request, None, deadline, &Mutex::new(attempts)).await.map(|(reply, _)| reply)
     }
 
-    /// The same for a mount with a lease for its cache. Also returns what it may cache.
+    /// The same in the foreground, for a mount with a lease for its cache. Also returns what it may cache.
     pub async fn ask_for_cache(
-        &self,
-        request: &MasterRequest,
-        by: Option<CachedBy>,
-        deadline: Instant,
+        self: &Arc<Self>,
+        request: MasterRequest,
+        asked: &Asked,
     ) -> Result<(MasterReply, Option<ForCache>)> {
-        self.ask_again(request, by, deadline, &Mutex::new(Attempts::of_question())).await
+        let by = asked.lease.map(|lease| CachedBy { lease, number: 0 });
+        let attempts = Mutex::new(Attempts::of_question());
+        self.in_foreground(self.ask_again(&request, by, self.deadline(), &attempts)).await
     }
 
     /// The same for a request that may have been sent before.
@@ -269,7 +327,7 @@ impl Masters {
     }
 
     /// Carries out a change exactly once, however often the request has to be repeated.
-    pub fn mutate(&self, mutation: Mutation, deadline: Instant) -> BoxFuture<'_, Result<MasterReply>> {
+    pub fn mutate_until(&self, mutation: Mutation, deadline: Instant) -> BoxFuture<'_, Result<MasterReply>> {
         Box::pin(async move {
             let own = self.names.get().map(|names| names.begin_change(&mutation));
             let by = own.as_ref().and_then(|own| own.by());
@@ -315,51 +373,17 @@ impl Masters {
 
     /// Ends this client. After that, the masters would carry out a late copy of one of its first requests, so
     /// they forget a client that has sent any more than once only after an hour.
-    pub async fn end(&self, deadline: Instant) {
+    pub async fn end(self: &Arc<Self>) {
         if !self.have_late_copies() {
             // Errors do not matter, since the masters forget idle clients by themselves.
-            let _ = self.mutate(Mutation::EndClient, deadline).await;
+            let _ = self.mutate(Mutation::EndClient).await;
         }
-    }
-
-    /// The state of one master.
-    pub async fn status_of(&self, addr: &str) -> Option<Status> {
-        self.masters.status_of(addr).await
-    }
-
-    /// The states of all masters that answer, by id: those at these addresses, and those that they name.
-    pub async fn statuses(&self, known: &[String]) -> BTreeMap<u64, Status> {
-        self.masters.statuses(known).await
-    }
-
-    /// The requests that took long at one master.
-    pub async fn slow_of(&self, addr: &str) -> Result<Vec<SlowRequest>> {
-        let (began, request) = (Instant::now(), MasterRequest::SlowRequests);
-        let late = |last: String| {
-            let ms = began.elapsed().as_millis() as u64;
-            Error::Unknown { action: format!("{ASK}the master at {addr}"), ms, last }
-        };
-        let conn = self.masters.dial(addr).await.map_err(|e| late(e.to_string()))?;
-        match conn.call::<_, MasterReply>(&request, 0, vec![], STATUS_LIMIT).await {
-            Ok((MasterReply::SlowRequests(requests), _)) => Ok(requests),
-            Ok((MasterReply::Refused { code, about, .. }, _)) => Err(common::Refusal { code, about }.into()),
-            Ok(_) => Err(Error::unexpected("slow requests")),
-            Err(e) => Err(late(e.to_string())),
-        }
-    }
-
-    /// The version of the master at an address.
-    pub async fn version_of(&self, addr: &str) -> Option<String> {
-        let conn = self.masters.dial(addr).await.ok()?;
-        match conn.call::<_, MasterReply>(&MasterRequest::Version, 0, vec![], STATUS_LIMIT).await {
-            Ok((MasterReply::Version(version), _)) => Some(version),
-            _ => None,
-        }
+        self.certificate.file_was_checked().await;
     }
 
     /// The identity of the master at an address, and what it knows of its group.
     pub async fn identity_of(&self, addr: &str) -> Option<MasterIdentity> {
-        self.masters.dial(addr).await.ok()?.identify(STATUS_LIMIT).await.ok()
+        self.group.dial(addr).await.ok()?.identify(STATUS_LIMIT).await.ok()
     }
 }
 

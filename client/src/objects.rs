@@ -26,7 +26,8 @@ use common::wire::objects::{
 };
 use common::wire::path::inode_path;
 use common::{ClientNumber, Code, Refusal};
-use futures::stream::{self, Stream, TryStreamExt};
+use futures::stream;
+use futures::stream::{Stream, TryStreamExt};
 
 /// Maximum size of the names and values of an object's attributes.
 pub const ATTRIBUTES_BYTES_MAX: usize = 16 * 1024;
@@ -288,7 +289,7 @@ impl Bucket {
             }
         }
         let mut fence = Fence(Some(self));
-        let answer = Box::pin(self.client.mutate_in_time(change)).await;
+        let answer = Box::pin(self.client.inner.masters.mutate_in_time(change)).await;
         if !matches!(answer, Err(Error::Unknown { .. })) {
             fence.0 = None;
         }

@@ -7,7 +7,7 @@ use common::wire::access::{
     ACCESS_RULES, AccessReply, AccessRequest, Applicant, MemberItem, PlainCaller, Role,
 };
 use common::wire::client_master::{MasterReply, MasterRequest, Status};
-use common::{ClientNumber, Code, Principal, Refusal, Secret};
+use common::{ClientNumber, Code, Principal, PublicKey, Refusal, Secret};
 use common_net::{Conn, NetError, Token, new_key, public_key};
 use std::time::Duration;
 
@@ -120,12 +120,12 @@ impl Client {
 
     /// Whether this client has a certificate.
     pub fn has_certificate(&self) -> bool {
-        self.inner.certificate.exists()
+        self.inner.masters.certificate().exists()
     }
 
     /// The member as which this client uses the cluster, by its certificate.
     pub fn principal(&self) -> Option<Principal> {
-        self.inner.certificate.principal()
+        self.inner.masters.certificate().principal()
     }
 
     /// Who can use the cluster.
@@ -142,7 +142,7 @@ impl Client {
         };
         let leader = status.masters.iter().find(|(id, ..)| Some(*id) == status.leader);
         let (_, addr, _) = leader.ok_or_else(|| unknown("no master leads".into()))?;
-        let limit = self.inner.masters.round_trip().for_reply(DIAL_LIMIT);
+        let limit = self.inner.masters.group().round_trip().for_reply(DIAL_LIMIT);
         let conn = match Conn::dial(addr, Caller::Client, self.inner.masters.cluster(), limit).await {
             Err(NetError::Refused { .. }) => return Ok(Security::Closed),
             dialled => dialled.map_err(|error| unknown(error.to_string()))?,
@@ -174,7 +174,7 @@ impl Client {
     /// a master. The masters learn only the hash of its secret.
     pub async fn make_join_token(&self, masters: bool) -> Result<String> {
         let addrs = self.masters_with_certificates().await?;
-        let (_, authorities) = self.certify().await?;
+        let (_, authorities) = self.inner.masters.certify().await?;
         // Until a rotation is finished, the masters show certificates of the earlier authority.
         let (Some(addr), Some(authority)) = (addrs.into_iter().next(), authorities.last()) else {
             return Err(Error::unexpected("certify"));
@@ -195,6 +195,20 @@ impl Client {
             return Err(Refusal::new(Code::UnknownVersion, about).into());
         }
         Ok(addresses(status))
+    }
+
+    /// Gets a certificate of the latest authority at once, for an administrator who is about to end the use of all
+    /// others. Normally the client waits until all stores accept it.
+    ///
+    /// # Errors
+    /// The file cannot be written, or the masters do not answer.
+    pub async fn renew_now(&self) -> std::result::Result<(), String> {
+        self.inner.masters.certificate().renew_now(&self.inner.masters).await
+    }
+
+    /// The authorities that the masters trust: two during a rotation, and otherwise one.
+    pub async fn trusted_authorities(&self) -> Result<Vec<PublicKey>> {
+        Ok(self.inner.masters.certify().await?.1)
     }
 }
 

@@ -32,8 +32,9 @@ impl Client {
     pub async fn health_report(&self) -> Result<HealthReport> {
         let began = Instant::now();
         let deadline = began + LEADER_WITHIN.min(self.inner.config.deadline);
+        let masters = &self.inner.masters;
         let mut asked =
-            pin!(self.for_masters(self.inner.masters.ask(&MasterRequest::HealthReport, deadline)));
+            pin!(masters.in_foreground(masters.ask_until(&MasterRequest::HealthReport, deadline)));
         let without_leader = |answers| {
             let problem = no_leader::problem(&answers, self.masters(), began.elapsed());
             HealthReport { problems: vec![problem], ..HealthReport::default() }
@@ -42,7 +43,7 @@ impl Client {
             Some(answer) => answer,
             None => {
                 // A majority elects a leader. Without one, waiting is in vain.
-                let answers = self.inner.masters.statuses(self.masters()).await;
+                let answers = self.statuses().await;
                 if !no_leader::has_majority(&answers) {
                     return Ok(without_leader(answers));
                 }

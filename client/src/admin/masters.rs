@@ -1,5 +1,7 @@
 //! The state of single masters, and changes of their group.
 
+use crate::masters::STATUS_LIMIT;
+use crate::support::error::ASK;
 use crate::{Client, Error, Result};
 use common::wire::client_master::{MasterChange, MasterIdentity, MasterReply, MasterRequest, Status};
 use common::wire::slow::SlowRequest;
@@ -15,25 +17,26 @@ const CHANGE_LIMIT: Duration = Duration::from_secs(700);
 impl Client {
     /// The state of the cluster, from the leading master.
     pub async fn status(&self) -> Result<Status> {
-        let MasterReply::Status(status) = self.ask(MasterRequest::Status).await? else {
-            return Err(Error::unexpected("status"));
-        };
-        Ok(status)
+        self.inner.masters.status().await
     }
 
     /// The state of one master; `None` if it does not answer.
     pub async fn status_of(&self, addr: &str) -> Option<Status> {
-        self.inner.masters.status_of(addr).await
+        self.inner.masters.group().status_of(addr).await
     }
 
     /// The version of one master's build; `None` if it does not answer, or is of an earlier build.
     pub async fn version_of(&self, addr: &str) -> Option<String> {
-        self.inner.masters.version_of(addr).await
+        let conn = self.inner.masters.group().dial(addr).await.ok()?;
+        match conn.call::<_, MasterReply>(&MasterRequest::Version, 0, vec![], STATUS_LIMIT).await {
+            Ok((MasterReply::Version(version), _)) => Some(version),
+            _ => None,
+        }
     }
 
     /// The states of all masters that answer, by id. This needs no leader.
     pub async fn statuses(&self) -> BTreeMap<u64, Status> {
-        self.inner.masters.statuses(self.masters()).await
+        self.inner.masters.group().statuses(self.masters()).await
     }
 
     /// The identity of the master at an address; `None` if there is none.
@@ -49,7 +52,18 @@ impl Client {
 
     /// The same, with the reason if there is no answer.
     pub async fn list_slow_requests(&self, addr: &str) -> Result<Vec<SlowRequest>> {
-        self.inner.masters.slow_of(addr).await
+        let (began, request) = (Instant::now(), MasterRequest::SlowRequests);
+        let late = |last: String| {
+            let ms = began.elapsed().as_millis() as u64;
+            Error::Unknown { action: format!("{ASK}the master at {addr}"), ms, last }
+        };
+        let conn = self.inner.masters.group().dial(addr).await.map_err(|e| late(e.to_string()))?;
+        match conn.call::<_, MasterReply>(&request, 0, vec![], STATUS_LIMIT).await {
+            Ok((MasterReply::SlowRequests(requests), _)) => Ok(requests),
+            Ok((MasterReply::Refused { code, about, .. }, _)) => Err(common::Refusal { code, about }.into()),
+            Ok(_) => Err(Error::unexpected("slow requests")),
+            Err(e) => Err(late(e.to_string())),
+        }
     }
 
     /// Adds a running master without data.
@@ -74,7 +88,7 @@ impl Client {
         let is_known = self.status().await?.rules.0 >= CHANGE_RULES;
         let deadline = match change {
             MasterChange::Add { .. } => Instant::now() + CHANGE_LIMIT,
-            _ => self.deadline(),
+            _ => self.inner.masters.deadline(),
         };
         let request = match change {
             change if is_known => MasterRequest::ChangeMasters { change, force },
@@ -86,6 +100,6 @@ impl Client {
                 return Err(Refusal::new(Code::UnknownVersion, why).into());
             }
         };
-        self.inner.masters.ask(&request, deadline).await.map(drop)
+        self.inner.masters.ask_until(&request, deadline).await.map(drop)
     }
 }

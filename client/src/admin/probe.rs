@@ -29,13 +29,13 @@ impl Client {
     /// Sends a store a frame of the maximum size. The store refuses it without writing anything, because it belongs
     /// to a write that would be too long.
     pub async fn probe(&self, store: StoreId) -> Probe {
-        let conn = match self.conn(store, Class::Bulk).await {
+        let conn = match self.inner.io.conn(store, Class::Bulk).await {
             Ok(conn) => conn,
             Err(error) => return Probe::Unreachable(error.to_string()),
         };
         let data = Bytes::from(vec![0; PIECE_BYTES_MAX]);
         let message = ClientChunk::Push {
-            request: RequestId { client: self.inner.writes.client(), seq: 0 },
+            request: RequestId { client: self.inner.io.writer(), seq: 0 },
             handle: ChunkHandle::HOLE,
             index: 0,
             total: WRITE_BYTES_MAX as u32 + 1,

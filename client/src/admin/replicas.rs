@@ -2,6 +2,7 @@
 
 use crate::chunk::control::ReplicaView;
 use crate::{Client, Error, Result};
+use common::wire::ChunkConfig;
 use common::wire::client_master::{ChunkReport, Health, MasterReply, MasterRequest, RepairItem};
 use common::{ChunkHandle, Code, StoreId};
 
@@ -32,28 +33,25 @@ impl Client {
     }
 
     /// The configuration of a chunk.
-    pub async fn config(&self, handle: ChunkHandle) -> Result<common::wire::ChunkConfig> {
-        match self.ask(MasterRequest::Config { handle, snapshot: 0 }).await? {
-            MasterReply::Config(config) => Ok(config),
-            _ => Err(Error::unexpected("config")),
-        }
+    pub async fn config(&self, handle: ChunkHandle) -> Result<ChunkConfig> {
+        self.inner.io.chunk_config(handle).await
     }
 
     /// The state of a chunk at one of its replicas.
-    pub async fn replica(&self, config: &common::wire::ChunkConfig, store: StoreId) -> Result<ReplicaView> {
-        self.replica_view(config, store).await
+    pub async fn replica(&self, config: &ChunkConfig, store: StoreId) -> Result<ReplicaView> {
+        self.inner.io.replica_view(config, store).await
     }
 
     /// Reads a range of a chunk from one of its replicas: at most `PIECE_BYTES_MAX`, or less if the chunk
     /// ends before. The data is verified. `Code::Corrupt` means that the replica is damaged.
     pub async fn read_replica(
         &self,
-        config: &common::wire::ChunkConfig,
+        config: &ChunkConfig,
         store: StoreId,
         offset: u64,
         len: u32,
     ) -> Result<Vec<bytes::Bytes>> {
-        let read = self.read_from(config, store, offset, len).await;
+        let read = self.inner.io.read_from(config, store, offset, len).await;
         let what = format!("{} on {store}", config.handle);
         read.map_err(|(code, last)| match code {
             Some(Code::Corrupt) => common::Refusal::new(Code::Corrupt, what).into(),

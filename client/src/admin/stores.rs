@@ -14,13 +14,7 @@ use std::time::Duration;
 impl Client {
     /// All stores.
     pub async fn stores(&self) -> Result<Vec<StoreInfo>> {
-        match self.ask(MasterRequest::Stores).await? {
-            MasterReply::Stores { stores, .. } => {
-                self.inner.conns.set_table(&stores);
-                Ok(stores)
-            }
-            _ => Err(Error::unexpected("stores")),
-        }
+        self.inner.io.stores().await
     }
 
     /// Location and version of stores, as far as these have reported them. Empty until all masters support
@@ -124,5 +118,10 @@ impl Client {
             Err(Error::Refused(refusal)) if refusal.code == Code::BadBody => Ok(vec![]),
             Err(error) => Err(error),
         }
+    }
+
+    /// Whether deleted files will make space on full disks, for writers that wait for it.
+    pub async fn frees_space(&self) -> bool {
+        self.inner.io.frees_space().await
     }
 }

@@ -100,11 +100,6 @@ impl Conns {
         }
     }
 
-    /// How the client introduces itself to stores.
-    pub fn introduction(&self) -> &Introduction {
-        &self.introduction
-    }
-
     /// Whether further requests can use a connection. One without TLS is replaced once the client has a certificate.
     fn is_usable(&self, conn: &Conn, addr: &str) -> bool {
         !conn.is_closed()

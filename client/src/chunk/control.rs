@@ -1,11 +1,11 @@
 //! Requests about a chunk that carry no data: asks for its length, seals it, announces a truncation, and forks it.
 
-use super::FailedAttempt;
+use super::{ChunkIo, FailedAttempt};
 use crate::chunk::connections::Class;
 use crate::chunk::write::WRITE_LIMIT;
 use crate::support::backoff::RETRY;
 use crate::support::error::ASK;
-use crate::{Client, Error, Result};
+use crate::{Error, Result};
 use client_core::RetryAction;
 use common::limits::{APPLY_TIMEOUT_MS, CUT_KNOWN_MS};
 use common::wire::ChunkConfig;
@@ -50,17 +50,17 @@ pub(crate) enum Miss {
     No(String),
 }
 
-impl Client {
+impl ChunkIo {
     /// The committed length of an open chunk and its last sequence number, from its primary. For a sealed
     /// chunk the number is 0. `config` is updated if another store is the primary by now.
-    pub(crate) fn chunk_length<'a>(
+    pub fn chunk_length<'a>(
         &'a self,
         config: &'a mut ChunkConfig,
         snapshot: u64,
     ) -> BoxFuture<'a, Result<(u64, Serial)>> {
         Box::pin(async move {
             let began = Instant::now();
-            let deadline = began + self.inner.config.deadline;
+            let deadline = began + self.config.deadline;
             let mut pause = RETRY.0;
             loop {
                 if let Some(sealed) = config.sealed {
@@ -82,7 +82,7 @@ impl Client {
         })
     }
 
-    pub(crate) async fn stat_replica(
+    pub async fn stat_replica(
         &self,
         config: &ChunkConfig,
         store: StoreId,
@@ -93,7 +93,7 @@ impl Client {
         state_in(answer.map_err(FailedAttempt::net)?, store)
     }
 
-    pub(crate) async fn replica_view(&self, config: &ChunkConfig, store: StoreId) -> Result<ReplicaView> {
+    pub async fn replica_view(&self, config: &ChunkConfig, store: StoreId) -> Result<ReplicaView> {
         let view = self.stat_replica(config, store).await;
         view.map(|(_, view)| view).map_err(|miss| Error::Unreadable {
             what: format!("{} on {store}", config.handle),
@@ -102,11 +102,11 @@ impl Client {
     }
 
     /// Seals a chunk at its present length.
-    pub(crate) fn seal(&self, handle: ChunkHandle) -> BoxFuture<'_, Result<u64>> {
+    pub fn seal(&self, handle: ChunkHandle) -> BoxFuture<'_, Result<u64>> {
         Box::pin(async move {
             let began = Instant::now();
-            let deadline = began + self.inner.config.deadline;
-            let mut config = self.config(handle).await?;
+            let deadline = began + self.config.deadline;
+            let mut config = self.chunk_config(handle).await?;
             let mut pause = RETRY.0;
             loop {
                 if let Some(sealed) = config.sealed {
@@ -149,7 +149,7 @@ impl Client {
 
     /// Informs the primaries of truncated chunks. When it returns, they have asked the masters for the new
     /// length.
-    pub(crate) async fn report_truncation(
+    pub async fn report_truncation(
         &self,
         chunks: &[ChunkInfo],
         length: u64,
@@ -186,7 +186,7 @@ impl Client {
     }
 
     /// Has the replicas fork a chunk, and returns the length of the fork.
-    pub(crate) async fn fork(&self, of: &ChunkConfig, to: ChunkConfig) -> std::result::Result<u64, Miss> {
+    pub async fn fork(&self, of: &ChunkConfig, to: ChunkConfig) -> std::result::Result<u64, Miss> {
         let net = |e: common_net::NetError| Miss::No(e.to_string());
         let conn = self.conn(of.primary, Class::Control).await.map_err(net)?;
         let msg = ClientChunk::Fork { handle: of.handle, to };

@@ -1,7 +1,7 @@
 //! The first read of a small file, sent while `open` asks for the length: programs mostly read what they open, and then
 //! need not wait for a server twice.
 
-use crate::Client;
+use super::ChunkIo;
 use crate::chunk::connections::{Class, is_far};
 use crate::chunk::control::{ReplicaView, state_in};
 use crate::chunk::read::verified;
@@ -30,18 +30,18 @@ pub struct EarlyRead {
     asked: Instant,
 }
 
-impl Client {
+impl ChunkIo {
     /// Asks the primary for the state of a chunk, and right after that for its first bytes. It answers in this order, so the
     /// bytes contain all writes up to the number in its first answer. `None` if that takes long: the connection is one for
     /// data, since small requests must not wait behind these bytes.
-    pub(crate) fn stat_and_read<'a>(
+    pub fn stat_and_read<'a>(
         &'a self,
         config: &'a ChunkConfig,
         len: u32,
     ) -> BoxFuture<'a, Option<((u64, ReplicaView), EarlyRead)>> {
         Box::pin(async move {
             let (store, handle, began) = (config.primary, config.handle, Instant::now());
-            if self.inner.conns.waiting(store, Class::Bulk) > EARLY_WAITING_MAX {
+            if self.conns.waiting(store, Class::Bulk) > EARLY_WAITING_MAX {
                 return None;
             }
             // From a distant store, the bytes would be too old when they arrive, and would be requested again.
@@ -56,7 +56,7 @@ impl Client {
 }
 
 impl EarlyRead {
-    pub(crate) fn new(conn: Conn, answer: oneshot::Receiver<Frame>, len: u32, asked: Instant) -> EarlyRead {
+    fn new(conn: Conn, answer: oneshot::Receiver<Frame>, len: u32, asked: Instant) -> EarlyRead {
         EarlyRead { conn, answer, len, asked }
     }
 

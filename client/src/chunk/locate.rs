@@ -1,7 +1,7 @@
 //! Decides whether a range can be read from the disk of a store on this host, and asks the store where it is.
 //! `direct_read` remembers the answers and reads the files.
 
-use crate::Client;
+use super::ChunkIo;
 use crate::chunk::connections::Class;
 use crate::chunk::control::STAT_LIMIT;
 use crate::chunk::direct_read::{LocalRead, LocatedRange, Uncached};
@@ -13,29 +13,74 @@ use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::wire::local::FileTicket;
 use common::{ChunkHandle, StoreId};
 use common_net::Buffer;
+use std::sync::Arc;
 
-impl Client {
+impl ChunkIo {
+    /// Reads a range from the disks of stores on this host, on the calling thread: all of it, or nothing.
+    pub fn read_spans_here(
+        &self,
+        layout: &Layout,
+        offset: u64,
+        out: &mut [u8],
+        uncached: Uncached,
+    ) -> LocalRead {
+        if layout.snapshot() != 0 || !self.reads_here() {
+            return LocalRead::Not;
+        }
+        let (len, mut rest) = (out.len(), out);
+        for span in layout.spans(offset, len as u64, u64::MAX) {
+            let (part, later) = rest.split_at_mut(span.len as usize);
+            rest = later;
+            match layout.chunks()[span.chunk].config.handle {
+                ChunkHandle::HOLE => part.fill(0),
+                handle => match self.local.read(handle, span.offset, part, uncached) {
+                    LocalRead::Read(_) => {}
+                    missed => return missed,
+                },
+            }
+        }
+        LocalRead::Read(len)
+    }
+
+    /// Whether the client knows where a range is on the disks of stores on this host. If not, it asks them.
+    pub async fn are_placed(self: &Arc<Self>, layout: &Layout, offset: u64, len: u64) -> bool {
+        if layout.snapshot() != 0 || !self.reads_here() {
+            return false;
+        }
+        for span in layout.spans(offset, len, u64::MAX) {
+            let config = &layout.chunks()[span.chunk].config;
+            if config.handle == ChunkHandle::HOLE {
+                continue;
+            }
+            let order = self.local_order(config, span.offset, 0);
+            if !self.is_placed(config, &order, span.offset, span.len as u32).await {
+                return false;
+            }
+        }
+        true
+    }
+
     /// Whether the client may read from the disks of stores on this host. Their files contain the data of all, so
     /// stores refuse that to a client that is limited to a directory.
-    pub(crate) fn reads_here(&self) -> bool {
-        self.inner.config.reads_here && !self.inner.masters.capabilities().are_needed()
+    pub(super) fn reads_here(&self) -> bool {
+        self.config.reads_here && !self.masters.capabilities().are_needed()
     }
 
     /// The order for direct reads on this host. It stays the same within a range that a store locates.
-    pub(crate) fn local_order(&self, config: &ChunkConfig, offset: u64, tries: usize) -> Vec<StoreId> {
+    pub(super) fn local_order(&self, config: &ChunkConfig, offset: u64, tries: usize) -> Vec<StoreId> {
         self.order(config, offset, LOCATED_BYTES_MAX.into(), tries)
     }
 
     /// Whether the client knows where a range is on the disk of a store on this host. If there is such a
     /// store, the client asks it.
-    pub(crate) async fn is_placed(
-        &self,
+    async fn is_placed(
+        self: &Arc<Self>,
         config: &ChunkConfig,
         order: &[StoreId],
         offset: u64,
         len: u32,
     ) -> bool {
-        let (handle, local, len) = (config.handle, &self.inner.local, len as usize);
+        let (handle, local, len) = (config.handle, &self.local, len as usize);
         if local.knows(handle, offset, len) {
             return true;
         }
@@ -45,14 +90,14 @@ impl Client {
         let Some(from) = local.wants(handle, offset, len) else { return false };
         // Only one task at a time asks for a range, and the others wait for the answer. So it must not be the
         // caller's: a stream whose reader pauses would keep the turn.
-        let (client, config, order) = (self.clone(), config.clone(), order.to_vec());
+        let (io, config, order) = (self.clone(), config.clone(), order.to_vec());
         let asked = tokio::spawn(async move {
-            let local = &client.inner.local;
+            let local = &io.local;
             let _turn = local.turn(handle, from).lock().await;
             if !local.knows(handle, offset, len)
                 && let Some(from) = local.wants(handle, offset, len)
             {
-                client.locate(&config, &order, from).await;
+                io.locate(&config, &order, from).await;
             }
         });
         asked.await.is_ok() && local.knows(handle, offset, len)
@@ -61,7 +106,7 @@ impl Client {
     /// Reads a range from the disk of a store on this host; `None` if that is not possible for the whole
     /// range.
     pub(super) async fn read_here(
-        &self,
+        self: &Arc<Self>,
         config: &ChunkConfig,
         order: &[StoreId],
         offset: u64,
@@ -70,7 +115,7 @@ impl Client {
         if !self.is_placed(config, order, offset, len).await {
             return None;
         }
-        let (handle, local) = (config.handle, self.inner.local.clone());
+        let (handle, local) = (config.handle, self.local.clone());
         // The read may have to wait for the disk.
         let read = move || {
             let mut out = Buffer::new(len as usize);
@@ -84,9 +129,9 @@ impl Client {
     /// remembers the answer.
     async fn locate(&self, config: &ChunkConfig, order: &[StoreId], from: u32) {
         let told = async {
-            let (handle, cluster, order) = (config.handle, self.inner.masters.cluster(), order.to_vec());
-            let local = self.inner.local.clone();
-            let is_secured = self.inner.config.credentials.get().is_some();
+            let (handle, cluster, order) = (config.handle, self.masters.cluster(), order.to_vec());
+            let local = self.local.clone();
+            let is_secured = self.config.credentials.get().is_some();
             // The search for the store may have to wait.
             let search = move || match is_secured {
                 true => Some((local.listener(cluster, &order)?, None)),
@@ -96,7 +141,7 @@ impl Client {
             let conn = self.conn(id, Class::Control).await.ok()?;
             if is_secured && !conn.is_near() {
                 // Another process has taken the store's name.
-                self.inner.local.is_away(id);
+                self.local.is_away(id);
                 return None;
             }
             let len = LOCATED_BYTES_MAX - from % LOCATED_BYTES_MAX;
@@ -108,7 +153,7 @@ impl Client {
                         Some(store) => store,
                         None => {
                             let ticket = FileTicket::new(frame.payload[..].try_into().ok()?);
-                            let local = self.inner.local.clone();
+                            let local = self.local.clone();
                             let connect = move || local.store(cluster, id, Some(ticket));
                             tokio::task::spawn_blocking(connect).await.ok()??
                         }
@@ -120,52 +165,13 @@ impl Client {
             }
         };
         match told.await {
-            Some(window) => self.inner.local.add(window),
-            None => self.inner.local.not_now(config.handle, from),
+            Some(window) => self.local.add(window),
+            None => self.local.not_now(config.handle, from),
         }
     }
-}
 
-/// Reads a range from the disks of stores on this host, on the calling thread: all of it, or nothing.
-pub(crate) fn read_here(
-    client: &Client,
-    layout: &Layout,
-    offset: u64,
-    out: &mut [u8],
-    uncached: Uncached,
-) -> LocalRead {
-    if layout.snapshot() != 0 || !client.reads_here() {
-        return LocalRead::Not;
+    /// Number of bytes that were read directly.
+    pub fn bytes_read_here(&self) -> u64 {
+        self.local.bytes()
     }
-    let (len, mut rest) = (out.len(), out);
-    for span in layout.spans(offset, len as u64, u64::MAX) {
-        let (part, later) = rest.split_at_mut(span.len as usize);
-        rest = later;
-        match layout.chunks()[span.chunk].config.handle {
-            ChunkHandle::HOLE => part.fill(0),
-            handle => match client.inner.local.read(handle, span.offset, part, uncached) {
-                LocalRead::Read(_) => {}
-                missed => return missed,
-            },
-        }
-    }
-    LocalRead::Read(len)
-}
-
-/// Whether the client knows where a range is on the disks of stores on this host. If not, it asks them.
-pub(crate) async fn are_placed(client: &Client, layout: &Layout, offset: u64, len: u64) -> bool {
-    if layout.snapshot() != 0 || !client.reads_here() {
-        return false;
-    }
-    for span in layout.spans(offset, len, u64::MAX) {
-        let config = &layout.chunks()[span.chunk].config;
-        if config.handle == ChunkHandle::HOLE {
-            continue;
-        }
-        let order = client.local_order(config, span.offset, 0);
-        if !client.is_placed(config, &order, span.offset, span.len as u32).await {
-            return false;
-        }
-    }
-    true
 }

@@ -1,9 +1,10 @@
 //! Reads a range of a chunk: from the disk of a store on this host if possible, and otherwise from the replica that
 //! answers first. All data is verified.
 
+use super::ChunkIo;
 use crate::chunk::connections::{Class, is_far};
 use crate::support::backoff::RETRY;
-use crate::{Client, Error, Result};
+use crate::{Error, Result};
 use bytes::Bytes;
 use client_core::replica_choice::{first_asked, in_turn};
 use client_core::{ChunkRange, InFlightLimit, Layout};
@@ -27,18 +28,78 @@ const LARGE_READ_BYTES: u32 = INLINE_BYTES_MAX as u32;
 /// See `LARGE_READ_BYTES`.
 const SLOW_READ: Duration = Duration::from_millis(1000);
 
-impl Client {
+impl ChunkIo {
+    /// Reads a range in parts, or less at the end of the file.
+    pub async fn read_spans(
+        self: &Arc<Self>,
+        layout: &Arc<Layout>,
+        offset: u64,
+        len: u64,
+    ) -> Result<Vec<Bytes>> {
+        let spans = layout.spans(offset, len, PIECE_BYTES_MAX as u64).into_iter();
+        let parts: Vec<Vec<Bytes>> = self.stream_spans(layout.clone(), spans).try_collect().await?;
+        Ok(parts.into_iter().flatten().collect())
+    }
+
+    /// Reads spans, several at a time, and returns their data in order.
+    pub fn stream_spans<S: Iterator<Item = ChunkRange> + Send>(
+        self: &Arc<Self>,
+        layout: Arc<Layout>,
+        spans: S,
+    ) -> impl Stream<Item = Result<Vec<Bytes>>> + Send + use<S> {
+        let io = self.clone();
+        let read = move |span| {
+            let (io, layout) = (io.clone(), layout.clone());
+            async move {
+                let began = Instant::now();
+                let read = io.read_span(&layout, span).await;
+                (began.elapsed(), read)
+            }
+        };
+        let begun = (read, spans, FuturesOrdered::new(), InFlightLimit::of_reads());
+        stream::unfold(begun, async |(read, mut rest, mut under_way, mut window)| {
+            while !window.is_full(under_way.len())
+                && let Some(span) = rest.next()
+            {
+                under_way.push_back(read(span));
+            }
+            let (took, parts) = under_way.next().await?;
+            window.done(took.as_millis() as u64);
+            Some((parts, (read, rest, under_way, window)))
+        })
+    }
+
+    /// The data of a span. Where the chunk has less than its length in the layout, the rest is zeros.
+    async fn read_span(self: &Arc<Self>, layout: &Layout, span: ChunkRange) -> Result<Vec<Bytes>> {
+        let config = &layout.chunks()[span.chunk].config;
+        let mut parts = match config.handle {
+            ChunkHandle::HOLE => vec![],
+            handle => {
+                let read = self.read_chunk(config, layout.snapshot(), span.offset, span.len as u32);
+                self.masters
+                    .waits()
+                    .on(std::fmt::from_fn(|f| write!(f, "a store to read {handle}")), read)
+                    .await?
+            }
+        };
+        let got: u64 = parts.iter().map(|p| p.len() as u64).sum();
+        if got < span.len {
+            parts.push(vec![0; (span.len - got) as usize].into());
+        }
+        Ok(parts)
+    }
+
     /// Reads a range of a chunk, or less if the chunk ends before. All data is verified. If `snapshot` is not
     /// 0, the data is that of the snapshot.
-    pub(crate) fn read_chunk<'a>(
-        &'a self,
+    fn read_chunk<'a>(
+        self: &'a Arc<Self>,
         config: &'a ChunkConfig,
         snapshot: u64,
         offset: u64,
         len: u32,
     ) -> BoxFuture<'a, Result<Vec<Bytes>>> {
         Box::pin(async move {
-            let deadline = Instant::now() + self.inner.config.deadline;
+            let deadline = Instant::now() + self.config.deadline;
             let mut config = config.clone();
             let mut pause = RETRY.0;
             let mut tries = 0;
@@ -57,12 +118,12 @@ impl Client {
                 if Instant::now() + pause >= deadline {
                     return Err(Error::Unreadable { what: config.handle.to_string(), last });
                 }
-                self.inner.counts.on_retry();
+                self.counts.on_retry();
                 // The other replicas may need the primary's commit point. The masters replace it only if it is gone.
                 self.refresh(&mut config, snapshot, tries % 2 == 1, deadline).await?;
                 // No replica has answered. The servers may have restarted with other addresses.
                 self.stores().await?;
-                order.iter().for_each(|store| self.inner.conns.needs(self.inner.masters.cluster(), *store));
+                order.iter().for_each(|store| self.conns.needs(self.masters.cluster(), *store));
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(RETRY.1);
                 tries += 1;
@@ -79,9 +140,9 @@ impl Client {
         tries: usize,
     ) -> Vec<StoreId> {
         let mut order = in_turn((config.handle, &config.members), offset, stripe_bytes, tries);
-        let rack = &self.inner.config.rack;
+        let rack = &self.config.rack;
         if !rack.is_empty() {
-            order.sort_by_key(|s| self.inner.conns.rack(*s).as_ref() != Some(rack));
+            order.sort_by_key(|s| self.conns.rack(*s).as_ref() != Some(rack));
         }
         order
     }
@@ -89,7 +150,7 @@ impl Client {
     /// The order in which replicas are asked over the network.
     fn remote_order(&self, config: &ChunkConfig, offset: u64, tries: usize) -> Vec<StoreId> {
         let mut order = self.order(config, offset, PIECE_BYTES_MAX as u64, tries);
-        let (conns, rack) = (&self.inner.conns, &self.inner.config.rack);
+        let (conns, rack) = (&self.conns, &self.config.rack);
         let near = |store: &StoreId| conns.rack(*store).as_ref() == Some(rack);
         let as_near = order.iter().take_while(|store| rack.is_empty() || near(store) == near(&order[0]));
         let waiting: Vec<usize> = as_near.map(|store| conns.waiting(*store, Class::Bulk)).collect();
@@ -114,7 +175,7 @@ impl Client {
         let began = Instant::now();
         let mut asked_at = began;
         let hedge_after = {
-            let hedge = self.inner.hedge.lock().expect("never poisoned");
+            let hedge = self.hedge.lock().expect("never poisoned");
             Duration::from_micros(hedge.after_us())
         };
         let mut wait = hedge_after;
@@ -129,24 +190,24 @@ impl Client {
             match tokio::time::timeout(wait, under_way.next()).await {
                 Ok(Some(Ok(data))) => {
                     let us = began.elapsed().as_micros() as u64;
-                    self.inner.hedge.lock().expect("never poisoned").answered(us);
+                    self.hedge.lock().expect("never poisoned").answered(us);
                     return Ok(data);
                 }
                 Ok(Some(Err(why))) => last = why,
                 Ok(None) => {}
                 Err(_) => {
-                    let round_trip = self.inner.conns.round_trip(order);
+                    let round_trip = self.conns.round_trip(order);
                     let quiet = round_trip.for_transfer(hedge_after);
                     let early = quiet.saturating_sub(asked_at.elapsed());
                     wait = if early.is_zero() { hedge_after } else { early };
-                    let comes = |store: &StoreId| self.inner.conns.is_heard(*store, Class::Bulk, quiet);
+                    let comes = |store: &StoreId| self.conns.is_heard(*store, Class::Bulk, quiet);
                     let may_be_slow =
                         is_far(round_trip) || len > LARGE_READ_BYTES && began.elapsed() < SLOW_READ;
                     if !early.is_zero() || may_be_slow && asked.is_some_and(comes) {
                         continue;
                     }
                     if let Some(store) = rest.next() {
-                        self.inner.counts.on_hedged_read();
+                        self.counts.on_hedged_read();
                         (asked, asked_at) = (Some(store), Instant::now());
                         under_way.push(self.read_one(config, *store, offset, len));
                     } else if let Some(answer) = under_way.next().await {
@@ -171,7 +232,7 @@ impl Client {
     }
 
     /// Reads from one replica. If the store refuses, the error contains the code.
-    pub(crate) async fn read_from(
+    pub async fn read_from(
         &self,
         config: &ChunkConfig,
         store: StoreId,
@@ -198,62 +259,6 @@ impl Client {
             _ => Err(failed(format!("{store}: an answer that does not fit a read"))),
         }
     }
-}
-
-/// Reads spans, several at a time, and returns their data in order.
-pub(crate) fn ahead<S: Iterator<Item = ChunkRange> + Send>(
-    client: Client,
-    layout: Arc<Layout>,
-    spans: S,
-) -> impl Stream<Item = Result<Vec<Bytes>>> + Send + use<S> {
-    let read = move |span| {
-        let (client, layout) = (client.clone(), layout.clone());
-        async move {
-            let began = Instant::now();
-            let read = read_span(&client, &layout, span).await;
-            (began.elapsed(), read)
-        }
-    };
-    let begun = (read, spans, FuturesOrdered::new(), InFlightLimit::of_reads());
-    stream::unfold(begun, async |(read, mut rest, mut under_way, mut window)| {
-        while !window.is_full(under_way.len())
-            && let Some(span) = rest.next()
-        {
-            under_way.push_back(read(span));
-        }
-        let (took, parts) = under_way.next().await?;
-        window.done(took.as_millis() as u64);
-        Some((parts, (read, rest, under_way, window)))
-    })
-}
-
-/// The data of a span. Where the chunk has less than its length in the layout, the rest is zeros.
-async fn read_span(client: &Client, layout: &Layout, span: ChunkRange) -> Result<Vec<Bytes>> {
-    let config = &layout.chunks()[span.chunk].config;
-    let mut parts = match config.handle {
-        ChunkHandle::HOLE => vec![],
-        handle => {
-            let read = client.read_chunk(config, layout.snapshot(), span.offset, span.len as u32);
-            client.inner.waits.on(std::fmt::from_fn(|f| write!(f, "a store to read {handle}")), read).await?
-        }
-    };
-    let got: u64 = parts.iter().map(|p| p.len() as u64).sum();
-    if got < span.len {
-        parts.push(vec![0; (span.len - got) as usize].into());
-    }
-    Ok(parts)
-}
-
-/// Reads a range in parts, or less at the end of the file.
-pub(crate) async fn read_spans(
-    client: &Client,
-    layout: &Arc<Layout>,
-    offset: u64,
-    len: u64,
-) -> Result<Vec<Bytes>> {
-    let spans = layout.spans(offset, len, PIECE_BYTES_MAX as u64).into_iter();
-    let parts: Vec<Vec<Bytes>> = ahead(client.clone(), layout.clone(), spans).try_collect().await?;
-    Ok(parts.into_iter().flatten().collect())
 }
 
 /// The data of a read, if it matches its checksums and is not longer than requested.

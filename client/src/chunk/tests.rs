@@ -1,6 +1,6 @@
 use super::*;
 use crate::support::fakes;
-use crate::{Config, ExactStat, OpenFile};
+use crate::{Client, Config, ExactStat, OpenFile};
 use bytes::Bytes;
 use client_core::Layout;
 use common::wire::client_chunk::{Capability, LimitedRequest};
@@ -118,7 +118,7 @@ async fn start_with(writes: &[Option<Code>], is_known: &[bool], is_away: bool) -
 /// The error of an append with these answers.
 async fn append(writes: &[Option<Code>], is_known: &[bool]) -> Error {
     let (client, _) = start(writes, is_known).await;
-    let done = client.write_chunk(&mut config(), None, Bytes::from_static(b"record")).await;
+    let done = client.inner.io.write_chunk(&mut config(), None, Bytes::from_static(b"record")).await;
     done.expect_err("nothing is written")
 }
 
@@ -156,16 +156,21 @@ async fn an_append_with_an_unknown_outcome_is_not_reported_as_refused() {
 async fn a_write_that_needs_a_capability_gets_it_from_the_masters() {
     let (client, fake) = start(&[Some(Code::NoCapability)], &[true]).await;
     fake.is_limited.store(true, Ordering::Relaxed);
-    assert!(client.reads_here());
-    client.write_chunk(&mut config(), None, Bytes::from_static(b"record")).await.expect("it is written");
-    assert!(!client.reads_here(), "the files of stores contain the data of all");
+    assert!(client.inner.io.reads_here());
+    client
+        .inner
+        .io
+        .write_chunk(&mut config(), None, Bytes::from_static(b"record"))
+        .await
+        .expect("it is written");
+    assert!(!client.inner.io.reads_here(), "the files of stores contain the data of all");
 }
 
 /// Such a write can be sent as a new one when the store is back.
 #[tokio::test]
 async fn a_write_that_reached_no_store_has_a_known_outcome() {
     let (client, _) = start_with(&[Some(Code::NoSuchChunk)], &[true], true).await;
-    let done = client.write_chunk(&mut config(), None, Bytes::from_static(b"record")).await;
+    let done = client.inner.io.write_chunk(&mut config(), None, Bytes::from_static(b"record")).await;
     let error = done.expect_err("its chunk is gone");
     assert_eq!(error.code(), Some(Code::NoSuchChunk), "{error:?}");
 }

@@ -1,11 +1,11 @@
 //! Writes to a chunk exactly once: sends the data along a chain of stores, and has the primary commit it.
 
-use super::FailedAttempt;
+use super::{ChunkIo, FailedAttempt};
 use crate::chunk::connections::Class;
 use crate::support::backoff::RETRY;
 use crate::support::boot_time::boot_time;
 use crate::support::in_flight::{OpenRequest, Requests};
-use crate::{Client, Error, Result};
+use crate::{Error, Result};
 use bytes::Bytes;
 use client_core::{Attempts, RetryAction, Ticket};
 use common::limits::{INLINE_BYTES_MAX, PIECE_BYTES_MAX};
@@ -59,10 +59,10 @@ fn was_refused_at_once(code: Code) -> bool {
     )
 }
 
-impl Client {
+impl ChunkIo {
     /// Writes to a chunk, at an offset or at its end. The write takes effect exactly once, because all
     /// attempts have the same request number.
-    pub(crate) async fn write_chunk(
+    pub async fn write_chunk(
         &self,
         config: &mut ChunkConfig,
         offset: Option<u64>,
@@ -72,19 +72,19 @@ impl Client {
     }
 
     /// Like `write_chunk`, but sends nothing (more) after `void` was set.
-    pub(crate) async fn write_unless(
+    pub async fn write_unless(
         &self,
         void: &AtomicBool,
         config: &mut ChunkConfig,
         offset: Option<u64>,
         data: Bytes,
     ) -> Result<WritePlace> {
-        self.write_as(&self.inner.writes, void, config, offset, data).await
+        self.write_as(&self.writes, void, config, offset, data).await
     }
 
     /// Writes at an offset to which a write with an unknown outcome was sent before. It gets an id of its
     /// own, so that other writes need not wait for it.
-    pub(crate) async fn write_anew(
+    pub async fn write_anew(
         &self,
         void: &AtomicBool,
         config: &mut ChunkConfig,
@@ -106,7 +106,7 @@ impl Client {
             let open = requests.begin().await;
             let (primary, handle) = (config.primary, config.handle);
             let what = std::fmt::from_fn(move |f| write!(f, "{primary} to write to {handle}"));
-            self.inner.waits.on(what, self.write_until_answered(void, config, offset, data, &open)).await
+            self.masters.waits().on(what, self.write_until_answered(void, config, offset, data, &open)).await
         })
     }
 
@@ -120,7 +120,7 @@ impl Client {
     ) -> Result<WritePlace> {
         let request = open.id();
         let began = Instant::now();
-        let deadline = began + self.inner.config.deadline;
+        let deadline = began + self.config.deadline;
         let mut pause = RETRY.0;
         let mut chain = self.chain(config);
         let inline = (data.len() <= INLINE_BYTES_MAX).then(|| Piece::of(&data));
@@ -174,7 +174,7 @@ impl Client {
                 Ok(done) => return done,
                 Err(miss) => miss,
             };
-            self.inner.counts.on_retry();
+            self.counts.on_retry();
             may_be_done |= sent && miss.refusal.as_ref().is_none_or(|r| !was_refused_at_once(r.code));
             tracing::debug!(
                 chunk = %config.handle, epoch = config.epoch.0, primary = %config.primary, %request, pushed,
@@ -201,7 +201,7 @@ impl Client {
             match miss.next {
                 RetryAction::PushAgain => {
                     // A server of the chain does not answer. It is unknown which one.
-                    chain.iter().filter(|m| **m != config.primary).for_each(|m| self.inner.conns.suspect(*m));
+                    chain.iter().filter(|m| **m != config.primary).for_each(|m| self.conns.suspect(*m));
                     // Send the data to the primary alone, which forwards it to the others.
                     pushed = inline.is_some();
                     chain = vec![config.primary];
@@ -233,13 +233,13 @@ impl Client {
     /// The stores that forward the data, in order: those in the client's rack first, whether they are primary
     /// or not. If a replica is suspected, only the primary gets the data, and forwards it to the others.
     fn chain(&self, config: &ChunkConfig) -> Vec<StoreId> {
-        if config.members.iter().any(|m| self.inner.conns.is_suspect(self.inner.masters.cluster(), *m)) {
+        if config.members.iter().any(|m| self.conns.is_suspect(self.masters.cluster(), *m)) {
             return vec![config.primary];
         }
         let mut chain = config.members.clone();
-        let rack = &self.inner.config.rack;
+        let rack = &self.config.rack;
         if !rack.is_empty() {
-            chain.sort_by_key(|s| self.inner.conns.rack(*s).as_ref() != Some(rack));
+            chain.sort_by_key(|s| self.conns.rack(*s).as_ref() != Some(rack));
         }
         chain
     }
@@ -252,7 +252,7 @@ impl Client {
         request: RequestId,
         data: &Bytes,
     ) -> std::result::Result<(), FailedAttempt> {
-        let timeout = || self.inner.pushing.lock().expect("never poisoned");
+        let timeout = || self.pushing.lock().expect("never poisoned");
         let (began, then) = (Instant::now(), *timeout());
         let patience = Patience { quiet: Duration::from_millis(then.ms()), most: PUSH_MOST };
         let pushed = self.push(config, chain, request, data, patience).await;
@@ -282,7 +282,7 @@ impl Client {
         };
         let conn = self.conn(chain[0], Class::Bulk).await;
         let conn = conn.map_err(first_is_away)?;
-        let (passed, patience) = (self.inner.conns.chain(chain), self.patience_on(&conn, patience));
+        let (passed, patience) = (self.conns.chain(chain), self.patience_on(&conn, patience));
         let mut answers = vec![];
         for (index, at) in (0..data.len()).step_by(PIECE_BYTES_MAX).enumerate() {
             let part = data.slice(at..(at + PIECE_BYTES_MAX).min(data.len()));

@@ -44,7 +44,7 @@ impl Appender {
             chunk: true,
             near,
         };
-        match client.make_chunk(mutation, false).await? {
+        match client.inner.layouts.make_chunk(mutation, false).await? {
             MasterReply::AttrAndChunk { attr, chunk } => {
                 let appender = Appender::at_end(client, attr.file, chunk, attr.chunk_bytes);
                 Ok(Appender { reports: true, is_described: is_described(&attr), ..appender })
@@ -97,7 +97,7 @@ impl Appender {
             // Near the limit of a quota, a chunk is full earlier. Then the masters decide whether there is
             // another one.
             if self.reached.max(chunk.length) >= self.chunk_bytes {
-                let length = self.client.seal(chunk.config.handle).await?;
+                let length = self.client.inner.io.seal(chunk.config.handle).await?;
                 chunk.config.sealed = Some(length);
                 chunk.length = length;
                 (self.last, self.reached) = (Some(chunk), 0);
@@ -105,11 +105,12 @@ impl Appender {
             }
             if self.is_described {
                 self.last = Some(chunk);
-                self.client.begin_write(self.file).await?;
+                self.client.inner.reports.begin_write(self.file).await?;
                 self.is_described = false;
                 continue;
             }
-            let done = self.client.write_unless(&self.void, &mut chunk.config, None, data.clone()).await;
+            let done =
+                self.client.inner.io.write_unless(&self.void, &mut chunk.config, None, data.clone()).await;
             match done {
                 Ok(written) => {
                     let offset = chunk.start + written.offset;
@@ -119,7 +120,7 @@ impl Appender {
                             ((chunk.config.handle, self.reached), nanos(SystemTime::now()));
                         let report =
                             WriteReport { file: self.file, open: Some(open), mtime_ns: Some(mtime_ns) };
-                        self.client.report_within(GATHER_APPENDS, report).await;
+                        self.client.inner.reports.queue_within(GATHER_APPENDS, report).await;
                     }
                     self.last = Some(chunk);
                     return Ok(offset);
@@ -127,7 +128,7 @@ impl Appender {
                 // The chunk has refused the record for good, so it does not contain it. The record goes to
                 // the next chunk.
                 Err(Error::Refused(r)) if matches!(r.code, Code::ChunkFull | Code::Sealed) => {
-                    let length = self.client.seal(chunk.config.handle).await?;
+                    let length = self.client.inner.io.seal(chunk.config.handle).await?;
                     chunk.config.sealed = Some(length);
                     chunk.length = length;
                     (self.last, self.reached) = (Some(chunk), 0);
@@ -145,17 +146,17 @@ impl Appender {
         let index = last.map_or(0, |c| c.index + 1);
         let near = self.client.inner.config.rack.clone();
         let mutation = Mutation::AddChunk { file: self.file, index, declare: None, near };
-        let MasterReply::Chunk(chunk) = self.client.make_chunk(mutation, false).await? else {
+        let MasterReply::Chunk(chunk) = self.client.inner.layouts.make_chunk(mutation, false).await? else {
             return Err(Error::unexpected("add a chunk"));
         };
-        self.chunk_bytes = self.client.chunk_bytes(self.file, index, self.chunk_bytes).await;
+        self.chunk_bytes = self.client.inner.layouts.chunk_bytes(self.file, index, self.chunk_bytes).await;
         Ok(chunk)
     }
 
     /// Reports the length to the masters, so that listings show it.
     pub async fn close(self) -> Result<()> {
         if let Some(last) = self.last.filter(|c| c.config.sealed.is_none()) {
-            let (length, _) = self.client.chunk_length(&mut last.config.clone(), 0).await?;
+            let (length, _) = self.client.inner.io.chunk_length(&mut last.config.clone(), 0).await?;
             self.client.mutate(Mutation::ReportLength { handle: last.config.handle, length }).await?;
             self.client.send_reports().await?;
         }

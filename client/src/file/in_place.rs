@@ -19,10 +19,10 @@ impl Client {
 
     /// Truncates a file, or extends it with zeros. Returns its new state.
     pub async fn truncate(&self, path: &[u8], length: u64) -> Result<ExactStat> {
-        let (deadline, mut pause) = (self.deadline(), RETRY.0);
+        let (deadline, mut pause) = (self.inner.masters.deadline(), RETRY.0);
         loop {
             let known = self.lookup_with_chunk(path).await?;
-            match self.truncate_known(known, length).await {
+            match self.inner.layouts.truncate(known, length).await {
                 // An appender has added a chunk in the meantime, or another client has truncated the file.
                 Err(e) if has_chunk_changed(&e) && Instant::now() + pause < deadline => {
                     tokio::time::sleep(pause).await;
@@ -45,7 +45,7 @@ pub(crate) async fn write_at(client: &Client, path: &[u8], offset: u64, data: &[
         let layout = client.layout(attr.file).await?;
         if at < layout.len() {
             if std::mem::take(&mut has_description) {
-                client.begin_write(attr.file).await?;
+                client.inner.reports.begin_write(attr.file).await?;
             }
             overwrote = true;
             at = overwrite(client, attr.file, &layout, at, &mut rest).await?;
@@ -53,7 +53,7 @@ pub(crate) async fn write_at(client: &Client, path: &[u8], offset: u64, data: &[
             at = extend(client, &attr, &layout, at, &mut rest).await?;
             // Not before, since there may be no space. A content tag has gone with the new chunk.
             if std::mem::take(&mut has_description) {
-                client.begin_write(attr.file).await?;
+                client.inner.reports.begin_write(attr.file).await?;
             }
         }
     }
@@ -74,11 +74,11 @@ async fn overwrite(client: &Client, file: FileId, layout: &Layout, at: u64, rest
         let mut config = layout.chunks()[span.chunk].config.clone();
         if config.handle == ChunkHandle::HOLE {
             let near = client.inner.config.rack.clone();
-            client.make_chunk(Mutation::FillHole { file, offset: at, near }, false).await?;
+            client.inner.layouts.make_chunk(Mutation::FillHole { file, offset: at, near }, false).await?;
             return Ok(at);
         }
         let (now, later) = rest.split_at(span.len as usize);
-        match client.write_chunk(&mut config, Some(span.offset), Bytes::copy_from_slice(now)).await {
+        match client.inner.io.write_chunk(&mut config, Some(span.offset), Bytes::copy_from_slice(now)).await {
             // Another client has sealed the chunk since the masters answered.
             Err(error) if error.code() == Some(Code::Sealed) => return Ok(at),
             written => written?,
@@ -97,14 +97,14 @@ async fn extend(client: &Client, attr: &Attr, layout: &Layout, at: u64, rest: &m
         let n = rest.len().min(room as usize).min(WRITE_BYTES_MAX);
         let (now, later) = rest.split_at(n);
         let mut config = chunk.config.clone();
-        client.write_chunk(&mut config, Some(at - chunk.start), Bytes::copy_from_slice(now)).await?;
+        client.inner.io.write_chunk(&mut config, Some(at - chunk.start), Bytes::copy_from_slice(now)).await?;
         let length = at - chunk.start + n as u64;
         client.mutate(Mutation::ReportLength { handle: config.handle, length }).await?;
         *rest = later;
         return Ok(at + n as u64);
     }
     if let Some(chunk) = open {
-        client.seal(chunk.config.handle).await?;
+        client.inner.io.seal(chunk.config.handle).await?;
         return Ok(at);
     }
     let index = layout.chunks().len() as u32;
@@ -113,7 +113,7 @@ async fn extend(client: &Client, attr: &Attr, layout: &Layout, at: u64, rest: &m
             let near = String::new();
             client.mutate(Mutation::AddChunk { file: attr.file, index, declare: None, near }).await.map(drop)
         }
-        _ => client.extend(attr.file, layout, at).await.map(drop),
+        _ => client.inner.layouts.extend(attr.file, layout, at).await.map(drop),
     };
     match extended {
         Ok(()) => Ok(at),

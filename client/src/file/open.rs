@@ -10,8 +10,6 @@ mod timer;
 mod write;
 
 use crate::chunk::direct_read::{LocalRead, Uncached};
-use crate::chunk::locate::{are_placed, read_here};
-use crate::chunk::read::read_spans;
 use crate::file::appender::Appender;
 use crate::layout::has_chunk_changed;
 use crate::metadata::length_reports::{is_described, nanos};
@@ -287,13 +285,13 @@ impl OpenFile {
             }
             self.layout(&mut state).await?
         };
-        match read_spans(&self.client, &layout, offset, len).await {
+        match self.client.inner.io.read_spans(&layout, offset, len).await {
             Err(e) if has_chunk_changed(&e) => {
                 let mut state = self.state.lock().await;
                 state.layout = None;
                 let layout = self.layout(&mut state).await?;
                 drop(state);
-                read_spans(&self.client, &layout, offset, len).await
+                self.client.inner.io.read_spans(&layout, offset, len).await
             }
             read => read,
         }
@@ -311,7 +309,7 @@ impl OpenFile {
         };
         let Some(layout) = layout() else { return LocalRead::Not };
         let len = (layout.len() - offset).min(out.len() as u64) as usize;
-        read_here(&self.client, &layout, offset, &mut out[..len], uncached)
+        self.client.inner.io.read_spans_here(&layout, offset, &mut out[..len], uncached)
     }
 
     /// Whether the client knows where a range is on disks of this host, so that it can read it directly. If
@@ -321,7 +319,7 @@ impl OpenFile {
         match layout {
             Ok(layout) if offset < layout.len() => {
                 let len = len.min(layout.len() - offset);
-                are_placed(&self.client, &layout, offset, len).await
+                self.client.inner.io.are_placed(&layout, offset, len).await
             }
             _ => false,
         }

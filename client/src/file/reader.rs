@@ -1,6 +1,5 @@
 //! Reads files, with several ranges in flight.
 
-use crate::chunk::read::ahead;
 use crate::{Client, Result};
 use bytes::Bytes;
 use client_core::Layout;
@@ -71,7 +70,7 @@ impl FileReader {
     /// Reads a range as a stream. Parts arrive in order, and the following ones are read in advance.
     pub fn stream(&self, offset: u64, len: u64) -> impl Stream<Item = Result<Bytes>> + Send + use<> {
         let spans = Layout::spans_of(self.layout.clone(), offset, len, PIECE_BYTES_MAX as u64);
-        ahead(self.client.clone(), self.layout.clone(), spans).flat_map(|parts| {
+        self.client.inner.io.stream_spans(self.layout.clone(), spans).flat_map(|parts| {
             let parts: Vec<Result<Bytes>> = match parts {
                 Ok(parts) => parts.into_iter().map(Ok).collect(),
                 Err(e) => vec![Err(e)],
@@ -109,6 +108,6 @@ impl Client {
 
     /// Number of bytes that this client has read directly from stores on its host.
     pub fn bytes_read_here(&self) -> u64 {
-        self.inner.local.bytes()
+        self.inner.io.bytes_read_here()
     }
 }

@@ -10,7 +10,6 @@
 //! }
 //! ```
 
-use crate::chunk::read::read_spans;
 use crate::layout::clones::may_clone;
 use crate::masters::credentials::read_client_file;
 use crate::metadata::length_reports::nanos;
@@ -101,7 +100,7 @@ impl Client {
     ) -> Result<()> {
         for offset in (0..chunk.length).step_by(WRITE_BYTES_MAX) {
             let len = (chunk.length - offset).min(WRITE_BYTES_MAX as u64);
-            for part in read_spans(self, layout, chunk.start + offset, len).await? {
+            for part in self.inner.io.read_spans(layout, chunk.start + offset, len).await? {
                 writer.write(&part).await?;
             }
         }
@@ -126,7 +125,8 @@ pub(crate) async fn create_with(client: &Client, path: &[u8], data: &[u8]) -> Re
         chunk: !data.is_empty(),
         near,
     };
-    let MasterReply::AttrAndChunk { attr, chunk } = client.make_chunk(mutation, false).await? else {
+    let MasterReply::AttrAndChunk { attr, chunk } = client.inner.layouts.make_chunk(mutation, false).await?
+    else {
         return Err(Error::unexpected("create"));
     };
     let Some(chunk) = chunk.filter(|_| !data.is_empty()) else {
@@ -139,14 +139,14 @@ pub(crate) async fn create_with(client: &Client, path: &[u8], data: &[u8]) -> Re
         return Err(error);
     }
     let report = WriteReport { file: attr.file, open: Some((config.handle, length)), mtime_ns: None };
-    client.report_later(report).await;
+    client.inner.reports.queue(report).await;
     Ok(())
 }
 
 async fn write_all(client: &Client, config: &mut ChunkConfig, data: &[u8]) -> Result<()> {
     let mut at = 0;
     for part in data.chunks(WRITE_BYTES_MAX) {
-        client.write_chunk(config, Some(at), Bytes::copy_from_slice(part)).await?;
+        client.inner.io.write_chunk(config, Some(at), Bytes::copy_from_slice(part)).await?;
         at += part.len() as u64;
     }
     Ok(())

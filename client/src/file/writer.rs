@@ -72,7 +72,9 @@ impl FileWriter {
         }
         let near = self.client.inner.config.rack.clone();
         let mutation = Mutation::CreateUnnamed { like: self.path.clone(), chunk: has_bytes, near };
-        let MasterReply::AttrAndChunk { attr, chunk } = self.client.make_chunk(mutation, false).await? else {
+        let MasterReply::AttrAndChunk { attr, chunk } =
+            self.client.inner.layouts.make_chunk(mutation, false).await?
+        else {
             return Err(Error::unexpected("create"));
         };
         if has_bytes && chunk.is_none() {
@@ -130,11 +132,11 @@ impl FileWriter {
             self.one_done().await?;
         }
         let mut config = self.chunk.as_ref().expect("just made").config.clone();
-        let (client, offset) = (self.client.clone(), self.in_chunk);
+        let (io, offset) = (self.client.inner.io.clone(), self.in_chunk);
         self.in_chunk += data.len() as u64;
         self.under_way.spawn(async move {
             let began = Instant::now();
-            let written = client.write_chunk(&mut config, Some(offset), data).await;
+            let written = io.write_chunk(&mut config, Some(offset), data).await;
             (began.elapsed(), written.map(|_| config))
         });
         Ok(())
@@ -164,7 +166,7 @@ impl FileWriter {
         let declare = (index > 0).then_some(self.in_chunk);
         let near = self.client.inner.config.rack.clone();
         let mutation = Mutation::AddChunk { file, index, declare, near };
-        let MasterReply::Chunk(chunk) = self.client.make_chunk(mutation, false).await? else {
+        let MasterReply::Chunk(chunk) = self.client.inner.layouts.make_chunk(mutation, false).await? else {
             return Err(Error::unexpected("add a chunk"));
         };
         self.chunk = Some(chunk);
@@ -180,7 +182,9 @@ impl FileWriter {
         }
         let (file, _) = self.end_chunk().await?;
         let at = self.len();
-        let Some(chunk) = self.client.clone_chunk(of, snapshot, file, at).await? else { return Ok(false) };
+        let Some(chunk) = self.client.inner.layouts.clone_chunk(of, snapshot, file, at).await? else {
+            return Ok(false);
+        };
         (self.before, self.in_chunk) = (at, chunk.length);
         self.chunk = Some(chunk);
         Ok(true)
@@ -211,7 +215,7 @@ impl FileWriter {
         let file = self.file(false).await?;
         let Some(chunk) = &mut self.chunk else { return Ok((file, 0)) };
         if chunk.config.sealed.is_none() {
-            chunk.config.sealed = Some(self.client.seal(chunk.config.handle).await?);
+            chunk.config.sealed = Some(self.client.inner.io.seal(chunk.config.handle).await?);
         }
         Ok((file, chunk.index + 1))
     }
@@ -252,7 +256,7 @@ impl FileWriter {
         // Without an answer, the file may have its name already. After a refusal, a late copy of the request can
         // still give it one. Then the masters delete its data if that has not happened within an hour.
         self.file = None;
-        match self.client.mutate_in_time(mutation).await {
+        match self.client.inner.masters.mutate_in_time(mutation).await {
             Ok(MasterReply::Attr(attr)) => Ok(attr),
             Ok(_) => Err(Error::unexpected("publish")),
             Err(error) => {

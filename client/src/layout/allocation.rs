@@ -1,11 +1,12 @@
 //! Handles full disks. Deleted files stay in the trash for a day, but the masters delete them earlier if
 //! space is needed, and writers wait for that. If nothing can be deleted, the writer gets an error at once.
 
+use super::Layouts;
 use crate::chunk::AGAIN;
-use crate::{Client, Error, Result};
+use crate::{Error, Result};
 use client_core::Layout;
 use common::limits::{CHUNK_BYTES_MAX, has_space};
-use common::wire::client_master::{ChunkInfo, MasterReply, MasterRequest, Mutation};
+use common::wire::client_master::{ChunkInfo, MasterReply, Mutation};
 use common::wire::path::inode_path;
 use common::{Code, FileId, Refusal};
 use futures::future::BoxFuture;
@@ -20,19 +21,14 @@ pub(crate) fn has_no_room(error: &Error) -> bool {
     matches!(error, Error::Refused(r) if matches!(r.code, Code::NoServers | Code::QuotaExceeded))
 }
 
-impl Client {
-    /// Whether deleted files will make space on full disks, for writers that wait for it.
-    pub async fn frees_space(&self) -> bool {
-        self.ask(MasterRequest::SpaceExpected).await.is_ok()
-    }
-
+impl Layouts {
     /// Carries out a change that adds a chunk. If no server has space, it waits for the trash to be deleted.
     /// With `waits`, it also waits for servers that are down, and otherwise only for a moment.
-    pub(crate) fn make_chunk(&self, mutation: Mutation, waits: bool) -> BoxFuture<'_, Result<MasterReply>> {
+    pub fn make_chunk(&self, mutation: Mutation, waits: bool) -> BoxFuture<'_, Result<MasterReply>> {
         Box::pin(async move {
-            let (deadline, mut for_leases) = (self.deadline(), 0..AGAIN_FOR_LEASES);
+            let (deadline, mut for_leases) = (self.masters.deadline(), 0..AGAIN_FOR_LEASES);
             loop {
-                let refusal = match self.mutate(mutation.clone()).await {
+                let refusal = match self.masters.mutate(mutation.clone()).await {
                     Err(Error::Refused(r)) if r.code == Code::NoServers => r,
                     done => return done,
                 };
@@ -43,19 +39,19 @@ impl Client {
 
     /// Size at which a new chunk is full. The masters reported it when the file was opened, but the remaining
     /// quota may have changed since then.
-    pub(crate) async fn chunk_bytes(&self, file: FileId, index: u32, before: u64) -> u64 {
+    pub async fn chunk_bytes(&self, file: FileId, index: u32, before: u64) -> u64 {
         if index == 0 && before == CHUNK_BYTES_MAX {
             // Most files are small. This saves them a request.
             return before;
         }
-        self.lookup(&inode_path(file)).await.map_or(before, |attr| attr.chunk_bytes)
+        self.masters.attr(&inode_path(file)).await.map_or(before, |attr| attr.chunk_bytes)
     }
 
     /// Called after no server could take a chunk. It returns when that may have changed.
-    pub(crate) async fn wait_for_room(&self, refusal: Refusal, waits: bool, deadline: Instant) -> Result<()> {
-        let stores = self.stores().await?;
+    pub async fn wait_for_room(&self, refusal: Refusal, waits: bool, deadline: Instant) -> Result<()> {
+        let stores = self.io.stores().await?;
         if stores.iter().any(|s| s.up && !has_space(s.capacity, s.used, CHUNK_BYTES_MAX)) {
-            if !self.room_comes(deadline).await {
+            if !self.io.room_comes(deadline).await {
                 return Err(Refusal::new(Code::DiskFull, "delete something, or add servers").into());
             }
         } else if waits && Instant::now() + AGAIN < deadline {
@@ -69,13 +65,13 @@ impl Client {
     /// Makes a file longer, with zeros at its end. What others append at the same time stays. The last chunk
     /// must be sealed. `layout` is what is known of the file, which is shorter than `length`. Returns the
     /// file's last part.
-    pub(crate) async fn extend(&self, file: FileId, layout: &Layout, length: u64) -> Result<ChunkInfo> {
-        let extended = match self.mutate(Mutation::Extend { file, length }).await {
+    pub async fn extend(&self, file: FileId, layout: &Layout, length: u64) -> Result<ChunkInfo> {
+        let extended = match self.masters.mutate(Mutation::Extend { file, length }).await {
             // Some masters are of an earlier build. This change removes nothing either, but the file can
             // become too long if another client changes its length at the same time.
             Err(Error::Refused(r)) if matches!(r.code, Code::UnknownVersion | Code::BadBody) => {
                 let (index, length) = (layout.chunks().len() as u32, length - layout.len());
-                self.mutate(Mutation::AddHole { file, index, length }).await
+                self.masters.mutate(Mutation::AddHole { file, index, length }).await
             }
             done => done,
         };
@@ -89,8 +85,9 @@ impl Client {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Config;
     use crate::support::fakes;
+    use crate::{Client, Config};
+    use common::wire::client_master::MasterRequest;
     use common::{ClusterId, PeerIdentity};
     use common_net::{Frame, Handler, Reply, ReplyFuture, serve};
     use std::sync::Arc;

@@ -1,7 +1,8 @@
 //! Copies files by reference: the chunks of the copy begin as forks of the original's chunks.
 
+use super::Layouts;
 use crate::chunk::control::Miss;
-use crate::{Client, Error, Result};
+use crate::{Error, Result};
 use common::wire::client_master::{ChunkInfo, MasterReply, Mutation};
 use common::{ChunkHandle, Code, FileId};
 use std::time::Duration;
@@ -12,11 +13,11 @@ pub(crate) const CLONE_BYTES_MIN: u64 = 256 * 1024;
 const TRIES: u32 = 4;
 const AGAIN: Duration = Duration::from_millis(20);
 
-impl Client {
+impl Layouts {
     /// Adds a fork of a chunk at the end of a file, which must be at `at` and must not grow meanwhile. The
     /// fork contains the data that the chunk had at some moment during this call. The result is `None` if the
     /// data must be copied.
-    pub(crate) async fn clone_chunk(
+    pub async fn clone_chunk(
         &self,
         of: &ChunkInfo,
         snapshot: u64,
@@ -25,7 +26,7 @@ impl Client {
     ) -> Result<Option<ChunkInfo>> {
         for _ in 0..TRIES {
             let begin = Mutation::BeginClone { of: of.config.handle, snapshot, file, at };
-            let (source, to) = match self.mutate(begin).await {
+            let (source, to) = match self.masters.mutate(begin).await {
                 Ok(MasterReply::Clone { of, to }) => (of, to),
                 Ok(_) => return Err(Error::unexpected("begin a clone")),
                 Err(Error::Refused(refusal)) => {
@@ -35,14 +36,14 @@ impl Client {
                 Err(e) => return Err(e),
             };
             let fork = to.handle;
-            let made = match self.fork(&source, to).await {
+            let made = match self.io.fork(&source, to).await {
                 // The chunk has grown, so the fork contains more data than requested.
                 Ok(length) if length != of.length => Err(Miss::No(format!("it has {length} bytes by now"))),
                 made => made,
             };
             match made {
                 Ok(length) => {
-                    match self.mutate(Mutation::EndClone { to: fork, length: Some(length) }).await {
+                    match self.masters.mutate(Mutation::EndClone { to: fork, length: Some(length) }).await {
                         Ok(MasterReply::Chunk(chunk)) => return Ok(Some(chunk)),
                         Ok(_) => return Err(Error::unexpected("end a clone")),
                         Err(Error::Refused(refusal)) if refusal.code == Code::StaleEpoch => {}
@@ -51,7 +52,7 @@ impl Client {
                     }
                 }
                 Err(miss) => {
-                    match self.mutate(Mutation::EndClone { to: fork, length: None }).await {
+                    match self.masters.mutate(Mutation::EndClone { to: fork, length: None }).await {
                         // The masters may have given up the clone already.
                         Ok(_) | Err(Error::Refused(_)) => {}
                         Err(e) => return Err(e),

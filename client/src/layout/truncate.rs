@@ -2,8 +2,9 @@
 //! may have the file open, and their writes must not go to a chunk that the file has lost, or beyond the new
 //! end.
 
+use super::Layouts;
 use crate::chunk::control::GONE;
-use crate::{CachedStat, Client, Error, ExactStat, Result};
+use crate::{CachedStat, Error, ExactStat, Result};
 use common::wire::client_master::{
     ChunkInfo, Condition, MasterReply, Mutation, PUNCH_CHUNKS_MAX, PUNCH_RULES,
 };
@@ -12,8 +13,9 @@ use common::{Code, FileId};
 /// Number of attempts to remove data with a current list of chunks. While a large file is repaired, each list can be outdated.
 const CONDITIONAL_ATTEMPTS: usize = 3;
 
-impl Client {
-    pub(crate) async fn truncate_known(&self, known: CachedStat, length: u64) -> Result<ExactStat> {
+impl Layouts {
+    /// Truncates a file that was just looked up, or extends it with zeros.
+    pub async fn truncate(&self, known: CachedStat, length: u64) -> Result<ExactStat> {
         if length == 0
             && known.attr.count <= 1
             && let Some(emptied) = self.empty(known.attr.file, known.chunk.as_slice(), false).await?
@@ -21,7 +23,7 @@ impl Client {
             return Ok(emptied);
         }
         let sealed = match known.attr.open {
-            Some(handle) => Some(self.seal(handle).await?),
+            Some(handle) => Some(self.io.seal(handle).await?),
             None => None,
         };
         let file = known.attr.file;
@@ -36,14 +38,9 @@ impl Client {
     /// also gets a new chunk for further writes, and the request is refused if there is no space for it. The
     /// result is `None`, and nothing has changed, if the file has other chunks or if a snapshot needs its
     /// open chunk.
-    pub(crate) async fn empty(
-        &self,
-        file: FileId,
-        has: &[ChunkInfo],
-        again: bool,
-    ) -> Result<Option<ExactStat>> {
+    pub async fn empty(&self, file: FileId, has: &[ChunkInfo], again: bool) -> Result<Option<ExactStat>> {
         let only = has.first().map(|chunk| chunk.config.handle);
-        let near = self.inner.config.rack.clone();
+        let near = self.rack.clone();
         match self.remove_data(file, Mutation::Empty { file, only, chunk: again, near }, has.to_vec()).await {
             Ok(MasterReply::AttrAndChunk { attr, chunk }) => {
                 Ok(Some(CachedStat { attr, chunk, reported_length: None, read_ns: 0 }.into_new()))
@@ -68,14 +65,14 @@ impl Client {
         }
         match chunk.filter(|_| attr.count == 1) {
             Some(chunk) => Ok(vec![ChunkInfo { length: sealed.unwrap_or(chunk.length), ..chunk }]),
-            None => Ok(self.reported_layout(attr.file).await?.chunks().to_vec()),
+            None => Ok(self.reported(attr.file).await?.chunks().to_vec()),
         }
     }
 
     /// Has the masters turn chunks of a file into holes. It does nothing if a master does not support that
     /// yet.
-    pub(crate) async fn punch(&self, file: FileId, chunks: &[ChunkInfo]) -> Result<()> {
-        if chunks.is_empty() || self.status().await?.rules.0 < PUNCH_RULES {
+    pub async fn punch(&self, file: FileId, chunks: &[ChunkInfo]) -> Result<()> {
+        if chunks.is_empty() || self.masters.status().await?.rules.0 < PUNCH_RULES {
             return Ok(());
         }
         for some in chunks.chunks(PUNCH_CHUNKS_MAX) {
@@ -93,26 +90,26 @@ impl Client {
         change: Mutation,
         mut chunks: Vec<ChunkInfo>,
     ) -> Result<MasterReply> {
-        let (deadline, loses_data) = (self.deadline(), change.removes_data_from());
+        let (deadline, loses_data) = (self.masters.deadline(), change.removes_data_from());
         for _ in 0..CONDITIONAL_ATTEMPTS {
             chunks.retain(|chunk| loses_data(chunk.config.handle, chunk.start + chunk.length));
             let epochs = chunks.iter().map(|chunk| (chunk.config.handle, chunk.config.epoch)).collect();
-            let reply = match self.mutate(change.clone().only_if(Condition::Epochs(epochs))).await {
+            let reply = match self.masters.mutate(change.clone().only_if(Condition::Epochs(epochs))).await {
                 Err(Error::Refused(r)) if r.code == Code::StaleEpoch => {
-                    chunks = self.reported_layout(file).await?.chunks().to_vec();
+                    chunks = self.reported(file).await?.chunks().to_vec();
                     continue;
                 }
                 // Some masters are of an earlier build, so the client has to rely on its list.
                 Err(Error::Refused(r)) if matches!(r.code, Code::UnknownVersion | Code::BadBody) => {
-                    self.mutate(change.clone()).await?
+                    self.masters.mutate(change.clone()).await?
                 }
                 done => done?,
             };
             let length = if let Mutation::Truncate { length, .. } = change { length } else { 0 };
-            self.report_truncation(&chunks, length, deadline).await?;
+            self.io.report_truncation(&chunks, length, deadline).await?;
             return Ok(reply);
         }
-        let reply = self.mutate(change.clone()).await?;
+        let reply = self.masters.mutate(change.clone()).await?;
         tokio::time::sleep(GONE).await;
         Ok(reply)
     }

@@ -2,9 +2,10 @@
 //! writes it into its file. A client without a certificate looks for a file that the user has got since then, so
 //! a mount need not be repeated when its cluster is closed.
 
+use super::Masters;
 use crate::masters::credentials::warn_once;
 use crate::masters::master_list;
-use crate::{Client, Config, Error, Inner, Result};
+use crate::{Config, Error, Result};
 use common::wire::access::{AccessReply, AccessRequest};
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common::{ClusterId, Principal, PublicKey};
@@ -120,6 +121,145 @@ impl Certificate {
     pub fn renew_soon(&self) {
         self.wake.notify_one();
     }
+
+    /// Starts the background tasks that keep the credential file up to date, unless that was done. Must be called within
+    /// the runtime.
+    pub(super) fn start_refresh(&self, masters: &Arc<Masters>) {
+        if self.has_begun.load(Ordering::Relaxed) || self.has_begun.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        let first = self.first.clone().try_lock_owned().ok().map(Arc::new);
+        tokio::spawn(master_list::keep(Arc::downgrade(masters), first.clone()));
+        tokio::spawn(keep(Arc::downgrade(masters), self.wake.clone(), first));
+    }
+
+    /// Waits until the credential file was compared with what the masters say. Many programs end before that is done
+    /// again.
+    pub async fn file_was_checked(&self) {
+        drop(self.first.lock().await);
+    }
+
+    /// See `Client::renew_now`.
+    pub async fn renew_now(&self, masters: &Masters) -> std::result::Result<(), String> {
+        let mut held = Held::default();
+        // First it trusts the new authority, and then it shows a certificate of it.
+        for _ in 0..2 {
+            self.renew_certificate(masters, &mut held, true).await?;
+        }
+        Ok(())
+    }
+
+    /// Gets a new certificate if the authorities have changed. Returns when to do this again. With `at_once`, it does
+    /// not wait before the second step of a rotation.
+    async fn renew_certificate(
+        &self,
+        masters: &Masters,
+        held: &mut Held,
+        at_once: bool,
+    ) -> std::result::Result<Duration, String> {
+        let Some(path) = self.file() else { return Ok(RENEW_EVERY) };
+        let FileOnDisk { path, text, changed } = FileOnDisk::read(path).await?;
+        let shown = path.display();
+        self.adopt(text, held).map_err(|error| format!("read {shown}: {error}"))?;
+        // Masters and chunkservers renew their own files.
+        let is_client = matches!(self.principal(), Some(Principal::Client(_)));
+        let Some(file) = held.file.as_ref().filter(|_| is_client) else { return Ok(RENEW_EVERY) };
+
+        let (der, trusted) = masters.certify().await.map_err(|error| error.to_string())?;
+        let trusted = trusted.iter().map(PublicKey::to_string).collect();
+        let age = match held.is_saved {
+            true if at_once => SOON,
+            // If the clock was set back, the file is old enough.
+            true => SystemTime::now().duration_since(changed).unwrap_or(SOON),
+            // The client goes on to show its old certificate, so that administrators find it in `admin certs`.
+            false => Duration::ZERO,
+        };
+        let Step { file: renewed, next } = Step::of(file, age, trusted, &der);
+        if let Some(renewed) = renewed {
+            let patience = if at_once { ACCEPTED_WITHIN } else { Duration::ZERO };
+            self.use_if_accepted(masters, &renewed, patience).await?;
+            (held.file, held.is_saved) = (Some(renewed), false);
+        }
+        if !held.is_saved {
+            let is_written = held.save(path.clone()).await.map_err(|error| {
+                format!(
+                    "write {shown}: {error}. Replace the file by a new one, or the client loses its access when it \
+                     is started after the end of the rotation"
+                )
+            })?;
+            if !is_written {
+                return Ok(SOON);
+            }
+            tracing::info!(file = %shown, "the cluster has a new authority: this file was renewed");
+        }
+        Ok(next)
+    }
+
+    /// Uses the certificate in the file, if another process has renewed it or the user has replaced it.
+    fn adopt(&self, text: String, held: &mut Held) -> std::result::Result<(), String> {
+        let credentials = &self.config.credentials;
+        if text == held.text {
+            return Ok(());
+        }
+        let file = CredentialFile::parse(&text)?;
+        let credential = Credential::of(&file)?.ok_or("it has no certificate")?;
+        if credentials.get().is_some_and(|now| now.cluster() != credential.cluster()) {
+            return Err("it is of another cluster by now".into());
+        }
+        credentials.set(credential);
+        *held = Held { text, file: Some(file), is_saved: true };
+        Ok(())
+    }
+
+    /// Uses a new certificate from now on, if a master accepts it and shows one that it can verify. For a moment
+    /// after the end of a rotation, masters still show certificates of the earlier authority, and after its begin they
+    /// do not know the latest one. This tries again for as long as `patience`.
+    async fn use_if_accepted(
+        &self,
+        masters: &Masters,
+        file: &CredentialFile,
+        patience: Duration,
+    ) -> std::result::Result<(), String> {
+        let began = Instant::now();
+        let Some(credential) = Credential::of(file)? else { return Err("the certificate is missing".into()) };
+        let status = masters.ask_until(&MasterRequest::Status, Instant::now() + ASK_LIMIT).await;
+        let Ok(MasterReply::Status(status)) = status else { return Err("the masters do not answer".into()) };
+        let who = Introduction {
+            credentials: Credentials::from(Some(credential.clone())),
+            ..masters.introduction.clone()
+        };
+        let mut last = String::new();
+        loop {
+            for (_, addr, _) in &status.masters {
+                match Conn::dial_measuring(
+                    addr,
+                    &who,
+                    Expected::Master,
+                    DIAL_LIMIT,
+                    masters.group.distances(),
+                )
+                .await
+                {
+                    Ok(_) => {
+                        self.config.credentials.set(credential);
+                        // The leader must see the new certificate, or it refuses to end the rotation.
+                        masters.group.reconnect();
+                        let asked =
+                            masters.ask_until(&MasterRequest::Status, Instant::now() + ASK_LIMIT).await;
+                        return asked.map(drop).map_err(|error| error.to_string());
+                    }
+                    Err(error) => last = error.to_string(),
+                }
+            }
+            if began.elapsed() >= patience {
+                return Err(format!(
+                    "no master accepts the new certificate yet, which takes some seconds after `cairn admin certs rotate`: try \
+                     again ({last})"
+                ));
+            }
+            tokio::time::sleep(ACCEPTED_AGAIN).await;
+        }
+    }
 }
 
 /// The credential file as the client uses it.
@@ -211,177 +351,25 @@ impl Step {
     }
 }
 
-impl Client {
-    /// Starts the background tasks that keep the credential file up to date, unless that was done. Must be called within
-    /// the runtime.
-    pub(crate) fn keep_file(&self) {
-        let certificate = &self.inner.certificate;
-        if certificate.has_begun.load(Ordering::Relaxed)
-            || certificate.has_begun.swap(true, Ordering::Relaxed)
-        {
-            return;
-        }
-        let first = certificate.first.clone().try_lock_owned().ok().map(Arc::new);
-        tokio::spawn(master_list::keep(Arc::downgrade(&self.inner), first.clone()));
-        tokio::spawn(keep(Arc::downgrade(&self.inner), certificate.wake.clone(), first));
-    }
-
-    /// Waits until the credential file was compared with what the masters say. Many programs end before that is done
-    /// again.
-    pub(crate) async fn file_was_checked(&self) {
-        drop(self.inner.certificate.first.lock().await);
-    }
-
-    /// Gets a certificate of the latest authority at once, for an administrator who is about to end the use of all
-    /// others. Normally the client waits until all stores accept it.
-    ///
-    /// # Errors
-    /// The file cannot be written, or the masters do not answer.
-    pub async fn renew_now(&self) -> std::result::Result<(), String> {
-        let mut held = Held::default();
-        // First it trusts the new authority, and then it shows a certificate of it.
-        for _ in 0..2 {
-            self.renew_certificate(&mut held, true).await?;
-        }
-        Ok(())
-    }
-
-    /// Gets a new certificate if the authorities have changed. Returns when to do this again. With `at_once`, it does
-    /// not wait before the second step of a rotation.
-    async fn renew_certificate(
-        &self,
-        held: &mut Held,
-        at_once: bool,
-    ) -> std::result::Result<Duration, String> {
-        let Some(path) = self.inner.certificate.file() else { return Ok(RENEW_EVERY) };
-        let FileOnDisk { path, text, changed } = FileOnDisk::read(path).await?;
-        let shown = path.display();
-        self.adopt(text, held).map_err(|error| format!("read {shown}: {error}"))?;
-        // Masters and chunkservers renew their own files.
-        let Some(file) = held.file.as_ref().filter(|_| self.is_client()) else { return Ok(RENEW_EVERY) };
-
-        let (der, trusted) = self.certify().await.map_err(|error| error.to_string())?;
-        let trusted = trusted.iter().map(PublicKey::to_string).collect();
-        let age = match held.is_saved {
-            true if at_once => SOON,
-            // If the clock was set back, the file is old enough.
-            true => SystemTime::now().duration_since(changed).unwrap_or(SOON),
-            // The client goes on to show its old certificate, so that administrators find it in `admin certs`.
-            false => Duration::ZERO,
-        };
-        let Step { file: renewed, next } = Step::of(file, age, trusted, &der);
-        if let Some(renewed) = renewed {
-            let patience = if at_once { ACCEPTED_WITHIN } else { Duration::ZERO };
-            self.use_if_accepted(&renewed, patience).await?;
-            (held.file, held.is_saved) = (Some(renewed), false);
-        }
-        if !held.is_saved {
-            let is_written = held.save(path.clone()).await.map_err(|error| {
-                format!(
-                    "write {shown}: {error}. Replace the file by a new one, or the client loses its access when it \
-                     is started after the end of the rotation"
-                )
-            })?;
-            if !is_written {
-                return Ok(SOON);
-            }
-            tracing::info!(file = %shown, "the cluster has a new authority: this file was renewed");
-        }
-        Ok(next)
-    }
-
-    /// Uses the certificate in the file, if another process has renewed it or the user has replaced it.
-    fn adopt(&self, text: String, held: &mut Held) -> std::result::Result<(), String> {
-        let credentials = &self.inner.config.credentials;
-        if text == held.text {
-            return Ok(());
-        }
-        let file = CredentialFile::parse(&text)?;
-        let credential = Credential::of(&file)?.ok_or("it has no certificate")?;
-        if credentials.get().is_some_and(|now| now.cluster() != credential.cluster()) {
-            return Err("it is of another cluster by now".into());
-        }
-        credentials.set(credential);
-        *held = Held { text, file: Some(file), is_saved: true };
-        Ok(())
-    }
-
-    fn is_client(&self) -> bool {
-        matches!(self.principal(), Some(Principal::Client(_)))
-    }
-
-    /// The authorities that the masters trust: two during a rotation, and otherwise one.
-    pub async fn trusted_authorities(&self) -> Result<Vec<PublicKey>> {
-        Ok(self.certify().await?.1)
-    }
-
+impl Masters {
     /// Gets the certificate for this client's key, and the authorities to trust.
-    pub(crate) async fn certify(&self) -> Result<(Vec<u8>, Vec<PublicKey>)> {
+    pub async fn certify(&self) -> Result<(Vec<u8>, Vec<PublicKey>)> {
         let request = MasterRequest::Access(AccessRequest::Certify);
-        match self.inner.masters.ask(&request, Instant::now() + ASK_LIMIT).await? {
+        match self.ask_until(&request, Instant::now() + ASK_LIMIT).await? {
             MasterReply::Access(AccessReply::Certificate { der, authorities, .. }) => Ok((der, authorities)),
             _ => Err(Error::unexpected("certify")),
-        }
-    }
-
-    /// Uses a new certificate from now on, if a master accepts it and shows one that it can verify. For a moment
-    /// after the end of a rotation, masters still show certificates of the earlier authority, and after its begin they
-    /// do not know the latest one. This tries again for as long as `patience`.
-    async fn use_if_accepted(
-        &self,
-        file: &CredentialFile,
-        patience: Duration,
-    ) -> std::result::Result<(), String> {
-        let began = Instant::now();
-        let Some(credential) = Credential::of(file)? else { return Err("the certificate is missing".into()) };
-        let status = self.inner.masters.ask(&MasterRequest::Status, Instant::now() + ASK_LIMIT).await;
-        let Ok(MasterReply::Status(status)) = status else { return Err("the masters do not answer".into()) };
-        let who = Introduction {
-            credentials: Credentials::from(Some(credential.clone())),
-            ..self.inner.conns.introduction().clone()
-        };
-        let mut last = String::new();
-        loop {
-            for (_, addr, _) in &status.masters {
-                match Conn::dial_measuring(
-                    addr,
-                    &who,
-                    Expected::Master,
-                    DIAL_LIMIT,
-                    self.inner.masters.distances(),
-                )
-                .await
-                {
-                    Ok(_) => {
-                        self.inner.config.credentials.set(credential);
-                        // The leader must see the new certificate, or it refuses to end the rotation.
-                        self.inner.masters.reconnect();
-                        let asked =
-                            self.inner.masters.ask(&MasterRequest::Status, Instant::now() + ASK_LIMIT).await;
-                        return asked.map(drop).map_err(|error| error.to_string());
-                    }
-                    Err(error) => last = error.to_string(),
-                }
-            }
-            if began.elapsed() >= patience {
-                return Err(format!(
-                    "no master accepts the new certificate yet, which takes some seconds after `cairn admin certs rotate`: try \
-                     again ({last})"
-                ));
-            }
-            tokio::time::sleep(ACCEPTED_AGAIN).await;
         }
     }
 }
 
 /// Runs until the client is dropped.
-async fn keep(client: Weak<Inner>, wake: Arc<Notify>, mut first: Option<Arc<OwnedMutexGuard<()>>>) {
+async fn keep(masters: Weak<Masters>, wake: Arc<Notify>, mut first: Option<Arc<OwnedMutexGuard<()>>>) {
     let (mut held, mut reported) = (Held::default(), String::new());
-    while let Some(inner) = client.upgrade() {
-        let (client, began) = (Client { inner }, Instant::now());
-        let pause = match client.inner.certificate.look_again(client.inner.masters.cluster()).await {
+    while let Some(masters) = masters.upgrade() {
+        let (certificate, began) = (&masters.certificate, Instant::now());
+        let pause = match certificate.look_again(masters.cluster()).await {
             false => SOON,
-            true => client.renew_certificate(&mut held, false).await.unwrap_or_else(|error| {
+            true => certificate.renew_certificate(&masters, &mut held, false).await.unwrap_or_else(|error| {
                 if error != reported {
                     tracing::warn!(error, "cannot renew the client's certificate: trying again");
                     reported = error;
@@ -389,7 +377,7 @@ async fn keep(client: Weak<Inner>, wake: Arc<Notify>, mut first: Option<Arc<Owne
                 SOON
             }),
         };
-        drop((client, first.take()));
+        drop((masters, first.take()));
         if tokio::time::timeout(pause, wake.notified()).await.is_ok() {
             // Many requests may have met the same server.
             tokio::time::sleep(SOON.saturating_sub(began.elapsed())).await;
@@ -400,6 +388,7 @@ async fn keep(client: Weak<Inner>, wake: Arc<Notify>, mut first: Option<Arc<Owne
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Client;
     use common::ClientNumber;
     use common_net::Authority;
     use std::fs::File;

@@ -6,11 +6,12 @@
 //! of day does not matter. If that clock is set back, or the next leader's is behind, by more than `MARGIN`,
 //! changes are accepted for so much longer.
 
+use super::Masters;
 use crate::support::backoff::RETRY;
-use crate::{Client, Error, Result};
+use crate::{Error, Result};
 use common::Code;
 use common::wire::client_master::{Condition, MasterReply, MasterRequest, Mutation};
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// The masters refuse a change this long before its client gives up, since their clocks differ.
@@ -22,7 +23,7 @@ const ASK_AGAIN: Duration = Duration::from_secs(5);
 
 /// What a client knows of the leader's clock.
 #[derive(Default)]
-pub(crate) struct LeaderClock(Mutex<Option<Reading>>);
+pub(super) struct LeaderClock(Mutex<Option<Reading>>);
 
 #[derive(Clone, Copy)]
 struct Reading {
@@ -54,24 +55,24 @@ impl LeaderClock {
     }
 }
 
-impl Client {
+impl Masters {
     /// Carries out a change that `Condition::Before` allows. After `Error::Unknown` it is in the masters' log, before all
     /// later changes, or never will be. Masters before `CONDITION_RULES` get it without a deadline.
-    pub(crate) async fn mutate_in_time(&self, change: Mutation) -> Result<MasterReply> {
-        let (masters, deadline) = (&self.inner.masters, self.deadline());
-        let last = deadline - MARGIN.min(self.time_limit() / 4);
+    pub async fn mutate_in_time(self: &Arc<Self>, change: Mutation) -> Result<MasterReply> {
+        let deadline = self.deadline();
+        let last = deadline - MARGIN.min(self.config.deadline / 4);
         loop {
             let Some(before_ns) = self.read_leader_clock(deadline).await?.time_ns_at(last) else {
-                return self.for_masters(masters.mutate(change, deadline)).await;
+                return self.in_foreground(self.mutate_until(change, deadline)).await;
             };
             let timed = change.clone().only_if(Condition::Before(before_ns));
-            match self.for_masters(masters.mutate(timed, deadline)).await {
+            match self.in_foreground(self.mutate_until(timed, deadline)).await {
                 // The leader's clock is ahead of the reading, or the masters were restored to an earlier version.
                 Err(Error::Refused(refusal))
                     if matches!(refusal.code, Code::Busy | Code::UnknownVersion | Code::BadBody)
                         && Instant::now() + RETRY.0 < last =>
                 {
-                    self.inner.leader_clock.set(None);
+                    self.leader_clock.set(None);
                     tokio::time::sleep(RETRY.0).await;
                 }
                 done => return done,
@@ -79,18 +80,18 @@ impl Client {
         }
     }
 
-    async fn read_leader_clock(&self, deadline: Instant) -> Result<Reading> {
-        if let Some(reading) = self.inner.leader_clock.get() {
+    async fn read_leader_clock(self: &Arc<Self>, deadline: Instant) -> Result<Reading> {
+        if let Some(reading) = self.leader_clock.get() {
             return Ok(reading);
         }
-        let time_ns = match self.for_masters(self.inner.masters.ask(&MasterRequest::Time, deadline)).await {
+        let time_ns = match self.in_foreground(self.ask_until(&MasterRequest::Time, deadline)).await {
             Ok(MasterReply::Time(time_ns)) => Some(time_ns),
             Ok(_) => return Err(Error::unexpected("read the clock of the masters")),
             Err(error) if matches!(error.code(), Some(Code::BadBody | Code::UnknownVersion)) => None,
             Err(error) => return Err(error),
         };
         let reading = Reading { time_ns, at: Instant::now() };
-        self.inner.leader_clock.set(Some(reading));
+        self.leader_clock.set(Some(reading));
         Ok(reading)
     }
 }

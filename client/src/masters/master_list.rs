@@ -1,8 +1,8 @@
 //! Keeps the addresses of the masters in the client's file up to date. After a change of the group, the file can be used as
 //! before.
 
+use super::Masters;
 use crate::masters::certificate::FileOnDisk;
-use crate::{Client, Inner};
 use common::ClusterId;
 use common::wire::client_master::MasterRequest;
 use common_net::{CredentialFile, change_private};
@@ -18,33 +18,32 @@ const FIRST_WITHIN: Duration = Duration::from_millis(200);
 const ASK_EVERY: Duration = Duration::from_secs(60);
 
 /// Runs until the client is dropped. `first` is released when the file has been compared once.
-pub(crate) async fn keep(client: Weak<Inner>, mut first: Option<Arc<OwnedMutexGuard<()>>>) {
-    let Some(mut members) = client.upgrade().map(|inner| inner.masters.members()) else { return };
+pub(crate) async fn keep(weak: Weak<Masters>, mut first: Option<Arc<OwnedMutexGuard<()>>>) {
+    let Some(mut members) = weak.upgrade().map(|masters| masters.group.members()) else { return };
     loop {
         let limit = if first.is_some() { FIRST_WITHIN } else { ASK_EVERY };
         let learned = tokio::time::timeout(limit, members.changed()).await;
-        let Some(inner) = client.upgrade() else { return };
-        let client = Client { inner };
+        let Some(masters) = weak.upgrade() else { return };
         if learned.is_ok() {
-            let masters = members.borrow_and_update().clone();
-            if let Err(error) = client.record_masters(masters).await {
+            let addrs = members.borrow_and_update().clone();
+            if let Err(error) = masters.record_masters(addrs).await {
                 // Users may not be allowed to change a file that they share.
                 tracing::debug!(error, "the client's file keeps the earlier addresses of the masters");
             }
         } else if first.is_none() {
             // The answer does not matter. The request names no file, so that limited clients may send it.
-            let _ = client.ask(MasterRequest::Orphans { files: vec![] }).await;
+            let _ = masters.ask(MasterRequest::Orphans { files: vec![] }).await;
         }
         first = None;
     }
 }
 
-impl Client {
+impl Masters {
     /// Writes the addresses of all masters into the file that names the cluster, if that has others.
     async fn record_masters(&self, masters: Vec<String>) -> Result<(), String> {
-        let Some(path) = self.inner.certificate.file() else { return Ok(()) };
+        let Some(path) = self.certificate.file() else { return Ok(()) };
         let FileOnDisk { path, text, .. } = FileOnDisk::read(path).await?;
-        let cluster = self.inner.masters.cluster();
+        let cluster = self.cluster();
         if with_masters(&text, cluster, &masters)?.is_none() {
             return Ok(());
         }

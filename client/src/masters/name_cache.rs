@@ -1,10 +1,11 @@
 //! The cache of names and attributes for a mount. `client_core::names` decides what it may answer. This keeps its
 //! lease, and has the kernel invalidate what this mount changes, and what other clients are about to change.
 
+use super::Masters;
 use crate::support::boot_time::boot_time;
-use crate::{Client, Error, Result};
+use crate::{Error, Result};
 use client_core::names::{Asked, KernelDrop, Names, OwnChange};
-use common::FileId;
+use common::ClientId;
 use common::wire::cache::{CacheLease, CacheReply, ChangeSeen, MayCache};
 use common::wire::client_master::{MasterReply, MasterRequest, Mutation};
 use std::pin::Pin;
@@ -41,19 +42,10 @@ pub(crate) struct ForCache {
 
 /// The names and attributes that a mount has in its cache.
 pub(crate) struct NameCache {
-    pub names: Mutex<Names>,
-    pub drop_in_kernel: DropInKernel,
+    names: Mutex<Names>,
+    drop_in_kernel: DropInKernel,
     /// Wakes the task that requests leases.
-    pub used: Notify,
-    pub ahead: Mutex<Ahead>,
-}
-
-/// The last files whose lengths were requested together: the directory, the last name, and their number.
-#[derive(Default)]
-pub(crate) struct Ahead {
-    pub directory: FileId,
-    pub last: Vec<u8>,
-    pub count: usize,
+    used: Notify,
 }
 
 /// A change by this mount. Nobody knows whether it takes effect if this is dropped before it has ended.
@@ -103,6 +95,17 @@ impl Drop for ChangeHere {
     }
 }
 
+impl Masters {
+    /// See `Client::cache_names`.
+    pub fn cache_names(self: &Arc<Self>, drop_in_kernel: DropInKernel) {
+        let names = Mutex::new(Names::new(ClientId(rand::random())));
+        let cache = Arc::new(NameCache { names, drop_in_kernel, used: Notify::new() });
+        if self.names.set(cache.clone()).is_ok() {
+            tokio::spawn(cache.keep_lease(self.clone()));
+        }
+    }
+}
+
 impl NameCache {
     pub fn names(&self) -> MutexGuard<'_, Names> {
         self.names.lock().expect("never poisoned")
@@ -130,12 +133,12 @@ impl NameCache {
         self.names().dropped(&drop);
     }
 
-    pub async fn keep_lease(self: Arc<Self>, client: Client) {
+    async fn keep_lease(self: Arc<Self>, masters: Arc<Masters>) {
         loop {
             let used = self.used.notified();
             tokio::pin!(used);
             used.as_mut().enable();
-            if !self.clone().poll(client.clone()).await {
+            if !self.clone().poll(masters.clone()).await {
                 let is_used = self.names().is_used(boot_time());
                 match is_used {
                     true => tokio::time::sleep(LOOK_AGAIN).await,
@@ -146,26 +149,26 @@ impl NameCache {
     }
 
     /// Sends the next message about the cache, if there is one, and waits for the answer.
-    fn poll(self: Arc<Self>, client: Client) -> Pin<Box<dyn Future<Output = bool> + Send>> {
+    fn poll(self: Arc<Self>, masters: Arc<Masters>) -> Pin<Box<dyn Future<Output = bool> + Send>> {
         Box::pin(async move {
             let sent = boot_time();
             let Some(request) = self.names().next_request(sent) else { return false };
             let message = MasterRequest::Cache(request.clone());
-            let reply = match client.inner.masters.ask(&message, Instant::now() + ATTEMPT).await {
+            let reply = match masters.ask_until(&message, Instant::now() + ATTEMPT).await {
                 Ok(MasterReply::Cache(reply)) => reply,
                 Err(Error::Refused(_)) => CacheReply::NoLease { pause_ms: OLD_MASTERS_MS },
                 Ok(_) | Err(_) => return true,
             };
             let drops = self.names().on_reply(boot_time(), sent, &request, &reply);
             let drops =
-                drops.into_iter().map(|drop| tokio::spawn(self.clone().drop_here(drop, client.clone())));
+                drops.into_iter().map(|drop| tokio::spawn(self.clone().drop_here(drop, masters.clone())));
             // Mostly this takes no longer, and the next message confirms it.
             let _ = tokio::time::timeout(SOON, futures::future::join_all(drops)).await;
             true
         })
     }
 
-    async fn drop_here(self: Arc<Self>, drop: KernelDrop, client: Client) {
+    async fn drop_here(self: Arc<Self>, drop: KernelDrop, masters: Arc<Masters>) {
         let polls = self.names().polls();
         (self.drop_in_kernel)(drop.clone()).await;
         let is_late = {
@@ -175,7 +178,7 @@ impl NameCache {
         };
         if is_late {
             // The message that is under way does not confirm it.
-            self.poll(client).await;
+            self.poll(masters).await;
         }
     }
 }

@@ -28,7 +28,7 @@ impl Client {
     /// Asks which directories this client shall return, and renews its delegations. Refused with `ClientEnded` if
     /// they are lost.
     pub async fn delegation_recalls(&self, holder: ClientId, deadline: Instant) -> Result<DirectoryRecalls> {
-        match self.inner.masters.ask(&MasterRequest::DelegationRecalls { holder }, deadline).await? {
+        match self.inner.masters.ask_until(&MasterRequest::DelegationRecalls { holder }, deadline).await? {
             MasterReply::Delegation(DelegationReply::Recalls(recalls)) => Ok(recalls),
             _ => Err(Error::unexpected("recalls of directories")),
         }

@@ -2,12 +2,13 @@
 //! that. So a length is reported a little later, together with those of other files. A program that closes a
 //! file waits until its time is reported (`OpenFile::report`), together with those of others.
 
+use crate::masters::Masters;
 use crate::support::boot_time::boot_time;
-use crate::{Attr, Client, Error, FileKind};
+use crate::{Attr, Error, FileKind, Result};
 use common::wire::client_master::{DESCRIBED, Mutation, OVERWRITING_MS, REPORT_FILES_MAX, WriteReport};
 use common::{FileId, Span, Time};
 use std::collections::HashMap;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant, SystemTime};
 
 /// How long reports wait for others.
@@ -36,8 +37,8 @@ pub(crate) fn is_described(attr: &Attr) -> bool {
 }
 
 /// The reports of a client.
-#[derive(Default)]
 pub(crate) struct Reports {
+    masters: Arc<Masters>,
     state: Mutex<State>,
     /// Held while reports are being sent.
     telling: tokio::sync::Mutex<()>,
@@ -93,20 +94,24 @@ impl State {
     }
 }
 
-impl Client {
-    fn reports(&self) -> std::sync::MutexGuard<'_, State> {
-        self.inner.reports.state.lock().expect("never poisoned")
+impl Reports {
+    pub fn new(masters: Arc<Masters>) -> Reports {
+        Reports { masters, state: Mutex::default(), telling: Default::default() }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("never poisoned")
     }
 
     /// Queues a report, which is sent a little later.
-    pub(crate) async fn report_later(&self, report: WriteReport) {
-        self.report_within(GATHER, report).await;
+    pub async fn queue(self: &Arc<Self>, report: WriteReport) {
+        self.queue_within(GATHER, report).await;
     }
 
     /// Queues a report, which is sent within this time.
-    pub(crate) async fn report_within(&self, wait: Duration, report: WriteReport) {
+    pub async fn queue_within(self: &Arc<Self>, wait: Duration, report: WriteReport) {
         let (now, is_due, is_full) = {
-            let (mut reports, now) = (self.reports(), Instant::now());
+            let (mut reports, now) = (self.state(), Instant::now());
             reports.made.insert(report.file, now);
             if report.mtime_ns.is_some() {
                 // Writes from now on are not part of this report, and need one of their own.
@@ -120,28 +125,28 @@ impl Client {
             (now, is_due, reports.waiting.len() >= FILES_MAX)
         };
         if !is_due {
-            let client = self.clone();
-            tokio::spawn(async move { client.send_at(now + wait).await });
+            let reports = self.clone();
+            tokio::spawn(async move { reports.send_at(now + wait).await });
         }
         if is_full {
             // After an error, a background task tries again.
-            let _ = self.send_reports().await;
+            let _ = self.send().await;
         }
     }
 
     /// Sends the waiting reports at this time, unless another task does that earlier.
-    async fn send_at(&self, mut due: Instant) {
+    async fn send_at(self: &Arc<Self>, mut due: Instant) {
         loop {
             tokio::time::sleep_until(due.into()).await;
-            if self.reports().due != Some(due) {
+            if self.state().due != Some(due) {
                 return;
             }
             // Later reports have a time of their own.
-            self.reports().due = None;
-            let Err(error) = self.send_reports().await else { return };
+            self.state().due = None;
+            let Err(error) = self.send().await else { return };
             tracing::warn!(%error, "cannot report file lengths and times to the masters; trying again");
             due = Instant::now() + AGAIN;
-            let mut reports = self.reports();
+            let mut reports = self.state();
             if reports.due.is_some_and(|earlier| earlier <= due) {
                 return;
             }
@@ -151,39 +156,36 @@ impl Client {
 
     /// Waits until the masters have all earlier reports, but not longer than `PATIENCE` if they do not
     /// answer, however many callers wait one after another. A background task sends the reports in any case.
-    pub(crate) async fn send_reports_with_patience(&self) {
-        let silent = self.reports().unanswered.map_or(Duration::ZERO, |since| since.elapsed());
+    pub async fn send_with_patience(self: &Arc<Self>) {
+        let silent = self.state().unanswered.map_or(Duration::ZERO, |since| since.elapsed());
         let patience = PATIENCE.saturating_sub(silent);
         if !patience.is_zero() {
-            let _ = self.within(patience, self.send_reports()).await;
+            let _ = self.masters.within(patience, self.send()).await;
         }
     }
 
-    /// Sends all waiting reports to the masters.
-    ///
-    /// # Errors
-    /// The masters cannot be reached. The reports stay in the queue.
-    pub async fn send_reports(&self) -> Result<(), Error> {
+    /// See `Client::send_reports`.
+    pub async fn send(self: &Arc<Self>) -> Result<()> {
         // This runs as a task of its own, because it must not be cancelled between taking reports and putting
         // them back.
-        let client = self.clone();
-        let sent = tokio::spawn(async move { client.send_all_reports().await });
+        let reports = self.clone();
+        let sent = tokio::spawn(async move { reports.send_all().await });
         sent.await.unwrap_or_else(|_| Err(Error::unexpected("report writes")))
     }
 
-    async fn send_all_reports(&self) -> Result<(), Error> {
-        let _alone = self.inner.reports.telling.lock().await;
+    async fn send_all(&self) -> Result<()> {
+        let _alone = self.telling.lock().await;
         loop {
-            let reports = self.reports().take();
+            let reports = self.state().take();
             if reports.is_empty() {
                 return Ok(());
             }
-            self.reports().unanswered.get_or_insert_with(Instant::now);
-            match self.mutate(Mutation::ReportWrites { files: reports.clone() }).await {
+            self.state().unanswered.get_or_insert_with(Instant::now);
+            match self.masters.mutate(Mutation::ReportWrites { files: reports.clone() }).await {
                 // A refusal is final: a retry would be refused again.
-                Ok(_) | Err(Error::Refused(_)) => self.reports().on_confirmed(&reports),
+                Ok(_) | Err(Error::Refused(_)) => self.state().on_confirmed(&reports),
                 Err(error) => {
-                    self.reports().put_back(reports);
+                    self.state().put_back(reports);
                     return Err(error);
                 }
             }
@@ -192,57 +194,54 @@ impl Client {
 
     /// Has the masters drop the content tag and the metadata of an object, before its data changes. A report
     /// afterwards would leave them with the wrong data for a while, and for ever if this client dies.
-    pub(crate) async fn begin_write(&self, file: FileId) -> Result<(), Error> {
-        self.mutate(Mutation::BeginWrite { file, mtime_ns: nanos(SystemTime::now()) }).await.map(drop)
+    pub async fn begin_write(&self, file: FileId) -> Result<()> {
+        self.masters.mutate(Mutation::BeginWrite { file, mtime_ns: nanos(SystemTime::now()) }).await.map(drop)
     }
 
     /// Tells the masters that a file will be overwritten again and again, so that not each write needs a report.
-    pub(crate) async fn begin_overwriting(&self, file: FileId, mtime_ns: Option<i64>) -> Result<(), Error> {
+    pub async fn begin_overwriting(&self, file: FileId, mtime_ns: Option<i64>) -> Result<()> {
         let now = boot_time();
-        let sent = || self.reports().sent_times.get(&file).copied();
+        let sent = || self.state().sent_times.get(&file).copied();
         let before = sent();
-        self.mutate(Mutation::Overwriting { file, mtime_ns }).await?;
+        self.masters.mutate(Mutation::Overwriting { file, mtime_ns }).await?;
         // A report that was on its way has ended this.
         if before == sent() && before.is_none_or(|(_, confirmed)| confirmed.is_some()) {
-            self.reports().overwriting.insert(file, now + OVERWRITING_TRUSTED);
+            self.state().overwriting.insert(file, now + OVERWRITING_TRUSTED);
         }
         Ok(())
     }
 
     /// Whether a file may be overwritten without a report.
-    pub(crate) fn is_overwriting(&self, file: FileId) -> bool {
-        self.reports().overwriting.get(&file).is_some_and(|until| *until > boot_time())
+    pub fn is_overwriting(&self, file: FileId) -> bool {
+        self.state().overwriting.get(&file).is_some_and(|until| *until > boot_time())
     }
 
-    /// Time of the last write to a file, if its report was sent recently or still waits. In nanoseconds since
-    /// 1970.
+    /// See `Client::reported_mtime`.
     pub fn reported_mtime(&self, file: FileId) -> Option<i64> {
-        let reports = self.reports();
+        let reports = self.state();
         let waits = reports.waiting.get(&file).and_then(|report| report.mtime_ns);
         let told =
             reports.sent_times.get(&file).filter(|(_, at)| at.is_none_or(|at| at.elapsed() < REMEMBERED));
         waits.or(told.map(|(mtime_ns, _)| *mtime_ns))
     }
 
-    /// Time of the last write to a file, if the masters' answer to a request that was sent at this time may
-    /// lack it. In nanoseconds since 1970.
+    /// See `Client::unconfirmed_mtime`.
     pub fn unconfirmed_mtime(&self, file: FileId, asked: Instant) -> Option<i64> {
-        let reports = self.reports();
+        let reports = self.state();
         let waits = reports.waiting.get(&file).and_then(|report| report.mtime_ns);
         let told = reports.sent_times.get(&file).filter(|(_, at)| at.is_none_or(|at| at >= asked));
         waits.or(told.map(|(mtime_ns, _)| *mtime_ns))
     }
 
-    /// Whether a report of a file was created since then. If so, an earlier answer of the masters is out of
-    /// date, even if the file has been closed here in the meantime.
+    /// See `Client::reported_since`.
     pub fn reported_since(&self, file: FileId, since: Instant) -> bool {
-        self.reports().made.get(&file).is_some_and(|made| *made >= since)
+        self.state().made.get(&file).is_some_and(|made| *made >= since)
     }
 
-    /// Prepares for a change of the file's time: reports of earlier writes must not change it afterwards.
+    /// See `Client::forget_mtime`.
     pub async fn forget_mtime(&self, file: FileId) {
-        let _alone = self.inner.reports.telling.lock().await;
-        let mut reports = self.reports();
+        let _alone = self.telling.lock().await;
+        let mut reports = self.state();
         reports.sent_times.remove(&file);
         if let Some(report) = reports.waiting.get_mut(&file) {
             report.mtime_ns = None;

@@ -49,7 +49,7 @@ impl Client {
     /// Asks which delegations this client shall return, and renews its lock lease. Refused with `ClientEnded`
     /// if the delegations are lost.
     pub async fn recalls(&self, holder: ClientId, deadline: Instant) -> Result<Vec<Lockable>> {
-        match self.inner.masters.ask(&MasterRequest::Recalls { holder }, deadline).await? {
+        match self.inner.masters.ask_until(&MasterRequest::Recalls { holder }, deadline).await? {
             MasterReply::Recalls(of) => Ok(of),
             _ => Err(Error::unexpected("recalls")),
         }

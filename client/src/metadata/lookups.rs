@@ -4,6 +4,7 @@ use crate::layout::{exactly, has_chunk_changed};
 use crate::stat::ReportedLength;
 use crate::{CachedStat, Client, DirEntry, Error, ExactStat, Result};
 use client_core::Layout;
+use common::FileId;
 use common::limits::LIST_PAGE_MAX;
 use common::wire::client_master::{
     Attr, Entry, EntryPlus, FileKind, MasterReply, MasterRequest, WriteReport,
@@ -41,7 +42,7 @@ impl Client {
     /// Completes a lookup with the length of an open file from its primary. If the file was truncated in the
     /// meantime, it is looked up again.
     pub async fn exact_stat(&self, mut known: CachedStat) -> Result<ExactStat> {
-        let (file, deadline) = (known.attr.file, self.deadline());
+        let (file, deadline) = (known.attr.file, self.inner.masters.deadline());
         loop {
             match self.measured(known).await {
                 Err(e) if has_chunk_changed(&e) && Instant::now() < deadline => {
@@ -60,7 +61,7 @@ impl Client {
                 Some(said) => exactly(Layout::new(vec![chunk], 0), said.length, said.serial),
                 None => {
                     let (last, asked) = (chunk.clone(), Instant::now());
-                    let layout = self.exact(Layout::new(vec![chunk], 0)).await?;
+                    let layout = self.inner.layouts.with_exact_length(Layout::new(vec![chunk], 0)).await?;
                     if let Some(now) = layout.chunks().last() {
                         if now.config.epoch != last.config.epoch {
                             // Otherwise the next request would go to a store that may be dead, too.
@@ -87,10 +88,7 @@ impl Client {
 
     /// Attributes as the masters have them. The length of an open file may be out of date.
     pub async fn lookup(&self, path: &[u8]) -> Result<Attr> {
-        match self.ask(MasterRequest::Stat { path: path.into() }).await? {
-            MasterReply::Attr(attr) => Ok(attr),
-            _ => Err(Error::unexpected("stat")),
-        }
+        self.inner.masters.attr(path).await
     }
 
     /// One page of a directory, in byte order: the names after `after`, and whether there are more.
@@ -109,7 +107,7 @@ impl Client {
         after: &[u8],
         limit: u32,
     ) -> Result<(Vec<DirEntry>, bool)> {
-        if let Some(cache) = self.inner.masters.names().get()
+        if let Some(cache) = self.inner.masters.name_cache()
             && let Ok(Route { from, names }) = Route::of(path)
             && names.is_empty()
         {
@@ -165,10 +163,20 @@ impl Client {
             let length = chunk.start + reported.length;
             if length > known.attr.length {
                 let open = Some((chunk.config.handle, reported.length));
-                self.report_later(WriteReport { file: known.attr.file, open, mtime_ns: None }).await;
+                self.inner.reports.queue(WriteReport { file: known.attr.file, open, mtime_ns: None }).await;
                 known.attr.length = length;
             }
         }
         entry
+    }
+
+    /// All chunks of a file, with the exact length of the last one.
+    pub async fn layout(&self, file: FileId) -> Result<Layout> {
+        self.inner.layouts.exact(file).await
+    }
+
+    /// Like `layout`, but with the length of an open last chunk as the masters know it.
+    pub async fn reported_layout(&self, file: FileId) -> Result<Layout> {
+        self.inner.layouts.reported(file).await
     }
 }

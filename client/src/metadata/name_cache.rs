@@ -1,34 +1,23 @@
 //! Answers the lookups of a mount from its cache of names, and fills the cache with the answers of the masters.
 
-use crate::masters::name_cache::{Ahead, CachedBy, DropInKernel, ForCache, NameCache};
+use crate::masters::name_cache::{DropInKernel, ForCache, NameCache};
 use crate::support::boot_time::boot_time;
 use crate::{Attr, CachedStat, Client, DirEntry, Error, Result};
-use client_core::names::{KernelTimes, Known, Leads, NameIn, Names};
+use client_core::names::{KernelTimes, Known, Leads, NameIn};
 use common::limits::LIST_PAGE_MAX;
 use common::wire::client_master::{EntryPlus, MasterReply, MasterRequest};
 use common::wire::path::{entry_path, inode_path};
-use common::{ClientId, Code, FileId, Refusal, Time};
-use std::sync::{Arc, Mutex};
-use tokio::sync::Notify;
-
-/// Lookups count as in order if they skip fewer names than this.
-const NEAR: usize = 8;
-/// Maximum number of files whose lengths are requested together.
-const AHEAD_MAX: usize = 64;
+use common::{Code, FileId, Refusal, Time};
+use std::sync::Arc;
 
 impl Client {
     /// Caches names and attributes from now on, for a mount. `drop_in_kernel` is called with what the kernel has to drop.
     pub fn cache_names(&self, drop_in_kernel: DropInKernel) {
-        let names = Mutex::new(Names::new(ClientId(rand::random())));
-        let cache =
-            Arc::new(NameCache { names, drop_in_kernel, used: Notify::new(), ahead: Mutex::default() });
-        if self.inner.masters.names().set(cache.clone()).is_ok() {
-            tokio::spawn(cache.keep_lease(self.clone()));
-        }
+        self.inner.masters.cache_names(drop_in_kernel);
     }
 
     fn name_cache(&self) -> Option<&Arc<NameCache>> {
-        self.inner.masters.names().get()
+        self.inner.masters.name_cache()
     }
 
     /// Looks up a name in a directory.
@@ -86,10 +75,8 @@ impl Client {
         place: (FileId, Option<&[u8]>),
     ) -> Result<Option<CachedStat>> {
         let asked = cache.ask();
-        let by = asked.lease.map(|lease| CachedBy { lease, number: 0 });
         let request = MasterRequest::Lookup { path };
-        let answer =
-            self.for_masters(self.inner.masters.ask_for_cache(&request, by, self.deadline())).await?;
+        let answer = self.inner.masters.ask_for_cache(request, &asked).await?;
         let (known, for_cache) = match answer {
             (MasterReply::AttrAndChunk { attr, chunk }, for_cache) => {
                 self.inner.last_chunks.remember(attr.file, chunk.as_ref());
@@ -124,10 +111,8 @@ impl Client {
         (after, limit): (&[u8], u32),
     ) -> Result<(Vec<DirEntry>, bool)> {
         let asked = cache.ask();
-        let by = asked.lease.map(|lease| CachedBy { lease, number: 0 });
         let request = MasterRequest::ListPlus { path: inode_path(directory), after: after.into(), limit };
-        let answer =
-            self.for_masters(self.inner.masters.ask_for_cache(&request, by, self.deadline())).await?;
+        let answer = self.inner.masters.ask_for_cache(request, &asked).await?;
         let (MasterReply::EntriesPlus { entries, more }, for_cache) = answer else {
             return Err(Error::unexpected("look in"));
         };
@@ -146,32 +131,6 @@ impl Client {
             DirEntry { name, known: known.into(), may_have_xattrs }
         };
         Ok((entries.into_iter().map(entry).collect(), more))
-    }
-
-    /// A file whose length is not known is looked up. Returns it and the next such files: twice as many each time, while
-    /// names are looked up in order.
-    pub(crate) fn next_files(
-        &self,
-        directory: FileId,
-        name: &[u8],
-        lacks_length: impl Fn(&mut CachedStat) -> bool,
-    ) -> Vec<CachedStat> {
-        let Some(cache) = self.name_cache() else { return vec![] };
-        let (names, mut ahead) = (cache.names(), cache.ahead.lock().expect("never poisoned"));
-        let goes_on = ahead.directory == directory
-            && names.files_from(directory, &ahead.last).take(NEAR).any(|(next, _)| next == name);
-        let count = if goes_on { (2 * ahead.count).clamp(1, AHEAD_MAX) } else { 1 };
-        let mut last = name.to_vec();
-        let lacking = names.files_from(directory, name).take(2 * AHEAD_MAX).filter_map(|(name, known)| {
-            let mut known = CachedStat::from(known.clone());
-            lacks_length(&mut known).then(|| {
-                last.clone_from(name);
-                known
-            })
-        });
-        let next = lacking.take(count).collect();
-        *ahead = Ahead { directory, last, count };
-        next
     }
 
     /// For how long the kernel may use an answer that it gets now: a name, if any, and the attributes of the inode to which

@@ -6,6 +6,7 @@ use common::limits::LIST_PAGE_MAX;
 use common::wire::client_master::{
     Attr, ExpectedKind, MasterReply, MasterRequest, Mutation, REPLACE_RULES, SetTime, TrashEntry,
 };
+use std::time::Instant;
 
 impl Client {
     /// Creates a directory. With `parents`, missing parents are created, and an existing directory is no
@@ -39,7 +40,11 @@ impl Client {
 
     /// Renames a file or directory, atomically.
     pub async fn rename(&self, from: &[u8], to: &[u8], replace: bool) -> Result<()> {
-        self.mutate_in_time(Mutation::Rename { from: from.into(), to: to.into(), replace }).await.map(drop)
+        self.inner
+            .masters
+            .mutate_in_time(Mutation::Rename { from: from.into(), to: to.into(), replace })
+            .await
+            .map(drop)
     }
 
     /// Renames a file or directory atomically. A file that is replaced goes into the trash, if all masters
@@ -48,13 +53,17 @@ impl Client {
         if self.status().await?.rules.0 < REPLACE_RULES {
             return self.rename(from, to, true).await;
         }
-        self.mutate_in_time(Mutation::Replace { from: from.into(), to: to.into() }).await.map(drop)
+        self.inner
+            .masters
+            .mutate_in_time(Mutation::Replace { from: from.into(), to: to.into() })
+            .await
+            .map(drop)
     }
 
     /// Moves a file or directory into the trash.
     pub async fn unlink(&self, path: &[u8], recursive: bool) -> Result<()> {
         let (path, only) = (path.into(), ExpectedKind::Anything);
-        self.mutate_in_time(Mutation::Unlink { path, recursive, only }).await.map(drop)
+        self.inner.masters.mutate_in_time(Mutation::Unlink { path, recursive, only }).await.map(drop)
     }
 
     /// Restores the newest entry of the trash that had this path.
@@ -78,5 +87,36 @@ impl Client {
     /// Deletes everything in the trash for good.
     pub async fn empty_trash(&self) -> Result<()> {
         self.mutate(Mutation::EmptyTrash { before_ns: u64::MAX }).await.map(drop)
+    }
+
+    /// Sends all waiting reports to the masters.
+    ///
+    /// # Errors
+    /// The masters cannot be reached. The reports stay in the queue.
+    pub async fn send_reports(&self) -> Result<()> {
+        self.inner.reports.send().await
+    }
+
+    /// Time of the last write to a file, if its report was sent recently or still waits. In nanoseconds since
+    /// 1970.
+    pub fn reported_mtime(&self, file: FileId) -> Option<i64> {
+        self.inner.reports.reported_mtime(file)
+    }
+
+    /// Time of the last write to a file, if the masters' answer to a request that was sent at this time may
+    /// lack it. In nanoseconds since 1970.
+    pub fn unconfirmed_mtime(&self, file: FileId, asked: Instant) -> Option<i64> {
+        self.inner.reports.unconfirmed_mtime(file, asked)
+    }
+
+    /// Whether a report of a file was created since then. If so, an earlier answer of the masters is out of
+    /// date, even if the file has been closed here in the meantime.
+    pub fn reported_since(&self, file: FileId, since: Instant) -> bool {
+        self.inner.reports.reported_since(file, since)
+    }
+
+    /// Prepares for a change of the file's time: reports of earlier writes must not change it afterwards.
+    pub async fn forget_mtime(&self, file: FileId) {
+        self.inner.reports.forget_mtime(file).await
     }
 }

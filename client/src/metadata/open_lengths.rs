@@ -21,6 +21,10 @@ const LOOKS_MAX: usize = 4096;
 const RECENT: Duration = Duration::from_nanos(client_core::file_view::RECENT.0);
 /// Longest wait for the lengths of further files.
 const AHEAD_WAIT: Duration = Duration::from_millis(200);
+/// Lookups count as in order if they skip fewer names than this.
+const NEAR: usize = 8;
+/// Maximum number of files whose lengths are requested together.
+const AHEAD_MAX: usize = 64;
 
 /// The open last chunks of recently looked up files.
 #[derive(Default)]
@@ -31,6 +35,14 @@ struct LastChunk {
     config: ChunkConfig,
     /// The last answer of its primary, and when that was asked.
     length: Option<(ReportedLength, Instant)>,
+}
+
+/// The last files whose lengths were requested together: the directory, the last name, and their number.
+#[derive(Default)]
+pub(crate) struct Prefetch {
+    directory: FileId,
+    last: Vec<u8>,
+    count: usize,
 }
 
 impl LastChunks {
@@ -76,7 +88,7 @@ impl Client {
     pub async fn ask_length(&self, known: &mut CachedStat) {
         if let Some(chunk) = known.chunk.as_ref().filter(|_| known.lacks_length()) {
             let (chunk, asked) = (chunk.clone(), Instant::now());
-            if let Ok(seen) = self.stat_replica(&chunk.config, chunk.config.primary).await {
+            if let Ok(seen) = self.inner.io.stat_replica(&chunk.config, chunk.config.primary).await {
                 self.set_length(known, &chunk, seen, asked);
             }
         }
@@ -99,7 +111,7 @@ impl Client {
     pub async fn ask_length_and_bytes(&self, known: &mut CachedStat, len: u32) -> Option<EarlyRead> {
         let chunk = known.chunk.clone().filter(|_| known.attr.count == 1 && known.lacks_length())?;
         let asked = Instant::now();
-        let (seen, early) = self.stat_and_read(&chunk.config, len).await?;
+        let (seen, early) = self.inner.io.stat_and_read(&chunk.config, len).await?;
         self.set_length(known, &chunk, seen, asked);
         Some(early)
     }
@@ -141,7 +153,7 @@ impl Client {
             return self.lookup_with_chunk(path).await;
         };
         let (mut said, began) = (None, Instant::now());
-        let mut asked = std::pin::pin!(self.stat_replica(&then, then.primary));
+        let mut asked = std::pin::pin!(self.inner.io.stat_replica(&then, then.primary));
         let mut look = std::pin::pin!(self.lookup_with_chunk(path));
         let mut known = loop {
             tokio::select! {
@@ -166,5 +178,31 @@ impl Client {
             }
         }
         Ok(known)
+    }
+
+    /// A file whose length is not known is looked up. Returns it and the next such files: twice as many each time, while
+    /// names are looked up in order.
+    fn next_files(
+        &self,
+        directory: FileId,
+        name: &[u8],
+        lacks_length: impl Fn(&mut CachedStat) -> bool,
+    ) -> Vec<CachedStat> {
+        let Some(cache) = self.inner.masters.name_cache() else { return vec![] };
+        let (names, mut ahead) = (cache.names(), self.inner.prefetch.lock().expect("never poisoned"));
+        let goes_on = ahead.directory == directory
+            && names.files_from(directory, &ahead.last).take(NEAR).any(|(next, _)| next == name);
+        let count = if goes_on { (2 * ahead.count).clamp(1, AHEAD_MAX) } else { 1 };
+        let mut last = name.to_vec();
+        let lacking = names.files_from(directory, name).take(2 * AHEAD_MAX).filter_map(|(name, known)| {
+            let mut known = CachedStat::from(known.clone());
+            lacks_length(&mut known).then(|| {
+                last.clone_from(name);
+                known
+            })
+        });
+        let next = lacking.take(count).collect();
+        *ahead = Prefetch { directory, last, count };
+        next
     }
 }

@@ -1,6 +1,5 @@
 //! Counts what a client does because a server is slow or does not answer.
 
-use crate::Client;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Requests to stores that were made more than once, since the client was started.
@@ -27,12 +26,9 @@ impl Counts {
     pub fn on_hedged_read(&self) {
         self.hedged_reads.fetch_add(1, Ordering::Relaxed);
     }
-}
 
-impl Client {
-    /// How often requests to stores were repeated.
     pub fn repeated_requests(&self) -> RepeatedRequests {
-        let Counts { retries, hedged_reads } = &self.inner.counts;
+        let Counts { retries, hedged_reads } = self;
         RepeatedRequests {
             retries: retries.load(Ordering::Relaxed),
             hedged_reads: hedged_reads.load(Ordering::Relaxed),

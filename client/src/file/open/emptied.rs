@@ -55,7 +55,7 @@ impl OpenFile {
         state: &mut State,
         chunks: Vec<ChunkInfo>,
     ) -> Result<Option<ExactStat>> {
-        match self.client.empty(self.file, &chunks, true).await {
+        match self.client.inner.layouts.empty(self.file, &chunks, true).await {
             Err(refusal) if has_no_room(&refusal) => {
                 let ExactStat { mut attr, serial, .. } =
                     self.client.stat_with_layout(&inode_path(self.file)).await?;
@@ -85,12 +85,12 @@ impl OpenFile {
     /// There is no space, and nothing has changed.
     pub(super) async fn make_room(&self, state: &mut State, offset: u64) -> Result<()> {
         self.keep_if_locks_are_lost(state)?;
-        let deadline = self.client.deadline();
+        let deadline = self.client.inner.masters.deadline();
         while let Some(emptied) = &mut state.emptied {
             emptied.is_refused = true;
             match self.empty_if_unchanged(state, true).await {
                 Err(Error::Refused(r)) if r.code == Code::NoServers && state.emptied.is_some() => {
-                    self.client.wait_for_room(r, true, deadline).await?
+                    self.client.inner.layouts.wait_for_room(r, true, deadline).await?
                 }
                 done => done?,
             }
@@ -110,7 +110,7 @@ impl OpenFile {
 
     /// The file keeps its data if the lock under which it was emptied is lost: others may have written since.
     fn keep_if_locks_are_lost(&self, state: &mut State) -> Result<()> {
-        self.client.look_at_locks();
+        self.client.inner.io.look_at_locks();
         if !state.emptied.as_ref().is_some_and(|emptied| emptied.void.load(Ordering::Acquire)) {
             return Ok(());
         }
@@ -133,10 +133,14 @@ impl OpenFile {
             && emptied.mtime_ns.is_none_or(|mtime_ns| mtime_ns == attr.mtime_ns);
         if let Some(handle) = attr.open.filter(|_| is_same) {
             // From here on, an append needs another chunk, which the masters notice.
-            is_same = self.client.seal(handle).await? == emptied.length;
+            is_same = self.client.inner.io.seal(handle).await? == emptied.length;
             emptied.serial = Serial(0);
         }
-        let seen = if is_same { self.client.empty(self.file, &emptied.chunks, again).await? } else { None };
+        let seen = if is_same {
+            self.client.inner.layouts.empty(self.file, &emptied.chunks, again).await?
+        } else {
+            None
+        };
         let Some(seen) = seen else {
             let refusal = emptied.refusal.clone();
             return Err(self.keep_data(state, refusal));

@@ -34,7 +34,7 @@ impl OpenFile {
         let small = layout.filter(|layout| length == 0 && layout.chunks().len() <= 1);
         let emptied = match small {
             Some(layout) if again => self.empty_for_more(&mut state, layout.chunks().to_vec()).await?,
-            Some(layout) => self.client.empty(self.file, layout.chunks(), false).await?,
+            Some(layout) => self.client.inner.layouts.empty(self.file, layout.chunks(), false).await?,
             None => None,
         };
         let seen = match emptied {
@@ -98,7 +98,7 @@ impl OpenFile {
             };
             let whole: Vec<ChunkInfo> = layout.chunks().iter().filter(is_whole).cloned().collect();
             (state.layout, state.appender) = (None, None);
-            let punched = self.client.punch(self.file, &whole).await;
+            let punched = self.client.inner.layouts.punch(self.file, &whole).await;
             // An answer from before this does not count any more.
             state.moves_on();
             punched?;
@@ -151,7 +151,8 @@ impl OpenFile {
                     break;
                 }
             } else {
-                let cloned = self.client.clone_chunk(&chunk, source.snapshot(), self.file, at).await;
+                let cloned =
+                    self.client.inner.layouts.clone_chunk(&chunk, source.snapshot(), self.file, at).await;
                 // If this failed, its outcome is unknown. Also, an empty chunk before the new one is removed.
                 state.layout = None;
                 state.moves_on();
@@ -167,18 +168,18 @@ impl OpenFile {
 
     /// Whether the file ends at `at` with a sealed chunk. If it is shorter, it is extended with a hole.
     async fn ends(&self, state: &mut State, at: u64) -> Result<bool> {
-        let deadline = self.client.deadline();
+        let deadline = self.client.inner.masters.deadline();
         loop {
             let layout = self.layout(state).await?;
             if layout.len() > at {
                 return Ok(false);
             }
             let done = if let Some(chunk) = layout.chunks().last().filter(|c| c.config.sealed.is_none()) {
-                self.client.seal(chunk.config.handle).await.map(|_| None)
+                self.client.inner.io.seal(chunk.config.handle).await.map(|_| None)
             } else if layout.len() == at {
                 return Ok(true);
             } else {
-                self.client.extend(self.file, &layout, at).await.map(Some)
+                self.client.inner.layouts.extend(self.file, &layout, at).await.map(Some)
             };
             match done {
                 Ok(Some(hole)) => state.add_part(hole),

@@ -67,7 +67,7 @@ impl OpenFile {
         mut data: Bytes,
         void: Arc<AtomicBool>,
     ) -> Result<()> {
-        let deadline = self.client.deadline();
+        let deadline = self.client.inner.masters.deadline();
         while !data.is_empty() {
             if void.load(Ordering::Acquire) {
                 return Err(locks_are_lost().into());
@@ -99,17 +99,17 @@ impl OpenFile {
             let room = self.client.inner.budget.under_way.clone().acquire_many_owned(units).await;
             let room = room.expect("it is never closed");
             state.ranges.push(range.clone());
-            let (client, mut config, void) = (self.client.clone(), config, void.clone());
+            let (io, mut config, void) = (self.client.inner.io.clone(), config, void.clone());
             let (persistent, ended) = (self.persistent.clone(), self.write_ended.clone());
             let (tell, done) = oneshot::channel();
             state.under_way.push(done);
             let is_small = part.len() <= INLINE_BYTES_MAX;
             let write = async move {
                 let began = Instant::now();
-                let mut written = client.write_unless(&void, &mut config, Some(within), part.clone()).await;
+                let mut written = io.write_unless(&void, &mut config, Some(within), part.clone()).await;
                 while matches!(written, Err(Error::Unknown { .. })) && persistent.load(Ordering::Acquire) > 0
                 {
-                    written = client.write_anew(&void, &mut config, within, part.clone()).await;
+                    written = io.write_anew(&void, &mut config, within, part.clone()).await;
                 }
                 let took = began.elapsed();
                 drop(room);
@@ -148,22 +148,23 @@ impl OpenFile {
                 return Ok(Some((chunk.config.clone(), within, chunk.length - within)));
             }
             let fill = Mutation::FillHole { file: self.file, offset: at, near: near() };
-            self.client.make_chunk(fill, true).await?;
+            self.client.inner.layouts.make_chunk(fill, true).await?;
         } else if let Some(chunk) = open {
             while !state.ranges.is_empty() {
                 self.one_done(state).await;
             }
-            self.client.seal(chunk.config.handle).await?;
+            self.client.inner.io.seal(chunk.config.handle).await?;
         } else {
             let (file, index) = (self.file, layout.chunks().len() as u32);
             let part = if at > layout.len() {
-                self.client.extend(file, &layout, at).await?
+                self.client.inner.layouts.extend(file, &layout, at).await?
             } else {
                 let add = Mutation::AddChunk { file, index, declare: None, near: near() };
-                let MasterReply::Chunk(chunk) = self.client.make_chunk(add, true).await? else {
+                let MasterReply::Chunk(chunk) = self.client.inner.layouts.make_chunk(add, true).await? else {
                     return Err(Error::unexpected("add a chunk"));
                 };
-                state.chunk_bytes = self.client.chunk_bytes(file, index, state.chunk_bytes).await;
+                state.chunk_bytes =
+                    self.client.inner.layouts.chunk_bytes(file, index, state.chunk_bytes).await;
                 chunk
             };
             state.add_part(part);

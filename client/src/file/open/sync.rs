@@ -62,12 +62,18 @@ impl OpenFile {
 
     /// Tells the masters of writes that other clients notice only by the file's time. An error is remembered.
     async fn report_overwrites(&self, state: &mut State) {
-        if !state.overwrote || self.client.is_overwriting(self.file) {
+        if !state.overwrote || self.client.inner.reports.is_overwriting(self.file) {
             return;
         }
         // For the second time in a short while: there may be many more.
         if state.overwrites_told.replace(Instant::now()).is_some_and(|told| told.elapsed() < OFTEN) {
-            match self.client.begin_overwriting(self.file, state.time_written().map(nanos)).await {
+            match self
+                .client
+                .inner
+                .reports
+                .begin_overwriting(self.file, state.time_written().map(nanos))
+                .await
+            {
                 Ok(()) => return,
                 // Not all masters know the request yet.
                 Err(Error::Refused(_)) => state.overwrites_told = None,
@@ -113,7 +119,7 @@ impl OpenFile {
             (true, None) => self.client.change(inode_path(self.file), Changes::default()).await.map(drop),
             (false, Some(_)) => {
                 // The data is durable, so a writer does not wait for masters that cannot be reached.
-                self.client.send_reports_with_patience().await;
+                self.client.inner.reports.send_with_patience().await;
                 Ok(())
             }
             (false, None) => Ok(()),
@@ -131,7 +137,7 @@ impl OpenFile {
         let open = layout.chunks().last().filter(|c| c.config.sealed.is_none());
         let open = open.map(|chunk| (chunk.config.handle, chunk.length));
         let mtime_ns = state.time_written().map(nanos);
-        self.client.report_later(WriteReport { file: self.file, open, mtime_ns }).await;
+        self.client.inner.reports.queue(WriteReport { file: self.file, open, mtime_ns }).await;
         Ok(mtime_ns)
     }
 }

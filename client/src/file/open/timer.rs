@@ -75,7 +75,7 @@ impl Client {
     /// Has this called before each attempt to write. It calls `OpenFile::abandon` if locks are lost, which a machine
     /// that was suspended may not have noticed yet.
     pub fn look_before_sending(&self, look: impl Fn() + Send + Sync + 'static) {
-        let _ = self.inner.before_sending.set(Box::new(look));
+        self.inner.io.set_before_sending(Box::new(look));
     }
 
     /// Has what programs have written to files that they keep open sent now. Returns before that is done.

@@ -121,7 +121,7 @@ impl OpenFile {
         }
         self.begin_write(&mut state).await?;
         self.is_written(&mut state);
-        let deadline = self.client.deadline();
+        let deadline = self.client.inner.masters.deadline();
         let (appender, offset) = loop {
             state.layout = None;
             let mut appender = match state.appender.take() {
@@ -147,7 +147,7 @@ impl OpenFile {
     /// Has the masters drop what describes the old data, if anything does.
     pub(super) async fn begin_write(&self, state: &mut State) -> Result<()> {
         if state.is_described() {
-            Box::pin(self.client.begin_write(self.file)).await?;
+            Box::pin(self.client.inner.reports.begin_write(self.file)).await?;
         }
         state.was_described = false;
         Ok(())
