@@ -3,7 +3,7 @@
 use super::{ChunkIo, FailedAttempt};
 use crate::chunk::connections::Class;
 use crate::chunk::write::WRITE_LIMIT;
-use crate::support::backoff::RETRY;
+use crate::support::backoff::Backoff;
 use crate::support::error::ASK;
 use crate::{Error, Result};
 use client_core::RetryAction;
@@ -59,9 +59,8 @@ impl ChunkIo {
         snapshot: u64,
     ) -> BoxFuture<'a, Result<(u64, Serial)>> {
         Box::pin(async move {
-            let began = Instant::now();
-            let deadline = began + self.config.deadline;
-            let mut pause = RETRY.0;
+            let deadline = self.masters.deadline();
+            let mut backoff = Backoff::until(deadline);
             loop {
                 if let Some(sealed) = config.sealed {
                     return Ok((sealed, Serial(0)));
@@ -71,13 +70,11 @@ impl ChunkIo {
                     Err(miss) if miss.next == RetryAction::GiveUp => (miss.last, false),
                     Err(miss) => (miss.last, miss.silent),
                 };
-                if Instant::now() + pause >= deadline {
-                    let action = format!("{ASK}for the length of {}", config.handle);
-                    return Err(Error::Unknown { action, ms: began.elapsed().as_millis() as u64, last });
+                if backoff.is_over() {
+                    return Err(backoff.unknown(format!("{ASK}for the length of {}", config.handle), last));
                 }
                 self.refresh(config, snapshot, silent, deadline).await?;
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(RETRY.1);
+                backoff.pause().await;
             }
         })
     }
@@ -104,10 +101,9 @@ impl ChunkIo {
     /// Seals a chunk at its present length.
     pub fn seal(&self, handle: ChunkHandle) -> BoxFuture<'_, Result<u64>> {
         Box::pin(async move {
-            let began = Instant::now();
-            let deadline = began + self.config.deadline;
+            let deadline = self.masters.deadline();
+            let mut backoff = Backoff::until(deadline);
             let mut config = self.chunk_config(handle).await?;
-            let mut pause = RETRY.0;
             loop {
                 if let Some(sealed) = config.sealed {
                     return Ok(sealed);
@@ -116,13 +112,11 @@ impl ChunkIo {
                     Ok(length) => return Ok(length),
                     Err(miss) => miss,
                 };
-                if Instant::now() + pause >= deadline {
-                    let (action, ms) = (format!("seal {handle}"), began.elapsed().as_millis() as u64);
-                    return Err(Error::Unknown { action, ms, last: miss.last });
+                if backoff.is_over() {
+                    return Err(backoff.unknown(format!("seal {handle}"), miss.last));
                 }
                 self.refresh(&mut config, 0, miss.silent, deadline).await?;
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(RETRY.1);
+                backoff.pause().await;
             }
         })
     }
@@ -162,24 +156,21 @@ impl ChunkIo {
     }
 
     async fn tell_one_cut(&self, mut config: ChunkConfig, within: bool, deadline: Instant) -> Result<()> {
-        let (began, handle, mut pause) = (Instant::now(), config.handle, RETRY.0);
+        let (handle, mut backoff) = (config.handle, Backoff::until(deadline));
         let told = async {
             loop {
                 let miss = match self.end_at(&config, ClientChunk::Truncated { handle, within }).await {
                     Err(miss) if miss.refusal.as_ref().is_none_or(|r| r.code != Code::NoSuchChunk) => miss,
                     _ => return Ok(()),
                 };
-                if Instant::now() + pause >= deadline {
-                    let action = format!("tell of a cut of {handle}");
-                    let ms = began.elapsed().as_millis() as u64;
-                    return Err(Error::Unknown { action, ms, last: miss.last });
+                if backoff.is_over() {
+                    return Err(backoff.unknown(format!("tell of a cut of {handle}"), miss.last));
                 }
                 match self.refresh(&mut config, 0, miss.silent, deadline).await {
                     Err(Error::Refused(r)) if r.code == Code::NoSuchChunk => {}
                     refreshed => refreshed?,
                 }
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(RETRY.1);
+                backoff.pause().await;
             }
         };
         tokio::time::timeout(GONE, told).await.unwrap_or(Ok(()))

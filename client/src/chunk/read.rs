@@ -3,7 +3,7 @@
 
 use super::ChunkIo;
 use crate::chunk::connections::{Class, is_far};
-use crate::support::backoff::RETRY;
+use crate::support::backoff::Backoff;
 use crate::{Error, Result};
 use bytes::Bytes;
 use client_core::replica_choice::{first_asked, in_turn};
@@ -99,9 +99,9 @@ impl ChunkIo {
         len: u32,
     ) -> BoxFuture<'a, Result<Vec<Bytes>>> {
         Box::pin(async move {
-            let deadline = Instant::now() + self.config.deadline;
+            let deadline = self.masters.deadline();
             let mut config = config.clone();
-            let mut pause = RETRY.0;
+            let mut backoff = Backoff::until(deadline);
             let mut tries = 0;
             loop {
                 if self.reads_here() && snapshot == 0 {
@@ -115,7 +115,7 @@ impl ChunkIo {
                     Ok(data) => return Ok(data),
                     Err(miss) => miss,
                 };
-                if Instant::now() + pause >= deadline {
+                if backoff.is_over() {
                     return Err(Error::Unreadable { what: config.handle.to_string(), last });
                 }
                 self.counts.on_retry();
@@ -124,8 +124,7 @@ impl ChunkIo {
                 // No replica has answered. The servers may have restarted with other addresses.
                 self.stores().await?;
                 order.iter().for_each(|store| self.conns.needs(self.masters.cluster(), *store));
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(RETRY.1);
+                backoff.pause().await;
                 tries += 1;
             }
         })

@@ -2,7 +2,7 @@
 
 use super::{ChunkIo, FailedAttempt};
 use crate::chunk::connections::Class;
-use crate::support::backoff::RETRY;
+use crate::support::backoff::Backoff;
 use crate::support::boot_time::boot_time;
 use crate::support::in_flight::{OpenRequest, Requests};
 use crate::{Error, Result};
@@ -121,7 +121,7 @@ impl ChunkIo {
         let request = open.id();
         let began = Instant::now();
         let deadline = began + self.config.deadline;
-        let mut pause = RETRY.0;
+        let mut backoff = Backoff::until(deadline);
         let mut chain = self.chain(config);
         let inline = (data.len() <= INLINE_BYTES_MAX).then(|| Piece::of(&data));
         let mut pushed = inline.is_some();
@@ -195,7 +195,7 @@ impl ChunkIo {
                 continue;
             }
             let lost = refused.is_some() && miss.next == RetryAction::PushAgain;
-            if lost || Instant::now() + pause >= deadline {
+            if lost || backoff.is_over() {
                 return unknown(refused.map_or(miss.last, |r| r.to_string()));
             }
             match miss.next {
@@ -225,8 +225,7 @@ impl ChunkIo {
                 }
                 RetryAction::Wait | RetryAction::Elsewhere | RetryAction::GiveUp => {}
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(RETRY.1);
+            backoff.pause().await;
         }
     }
 

@@ -2,14 +2,14 @@
 
 use crate::layout::has_chunk_changed;
 use crate::metadata::length_reports::{is_described, nanos};
-use crate::support::backoff::RETRY;
+use crate::support::backoff::Backoff;
 use crate::{Client, Error, ExactStat, Result};
 use bytes::Bytes;
 use client_core::Layout;
 use common::limits::WRITE_BYTES_MAX;
 use common::wire::client_master::{Attr, Mutation, WriteReport};
 use common::{ChunkHandle, Code, FileId};
-use std::time::{Instant, SystemTime};
+use std::time::SystemTime;
 
 impl Client {
     /// Writes at an offset of an existing file, and extends it if necessary.
@@ -19,14 +19,13 @@ impl Client {
 
     /// Truncates a file, or extends it with zeros. Returns its new state.
     pub async fn truncate(&self, path: &[u8], length: u64) -> Result<ExactStat> {
-        let (deadline, mut pause) = (self.inner.masters.deadline(), RETRY.0);
+        let mut backoff = Backoff::until(self.inner.masters.deadline());
         loop {
             let known = self.lookup_with_chunk(path).await?;
             match self.inner.layouts.truncate(known, length).await {
                 // An appender has added a chunk in the meantime, or another client has truncated the file.
-                Err(e) if has_chunk_changed(&e) && Instant::now() + pause < deadline => {
-                    tokio::time::sleep(pause).await;
-                    pause = (pause * 2).min(RETRY.1);
+                Err(e) if has_chunk_changed(&e) && !backoff.is_over() => {
+                    backoff.pause().await;
                 }
                 done => return done,
             }

@@ -7,7 +7,7 @@
 //! changes are accepted for so much longer.
 
 use super::Masters;
-use crate::support::backoff::RETRY;
+use crate::support::backoff::FIRST_PAUSE;
 use crate::{Error, Result};
 use common::Code;
 use common::wire::client_master::{Condition, MasterReply, MasterRequest, Mutation};
@@ -70,10 +70,10 @@ impl Masters {
                 // The leader's clock is ahead of the reading, or the masters were restored to an earlier version.
                 Err(Error::Refused(refusal))
                     if matches!(refusal.code, Code::Busy | Code::UnknownVersion | Code::BadBody)
-                        && Instant::now() + RETRY.0 < last =>
+                        && Instant::now() + FIRST_PAUSE < last =>
                 {
                     self.leader_clock.set(None);
-                    tokio::time::sleep(RETRY.0).await;
+                    tokio::time::sleep(FIRST_PAUSE).await;
                 }
                 done => return done,
             }

@@ -1,6 +1,34 @@
-//! The pauses between the attempts of a request.
+//! The pauses between the attempts of a request. They double, and end before its deadline.
 
-use std::time::Duration;
+use crate::Error;
+use std::time::{Duration, Instant};
 
-/// Pause between two attempts: the first, and the maximum.
-pub(crate) const RETRY: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(100));
+pub(crate) const FIRST_PAUSE: Duration = Duration::from_millis(2);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+
+pub(crate) struct Backoff {
+    began: Instant,
+    deadline: Instant,
+    pause: Duration,
+}
+
+impl Backoff {
+    pub fn until(deadline: Instant) -> Backoff {
+        Backoff { began: Instant::now(), deadline, pause: FIRST_PAUSE }
+    }
+
+    /// Whether no time would be left for an attempt after the next pause.
+    pub fn is_over(&self) -> bool {
+        Instant::now() + self.pause >= self.deadline
+    }
+
+    pub async fn pause(&mut self) {
+        tokio::time::sleep(self.pause).await;
+        self.pause = (self.pause * 2).min(PAUSE_MAX);
+    }
+
+    /// The error for a request that is given up without an answer. `last` is the result of its last attempt.
+    pub fn unknown(&self, action: String, last: String) -> Error {
+        Error::Unknown { action, ms: self.began.elapsed().as_millis() as u64, last }
+    }
+}

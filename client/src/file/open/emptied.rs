@@ -8,7 +8,7 @@ use super::{OpenFile, State};
 use crate::chunk::write::locks_are_lost;
 use crate::layout::allocation::has_no_room;
 use crate::layout::has_chunk_changed;
-use crate::support::backoff::RETRY;
+use crate::support::backoff::FIRST_PAUSE;
 use crate::{Error, ExactStat, Result};
 use client_core::Layout;
 use common::wire::client_master::ChunkInfo;
@@ -101,7 +101,7 @@ impl OpenFile {
                 Ok(None) => {}
                 Err(e) if has_chunk_changed(&e) && Instant::now() < deadline => {
                     state.layout = None;
-                    tokio::time::sleep(RETRY.0).await;
+                    tokio::time::sleep(FIRST_PAUSE).await;
                 }
                 Err(e) => return Err(e),
             }

@@ -3,7 +3,7 @@
 use super::{OpenFile, State, UNIT_BYTES};
 use crate::chunk::write::locks_are_lost;
 use crate::layout::has_chunk_changed;
-use crate::support::backoff::RETRY;
+use crate::support::backoff::FIRST_PAUSE;
 use crate::support::inline_start::begin;
 use crate::{Error, Result};
 use bytes::Bytes;
@@ -81,7 +81,7 @@ impl OpenFile {
                 // Another client has truncated the file or written to it: look at it again.
                 Err(e) if has_chunk_changed(&e) && Instant::now() < deadline => {
                     state.layout = None;
-                    tokio::time::sleep(RETRY.0).await;
+                    tokio::time::sleep(FIRST_PAUSE).await;
                     None
                 }
                 place => place?,
