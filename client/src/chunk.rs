@@ -9,7 +9,7 @@ pub(crate) mod locate;
 pub(crate) mod read;
 pub(crate) mod write;
 
-use crate::masters::Masters;
+use crate::masters::{Masters, unpack};
 use crate::support::counts::Counts;
 use crate::support::in_flight::Requests;
 use crate::{Config, Error, Result};
@@ -114,21 +114,16 @@ impl ChunkIo {
 
     /// Asks the masters for all stores, and remembers their addresses.
     pub async fn stores(&self) -> Result<Vec<StoreInfo>> {
-        match self.masters.ask(MasterRequest::Stores).await? {
-            MasterReply::Stores { stores, .. } => {
-                self.conns.set_table(&stores);
-                Ok(stores)
-            }
-            _ => Err(Error::unexpected("stores")),
-        }
+        let MasterReply::Stores { stores, .. } = self.masters.ask(MasterRequest::Stores).await? else {
+            return Err(Error::Unexpected("stores"));
+        };
+        self.conns.set_table(&stores);
+        Ok(stores)
     }
 
     /// The configuration of a chunk.
     pub async fn chunk_config(&self, handle: ChunkHandle) -> Result<ChunkConfig> {
-        match self.masters.ask(MasterRequest::Config { handle, snapshot: 0 }).await? {
-            MasterReply::Config(config) => Ok(config),
-            _ => Err(Error::unexpected("config")),
-        }
+        unpack!(self.masters.ask(MasterRequest::Config { handle, snapshot: 0 }).await?, Config, "config")
     }
 
     /// Asks the masters where the stores are now. Without an answer, the known addresses are tried.
@@ -176,7 +171,7 @@ impl ChunkIo {
                     let sealed = config.sealed.or(now.sealed);
                     *config = ChunkConfig { sealed, ..now };
                 }
-                Ok(_) => return Err(Error::unexpected("config")),
+                Ok(_) => return Err(Error::Unexpected("config")),
                 // Too few replicas are live. They may return before the deadline.
                 Err(Error::Refused(r)) if r.code == Code::Frozen => {}
                 Err(e) => return Err(e),

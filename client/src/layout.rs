@@ -60,7 +60,7 @@ impl Layouts {
             let limit = common::limits::LAYOUT_PAGE_MAX;
             let request = MasterRequest::Layout { file, from: chunks.len() as u32, limit };
             let MasterReply::Layout { chunks: page, count } = self.masters.ask(request).await? else {
-                return Err(Error::unexpected("layout"));
+                return Err(Error::Unexpected("layout"));
             };
             // A hole was filled or punched between two pages.
             let end = chunks.last().map_or(0, |last| last.start + last.length);

@@ -41,6 +41,17 @@ const FORGOTTEN: &str =
 /// If a request takes longer, the log says so. An election takes less.
 const SLOW: Duration = Duration::from_secs(5);
 
+/// The content of a `MasterReply` of this variant. Any other variant is `Error::Unexpected` for the action.
+macro_rules! unpack {
+    ($reply:expr, $variant:ident, $action:expr) => {
+        match $reply {
+            common::wire::client_master::MasterReply::$variant(content) => Ok(content),
+            _ => Err(crate::Error::Unexpected($action)),
+        }
+    };
+}
+pub(crate) use unpack;
+
 /// The client's connection to the leader, and what goes with each request. Background tasks hold it weakly, and end
 /// with it.
 pub(crate) struct Masters {
@@ -174,20 +185,32 @@ impl Masters {
         self.in_foreground(self.mutate_until(mutation, self.deadline())).await
     }
 
+    /// Collects the pages of a list. `request` asks for what follows the last item so far. `page` returns the items
+    /// of a reply, and whether more may follow.
+    pub async fn ask_pages<T>(
+        self: &Arc<Self>,
+        request: impl Fn(Option<&T>) -> MasterRequest,
+        page: impl Fn(MasterReply) -> Result<(Vec<T>, bool)>,
+    ) -> Result<Vec<T>> {
+        let mut all = vec![];
+        loop {
+            let (items, more) = page(self.ask(request(all.last())).await?)?;
+            let is_last = !more || items.is_empty();
+            all.extend(items);
+            if is_last {
+                return Ok(all);
+            }
+        }
+    }
+
     /// The state of the cluster, from the leader.
     pub async fn status(self: &Arc<Self>) -> Result<Status> {
-        match self.ask(MasterRequest::Status).await? {
-            MasterReply::Status(status) => Ok(status),
-            _ => Err(Error::unexpected("status")),
-        }
+        unpack!(self.ask(MasterRequest::Status).await?, Status, "status")
     }
 
     /// The attributes of a path.
     pub async fn attr(self: &Arc<Self>, path: &[u8]) -> Result<Attr> {
-        match self.ask(MasterRequest::Stat { path: path.into() }).await? {
-            MasterReply::Attr(attr) => Ok(attr),
-            _ => Err(Error::unexpected("stat")),
-        }
+        unpack!(self.ask(MasterRequest::Stat { path: path.into() }).await?, Attr, "stat")
     }
 
     /// A request with what the masters need to know about this client: the id under which it has delegations, for requests

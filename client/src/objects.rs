@@ -17,6 +17,7 @@ pub(crate) use holds::Holds;
 pub use reader::{DataState, ObjectReader};
 pub use writer::{ObjectWriter, Staged};
 
+use crate::support::error::if_supported;
 use crate::{Client, Error, Result};
 use common::wire::client_master::{MasterReply, MasterRequest, Mutation};
 use common::wire::encoded_len;
@@ -129,7 +130,7 @@ impl Bucket {
         let request = StatObject { bucket: self.at.clone(), key: key.into(), to_write };
         match self.client.ask(MasterRequest::StatObject(request)).await? {
             MasterReply::Object(ObjectReply::Object(object)) => Ok(*object),
-            _ => Err(Error::unexpected("look up an object")),
+            _ => Err(Error::Unexpected("look up an object")),
         }
     }
 
@@ -146,19 +147,18 @@ impl Bucket {
         let cut = |text: &[u8]| text[..text.len().min(2 * KEY_BYTES_MAX)].to_vec();
         let (bucket, prefix, after) = (self.at.clone(), cut(prefix), cut(after));
         let request = ListObjects { bucket, prefix, after, delimited, limit };
-        let reply = match self.client.ask(MasterRequest::ListObjectsPlus(request.clone())).await {
-            // Masters of earlier builds do not tell which files are open.
-            Err(error) if error.code() == Some(Code::BadBody) => {
-                self.client.ask(MasterRequest::ListObjects(request)).await
-            }
-            reply => reply,
-        };
-        match reply? {
+        let reply =
+            match if_supported(self.client.ask(MasterRequest::ListObjectsPlus(request.clone())).await)? {
+                Some(reply) => reply,
+                // Masters of earlier builds do not tell which files are open.
+                None => self.client.ask(MasterRequest::ListObjects(request)).await?,
+            };
+        match reply {
             MasterReply::Object(ObjectReply::PagePlus(mut page, open)) => {
                 self.measure_page(&mut page, open).await.map(|()| page)
             }
             MasterReply::Object(ObjectReply::Page(page)) => Ok(page),
-            _ => Err(Error::unexpected("list objects")),
+            _ => Err(Error::Unexpected("list objects")),
         }
     }
 
@@ -210,7 +210,7 @@ impl Bucket {
         let put = PutObject { bucket, key, source, condition, tag, attributes, trash };
         match self.fenced(Mutation::PutObject(Box::new(put))).await? {
             MasterReply::Object(ObjectReply::Put(info)) => Ok(info),
-            _ => Err(Error::unexpected("put an object")),
+            _ => Err(Error::Unexpected("put an object")),
         }
     }
 
@@ -255,7 +255,7 @@ impl Bucket {
                 MasterReply::Object(ObjectReply::Deleted(codes)) if codes.len() == count => {
                     results.extend(codes)
                 }
-                _ => return Err(Error::unexpected("delete objects")),
+                _ => return Err(Error::Unexpected("delete objects")),
             }
         }
         Ok(results)

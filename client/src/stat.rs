@@ -1,9 +1,10 @@
 //! What lookups and listings return: attributes, with as much as is known of the chunks and the length.
 
+use crate::{Error, Result};
 use client_core::Layout;
 use client_core::names::Known;
 use common::Serial;
-use common::wire::client_master::{Attr, ChunkInfo, Entry, EntryPlus, FileKind, OVERWRITING};
+use common::wire::client_master::{Attr, ChunkInfo, Entry, EntryPlus, FileKind, MasterReply, OVERWRITING};
 
 /// What the masters know of a path.
 #[derive(Clone, Debug)]
@@ -19,6 +20,16 @@ pub struct CachedStat {
 }
 
 impl CachedStat {
+    pub(crate) fn new(attr: Attr, chunk: Option<ChunkInfo>) -> CachedStat {
+        CachedStat { attr, chunk, reported_length: None, read_ns: 0 }
+    }
+
+    /// The content of `MasterReply::AttrAndChunk`.
+    pub(crate) fn of_reply(reply: MasterReply, action: &'static str) -> Result<CachedStat> {
+        let MasterReply::AttrAndChunk { attr, chunk } = reply else { return Err(Error::Unexpected(action)) };
+        Ok(CachedStat::new(attr, chunk))
+    }
+
     /// Whether a later answer has the same length and last sequence number as the primary has reported.
     pub fn agrees(&self, seen: &ExactStat) -> bool {
         self.reported_length.is_some_and(|l| (l.length, l.serial) == (seen.attr.length, seen.serial))
@@ -39,7 +50,7 @@ impl CachedStat {
 
 impl From<Attr> for CachedStat {
     fn from(attr: Attr) -> CachedStat {
-        CachedStat { attr, chunk: None, reported_length: None, read_ns: 0 }
+        CachedStat::new(attr, None)
     }
 }
 
@@ -69,11 +80,7 @@ pub struct DirEntry {
 
 impl From<EntryPlus> for DirEntry {
     fn from(EntryPlus { name, attr, chunk, has_xattrs }: EntryPlus) -> DirEntry {
-        DirEntry {
-            name,
-            known: CachedStat { attr, chunk, reported_length: None, read_ns: 0 },
-            may_have_xattrs: has_xattrs,
-        }
+        DirEntry { name, known: CachedStat::new(attr, chunk), may_have_xattrs: has_xattrs }
     }
 }
 
@@ -121,6 +128,6 @@ impl ExactStat {
 
     /// The state of a new file without data, and with this chunk.
     pub fn of_new(attr: Attr, chunk: Option<ChunkInfo>) -> ExactStat {
-        CachedStat { attr, chunk, reported_length: None, read_ns: 0 }.into_new()
+        CachedStat::new(attr, chunk).into_new()
     }
 }

@@ -1,8 +1,9 @@
 //! Backups of the masters' state.
 
-use crate::{Client, Error, Result};
-use common::wire::client_master::{BACKUP_RULES, MasterReply, MasterRequest};
-use common::{Code, Refusal};
+use crate::masters::unpack;
+use crate::support::error::needs_upgrade;
+use crate::{Client, Result};
+use common::wire::client_master::{BACKUP_RULES, MasterRequest};
 
 /// A copy of the masters' state that is being read. It has the format of the file for `cairn master
 /// --recover`.
@@ -21,7 +22,7 @@ impl Client {
         if known < BACKUP_RULES {
             let why =
                 format!("the leading master knows rules {known}, backups need {BACKUP_RULES}: update it");
-            return Err(Refusal::new(Code::UnknownVersion, why).into());
+            return Err(needs_upgrade(why));
         }
         Ok(Backup { client: self, id: rand::random(), offset: 0 })
     }
@@ -33,12 +34,9 @@ impl Backup<'_> {
     /// # Errors
     /// `NotFound` if the leading master has changed in the meantime. Then begin a new copy.
     pub async fn next(&mut self) -> Result<Vec<u8>> {
-        match self.client.ask(MasterRequest::Backup { id: self.id, from: self.offset }).await? {
-            MasterReply::Backup(bytes) => {
-                self.offset += bytes.len() as u64;
-                Ok(bytes)
-            }
-            _ => Err(Error::unexpected("backup")),
-        }
+        let request = MasterRequest::Backup { id: self.id, from: self.offset };
+        let bytes = unpack!(self.client.ask(request).await?, Backup, "backup")?;
+        self.offset += bytes.len() as u64;
+        Ok(bytes)
     }
 }

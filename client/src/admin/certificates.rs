@@ -1,6 +1,7 @@
 //! Requests of administrators about the members of a cluster with certificates.
 
-use crate::support::error::ASK;
+use crate::admin::s3_keys::NO_S3_KEYS;
+use crate::support::error::{ASK, if_supported, needs_upgrade};
 use crate::{Client, ClientFile, Error, Result};
 use common::wire::Caller;
 use common::wire::access::{
@@ -42,22 +43,19 @@ impl Client {
     ) -> Result<(Principal, ClientFile)> {
         let masters = self.masters_with_certificates().await?;
         let key = public_key(secret).map_err(|error| Refusal::new(Code::BadArgument, error))?;
-        let keeps_history = matches!(role, Role::HistoryKeeper { .. });
+        // Earlier builds know all roles but these two.
+        let why = match role {
+            Role::HistoryKeeper { .. } => {
+                "the masters do not know clients that keep history yet: upgrade them"
+            }
+            _ => NO_S3_KEYS,
+        };
         // The masters give a key that they know already the same certificate, so the request can be repeated.
         let request = AccessRequest::Admit { applicant: Applicant { key, role, name: name.into() } };
-        let reply = match self.ask(MasterRequest::Access(request)).await {
-            // Earlier builds know all roles but these two.
-            Err(error) if error.code() == Some(Code::BadBody) && keeps_history => {
-                let why = "the masters do not know clients that keep history yet: upgrade them";
-                return Err(Refusal::new(Code::UnknownVersion, why).into());
-            }
-            Err(error) if error.code() == Some(Code::BadBody) => {
-                return Err(crate::admin::s3_keys::needs_upgrade());
-            }
-            reply => reply?,
-        };
+        let reply = if_supported(self.ask(MasterRequest::Access(request)).await)?
+            .ok_or_else(|| needs_upgrade(why))?;
         let MasterReply::Access(AccessReply::Certificate { who, der, authorities }) = reply else {
-            return Err(Error::unexpected("admit"));
+            return Err(Error::Unexpected("admit"));
         };
         let cluster = self.inner.masters.cluster();
         let file = ClientFile::of_member(cluster, &masters, &authorities, &der, secret);
@@ -67,27 +65,21 @@ impl Client {
     /// All members of the cluster that have a certificate.
     pub async fn members(&self) -> Result<Vec<MemberItem>> {
         self.masters_with_certificates().await?;
-        let mut all: Vec<MemberItem> = vec![];
-        loop {
-            let after = all.last().map(|member| member.who);
-            match self.ask(MasterRequest::Access(AccessRequest::Members { after })).await? {
-                MasterReply::Access(AccessReply::Members { items, more }) => {
-                    let more = more && !items.is_empty();
-                    all.extend(items);
-                    if !more {
-                        return Ok(all);
-                    }
-                }
-                _ => return Err(Error::unexpected("members")),
-            }
-        }
+        let request = |last: Option<&MemberItem>| {
+            MasterRequest::Access(AccessRequest::Members { after: last.map(|member| member.who) })
+        };
+        let page = |reply| match reply {
+            MasterReply::Access(AccessReply::Members { items, more }) => Ok((items, more)),
+            _ => Err(Error::Unexpected("members")),
+        };
+        self.inner.masters.ask_pages(request, page).await
     }
 
     /// For administrators: the clients that cannot destroy snapshots or the trash.
     pub async fn history_keepers(&self) -> Result<Vec<ClientNumber>> {
         match self.ask(MasterRequest::Access(AccessRequest::HistoryKeepers)).await {
             Ok(MasterReply::Access(AccessReply::HistoryKeepers(clients))) => Ok(clients),
-            Ok(_) => Err(Error::unexpected("list clients that keep history")),
+            Ok(_) => Err(Error::Unexpected("list clients that keep history")),
             // Masters of an earlier build have none.
             Err(error) if error.code() == Some(Code::BadBody) => Ok(vec![]),
             Err(error) => Err(error),
@@ -96,26 +88,21 @@ impl Client {
 
     /// Removes a member. When this returns, no server serves it any more.
     pub async fn remove_member(&self, who: Principal) -> Result<()> {
-        self.masters_with_certificates().await?;
-        self.ask(MasterRequest::Access(AccessRequest::Remove { who })).await.map(drop)
+        self.ask_about_access(AccessRequest::Remove { who }).await.map(drop)
     }
 
     /// Makes a new authority. All members get certificates of it by themselves; those of the earlier authority are
     /// accepted until `finish_rotation`.
     pub async fn rotate_authority(&self) -> Result<()> {
-        self.masters_with_certificates().await?;
-        self.ask(MasterRequest::Access(AccessRequest::Rotate)).await.map(drop)
+        self.ask_about_access(AccessRequest::Rotate).await.map(drop)
     }
 
     /// Ends trust in all authorities but the latest. Without `anyway`, the masters refuse while a member has no
     /// certificate of that one.
     pub async fn finish_rotation(&self, anyway: bool) -> Result<()> {
-        self.masters_with_certificates().await?;
-        let request = match anyway {
-            true => AccessRequest::FinishRotationAnyway,
-            false => AccessRequest::FinishRotation,
-        };
-        self.ask(MasterRequest::Access(request)).await.map(drop)
+        let request =
+            if anyway { AccessRequest::FinishRotationAnyway } else { AccessRequest::FinishRotation };
+        self.ask_about_access(request).await.map(drop)
     }
 
     /// Whether this client has a certificate.
@@ -157,16 +144,14 @@ impl Client {
 
     /// Sets whether callers need a certificate. When this returns, all stores act accordingly.
     pub async fn require_certificates(&self, required: bool) -> Result<()> {
-        self.masters_with_certificates().await?;
-        self.ask(MasterRequest::Access(AccessRequest::SetSecurity { required })).await.map(drop)
+        self.ask_about_access(AccessRequest::SetSecurity { required }).await.map(drop)
     }
 
     /// Who is connected to the leading master without a certificate.
     pub async fn callers_without_certificate(&self) -> Result<Vec<PlainCaller>> {
-        self.masters_with_certificates().await?;
-        match self.ask(MasterRequest::Access(AccessRequest::PlainCallers)).await? {
+        match self.ask_about_access(AccessRequest::PlainCallers).await? {
             MasterReply::Access(AccessReply::PlainCallers(callers)) => Ok(callers),
-            _ => Err(Error::unexpected("callers without a certificate")),
+            _ => Err(Error::Unexpected("callers without a certificate")),
         }
     }
 
@@ -177,12 +162,17 @@ impl Client {
         let (_, authorities) = self.inner.masters.certify().await?;
         // Until a rotation is finished, the masters show certificates of the earlier authority.
         let (Some(addr), Some(authority)) = (addrs.into_iter().next(), authorities.last()) else {
-            return Err(Error::unexpected("certify"));
+            return Err(Error::Unexpected("certify"));
         };
         let token = Token::new(addr, self.inner.masters.cluster(), *authority);
         let request = AccessRequest::MakeToken { hash: token.hash(), masters };
         self.ask(MasterRequest::Access(request)).await?;
         Ok(token.to_string())
+    }
+
+    async fn ask_about_access(&self, request: AccessRequest) -> Result<MasterReply> {
+        self.masters_with_certificates().await?;
+        self.ask(MasterRequest::Access(request)).await
     }
 
     /// The addresses of all masters, the leader's first, if they can have certificates. Masters of an earlier
@@ -192,7 +182,7 @@ impl Client {
         if status.rules.0 < ACCESS_RULES {
             let about =
                 "not all masters know certificates yet; `cairn admin status` names those that are waited for";
-            return Err(Refusal::new(Code::UnknownVersion, about).into());
+            return Err(needs_upgrade(about));
         }
         Ok(addresses(status))
     }

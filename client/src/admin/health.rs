@@ -1,9 +1,10 @@
 //! The health of a cluster, also while its masters have no leader.
 
+use crate::support::error::needs_upgrade;
 use crate::{Client, Error, Result};
 use common::wire::client_master::{MasterReply, MasterRequest, Mutation, SIZE_RULES};
 use common::wire::health::HealthReport;
-use common::{Code, Refusal, no_leader};
+use common::{Code, no_leader};
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
@@ -52,11 +53,11 @@ impl Client {
         };
         match answer {
             Ok(MasterReply::HealthReport(report)) => Ok(report),
-            Ok(_) => Err(Error::unexpected("health report")),
+            Ok(_) => Err(Error::Unexpected("health report")),
             Err(Error::Refused(refusal)) if refusal.code == Code::BadBody => {
                 let why =
                     "the masters are of an earlier version, which does not report problems; update them";
-                Err(Refusal::new(Code::UnknownVersion, why).into())
+                Err(needs_upgrade(why))
             }
             Err(Error::Refused(refusal)) if !refusal.code.is_of_no_leader() => Err(refusal.into()),
             Err(_) => Ok(without_leader(self.statuses().await)),

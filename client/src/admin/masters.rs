@@ -1,11 +1,10 @@
 //! The state of single masters, and changes of their group.
 
 use crate::masters::STATUS_LIMIT;
-use crate::support::error::ASK;
+use crate::support::error::{ASK, needs_upgrade};
 use crate::{Client, Error, Result};
 use common::wire::client_master::{MasterChange, MasterIdentity, MasterReply, MasterRequest, Status};
 use common::wire::slow::SlowRequest;
-use common::{Code, Refusal};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -61,7 +60,7 @@ impl Client {
         match conn.call::<_, MasterReply>(&request, 0, vec![], STATUS_LIMIT).await {
             Ok((MasterReply::SlowRequests(requests), _)) => Ok(requests),
             Ok((MasterReply::Refused { code, about, .. }, _)) => Err(common::Refusal { code, about }.into()),
-            Ok(_) => Err(Error::unexpected("slow requests")),
+            Ok(_) => Err(Error::Unexpected("slow requests")),
             Err(e) => Err(late(e.to_string())),
         }
     }
@@ -97,7 +96,7 @@ impl Client {
             MasterChange::Lead { id } => MasterRequest::TransferLeader { id },
             _ => {
                 let why = "not all masters know this change yet; `cairn admin status` names those that are waited for";
-                return Err(Refusal::new(Code::UnknownVersion, why).into());
+                return Err(needs_upgrade(why));
             }
         };
         self.inner.masters.ask_until(&request, deadline).await.map(drop)

@@ -1,6 +1,7 @@
 //! Inspects chunks and their replicas.
 
 use crate::chunk::control::ReplicaView;
+use crate::masters::unpack;
 use crate::{Client, Error, Result};
 use common::wire::ChunkConfig;
 use common::wire::client_master::{ChunkReport, Health, MasterReply, MasterRequest, RepairItem};
@@ -11,25 +12,19 @@ impl Client {
     pub async fn repairs(&self) -> Result<(Vec<RepairItem>, u64)> {
         match self.ask(MasterRequest::Repairs).await? {
             MasterReply::Repairs { items, count } => Ok((items, count)),
-            _ => Err(Error::unexpected("repairs")),
+            _ => Err(Error::Unexpected("repairs")),
         }
     }
 
     /// How many chunks have how many live replicas. Masters of earlier versions do not answer this
     /// (`HEALTH_RULES`).
     pub async fn health(&self) -> Result<Health> {
-        match self.ask(MasterRequest::Health).await? {
-            MasterReply::Health(health) => Ok(health),
-            _ => Err(Error::unexpected("health")),
-        }
+        unpack!(self.ask(MasterRequest::Health).await?, Health, "health")
     }
 
     /// Everything that the leader knows of a chunk.
     pub async fn explain(&self, handle: ChunkHandle) -> Result<ChunkReport> {
-        match self.ask(MasterRequest::Explain { handle }).await? {
-            MasterReply::Explained(story) => Ok(story),
-            _ => Err(Error::unexpected("explain")),
-        }
+        unpack!(self.ask(MasterRequest::Explain { handle }).await?, Explained, "explain")
     }
 
     /// The configuration of a chunk.

@@ -1,29 +1,29 @@
 //! S3 keys: clients with a shared secret, which gateways check.
 
+use crate::masters::unpack;
 use crate::objects::S3Key;
+use crate::support::error::{if_supported, needs_upgrade};
 use crate::{Client, Error, Result};
+use common::ClientNumber;
 use common::wire::access::{AccessReply, AccessRequest};
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common::wire::s3_keys::{NewS3Key, S3KeyItem};
-use common::{ClientNumber, Code, Refusal};
+
+/// For masters that know neither S3 keys nor gateways.
+pub(super) const NO_S3_KEYS: &str = "the masters do not know S3 keys and gateways yet: upgrade them";
 
 impl Client {
     /// The valid S3 keys whose directories lie within that of this client, which must be a gateway.
     pub async fn s3_keys(&self) -> Result<Vec<S3Key>> {
-        let mut all: Vec<S3Key> = vec![];
-        loop {
-            let request = AccessRequest::S3Keys { after: all.last().map(|key| key.client) };
-            let (items, more) = match self.ask_about_s3(request).await? {
-                Some(AccessReply::S3Keys { items, more }) => (items, more),
-                Some(_) => return Err(Error::unexpected("fetch S3 keys")),
-                None => return Err(needs_upgrade()),
-            };
-            let is_last = !more || items.is_empty();
-            all.extend(items);
-            if is_last {
-                return Ok(all);
-            }
-        }
+        let request = |last: Option<&S3Key>| {
+            MasterRequest::Access(AccessRequest::S3Keys { after: last.map(|key| key.client) })
+        };
+        let page = |reply| match reply {
+            MasterReply::Access(AccessReply::S3Keys { items, more }) => Ok((items, more)),
+            _ => Err(Error::Unexpected("fetch S3 keys")),
+        };
+        if_supported(self.inner.masters.ask_pages(request, page).await)?
+            .ok_or_else(|| needs_upgrade(NO_S3_KEYS))
     }
 
     /// Adds an S3 key, as an administrator. `remove_member` ends it.
@@ -31,8 +31,8 @@ impl Client {
         key.check()?;
         match self.ask_about_s3(AccessRequest::AddS3Key(key)).await? {
             Some(AccessReply::S3KeyAdded(client)) => Ok(client),
-            Some(_) => Err(Error::unexpected("add an S3 key")),
-            None => Err(needs_upgrade()),
+            Some(_) => Err(Error::Unexpected("add an S3 key")),
+            None => Err(needs_upgrade(NO_S3_KEYS)),
         }
     }
 
@@ -43,7 +43,7 @@ impl Client {
             let request = AccessRequest::S3KeyItems { known_to, after: all.last().map(|key| key.client) };
             let (items, more) = match self.ask_about_s3(request).await? {
                 Some(AccessReply::S3KeyItems { items, more }) => (items, more),
-                Some(_) => return Err(Error::unexpected("list S3 keys")),
+                Some(_) => return Err(Error::Unexpected("list S3 keys")),
                 None => (vec![], false),
             };
             let is_last = !more || items.is_empty();
@@ -58,24 +58,14 @@ impl Client {
     pub async fn gateways(&self) -> Result<Vec<ClientNumber>> {
         match self.ask_about_s3(AccessRequest::Gateways).await? {
             Some(AccessReply::Gateways(gateways)) => Ok(gateways),
-            Some(_) => Err(Error::unexpected("list gateways")),
+            Some(_) => Err(Error::Unexpected("list gateways")),
             None => Ok(vec![]),
         }
     }
 
     /// The answer; `None` from masters of an earlier build, which cannot decode the request.
     async fn ask_about_s3(&self, request: AccessRequest) -> Result<Option<AccessReply>> {
-        match self.ask(MasterRequest::Access(request)).await {
-            Ok(MasterReply::Access(reply)) => Ok(Some(reply)),
-            Ok(_) => Err(Error::unexpected("ask about S3 keys")),
-            Err(error) if error.code() == Some(Code::BadBody) => Ok(None),
-            Err(error) => Err(error),
-        }
+        let reply = if_supported(self.ask(MasterRequest::Access(request)).await)?;
+        reply.map(|reply| unpack!(reply, Access, "ask about S3 keys")).transpose()
     }
-}
-
-/// For masters that know neither S3 keys nor gateways.
-pub(crate) fn needs_upgrade() -> Error {
-    Refusal::new(Code::UnknownVersion, "the masters do not know S3 keys and gateways yet: upgrade them")
-        .into()
 }

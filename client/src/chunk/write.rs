@@ -344,7 +344,7 @@ impl ChunkIo {
                 let miss = FailedAttempt::refused(refusal.clone());
                 if miss.next == RetryAction::GiveUp { Ok(Err(refusal.into())) } else { Err(miss) }
             }
-            _ => Ok(Err(Error::unexpected("write"))),
+            _ => Ok(Err(Error::Unexpected("write"))),
         }
     }
 }

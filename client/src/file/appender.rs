@@ -1,5 +1,6 @@
 //! Appends records to a file, to which other clients may append at the same time.
 
+use crate::masters::unpack;
 use crate::metadata::length_reports::{GATHER_APPENDS, is_described, nanos};
 use crate::{Client, Error, Result};
 use bytes::Bytes;
@@ -49,7 +50,7 @@ impl Appender {
                 let appender = Appender::at_end(client, attr.file, chunk, attr.chunk_bytes);
                 Ok(Appender { reports: true, is_described: is_described(&attr), ..appender })
             }
-            _ => Err(Error::unexpected("open for append")),
+            _ => Err(Error::Unexpected("open for append")),
         }
     }
 
@@ -146,9 +147,8 @@ impl Appender {
         let index = last.map_or(0, |c| c.index + 1);
         let near = self.client.inner.config.rack.clone();
         let mutation = Mutation::AddChunk { file: self.file, index, declare: None, near };
-        let MasterReply::Chunk(chunk) = self.client.inner.layouts.make_chunk(mutation, false).await? else {
-            return Err(Error::unexpected("add a chunk"));
-        };
+        let chunk =
+            unpack!(self.client.inner.layouts.make_chunk(mutation, false).await?, Chunk, "add a chunk")?;
         self.chunk_bytes = self.client.inner.layouts.chunk_bytes(self.file, index, self.chunk_bytes).await;
         Ok(chunk)
     }

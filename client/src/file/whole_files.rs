@@ -127,7 +127,7 @@ pub(crate) async fn create_with(client: &Client, path: &[u8], data: &[u8]) -> Re
     };
     let MasterReply::AttrAndChunk { attr, chunk } = client.inner.layouts.make_chunk(mutation, false).await?
     else {
-        return Err(Error::unexpected("create"));
+        return Err(Error::Unexpected("create"));
     };
     let Some(chunk) = chunk.filter(|_| !data.is_empty()) else {
         return Ok(());

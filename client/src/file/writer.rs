@@ -1,5 +1,6 @@
 //! Writes a new file as a stream, and gives it its name when all data is durable.
 
+use crate::masters::unpack;
 use crate::{Client, Error, Result};
 use bytes::{Bytes, BytesMut};
 use client_core::InFlightLimit;
@@ -75,10 +76,10 @@ impl FileWriter {
         let MasterReply::AttrAndChunk { attr, chunk } =
             self.client.inner.layouts.make_chunk(mutation, false).await?
         else {
-            return Err(Error::unexpected("create"));
+            return Err(Error::Unexpected("create"));
         };
         if has_bytes && chunk.is_none() {
-            return Err(Error::unexpected("create a file with a chunk"));
+            return Err(Error::Unexpected("create a file with a chunk"));
         }
         (self.file, self.chunk_bytes, self.chunk) = (Some(attr.file), attr.chunk_bytes, chunk);
         Ok(attr.file)
@@ -166,9 +167,8 @@ impl FileWriter {
         let declare = (index > 0).then_some(self.in_chunk);
         let near = self.client.inner.config.rack.clone();
         let mutation = Mutation::AddChunk { file, index, declare, near };
-        let MasterReply::Chunk(chunk) = self.client.inner.layouts.make_chunk(mutation, false).await? else {
-            return Err(Error::unexpected("add a chunk"));
-        };
+        let chunk =
+            unpack!(self.client.inner.layouts.make_chunk(mutation, false).await?, Chunk, "add a chunk")?;
         self.chunk = Some(chunk);
         self.before += self.in_chunk;
         self.in_chunk = 0;
@@ -200,10 +200,8 @@ impl FileWriter {
 
     async fn add_hole(&mut self, length: u64) -> Result<()> {
         let (file, index) = self.end_chunk().await?;
-        let MasterReply::Chunk(hole) = self.client.mutate(Mutation::AddHole { file, index, length }).await?
-        else {
-            return Err(Error::unexpected("add a hole"));
-        };
+        let reply = self.client.mutate(Mutation::AddHole { file, index, length }).await?;
+        let hole = unpack!(reply, Chunk, "add a hole")?;
         (self.before, self.in_chunk) = (self.len(), hole.length);
         self.chunk = Some(hole);
         Ok(())
@@ -258,7 +256,7 @@ impl FileWriter {
         self.file = None;
         match self.client.inner.masters.mutate_in_time(mutation).await {
             Ok(MasterReply::Attr(attr)) => Ok(attr),
-            Ok(_) => Err(Error::unexpected("publish")),
+            Ok(_) => Err(Error::Unexpected("publish")),
             Err(error) => {
                 let is_final =
                     matches!(error, Error::Refused(_)) && !self.client.inner.masters.have_late_copies();

@@ -3,6 +3,7 @@
 
 use super::Layouts;
 use crate::chunk::AGAIN;
+use crate::masters::unpack;
 use crate::{Error, Result};
 use client_core::Layout;
 use common::limits::{CHUNK_BYTES_MAX, has_space};
@@ -75,10 +76,7 @@ impl Layouts {
             }
             done => done,
         };
-        match extended? {
-            MasterReply::Chunk(last) => Ok(last),
-            _ => Err(Error::unexpected("extend a file")),
-        }
+        unpack!(extended?, Chunk, "extend a file")
     }
 }
 

@@ -28,7 +28,7 @@ impl Layouts {
             let begin = Mutation::BeginClone { of: of.config.handle, snapshot, file, at };
             let (source, to) = match self.masters.mutate(begin).await {
                 Ok(MasterReply::Clone { of, to }) => (of, to),
-                Ok(_) => return Err(Error::unexpected("begin a clone")),
+                Ok(_) => return Err(Error::Unexpected("begin a clone")),
                 Err(Error::Refused(refusal)) => {
                     tracing::debug!(%refusal, "cannot share this chunk; copying its data");
                     return Ok(None);
@@ -45,7 +45,7 @@ impl Layouts {
                 Ok(length) => {
                     match self.masters.mutate(Mutation::EndClone { to: fork, length: Some(length) }).await {
                         Ok(MasterReply::Chunk(chunk)) => return Ok(Some(chunk)),
-                        Ok(_) => return Err(Error::unexpected("end a clone")),
+                        Ok(_) => return Err(Error::Unexpected("end a clone")),
                         Err(Error::Refused(refusal)) if refusal.code == Code::StaleEpoch => {}
                         Err(Error::Refused(_)) => return Ok(None),
                         Err(e) => return Err(e),

@@ -4,6 +4,7 @@
 
 use super::Layouts;
 use crate::chunk::control::GONE;
+use crate::masters::unpack;
 use crate::{CachedStat, Error, ExactStat, Result};
 use common::wire::client_master::{
     ChunkInfo, Condition, MasterReply, Mutation, PUNCH_CHUNKS_MAX, PUNCH_RULES,
@@ -28,10 +29,8 @@ impl Layouts {
         };
         let file = known.attr.file;
         let chunks = self.chunks_to_truncate(known, sealed, length).await?;
-        match self.remove_data(file, Mutation::Truncate { file, length }, chunks).await? {
-            MasterReply::Attr(attr) => Ok(attr.into()),
-            _ => Err(Error::unexpected("truncate a file")),
-        }
+        let reply = self.remove_data(file, Mutation::Truncate { file, length }, chunks).await?;
+        unpack!(reply, Attr, "truncate a file").map(ExactStat::from)
     }
 
     /// Removes all data of a file that has at most one chunk, with a single request. With `again`, the file
@@ -42,12 +41,8 @@ impl Layouts {
         let only = has.first().map(|chunk| chunk.config.handle);
         let near = self.rack.clone();
         match self.remove_data(file, Mutation::Empty { file, only, chunk: again, near }, has.to_vec()).await {
-            Ok(MasterReply::AttrAndChunk { attr, chunk }) => {
-                Ok(Some(CachedStat { attr, chunk, reported_length: None, read_ns: 0 }.into_new()))
-            }
-            Ok(_) => Err(Error::unexpected("empty a file")),
             Err(Error::Refused(r)) if r.code == Code::WrongChunkIndex => Ok(None),
-            Err(error) => Err(error),
+            reply => Ok(Some(CachedStat::of_reply(reply?, "empty a file")?.into_new())),
         }
     }
 

@@ -357,7 +357,7 @@ impl Masters {
         let request = MasterRequest::Access(AccessRequest::Certify);
         match self.ask_until(&request, Instant::now() + ASK_LIMIT).await? {
             MasterReply::Access(AccessReply::Certificate { der, authorities, .. }) => Ok((der, authorities)),
-            _ => Err(Error::unexpected("certify")),
+            _ => Err(Error::Unexpected("certify")),
         }
     }
 }

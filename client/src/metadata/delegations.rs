@@ -21,7 +21,7 @@ impl Client {
         match self.mutate(Mutation::Delegation(request)).await? {
             MasterReply::Delegation(reply) => Ok(Some(reply)),
             MasterReply::Done => Ok(None),
-            _ => Err(Error::unexpected("delegation")),
+            _ => Err(Error::Unexpected("delegation")),
         }
     }
 
@@ -30,7 +30,7 @@ impl Client {
     pub async fn delegation_recalls(&self, holder: ClientId, deadline: Instant) -> Result<DirectoryRecalls> {
         match self.inner.masters.ask_until(&MasterRequest::DelegationRecalls { holder }, deadline).await? {
             MasterReply::Delegation(DelegationReply::Recalls(recalls)) => Ok(recalls),
-            _ => Err(Error::unexpected("recalls of directories")),
+            _ => Err(Error::Unexpected("recalls of directories")),
         }
     }
 }

@@ -170,7 +170,7 @@ impl Reports {
         // them back.
         let reports = self.clone();
         let sent = tokio::spawn(async move { reports.send_all().await });
-        sent.await.unwrap_or_else(|_| Err(Error::unexpected("report writes")))
+        sent.await.unwrap_or(Err(Error::Unexpected("report writes")))
     }
 
     async fn send_all(&self) -> Result<()> {

@@ -1,5 +1,6 @@
 //! Lock delegations: ranges of files in which a mount may lock on behalf of its programs.
 
+use crate::masters::unpack;
 use crate::{Client, Error, Result};
 use common::limits::LIST_PAGE_MAX;
 use common::wire::client_master::{LockItem, MasterReply, MasterRequest, Mutation};
@@ -26,7 +27,7 @@ impl Client {
     ) -> Result<(LockRanges, bool)> {
         match self.mutate(Mutation::Claim { holder, of, range, patient }).await? {
             MasterReply::Claimed { ranges, wide } => Ok((ranges, wide)),
-            _ => Err(Error::unexpected("claim")),
+            _ => Err(Error::Unexpected("claim")),
         }
     }
 
@@ -49,10 +50,8 @@ impl Client {
     /// Asks which delegations this client shall return, and renews its lock lease. Refused with `ClientEnded`
     /// if the delegations are lost.
     pub async fn recalls(&self, holder: ClientId, deadline: Instant) -> Result<Vec<Lockable>> {
-        match self.inner.masters.ask_until(&MasterRequest::Recalls { holder }, deadline).await? {
-            MasterReply::Recalls(of) => Ok(of),
-            _ => Err(Error::unexpected("recalls")),
-        }
+        let reply = self.inner.masters.ask_until(&MasterRequest::Recalls { holder }, deadline).await?;
+        unpack!(reply, Recalls, "recalls")
     }
 
     /// Waits until a range can probably be delegated (`None`), or until the conflicting lock is known. With
@@ -65,26 +64,18 @@ impl Client {
         range: LockRange,
         patient: bool,
     ) -> Result<Option<LockRange>> {
-        match self.ask(MasterRequest::LockConflict { holder, of, range, patient }).await? {
-            MasterReply::LockConflict(other) => Ok(other),
-            _ => Err(Error::unexpected("locks")),
-        }
+        let reply = self.ask(MasterRequest::LockConflict { holder, of, range, patient }).await?;
+        unpack!(reply, LockConflict, "locks")
     }
 
     /// All lock delegations.
     pub async fn locks(&self) -> Result<Vec<LockItem>> {
-        let mut all: Vec<LockItem> = vec![];
-        loop {
-            let after = all.last().map(|item| (item.of, item.holder));
-            match self.ask(MasterRequest::Locks { after, limit: LIST_PAGE_MAX }).await? {
-                MasterReply::Locks { items, more } => {
-                    all.extend(items);
-                    if !more {
-                        return Ok(all);
-                    }
-                }
-                _ => return Err(Error::unexpected("locks")),
-            }
-        }
+        let after = |last: Option<&LockItem>| last.map(|item| (item.of, item.holder));
+        let request = |last: Option<&_>| MasterRequest::Locks { after: after(last), limit: LIST_PAGE_MAX };
+        let page = |reply| match reply {
+            MasterReply::Locks { items, more } => Ok((items, more)),
+            _ => Err(Error::Unexpected("locks")),
+        };
+        self.inner.masters.ask_pages(request, page).await
     }
 }

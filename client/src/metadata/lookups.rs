@@ -30,13 +30,10 @@ impl Client {
 
     /// What the masters know of a path.
     pub async fn lookup_with_chunk(&self, path: &[u8]) -> Result<CachedStat> {
-        match self.ask(MasterRequest::Lookup { path: path.into() }).await? {
-            MasterReply::AttrAndChunk { attr, chunk } => {
-                self.inner.last_chunks.remember(attr.file, chunk.as_ref());
-                Ok(CachedStat { attr, chunk, reported_length: None, read_ns: 0 })
-            }
-            _ => Err(Error::unexpected("look")),
-        }
+        let known =
+            CachedStat::of_reply(self.ask(MasterRequest::Lookup { path: path.into() }).await?, "look")?;
+        self.inner.last_chunks.remember(known.attr.file, known.chunk.as_ref());
+        Ok(known)
     }
 
     /// Completes a lookup with the length of an open file from its primary. If the file was truncated in the
@@ -96,7 +93,7 @@ impl Client {
         let request = MasterRequest::List { path: path.into(), after: after.into(), limit };
         match self.ask(request).await? {
             MasterReply::Entries { entries, more } => Ok((entries, more)),
-            _ => Err(Error::unexpected("list")),
+            _ => Err(Error::Unexpected("list")),
         }
     }
 
@@ -115,7 +112,7 @@ impl Client {
         }
         let request = MasterRequest::ListPlus { path: path.into(), after: after.into(), limit };
         let MasterReply::EntriesPlus { entries, more } = self.ask(request).await? else {
-            return Err(Error::unexpected("look in"));
+            return Err(Error::Unexpected("look in"));
         };
         for EntryPlus { attr, chunk, .. } in &entries {
             self.inner.last_chunks.remember(attr.file, chunk.as_ref());

@@ -84,7 +84,7 @@ impl Client {
                 (Some(Known { attr, chunk, lacks_xattrs: false, read_ns }), for_cache)
             }
             (MasterReply::Refused { .. }, for_cache) => (None, for_cache),
-            _ => return Err(Error::unexpected("look")),
+            _ => return Err(Error::Unexpected("look")),
         };
         if let Some(ForCache { read_ns, may, .. }) = for_cache {
             cache.names().on_answer(boot_time(), &asked, place, (known.clone(), read_ns), &may);
@@ -114,7 +114,7 @@ impl Client {
         let request = MasterRequest::ListPlus { path: inode_path(directory), after: after.into(), limit };
         let answer = self.inner.masters.ask_for_cache(request, &asked).await?;
         let (MasterReply::EntriesPlus { entries, more }, for_cache) = answer else {
-            return Err(Error::unexpected("look in"));
+            return Err(Error::Unexpected("look in"));
         };
         let read_ns = for_cache.as_ref().map_or(0, |cache| cache.read_ns);
         let known = |mut entry: EntryPlus| {

@@ -1,10 +1,11 @@
 //! Creates, renames and deletes files and directories, and restores them from the trash.
 
-use crate::{Changes, Client, Error, Result};
+use crate::masters::unpack;
+use crate::{Changes, Client, Result};
 use common::FileId;
 use common::limits::LIST_PAGE_MAX;
 use common::wire::client_master::{
-    Attr, ExpectedKind, MasterReply, MasterRequest, Mutation, REPLACE_RULES, SetTime, TrashEntry,
+    Attr, ExpectedKind, MasterRequest, Mutation, REPLACE_RULES, SetTime, TrashEntry,
 };
 use std::time::Instant;
 
@@ -73,15 +74,9 @@ impl Client {
 
     /// All entries of the trash, oldest first.
     pub async fn trash(&self) -> Result<Vec<TrashEntry>> {
-        let mut all: Vec<TrashEntry> = vec![];
-        loop {
-            let after = all.last().map_or((0, FileId(0)), TrashEntry::key);
-            match self.ask(MasterRequest::Trash { after, limit: LIST_PAGE_MAX }).await? {
-                MasterReply::Trash(page) if page.is_empty() => return Ok(all),
-                MasterReply::Trash(page) => all.extend(page),
-                _ => return Err(Error::unexpected("trash")),
-            }
-        }
+        let after = |last: Option<&TrashEntry>| last.map_or((0, FileId(0)), TrashEntry::key);
+        let request = |last: Option<&_>| MasterRequest::Trash { after: after(last), limit: LIST_PAGE_MAX };
+        self.inner.masters.ask_pages(request, |reply| Ok((unpack!(reply, Trash, "trash")?, true))).await
     }
 
     /// Deletes everything in the trash for good.

@@ -1,5 +1,6 @@
 //! Operations that only mounts need: owners, links, special files, extended attributes, open deleted files.
 
+use crate::masters::unpack;
 use crate::{Attr, CachedStat, Client, Error, ExactStat, Result};
 use common::limits::XATTR_VALUE_BYTES_MAX;
 use common::wire::client_master::{
@@ -54,19 +55,11 @@ impl Client {
     }
 
     pub(crate) async fn mutate_for_attr(&self, mutation: Mutation) -> Result<Attr> {
-        match self.mutate(mutation).await? {
-            MasterReply::Attr(attr) => Ok(attr),
-            _ => Err(Error::unexpected("change of the name space")),
-        }
+        unpack!(self.mutate(mutation).await?, Attr, "change of the name space")
     }
 
     pub(crate) async fn mutate_file(&self, mutation: Mutation) -> Result<CachedStat> {
-        match self.mutate(mutation).await? {
-            MasterReply::AttrAndChunk { attr, chunk } => {
-                Ok(CachedStat { attr, chunk, reported_length: None, read_ns: 0 })
-            }
-            _ => Err(Error::unexpected("change of a file")),
-        }
+        CachedStat::of_reply(self.mutate(mutation).await?, "change of a file")
     }
 
     /// Creates a directory with this owner.
@@ -147,10 +140,7 @@ impl Client {
 
     /// Extended attributes: names and values.
     pub async fn xattrs(&self, path: Vec<u8>) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
-        match self.ask(MasterRequest::Xattrs { path }).await? {
-            MasterReply::Xattrs(list) => Ok(list),
-            _ => Err(Error::unexpected("extended attributes")),
-        }
+        unpack!(self.ask(MasterRequest::Xattrs { path }).await?, Xattrs, "extended attributes")
     }
 
     /// Sets or removes an extended attribute. `there` says whether it must exist already (`Some(true)`) or
@@ -183,7 +173,7 @@ impl Client {
         for files in files.chunks(ORPHANS_MAX) {
             match self.ask(MasterRequest::Orphans { files: files.to_vec() }).await? {
                 MasterReply::Orphans(files) => orphans.extend(files),
-                _ => return Err(Error::unexpected("files without a name")),
+                _ => return Err(Error::Unexpected("files without a name")),
             }
         }
         Ok(orphans)

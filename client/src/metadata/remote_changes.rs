@@ -1,8 +1,9 @@
 //! Asks the masters for changes by other clients.
 
-use crate::{Client, Error, Result};
-use common::Code;
-use common::wire::client_master::{ChangedFiles, MasterReply, MasterRequest};
+use crate::masters::unpack;
+use crate::support::error::if_supported;
+use crate::{Client, Result};
+use common::wire::client_master::{ChangedFiles, MasterRequest};
 
 impl Client {
     /// Files and directories that other clients have changed since an earlier answer
@@ -10,11 +11,7 @@ impl Client {
     /// that does not report them.
     pub async fn changed_by_others(&self, since_ns: u64) -> Result<Option<ChangedFiles>> {
         let client = self.inner.masters.client();
-        match self.ask(MasterRequest::ChangedByOthers { client, since_ns }).await {
-            Ok(MasterReply::ChangedByOthers(changed)) => Ok(Some(changed)),
-            Ok(_) => Err(Error::unexpected("tell what others have changed")),
-            Err(Error::Refused(refusal)) if refusal.code == Code::BadBody => Ok(None),
-            Err(error) => Err(error),
-        }
+        let reply = if_supported(self.ask(MasterRequest::ChangedByOthers { client, since_ns }).await)?;
+        reply.map(|reply| unpack!(reply, ChangedByOthers, "tell what others have changed")).transpose()
     }
 }

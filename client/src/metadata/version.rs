@@ -1,7 +1,7 @@
 //! Waits until the masters have agreed on a state machine version.
 
+use crate::support::error::needs_upgrade;
 use crate::{Client, Error, Result};
-use common::{Code, Refusal};
 use std::time::{Duration, Instant};
 
 /// How often the masters are asked.
@@ -28,7 +28,7 @@ impl Client {
                             "master {id} at {addr} is of an earlier version: restart it with the new build, without `rules` in \
                              its configuration"
                         );
-                        return Err(Refusal::new(Code::UnknownVersion, why).into());
+                        return Err(needs_upgrade(why));
                     }
                     None if *votes => {
                         wanting =

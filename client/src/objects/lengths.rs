@@ -4,9 +4,9 @@
 
 use super::{Bucket, Condition, Object, ObjectInfo, ObjectPage};
 use crate::metadata::lookups::LENGTHS_AT_ONCE;
-use crate::{Attr, CachedStat, Error, Result};
+use crate::{CachedStat, Error, Result};
 use common::Code;
-use common::wire::client_master::{ChunkInfo, Mutation, WriteReport};
+use common::wire::client_master::{Mutation, WriteReport};
 use common::wire::objects::OpenItem;
 use futures::stream;
 use futures::stream::StreamExt;
@@ -18,16 +18,12 @@ pub(super) fn set_length(info: &mut ObjectInfo, length: u64) {
     }
 }
 
-/// What `Client::exact_stat` needs.
-pub(super) fn known(attr: Attr, chunk: Option<ChunkInfo>) -> CachedStat {
-    CachedStat { chunk, ..attr.into() }
-}
-
 impl Bucket {
     /// Corrects the length of an object that was just looked up.
     pub(super) async fn measure(&self, mut object: Object) -> Result<Object> {
         if object.attr.open.is_some() {
-            object.attr.length = self.length_of(known(object.attr.clone(), object.chunk.clone())).await?;
+            object.attr.length =
+                self.length_of(CachedStat::new(object.attr.clone(), object.chunk.clone())).await?;
             set_length(&mut object.info, object.attr.length);
         }
         Ok(object)
@@ -38,11 +34,11 @@ impl Bucket {
     pub(super) async fn measure_page(&self, page: &mut ObjectPage, open: Vec<OpenItem>) -> Result<()> {
         let measure = |OpenItem { index, attr, chunk }| {
             let bucket = self.clone();
-            async move { (index as usize, bucket.length_of(known(attr, chunk)).await) }
+            async move { (index as usize, bucket.length_of(CachedStat::new(attr, chunk)).await) }
         };
         let mut lengths = stream::iter(open).map(measure).buffer_unordered(LENGTHS_AT_ONCE).boxed();
         while let Some((index, length)) = lengths.next().await {
-            let item = page.items.get_mut(index).ok_or_else(|| Error::unexpected("list objects"))?;
+            let item = page.items.get_mut(index).ok_or(Error::Unexpected("list objects"))?;
             set_length(&mut item.info, length?);
         }
         Ok(())
@@ -79,7 +75,7 @@ impl Bucket {
         if file != version.file {
             return Ok(());
         }
-        let length = self.length_of(known(object.attr.clone(), Some(chunk.clone()))).await?;
+        let length = self.length_of(CachedStat::new(object.attr.clone(), Some(chunk.clone()))).await?;
         if length > reported {
             let report = WriteReport { file, open: Some((handle, length - chunk.start)), mtime_ns: None };
             self.client.mutate(Mutation::ReportWrites { files: vec![report] }).await?;

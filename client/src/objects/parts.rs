@@ -1,6 +1,7 @@
 //! Makes one object of the parts of an upload: the files in a directory of `UPLOADS`.
 
 use super::{Bucket, Deletion, Listed, ObjectInfo, Put, Staged, UPLOADS, Version};
+use crate::support::error::if_supported;
 use crate::{Error, Result};
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common::wire::objects::{BucketRef, LEFT_OUT_MAX, ObjectReply, Source};
@@ -36,19 +37,17 @@ impl Bucket {
     /// The directories below this one, at any depth, that have a directory `UPLOADS`. `None` if the masters are of
     /// an earlier version that cannot tell.
     pub async fn buckets_with_uploads(&self) -> Result<Option<Vec<(FileId, Bucket)>>> {
-        let mut all: Vec<FileId> = vec![];
-        loop {
-            let (below, after) = (self.at.clone(), all.last().copied().unwrap_or(FileId(0)));
-            match self.client.ask(MasterRequest::BucketsWithUploads { below, after }).await {
-                Ok(MasterReply::Object(ObjectReply::Buckets(page))) if page.is_empty() => break,
-                Ok(MasterReply::Object(ObjectReply::Buckets(page))) => all.extend(page),
-                Ok(_) => return Err(Error::unexpected("look for uploads")),
-                Err(error) if error.code() == Some(Code::BadBody) => return Ok(None),
-                Err(error) => return Err(error),
-            }
-        }
+        let request = |last: Option<&FileId>| MasterRequest::BucketsWithUploads {
+            below: self.at.clone(),
+            after: last.copied().unwrap_or(FileId(0)),
+        };
+        let page = |reply| match reply {
+            MasterReply::Object(ObjectReply::Buckets(page)) => Ok((page, true)),
+            _ => Err(Error::Unexpected("look for uploads")),
+        };
+        let all = if_supported(self.client.inner.masters.ask_pages(request, page).await)?;
         let at = |id| BucketRef { path: inode_path(id), s3_key: self.at.s3_key };
-        Ok(Some(all.into_iter().map(|id| (id, Bucket { at: at(id), ..self.clone() })).collect()))
+        Ok(all.map(|all| all.into_iter().map(|id| (id, Bucket { at: at(id), ..self.clone() })).collect()))
     }
 
     /// Puts an object that consists of parts of an upload, and removes the upload, both at once. `used` are these

@@ -1,9 +1,9 @@
 //! Reads an object, also after another one has taken its key.
 
 use super::holds::Hold;
-use super::lengths::{known, set_length};
+use super::lengths::set_length;
 use super::{Bucket, Object, ObjectInfo, Put};
-use crate::{Error, FileKind, FileReader, Result};
+use crate::{CachedStat, Error, FileKind, FileReader, Result};
 use bytes::Bytes;
 use client_core::Layout;
 use common::wire::client_master::OVERWRITING;
@@ -85,7 +85,7 @@ impl Bucket {
         let hold = Arc::new(Hold::new(client, attr.file));
         let layout = match attr.kind {
             FileKind::File if attr.count == 1 => {
-                client.exact_stat(known(attr.clone(), object.chunk.clone())).await?.layout
+                client.exact_stat(CachedStat::new(attr.clone(), object.chunk.clone())).await?.layout
             }
             FileKind::File if attr.count > 1 => None,
             _ => Some(Layout::default()),

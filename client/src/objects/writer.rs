@@ -3,10 +3,11 @@
 use super::holds::Hold;
 use super::{Bucket, Deletion, ObjectReader};
 use crate::layout::clones::may_clone;
+use crate::masters::unpack;
 use crate::metadata::length_reports::nanos;
-use crate::{Attr, Error, FileWriter, Result};
+use crate::{Attr, FileWriter, Result};
 use bytes::Bytes;
-use common::wire::client_master::{KEEP_ATTRIBUTES, MasterReply, Mutation};
+use common::wire::client_master::{KEEP_ATTRIBUTES, Mutation};
 use common::wire::objects::Source;
 use common::{Code, FileId, Refusal};
 use futures::TryStreamExt;
@@ -118,9 +119,7 @@ impl Staged {
             mtime_ns: nanos(SystemTime::now()),
             parents: true,
         };
-        let MasterReply::Attr(attr) = self.bucket.fenced(change).await? else {
-            return Err(Error::unexpected("replace the contents of a file"));
-        };
+        let attr = unpack!(self.bucket.fenced(change).await?, Attr, "replace the contents of a file")?;
         self.is_named();
         Ok(attr)
     }

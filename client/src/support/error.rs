@@ -40,11 +40,20 @@ fn outcome(action: &str) -> &'static str {
     if action.starts_with(ASK) { "" } else { "; whether it was done is not known" }
 }
 
-impl Error {
-    pub(crate) fn unexpected(action: &'static str) -> Error {
-        Error::Unexpected(action)
+/// The answer to a request; `None` from masters of an earlier build, which cannot decode it.
+pub(crate) fn if_supported<T>(answer: Result<T, Error>) -> Result<Option<T>, Error> {
+    match answer {
+        Err(error) if error.code() == Some(Code::BadBody) => Ok(None),
+        answer => answer.map(Some),
     }
+}
 
+/// The refusal for a request that needs masters of a later build.
+pub(crate) fn needs_upgrade(why: impl std::fmt::Display) -> Error {
+    Refusal::new(Code::UnknownVersion, why).into()
+}
+
+impl Error {
     /// The code of a refusal.
     pub fn code(&self) -> Option<Code> {
         match self {

@@ -3,6 +3,7 @@
 use super::{OpenFile, State, UNIT_BYTES};
 use crate::chunk::write::locks_are_lost;
 use crate::layout::has_chunk_changed;
+use crate::masters::unpack;
 use crate::support::backoff::FIRST_PAUSE;
 use crate::support::inline_start::begin;
 use crate::{Error, Result};
@@ -10,7 +11,7 @@ use bytes::Bytes;
 use common::ChunkHandle;
 use common::limits::{INLINE_BYTES_MAX, WRITE_BYTES_MAX};
 use common::wire::ChunkConfig;
-use common::wire::client_master::{MasterReply, Mutation};
+use common::wire::client_master::Mutation;
 use futures::{FutureExt, StreamExt};
 use std::ops::Range;
 use std::sync::Arc;
@@ -160,9 +161,8 @@ impl OpenFile {
                 self.client.inner.layouts.extend(file, &layout, at).await?
             } else {
                 let add = Mutation::AddChunk { file, index, declare: None, near: near() };
-                let MasterReply::Chunk(chunk) = self.client.inner.layouts.make_chunk(add, true).await? else {
-                    return Err(Error::unexpected("add a chunk"));
-                };
+                let chunk =
+                    unpack!(self.client.inner.layouts.make_chunk(add, true).await?, Chunk, "add a chunk")?;
                 state.chunk_bytes =
                     self.client.inner.layouts.chunk_bytes(file, index, state.chunk_bytes).await;
                 chunk
