@@ -10,11 +10,9 @@ pub(crate) mod read;
 pub(crate) mod write;
 
 use crate::masters::{Masters, unpack};
-use crate::support::counts::Counts;
 use crate::support::in_flight::Requests;
 use crate::{Config, Error, Result};
 use client_core::{Hedge, RetryAction, Timeout, next_after};
-use common::limits::CHUNK_CLIENT_WINDOW;
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply, LimitedRequest};
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common::wire::{ChunkConfig, StoreInfo};
@@ -22,7 +20,9 @@ use common::{ChunkHandle, ClientId, Code, Refusal, StoreId};
 use common_net::{Conn, Frame, NetError, Patience, Payload, Progress};
 use connections::{Class, Conns, is_far};
 use direct_read::LocalStores;
+use futures::FutureExt;
 use futures::future::BoxFuture;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
@@ -43,20 +43,14 @@ pub(crate) struct FailedAttempt {
     pub silent: bool,
 }
 
+pub(crate) type Attempt<T> = std::result::Result<T, FailedAttempt>;
+
 impl FailedAttempt {
-    pub fn net(error: NetError) -> FailedAttempt {
-        match error {
-            NetError::Refused { refusal, .. } => FailedAttempt::refused(refusal),
-            other => FailedAttempt {
-                last: other.to_string(),
-                refusal: None,
-                next: RetryAction::Refresh,
-                silent: true,
-            },
-        }
+    fn new(last: impl ToString, next: RetryAction) -> FailedAttempt {
+        FailedAttempt { last: last.to_string(), refusal: None, next, silent: false }
     }
 
-    pub fn refused(refusal: Refusal) -> FailedAttempt {
+    fn refused(refusal: Refusal) -> FailedAttempt {
         let next =
             if refusal.code == Code::NoSuchStore { RetryAction::Refresh } else { next_after(refusal.code) };
         // A store without a lease serves no requests. If a client reports it, the masters choose another
@@ -64,6 +58,24 @@ impl FailedAttempt {
         let silent = refusal.code == Code::NotInSession;
         FailedAttempt { last: refusal.to_string(), refusal: Some(refusal), next, silent }
     }
+}
+
+impl From<NetError> for FailedAttempt {
+    fn from(error: NetError) -> FailedAttempt {
+        match error {
+            NetError::Refused { refusal, .. } => FailedAttempt::refused(refusal),
+            other => FailedAttempt { silent: true, ..FailedAttempt::new(other, RetryAction::Refresh) },
+        }
+    }
+}
+
+/// Requests to stores that were made more than once, since the client was started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RepeatedRequests {
+    /// Reads and writes that were repeated after a failure.
+    pub retries: u64,
+    /// Reads that were sent to another replica because the first one was slow.
+    pub hedged_reads: u64,
 }
 
 /// The connections to stores, and what a client has learned of them.
@@ -74,7 +86,9 @@ pub(crate) struct ChunkIo {
     /// Numbers the writes, so that each takes effect once.
     writes: Requests,
     hedge: Mutex<Hedge>,
-    counts: Counts,
+    /// See `RepeatedRequests`.
+    retries: AtomicU64,
+    hedged_reads: AtomicU64,
     /// Timeout for sending data along a chain of stores.
     pushing: Mutex<Timeout>,
     /// Stores on this host.
@@ -90,17 +104,19 @@ impl ChunkIo {
             conns: Conns::new(introduction, certificate, masters.group().distances().clone()),
             config,
             masters,
-            writes: Requests::new(CHUNK_CLIENT_WINDOW),
+            writes: Requests::new(),
             hedge: Mutex::default(),
-            counts: Counts::default(),
+            retries: AtomicU64::new(0),
+            hedged_reads: AtomicU64::new(0),
             pushing: Mutex::new(Timeout::new(PUSH_QUIET_MS)),
             local: Arc::default(),
             before_sending: OnceLock::new(),
         }
     }
 
-    pub fn counts(&self) -> &Counts {
-        &self.counts
+    pub fn repeated_requests(&self) -> RepeatedRequests {
+        let [retries, hedged_reads] = [&self.retries, &self.hedged_reads].map(|n| n.load(Ordering::Relaxed));
+        RepeatedRequests { retries, hedged_reads }
     }
 
     /// The id under which this client writes.
@@ -126,17 +142,20 @@ impl ChunkIo {
         unpack!(self.masters.ask(MasterRequest::Config { handle, snapshot: 0 }).await?, Config, "config")
     }
 
-    /// Asks the masters where the stores are now. Without an answer, the known addresses are tried.
-    fn ask_for_addresses(&self) -> BoxFuture<'_, ()> {
-        let asked = async { drop(self.masters.within(TABLE_LIMIT, self.stores()).await) };
-        Box::pin(asked)
-    }
-
     pub async fn conn(&self, store: StoreId, class: Class) -> std::result::Result<Conn, NetError> {
         if self.conns.may_have_moved(store, class) {
-            self.ask_for_addresses().await;
+            // Without an answer of the masters, the known address is tried.
+            self.masters.within(TABLE_LIMIT, self.stores()).boxed().await;
         }
         self.conns.get(self.masters.cluster(), store, class).await
+    }
+
+    fn own_rack_first(&self, mut stores: Vec<StoreId>) -> Vec<StoreId> {
+        let rack = &self.config.rack;
+        if !rack.is_empty() {
+            stores.sort_by_key(|s| self.conns.rack(*s).as_ref() != Some(rack));
+        }
+        stores
     }
 
     /// A distant client waits until its deadline as long as data moves.
@@ -206,16 +225,16 @@ impl ChunkIo {
         }
     }
 
-    /// Like `send_to_store`, and waits for the answer.
+    /// Sends a request on the connection for small messages, and waits for the answer.
     async fn call_store(
         &self,
-        conn: &Conn,
-        chunk: (&ChunkConfig, StoreId),
+        (config, store): (&ChunkConfig, StoreId),
         request: ClientChunk,
         payload: Payload,
         limit: Duration,
-    ) -> std::result::Result<ClientChunkReply, NetError> {
-        let answer = self.send_to_store(conn, chunk, request, payload, None).await?;
+    ) -> Attempt<ClientChunkReply> {
+        let conn = self.conn(store, Class::Control).await?;
+        let answer = self.send_to_store(&conn, (config, store), request, payload, None).await?;
         Ok(conn.answer(answer, limit).await?.0)
     }
 

@@ -16,6 +16,7 @@ mod support;
 pub use admin::backup::Backup;
 pub use admin::certificates::Security;
 pub use admin::probe::Probe;
+pub use chunk::RepeatedRequests;
 pub use chunk::control::ReplicaView;
 /// The former name of `LocalRead`. An alias could not be used to import its variants.
 pub use chunk::direct_read::LocalRead as Here;
@@ -48,7 +49,6 @@ pub use metadata::posix::Changes;
 pub use released::{Found, Known, Moment, Seen, Story};
 pub use stat::{CachedStat, DirEntry, ExactStat};
 pub use support::boot_time::boot_time;
-pub use support::counts::RepeatedRequests;
 pub use support::error::Error;
 pub use support::inline_start::begin;
 
@@ -198,6 +198,6 @@ impl Client {
 
     /// How often requests to stores were repeated.
     pub fn repeated_requests(&self) -> RepeatedRequests {
-        self.inner.io.counts().repeated_requests()
+        self.inner.io.repeated_requests()
     }
 }

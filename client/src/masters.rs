@@ -109,7 +109,7 @@ impl Masters {
             certificate: Arc::new(Certificate::new(Config::clone(&config))),
             config,
             introduction,
-            requests: Requests::new(CLIENT_WINDOW),
+            requests: Requests::new(),
             capabilities: Capabilities::default(),
             leader_clock: LeaderClock::default(),
             holder: Mutex::default(),
@@ -375,7 +375,7 @@ impl Masters {
             _ => CLIENT_WINDOW,
         };
         loop {
-            let open = self.requests.begin_within(window).await;
+            let open = self.requests.begin(window).await;
             let Ticket { request, lowest } = open.ticket();
             let mutation = mutation.clone();
             let change = MasterRequest::Mutate { request, lowest, mutation };

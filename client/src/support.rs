@@ -2,7 +2,6 @@
 
 pub(crate) mod backoff;
 pub(crate) mod boot_time;
-pub(crate) mod counts;
 pub(crate) mod error;
 pub(crate) mod in_flight;
 pub(crate) mod inline_start;

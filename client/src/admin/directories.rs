@@ -68,10 +68,8 @@ impl Client {
         let after = |last: Option<&SnapshotInfo>| last.map_or(0, |snapshot| snapshot.number);
         let request =
             |last: Option<&_>| MasterRequest::Snapshots { after: after(last), limit: LIST_PAGE_MAX };
-        self.inner
-            .masters
-            .ask_pages(request, |reply| Ok((unpack!(reply, Snapshots, "snapshots")?, true)))
-            .await
+        let page = |reply| Ok((unpack!(reply, Snapshots, "snapshots")?, true));
+        self.inner.masters.ask_pages(request, page).await
     }
 
     /// Deletes a snapshot, and the data that only this one needed.

@@ -34,7 +34,11 @@ impl Client {
 
     /// The state of a chunk at one of its replicas.
     pub async fn replica(&self, config: &ChunkConfig, store: StoreId) -> Result<ReplicaView> {
-        self.inner.io.replica_view(config, store).await
+        let view = self.inner.io.stat_replica(config, store).await;
+        view.map_err(|miss| Error::Unreadable {
+            what: format!("{} on {store}", config.handle),
+            last: miss.last,
+        })
     }
 
     /// Reads a range of a chunk from one of its replicas: at most `PIECE_BYTES_MAX`, or less if the chunk

@@ -154,28 +154,26 @@ impl Conns {
         chains.entry(chain.to_vec()).or_default().clone()
     }
 
+    /// Looks at the connection to a store, unless there is none, or a request is about to use or replace it.
+    fn peek<T>(&self, store: StoreId, class: Class, look: impl FnOnce(&Conn) -> T) -> Option<T> {
+        let slot = self.slots.lock().expect("never poisoned").get(&(store, class)).cloned()?;
+        slot.try_lock().ok()?.as_ref().map(look)
+    }
+
     /// Number of unanswered requests on the connection to a store.
     pub fn waiting(&self, store: StoreId, class: Class) -> usize {
-        let slot = self.slots.lock().expect("never poisoned").get(&(store, class)).cloned();
-        let waiting = slot.and_then(|slot| slot.try_lock().ok().map(|conn| conn.as_ref().map(Conn::waiting)));
-        waiting.flatten().unwrap_or(0)
+        self.peek(store, class, Conn::waiting).unwrap_or(0)
     }
 
     /// Whether data has arrived from a store within this time.
     pub fn is_heard(&self, store: StoreId, class: Class, within: Duration) -> bool {
-        let slot = self.slots.lock().expect("never poisoned").get(&(store, class)).cloned();
-        slot.is_some_and(|slot| {
-            slot.try_lock()
-                .is_ok_and(|conn| conn.as_ref().is_some_and(|c| c.receive_progress().quiet() < within))
-        })
+        self.peek(store, class, |conn| conn.receive_progress().quiet() < within) == Some(true)
     }
 
     /// Whether to ask the masters for the address of a store: the connection to it has broken, and they were not asked a
     /// moment ago.
     pub fn may_have_moved(&self, store: StoreId, class: Class) -> bool {
-        let slot = self.slots.lock().expect("never poisoned").get(&(store, class)).cloned();
-        let is_broken = |slot: Slot| slot.try_lock().is_ok_and(|c| c.as_ref().is_some_and(Conn::is_closed));
-        if !slot.is_some_and(is_broken) {
+        if self.peek(store, class, Conn::is_closed) != Some(true) {
             return false;
         }
         let mut looked_up = self.looked_up.lock().expect("never poisoned");

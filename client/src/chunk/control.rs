@@ -1,6 +1,6 @@
 //! Requests about a chunk that carry no data: asks for its length, seals it, announces a truncation, and forks it.
 
-use super::{ChunkIo, FailedAttempt};
+use super::{Attempt, ChunkIo, FailedAttempt};
 use crate::chunk::connections::Class;
 use crate::chunk::write::WRITE_LIMIT;
 use crate::support::backoff::Backoff;
@@ -65,10 +65,10 @@ impl ChunkIo {
                 if let Some(sealed) = config.sealed {
                     return Ok((sealed, Serial(0)));
                 }
-                let (last, silent) = match self.stat_replica(config, config.primary).await {
-                    Ok((length, view)) => return Ok((length, view.committed)),
-                    Err(miss) if miss.next == RetryAction::GiveUp => (miss.last, false),
-                    Err(miss) => (miss.last, miss.silent),
+                let FailedAttempt { last, silent, .. } = match self.stat_replica(config, config.primary).await
+                {
+                    Ok(view) => return Ok((view.length, view.committed)),
+                    Err(miss) => miss,
                 };
                 if backoff.is_over() {
                     return Err(backoff.unknown(format!("{ASK}for the length of {}", config.handle), last));
@@ -79,23 +79,10 @@ impl ChunkIo {
         })
     }
 
-    pub async fn stat_replica(
-        &self,
-        config: &ChunkConfig,
-        store: StoreId,
-    ) -> std::result::Result<(u64, ReplicaView), FailedAttempt> {
-        let conn = self.conn(store, Class::Control).await.map_err(FailedAttempt::net)?;
+    /// Asks a replica for its state, once.
+    pub async fn stat_replica(&self, config: &ChunkConfig, store: StoreId) -> Attempt<ReplicaView> {
         let msg = ClientChunk::Stat { handle: config.handle };
-        let answer = self.call_store(&conn, (config, store), msg, vec![], STAT_LIMIT).await;
-        state_in(answer.map_err(FailedAttempt::net)?, store)
-    }
-
-    pub async fn replica_view(&self, config: &ChunkConfig, store: StoreId) -> Result<ReplicaView> {
-        let view = self.stat_replica(config, store).await;
-        view.map(|(_, view)| view).map_err(|miss| Error::Unreadable {
-            what: format!("{} on {store}", config.handle),
-            last: miss.last,
-        })
+        state_in(self.call_store((config, store), msg, vec![], STAT_LIMIT).await?, store)
     }
 
     /// Seals a chunk at its present length.
@@ -122,22 +109,11 @@ impl ChunkIo {
     }
 
     /// Has the primary of a chunk seal it or confirm a truncation, and returns the chunk's length.
-    async fn end_at(
-        &self,
-        config: &ChunkConfig,
-        msg: ClientChunk,
-    ) -> std::result::Result<u64, FailedAttempt> {
-        let conn = self.conn(config.primary, Class::Control).await.map_err(FailedAttempt::net)?;
-        let answer = self.call_store(&conn, (config, config.primary), msg, vec![], WRITE_LIMIT).await;
-        match answer.map_err(FailedAttempt::net)? {
+    async fn end_at(&self, config: &ChunkConfig, msg: ClientChunk) -> Attempt<u64> {
+        match self.call_store((config, config.primary), msg, vec![], WRITE_LIMIT).await? {
             ClientChunkReply::Sealed { length } => Ok(length),
             ClientChunkReply::Refused(refusal) => Err(FailedAttempt::refused(refusal)),
-            _ => Err(FailedAttempt {
-                refusal: None,
-                last: "an answer that does not fit".into(),
-                next: RetryAction::Wait,
-                silent: false,
-            }),
+            _ => Err(FailedAttempt::new("an answer that does not fit", RetryAction::Wait)),
         }
     }
 
@@ -193,20 +169,12 @@ impl ChunkIo {
     }
 }
 
-pub(super) fn state_in(
-    answer: ClientChunkReply,
-    store: StoreId,
-) -> std::result::Result<(u64, ReplicaView), FailedAttempt> {
+pub(super) fn state_in(answer: ClientChunkReply, store: StoreId) -> Attempt<ReplicaView> {
     match answer {
         ClientChunkReply::Stat { length, epoch, committed, applied, .. } => {
-            Ok((length, ReplicaView { store, length, epoch, committed, applied }))
+            Ok(ReplicaView { store, length, epoch, committed, applied })
         }
         ClientChunkReply::Refused(refusal) => Err(FailedAttempt::refused(refusal)),
-        _ => Err(FailedAttempt {
-            last: "an answer that does not fit".into(),
-            refusal: None,
-            next: RetryAction::GiveUp,
-            silent: false,
-        }),
+        _ => Err(FailedAttempt::new("an answer that does not fit", RetryAction::GiveUp)),
     }
 }

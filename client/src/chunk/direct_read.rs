@@ -18,7 +18,8 @@ use rustix::io::{ReadWriteFlags, preadv2};
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::fs::File;
-use std::io::{self, IoSliceMut, Read, Write};
+use std::io;
+use std::io::{IoSliceMut, Read, Write};
 use std::mem::MaybeUninit;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::fs::FileExt;
@@ -82,7 +83,7 @@ enum Neighbour {
 
 /// A store on this host.
 pub(crate) struct LocalStore {
-    id: StoreId,
+    pub id: StoreId,
     cluster: ClusterId,
     /// What the client must show to get files, in a cluster with certificates.
     ticket: Option<FileTicket>,
@@ -513,9 +514,7 @@ impl LocalStores {
             }
         }
     }
-}
 
-impl LocalStores {
     /// Closes a store's files when its process ends, even if nothing reads them any more. Its disk may be
     /// unmounted then.
     fn watch(self: &Arc<LocalStores>, store: &Arc<LocalStore>, dropped: oneshot::Receiver<()>) {
@@ -541,13 +540,6 @@ impl LocalStores {
                 local.broken(&store);
             }
         });
-    }
-}
-
-impl LocalStore {
-    /// The store's id.
-    pub fn id(&self) -> StoreId {
-        self.id
     }
 }
 

@@ -38,7 +38,7 @@ impl ChunkIo {
         &'a self,
         config: &'a ChunkConfig,
         len: u32,
-    ) -> BoxFuture<'a, Option<((u64, ReplicaView), EarlyRead)>> {
+    ) -> BoxFuture<'a, Option<(ReplicaView, EarlyRead)>> {
         Box::pin(async move {
             let (store, handle, began) = (config.primary, config.handle, Instant::now());
             if self.conns.waiting(store, Class::Bulk) > EARLY_WAITING_MAX {
@@ -50,16 +50,12 @@ impl ChunkIo {
             let asked = send(ClientChunk::Stat { handle }).await?;
             let read = send(ClientChunk::Read { handle, offset: 0, len, stale: false }).await?;
             let seen = state_in(conn.answer(asked, EARLY_LIMIT).await.ok()?.0, store).ok()?;
-            Some((seen, EarlyRead::new(conn, read, len, began)))
+            Some((seen, EarlyRead { conn, answer: read, len, asked: began }))
         })
     }
 }
 
 impl EarlyRead {
-    fn new(conn: Conn, answer: oneshot::Receiver<Frame>, len: u32, asked: Instant) -> EarlyRead {
-        EarlyRead { conn, answer, len, asked }
-    }
-
     /// The first `len` bytes, or less if the file is shorter. `None` if they have to be requested again.
     pub async fn bytes(self, len: u32) -> Option<Vec<Bytes>> {
         if self.asked.elapsed() > FRESH {

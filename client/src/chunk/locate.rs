@@ -7,6 +7,7 @@ use crate::chunk::control::STAT_LIMIT;
 use crate::chunk::direct_read::{LocalRead, LocatedRange, Uncached};
 use bytes::Bytes;
 use client_core::Layout;
+use client_core::replica_choice::in_turn;
 use common::limits::LOCATED_BYTES_MAX;
 use common::wire::ChunkConfig;
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
@@ -68,7 +69,12 @@ impl ChunkIo {
 
     /// The order for direct reads on this host. It stays the same within a range that a store locates.
     pub(super) fn local_order(&self, config: &ChunkConfig, offset: u64, tries: usize) -> Vec<StoreId> {
-        self.order(config, offset, LOCATED_BYTES_MAX.into(), tries)
+        self.own_rack_first(in_turn(
+            (config.handle, &config.members),
+            offset,
+            LOCATED_BYTES_MAX.into(),
+            tries,
+        ))
     }
 
     /// Whether the client knows where a range is on the disk of a store on this host. If there is such a
@@ -135,7 +141,7 @@ impl ChunkIo {
             // The search for the store may have to wait.
             let search = move || match is_secured {
                 true => Some((local.listener(cluster, &order)?, None)),
-                false => local.neighbour(cluster, &order).map(|store| (store.id(), Some(store))),
+                false => local.neighbour(cluster, &order).map(|store| (store.id, Some(store))),
             };
             let (id, store) = tokio::task::spawn_blocking(search).await.ok()??;
             let conn = self.conn(id, Class::Control).await.ok()?;

@@ -12,11 +12,12 @@ use common::limits::{INLINE_BYTES_MAX, PIECE_BYTES_MAX};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::wire::{ChunkConfig, Piece};
 use common::{ChunkHandle, Code, StoreId};
-use common_net::Patience;
+use common_net::{NetError, Patience};
 use futures::future::BoxFuture;
 use futures::stream::{FuturesOrdered, FuturesUnordered};
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// Time limits for one attempt of a read: without any progress, and in all.
@@ -76,10 +77,8 @@ impl ChunkIo {
             ChunkHandle::HOLE => vec![],
             handle => {
                 let read = self.read_chunk(config, layout.snapshot(), span.offset, span.len as u32);
-                self.masters
-                    .waits()
-                    .on(std::fmt::from_fn(|f| write!(f, "a store to read {handle}")), read)
-                    .await?
+                let what = std::fmt::from_fn(|f| write!(f, "a store to read {handle}"));
+                self.masters.waits().on(what, read).await?
             }
         };
         let got: u64 = parts.iter().map(|p| p.len() as u64).sum();
@@ -118,7 +117,7 @@ impl ChunkIo {
                 if backoff.is_over() {
                     return Err(Error::Unreadable { what: config.handle.to_string(), last });
                 }
-                self.counts.on_retry();
+                self.retries.fetch_add(1, Ordering::Relaxed);
                 // The other replicas may need the primary's commit point. The masters replace it only if it is gone.
                 self.refresh(&mut config, snapshot, tries % 2 == 1, deadline).await?;
                 // No replica has answered. The servers may have restarted with other addresses.
@@ -130,25 +129,14 @@ impl ChunkIo {
         })
     }
 
-    /// The replicas in the order of their turns for an offset, but those in the client's rack first.
-    pub(super) fn order(
-        &self,
-        config: &ChunkConfig,
-        offset: u64,
-        stripe_bytes: u64,
-        tries: usize,
-    ) -> Vec<StoreId> {
-        let mut order = in_turn((config.handle, &config.members), offset, stripe_bytes, tries);
-        let rack = &self.config.rack;
-        if !rack.is_empty() {
-            order.sort_by_key(|s| self.conns.rack(*s).as_ref() != Some(rack));
-        }
-        order
-    }
-
     /// The order in which replicas are asked over the network.
     fn remote_order(&self, config: &ChunkConfig, offset: u64, tries: usize) -> Vec<StoreId> {
-        let mut order = self.order(config, offset, PIECE_BYTES_MAX as u64, tries);
+        let mut order = self.own_rack_first(in_turn(
+            (config.handle, &config.members),
+            offset,
+            PIECE_BYTES_MAX as u64,
+            tries,
+        ));
         let (conns, rack) = (&self.conns, &self.config.rack);
         let near = |store: &StoreId| conns.rack(*store).as_ref() == Some(rack);
         let as_near = order.iter().take_while(|store| rack.is_empty() || near(store) == near(&order[0]));
@@ -173,16 +161,13 @@ impl ChunkIo {
         let mut asked = None;
         let began = Instant::now();
         let mut asked_at = began;
-        let hedge_after = {
-            let hedge = self.hedge.lock().expect("never poisoned");
-            Duration::from_micros(hedge.after_us())
-        };
+        let hedge_after = Duration::from_micros(self.hedge.lock().expect("never poisoned").after_us());
         let mut wait = hedge_after;
         loop {
             if under_way.is_empty() {
                 (asked, asked_at, wait) = (rest.next(), Instant::now(), hedge_after);
                 match asked {
-                    Some(store) => under_way.push(self.read_one(config, *store, offset, len)),
+                    Some(store) => under_way.push(self.read_from(config, *store, offset, len)),
                     None => return Err(last),
                 }
             }
@@ -192,7 +177,7 @@ impl ChunkIo {
                     self.hedge.lock().expect("never poisoned").answered(us);
                     return Ok(data);
                 }
-                Ok(Some(Err(why))) => last = why,
+                Ok(Some(Err((_, why)))) => last = why,
                 Ok(None) => {}
                 Err(_) => {
                     let round_trip = self.conns.round_trip(order);
@@ -206,28 +191,18 @@ impl ChunkIo {
                         continue;
                     }
                     if let Some(store) = rest.next() {
-                        self.counts.on_hedged_read();
+                        self.hedged_reads.fetch_add(1, Ordering::Relaxed);
                         (asked, asked_at) = (Some(store), Instant::now());
-                        under_way.push(self.read_one(config, *store, offset, len));
+                        under_way.push(self.read_from(config, *store, offset, len));
                     } else if let Some(answer) = under_way.next().await {
                         match answer {
                             Ok(data) => return Ok(data),
-                            Err(why) => last = why,
+                            Err((_, why)) => last = why,
                         }
                     }
                 }
             }
         }
-    }
-
-    async fn read_one(
-        &self,
-        config: &ChunkConfig,
-        store: StoreId,
-        offset: u64,
-        len: u32,
-    ) -> std::result::Result<Vec<Bytes>, String> {
-        self.read_from(config, store, offset, len).await.map_err(|(_, why)| why)
     }
 
     /// Reads from one replica. If the store refuses, the error contains the code.
@@ -238,24 +213,17 @@ impl ChunkIo {
         offset: u64,
         len: u32,
     ) -> std::result::Result<Vec<Bytes>, (Option<Code>, String)> {
-        let failed = |why: String| (None, why);
-        let conn = self.conn(store, Class::Bulk).await.map_err(|e| failed(e.to_string()))?;
+        let failed = |error: NetError| (None, error.to_string());
+        let conn = self.conn(store, Class::Bulk).await.map_err(failed)?;
         let msg = ClientChunk::Read { handle: config.handle, offset, len, stale: false };
-        let answer = self.send_to_store(&conn, (config, store), msg, vec![], None).await;
-        let answer = answer.map_err(|e| failed(e.to_string()))?;
-        let answer = conn
-            .answer_patiently::<ClientChunkReply>(
-                answer,
-                self.patience_on(&conn, READ),
-                conn.receive_progress(),
-            )
-            .await;
-        let (reply, frame) = answer.map_err(|e| failed(e.to_string()))?;
+        let answer = self.send_to_store(&conn, (config, store), msg, vec![], None).await.map_err(failed)?;
+        let answer = conn.answer_patiently(answer, self.patience_on(&conn, READ), conn.receive_progress());
+        let (reply, frame) = answer.await.map_err(failed)?;
         match reply {
             ClientChunkReply::Data { pieces } => verified(&pieces, frame.payload, len)
-                .ok_or_else(|| failed(format!("{store}: the bytes do not match their checksums"))),
+                .ok_or_else(|| (None, format!("{store}: the bytes do not match their checksums"))),
             ClientChunkReply::Refused(refusal) => Err((Some(refusal.code), format!("{store}: {refusal}"))),
-            _ => Err(failed(format!("{store}: an answer that does not fit a read"))),
+            _ => Err((None, format!("{store}: an answer that does not fit a read"))),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Writes to a chunk exactly once: sends the data along a chain of stores, and has the primary commit it.
 
-use super::{ChunkIo, FailedAttempt};
+use super::{Attempt, ChunkIo, FailedAttempt};
 use crate::chunk::connections::Class;
 use crate::support::backoff::Backoff;
 use crate::support::boot_time::boot_time;
@@ -8,7 +8,7 @@ use crate::support::in_flight::{OpenRequest, Requests};
 use crate::{Error, Result};
 use bytes::Bytes;
 use client_core::{Attempts, RetryAction, Ticket};
-use common::limits::{INLINE_BYTES_MAX, PIECE_BYTES_MAX};
+use common::limits::{CHUNK_CLIENT_WINDOW, INLINE_BYTES_MAX, PIECE_BYTES_MAX};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::wire::{ChunkConfig, Piece};
 use common::{Code, Refusal, RequestId, StoreId};
@@ -27,12 +27,6 @@ const PUSH_MOST: Duration = Duration::from_secs(10);
 /// From the third unanswered attempt of a write on, its time limit is doubled, at most this often. The links
 /// may be too busy for all who use them.
 const DOUBLED_MAX: u32 = 3;
-
-/// The place of a write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct WritePlace {
-    pub offset: u64,
-}
 
 /// The refusal for a write that is not sent because the client has lost its locks.
 pub(crate) fn locks_are_lost() -> Refusal {
@@ -61,13 +55,13 @@ fn was_refused_at_once(code: Code) -> bool {
 
 impl ChunkIo {
     /// Writes to a chunk, at an offset or at its end. The write takes effect exactly once, because all
-    /// attempts have the same request number.
+    /// attempts have the same request number. Returns its offset in the chunk.
     pub async fn write_chunk(
         &self,
         config: &mut ChunkConfig,
         offset: Option<u64>,
         data: Bytes,
-    ) -> Result<WritePlace> {
+    ) -> Result<u64> {
         self.write_unless(&AtomicBool::new(false), config, offset, data).await
     }
 
@@ -78,7 +72,7 @@ impl ChunkIo {
         config: &mut ChunkConfig,
         offset: Option<u64>,
         data: Bytes,
-    ) -> Result<WritePlace> {
+    ) -> Result<u64> {
         self.write_as(&self.writes, void, config, offset, data).await
     }
 
@@ -90,8 +84,8 @@ impl ChunkIo {
         config: &mut ChunkConfig,
         offset: u64,
         data: Bytes,
-    ) -> Result<WritePlace> {
-        self.write_as(&Requests::new(1), void, config, Some(offset), data).await
+    ) -> Result<u64> {
+        self.write_as(&Requests::new(), void, config, Some(offset), data).await
     }
 
     fn write_as<'a>(
@@ -101,9 +95,9 @@ impl ChunkIo {
         config: &'a mut ChunkConfig,
         offset: Option<u64>,
         data: Bytes,
-    ) -> BoxFuture<'a, Result<WritePlace>> {
+    ) -> BoxFuture<'a, Result<u64>> {
         Box::pin(async move {
-            let open = requests.begin().await;
+            let open = requests.begin(CHUNK_CLIENT_WINDOW).await;
             let (primary, handle) = (config.primary, config.handle);
             let what = std::fmt::from_fn(move |f| write!(f, "{primary} to write to {handle}"));
             self.masters.waits().on(what, self.write_until_answered(void, config, offset, data, &open)).await
@@ -117,10 +111,9 @@ impl ChunkIo {
         offset: Option<u64>,
         data: Bytes,
         open: &OpenRequest<'_>,
-    ) -> Result<WritePlace> {
+    ) -> Result<u64> {
         let request = open.id();
-        let began = Instant::now();
-        let deadline = began + self.config.deadline;
+        let (began, deadline) = (Instant::now(), self.masters.deadline());
         let mut backoff = Backoff::until(deadline);
         let mut chain = self.chain(config);
         let inline = (data.len() <= INLINE_BYTES_MAX).then(|| Piece::of(&data));
@@ -150,7 +143,7 @@ impl ChunkIo {
                     return Ok(if may_be_done { unknown(refusal.to_string()) } else { Err(refusal.into()) });
                 }
                 // Nothing is sent until the primary is reached, however long that takes.
-                self.conn(config.primary, Class::Control).await.map_err(FailedAttempt::net)?;
+                self.conn(config.primary, Class::Control).await?;
                 if !attempts.begin(boot_time()) {
                     return Ok(unknown("the chunk may not remember it any more".into()));
                 }
@@ -174,7 +167,7 @@ impl ChunkIo {
                 Ok(done) => return done,
                 Err(miss) => miss,
             };
-            self.counts.on_retry();
+            self.retries.fetch_add(1, Ordering::Relaxed);
             may_be_done |= sent && miss.refusal.as_ref().is_none_or(|r| !was_refused_at_once(r.code));
             tracing::debug!(
                 chunk = %config.handle, epoch = config.epoch.0, primary = %config.primary, %request, pushed,
@@ -235,12 +228,7 @@ impl ChunkIo {
         if config.members.iter().any(|m| self.conns.is_suspect(self.masters.cluster(), *m)) {
             return vec![config.primary];
         }
-        let mut chain = config.members.clone();
-        let rack = &self.config.rack;
-        if !rack.is_empty() {
-            chain.sort_by_key(|s| self.conns.rack(*s).as_ref() != Some(rack));
-        }
-        chain
+        self.own_rack_first(config.members.clone())
     }
 
     /// Sends data along the chain, and measures the time that it takes.
@@ -250,7 +238,7 @@ impl ChunkIo {
         chain: &[StoreId],
         request: RequestId,
         data: &Bytes,
-    ) -> std::result::Result<(), FailedAttempt> {
+    ) -> Attempt<()> {
         let timeout = || self.pushing.lock().expect("never poisoned");
         let (began, then) = (Instant::now(), *timeout());
         let patience = Patience { quiet: Duration::from_millis(then.ms()), most: PUSH_MOST };
@@ -271,16 +259,14 @@ impl ChunkIo {
         request: RequestId,
         data: &Bytes,
         patience: Patience,
-    ) -> std::result::Result<(), FailedAttempt> {
-        let again =
-            |last: String| FailedAttempt { last, refusal: None, next: RetryAction::PushAgain, silent: false };
+    ) -> Attempt<()> {
+        let again = |last: String| FailedAttempt::new(last, RetryAction::PushAgain);
         let first_is_away = |e: NetError| {
             // The first store of the chain cannot be reached, but the primary may be. If the first store is
             // the primary, the masters must learn of it.
-            if chain[0] == config.primary { FailedAttempt::net(e) } else { again(e.to_string()) }
+            if chain[0] == config.primary { e.into() } else { again(e.to_string()) }
         };
-        let conn = self.conn(chain[0], Class::Bulk).await;
-        let conn = conn.map_err(first_is_away)?;
+        let conn = self.conn(chain[0], Class::Bulk).await.map_err(first_is_away)?;
         let (passed, patience) = (self.conns.chain(chain), self.patience_on(&conn, patience));
         let mut answers = vec![];
         for (index, at) in (0..data.len()).step_by(PIECE_BYTES_MAX).enumerate() {
@@ -323,7 +309,7 @@ impl ChunkIo {
         open: &OpenRequest<'_>,
         inline: Option<Piece>,
         limit: Duration,
-    ) -> std::result::Result<Result<WritePlace>, FailedAttempt> {
+    ) -> Attempt<Result<u64>> {
         let Ticket { request, lowest } = open.ticket();
         let payload = if inline.is_some() { vec![data.clone()] } else { vec![] };
         let create = config.sealed.is_none().then(|| config.clone());
@@ -336,10 +322,8 @@ impl ChunkIo {
             inline,
             create,
         };
-        let conn = self.conn(config.primary, Class::Control).await.map_err(FailedAttempt::net)?;
-        let chunk = (config, config.primary);
-        match self.call_store(&conn, chunk, msg, payload, limit).await.map_err(FailedAttempt::net)? {
-            ClientChunkReply::Written { offset, .. } => Ok(Ok(WritePlace { offset })),
+        match self.call_store((config, config.primary), msg, payload, limit).await? {
+            ClientChunkReply::Written { offset, .. } => Ok(Ok(offset)),
             ClientChunkReply::Refused(refusal) => {
                 let miss = FailedAttempt::refused(refusal.clone());
                 if miss.next == RetryAction::GiveUp { Ok(Err(refusal.into())) } else { Err(miss) }

@@ -1,10 +1,9 @@
 //! Appends records to a file, to which other clients may append at the same time.
 
-use crate::masters::unpack;
 use crate::metadata::length_reports::{GATHER_APPENDS, is_described, nanos};
-use crate::{Client, Error, Result};
+use crate::{CachedStat, Client, Error, Result};
 use bytes::Bytes;
-use common::wire::client_master::{ChunkInfo, MasterReply, Mutation, WriteReport};
+use common::wire::client_master::{ChunkInfo, Mutation, WriteReport};
 use common::{ChunkHandle, Code, FileId, Refusal};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -29,31 +28,14 @@ pub struct Appender {
 impl Client {
     /// Opens a file for appending records, and creates it if necessary.
     pub async fn appender(&self, path: &[u8]) -> Result<Appender> {
-        Appender::open(self.clone(), path).await
+        let CachedStat { attr, chunk, .. } =
+            self.inner.layouts.create(path, self.owner(), false, true).await?;
+        let appender = Appender::at_end(self.clone(), attr.file, chunk, attr.chunk_bytes);
+        Ok(Appender { reports: true, is_described: is_described(&attr), ..appender })
     }
 }
 
 impl Appender {
-    pub(crate) async fn open(client: Client, path: &[u8]) -> Result<Appender> {
-        let near = client.inner.config.rack.clone();
-        let mutation = Mutation::Create {
-            path: path.into(),
-            mode: 0o644,
-            owner: client.inner.config.owner,
-            exclusive: false,
-            parents: false,
-            chunk: true,
-            near,
-        };
-        match client.inner.layouts.make_chunk(mutation, false).await? {
-            MasterReply::AttrAndChunk { attr, chunk } => {
-                let appender = Appender::at_end(client, attr.file, chunk, attr.chunk_bytes);
-                Ok(Appender { reports: true, is_described: is_described(&attr), ..appender })
-            }
-            _ => Err(Error::Unexpected("open for append")),
-        }
-    }
-
     /// Appends to a file whose last chunk is `last`.
     pub(crate) fn at_end(
         client: Client,
@@ -98,10 +80,7 @@ impl Appender {
             // Near the limit of a quota, a chunk is full earlier. Then the masters decide whether there is
             // another one.
             if self.reached.max(chunk.length) >= self.chunk_bytes {
-                let length = self.client.inner.io.seal(chunk.config.handle).await?;
-                chunk.config.sealed = Some(length);
-                chunk.length = length;
-                (self.last, self.reached) = (Some(chunk), 0);
+                self.seal(chunk).await?;
                 continue;
             }
             if self.is_described {
@@ -113,9 +92,9 @@ impl Appender {
             let done =
                 self.client.inner.io.write_unless(&self.void, &mut chunk.config, None, data.clone()).await;
             match done {
-                Ok(written) => {
-                    let offset = chunk.start + written.offset;
-                    self.reached = written.offset + data.len() as u64;
+                Ok(within) => {
+                    let offset = chunk.start + within;
+                    self.reached = within + data.len() as u64;
                     if self.reports {
                         let (open, mtime_ns) =
                             ((chunk.config.handle, self.reached), nanos(SystemTime::now()));
@@ -129,10 +108,7 @@ impl Appender {
                 // The chunk has refused the record for good, so it does not contain it. The record goes to
                 // the next chunk.
                 Err(Error::Refused(r)) if matches!(r.code, Code::ChunkFull | Code::Sealed) => {
-                    let length = self.client.inner.io.seal(chunk.config.handle).await?;
-                    chunk.config.sealed = Some(length);
-                    chunk.length = length;
-                    (self.last, self.reached) = (Some(chunk), 0);
+                    self.seal(chunk).await?;
                 }
                 Err(e) => {
                     self.last = Some(chunk);
@@ -142,13 +118,18 @@ impl Appender {
         }
     }
 
+    /// Ends the last chunk, so that the next record needs another one.
+    async fn seal(&mut self, mut chunk: ChunkInfo) -> Result<()> {
+        chunk.length = self.client.inner.io.seal(chunk.config.handle).await?;
+        chunk.config.sealed = Some(chunk.length);
+        (self.last, self.reached) = (Some(chunk), 0);
+        Ok(())
+    }
+
     /// The chunk after this one. Another client may have added it already.
     async fn next_chunk(&mut self, last: Option<ChunkInfo>) -> Result<ChunkInfo> {
         let index = last.map_or(0, |c| c.index + 1);
-        let near = self.client.inner.config.rack.clone();
-        let mutation = Mutation::AddChunk { file: self.file, index, declare: None, near };
-        let chunk =
-            unpack!(self.client.inner.layouts.make_chunk(mutation, false).await?, Chunk, "add a chunk")?;
+        let chunk = self.client.inner.layouts.add_chunk(self.file, index, None, false).await?;
         self.chunk_bytes = self.client.inner.layouts.chunk_bytes(self.file, index, self.chunk_bytes).await;
         Ok(chunk)
     }

@@ -14,7 +14,34 @@ use std::time::SystemTime;
 impl Client {
     /// Writes at an offset of an existing file, and extends it if necessary.
     pub async fn write_at(&self, path: &[u8], offset: u64, data: &[u8]) -> Result<()> {
-        write_at(self, path, offset, data).await
+        let attr = self.lookup(path).await?;
+        let mut has_description = is_described(&attr);
+        let mut at = offset;
+        let mut rest = data;
+        let mut overwrote = false;
+        while !rest.is_empty() {
+            let layout = self.layout(attr.file).await?;
+            if at < layout.len() {
+                if std::mem::take(&mut has_description) {
+                    self.inner.reports.begin_write(attr.file).await?;
+                }
+                overwrote = true;
+                at = overwrite(self, attr.file, &layout, at, &mut rest).await?;
+            } else {
+                at = extend(self, &attr, &layout, at, &mut rest).await?;
+                // Not before, since there may be no space. A content tag has gone with the new chunk.
+                if std::mem::take(&mut has_description) {
+                    self.inner.reports.begin_write(attr.file).await?;
+                }
+            }
+        }
+        if !overwrote {
+            // The masters have learned of the added data with its chunks.
+            return Ok(());
+        }
+        // Otherwise other clients would take their cached data for the current one.
+        let report = WriteReport { file: attr.file, open: None, mtime_ns: Some(nanos(SystemTime::now())) };
+        self.mutate(Mutation::ReportWrites { files: vec![report] }).await.map(drop)
     }
 
     /// Truncates a file, or extends it with zeros. Returns its new state.
@@ -33,38 +60,6 @@ impl Client {
     }
 }
 
-/// Writes at an offset of an existing file.
-pub(crate) async fn write_at(client: &Client, path: &[u8], offset: u64, data: &[u8]) -> Result<()> {
-    let attr = client.lookup(path).await?;
-    let mut has_description = is_described(&attr);
-    let mut at = offset;
-    let mut rest = data;
-    let mut overwrote = false;
-    while !rest.is_empty() {
-        let layout = client.layout(attr.file).await?;
-        if at < layout.len() {
-            if std::mem::take(&mut has_description) {
-                client.inner.reports.begin_write(attr.file).await?;
-            }
-            overwrote = true;
-            at = overwrite(client, attr.file, &layout, at, &mut rest).await?;
-        } else {
-            at = extend(client, &attr, &layout, at, &mut rest).await?;
-            // Not before, since there may be no space. A content tag has gone with the new chunk.
-            if std::mem::take(&mut has_description) {
-                client.inner.reports.begin_write(attr.file).await?;
-            }
-        }
-    }
-    if !overwrote {
-        // The masters have learned of the added data with its chunks.
-        return Ok(());
-    }
-    // Otherwise other clients would take their cached data for the current one.
-    let report = WriteReport { file: attr.file, open: None, mtime_ns: Some(nanos(SystemTime::now())) };
-    client.mutate(Mutation::ReportWrites { files: vec![report] }).await.map(drop)
-}
-
 /// Overwrites existing data, up to the end of the file or to a hole. A hole gets a chunk, and the caller
 /// tries again.
 async fn overwrite(client: &Client, file: FileId, layout: &Layout, at: u64, rest: &mut &[u8]) -> Result<u64> {
@@ -72,8 +67,7 @@ async fn overwrite(client: &Client, file: FileId, layout: &Layout, at: u64, rest
     for span in layout.spans(at, rest.len() as u64, WRITE_BYTES_MAX as u64) {
         let mut config = layout.chunks()[span.chunk].config.clone();
         if config.handle == ChunkHandle::HOLE {
-            let near = client.inner.config.rack.clone();
-            client.inner.layouts.make_chunk(Mutation::FillHole { file, offset: at, near }, false).await?;
+            client.inner.layouts.fill_hole(file, at, false).await?;
             return Ok(at);
         }
         let (now, later) = rest.split_at(span.len as usize);

@@ -20,7 +20,7 @@ use common::FileId;
 use common::time::after_write;
 use common::wire::client_master::{Attr, ChunkInfo};
 use common::wire::path::inode_path;
-use emptied::{Emptied, nothing};
+use emptied::Emptied;
 use failures::Failures;
 pub use failures::KnownErrors;
 use futures::stream::FuturesUnordered;
@@ -156,10 +156,28 @@ impl OpenFile {
     }
 
     fn opened(client: &Client, seen: &ExactStat, made: Option<Instant>) -> OpenFile {
-        let layout = seen.layout.clone().map(Arc::new);
-        let was_described = is_described(&seen.attr);
-        let state =
-            State { made, was_described, ..State::new(layout, seen.attr.chunk_bytes, seen.version()) };
+        let state = State {
+            moment: StateVersion::default(),
+            layout: seen.layout.clone().map(Arc::new),
+            as_of: Instant::now(),
+            times: seen.version(),
+            chunk_bytes: seen.attr.chunk_bytes,
+            gathered: BytesMut::new(),
+            at: 0,
+            gathered_void: Arc::default(),
+            under_way: FuturesUnordered::new(),
+            ranges: vec![],
+            window: InFlightLimit::of_writes(),
+            written: None,
+            keeps_time: false,
+            made,
+            was_described: is_described(&seen.attr),
+            overwrote: false,
+            overwrites_told: None,
+            appender: None,
+            emptied: None,
+            due: None,
+        };
         OpenFile(Arc::new(Shared {
             client: client.clone(),
             file: seen.attr.file,
@@ -327,7 +345,7 @@ impl OpenFile {
 
     async fn layout(&self, state: &mut State) -> Result<Arc<Layout>> {
         if state.emptied.is_some() {
-            return Ok(Arc::new(nothing()));
+            return Ok(Arc::default());
         }
         if let Some(layout) = &state.layout {
             return Ok(layout.clone());
@@ -350,31 +368,6 @@ impl Drop for Shared {
 }
 
 impl State {
-    fn new(layout: Option<Arc<Layout>>, chunk_bytes: u64, times: Option<(i64, i64)>) -> State {
-        State {
-            moment: StateVersion::default(),
-            layout,
-            as_of: Instant::now(),
-            times,
-            chunk_bytes,
-            gathered: BytesMut::new(),
-            at: 0,
-            gathered_void: Arc::default(),
-            under_way: FuturesUnordered::new(),
-            ranges: vec![],
-            window: InFlightLimit::of_writes(),
-            written: None,
-            keeps_time: false,
-            made: None,
-            was_described: false,
-            overwrote: false,
-            overwrites_told: None,
-            appender: None,
-            emptied: None,
-            due: None,
-        }
-    }
-
     /// Whether the masters still have a description of the old data. A truncation drops it, too.
     fn is_described(&self) -> bool {
         self.was_described && self.made.is_none()

@@ -1,13 +1,15 @@
 //! Files for programs that read and write through the traits of tokio, as they do with `tokio::fs::File`.
 
 use crate::file::open::{Gathered, KnownErrors, OpenFile};
+use crate::layout::allocation::FILE_MODE;
 use crate::{Client, Error, FileKind, Result};
 use bytes::{Buf, Bytes};
 use common::limits::WRITE_BYTES_MAX;
 use common::wire::path::inode_path;
 use common::{Code, Refusal};
 use std::collections::VecDeque;
-use std::io::{self, ErrorKind, SeekFrom};
+use std::io;
+use std::io::{ErrorKind, SeekFrom};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -15,8 +17,6 @@ use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite, ReadBuf};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
-/// The mode of a new file.
-const FILE_MODE: u32 = 0o644;
 /// The first read fetches this much, and each further one in a row twice as much as the last one, up to a limit.
 const READ_BYTES_MIN: u64 = 64 * 1024;
 const READ_BYTES_MAX: u64 = 4 * 1024 * 1024;

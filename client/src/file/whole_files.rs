@@ -10,23 +10,21 @@
 //! }
 //! ```
 
+use crate::layout::allocation::FILE_MODE;
 use crate::layout::clones::may_clone;
 use crate::masters::credentials::read_client_file;
 use crate::metadata::length_reports::nanos;
-use crate::{Client, Config, Error, FileWriter, Owner, Result};
+use crate::{CachedStat, Client, Config, FileWriter, Owner, Result};
 use bytes::Bytes;
 use client_core::Layout;
 use common::limits::{CHUNK_BYTES_MAX, WRITE_BYTES_MAX};
-use common::wire::ChunkConfig;
-use common::wire::client_master::{Attr, ChunkInfo, MasterReply, Mutation, WriteReport};
+use common::wire::client_master::{Attr, ChunkInfo, WriteReport};
 use common::{Code, FileId, Refusal};
 use rustix::process::{getgid, getuid};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-/// The mode of a new file.
-const FILE_MODE: u32 = 0o644;
 /// The set-user-ID and set-group-ID bits of a mode.
 const SET_ID_BITS: u32 = 0o6000;
 
@@ -67,14 +65,35 @@ impl Client {
 
     /// Creates a small file with this content. It is visible at once, and durable when this returns.
     pub async fn create_with(&self, path: &[u8], data: &[u8]) -> Result<()> {
-        create_with(self, path, data).await
+        if data.len() as u64 > CHUNK_BYTES_MAX {
+            let about = "this call writes at most 64 MiB; `Client::put` writes files of any length";
+            return Err(Refusal::new(Code::BadArgument, about).into());
+        }
+        let CachedStat { attr, chunk, .. } =
+            self.inner.layouts.create(path, self.owner(), true, !data.is_empty()).await?;
+        let Some(chunk) = chunk.filter(|_| !data.is_empty()) else {
+            return Ok(());
+        };
+        let (mut config, length) = (chunk.config, data.len() as u64);
+        for (at, part) in (0..).step_by(WRITE_BYTES_MAX).zip(data.chunks(WRITE_BYTES_MAX)) {
+            if let Err(error) =
+                self.inner.io.write_chunk(&mut config, Some(at), Bytes::copy_from_slice(part)).await
+            {
+                // The caller gets this error, whether the file can be deleted or not.
+                let _ = remove_failed(self, path, attr.file).await;
+                return Err(error);
+            }
+        }
+        let report = WriteReport { file: attr.file, open: Some((config.handle, length)), mtime_ns: None };
+        self.inner.reports.queue(report).await;
+        Ok(())
     }
 
     /// Copies a file to another path, and replaces the contents of a file there. `attr` comes from an earlier lookup, but the
     /// data is the current one. Large chunks are copied by reference.
     pub async fn copy(&self, attr: &Attr, to: &[u8]) -> Result<Copied> {
         let layout = Arc::new(self.layout(attr.file).await?);
-        let mut writer = FileWriter::new(self.clone(), to);
+        let mut writer = self.put(to);
         let mut copied = Copied::default();
         for chunk in layout.chunks() {
             if may_clone(chunk) && writer.clone_chunk(chunk, layout.snapshot()).await? {
@@ -106,50 +125,6 @@ impl Client {
         }
         Ok(())
     }
-}
-
-/// Creates a file with this content. The name and the first chunk are one entry of the masters' log, and the
-/// data follows.
-pub(crate) async fn create_with(client: &Client, path: &[u8], data: &[u8]) -> Result<()> {
-    if data.len() as u64 > CHUNK_BYTES_MAX {
-        let about = "this call writes at most 64 MiB; `Client::put` writes files of any length";
-        return Err(Refusal::new(Code::BadArgument, about).into());
-    }
-    let near = client.inner.config.rack.clone();
-    let mutation = Mutation::Create {
-        path: path.into(),
-        mode: 0o644,
-        owner: client.inner.config.owner,
-        exclusive: true,
-        parents: false,
-        chunk: !data.is_empty(),
-        near,
-    };
-    let MasterReply::AttrAndChunk { attr, chunk } = client.inner.layouts.make_chunk(mutation, false).await?
-    else {
-        return Err(Error::Unexpected("create"));
-    };
-    let Some(chunk) = chunk.filter(|_| !data.is_empty()) else {
-        return Ok(());
-    };
-    let (mut config, length) = (chunk.config, data.len() as u64);
-    if let Err(error) = write_all(client, &mut config, data).await {
-        // The caller gets this error, whether the file can be deleted or not.
-        let _ = remove_failed(client, path, attr.file).await;
-        return Err(error);
-    }
-    let report = WriteReport { file: attr.file, open: Some((config.handle, length)), mtime_ns: None };
-    client.inner.reports.queue(report).await;
-    Ok(())
-}
-
-async fn write_all(client: &Client, config: &mut ChunkConfig, data: &[u8]) -> Result<()> {
-    let mut at = 0;
-    for part in data.chunks(WRITE_BYTES_MAX) {
-        client.inner.io.write_chunk(config, Some(at), Bytes::copy_from_slice(part)).await?;
-        at += part.len() as u64;
-    }
-    Ok(())
 }
 
 /// Moves a new file that did not get all of its data into the trash, unless another one has its name by now. Others may

@@ -1,7 +1,7 @@
 //! Writes a new file as a stream, and gives it its name when all data is durable.
 
 use crate::masters::unpack;
-use crate::{Client, Error, Result};
+use crate::{CachedStat, Client, Error, Result};
 use bytes::{Bytes, BytesMut};
 use client_core::InFlightLimit;
 use common::limits::WRITE_BYTES_MAX;
@@ -45,15 +45,9 @@ impl Client {
     /// Writes a new file, which gets its name when it is finished and then replaces a file of this name. No
     /// request is sent before the first data, so errors come no earlier either.
     pub fn put(&self, path: &[u8]) -> FileWriter {
-        FileWriter::new(self.clone(), path)
-    }
-}
-
-impl FileWriter {
-    pub(crate) fn new(client: Client, path: &[u8]) -> FileWriter {
         FileWriter {
-            _counted: client.inner.uploads.writers.clone(),
-            client,
+            _counted: self.inner.uploads.writers.clone(),
+            client: self.clone(),
             path: path.into(),
             file: None,
             chunk_bytes: 0,
@@ -65,7 +59,9 @@ impl FileWriter {
             window: InFlightLimit::of_writes(),
         }
     }
+}
 
+impl FileWriter {
     /// The file. It is created when it is first needed, together with its first chunk if there is data.
     async fn file(&mut self, has_bytes: bool) -> Result<FileId> {
         if let Some(file) = self.file {
@@ -73,11 +69,8 @@ impl FileWriter {
         }
         let near = self.client.inner.config.rack.clone();
         let mutation = Mutation::CreateUnnamed { like: self.path.clone(), chunk: has_bytes, near };
-        let MasterReply::AttrAndChunk { attr, chunk } =
-            self.client.inner.layouts.make_chunk(mutation, false).await?
-        else {
-            return Err(Error::Unexpected("create"));
-        };
+        let reply = self.client.inner.layouts.make_chunk(mutation, false).await?;
+        let CachedStat { attr, chunk, .. } = CachedStat::of_reply(reply, "create")?;
         if has_bytes && chunk.is_none() {
             return Err(Error::Unexpected("create a file with a chunk"));
         }
@@ -165,11 +158,7 @@ impl FileWriter {
         };
         let index = self.chunk.as_ref().map_or(0, |c| c.index + 1);
         let declare = (index > 0).then_some(self.in_chunk);
-        let near = self.client.inner.config.rack.clone();
-        let mutation = Mutation::AddChunk { file, index, declare, near };
-        let chunk =
-            unpack!(self.client.inner.layouts.make_chunk(mutation, false).await?, Chunk, "add a chunk")?;
-        self.chunk = Some(chunk);
+        self.chunk = Some(self.client.inner.layouts.add_chunk(file, index, declare, false).await?);
         self.before += self.in_chunk;
         self.in_chunk = 0;
         Ok(())

@@ -4,15 +4,17 @@
 use super::Layouts;
 use crate::chunk::AGAIN;
 use crate::masters::unpack;
-use crate::{Error, Result};
+use crate::{CachedStat, Error, Result};
 use client_core::Layout;
 use common::limits::{CHUNK_BYTES_MAX, has_space};
-use common::wire::client_master::{ChunkInfo, MasterReply, Mutation};
+use common::wire::client_master::{ChunkInfo, MasterReply, Mutation, Owner};
 use common::wire::path::inode_path;
 use common::{Code, FileId, Refusal};
 use futures::future::BoxFuture;
 use std::time::Instant;
 
+/// The mode of a new file.
+pub(crate) const FILE_MODE: u32 = 0o644;
 /// How often every writer asks again for a server. If a machine pauses for seconds, the leases of its stores
 /// end, and they need a moment to get new ones.
 const AGAIN_FOR_LEASES: u32 = 20;
@@ -23,6 +25,20 @@ pub(crate) fn has_no_room(error: &Error) -> bool {
 }
 
 impl Layouts {
+    /// Creates a file, and with `chunk` its first chunk, in one entry of the masters' log.
+    pub async fn create(
+        &self,
+        path: &[u8],
+        owner: Owner,
+        exclusive: bool,
+        chunk: bool,
+    ) -> Result<CachedStat> {
+        let (path, near) = (path.into(), self.rack.clone());
+        let create =
+            Mutation::Create { path, mode: FILE_MODE, owner, exclusive, parents: false, chunk, near };
+        CachedStat::of_reply(self.make_chunk(create, false).await?, "create")
+    }
+
     /// Carries out a change that adds a chunk. If no server has space, it waits for the trash to be deleted.
     /// With `waits`, it also waits for servers that are down, and otherwise only for a moment.
     pub fn make_chunk(&self, mutation: Mutation, waits: bool) -> BoxFuture<'_, Result<MasterReply>> {
@@ -36,6 +52,24 @@ impl Layouts {
                 self.wait_for_room(refusal, waits || for_leases.next().is_some(), deadline).await?;
             }
         })
+    }
+
+    /// Adds the chunk with this index to a file, or returns the one that another client has added. `declare` is the
+    /// final length of the chunk before it.
+    pub async fn add_chunk(
+        &self,
+        file: FileId,
+        index: u32,
+        declare: Option<u64>,
+        waits: bool,
+    ) -> Result<ChunkInfo> {
+        let add = Mutation::AddChunk { file, index, declare, near: self.rack.clone() };
+        unpack!(self.make_chunk(add, waits).await?, Chunk, "add a chunk")
+    }
+
+    /// Gives the hole at this offset a chunk.
+    pub async fn fill_hole(&self, file: FileId, offset: u64, waits: bool) -> Result<()> {
+        self.make_chunk(Mutation::FillHole { file, offset, near: self.rack.clone() }, waits).await.map(drop)
     }
 
     /// Size at which a new chunk is full. The masters reported it when the file was opened, but the remaining

@@ -5,7 +5,7 @@
 use super::Masters;
 use crate::masters::credentials::warn_once;
 use crate::masters::master_list;
-use crate::{Config, Error, Result};
+use crate::{Config, Error};
 use common::wire::access::{AccessReply, AccessRequest};
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common::{ClusterId, Principal, PublicKey};
@@ -140,7 +140,7 @@ impl Certificate {
     }
 
     /// See `Client::renew_now`.
-    pub async fn renew_now(&self, masters: &Masters) -> std::result::Result<(), String> {
+    pub async fn renew_now(&self, masters: &Masters) -> Result<(), String> {
         let mut held = Held::default();
         // First it trusts the new authority, and then it shows a certificate of it.
         for _ in 0..2 {
@@ -156,7 +156,7 @@ impl Certificate {
         masters: &Masters,
         held: &mut Held,
         at_once: bool,
-    ) -> std::result::Result<Duration, String> {
+    ) -> Result<Duration, String> {
         let Some(path) = self.file() else { return Ok(RENEW_EVERY) };
         let FileOnDisk { path, text, changed } = FileOnDisk::read(path).await?;
         let shown = path.display();
@@ -196,7 +196,7 @@ impl Certificate {
     }
 
     /// Uses the certificate in the file, if another process has renewed it or the user has replaced it.
-    fn adopt(&self, text: String, held: &mut Held) -> std::result::Result<(), String> {
+    fn adopt(&self, text: String, held: &mut Held) -> Result<(), String> {
         let credentials = &self.config.credentials;
         if text == held.text {
             return Ok(());
@@ -219,34 +219,23 @@ impl Certificate {
         masters: &Masters,
         file: &CredentialFile,
         patience: Duration,
-    ) -> std::result::Result<(), String> {
+    ) -> Result<(), String> {
         let began = Instant::now();
         let Some(credential) = Credential::of(file)? else { return Err("the certificate is missing".into()) };
-        let status = masters.ask_until(&MasterRequest::Status, Instant::now() + ASK_LIMIT).await;
+        let ask_status = || masters.ask_until(&MasterRequest::Status, Instant::now() + ASK_LIMIT);
+        let status = ask_status().await;
         let Ok(MasterReply::Status(status)) = status else { return Err("the masters do not answer".into()) };
-        let who = Introduction {
-            credentials: Credentials::from(Some(credential.clone())),
-            ..masters.introduction.clone()
-        };
-        let mut last = String::new();
+        let credentials = Credentials::from(Some(credential.clone()));
+        let who = Introduction { credentials, ..masters.introduction.clone() };
+        let (mut last, distances) = (String::new(), masters.group.distances());
         loop {
             for (_, addr, _) in &status.masters {
-                match Conn::dial_measuring(
-                    addr,
-                    &who,
-                    Expected::Master,
-                    DIAL_LIMIT,
-                    masters.group.distances(),
-                )
-                .await
-                {
+                match Conn::dial_measuring(addr, &who, Expected::Master, DIAL_LIMIT, distances).await {
                     Ok(_) => {
                         self.config.credentials.set(credential);
                         // The leader must see the new certificate, or it refuses to end the rotation.
                         masters.group.reconnect();
-                        let asked =
-                            masters.ask_until(&MasterRequest::Status, Instant::now() + ASK_LIMIT).await;
-                        return asked.map(drop).map_err(|error| error.to_string());
+                        return ask_status().await.map(drop).map_err(|error| error.to_string());
                     }
                     Err(error) => last = error.to_string(),
                 }
@@ -288,11 +277,7 @@ impl Held {
 
 /// The text of the file with the certificate in `new`; `None` if its certificate is not the one that was `read`. The
 /// masters in it may have changed since then.
-fn with_certificate(
-    text: &str,
-    read: &str,
-    new: CredentialFile,
-) -> std::result::Result<Option<String>, String> {
+fn with_certificate(text: &str, read: &str, new: CredentialFile) -> Result<Option<String>, String> {
     let (now, before) = (CredentialFile::parse(text)?, CredentialFile::parse(read)?);
     if (&now.authority, &now.certificate, &now.key) != (&before.authority, &before.certificate, &before.key) {
         return Ok(None);
@@ -311,7 +296,7 @@ pub(crate) struct FileOnDisk {
 
 impl FileOnDisk {
     /// Reads it on a thread that may wait for the disk.
-    pub async fn read(path: PathBuf) -> std::result::Result<FileOnDisk, String> {
+    pub async fn read(path: PathBuf) -> Result<FileOnDisk, String> {
         let read = spawn_blocking(move || {
             let path = path.canonicalize().map_err(|error| format!("find {}: {error}", path.display()))?;
             let read =
@@ -353,7 +338,7 @@ impl Step {
 
 impl Masters {
     /// Gets the certificate for this client's key, and the authorities to trust.
-    pub async fn certify(&self) -> Result<(Vec<u8>, Vec<PublicKey>)> {
+    pub async fn certify(&self) -> crate::Result<(Vec<u8>, Vec<PublicKey>)> {
         let request = MasterRequest::Access(AccessRequest::Certify);
         match self.ask_until(&request, Instant::now() + ASK_LIMIT).await? {
             MasterReply::Access(AccessReply::Certificate { der, authorities, .. }) => Ok((der, authorities)),

@@ -11,13 +11,13 @@ use common::{Code, FileId, Refusal, Time};
 use std::sync::Arc;
 
 impl Client {
+    fn name_cache(&self) -> Option<&Arc<NameCache>> {
+        self.inner.masters.name_cache()
+    }
+
     /// Caches names and attributes from now on, for a mount. `drop_in_kernel` is called with what the kernel has to drop.
     pub fn cache_names(&self, drop_in_kernel: DropInKernel) {
         self.inner.masters.cache_names(drop_in_kernel);
-    }
-
-    fn name_cache(&self) -> Option<&Arc<NameCache>> {
-        self.inner.masters.name_cache()
     }
 
     /// Looks up a name in a directory.

@@ -1,5 +1,6 @@
 //! Creates, renames and deletes files and directories, and restores them from the trash.
 
+use crate::layout::allocation::FILE_MODE;
 use crate::masters::unpack;
 use crate::{Changes, Client, Result};
 use common::FileId;
@@ -19,7 +20,7 @@ impl Client {
 
     /// Creates an empty file if there is none.
     pub async fn create(&self, path: &[u8], exclusive: bool) -> Result<Attr> {
-        Ok(self.create_file(path.into(), 0o644, self.inner.config.owner, exclusive, false).await?.attr)
+        Ok(self.create_file(path.into(), FILE_MODE, self.inner.config.owner, exclusive, false).await?.attr)
     }
 
     /// Creates a symlink. A file with this path is replaced.
@@ -41,11 +42,8 @@ impl Client {
 
     /// Renames a file or directory, atomically.
     pub async fn rename(&self, from: &[u8], to: &[u8], replace: bool) -> Result<()> {
-        self.inner
-            .masters
-            .mutate_in_time(Mutation::Rename { from: from.into(), to: to.into(), replace })
-            .await
-            .map(drop)
+        let change = Mutation::Rename { from: from.into(), to: to.into(), replace };
+        self.inner.masters.mutate_in_time(change).await.map(drop)
     }
 
     /// Renames a file or directory atomically. A file that is replaced goes into the trash, if all masters
@@ -54,11 +52,8 @@ impl Client {
         if self.status().await?.rules.0 < REPLACE_RULES {
             return self.rename(from, to, true).await;
         }
-        self.inner
-            .masters
-            .mutate_in_time(Mutation::Replace { from: from.into(), to: to.into() })
-            .await
-            .map(drop)
+        let change = Mutation::Replace { from: from.into(), to: to.into() };
+        self.inner.masters.mutate_in_time(change).await.map(drop)
     }
 
     /// Moves a file or directory into the trash.

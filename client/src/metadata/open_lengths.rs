@@ -94,14 +94,8 @@ impl Client {
         }
     }
 
-    fn set_length(
-        &self,
-        known: &mut CachedStat,
-        chunk: &ChunkInfo,
-        (length, view): (u64, ReplicaView),
-        asked: Instant,
-    ) {
-        let length = ReportedLength { length, serial: view.committed };
+    fn set_length(&self, known: &mut CachedStat, chunk: &ChunkInfo, view: ReplicaView, asked: Instant) {
+        let length = ReportedLength { length: view.length, serial: view.committed };
         self.inner.last_chunks.set_length(known.attr.file, chunk, length, asked);
         known.reported_length = Some(length);
     }

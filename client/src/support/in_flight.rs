@@ -12,7 +12,6 @@ const LOOK_AGAIN: Duration = Duration::from_millis(20);
 /// The unanswered requests of one client, in a window of bounded size.
 pub(crate) struct Requests {
     counter: Mutex<RequestCounter>,
-    window: u64,
     ended: Notify,
 }
 
@@ -23,10 +22,10 @@ pub(crate) struct OpenRequest<'a> {
 }
 
 impl Requests {
-    /// A new client. `window` limits the range from its lowest unanswered request to the highest one.
-    pub fn new(window: u64) -> Requests {
+    /// A new client.
+    pub fn new() -> Requests {
         let counter = Mutex::new(RequestCounter::new(ClientId(rand::random())));
-        Requests { counter, window, ended: Notify::new() }
+        Requests { counter, ended: Notify::new() }
     }
 
     /// The id under which this client currently changes metadata.
@@ -40,13 +39,9 @@ impl Requests {
         session.begin_anew(request.client, ClientId(rand::random()));
     }
 
-    /// Begins the next request as soon as the window has space for it.
-    pub async fn begin(&self) -> OpenRequest<'_> {
-        self.begin_within(self.window).await
-    }
-
-    /// The same with a window of another size.
-    pub async fn begin_within(&self, window: u64) -> OpenRequest<'_> {
+    /// Begins the next request as soon as there is space for it. `window` limits the range from the lowest
+    /// unanswered request to the highest one.
+    pub async fn begin(&self, window: u64) -> OpenRequest<'_> {
         loop {
             let room = self.ended.notified();
             {

@@ -10,7 +10,6 @@ use crate::layout::allocation::has_no_room;
 use crate::layout::has_chunk_changed;
 use crate::support::backoff::FIRST_PAUSE;
 use crate::{Error, ExactStat, Result};
-use client_core::Layout;
 use common::wire::client_master::ChunkInfo;
 use common::wire::path::inode_path;
 use common::{Code, Serial};
@@ -33,11 +32,6 @@ pub(super) struct Emptied {
     pub(super) mtime_ns: Option<i64>,
     /// Why there was no space.
     refusal: Error,
-}
-
-/// The layout of an empty file.
-pub(super) fn nothing() -> Layout {
-    Layout::new(vec![], 0)
 }
 
 impl State {

@@ -3,7 +3,6 @@
 use super::{OpenFile, State, UNIT_BYTES};
 use crate::chunk::write::locks_are_lost;
 use crate::layout::has_chunk_changed;
-use crate::masters::unpack;
 use crate::support::backoff::FIRST_PAUSE;
 use crate::support::inline_start::begin;
 use crate::{Error, Result};
@@ -11,7 +10,6 @@ use bytes::Bytes;
 use common::ChunkHandle;
 use common::limits::{INLINE_BYTES_MAX, WRITE_BYTES_MAX};
 use common::wire::ChunkConfig;
-use common::wire::client_master::Mutation;
 use futures::{FutureExt, StreamExt};
 use std::ops::Range;
 use std::sync::Arc;
@@ -131,7 +129,6 @@ impl OpenFile {
     /// had to be changed first. Refused if the file has changed unexpectedly.
     pub(super) async fn place(&self, state: &mut State, at: u64) -> Result<Option<(ChunkConfig, u64, u64)>> {
         let layout = self.layout(state).await?;
-        let near = || self.client.inner.config.rack.clone();
         let last = layout.chunks().last();
         let open = last.filter(|c| c.config.sealed.is_none() && at >= c.start);
         if let Some(chunk) = open.filter(|c| at - c.start < state.chunk_bytes) {
@@ -148,8 +145,7 @@ impl OpenFile {
             if chunk.config.handle != ChunkHandle::HOLE {
                 return Ok(Some((chunk.config.clone(), within, chunk.length - within)));
             }
-            let fill = Mutation::FillHole { file: self.file, offset: at, near: near() };
-            self.client.inner.layouts.make_chunk(fill, true).await?;
+            self.client.inner.layouts.fill_hole(self.file, at, true).await?;
         } else if let Some(chunk) = open {
             while !state.ranges.is_empty() {
                 self.one_done(state).await;
@@ -160,9 +156,7 @@ impl OpenFile {
             let part = if at > layout.len() {
                 self.client.inner.layouts.extend(file, &layout, at).await?
             } else {
-                let add = Mutation::AddChunk { file, index, declare: None, near: near() };
-                let chunk =
-                    unpack!(self.client.inner.layouts.make_chunk(add, true).await?, Chunk, "add a chunk")?;
+                let chunk = self.client.inner.layouts.add_chunk(file, index, None, true).await?;
                 state.chunk_bytes =
                     self.client.inner.layouts.chunk_bytes(file, index, state.chunk_bytes).await;
                 chunk

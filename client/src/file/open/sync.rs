@@ -1,7 +1,7 @@
 //! Waits until the writes to an open file are durable, returns their errors, and reports them to the masters.
 
 use super::{OpenFile, State};
-use crate::file::open::failures::KnownErrors;
+use crate::file::open::KnownErrors;
 use crate::metadata::length_reports::nanos;
 use crate::{Changes, Error, Result};
 use common::wire::client_master::WriteReport;
@@ -62,18 +62,13 @@ impl OpenFile {
 
     /// Tells the masters of writes that other clients notice only by the file's time. An error is remembered.
     async fn report_overwrites(&self, state: &mut State) {
-        if !state.overwrote || self.client.inner.reports.is_overwriting(self.file) {
+        let reports = &self.client.inner.reports;
+        if !state.overwrote || reports.is_overwriting(self.file) {
             return;
         }
         // For the second time in a short while: there may be many more.
         if state.overwrites_told.replace(Instant::now()).is_some_and(|told| told.elapsed() < OFTEN) {
-            match self
-                .client
-                .inner
-                .reports
-                .begin_overwriting(self.file, state.time_written().map(nanos))
-                .await
-            {
+            match reports.begin_overwriting(self.file, state.time_written().map(nanos)).await {
                 Ok(()) => return,
                 // Not all masters know the request yet.
                 Err(Error::Refused(_)) => state.overwrites_told = None,
