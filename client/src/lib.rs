@@ -61,10 +61,10 @@ use futures::future::BoxFuture;
 use layout::Layouts;
 use masters::Masters;
 use metadata::length_reports::Reports;
-use metadata::open_lengths::{LastChunks, Prefetch};
+use metadata::open_lengths::LastChunks;
 use objects::Holds;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use support::waits::Waits;
 
@@ -85,9 +85,8 @@ struct Inner {
     layouts: Layouts,
     reports: Arc<Reports>,
     last_chunks: LastChunks,
-    prefetch: Mutex<Prefetch>,
     budget: Budget,
-    timer: Timer,
+    timer: Arc<Timer>,
     uploads: Uploads,
     holds: Holds,
 }
@@ -132,9 +131,8 @@ impl Client {
             layouts: Layouts::new(masters.clone(), io.clone(), config.rack.clone()),
             reports: Arc::new(Reports::new(masters.clone())),
             last_chunks: LastChunks::default(),
-            prefetch: Mutex::default(),
             budget: Budget::default(),
-            timer: Timer::default(),
+            timer: Arc::default(),
             uploads: Uploads::default(),
             holds: Holds::default(),
             config,
@@ -191,7 +189,7 @@ impl Client {
     /// Ends this client at the masters, after it has deleted the data of failed uploads. It sends no further
     /// requests.
     pub async fn close(self) {
-        self.abandoned_are_deleted().await;
+        self.inner.uploads.abandoned_are_deleted().await;
         self.inner.reports.send_with_patience().await;
         self.within(Duration::from_millis(500), self.inner.masters.end()).await;
     }

@@ -269,7 +269,7 @@ impl Bucket {
     fn delete_later(&self, deletions: Vec<Deletion>) {
         let (client, mut request) = (self.client.clone(), self.deleting(deletions));
         request.bucket.s3_key = None;
-        self.client.clean_up(async move {
+        self.client.inner.uploads.clean_up(async move {
             if let Err(error) = client.mutate(Mutation::DeleteObjects(request)).await {
                 tracing::debug!(%error, "cannot clean up after a change; the masters do it within an hour");
             }

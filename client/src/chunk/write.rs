@@ -11,7 +11,7 @@ use client_core::{Attempts, RetryAction, Ticket};
 use common::limits::{CHUNK_CLIENT_WINDOW, INLINE_BYTES_MAX, PIECE_BYTES_MAX};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::wire::{ChunkConfig, Piece};
-use common::{Code, Refusal, RequestId, StoreId};
+use common::{Code, Refusal, StoreId};
 use common_net::{NetError, Patience};
 use futures::future::BoxFuture;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,6 +27,18 @@ const PUSH_MOST: Duration = Duration::from_secs(10);
 /// From the third unanswered attempt of a write on, its time limit is doubled, at most this often. The links
 /// may be too busy for all who use them.
 const DOUBLED_MAX: u32 = 3;
+
+/// A write, which is the same in all of its attempts.
+struct Write<'a> {
+    open: OpenRequest<'a>,
+    /// Set when nothing more may be sent.
+    void: &'a AtomicBool,
+    /// `None` appends.
+    offset: Option<u64>,
+    data: Bytes,
+    /// The checksums of data that is small enough to go with the request itself.
+    inline: Option<Piece>,
+}
 
 /// The refusal for a write that is not sent because the client has lost its locks.
 pub(crate) fn locks_are_lost() -> Refusal {
@@ -98,25 +110,20 @@ impl ChunkIo {
     ) -> BoxFuture<'a, Result<u64>> {
         Box::pin(async move {
             let open = requests.begin(CHUNK_CLIENT_WINDOW).await;
+            let inline = (data.len() <= INLINE_BYTES_MAX).then(|| Piece::of(&data));
+            let write = Write { open, void, offset, data, inline };
             let (primary, handle) = (config.primary, config.handle);
             let what = std::fmt::from_fn(move |f| write!(f, "{primary} to write to {handle}"));
-            self.masters.waits().on(what, self.write_until_answered(void, config, offset, data, &open)).await
+            self.masters.waits().on(what, self.write_until_answered(&write, config)).await
         })
     }
 
-    async fn write_until_answered(
-        &self,
-        void: &AtomicBool,
-        config: &mut ChunkConfig,
-        offset: Option<u64>,
-        data: Bytes,
-        open: &OpenRequest<'_>,
-    ) -> Result<u64> {
+    async fn write_until_answered(&self, write: &Write<'_>, config: &mut ChunkConfig) -> Result<u64> {
+        let Write { open, void, offset, data, inline } = write;
         let request = open.id();
         let (began, deadline) = (Instant::now(), self.masters.deadline());
         let mut backoff = Backoff::until(deadline);
         let mut chain = self.chain(config);
-        let inline = (data.len() <= INLINE_BYTES_MAX).then(|| Piece::of(&data));
         let mut pushed = inline.is_some();
         let mut attempts = Attempts::of_write();
         // An attempt was sent, and it is unknown whether the store has taken it.
@@ -134,7 +141,7 @@ impl ChunkIo {
             let longer = 1 << silent.saturating_sub(1).min(DOUBLED_MAX);
             let tried = async {
                 if !pushed {
-                    self.push_timed(config, &chain, request, &data).await?;
+                    self.push_timed(write, config, &chain).await?;
                     pushed = true;
                 }
                 self.look_at_locks();
@@ -148,7 +155,7 @@ impl ChunkIo {
                     return Ok(unknown("the chunk may not remember it any more".into()));
                 }
                 sent = true;
-                self.commit(config, offset, &data, open, inline.clone(), WRITE_LIMIT * longer).await
+                self.commit(write, config, WRITE_LIMIT * longer).await
             };
             let tried = tried.await;
             let refusal = match &tried {
@@ -174,13 +181,11 @@ impl ChunkIo {
                 ms = began.elapsed().as_millis() as u64, next = ?miss.next, last = miss.last, "retrying a write"
             );
             silent += u32::from(sent && miss.refusal.is_none());
-            // A final refusal before any `Write` was sent: nothing was written.
-            if let (RetryAction::GiveUp, false, Some(refusal)) =
-                (miss.next, attempts.have_begun(), &miss.refusal)
-            {
-                return Err(refusal.clone().into());
-            }
             if let (RetryAction::GiveUp, Some(refusal)) = (miss.next, &miss.refusal) {
+                // A final refusal before any `Write` was sent: nothing was written.
+                if !attempts.have_begun() {
+                    return Err(refusal.clone().into());
+                }
                 // An earlier attempt may have succeeded. If so, the primary answers one more `Write` without
                 // data.
                 pushed = true;
@@ -232,17 +237,11 @@ impl ChunkIo {
     }
 
     /// Sends data along the chain, and measures the time that it takes.
-    async fn push_timed(
-        &self,
-        config: &ChunkConfig,
-        chain: &[StoreId],
-        request: RequestId,
-        data: &Bytes,
-    ) -> Attempt<()> {
+    async fn push_timed(&self, write: &Write<'_>, config: &ChunkConfig, chain: &[StoreId]) -> Attempt<()> {
         let timeout = || self.pushing.lock().expect("never poisoned");
         let (began, then) = (Instant::now(), *timeout());
         let patience = Patience { quiet: Duration::from_millis(then.ms()), most: PUSH_MOST };
-        let pushed = self.push(config, chain, request, data, patience).await;
+        let pushed = self.push(write, config, chain, patience).await;
         match &pushed {
             Ok(()) => timeout().answered(began.elapsed().as_millis() as u64),
             Err(miss) if miss.refusal.is_none() => timeout().late(then),
@@ -254,12 +253,12 @@ impl ChunkIo {
     /// Sends the fragments of a write along the chain, all at the same time.
     async fn push(
         &self,
+        write: &Write<'_>,
         config: &ChunkConfig,
         chain: &[StoreId],
-        request: RequestId,
-        data: &Bytes,
         patience: Patience,
     ) -> Attempt<()> {
+        let (request, data) = (write.open.id(), &write.data);
         let again = |last: String| FailedAttempt::new(last, RetryAction::PushAgain);
         let first_is_away = |e: NetError| {
             // The first store of the chain cannot be reached, but the primary may be. If the first store is
@@ -301,27 +300,12 @@ impl ChunkIo {
         Ok(())
     }
 
-    async fn commit(
-        &self,
-        config: &ChunkConfig,
-        offset: Option<u64>,
-        data: &Bytes,
-        open: &OpenRequest<'_>,
-        inline: Option<Piece>,
-        limit: Duration,
-    ) -> Attempt<Result<u64>> {
-        let Ticket { request, lowest } = open.ticket();
-        let payload = if inline.is_some() { vec![data.clone()] } else { vec![] };
+    async fn commit(&self, write: &Write<'_>, config: &ChunkConfig, limit: Duration) -> Attempt<Result<u64>> {
+        let (Ticket { request, lowest }, inline) = (write.open.ticket(), write.inline.clone());
+        let payload = if inline.is_some() { vec![write.data.clone()] } else { vec![] };
         let create = config.sealed.is_none().then(|| config.clone());
-        let msg = ClientChunk::Write {
-            request,
-            lowest,
-            handle: config.handle,
-            offset,
-            len: data.len() as u32,
-            inline,
-            create,
-        };
+        let (handle, offset, len) = (config.handle, write.offset, write.data.len() as u32);
+        let msg = ClientChunk::Write { request, lowest, handle, offset, len, inline, create };
         match self.call_store((config, config.primary), msg, payload, limit).await? {
             ClientChunkReply::Written { offset, .. } => Ok(Ok(offset)),
             ClientChunkReply::Refused(refusal) => {

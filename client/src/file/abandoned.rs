@@ -21,12 +21,35 @@ pub(crate) struct Uploads {
     deletions: Mutex<JoinSet<()>>,
 }
 
+impl Uploads {
+    /// Runs a task in the background, for which `Client::close` waits.
+    pub fn clean_up(&self, delete: impl Future<Output = ()> + Send + 'static) {
+        let Ok(runtime) = Handle::try_current() else { return };
+        let mut deletions = self.deletions.lock().expect("never poisoned");
+        while deletions.try_join_next().is_some() {}
+        deletions.spawn_on(delete, &runtime);
+    }
+
+    /// Waits until the data of failed uploads is deleted.
+    pub async fn abandoned_are_deleted(&self) {
+        let ended = async {
+            while Arc::strong_count(&self.writers) > 1 {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        let _ = tokio::time::timeout(WRITERS_END, ended).await;
+        let mut deletions = std::mem::take(&mut *self.deletions.lock().expect("never poisoned"));
+        let deleted = async { while deletions.join_next().await.is_some() {} };
+        let _ = tokio::time::timeout(DELETED_WITHIN, deleted).await;
+    }
+}
+
 impl Client {
     /// Deletes the data of an upload in the background, if the file has no name. No request may be under way that can
     /// give it one.
     pub(crate) fn abandon(&self, file: FileId) {
         let client = self.clone();
-        self.clean_up(async move {
+        self.inner.uploads.clean_up(async move {
             let path = inode_path(file);
             let deleted = match client.lookup(&path).await {
                 Ok(attr) if attr.links > 0 => return,
@@ -37,28 +60,6 @@ impl Client {
                 tracing::warn!(%file, %error, "cannot delete the data of a failed upload; the masters do it within an hour");
             }
         });
-    }
-
-    /// Runs a task in the background, for which `Client::close` waits.
-    pub(crate) fn clean_up(&self, delete: impl Future<Output = ()> + Send + 'static) {
-        let Ok(runtime) = Handle::try_current() else { return };
-        let mut deletions = self.inner.uploads.deletions.lock().expect("never poisoned");
-        while deletions.try_join_next().is_some() {}
-        deletions.spawn_on(delete, &runtime);
-    }
-
-    /// Waits until the data of failed uploads is deleted.
-    pub(crate) async fn abandoned_are_deleted(&self) {
-        let uploads = &self.inner.uploads;
-        let ended = async {
-            while Arc::strong_count(&uploads.writers) > 1 {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        };
-        let _ = tokio::time::timeout(WRITERS_END, ended).await;
-        let mut deletions = std::mem::take(&mut *uploads.deletions.lock().expect("never poisoned"));
-        let deleted = async { while deletions.join_next().await.is_some() {} };
-        let _ = tokio::time::timeout(DELETED_WITHIN, deleted).await;
     }
 }
 
@@ -122,7 +123,7 @@ mod tests {
         let client = Client::connect(config).await.unwrap();
         let refused = client.put(b"/f").finish(0o644, 0, false).await.unwrap_err();
         assert_eq!(refused.code(), Some(Code::QuotaExceeded));
-        client.abandoned_are_deleted().await;
+        client.inner.uploads.abandoned_are_deleted().await;
         fake.emptied.load(Ordering::Relaxed)
     }
 

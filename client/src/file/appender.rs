@@ -96,10 +96,8 @@ impl Appender {
                     let offset = chunk.start + within;
                     self.reached = within + data.len() as u64;
                     if self.reports {
-                        let (open, mtime_ns) =
-                            ((chunk.config.handle, self.reached), nanos(SystemTime::now()));
-                        let report =
-                            WriteReport { file: self.file, open: Some(open), mtime_ns: Some(mtime_ns) };
+                        let (open, now) = (Some((chunk.config.handle, self.reached)), SystemTime::now());
+                        let report = WriteReport { file: self.file, open, mtime_ns: Some(nanos(now)) };
                         self.client.inner.reports.queue_within(GATHER_APPENDS, report).await;
                     }
                     self.last = Some(chunk);

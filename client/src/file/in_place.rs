@@ -51,9 +51,7 @@ impl Client {
             let known = self.lookup_with_chunk(path).await?;
             match self.inner.layouts.truncate(known, length).await {
                 // An appender has added a chunk in the meantime, or another client has truncated the file.
-                Err(e) if has_chunk_changed(&e) && !backoff.is_over() => {
-                    backoff.pause().await;
-                }
+                Err(e) if has_chunk_changed(&e) && !backoff.is_over() => backoff.pause().await,
                 done => return done,
             }
         }

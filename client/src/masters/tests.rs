@@ -92,3 +92,15 @@ async fn a_change_is_not_repeated_when_the_masters_may_not_recognise_it() {
     assert!(matches!(done, Err(Error::Unknown { .. })), "{done:?}");
     assert_eq!(changes.len(), 1);
 }
+
+/// The futures of lists contain closures, which can keep the compiler from proving that they are `Send`.
+#[tokio::test]
+async fn programs_can_spawn_requests_for_lists() {
+    let client = Client::new(Config::new(vec!["127.0.0.1:1".into()])).unwrap();
+    let lists = async move {
+        let _ = (client.trash().await, client.snapshots().await, client.quotas().await, client.locks().await);
+        let _ = (client.store_details().await, client.members().await, client.s3_keys().await);
+        let _ = client.bucket(b"/").buckets_with_uploads().await;
+    };
+    tokio::spawn(lists).abort();
+}

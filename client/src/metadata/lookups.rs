@@ -30,8 +30,8 @@ impl Client {
 
     /// What the masters know of a path.
     pub async fn lookup_with_chunk(&self, path: &[u8]) -> Result<CachedStat> {
-        let known =
-            CachedStat::of_reply(self.ask(MasterRequest::Lookup { path: path.into() }).await?, "look")?;
+        let reply = self.ask(MasterRequest::Lookup { path: path.into() }).await?;
+        let known = CachedStat::of_reply(reply, "look")?;
         self.inner.last_chunks.remember(known.attr.file, known.chunk.as_ref());
         Ok(known)
     }
@@ -53,25 +53,23 @@ impl Client {
     async fn measured(&self, known: CachedStat) -> Result<ExactStat> {
         let CachedStat { mut attr, chunk, reported_length: said, read_ns } = known;
         let is_one = attr.count == 1;
-        let layout = match chunk {
-            Some(chunk) => match said {
-                Some(said) => exactly(Layout::new(vec![chunk], 0), said.length, said.serial),
-                None => {
-                    let (last, asked) = (chunk.clone(), Instant::now());
-                    let layout = self.inner.layouts.with_exact_length(Layout::new(vec![chunk], 0)).await?;
-                    if let Some(now) = layout.chunks().last() {
-                        if now.config.epoch != last.config.epoch {
-                            // Otherwise the next request would go to a store that may be dead, too.
-                            self.forget_known(attr.file);
-                        }
-                        let length = ReportedLength { length: now.length, serial: layout.serial() };
-                        self.inner.last_chunks.set_length(attr.file, now, length, asked);
+        let layout = match (chunk, said) {
+            (Some(chunk), Some(said)) => exactly(Layout::new(vec![chunk], 0), said.length, said.serial),
+            (Some(chunk), None) => {
+                let (last, asked) = (chunk.clone(), Instant::now());
+                let layout = self.inner.layouts.with_exact_length(Layout::new(vec![chunk], 0)).await?;
+                if let Some(now) = layout.chunks().last() {
+                    if now.config.epoch != last.config.epoch {
+                        // Otherwise the next request would go to a store that may be dead, too.
+                        self.forget_known(attr.file);
                     }
-                    layout
+                    let length = ReportedLength { length: now.length, serial: layout.serial() };
+                    self.inner.last_chunks.set_length(attr.file, now, length, asked);
                 }
-            },
-            None if attr.open.is_some() => self.layout(attr.file).await?,
-            None => {
+                layout
+            }
+            (None, _) if attr.open.is_some() => self.layout(attr.file).await?,
+            (None, _) => {
                 let is_empty = attr.kind == FileKind::File && attr.count == 0;
                 let layout = is_empty.then(|| Layout::new(vec![], attr.file.snapshot_and_file().0));
                 return Ok(ExactStat { layout, read_ns, ..ExactStat::from(attr) });

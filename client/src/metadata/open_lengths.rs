@@ -4,13 +4,14 @@
 
 use crate::chunk::control::ReplicaView;
 use crate::chunk::early_read::EarlyRead;
+use crate::masters::name_cache::NameCache;
 use crate::stat::ReportedLength;
 use crate::{CachedStat, Client, Result};
 use common::FileId;
 use common::wire::ChunkConfig;
 use common::wire::client_master::ChunkInfo;
 use std::collections::HashMap;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
 
@@ -28,7 +29,10 @@ const AHEAD_MAX: usize = 64;
 
 /// The open last chunks of recently looked up files.
 #[derive(Default)]
-pub(crate) struct LastChunks(Mutex<HashMap<FileId, LastChunk>>);
+pub(crate) struct LastChunks {
+    chunks: Mutex<HashMap<FileId, LastChunk>>,
+    prefetch: Mutex<Prefetch>,
+}
 
 struct LastChunk {
     /// The configuration at that time.
@@ -39,7 +43,7 @@ struct LastChunk {
 
 /// The last files whose lengths were requested together: the directory, the last name, and their number.
 #[derive(Default)]
-pub(crate) struct Prefetch {
+struct Prefetch {
     directory: FileId,
     last: Vec<u8>,
     count: usize,
@@ -49,7 +53,7 @@ impl LastChunks {
     /// Remembers the last chunk of a file, if that is open.
     pub fn remember(&self, file: FileId, chunk: Option<&ChunkInfo>) {
         let Some(chunk) = chunk.filter(|chunk| chunk.config.sealed.is_none()) else { return };
-        let mut looks = self.0.lock().expect("never poisoned");
+        let mut looks = self.chunks.lock().expect("never poisoned");
         if looks.len() >= LOOKS_MAX {
             looks.clear();
         }
@@ -61,13 +65,13 @@ impl LastChunks {
     }
 
     fn config(&self, file: FileId) -> Option<ChunkConfig> {
-        self.0.lock().expect("never poisoned").get(&file).map(|known| known.config.clone())
+        self.chunks.lock().expect("never poisoned").get(&file).map(|known| known.config.clone())
     }
 
     /// The primary was asked at this time. The answer to a later question stays.
     pub fn set_length(&self, file: FileId, chunk: &ChunkInfo, length: ReportedLength, asked: Instant) {
         self.remember(file, Some(chunk));
-        if let Some(known) = self.0.lock().expect("never poisoned").get_mut(&file)
+        if let Some(known) = self.chunks.lock().expect("never poisoned").get_mut(&file)
             && known.length.is_none_or(|(_, last)| last <= asked)
         {
             known.length = Some((length, asked));
@@ -76,9 +80,35 @@ impl LastChunks {
 
     /// The length of a chunk, and when its primary was asked, if that was not long ago.
     fn recent(&self, file: FileId, chunk: &ChunkInfo) -> Option<(ReportedLength, Instant)> {
-        let looks = self.0.lock().expect("never poisoned");
+        let looks = self.chunks.lock().expect("never poisoned");
         let known = looks.get(&file).filter(|known| known.config.handle == chunk.config.handle)?;
         known.length.filter(|(_, asked)| asked.elapsed() < RECENT)
+    }
+
+    /// A file whose length is not known is looked up. Returns it and the next such files: twice as many each time, while
+    /// names are looked up in order.
+    fn next_files(
+        &self,
+        cache: &NameCache,
+        directory: FileId,
+        name: &[u8],
+        lacks_length: impl Fn(&mut CachedStat) -> bool,
+    ) -> Vec<CachedStat> {
+        let (names, mut ahead) = (cache.names(), self.prefetch.lock().expect("never poisoned"));
+        let goes_on = ahead.directory == directory
+            && names.files_from(directory, &ahead.last).take(NEAR).any(|(next, _)| next == name);
+        let count = if goes_on { (2 * ahead.count).clamp(1, AHEAD_MAX) } else { 1 };
+        let mut last = name.to_vec();
+        let lacking = names.files_from(directory, name).take(2 * AHEAD_MAX).filter_map(|(name, known)| {
+            let mut known = CachedStat::from(known.clone());
+            lacks_length(&mut known).then(|| {
+                last.clone_from(name);
+                known
+            })
+        });
+        let next = lacking.take(count).collect();
+        *ahead = Prefetch { directory, last, count };
+        next
     }
 }
 
@@ -126,10 +156,13 @@ impl Client {
         if !known.lacks_length() {
             return;
         }
-        let next = self.next_files(directory, name, |known| {
+        let lacks_length = |known: &mut CachedStat| {
             self.add_recent_length(known);
             known.lacks_length()
-        });
+        };
+        let next_files =
+            |cache: &Arc<NameCache>| self.inner.last_chunks.next_files(cache, directory, name, lacks_length);
+        let next = self.inner.masters.name_cache().map(next_files).unwrap_or_default();
         let ahead =
             next.into_iter().filter(|next| next.attr.file != known.attr.file).map(async |mut next| {
                 self.ask_length(&mut next).await;
@@ -172,31 +205,5 @@ impl Client {
             }
         }
         Ok(known)
-    }
-
-    /// A file whose length is not known is looked up. Returns it and the next such files: twice as many each time, while
-    /// names are looked up in order.
-    fn next_files(
-        &self,
-        directory: FileId,
-        name: &[u8],
-        lacks_length: impl Fn(&mut CachedStat) -> bool,
-    ) -> Vec<CachedStat> {
-        let Some(cache) = self.inner.masters.name_cache() else { return vec![] };
-        let (names, mut ahead) = (cache.names(), self.inner.prefetch.lock().expect("never poisoned"));
-        let goes_on = ahead.directory == directory
-            && names.files_from(directory, &ahead.last).take(NEAR).any(|(next, _)| next == name);
-        let count = if goes_on { (2 * ahead.count).clamp(1, AHEAD_MAX) } else { 1 };
-        let mut last = name.to_vec();
-        let lacking = names.files_from(directory, name).take(2 * AHEAD_MAX).filter_map(|(name, known)| {
-            let mut known = CachedStat::from(known.clone());
-            lacks_length(&mut known).then(|| {
-                last.clone_from(name);
-                known
-            })
-        });
-        let next = lacking.take(count).collect();
-        *ahead = Prefetch { directory, last, count };
-        next
     }
 }

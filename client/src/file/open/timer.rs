@@ -2,7 +2,7 @@
 //! full buffer would do that, so a log could stay in the memory of its client for days.
 
 use super::{OpenFile, Shared, State};
-use crate::{Changes, Client, Inner, Result};
+use crate::{Changes, Client, Result};
 use common::wire::path::inode_path;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
@@ -62,11 +62,11 @@ impl Timer {
     }
 }
 
-/// Sends files when they are due. Does not keep the client alive.
-async fn run(client: Weak<Inner>) {
-    while let Some(inner) = client.upgrade().filter(|inner| inner.timer.goes_on()) {
-        inner.timer.send(Instant::now());
-        drop(inner);
+/// Sends files when they are due. It ends with the client.
+async fn run(timer: Weak<Timer>) {
+    while let Some(timer) = timer.upgrade().filter(|timer| timer.goes_on()) {
+        timer.send(Instant::now());
+        drop(timer);
         tokio::time::sleep(TICK).await;
     }
 }
@@ -94,7 +94,7 @@ impl OpenFile {
         let mut files = self.client.inner.timer.files();
         if !files.is_running {
             let Ok(runtime) = Handle::try_current() else { return false };
-            runtime.spawn(run(Arc::downgrade(&self.client.inner)));
+            runtime.spawn(run(Arc::downgrade(&self.client.inner.timer)));
             files.is_running = true;
         }
         files.count += 1;
