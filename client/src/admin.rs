@@ -1,4 +1,5 @@
-//! Requests of administrators: members, keys, backups, health and load.
+//! Requests of administrators: masters, stores, replicas, quotas, snapshots, members, keys and backups. This
+//! folder has no state, and may import all others.
 
 pub(crate) mod backup;
 pub(crate) mod certificates;

@@ -1,5 +1,7 @@
-//! Reads and writes one chunk: chooses replicas, repeats requests under the same number, and verifies
-//! checksums. The time limits here are those for a local network. They grow with the round trip to the store.
+//! Requests to stores. `ChunkIo` owns the connections, chooses replicas, repeats requests under the same number,
+//! and verifies checksums. It may import `masters`, and knows neither names nor `Client`.
+//!
+//! The time limits in this folder are those for a local network. They grow with the round trip to the store.
 
 pub(crate) mod connections;
 pub(crate) mod control;
@@ -31,7 +33,7 @@ use write::PUSH_QUIET_MS;
 /// Time limit for asking the masters whether a store has another address.
 const TABLE_LIMIT: Duration = Duration::from_millis(100);
 /// Pause before the client asks again for space or for a server.
-pub(crate) const AGAIN: Duration = Duration::from_millis(100);
+pub(crate) const SPACE_PAUSE: Duration = Duration::from_millis(100);
 
 /// A failed attempt: the reason, and what to do next.
 pub(crate) struct FailedAttempt {
@@ -244,16 +246,16 @@ impl ChunkIo {
     }
 
     /// Whether space may become free soon. If so, it returns after a short pause.
-    pub async fn room_comes(&self, deadline: Instant) -> bool {
+    pub async fn pause_for_space(&self, deadline: Instant) -> bool {
         // Masters that do not support the request do not free space either.
-        let comes = Instant::now() + AGAIN < deadline && self.frees_space().await;
+        let comes = Instant::now() + SPACE_PAUSE < deadline && self.frees_space().await;
         if comes {
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(SPACE_PAUSE).await;
         }
         comes
     }
 
-    pub fn look_at_locks(&self) {
+    pub fn run_before_sending(&self) {
         if let Some(look) = self.before_sending.get() {
             look();
         }

@@ -1,4 +1,5 @@
-//! Reads and writes files: as a stream, at an offset, and by appending records.
+//! The ways to read and write files: as a stream, by records, at any offset, and as a whole. This folder owns
+//! their buffers, the timer that flushes them, and failed uploads. It may import `metadata` and all below it.
 
 pub(crate) mod abandoned;
 pub(crate) mod appender;

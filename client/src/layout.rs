@@ -1,4 +1,5 @@
-//! Which chunks a file consists of.
+//! Which chunks a file consists of. `Layouts` lists, adds, removes and clones them, at the masters and at their
+//! primaries. It may import `chunk` and `masters`, and does not know `Client`.
 
 pub(crate) mod allocation;
 pub(crate) mod clones;
@@ -21,7 +22,7 @@ pub(crate) fn has_chunk_changed(error: &Error) -> bool {
 }
 
 /// Sets the length of the open last chunk, as its primary has reported it.
-pub(crate) fn exactly(mut layout: Layout, length: u64, serial: Serial) -> Layout {
+pub(crate) fn with_last_length(mut layout: Layout, length: u64, serial: Serial) -> Layout {
     let known = layout.chunks().last().map_or(0, |chunk| chunk.length);
     layout.set_last_length(length.max(known));
     layout.set_serial(serial);
@@ -82,7 +83,7 @@ impl Layouts {
         if let Some(mut config) = last.map(|last| last.config.clone()) {
             let (length, serial) = self.io.chunk_length(&mut config, layout.snapshot()).await?;
             layout.set_config(config);
-            return Ok(exactly(layout, length, serial));
+            return Ok(with_last_length(layout, length, serial));
         }
         Ok(layout)
     }

@@ -1,5 +1,5 @@
 //! The client library: everything that a program does with a Cairn cluster. It runs on tokio, and knows
-//! nothing of FUSE.
+//! nothing of FUSE. The methods of `Client` lie in the folders of their subjects.
 
 mod admin;
 mod chunk;
@@ -77,7 +77,7 @@ pub struct Client {
     inner: Arc<Inner>,
 }
 
-/// The owners of a client's state. None of them can see the others, except for those that it was given.
+/// The owners of a client's state. Each knows only those that its constructor gets.
 struct Inner {
     config: Arc<Config>,
     masters: Arc<Masters>,
@@ -103,7 +103,7 @@ impl Client {
         config: Config,
         tell: impl Fn(&dyn std::fmt::Display) + Send + Sync + 'static,
     ) -> Result<Client> {
-        Client::connect_with(config, Waits::told(tell)).await
+        Client::connect_with(config, Waits::with_callback(tell)).await
     }
 
     fn connect_with(config: Config, waits: Waits) -> BoxFuture<'static, Result<Client>> {
@@ -189,7 +189,7 @@ impl Client {
     /// Ends this client at the masters, after it has deleted the data of failed uploads. It sends no further
     /// requests.
     pub async fn close(self) {
-        self.inner.uploads.abandoned_are_deleted().await;
+        self.inner.uploads.wait_for_deletions().await;
         self.inner.reports.send_with_patience().await;
         self.within(Duration::from_millis(500), self.inner.masters.end()).await;
     }

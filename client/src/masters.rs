@@ -1,4 +1,5 @@
-//! Requests to the masters. Changes are carried out exactly once.
+//! Requests to the masters; changes are carried out exactly once. `Masters` owns the connection, and what goes
+//! with each request: the certificate, capabilities and the cache of names. It knows neither stores nor `Client`.
 
 pub(crate) mod capabilities;
 pub(crate) mod certificate;
@@ -25,7 +26,7 @@ use common::{ClientId, ClusterId, Code, wire};
 use common_net::{Introduction, Unanswered, Wait};
 use deadlines::LeaderClock;
 use futures::future::BoxFuture;
-use name_cache::{CachedBy, ForCache, NameCache};
+use name_cache::{CacheGrant, CacheLeaseRef, NameCache};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
@@ -52,8 +53,7 @@ macro_rules! unpack {
 }
 pub(crate) use unpack;
 
-/// The client's connection to the leader, and what goes with each request. Background tasks hold it weakly, and end
-/// with it.
+/// The client's connection to the leader, and what goes with each request.
 pub(crate) struct Masters {
     config: Arc<Config>,
     group: common_net::Masters,
@@ -215,11 +215,11 @@ impl Masters {
 
     /// A request with what the masters need to know about this client: the id under which it has delegations, for requests
     /// about names, and its lease for a cache.
-    fn introduced(&self, request: &MasterRequest, by: Option<CachedBy>) -> Option<Box<MasterRequest>> {
+    fn introduced(&self, request: &MasterRequest, by: Option<CacheLeaseRef>) -> Option<Box<MasterRequest>> {
         let holder = (*self.holder.lock().expect("never poisoned")).filter(|_| request.is_about_names());
         let request = || wire::encode(request);
         Some(Box::new(match (by, holder) {
-            (Some(CachedBy { lease, number }), holder) => MasterRequest::Cached(CachedRequest {
+            (Some(CacheLeaseRef { lease, number }), holder) => MasterRequest::Cached(CachedRequest {
                 mount: lease.mount,
                 lease: Some(lease),
                 number,
@@ -231,8 +231,8 @@ impl Masters {
         }))
     }
 
-    /// Sends a request to the leader. `sent` is the form in which it is sent. If that takes long, the log says once that requests wait, and once that they are
-    /// answered again.
+    /// Sends a request to the leader. `sent` is the form in which it is sent. If that takes long, the log says
+    /// once that requests wait, and once that they are answered again.
     async fn ask_leader(
         &self,
         (request, sent): (&MasterRequest, &MasterRequest),
@@ -278,8 +278,8 @@ impl Masters {
         self: &Arc<Self>,
         request: MasterRequest,
         asked: &Asked,
-    ) -> Result<(MasterReply, Option<ForCache>)> {
-        let by = asked.lease.map(|lease| CachedBy { lease, number: 0 });
+    ) -> Result<(MasterReply, Option<CacheGrant>)> {
+        let by = asked.lease.map(|lease| CacheLeaseRef { lease, number: 0 });
         let attempts = Mutex::new(Attempts::of_question());
         self.in_foreground(self.ask_again(&request, by, self.deadline(), &attempts)).await
     }
@@ -288,10 +288,10 @@ impl Masters {
     fn ask_again<'a>(
         &'a self,
         request: &'a MasterRequest,
-        by: Option<CachedBy>,
+        by: Option<CacheLeaseRef>,
         deadline: Instant,
         attempts: &'a Mutex<Attempts>,
-    ) -> BoxFuture<'a, Result<(MasterReply, Option<ForCache>)>> {
+    ) -> BoxFuture<'a, Result<(MasterReply, Option<CacheGrant>)>> {
         Box::pin(async move {
             let introduced = self.introduced(request, by);
             let both = (request, introduced.as_deref().unwrap_or(request));
@@ -308,9 +308,9 @@ impl Masters {
             {
                 answer = self.ask_leader(both, wait, deadline, attempts).await;
             }
-            let mut for_cache = None;
+            let mut grant = None;
             if let Ok(MasterReply::Cached(CachedReply { reply, read_ns, may, seen })) = answer {
-                for_cache = Some(ForCache { read_ns, may, seen });
+                grant = Some(CacheGrant { read_ns, may, seen });
                 answer = Ok(wire::decode(&reply)?);
             }
             if let Ok(MasterReply::Limited { reply, capabilities }) = answer {
@@ -320,13 +320,13 @@ impl Masters {
             match answer {
                 // An absent name can be cached, too.
                 Ok(MasterReply::Refused { code, about, .. })
-                    if for_cache.is_none()
+                    if grant.is_none()
                         || !matches!(request, MasterRequest::Lookup { .. })
                         || code != Code::NotFound =>
                 {
                     Err(common::Refusal { code, about }.into())
                 }
-                Ok(reply) => Ok((reply, for_cache)),
+                Ok(reply) => Ok((reply, grant)),
                 Err(Unanswered::Refused(refusal)) => Err(refusal.into()),
                 Err(Unanswered::Late { ms, last }) => {
                     let action = match request {
@@ -365,10 +365,10 @@ impl Masters {
     async fn mutate_again(
         &self,
         mutation: Mutation,
-        by: Option<CachedBy>,
+        by: Option<CacheLeaseRef>,
         deadline: Instant,
         attempts: Attempts,
-    ) -> Result<(MasterReply, Option<ForCache>)> {
+    ) -> Result<(MasterReply, Option<CacheGrant>)> {
         let attempts = Mutex::new(attempts);
         let window = match mutation {
             Mutation::Delegation(_) => CLIENT_RETURN_WINDOW,
@@ -401,7 +401,7 @@ impl Masters {
             // Errors do not matter, since the masters forget idle clients by themselves.
             let _ = self.mutate(Mutation::EndClient).await;
         }
-        self.certificate.file_was_checked().await;
+        self.certificate.wait_for_first_check().await;
     }
 
     /// The identity of the master at an address, and what it knows of its group.

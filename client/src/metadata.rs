@@ -1,4 +1,5 @@
-//! Names, attributes, locks and lengths: what the client asks of the masters, and what it remembers of that.
+//! Names, attributes, locks and lengths. This folder owns the lengths that are still to be reported (`Reports`)
+//! and those learned from primaries (`LastChunks`). It may import `layout` and all below it, and moves no data.
 
 pub(crate) mod delegations;
 pub(crate) mod length_reports;

@@ -1,5 +1,5 @@
 //! Objects: the files below a directory, which are put, read, listed and deleted by their keys. Each change is
-//! atomic, and can have a condition.
+//! atomic, and can have a condition. This folder owns `Holds`, and builds on `file` and all below it.
 
 mod content_type;
 mod holds;

@@ -1,4 +1,4 @@
-//! What all parts of the client need: errors, clocks, counters and numbers of requests.
+//! What all folders need: errors, clocks, pauses and numbers of requests. It imports none of them.
 
 pub(crate) mod backoff;
 pub(crate) mod boot_time;

@@ -35,9 +35,9 @@ impl Client {
     /// The state of a chunk at one of its replicas.
     pub async fn replica(&self, config: &ChunkConfig, store: StoreId) -> Result<ReplicaView> {
         let view = self.inner.io.stat_replica(config, store).await;
-        view.map_err(|miss| Error::Unreadable {
+        view.map_err(|failure| Error::Unreadable {
             what: format!("{} on {store}", config.handle),
-            last: miss.last,
+            last: failure.last,
         })
     }
 

@@ -43,11 +43,11 @@ pub struct ReplicaView {
 }
 
 /// Why a fork was not made.
-pub(crate) enum Miss {
+pub(crate) enum ForkFailure {
     /// The chunk has another configuration now.
-    Elsewhere,
+    Reconfigured,
     /// The data must be copied.
-    No(String),
+    Impossible(String),
 }
 
 impl ChunkIo {
@@ -68,7 +68,7 @@ impl ChunkIo {
                 let FailedAttempt { last, silent, .. } = match self.stat_replica(config, config.primary).await
                 {
                     Ok(view) => return Ok((view.length, view.committed)),
-                    Err(miss) => miss,
+                    Err(failure) => failure,
                 };
                 if backoff.is_over() {
                     return Err(backoff.unknown(format!("{ASK}for the length of {}", config.handle), last));
@@ -95,21 +95,21 @@ impl ChunkIo {
                 if let Some(sealed) = config.sealed {
                     return Ok(sealed);
                 }
-                let miss = match self.end_at(&config, ClientChunk::Seal { handle }).await {
+                let failure = match self.seal_or_confirm(&config, ClientChunk::Seal { handle }).await {
                     Ok(length) => return Ok(length),
-                    Err(miss) => miss,
+                    Err(failure) => failure,
                 };
                 if backoff.is_over() {
-                    return Err(backoff.unknown(format!("seal {handle}"), miss.last));
+                    return Err(backoff.unknown(format!("seal {handle}"), failure.last));
                 }
-                self.refresh(&mut config, 0, miss.silent, deadline).await?;
+                self.refresh(&mut config, 0, failure.silent, deadline).await?;
                 backoff.pause().await;
             }
         })
     }
 
     /// Has the primary of a chunk seal it or confirm a truncation, and returns the chunk's length.
-    async fn end_at(&self, config: &ChunkConfig, msg: ClientChunk) -> Attempt<u64> {
+    async fn seal_or_confirm(&self, config: &ChunkConfig, msg: ClientChunk) -> Attempt<u64> {
         match self.call_store((config, config.primary), msg, vec![], WRITE_LIMIT).await? {
             ClientChunkReply::Sealed { length } => Ok(length),
             ClientChunkReply::Refused(refusal) => Err(FailedAttempt::refused(refusal)),
@@ -126,23 +126,33 @@ impl ChunkIo {
         deadline: Instant,
     ) -> Result<()> {
         let tell =
-            |chunk: &ChunkInfo| self.tell_one_cut(chunk.config.clone(), chunk.start < length, deadline);
+            |chunk: &ChunkInfo| self.report_to_primary(chunk.config.clone(), chunk.start < length, deadline);
         let tells: Vec<_> = chunks.iter().map(tell).collect();
         stream::iter(tells).buffer_unordered(INFORMED_AT_ONCE).try_collect().await
     }
 
-    async fn tell_one_cut(&self, mut config: ChunkConfig, within: bool, deadline: Instant) -> Result<()> {
+    async fn report_to_primary(
+        &self,
+        mut config: ChunkConfig,
+        within: bool,
+        deadline: Instant,
+    ) -> Result<()> {
         let (handle, mut backoff) = (config.handle, Backoff::until(deadline));
         let told = async {
             loop {
-                let miss = match self.end_at(&config, ClientChunk::Truncated { handle, within }).await {
-                    Err(miss) if miss.refusal.as_ref().is_none_or(|r| r.code != Code::NoSuchChunk) => miss,
+                let failure = match self
+                    .seal_or_confirm(&config, ClientChunk::Truncated { handle, within })
+                    .await
+                {
+                    Err(failure) if failure.refusal.as_ref().is_none_or(|r| r.code != Code::NoSuchChunk) => {
+                        failure
+                    }
                     _ => return Ok(()),
                 };
                 if backoff.is_over() {
-                    return Err(backoff.unknown(format!("tell of a cut of {handle}"), miss.last));
+                    return Err(backoff.unknown(format!("tell of a cut of {handle}"), failure.last));
                 }
-                match self.refresh(&mut config, 0, miss.silent, deadline).await {
+                match self.refresh(&mut config, 0, failure.silent, deadline).await {
                     Err(Error::Refused(r)) if r.code == Code::NoSuchChunk => {}
                     refreshed => refreshed?,
                 }
@@ -153,8 +163,8 @@ impl ChunkIo {
     }
 
     /// Has the replicas fork a chunk, and returns the length of the fork.
-    pub async fn fork(&self, of: &ChunkConfig, to: ChunkConfig) -> std::result::Result<u64, Miss> {
-        let net = |e: common_net::NetError| Miss::No(e.to_string());
+    pub async fn fork(&self, of: &ChunkConfig, to: ChunkConfig) -> std::result::Result<u64, ForkFailure> {
+        let net = |e: common_net::NetError| ForkFailure::Impossible(e.to_string());
         let conn = self.conn(of.primary, Class::Control).await.map_err(net)?;
         let msg = ClientChunk::Fork { handle: of.handle, to };
         match conn.call(&msg, of.epoch.0, vec![], FORK_LIMIT).await.map_err(net)?.0 {
@@ -162,9 +172,9 @@ impl ChunkIo {
             ClientChunkReply::Refused(Refusal {
                 code: Code::StaleEpoch | Code::NotPrimary | Code::Reconfiguring,
                 ..
-            }) => Err(Miss::Elsewhere),
-            ClientChunkReply::Refused(refusal) => Err(Miss::No(refusal.to_string())),
-            _ => Err(Miss::No("an answer that does not fit".into())),
+            }) => Err(ForkFailure::Reconfigured),
+            ClientChunkReply::Refused(refusal) => Err(ForkFailure::Impossible(refusal.to_string())),
+            _ => Err(ForkFailure::Impossible("an answer that does not fit".into())),
         }
     }
 }

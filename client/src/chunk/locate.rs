@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 impl ChunkIo {
     /// Reads a range from the disks of stores on this host, on the calling thread: all of it, or nothing.
-    pub fn read_spans_here(
+    pub fn read_spans_directly(
         &self,
         layout: &Layout,
         offset: u64,
@@ -111,7 +111,7 @@ impl ChunkIo {
 
     /// Reads a range from the disk of a store on this host; `None` if that is not possible for the whole
     /// range.
-    pub(super) async fn read_here(
+    pub(super) async fn read_directly(
         self: &Arc<Self>,
         config: &ChunkConfig,
         order: &[StoreId],

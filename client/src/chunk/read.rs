@@ -58,15 +58,15 @@ impl ChunkIo {
             }
         };
         let begun = (read, spans, FuturesOrdered::new(), InFlightLimit::of_reads());
-        stream::unfold(begun, async |(read, mut rest, mut under_way, mut window)| {
-            while !window.is_full(under_way.len())
+        stream::unfold(begun, async |(read, mut rest, mut in_flight, mut window)| {
+            while !window.is_full(in_flight.len())
                 && let Some(span) = rest.next()
             {
-                under_way.push_back(read(span));
+                in_flight.push_back(read(span));
             }
-            let (took, parts) = under_way.next().await?;
+            let (took, parts) = in_flight.next().await?;
             window.done(took.as_millis() as u64);
-            Some((parts, (read, rest, under_way, window)))
+            Some((parts, (read, rest, in_flight, window)))
         })
     }
 
@@ -105,14 +105,14 @@ impl ChunkIo {
             loop {
                 if self.reads_here() && snapshot == 0 {
                     let order = self.local_order(&config, offset, tries);
-                    if let Some(data) = self.read_here(&config, &order, offset, len).await {
+                    if let Some(data) = self.read_directly(&config, &order, offset, len).await {
                         return Ok(vec![data]);
                     }
                 }
                 let order = self.remote_order(&config, offset, tries);
                 let last = match self.read_hedged(&config, &order, offset, len).await {
                     Ok(data) => return Ok(data),
-                    Err(miss) => miss,
+                    Err(failure) => failure,
                 };
                 if backoff.is_over() {
                     return Err(Error::Unreadable { what: config.handle.to_string(), last });
@@ -155,7 +155,7 @@ impl ChunkIo {
         offset: u64,
         len: u32,
     ) -> std::result::Result<Vec<Bytes>, String> {
-        let mut under_way = FuturesUnordered::new();
+        let mut in_flight = FuturesUnordered::new();
         let mut rest = order.iter();
         let mut last = String::from("no replica is known");
         let mut asked = None;
@@ -164,14 +164,14 @@ impl ChunkIo {
         let hedge_after = Duration::from_micros(self.hedge.lock().expect("never poisoned").after_us());
         let mut wait = hedge_after;
         loop {
-            if under_way.is_empty() {
+            if in_flight.is_empty() {
                 (asked, asked_at, wait) = (rest.next(), Instant::now(), hedge_after);
                 match asked {
-                    Some(store) => under_way.push(self.read_from(config, *store, offset, len)),
+                    Some(store) => in_flight.push(self.read_from(config, *store, offset, len)),
                     None => return Err(last),
                 }
             }
-            match tokio::time::timeout(wait, under_way.next()).await {
+            match tokio::time::timeout(wait, in_flight.next()).await {
                 Ok(Some(Ok(data))) => {
                     let us = began.elapsed().as_micros() as u64;
                     self.hedge.lock().expect("never poisoned").answered(us);
@@ -193,8 +193,8 @@ impl ChunkIo {
                     if let Some(store) = rest.next() {
                         self.hedged_reads.fetch_add(1, Ordering::Relaxed);
                         (asked, asked_at) = (Some(store), Instant::now());
-                        under_way.push(self.read_from(config, *store, offset, len));
-                    } else if let Some(answer) = under_way.next().await {
+                        in_flight.push(self.read_from(config, *store, offset, len));
+                    } else if let Some(answer) = in_flight.next().await {
                         match answer {
                             Ok(data) => return Ok(data),
                             Err((_, why)) => last = why,

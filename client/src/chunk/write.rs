@@ -32,7 +32,7 @@ const DOUBLED_MAX: u32 = 3;
 struct Write<'a> {
     open: OpenRequest<'a>,
     /// Set when nothing more may be sent.
-    void: &'a AtomicBool,
+    cancel: &'a AtomicBool,
     /// `None` appends.
     offset: Option<u64>,
     data: Bytes,
@@ -77,33 +77,33 @@ impl ChunkIo {
         self.write_unless(&AtomicBool::new(false), config, offset, data).await
     }
 
-    /// Like `write_chunk`, but sends nothing (more) after `void` was set.
+    /// Like `write_chunk`, but sends nothing (more) after `cancel` was set.
     pub async fn write_unless(
         &self,
-        void: &AtomicBool,
+        cancel: &AtomicBool,
         config: &mut ChunkConfig,
         offset: Option<u64>,
         data: Bytes,
     ) -> Result<u64> {
-        self.write_as(&self.writes, void, config, offset, data).await
+        self.write_as(&self.writes, cancel, config, offset, data).await
     }
 
     /// Writes at an offset to which a write with an unknown outcome was sent before. It gets an id of its
     /// own, so that other writes need not wait for it.
-    pub async fn write_anew(
+    pub async fn write_under_new_id(
         &self,
-        void: &AtomicBool,
+        cancel: &AtomicBool,
         config: &mut ChunkConfig,
         offset: u64,
         data: Bytes,
     ) -> Result<u64> {
-        self.write_as(&Requests::new(), void, config, Some(offset), data).await
+        self.write_as(&Requests::new(), cancel, config, Some(offset), data).await
     }
 
     fn write_as<'a>(
         &'a self,
         requests: &'a Requests,
-        void: &'a AtomicBool,
+        cancel: &'a AtomicBool,
         config: &'a mut ChunkConfig,
         offset: Option<u64>,
         data: Bytes,
@@ -111,7 +111,7 @@ impl ChunkIo {
         Box::pin(async move {
             let open = requests.begin(CHUNK_CLIENT_WINDOW).await;
             let inline = (data.len() <= INLINE_BYTES_MAX).then(|| Piece::of(&data));
-            let write = Write { open, void, offset, data, inline };
+            let write = Write { open, cancel, offset, data, inline };
             let (primary, handle) = (config.primary, config.handle);
             let what = std::fmt::from_fn(move |f| write!(f, "{primary} to write to {handle}"));
             self.masters.waits().on(what, self.write_until_answered(&write, config)).await
@@ -119,7 +119,7 @@ impl ChunkIo {
     }
 
     async fn write_until_answered(&self, write: &Write<'_>, config: &mut ChunkConfig) -> Result<u64> {
-        let Write { open, void, offset, data, inline } = write;
+        let Write { open, cancel, offset, data, inline } = write;
         let request = open.id();
         let (began, deadline) = (Instant::now(), self.masters.deadline());
         let mut backoff = Backoff::until(deadline);
@@ -144,8 +144,8 @@ impl ChunkIo {
                     self.push_timed(write, config, &chain).await?;
                     pushed = true;
                 }
-                self.look_at_locks();
-                if void.load(Ordering::Acquire) {
+                self.run_before_sending();
+                if cancel.load(Ordering::Acquire) {
                     let refusal = locks_are_lost();
                     return Ok(if may_be_done { unknown(refusal.to_string()) } else { Err(refusal.into()) });
                 }
@@ -161,27 +161,27 @@ impl ChunkIo {
             let refusal = match &tried {
                 Ok(Err(Error::Refused(refusal))) => Some(refusal),
                 Ok(_) => None,
-                Err(miss) => miss.refusal.as_ref(),
+                Err(failure) => failure.refusal.as_ref(),
             };
             // The retry has the same request number, so the write still takes effect only once.
-            if refusal.is_some_and(|r| r.code == Code::DiskFull) && self.room_comes(deadline).await {
+            if refusal.is_some_and(|r| r.code == Code::DiskFull) && self.pause_for_space(deadline).await {
                 continue;
             }
-            let miss = match tried {
+            let failure = match tried {
                 Ok(Err(Error::Refused(r))) if may_be_done && offset.is_none() && is_gone(&r) => {
                     return unknown(r.to_string());
                 }
                 Ok(done) => return done,
-                Err(miss) => miss,
+                Err(failure) => failure,
             };
             self.retries.fetch_add(1, Ordering::Relaxed);
-            may_be_done |= sent && miss.refusal.as_ref().is_none_or(|r| !was_refused_at_once(r.code));
+            may_be_done |= sent && failure.refusal.as_ref().is_none_or(|r| !was_refused_at_once(r.code));
             tracing::debug!(
                 chunk = %config.handle, epoch = config.epoch.0, primary = %config.primary, %request, pushed,
-                ms = began.elapsed().as_millis() as u64, next = ?miss.next, last = miss.last, "retrying a write"
+                ms = began.elapsed().as_millis() as u64, next = ?failure.next, last = failure.last, "retrying a write"
             );
-            silent += u32::from(sent && miss.refusal.is_none());
-            if let (RetryAction::GiveUp, Some(refusal)) = (miss.next, &miss.refusal) {
+            silent += u32::from(sent && failure.refusal.is_none());
+            if let (RetryAction::GiveUp, Some(refusal)) = (failure.next, &failure.refusal) {
                 // A final refusal before any `Write` was sent: nothing was written.
                 if !attempts.have_begun() {
                     return Err(refusal.clone().into());
@@ -192,11 +192,11 @@ impl ChunkIo {
                 refused = Some(refusal.clone());
                 continue;
             }
-            let lost = refused.is_some() && miss.next == RetryAction::PushAgain;
+            let lost = refused.is_some() && failure.next == RetryAction::PushAgain;
             if lost || backoff.is_over() {
-                return unknown(refused.map_or(miss.last, |r| r.to_string()));
+                return unknown(refused.map_or(failure.last, |r| r.to_string()));
             }
-            match miss.next {
+            match failure.next {
                 RetryAction::PushAgain => {
                     // A server of the chain does not answer. It is unknown which one.
                     chain.iter().filter(|m| **m != config.primary).for_each(|m| self.conns.suspect(*m));
@@ -206,7 +206,7 @@ impl ChunkIo {
                 }
                 RetryAction::Refresh => {
                     let before = (config.epoch, config.primary);
-                    match self.refresh(config, 0, miss.silent, deadline).await {
+                    match self.refresh(config, 0, failure.silent, deadline).await {
                         Err(Error::Refused(r)) if may_be_done && offset.is_none() && is_gone(&r) => {
                             return unknown(r.to_string());
                         }
@@ -244,7 +244,7 @@ impl ChunkIo {
         let pushed = self.push(write, config, chain, patience).await;
         match &pushed {
             Ok(()) => timeout().answered(began.elapsed().as_millis() as u64),
-            Err(miss) if miss.refusal.is_none() => timeout().late(then),
+            Err(failure) if failure.refusal.is_none() => timeout().late(then),
             Err(_) => {}
         }
         pushed
@@ -309,8 +309,8 @@ impl ChunkIo {
         match self.call_store((config, config.primary), msg, payload, limit).await? {
             ClientChunkReply::Written { offset, .. } => Ok(Ok(offset)),
             ClientChunkReply::Refused(refusal) => {
-                let miss = FailedAttempt::refused(refusal.clone());
-                if miss.next == RetryAction::GiveUp { Ok(Err(refusal.into())) } else { Err(miss) }
+                let failure = FailedAttempt::refused(refusal.clone());
+                if failure.next == RetryAction::GiveUp { Ok(Err(refusal.into())) } else { Err(failure) }
             }
             _ => Ok(Err(Error::Unexpected("write"))),
         }

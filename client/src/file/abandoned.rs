@@ -31,7 +31,7 @@ impl Uploads {
     }
 
     /// Waits until the data of failed uploads is deleted.
-    pub async fn abandoned_are_deleted(&self) {
+    pub async fn wait_for_deletions(&self) {
         let ended = async {
             while Arc::strong_count(&self.writers) > 1 {
                 tokio::time::sleep(Duration::from_millis(5)).await;
@@ -123,7 +123,7 @@ mod tests {
         let client = Client::connect(config).await.unwrap();
         let refused = client.put(b"/f").finish(0o644, 0, false).await.unwrap_err();
         assert_eq!(refused.code(), Some(Code::QuotaExceeded));
-        client.inner.uploads.abandoned_are_deleted().await;
+        client.inner.uploads.wait_for_deletions().await;
         fake.emptied.load(Ordering::Relaxed)
     }
 

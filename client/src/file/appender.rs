@@ -15,7 +15,7 @@ pub struct Appender {
     file: FileId,
     last: Option<ChunkInfo>,
     /// Set when records must not be sent any more.
-    pub(crate) void: Arc<AtomicBool>,
+    pub(crate) cancel: Arc<AtomicBool>,
     /// Size at which a chunk is full, and how much of the last one is known to be used.
     chunk_bytes: u64,
     reached: u64,
@@ -51,7 +51,7 @@ impl Appender {
             reached: 0,
             reports: false,
             is_described: false,
-            void: Arc::default(),
+            cancel: Arc::default(),
         }
     }
 
@@ -90,7 +90,7 @@ impl Appender {
                 continue;
             }
             let done =
-                self.client.inner.io.write_unless(&self.void, &mut chunk.config, None, data.clone()).await;
+                self.client.inner.io.write_unless(&self.cancel, &mut chunk.config, None, data.clone()).await;
             match done {
                 Ok(within) => {
                     let offset = chunk.start + within;

@@ -24,7 +24,7 @@ use emptied::Emptied;
 use failures::Failures;
 pub use failures::KnownErrors;
 use futures::stream::FuturesUnordered;
-use send::Done;
+use send::WriteOutcome;
 use std::ops::{Deref, Range};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -33,20 +33,20 @@ pub(crate) use timer::Timer;
 use tokio::sync::{Mutex, Notify, Semaphore, oneshot};
 
 /// Maximum size of data in flight of all open files of a client, in bytes. Above it, writers wait.
-const UNDER_WAY_BYTES_MAX: usize = 64 * 1024 * 1024;
+const IN_FLIGHT_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Unit in which data in flight is counted, in bytes.
 const UNIT_BYTES: usize = 4096;
 
 /// Limits for the memory of all open files of a client.
 pub(crate) struct Budget {
     gathered: AtomicUsize,
-    under_way: Arc<Semaphore>,
+    in_flight: Arc<Semaphore>,
 }
 
 impl Default for Budget {
     fn default() -> Budget {
-        let under_way = Arc::new(Semaphore::new(UNDER_WAY_BYTES_MAX / UNIT_BYTES));
-        Budget { gathered: AtomicUsize::new(0), under_way }
+        let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_BYTES_MAX / UNIT_BYTES));
+        Budget { gathered: AtomicUsize::new(0), in_flight }
     }
 }
 
@@ -63,7 +63,7 @@ pub struct Shared {
     /// How many `PersistentWrites` there are.
     persistent: Arc<AtomicUsize>,
     /// Set when earlier writes must not be sent (again). Later writes get a new flag.
-    void: std::sync::Mutex<Arc<AtomicBool>>,
+    cancel: std::sync::Mutex<Arc<AtomicBool>>,
     failures: Failures,
     /// Wakes those who wait for a write in flight while others may use the file.
     write_ended: Arc<Notify>,
@@ -80,7 +80,7 @@ impl Deref for OpenFile {
 
 struct State {
     /// Changes whenever the attributes of the file may have changed.
-    moment: StateVersion,
+    version: StateVersion,
     /// The chunks, if they are known.
     layout: Option<Arc<Layout>>,
     /// `layout` contains all that others had changed by this time.
@@ -94,9 +94,9 @@ struct State {
     gathered: BytesMut,
     at: u64,
     /// Set when that data must not be sent.
-    gathered_void: Arc<AtomicBool>,
+    gathered_cancel: Arc<AtomicBool>,
     /// Writes in flight, and their ranges.
-    under_way: FuturesUnordered<oneshot::Receiver<Done>>,
+    in_flight: FuturesUnordered<oneshot::Receiver<WriteOutcome>>,
     ranges: Vec<Range<u64>>,
     window: InFlightLimit,
     /// Time of the last write that was not reported to the masters yet.
@@ -113,7 +113,7 @@ struct State {
     /// learn of that only from the report to the masters.
     overwrote: bool,
     /// When `sync` last told the masters of such writes.
-    overwrites_told: Option<Instant>,
+    overwrites_reported: Option<Instant>,
     appender: Option<Appender>,
     emptied: Option<Emptied>,
     /// When the timer will send what was written.
@@ -157,15 +157,15 @@ impl OpenFile {
 
     fn opened(client: &Client, seen: &ExactStat, made: Option<Instant>) -> OpenFile {
         let state = State {
-            moment: StateVersion::default(),
+            version: StateVersion::default(),
             layout: seen.layout.clone().map(Arc::new),
             as_of: Instant::now(),
             times: seen.version(),
             chunk_bytes: seen.attr.chunk_bytes,
             gathered: BytesMut::new(),
             at: 0,
-            gathered_void: Arc::default(),
-            under_way: FuturesUnordered::new(),
+            gathered_cancel: Arc::default(),
+            in_flight: FuturesUnordered::new(),
             ranges: vec![],
             window: InFlightLimit::of_writes(),
             written: None,
@@ -173,7 +173,7 @@ impl OpenFile {
             made,
             was_described: is_described(&seen.attr),
             overwrote: false,
-            overwrites_told: None,
+            overwrites_reported: None,
             appender: None,
             emptied: None,
             due: None,
@@ -183,7 +183,7 @@ impl OpenFile {
             file: seen.attr.file,
             has_bytes: AtomicBool::new(false),
             persistent: Arc::default(),
-            void: Default::default(),
+            cancel: Default::default(),
             failures: Failures::default(),
             write_ended: Arc::default(),
             state: Mutex::new(state),
@@ -243,7 +243,7 @@ impl OpenFile {
 
     /// The current version. If it is unchanged after a lookup, the lookup is newer than what is known here.
     pub async fn moment(&self) -> StateVersion {
-        self.state.lock().await.moment
+        self.state.lock().await.version
     }
 
     /// Updates the file, because another client may have changed it. `seen` is a lookup and the version from
@@ -253,9 +253,9 @@ impl OpenFile {
         // If the file was emptied only here, the masters still return its old data.
         if state.emptied.is_none() {
             let is_at_rest = state.gathered.is_empty() && state.ranges.is_empty();
-            let seen = seen.filter(|(since, _)| is_at_rest && *since == state.moment);
+            let seen = seen.filter(|(since, _)| is_at_rest && *since == state.version);
             state.layout = seen.and_then(|(_, seen)| seen.layout).map(Arc::new);
-            state.moves_on();
+            state.bump_version();
         }
     }
 
@@ -266,7 +266,7 @@ impl OpenFile {
         if state.emptied.is_some() {
             return Ok(Attr { length: 0, ..known.attr }.into());
         }
-        if state.moment.0 >= Some(asked) || self.client.reported_since(self.file, asked) {
+        if state.version.0 >= Some(asked) || self.client.reported_since(self.file, asked) {
             // The answer may lack what was done here since then.
             asked = Instant::now();
             known = self.client.lookup_with_length(&inode_path(self.file), self.file).await?;
@@ -327,7 +327,7 @@ impl OpenFile {
         };
         let Some(layout) = layout() else { return LocalRead::Not };
         let len = (layout.len() - offset).min(out.len() as u64) as usize;
-        self.client.inner.io.read_spans_here(&layout, offset, &mut out[..len], uncached)
+        self.client.inner.io.read_spans_directly(&layout, offset, &mut out[..len], uncached)
     }
 
     /// Whether the client knows where a range is on disks of this host, so that it can read it directly. If
@@ -373,8 +373,8 @@ impl State {
         self.was_described && self.made.is_none()
     }
 
-    fn moves_on(&mut self) {
-        self.moment.0 = Some(Instant::now());
+    fn bump_version(&mut self) {
+        self.version.0 = Some(Instant::now());
     }
 
     /// Replaces the chunks by those of a newer answer, unless nobody can have changed them. If the answer

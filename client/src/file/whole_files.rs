@@ -1,4 +1,4 @@
-//! The shortest way for a program: a call to connect, and one to read or to replace a whole file.
+//! Reads, creates, replaces and copies whole files with one call. This is the shortest way for a program:
 //!
 //! ```ignore
 //! let client = Client::open_cluster("/srv/cairn-data").await?;

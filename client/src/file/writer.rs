@@ -26,7 +26,7 @@ pub struct FileWriter {
     before: u64,
     in_chunk: u64,
     buffer: BytesMut,
-    under_way: JoinSet<(Duration, Result<ChunkConfig>)>,
+    in_flight: JoinSet<(Duration, Result<ChunkConfig>)>,
     window: InFlightLimit,
     /// Tells `Client::close` that this writer exists.
     _counted: Arc<()>,
@@ -35,7 +35,7 @@ pub struct FileWriter {
 impl Drop for FileWriter {
     fn drop(&mut self) {
         if let Some(file) = self.file {
-            self.under_way.abort_all();
+            self.in_flight.abort_all();
             self.client.abandon(file);
         }
     }
@@ -55,7 +55,7 @@ impl Client {
             before: 0,
             in_chunk: 0,
             buffer: BytesMut::new(),
-            under_way: JoinSet::new(),
+            in_flight: JoinSet::new(),
             window: InFlightLimit::of_writes(),
         }
     }
@@ -122,13 +122,13 @@ impl FileWriter {
         if self.in_chunk == self.chunk_bytes || !self.chunk.as_ref().is_some_and(takes_more) {
             self.next_chunk().await?;
         }
-        while self.window.is_full(self.under_way.len()) {
-            self.one_done().await?;
+        while self.window.is_full(self.in_flight.len()) {
+            self.wait_for_one().await?;
         }
         let mut config = self.chunk.as_ref().expect("just made").config.clone();
         let (io, offset) = (self.client.inner.io.clone(), self.in_chunk);
         self.in_chunk += data.len() as u64;
-        self.under_way.spawn(async move {
+        self.in_flight.spawn(async move {
             let began = Instant::now();
             let written = io.write_chunk(&mut config, Some(offset), data).await;
             (began.elapsed(), written.map(|_| config))
@@ -136,8 +136,8 @@ impl FileWriter {
         Ok(())
     }
 
-    async fn one_done(&mut self) -> Result<()> {
-        match self.under_way.join_next().await {
+    async fn wait_for_one(&mut self) -> Result<()> {
+        match self.in_flight.join_next().await {
             Some(Ok((took, done))) => {
                 self.window.done(took.as_millis() as u64);
                 let config = done?;
@@ -211,8 +211,8 @@ impl FileWriter {
         if !self.buffer.is_empty() {
             self.send().await?;
         }
-        while !self.under_way.is_empty() {
-            self.one_done().await?;
+        while !self.in_flight.is_empty() {
+            self.wait_for_one().await?;
         }
         Ok(())
     }

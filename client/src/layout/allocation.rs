@@ -1,8 +1,9 @@
-//! Handles full disks. Deleted files stay in the trash for a day, but the masters delete them earlier if
-//! space is needed, and writers wait for that. If nothing can be deleted, the writer gets an error at once.
+//! Adds chunks and holes to files, also when disks are full. Deleted files stay in the trash for a day, but the
+//! masters delete them earlier if space is needed, and writers wait for that. If nothing can be deleted, the writer
+//! gets an error at once.
 
 use super::Layouts;
-use crate::chunk::AGAIN;
+use crate::chunk::SPACE_PAUSE;
 use crate::masters::unpack;
 use crate::{CachedStat, Error, Result};
 use client_core::Layout;
@@ -86,11 +87,11 @@ impl Layouts {
     pub async fn wait_for_room(&self, refusal: Refusal, waits: bool, deadline: Instant) -> Result<()> {
         let stores = self.io.stores().await?;
         if stores.iter().any(|s| s.up && !has_space(s.capacity, s.used, CHUNK_BYTES_MAX)) {
-            if !self.io.room_comes(deadline).await {
+            if !self.io.pause_for_space(deadline).await {
                 return Err(Refusal::new(Code::DiskFull, "delete something, or add servers").into());
             }
-        } else if waits && Instant::now() + AGAIN < deadline {
-            tokio::time::sleep(AGAIN).await;
+        } else if waits && Instant::now() + SPACE_PAUSE < deadline {
+            tokio::time::sleep(SPACE_PAUSE).await;
         } else {
             return Err(refusal.into());
         }

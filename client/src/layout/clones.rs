@@ -1,7 +1,7 @@
 //! Copies files by reference: the chunks of the copy begin as forks of the original's chunks.
 
 use super::Layouts;
-use crate::chunk::control::Miss;
+use crate::chunk::control::ForkFailure;
 use crate::{Error, Result};
 use common::wire::client_master::{ChunkInfo, MasterReply, Mutation};
 use common::{ChunkHandle, Code, FileId};
@@ -38,7 +38,9 @@ impl Layouts {
             let fork = to.handle;
             let made = match self.io.fork(&source, to).await {
                 // The chunk has grown, so the fork contains more data than requested.
-                Ok(length) if length != of.length => Err(Miss::No(format!("it has {length} bytes by now"))),
+                Ok(length) if length != of.length => {
+                    Err(ForkFailure::Impossible(format!("it has {length} bytes by now")))
+                }
                 made => made,
             };
             match made {
@@ -51,13 +53,13 @@ impl Layouts {
                         Err(e) => return Err(e),
                     }
                 }
-                Err(miss) => {
+                Err(failure) => {
                     match self.masters.mutate(Mutation::EndClone { to: fork, length: None }).await {
                         // The masters may have given up the clone already.
                         Ok(_) | Err(Error::Refused(_)) => {}
                         Err(e) => return Err(e),
                     }
-                    if let Miss::No(why) = miss {
+                    if let ForkFailure::Impossible(why) = failure {
                         tracing::debug!(chunk = %source.handle, why, "cannot share this chunk; copying its data");
                         return Ok(None);
                     }

@@ -129,22 +129,22 @@ impl Certificate {
             return;
         }
         let first = self.first.clone().try_lock_owned().ok().map(Arc::new);
-        tokio::spawn(master_list::keep(Arc::downgrade(masters), first.clone()));
-        tokio::spawn(keep(Arc::downgrade(masters), self.wake.clone(), first));
+        tokio::spawn(master_list::refresh_addresses(Arc::downgrade(masters), first.clone()));
+        tokio::spawn(refresh_certificate(Arc::downgrade(masters), self.wake.clone(), first));
     }
 
     /// Waits until the credential file was compared with what the masters say. Many programs end before that is done
     /// again.
-    pub async fn file_was_checked(&self) {
+    pub async fn wait_for_first_check(&self) {
         drop(self.first.lock().await);
     }
 
     /// See `Client::renew_now`.
     pub async fn renew_now(&self, masters: &Masters) -> Result<(), String> {
-        let mut held = Held::default();
+        let mut loaded = LoadedFile::default();
         // First it trusts the new authority, and then it shows a certificate of it.
         for _ in 0..2 {
-            self.renew_certificate(masters, &mut held, true).await?;
+            self.renew_certificate(masters, &mut loaded, true).await?;
         }
         Ok(())
     }
@@ -154,20 +154,20 @@ impl Certificate {
     async fn renew_certificate(
         &self,
         masters: &Masters,
-        held: &mut Held,
+        loaded: &mut LoadedFile,
         at_once: bool,
     ) -> Result<Duration, String> {
         let Some(path) = self.file() else { return Ok(RENEW_EVERY) };
         let FileOnDisk { path, text, changed } = FileOnDisk::read(path).await?;
         let shown = path.display();
-        self.adopt(text, held).map_err(|error| format!("read {shown}: {error}"))?;
+        self.adopt(text, loaded).map_err(|error| format!("read {shown}: {error}"))?;
         // Masters and chunkservers renew their own files.
         let is_client = matches!(self.principal(), Some(Principal::Client(_)));
-        let Some(file) = held.file.as_ref().filter(|_| is_client) else { return Ok(RENEW_EVERY) };
+        let Some(file) = loaded.file.as_ref().filter(|_| is_client) else { return Ok(RENEW_EVERY) };
 
         let (der, trusted) = masters.certify().await.map_err(|error| error.to_string())?;
         let trusted = trusted.iter().map(PublicKey::to_string).collect();
-        let age = match held.is_saved {
+        let age = match loaded.is_saved {
             true if at_once => SOON,
             // If the clock was set back, the file is old enough.
             true => SystemTime::now().duration_since(changed).unwrap_or(SOON),
@@ -178,10 +178,10 @@ impl Certificate {
         if let Some(renewed) = renewed {
             let patience = if at_once { ACCEPTED_WITHIN } else { Duration::ZERO };
             self.use_if_accepted(masters, &renewed, patience).await?;
-            (held.file, held.is_saved) = (Some(renewed), false);
+            (loaded.file, loaded.is_saved) = (Some(renewed), false);
         }
-        if !held.is_saved {
-            let is_written = held.save(path.clone()).await.map_err(|error| {
+        if !loaded.is_saved {
+            let is_written = loaded.save(path.clone()).await.map_err(|error| {
                 format!(
                     "write {shown}: {error}. Replace the file by a new one, or the client loses its access when it \
                      is started after the end of the rotation"
@@ -196,9 +196,9 @@ impl Certificate {
     }
 
     /// Uses the certificate in the file, if another process has renewed it or the user has replaced it.
-    fn adopt(&self, text: String, held: &mut Held) -> Result<(), String> {
+    fn adopt(&self, text: String, loaded: &mut LoadedFile) -> Result<(), String> {
         let credentials = &self.config.credentials;
-        if text == held.text {
+        if text == loaded.text {
             return Ok(());
         }
         let file = CredentialFile::parse(&text)?;
@@ -207,7 +207,7 @@ impl Certificate {
             return Err("it is of another cluster by now".into());
         }
         credentials.set(credential);
-        *held = Held { text, file: Some(file), is_saved: true };
+        *loaded = LoadedFile { text, file: Some(file), is_saved: true };
         Ok(())
     }
 
@@ -253,7 +253,7 @@ impl Certificate {
 
 /// The credential file as the client uses it.
 #[derive(Default)]
-struct Held {
+struct LoadedFile {
     /// The text that was last read or written.
     text: String,
     file: Option<CredentialFile>,
@@ -261,7 +261,7 @@ struct Held {
     is_saved: bool,
 }
 
-impl Held {
+impl LoadedFile {
     /// Writes the certificate into the file, on a thread that may wait for the disk. A program that ends waits for it.
     /// Returns false if somebody has replaced the certificate in the file since that was read.
     async fn save(&mut self, path: PathBuf) -> std::io::Result<bool> {
@@ -348,19 +348,25 @@ impl Masters {
 }
 
 /// Runs until the client is dropped.
-async fn keep(masters: Weak<Masters>, wake: Arc<Notify>, mut first: Option<Arc<OwnedMutexGuard<()>>>) {
-    let (mut held, mut reported) = (Held::default(), String::new());
+async fn refresh_certificate(
+    masters: Weak<Masters>,
+    wake: Arc<Notify>,
+    mut first: Option<Arc<OwnedMutexGuard<()>>>,
+) {
+    let (mut loaded, mut reported) = (LoadedFile::default(), String::new());
     while let Some(masters) = masters.upgrade() {
         let (certificate, began) = (&masters.certificate, Instant::now());
         let pause = match certificate.look_again(masters.cluster()).await {
             false => SOON,
-            true => certificate.renew_certificate(&masters, &mut held, false).await.unwrap_or_else(|error| {
-                if error != reported {
-                    tracing::warn!(error, "cannot renew the client's certificate: trying again");
-                    reported = error;
-                }
-                SOON
-            }),
+            true => {
+                certificate.renew_certificate(&masters, &mut loaded, false).await.unwrap_or_else(|error| {
+                    if error != reported {
+                        tracing::warn!(error, "cannot renew the client's certificate: trying again");
+                        reported = error;
+                    }
+                    SOON
+                })
+            }
         };
         drop((masters, first.take()));
         if tokio::time::timeout(pause, wake.notified()).await.is_ok() {
@@ -424,17 +430,17 @@ mod tests {
         let (read, _) = Authority::new().credential(ClusterId(0xaa), &["a:1".into()], who);
         let renewed = read.renewed(read.authority.clone(), Some(b"new"));
         let text = |file: &CredentialFile| toml::to_string(file).unwrap();
-        let held = || Held { text: text(&read), file: Some(renewed.clone()), is_saved: false };
+        let loaded = || LoadedFile { text: text(&read), file: Some(renewed.clone()), is_saved: false };
 
         let moved = CredentialFile { masters: vec!["b:1".into()], ..read.clone() };
         std::fs::write(&path, text(&moved)).unwrap();
-        assert!(held().save(path.clone()).await.unwrap());
+        assert!(loaded().save(path.clone()).await.unwrap());
         let both = text(&CredentialFile { masters: moved.masters, ..renewed.clone() });
         assert_eq!(std::fs::read_to_string(&path).unwrap(), both);
 
         let later = text(&read.renewed(read.authority.clone(), Some(b"later")));
         std::fs::write(&path, &later).unwrap();
-        assert!(!held().save(path.clone()).await.unwrap());
+        assert!(!loaded().save(path.clone()).await.unwrap());
         assert_eq!(std::fs::read_to_string(&path).unwrap(), later);
     }
 

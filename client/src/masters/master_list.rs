@@ -18,7 +18,7 @@ const FIRST_WITHIN: Duration = Duration::from_millis(200);
 const ASK_EVERY: Duration = Duration::from_secs(60);
 
 /// Runs until the client is dropped. `first` is released when the file has been compared once.
-pub(crate) async fn keep(weak: Weak<Masters>, mut first: Option<Arc<OwnedMutexGuard<()>>>) {
+pub(crate) async fn refresh_addresses(weak: Weak<Masters>, mut first: Option<Arc<OwnedMutexGuard<()>>>) {
     let Some(mut members) = weak.upgrade().map(|masters| masters.group.members()) else { return };
     loop {
         let limit = if first.is_some() { FIRST_WITHIN } else { ASK_EVERY };

@@ -27,14 +27,14 @@ pub type DropInKernel = Box<dyn Fn(KernelDrop) -> Pin<Box<dyn Future<Output = ()
 
 /// The lease of a mount, and the number of its change.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct CachedBy {
+pub(crate) struct CacheLeaseRef {
     pub lease: CacheLease,
     pub number: u64,
 }
 
-/// What came with an answer for the cache.
+/// What the masters allow a mount to cache of an answer, and when they have read it.
 #[derive(Debug)]
-pub(crate) struct ForCache {
+pub(crate) struct CacheGrant {
     pub read_ns: u64,
     pub may: MayCache,
     pub seen: Option<ChangeSeen>,
@@ -49,22 +49,22 @@ pub(crate) struct NameCache {
 }
 
 /// A change by this mount. Nobody knows whether it takes effect if this is dropped before it has ended.
-pub(crate) struct ChangeHere {
+pub(crate) struct ChangeInFlight {
     cache: Arc<NameCache>,
     own: Option<OwnChange>,
     has_names: bool,
 }
 
-impl ChangeHere {
-    pub fn by(&self) -> Option<CachedBy> {
+impl ChangeInFlight {
+    pub fn by(&self) -> Option<CacheLeaseRef> {
         let OwnChange { number, asked } = self.own?;
-        asked.lease.map(|lease| CachedBy { lease, number })
+        asked.lease.map(|lease| CacheLeaseRef { lease, number })
     }
 
     /// The masters have answered, or not. Returns when the kernel has dropped what it does not change itself.
-    pub async fn end(mut self, done: &Result<(MasterReply, Option<ForCache>)>) {
+    pub async fn end(mut self, done: &Result<(MasterReply, Option<CacheGrant>)>) {
         let seen = match done {
-            Ok((_, Some(ForCache { read_ns, seen, .. }))) => {
+            Ok((_, Some(CacheGrant { read_ns, seen, .. }))) => {
                 Some((seen.clone().unwrap_or_default(), *read_ns))
             }
             // Without a lease, the masters tell this mount of the change as they do others. A refused one changes nothing.
@@ -86,7 +86,7 @@ impl ChangeHere {
     }
 }
 
-impl Drop for ChangeHere {
+impl Drop for ChangeInFlight {
     fn drop(&mut self) {
         if let Some(own) = self.own.take() {
             let drop = self.cache.names().end_change(boot_time(), own, None);
@@ -119,12 +119,12 @@ impl NameCache {
         asked
     }
 
-    pub fn begin_change(self: &Arc<Self>, mutation: &Mutation) -> ChangeHere {
+    pub fn begin_change(self: &Arc<Self>, mutation: &Mutation) -> ChangeInFlight {
         self.ask();
         let (names, inodes) = client_core::names::concerned(mutation);
         let has_names = !names.is_empty();
         let own = self.names().begin_change(boot_time(), names, inodes);
-        ChangeHere { cache: self.clone(), own: Some(own), has_names }
+        ChangeInFlight { cache: self.clone(), own: Some(own), has_names }
     }
 
     /// Has the kernel drop what a change of this mount concerned, or what it was told of a directory.
@@ -161,14 +161,14 @@ impl NameCache {
             };
             let drops = self.names().on_reply(boot_time(), sent, &request, &reply);
             let drops =
-                drops.into_iter().map(|drop| tokio::spawn(self.clone().drop_here(drop, masters.clone())));
+                drops.into_iter().map(|drop| tokio::spawn(self.clone().drop_recalled(drop, masters.clone())));
             // Mostly this takes no longer, and the next message confirms it.
             let _ = tokio::time::timeout(SOON, futures::future::join_all(drops)).await;
             true
         })
     }
 
-    async fn drop_here(self: Arc<Self>, drop: KernelDrop, masters: Arc<Masters>) {
+    async fn drop_recalled(self: Arc<Self>, drop: KernelDrop, masters: Arc<Masters>) {
         let polls = self.names().polls();
         (self.drop_in_kernel)(drop.clone()).await;
         let is_late = {

@@ -41,7 +41,7 @@ pub(crate) struct Reports {
     masters: Arc<Masters>,
     state: Mutex<State>,
     /// Held while reports are being sent.
-    telling: tokio::sync::Mutex<()>,
+    sending: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
@@ -96,7 +96,7 @@ impl State {
 
 impl Reports {
     pub fn new(masters: Arc<Masters>) -> Reports {
-        Reports { masters, state: Mutex::default(), telling: Default::default() }
+        Reports { masters, state: Mutex::default(), sending: Default::default() }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -174,7 +174,7 @@ impl Reports {
     }
 
     async fn send_all(&self) -> Result<()> {
-        let _alone = self.telling.lock().await;
+        let _alone = self.sending.lock().await;
         loop {
             let reports = self.state().take();
             if reports.is_empty() {
@@ -240,7 +240,7 @@ impl Reports {
 
     /// See `Client::forget_mtime`.
     pub async fn forget_mtime(&self, file: FileId) {
-        let _alone = self.telling.lock().await;
+        let _alone = self.sending.lock().await;
         let mut reports = self.state();
         reports.sent_times.remove(&file);
         if let Some(report) = reports.waiting.get_mut(&file) {

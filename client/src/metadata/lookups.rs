@@ -1,6 +1,6 @@
 //! Looks up paths and lists directories.
 
-use crate::layout::{exactly, has_chunk_changed};
+use crate::layout::{has_chunk_changed, with_last_length};
 use crate::stat::ReportedLength;
 use crate::{CachedStat, Client, DirEntry, Error, ExactStat, Result};
 use client_core::Layout;
@@ -51,10 +51,12 @@ impl Client {
     }
 
     async fn measured(&self, known: CachedStat) -> Result<ExactStat> {
-        let CachedStat { mut attr, chunk, reported_length: said, read_ns } = known;
+        let CachedStat { mut attr, chunk, reported_length: reported, read_ns } = known;
         let is_one = attr.count == 1;
-        let layout = match (chunk, said) {
-            (Some(chunk), Some(said)) => exactly(Layout::new(vec![chunk], 0), said.length, said.serial),
+        let layout = match (chunk, reported) {
+            (Some(chunk), Some(reported)) => {
+                with_last_length(Layout::new(vec![chunk], 0), reported.length, reported.serial)
+            }
             (Some(chunk), None) => {
                 let (last, asked) = (chunk.clone(), Instant::now());
                 let layout = self.inner.layouts.with_exact_length(Layout::new(vec![chunk], 0)).await?;

@@ -1,6 +1,6 @@
 //! Answers the lookups of a mount from its cache of names, and fills the cache with the answers of the masters.
 
-use crate::masters::name_cache::{DropInKernel, ForCache, NameCache};
+use crate::masters::name_cache::{CacheGrant, DropInKernel, NameCache};
 use crate::support::boot_time::boot_time;
 use crate::{Attr, CachedStat, Client, DirEntry, Error, Result};
 use client_core::names::{KernelTimes, Known, Leads, NameIn};
@@ -77,16 +77,16 @@ impl Client {
         let asked = cache.ask();
         let request = MasterRequest::Lookup { path };
         let answer = self.inner.masters.ask_for_cache(request, &asked).await?;
-        let (known, for_cache) = match answer {
-            (MasterReply::AttrAndChunk { attr, chunk }, for_cache) => {
+        let (known, grant) = match answer {
+            (MasterReply::AttrAndChunk { attr, chunk }, grant) => {
                 self.inner.last_chunks.remember(attr.file, chunk.as_ref());
-                let read_ns = for_cache.as_ref().map_or(0, |cache| cache.read_ns);
-                (Some(Known { attr, chunk, lacks_xattrs: false, read_ns }), for_cache)
+                let read_ns = grant.as_ref().map_or(0, |cache| cache.read_ns);
+                (Some(Known { attr, chunk, lacks_xattrs: false, read_ns }), grant)
             }
-            (MasterReply::Refused { .. }, for_cache) => (None, for_cache),
+            (MasterReply::Refused { .. }, grant) => (None, grant),
             _ => return Err(Error::Unexpected("look")),
         };
-        if let Some(ForCache { read_ns, may, .. }) = for_cache {
+        if let Some(CacheGrant { read_ns, may, .. }) = grant {
             cache.names().on_answer(boot_time(), &asked, place, (known.clone(), read_ns), &may);
         }
         Ok(known.map(CachedStat::from))
@@ -113,16 +113,16 @@ impl Client {
         let asked = cache.ask();
         let request = MasterRequest::ListPlus { path: inode_path(directory), after: after.into(), limit };
         let answer = self.inner.masters.ask_for_cache(request, &asked).await?;
-        let (MasterReply::EntriesPlus { entries, more }, for_cache) = answer else {
+        let (MasterReply::EntriesPlus { entries, more }, grant) = answer else {
             return Err(Error::Unexpected("look in"));
         };
-        let read_ns = for_cache.as_ref().map_or(0, |cache| cache.read_ns);
+        let read_ns = grant.as_ref().map_or(0, |cache| cache.read_ns);
         let known = |mut entry: EntryPlus| {
             self.inner.last_chunks.remember(entry.attr.file, entry.chunk.as_ref());
             (std::mem::take(&mut entry.name), Known::listed(entry, read_ns))
         };
         let entries: Vec<(Vec<u8>, Known)> = entries.into_iter().map(known).collect();
-        if let Some(ForCache { may, .. }) = for_cache {
+        if let Some(CacheGrant { may, .. }) = grant {
             let page = (&entries[..], more);
             cache.names().on_page(boot_time(), &asked, (directory, after), page, (read_ns, &may));
         }

@@ -17,15 +17,15 @@ use tokio::time::timeout;
 
 /// Number of files that are remembered; beyond it, all are forgotten. A listing of a directory with
 /// attributes looks up as many at once.
-const LOOKS_MAX: usize = 4096;
+const FILES_MAX: usize = 4096;
 /// For how long `stat` may show a length. The kernel keeps it for up to 0.4 s more.
 const RECENT: Duration = Duration::from_nanos(client_core::file_view::RECENT.0);
 /// Longest wait for the lengths of further files.
-const AHEAD_WAIT: Duration = Duration::from_millis(200);
+const PREFETCH_WAIT: Duration = Duration::from_millis(200);
 /// Lookups count as in order if they skip fewer names than this.
 const NEAR: usize = 8;
 /// Maximum number of files whose lengths are requested together.
-const AHEAD_MAX: usize = 64;
+const PREFETCH_MAX: usize = 64;
 
 /// The open last chunks of recently looked up files.
 #[derive(Default)]
@@ -53,14 +53,14 @@ impl LastChunks {
     /// Remembers the last chunk of a file, if that is open.
     pub fn remember(&self, file: FileId, chunk: Option<&ChunkInfo>) {
         let Some(chunk) = chunk.filter(|chunk| chunk.config.sealed.is_none()) else { return };
-        let mut looks = self.chunks.lock().expect("never poisoned");
-        if looks.len() >= LOOKS_MAX {
-            looks.clear();
+        let mut chunks = self.chunks.lock().expect("never poisoned");
+        if chunks.len() >= FILES_MAX {
+            chunks.clear();
         }
         let config = chunk.config.clone();
-        match looks.get_mut(&file).filter(|known| known.config.handle == config.handle) {
+        match chunks.get_mut(&file).filter(|known| known.config.handle == config.handle) {
             Some(known) => known.config = config,
-            None => _ = looks.insert(file, LastChunk { config, length: None }),
+            None => _ = chunks.insert(file, LastChunk { config, length: None }),
         }
     }
 
@@ -80,8 +80,8 @@ impl LastChunks {
 
     /// The length of a chunk, and when its primary was asked, if that was not long ago.
     fn recent(&self, file: FileId, chunk: &ChunkInfo) -> Option<(ReportedLength, Instant)> {
-        let looks = self.chunks.lock().expect("never poisoned");
-        let known = looks.get(&file).filter(|known| known.config.handle == chunk.config.handle)?;
+        let chunks = self.chunks.lock().expect("never poisoned");
+        let known = chunks.get(&file).filter(|known| known.config.handle == chunk.config.handle)?;
         known.length.filter(|(_, asked)| asked.elapsed() < RECENT)
     }
 
@@ -94,12 +94,12 @@ impl LastChunks {
         name: &[u8],
         lacks_length: impl Fn(&mut CachedStat) -> bool,
     ) -> Vec<CachedStat> {
-        let (names, mut ahead) = (cache.names(), self.prefetch.lock().expect("never poisoned"));
-        let goes_on = ahead.directory == directory
-            && names.files_from(directory, &ahead.last).take(NEAR).any(|(next, _)| next == name);
-        let count = if goes_on { (2 * ahead.count).clamp(1, AHEAD_MAX) } else { 1 };
+        let (names, mut prefetch) = (cache.names(), self.prefetch.lock().expect("never poisoned"));
+        let goes_on = prefetch.directory == directory
+            && names.files_from(directory, &prefetch.last).take(NEAR).any(|(next, _)| next == name);
+        let count = if goes_on { (2 * prefetch.count).clamp(1, PREFETCH_MAX) } else { 1 };
         let mut last = name.to_vec();
-        let lacking = names.files_from(directory, name).take(2 * AHEAD_MAX).filter_map(|(name, known)| {
+        let lacking = names.files_from(directory, name).take(2 * PREFETCH_MAX).filter_map(|(name, known)| {
             let mut known = CachedStat::from(known.clone());
             lacks_length(&mut known).then(|| {
                 last.clone_from(name);
@@ -107,7 +107,7 @@ impl LastChunks {
             })
         });
         let next = lacking.take(count).collect();
-        *ahead = Prefetch { directory, last, count };
+        *prefetch = Prefetch { directory, last, count };
         next
     }
 }
@@ -163,12 +163,12 @@ impl Client {
         let next_files =
             |cache: &Arc<NameCache>| self.inner.last_chunks.next_files(cache, directory, name, lacks_length);
         let next = self.inner.masters.name_cache().map(next_files).unwrap_or_default();
-        let ahead =
+        let prefetch =
             next.into_iter().filter(|next| next.attr.file != known.attr.file).map(async |mut next| {
                 self.ask_length(&mut next).await;
             });
-        let ahead = timeout(AHEAD_WAIT, futures::future::join_all(ahead));
-        let (_, _) = tokio::join!(self.ask_length(known), ahead);
+        let prefetch = timeout(PREFETCH_WAIT, futures::future::join_all(prefetch));
+        let (_, _) = tokio::join!(self.ask_length(known), prefetch);
     }
 
     /// Like `lookup_with_chunk`, for a path that led to `file` before. It asks the primary of the file's last
@@ -179,14 +179,14 @@ impl Client {
         let Some(then) = self.inner.last_chunks.config(file) else {
             return self.lookup_with_chunk(path).await;
         };
-        let (mut said, began) = (None, Instant::now());
+        let (mut reported, began) = (None, Instant::now());
         let mut asked = std::pin::pin!(self.inner.io.stat_replica(&then, then.primary));
         let mut look = std::pin::pin!(self.lookup_with_chunk(path));
         let mut known = loop {
             tokio::select! {
                 biased;
                 known = &mut look => break known?,
-                answer = &mut asked, if said.is_none() => said = Some(answer),
+                answer = &mut asked, if reported.is_none() => reported = Some(answer),
             }
         };
         let holds = |now: &ChunkInfo| {
@@ -195,7 +195,7 @@ impl Client {
                 && (now.handle, now.epoch, now.primary) == (then.handle, then.epoch, then.primary)
         };
         if let Some(chunk) = known.chunk.clone().filter(holds) {
-            let answer = match said {
+            let answer = match reported {
                 Some(answer) => answer,
                 None => asked.await,
             };

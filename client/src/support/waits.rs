@@ -7,14 +7,14 @@ use std::time::Duration;
 const SOON: Duration = Duration::from_secs(1);
 
 /// Called with what the client waits for, such as "the masters 10.0.0.1:7000".
-type Tell = Box<dyn Fn(&dyn fmt::Display) + Send + Sync>;
+type Callback = Box<dyn Fn(&dyn fmt::Display) + Send + Sync>;
 
 /// The function to call, if any.
 #[derive(Default)]
-pub(crate) struct Waits(Option<Tell>);
+pub(crate) struct Waits(Option<Callback>);
 
 impl Waits {
-    pub fn told(tell: impl Fn(&dyn fmt::Display) + Send + Sync + 'static) -> Waits {
+    pub fn with_callback(tell: impl Fn(&dyn fmt::Display) + Send + Sync + 'static) -> Waits {
         Waits(Some(Box::new(tell)))
     }
 
@@ -43,7 +43,7 @@ mod tests {
     #[tokio::test]
     async fn a_long_wait_is_reported_while_it_lasts() {
         let (send, mut told) = watch::channel(String::new());
-        let waits = Waits::told(move |what| drop(send.send_replace(what.to_string())));
+        let waits = Waits::with_callback(move |what| drop(send.send_replace(what.to_string())));
         waits.on("what is there", async {}).await;
         assert!(told.borrow().is_empty());
         // The second wait ends only after it was reported.

@@ -24,7 +24,7 @@ pub(super) struct Emptied {
     /// Whether a write was refused for lack of space.
     pub(super) is_refused: bool,
     /// Set when the masters must not learn of it any more.
-    void: Arc<AtomicBool>,
+    cancel: Arc<AtomicBool>,
     /// The data that the truncation is meant for: its length, and the last sequence number of an open chunk.
     length: u64,
     serial: Serial,
@@ -56,9 +56,9 @@ impl OpenFile {
                 if attr.length == 0 {
                     return Ok(None);
                 }
-                let (length, mtime_ns, void) = (attr.length, Some(attr.mtime_ns), self.void());
+                let (length, mtime_ns, cancel) = (attr.length, Some(attr.mtime_ns), self.cancel_flag());
                 state.emptied =
-                    Some(Emptied { chunks, is_refused: false, void, length, serial, mtime_ns, refusal });
+                    Some(Emptied { chunks, is_refused: false, cancel, length, serial, mtime_ns, refusal });
                 (attr.length, attr.count, attr.open) = (0, 0, None);
                 self.start_timer(state);
                 Ok(Some(attr.into()))
@@ -104,8 +104,8 @@ impl OpenFile {
 
     /// The file keeps its data if the lock under which it was emptied is lost: others may have written since.
     fn keep_if_locks_are_lost(&self, state: &mut State) -> Result<()> {
-        self.client.inner.io.look_at_locks();
-        if !state.emptied.as_ref().is_some_and(|emptied| emptied.void.load(Ordering::Acquire)) {
+        self.client.inner.io.run_before_sending();
+        if !state.emptied.as_ref().is_some_and(|emptied| emptied.cancel.load(Ordering::Acquire)) {
             return Ok(());
         }
         Err(self.keep_data(state, locks_are_lost().into()))
@@ -114,7 +114,7 @@ impl OpenFile {
     /// Gives the truncation up. `sync` returns the error, too.
     fn keep_data(&self, state: &mut State, error: Error) -> Error {
         (state.emptied, state.layout) = (None, None);
-        state.moves_on();
+        state.bump_version();
         self.failures.add(error.clone());
         error
     }
@@ -142,7 +142,7 @@ impl OpenFile {
         state.emptied = None;
         state.layout = seen.layout.map(Arc::new);
         state.made = Some(Instant::now());
-        state.moves_on();
+        state.bump_version();
         Ok(())
     }
 

@@ -29,7 +29,7 @@ impl OpenFile {
         state.appender = None;
         (state.written, state.overwrote, state.made) = (None, false, None);
         self.client.forget_mtime(self.file).await;
-        state.moves_on();
+        state.bump_version();
         // The file usually has the same chunks as when it was opened a moment ago.
         let small = layout.filter(|layout| length == 0 && layout.chunks().len() <= 1);
         let emptied = match small {
@@ -47,7 +47,7 @@ impl OpenFile {
         };
         state.made = Some(Instant::now());
         state.layout = seen.layout.clone().map(Arc::new);
-        state.moves_on();
+        state.bump_version();
         Ok(seen)
     }
 
@@ -61,7 +61,7 @@ impl OpenFile {
         if self.layout(&mut state).await?.len() < length {
             state.appender = None;
             self.ends(&mut state, length).await?;
-            state.moves_on();
+            state.bump_version();
             self.begin_write(&mut state).await?;
         }
         Ok(())
@@ -89,7 +89,7 @@ impl OpenFile {
         const ZEROS: &[u8] = &[0; WRITE_BYTES_MAX];
         {
             let mut state = self.state.lock().await;
-            self.is_written(&mut state);
+            self.mark_written(&mut state);
             self.drain(&mut state).await?;
             let layout = self.layout(&mut state).await?;
             let is_whole = |c: &&ChunkInfo| {
@@ -100,7 +100,7 @@ impl OpenFile {
             (state.layout, state.appender) = (None, None);
             let punched = self.client.inner.layouts.punch(self.file, &whole).await;
             // An answer from before this does not count any more.
-            state.moves_on();
+            state.bump_version();
             punched?;
         }
         let mut end = range.start;
@@ -141,7 +141,7 @@ impl OpenFile {
         if !self.ends(&mut state, at).await? {
             return Ok(0);
         }
-        self.is_written(&mut state);
+        self.mark_written(&mut state);
         state.appender = None;
         let mut done = 0;
         for chunk in chunks {
@@ -155,7 +155,7 @@ impl OpenFile {
                     self.client.inner.layouts.clone_chunk(&chunk, source.snapshot(), self.file, at).await;
                 // If this failed, its outcome is unknown. Also, an empty chunk before the new one is removed.
                 state.layout = None;
-                state.moves_on();
+                state.bump_version();
                 if cloned?.is_none() {
                     break;
                 }

@@ -20,9 +20,9 @@ use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::RecvError;
 use tokio::time::timeout;
 
-pub(super) struct Done {
+pub(super) struct WriteOutcome {
     took: Duration,
-    void: Arc<AtomicBool>,
+    cancel: Arc<AtomicBool>,
     range: Range<u64>,
     data: Bytes,
     outcome: Result<ChunkConfig>,
@@ -36,12 +36,12 @@ impl OpenFile {
     pub(super) async fn drain(&self, state: &mut State) -> Result<()> {
         // Collected data stays so until it can be sent.
         while state.must_wait(&(state.at..state.gathered_to())) {
-            self.one_done_in_time(state).await?;
+            self.wait_for_one_in_time(state).await?;
         }
         // `send` remembers its error.
         let _ = self.send(state).await;
         while !state.ranges.is_empty() {
-            self.one_done_in_time(state).await?;
+            self.wait_for_one_in_time(state).await?;
         }
         Ok(())
     }
@@ -50,31 +50,31 @@ impl OpenFile {
     pub(super) async fn send(&self, state: &mut State) -> Result<()> {
         let data = state.gathered.split().freeze();
         self.client.inner.budget.gathered.fetch_sub(data.len(), Ordering::Relaxed);
-        let (at, void) = (state.at, state.gathered_void.clone());
-        let sent = self.send_bytes(state, at, data, void).await;
+        let (at, cancel) = (state.at, state.gathered_cancel.clone());
+        let sent = self.send_bytes(state, at, data, cancel).await;
         if let Err(e) = &sent {
             self.failures.add(e.clone());
         }
         sent
     }
 
-    /// Sends each part of the data to its chunk, unless `void` is set. Missing chunks are added.
+    /// Sends each part of the data to its chunk, unless `cancel` is set. Missing chunks are added.
     async fn send_bytes(
         &self,
         state: &mut State,
         mut at: u64,
         mut data: Bytes,
-        void: Arc<AtomicBool>,
+        cancel: Arc<AtomicBool>,
     ) -> Result<()> {
         let deadline = self.client.inner.masters.deadline();
         while !data.is_empty() {
-            if void.load(Ordering::Acquire) {
+            if cancel.load(Ordering::Acquire) {
                 return Err(locks_are_lost().into());
             }
             // Wait before looking for the place, since other writes can change it.
             let most = at..at + data.len().min(WRITE_BYTES_MAX) as u64;
             while state.must_wait(&most) {
-                self.one_done(state).await;
+                self.wait_for_one(state).await;
             }
             let place = match self.place(state, at).await {
                 // Another client has truncated the file or written to it: look at it again.
@@ -95,27 +95,28 @@ impl OpenFile {
                 layout.set_last_length(range.end - start);
             }
             let units = part.len().div_ceil(UNIT_BYTES) as u32;
-            let room = self.client.inner.budget.under_way.clone().acquire_many_owned(units).await;
+            let room = self.client.inner.budget.in_flight.clone().acquire_many_owned(units).await;
             let room = room.expect("it is never closed");
             state.ranges.push(range.clone());
-            let (io, mut config, void) = (self.client.inner.io.clone(), config, void.clone());
+            let (io, mut config, cancel) = (self.client.inner.io.clone(), config, cancel.clone());
             let (persistent, ended) = (self.persistent.clone(), self.write_ended.clone());
             let (tell, done) = oneshot::channel();
-            state.under_way.push(done);
+            state.in_flight.push(done);
             let is_small = part.len() <= INLINE_BYTES_MAX;
             let write = async move {
                 let began = Instant::now();
-                let mut written = io.write_unless(&void, &mut config, Some(within), part.clone()).await;
+                let mut written = io.write_unless(&cancel, &mut config, Some(within), part.clone()).await;
                 while matches!(written, Err(Error::Unknown { .. })) && persistent.load(Ordering::Acquire) > 0
                 {
-                    written = io.write_anew(&void, &mut config, within, part.clone()).await;
+                    written = io.write_under_new_id(&cancel, &mut config, within, part.clone()).await;
                 }
                 let took = began.elapsed();
                 drop(room);
                 // The data is needed again only if the write failed.
                 let data = if written.is_ok() { Bytes::new() } else { part };
                 // If the file was closed without a `sync`, nobody waits for the result.
-                let _ = tell.send(Done { took, void, range, data, outcome: written.map(|_| config) });
+                let _ =
+                    tell.send(WriteOutcome { took, cancel, range, data, outcome: written.map(|_| config) });
                 ended.notify_waiters();
             };
             // Sending a large write takes time, so another thread does it.
@@ -148,7 +149,7 @@ impl OpenFile {
             self.client.inner.layouts.fill_hole(self.file, at, true).await?;
         } else if let Some(chunk) = open {
             while !state.ranges.is_empty() {
-                self.one_done(state).await;
+                self.wait_for_one(state).await;
             }
             self.client.inner.io.seal(chunk.config.handle).await?;
         } else {
@@ -169,9 +170,9 @@ impl OpenFile {
     }
 
     /// Waits for one write, but no longer than for a request.
-    async fn one_done_in_time(&self, state: &mut State) -> Result<()> {
+    async fn wait_for_one_in_time(&self, state: &mut State) -> Result<()> {
         let limit = self.client.time_limit();
-        match timeout(limit, state.under_way.next()).await {
+        match timeout(limit, state.in_flight.next()).await {
             Ok(done) => self.on_done(state, done).await,
             Err(_) => {
                 let (action, ms) = (format!("write to {}", self.file), limit.as_millis() as u64);
@@ -182,27 +183,27 @@ impl OpenFile {
     }
 
     /// Waits for one write.
-    async fn one_done(&self, state: &mut State) {
-        let done = state.under_way.next().await;
+    async fn wait_for_one(&self, state: &mut State) {
+        let done = state.in_flight.next().await;
         self.on_done(state, done).await;
     }
 
-    /// Takes note of the writes that have ended.
-    pub(super) async fn take_note(&self, state: &mut State) {
-        while let Some(Some(done)) = state.under_way.next().now_or_never() {
+    /// Handles the writes that have ended, and waits for no other.
+    pub(super) async fn reap_ended_writes(&self, state: &mut State) {
+        while let Some(Some(done)) = state.in_flight.next().now_or_never() {
             self.on_done(state, Some(done)).await;
         }
     }
 
     /// A write has ended. If its chunk was gone, the data is sent to the chunk that is there now.
-    async fn on_done(&self, state: &mut State, done: Option<std::result::Result<Done, RecvError>>) {
+    async fn on_done(&self, state: &mut State, done: Option<std::result::Result<WriteOutcome, RecvError>>) {
         let done = done.expect("each range has a write in flight");
-        let Done { took, void, range, data, outcome } =
+        let WriteOutcome { took, cancel, range, data, outcome } =
             done.expect("a write that has begun tells how it ended");
         let known = state.ranges.iter().position(|r| *r == range);
         state.ranges.swap_remove(known.expect("it was under way"));
         state.window.done(took.as_millis() as u64);
-        state.moves_on();
+        state.bump_version();
         match outcome {
             Ok(config) => {
                 // If the chunk is gone, another client has truncated the file. Then the layout may have counted
@@ -213,7 +214,7 @@ impl OpenFile {
             }
             Err(e) if has_chunk_changed(&e) => {
                 state.layout = None;
-                if let Err(e) = Box::pin(self.send_bytes(state, range.start, data, void)).await {
+                if let Err(e) = Box::pin(self.send_bytes(state, range.start, data, cancel)).await {
                     self.failures.add(e);
                 }
             }

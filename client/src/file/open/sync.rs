@@ -67,11 +67,11 @@ impl OpenFile {
             return;
         }
         // For the second time in a short while: there may be many more.
-        if state.overwrites_told.replace(Instant::now()).is_some_and(|told| told.elapsed() < OFTEN) {
+        if state.overwrites_reported.replace(Instant::now()).is_some_and(|told| told.elapsed() < OFTEN) {
             match reports.begin_overwriting(self.file, state.time_written().map(nanos)).await {
                 Ok(()) => return,
                 // Not all masters know the request yet.
-                Err(Error::Refused(_)) => state.overwrites_told = None,
+                Err(Error::Refused(_)) => state.overwrites_reported = None,
                 Err(error) => return self.failures.add(error),
             }
         }

@@ -72,13 +72,13 @@ async fn run(timer: Weak<Timer>) {
 }
 
 impl Client {
-    /// Has this called before each attempt to write. It calls `OpenFile::abandon` if locks are lost, which a machine
-    /// that was suspended may not have noticed yet.
+    /// Registers a callback that runs before each write attempt. It calls `OpenFile::abandon` if locks are lost, which a
+    /// machine that was suspended may not have noticed yet.
     pub fn look_before_sending(&self, look: impl Fn() + Send + Sync + 'static) {
         self.inner.io.set_before_sending(Box::new(look));
     }
 
-    /// Has what programs have written to files that they keep open sent now. Returns before that is done.
+    /// Starts to flush all open files, and returns before that is done.
     pub fn send_open_files(&self) {
         self.inner.timer.send(Instant::now() + WAIT);
     }
@@ -115,7 +115,7 @@ impl OpenFile {
         if state.written.is_none() {
             return;
         }
-        let (moment, overwrote) = (state.moment, state.overwrote);
+        let (version, overwrote) = (state.version, state.overwrote);
         let queued = self.queue_report(&mut state).await;
         // A program can go on writing while the masters do not answer.
         drop(state);
@@ -127,7 +127,7 @@ impl OpenFile {
             Err(error) => Err(error),
         };
         let mut state = self.state.lock().await;
-        if told.is_ok() && state.moment == moment {
+        if told.is_ok() && state.version == version {
             (state.written, state.overwrote) = (None, false);
         } else if state.due.is_none() {
             self.is_due_in(&mut state, AGAIN);
@@ -139,7 +139,7 @@ impl OpenFile {
         if state.emptied.as_ref().is_some_and(|emptied| !emptied.is_refused) {
             self.empty_now(state).await?;
         }
-        self.take_note(state).await;
+        self.reap_ended_writes(state).await;
         if !state.must_wait(&(state.at..state.gathered_to())) {
             // `fsync` and `close` return the error.
             let _ = self.send(state).await;

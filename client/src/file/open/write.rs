@@ -25,17 +25,17 @@ impl OpenFile {
             return Gathered::Not;
         }
         if state.gathered.is_empty() {
-            (state.at, state.gathered_void) = (offset, self.void());
+            (state.at, state.gathered_cancel) = (offset, self.cancel_flag());
         }
         let (at, len) = (state.at, state.gathered.len());
         let room = (WRITE_BYTES_MAX as u64 - at % WRITE_BYTES_MAX as u64) as usize - len;
         let all = &self.client.inner.budget.gathered;
         let full = all.load(Ordering::Relaxed) + data.len() > GATHERED_BYTES_MAX;
-        let follows = offset == at + len as u64 && !state.gathered_void.load(Ordering::Acquire);
+        let follows = offset == at + len as u64 && !state.gathered_cancel.load(Ordering::Acquire);
         if full || data.len() > room || !follows || !self.start_timer(&mut state) {
             return Gathered::Not;
         }
-        self.is_written(&mut state);
+        self.mark_written(&mut state);
         if len == 0 {
             state.gathered.reserve(data.len().clamp(64 * 1024, WRITE_BYTES_MAX));
         }
@@ -62,15 +62,15 @@ impl OpenFile {
             self.make_room(&mut state, offset).await?;
         }
         self.begin_write(&mut state).await?;
-        self.is_written(&mut state);
+        self.mark_written(&mut state);
         let mut at = offset;
         while !data.is_empty() {
             let follows = at == state.at + state.gathered.len() as u64;
-            if !state.gathered.is_empty() && (!follows || state.gathered_void.load(Ordering::Acquire)) {
+            if !state.gathered.is_empty() && (!follows || state.gathered_cancel.load(Ordering::Acquire)) {
                 self.send(&mut state).await?;
             }
             if state.gathered.is_empty() {
-                (state.at, state.gathered_void) = (at, self.void());
+                (state.at, state.gathered_cancel) = (at, self.cancel_flag());
                 state.gathered.reserve(data.len().clamp(64 * 1024, WRITE_BYTES_MAX));
             }
             // Writes end at multiples of their maximum size, as those of a stream do. So each lies in one
@@ -100,7 +100,7 @@ impl OpenFile {
             ended.as_mut().enable();
             {
                 let mut state = self.state.lock().await;
-                self.take_note(&mut state).await;
+                self.reap_ended_writes(&mut state).await;
                 if !state.ranges.iter().any(|sent| overlap(sent, &range)) {
                     return self.failures.since(known);
                 }
@@ -120,7 +120,7 @@ impl OpenFile {
             self.make_room(&mut state, end).await?;
         }
         self.begin_write(&mut state).await?;
-        self.is_written(&mut state);
+        self.mark_written(&mut state);
         let deadline = self.client.inner.masters.deadline();
         let (appender, offset) = loop {
             state.layout = None;
@@ -131,7 +131,7 @@ impl OpenFile {
                     Appender::at_end(self.client.clone(), self.file, last, state.chunk_bytes)
                 }
             };
-            appender.void = self.void();
+            appender.cancel = self.cancel_flag();
             match appender.append(record).await {
                 // Another client has truncated the file.
                 Err(e) if has_chunk_changed(&e) && Instant::now() < deadline => {}
@@ -140,7 +140,7 @@ impl OpenFile {
         };
         state.appender = Some(appender);
         state.layout = None;
-        state.moves_on();
+        state.bump_version();
         Ok(offset)
     }
 
@@ -153,8 +153,8 @@ impl OpenFile {
         Ok(())
     }
 
-    pub(super) fn is_written(&self, state: &mut State) {
-        state.moves_on();
+    pub(super) fn mark_written(&self, state: &mut State) {
+        state.bump_version();
         state.written = Some(SystemTime::now());
         state.keeps_time = state.made.is_some_and(|made| made.elapsed() < MOMENT);
         self.has_bytes.store(true, Ordering::Relaxed);
@@ -164,10 +164,10 @@ impl OpenFile {
     /// Discards writes after the loss of the lock under which they were made: collected data is not sent, and
     /// data in flight is not sent again. If there is any, `sync` returns an error.
     pub fn abandon(&self) {
-        std::mem::take(&mut *self.void.lock().expect("never poisoned")).store(true, Ordering::Release);
+        std::mem::take(&mut *self.cancel.lock().expect("never poisoned")).store(true, Ordering::Release);
     }
 
-    pub(super) fn void(&self) -> Arc<AtomicBool> {
-        self.void.lock().expect("never poisoned").clone()
+    pub(super) fn cancel_flag(&self) -> Arc<AtomicBool> {
+        self.cancel.lock().expect("never poisoned").clone()
     }
 }
