@@ -188,12 +188,14 @@ mod tests {
 
     #[test]
     fn the_directory_is_known_without_any_environment_variable() {
-        const SELF: &str = "credentials::tests::the_directory_is_known_without_any_environment_variable";
+        const SELF: &str =
+            "masters::credentials::tests::the_directory_is_known_without_any_environment_variable";
         assert!(credentials_dir().is_some());
         if std::env::vars_os().next().is_some() {
             let mut again = std::process::Command::new(std::env::current_exe().unwrap());
             let out = again.env_clear().args([SELF, "--exact"]).output().unwrap();
-            assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stdout));
+            let said = String::from_utf8_lossy(&out.stdout);
+            assert!(out.status.success() && said.contains(" 1 passed"), "{said}");
         }
     }
 
