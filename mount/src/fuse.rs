@@ -4,13 +4,13 @@ pub(crate) mod metrics;
 pub(crate) mod read_dispatch;
 
 use crate::kernel::attr::{dot_attr, exact_nanos, file_type, kind_of, rejected_attr};
-use crate::kernel::errno::errno;
+use crate::kernel::errno::{Errno, Outcome};
 use crate::kernel::identity::{IDENTITY_XATTR, Identity};
 use crate::kernel::process::{CallingProcess, LockKind, check_wanted, while_wanted};
 use crate::operations::invalidation::{Times, Told};
 use crate::operations::listing::Listed;
 use crate::operations::locks::LockRequest;
-use crate::state::{EntryName, Mount, Outcome, refuse};
+use crate::state::{EntryName, Mount};
 use crate::tables::file_views::Writing;
 use crate::{BACKGROUND_MAX, Cache, REQUEST_BYTES_MAX};
 use client::file_view::{Age, FileView, WritePath};
@@ -18,12 +18,12 @@ use client::write_behind::NewNode;
 use client::{Attr, Changes, FileKind, Gathered, KnownErrors, Owner, SetTime, begin, boot_time};
 use common::wire::client_master::{ACL_XATTRS, ExpectedKind};
 use common::wire::path::inode_path;
-use common::{Code, LockRange, Lockable};
+use common::{LockRange, Lockable};
 use fuser::{
-    BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags, Generation, INodeNo,
-    InitFlags, KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
-    ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen,
-    ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
+    BsdFileFlags, CopyFileRangeFlags, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, InitFlags,
+    KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
+    ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite,
+    ReplyXattr, Request, TimeOrNow, WriteFlags,
 };
 use metrics::{Op, Requests, TimedReply, Timing};
 use read_dispatch::Reads;
@@ -141,7 +141,7 @@ impl Gateway {
                 let told = mount.made(place.clone(), attr);
                 mount.reply_entry(reply, place, &told, caller);
             }
-            Err(e) => reply.error(e),
+            Err(e) => reply.error(e.into()),
         });
     }
 
@@ -182,7 +182,7 @@ impl Gateway {
 fn give(reply: ReplyEmpty, outcome: Outcome<()>) {
     match outcome {
         Ok(()) => reply.ok(),
-        Err(e) => reply.error(e),
+        Err(e) => reply.error(e.into()),
     }
 }
 
@@ -192,15 +192,15 @@ async fn give_written(reply: ReplyWrite, writing: Option<Writing>, len: Outcome<
     }
     match len {
         Ok(len) => reply.written(len),
-        Err(e) => reply.error(e),
+        Err(e) => reply.error(e.into()),
     }
 }
 
 fn give_xattr(reply: ReplyXattr, size: u32, value: Outcome<Vec<u8>>) {
     match value {
-        Err(e) => reply.error(e),
+        Err(e) => reply.error(e.into()),
         Ok(value) if size == 0 => reply.size(value.len() as u32),
-        Ok(value) if value.len() > size as usize => reply.error(Errno::ERANGE),
+        Ok(value) if value.len() > size as usize => reply.error(Errno::ERANGE.into()),
         Ok(value) => reply.data(&value),
     }
 }
@@ -268,7 +268,7 @@ impl Filesystem for Gateway {
         self.spawn(timing, async move |mount| match found.await {
             Ok(told) => mount.reply_entry(reply, (parent, name), &told, caller),
             Err(Errno::ENOENT) => mount.reply_absent(reply, (parent, name)),
-            Err(e) => reply.error(e),
+            Err(e) => reply.error(e.into()),
         });
     }
 
@@ -303,9 +303,9 @@ impl Filesystem for Gateway {
                 Ok(Ok(told)) => mount.reply_attr(reply, &told),
                 Ok(Err(Errno::ESTALE)) => match mount.attr_of_deleted(ino) {
                     Some(attr) => reply.attr(&Duration::ZERO, &attr),
-                    None => reply.error(Errno::ESTALE),
+                    None => reply.error(Errno::ESTALE.into()),
                 },
-                Ok(Err(e)) if ino != INodeNo::ROOT || e != Errno::EIO => reply.error(e),
+                Ok(Err(e)) if ino != INodeNo::ROOT || e != Errno::EIO => reply.error(e.into()),
                 _ => {
                     let last = mount.root_attr.lock().expect("never poisoned").clone();
                     reply.attr(&Duration::ZERO, &mount.answer(None, &Told::rough(last)).0);
@@ -336,7 +336,7 @@ impl Filesystem for Gateway {
         let timing = self.time(req, Op::Setattr);
         let (atime, mtime) = match (set_time(atime), set_time(mtime)) {
             (Ok(atime), Ok(mtime)) => (atime, mtime),
-            (Err(e), _) | (_, Err(e)) => return reply.error(e),
+            (Err(e), _) | (_, Err(e)) => return reply.error(e.into()),
         };
         let changes = Changes { mode, uid, gid, atime, mtime };
         let (has_right, thread, began) = (!kill_suid_gid, req.pid(), boot_time());
@@ -351,7 +351,7 @@ impl Filesystem for Gateway {
             match set {
                 // Older kernels would keep attributes from here although others have changed them since.
                 Ok(attr) => reply.attr(&Duration::ZERO, &mount.answer(None, &Told::rough(attr)).0),
-                Err(e) => reply.error(e),
+                Err(e) => reply.error(e.into()),
             }
         });
     }
@@ -365,11 +365,11 @@ impl Filesystem for Gateway {
                     return Ok(own);
                 }
                 mount.settle(ino).await?;
-                mount.client.lookup(&inode_path(mount.id(ino))).await.map_err(|e| errno(&e))
+                mount.client.lookup(&inode_path(mount.id(ino))).await.map_err(Errno::from)
             };
             match caller.finish(found, drop).await {
                 Ok(attr) => reply.data(&attr.target),
-                Err(e) => reply.error(e),
+                Err(e) => reply.error(e.into()),
             }
         });
     }
@@ -405,7 +405,7 @@ impl Filesystem for Gateway {
                 None => return Err(Errno::EINVAL),
             };
             mount.check_known(parent, &made);
-            made.map_err(|e| errno(&e))
+            made.map_err(Errno::from)
         });
     }
 
@@ -430,7 +430,7 @@ impl Filesystem for Gateway {
             let _at_masters = mount.at_masters(&[(parent, &name)], &[]).await?;
             let made = while_wanted(mount.client.make_directory(path, mode, owner)).await;
             mount.check_known(parent, &made);
-            made.map_err(|e| errno(&e))
+            made.map_err(Errno::from)
         });
     }
 
@@ -446,7 +446,7 @@ impl Filesystem for Gateway {
             mount.send_deferred_at(&place).await;
             let removed = while_wanted(mount.client.remove(path, ExpectedKind::NoDirectory, user)).await;
             mount.check_known(parent, &removed);
-            removed.map(drop).map_err(|e| errno(&e))
+            removed.map(drop).map_err(Errno::from)
         });
     }
 
@@ -461,7 +461,7 @@ impl Filesystem for Gateway {
             let _at_masters = mount.at_masters(&[(parent, &name)], &[]).await?;
             let removed = while_wanted(mount.client.remove(path, ExpectedKind::Directory, user)).await;
             mount.check_known(parent, &removed);
-            removed.map(drop).map_err(|e| errno(&e))
+            removed.map(drop).map_err(Errno::from)
         });
     }
 
@@ -488,7 +488,7 @@ impl Filesystem for Gateway {
             let _at_masters = mount.at_masters(&[(parent, &name)], &[]).await?;
             let made = while_wanted(mount.client.make_symlink(path, &target, owner)).await;
             mount.check_known(parent, &made);
-            made.map_err(|e| errno(&e))
+            made.map_err(Errno::from)
         });
     }
 
@@ -535,7 +535,7 @@ impl Filesystem for Gateway {
             match CallingProcess(caller.0).finish(async move { here.link(ino, new).await }, drop).await {
                 // The kernel would keep attributes from here although others have changed them since.
                 Ok(attr) => mount.reply_entry(reply, place, &Told::exact(attr, 0).aged(age), caller),
-                Err(e) => reply.error(e),
+                Err(e) => reply.error(e.into()),
             }
         });
     }
@@ -556,7 +556,7 @@ impl Filesystem for Gateway {
             match CallingProcess(thread).finish(opened, move |()| unused.close(unused.id(ino), handle)).await
             {
                 Ok(()) => reply.opened(handle, close | mount.page_flags(flags.0, false)),
-                Err(e) => reply.error(e),
+                Err(e) => reply.error(e.into()),
             }
         });
     }
@@ -596,7 +596,7 @@ impl Filesystem for Gateway {
                     return mount.reply_created(reply, (parent, name), (attr, began), opened, caller);
                 }
                 Ok(None) => {}
-                Err(e) => return reply.error(e),
+                Err(e) => return reply.error(e.into()),
             }
             let (here, place) = (mount.clone(), (parent, name.clone()));
             let made = async move { here.make_file((parent, &name), (mode, owner), exclusive, thread).await };
@@ -608,7 +608,7 @@ impl Filesystem for Gateway {
                     mount.open_new(&seen, handle).await;
                     mount.reply_created(reply, place, (seen.attr, began), opened, caller);
                 }
-                Err(e) => reply.error(e),
+                Err(e) => reply.error(e.into()),
             }
         });
     }
@@ -626,7 +626,7 @@ impl Filesystem for Gateway {
     ) {
         let timing = self.time(req, Op::Read);
         if let Err(e) = self.mount.locks.check(fh.0) {
-            return reply.error(e);
+            return reply.error(e.into());
         }
         // The kernel names a lock owner only if the data goes straight to a program.
         if lock_owner.is_none() {
@@ -650,7 +650,7 @@ impl Filesystem for Gateway {
     ) {
         let timing = self.time(req, Op::Write);
         if let Err(e) = self.mount.locks.check(fh.0) {
-            return reply.error(e);
+            return reply.error(e.into());
         }
         let (len, caller) = (data.len() as u32, CallingProcess(req.pid()));
         let is_write_back = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
@@ -815,7 +815,7 @@ impl Filesystem for Gateway {
                 // The kernel accepts no greater offset.
                 reply.locked(range.first, range.last.min(i64::MAX as u64), kind, pid);
             }
-            Err(e) => reply.error(e),
+            Err(e) => reply.error(e.into()),
         });
     }
 
@@ -855,11 +855,11 @@ impl Filesystem for Gateway {
     fn fsync(&self, req: &Request, ino: INodeNo, fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
         let timing = self.time(req, Op::Fsync);
         if let Err(e) = self.mount.locks.check(fh.0) {
-            return reply.error(e);
+            return reply.error(e.into());
         }
         self.empty(timing, req, reply, async move |mount| {
             let file = mount.sync(ino, fh).await?;
-            file.end_emptying().await.map_err(|e| errno(&e))?;
+            file.end_emptying().await?;
             mount.settle_all().await
         });
     }
@@ -875,7 +875,9 @@ impl Filesystem for Gateway {
         let timing = self.time(req, Op::Readdir);
         let caller = CallingProcess(req.pid());
         self.spawn(timing, async move |mount| {
-            let Some(listing) = mount.handles.directory(fh.0) else { return reply.error(Errno::EBADF) };
+            let Some(listing) = mount.handles.directory(fh.0) else {
+                return reply.error(Errno::EBADF.into());
+            };
             for (next, ino, name) in mount.dots(ino, offset) {
                 if reply.add(ino, next, fuser::FileType::Directory, name) {
                     return reply.ok();
@@ -883,7 +885,7 @@ impl Filesystem for Gateway {
             }
             let names = async move { listing.names(&mount, offset.saturating_sub(2)).await };
             match caller.finish(names, drop).await {
-                Err(e) => return reply.error(e),
+                Err(e) => return reply.error(e.into()),
                 Ok(rest) => {
                     for (next, found) in rest.iter() {
                         let attr = &found.known.attr;
@@ -909,7 +911,9 @@ impl Filesystem for Gateway {
         let timing = self.time(req, Op::Readdirplus);
         let caller = CallingProcess(req.pid());
         self.spawn(timing, async move |mount| {
-            let Some(listing) = mount.handles.directory(fh.0) else { return reply.error(Errno::EBADF) };
+            let Some(listing) = mount.handles.directory(fh.0) else {
+                return reply.error(Errno::EBADF.into());
+            };
             for (next, ino, name) in mount.dots(ino, offset) {
                 if reply.add(ino, next, name, &Duration::ZERO, &dot_attr(ino), Generation(0)) {
                     return reply.ok();
@@ -920,7 +924,7 @@ impl Filesystem for Gateway {
             let entries = async move { here.entries(&listed, offset.saturating_sub(2)).await };
             let entries = match caller.finish(entries, drop).await {
                 Ok(entries) => entries,
-                Err(e) => return reply.error(e),
+                Err(e) => return reply.error(e.into()),
             };
             let (began, given, mut fitted, mut sent) = (Instant::now(), entries.len(), 0, vec![]);
             for Listed { next, name, told, is_current } in entries {
@@ -985,7 +989,7 @@ impl Filesystem for Gateway {
                     let names = common::limits::NAME_BYTES_MAX as u32;
                     reply.statfs(blocks, free, free, u32::MAX.into(), u32::MAX.into(), BLOCK, names, BLOCK);
                 }
-                Err(e) => reply.error(e),
+                Err(e) => reply.error(e.into()),
             }
         });
     }
@@ -1003,7 +1007,7 @@ impl Filesystem for Gateway {
         let timing = self.time(req, Op::Setxattr);
         let (name, value) = (name.as_bytes().to_vec(), value.to_vec());
         if !self.mount.has_xattr(&name) {
-            return reply.error(Errno::EOPNOTSUPP);
+            return reply.error(Errno::EOPNOTSUPP.into());
         }
         let (thread, gid, has_right) = (req.pid(), req.gid(), keeps_set_ids(req));
         self.empty(timing, req, reply, async move |mount| {
@@ -1031,22 +1035,22 @@ impl Filesystem for Gateway {
         }
         if name == SYNC_XATTR.as_bytes() {
             return self.spawn(timing, async move |mount| {
-                reply.error(mount.settle_all().await.err().unwrap_or(Errno::ENODATA));
+                reply.error(mount.settle_all().await.err().unwrap_or(Errno::ENODATA).into());
             });
         }
         if !self.mount.has_xattr(&name) {
             let is_known = name == CAPABILITY || name.starts_with(b"system.");
-            return reply.error(if is_known { Errno::ENODATA } else { Errno::EOPNOTSUPP });
+            return reply.error(if is_known { Errno::ENODATA } else { Errno::EOPNOTSUPP }.into());
         }
         if self.mount.acls.as_ref().is_some_and(|acls| acls.lacks(self.mount.id(ino), &name)) {
-            return reply.error(Errno::ENODATA);
+            return reply.error(Errno::ENODATA.into());
         }
         let caller = CallingProcess(req.pid());
         self.spawn(timing, async move |mount| {
             let all = caller.finish(async move { mount.xattrs(ino).await }, drop).await;
             let found = all.and_then(|all| match all.into_iter().find(|(known, _)| *known == name) {
                 Some((_, value)) => Ok(value),
-                None => refuse(Code::NoSuchAttribute),
+                None => Err(Errno::ENODATA),
             });
             give_xattr(reply, size, found);
         });
@@ -1072,7 +1076,7 @@ impl Filesystem for Gateway {
         let timing = self.time(req, Op::Removexattr);
         let name = name.as_bytes().to_vec();
         if !self.mount.has_xattr(&name) {
-            return reply.error(Errno::EOPNOTSUPP);
+            return reply.error(Errno::EOPNOTSUPP.into());
         }
         self.empty(timing, req, reply, async move |mount| {
             match mount.set_xattr(ino, &name, None, Some(true)).await {
@@ -1095,7 +1099,7 @@ impl Filesystem for Gateway {
     ) {
         let timing = self.time(req, Op::Fallocate);
         if let Err(e) = self.mount.locks.check(fh.0) {
-            return reply.error(e);
+            return reply.error(e.into());
         }
         let (has_right, caller, end) =
             (keeps_set_ids(req), CallingProcess(req.pid()), offset.saturating_add(length));
@@ -1130,7 +1134,7 @@ impl Filesystem for Gateway {
     ) {
         let timing = self.time(req, Op::CopyFileRange);
         if let Err(e) = self.mount.locks.check(fh_in.0).and(self.mount.locks.check(fh_out.0)) {
-            return reply.error(e);
+            return reply.error(e.into());
         }
         let range = offset_in..offset_in.saturating_add(len.min(CLONE_BYTES_MAX));
         let (has_right, caller) = (keeps_set_ids(req), CallingProcess(req.pid()));
@@ -1175,7 +1179,7 @@ impl Filesystem for Gateway {
             };
             match caller.finish(found, drop).await {
                 Ok(at) => reply.offset(at),
-                Err(e) => reply.error(e),
+                Err(e) => reply.error(e.into()),
             }
         });
     }

@@ -181,7 +181,7 @@ fn serve<'a>(
         // The kernel does not wait for the answer to its last request about a file (`release`), so data may be
         // unwritten.
         let sent = match &mount.behind {
-            Some(behind) => behind.end().await.map_err(|error| io::Error::from_raw_os_error(error.code())),
+            Some(behind) => behind.end().await.map_err(|error| io::Error::from_raw_os_error(error.0)),
             None => Ok(()),
         };
         // All at once, since each can wait for servers that do not answer.

@@ -1,6 +1,6 @@
 //! The state that all requests of a mount share, and changes of names and attributes.
 
-use crate::kernel::errno::errno;
+use crate::kernel::errno::{Errno, Outcome};
 use crate::kernel::process::{CallingProcess, check_wanted, while_wanted};
 use crate::operations::create::Recreated;
 use crate::operations::invalidation::Kernel;
@@ -21,8 +21,8 @@ use common::acl::Acl;
 use common::time::after_write;
 use common::wire::client_master::ACL_XATTRS;
 use common::wire::path::{entry_path, inode_path};
-use common::{Code, FileId, Refusal};
-use fuser::{Errno, FileHandle, INodeNo, Notifier, RenameFlags};
+use common::{Code, FileId};
+use fuser::{FileHandle, INodeNo, Notifier, RenameFlags};
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -63,12 +63,6 @@ pub struct Mount {
     pub drops_direct: AtomicBool,
     /// With write-behind: the changes that the masters do not know yet.
     pub behind: Option<Arc<Behind>>,
-}
-
-pub type Outcome<T> = Result<T, Errno>;
-
-pub fn refuse<T>(code: Code) -> Outcome<T> {
-    Err(errno(&Error::Refused(Refusal::from(code))))
 }
 
 /// Applies the time of the last write, which the masters may not know yet.
@@ -153,7 +147,7 @@ impl Mount {
             let changes = Changes { mode: Some(left), ..Changes::default() };
             if self.set_attr_here(id, changes).await?.is_none() {
                 let _at_masters = self.at_masters(&[], &[ino]).await?;
-                while_wanted(self.client.change(inode_path(id), changes)).await.map_err(|e| errno(&e))?;
+                while_wanted(self.client.change(inode_path(id), changes)).await?;
             }
             self.set_ids.record_mode(id, left);
             // After a write past its pages, the kernel would keep the mode.
@@ -171,7 +165,7 @@ impl Mount {
         // An access control list follows the mode.
         self.send_deferred(id).await;
         self.settle(ino).await?;
-        self.client.xattrs(inode_path(id)).await.map_err(|e| errno(&e))
+        self.client.xattrs(inode_path(id)).await.map_err(Errno::from)
     }
 
     /// Sets an extended attribute, or removes it. `there` requires that it exists already, or that it does
@@ -187,7 +181,7 @@ impl Mount {
         self.send_deferred(id).await;
         let _at_masters = self.at_masters(&[], &[ino]).await?;
         let set = while_wanted(self.client.set_xattr(inode_path(id), name, value, there)).await;
-        set.map_err(|e| errno(&e))?;
+        set?;
         if let Some(acls) = self.acls.as_ref().filter(|_| value.is_some()) {
             acls.set(id, name);
         }
@@ -215,7 +209,7 @@ impl Mount {
             Some(attr) => attr,
             None => {
                 self.settle(ino).await?;
-                self.client.look_up_inode(id).await.map_err(|e| errno(&e))?.attr
+                self.client.look_up_inode(id).await?.attr
             }
         };
         if attr.mode & libc::S_ISGID == 0
@@ -318,7 +312,7 @@ impl Mount {
             }
         }
         let asked = Instant::now();
-        let known = while_wanted(self.client.change(inode_path(id), changes)).await.map_err(|e| errno(&e))?;
+        let known = while_wanted(self.client.change(inode_path(id), changes)).await?;
         Ok(self.exact_stat(known, asked).await?.attr)
     }
 
@@ -353,7 +347,7 @@ impl Mount {
         };
         self.check_known(newparent, &renamed);
         self.check_known(parent, &renamed);
-        let moved = renamed.map_err(|e| errno(&e))?;
+        let moved = renamed?;
         if let Some(moved) = &moved {
             self.moved_names.record(moved, (newparent, newname), None);
         }
@@ -374,7 +368,7 @@ impl Mount {
         let _at_masters = self.at_masters(&[(parent, &name)], &[ino]).await?;
         // The masters refuse delayed changes of a file that also has a name in a directory of others.
         self.on_linked(ino).await?;
-        let known = self.client.look_up_inode(self.id(ino)).await.map_err(|e| errno(&e))?;
+        let known = self.client.look_up_inode(self.id(ino)).await?;
         if known.attr.links == 0 {
             return Err(Errno::ENOENT);
         }
@@ -383,22 +377,22 @@ impl Mount {
         let linked = while_wanted(self.client.link(from, to)).await;
         self.check_known(parent, &linked);
         match linked {
-            Err(Error::Refused(r)) if r.code == Code::IsADirectory => Err(Errno::EPERM),
+            Err(e) if e.code() == Some(Code::IsADirectory) => Err(Errno::EPERM),
             Ok(known) => {
                 let attr = self.exact_stat(known, asked).await?.attr;
                 self.moved_names.record(&attr, (parent, name), None);
                 Ok(attr)
             }
-            Err(e) => Err(errno(&e)),
+            Err(e) => Err(e.into()),
         }
     }
 
     pub async fn space(&self) -> Outcome<(u64, u64)> {
-        if let Some(space) = self.client.space(&inode_path(self.root)).await.map_err(|e| errno(&e))? {
+        if let Some(space) = self.client.space(&inode_path(self.root)).await? {
             return Ok((space.total, space.free));
         }
-        let stores = self.client.stores().await.map_err(|e| errno(&e))?;
-        let policy = self.client.policy(&inode_path(self.root)).await.map_err(|e| errno(&e))?;
+        let stores = self.client.stores().await?;
+        let policy = self.client.policy(&inode_path(self.root)).await?;
         let replicas = u64::from(policy.replication.unwrap_or(1).max(1));
         let live = || stores.iter().filter(|s| s.up);
         let capacity: u64 = live().map(|s| s.capacity).sum();

@@ -1,7 +1,8 @@
 //! Measures how long the kernel waits for answers, if the mount exports metrics.
 
+use crate::kernel::errno::Errno;
 use common::metrics::{MOUNT_REQUESTS, MOUNT_TIME, Page, SharedHistogram};
-use fuser::{Errno, ReplyData};
+use fuser::ReplyData;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -77,7 +78,7 @@ impl TimedReply {
     }
 
     pub fn error(self, error: Errno) {
-        self.0.error(error);
+        self.0.error(error.into());
     }
 }
 

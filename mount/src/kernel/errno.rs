@@ -3,44 +3,65 @@
 use crate::kernel::process::check_wanted;
 use client::Error;
 use common::{Code, Refusal};
-use fuser::Errno;
 
-/// The error number that a program expects.
-pub fn errno(error: &Error) -> Errno {
-    let Error::Refused(refusal) = error else {
-        if let Err(killed) = check_wanted() {
-            return killed;
-        }
-        tracing::warn!(%error, "reported an I/O error to a program");
-        return Errno::EIO;
-    };
-    match refusal.code {
-        Code::NotFound | Code::NotInTrash => Errno::ENOENT,
-        Code::NoSuchFileId => Errno::ESTALE,
-        Code::Exists => Errno::EEXIST,
-        Code::NotADirectory => Errno::ENOTDIR,
-        Code::IsADirectory => Errno::EISDIR,
-        Code::NotEmpty => Errno::ENOTEMPTY,
-        Code::BadName | Code::BadArgument => Errno::EINVAL,
-        // Programs copy the file then.
-        Code::QuotaExceeded if *refusal == Refusal::of_separate_quotas() => Errno::EXDEV,
-        Code::QuotaExceeded => Errno::EDQUOT,
-        Code::NotYours => Errno::EPERM,
-        Code::NoRight => Errno::EACCES,
-        Code::CredentialRemoved => {
-            tracing::warn!(%error, "this mount has no access any more");
-            Errno::EACCES
-        }
-        Code::ReadOnly => Errno::EROFS,
-        Code::HasSnapshots => Errno::EBUSY,
-        Code::TooManyLinks => Errno::EMLINK,
-        Code::NoSuchAttribute => Errno::ENODATA,
-        Code::Locked => Errno::EAGAIN,
-        Code::TooManyLocks => Errno::ENOLCK,
-        Code::AttributesTooBig | Code::DiskFull | Code::MasterFull => Errno::ENOSPC,
-        _ => {
+pub type Outcome<T> = Result<T, Errno>;
+
+/// The error number that a program gets. It is a type of this crate so that `?` converts the client's errors.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Errno(pub i32);
+
+macro_rules! errnos {
+    ($($name:ident)*) => { impl Errno { $(pub const $name: Errno = Errno(libc::$name);)* } };
+}
+
+errnos! {
+    EACCES EAGAIN EBADF EBUSY EDEADLK EDQUOT EEXIST EFBIG EINTR EINVAL EIO EISDIR EMLINK ENAMETOOLONG ENODATA
+    ENOENT ENOLCK ENOSPC ENOTDIR ENOTEMPTY ENXIO EOPNOTSUPP EPERM ERANGE EROFS ESTALE EXDEV
+}
+
+impl From<Errno> for fuser::Errno {
+    fn from(errno: Errno) -> fuser::Errno {
+        fuser::Errno::from_i32(errno.0)
+    }
+}
+
+impl From<Error> for Errno {
+    fn from(error: Error) -> Errno {
+        let Error::Refused(refusal) = &error else {
+            if let Err(killed) = check_wanted() {
+                return killed;
+            }
             tracing::warn!(%error, "reported an I/O error to a program");
-            Errno::EIO
+            return Errno::EIO;
+        };
+        match refusal.code {
+            Code::NotFound | Code::NotInTrash => Errno::ENOENT,
+            Code::NoSuchFileId => Errno::ESTALE,
+            Code::Exists => Errno::EEXIST,
+            Code::NotADirectory => Errno::ENOTDIR,
+            Code::IsADirectory => Errno::EISDIR,
+            Code::NotEmpty => Errno::ENOTEMPTY,
+            Code::BadName | Code::BadArgument => Errno::EINVAL,
+            // Programs copy the file then.
+            Code::QuotaExceeded if *refusal == Refusal::of_separate_quotas() => Errno::EXDEV,
+            Code::QuotaExceeded => Errno::EDQUOT,
+            Code::NotYours => Errno::EPERM,
+            Code::NoRight => Errno::EACCES,
+            Code::CredentialRemoved => {
+                tracing::warn!(%error, "this mount has no access any more");
+                Errno::EACCES
+            }
+            Code::ReadOnly => Errno::EROFS,
+            Code::HasSnapshots => Errno::EBUSY,
+            Code::TooManyLinks => Errno::EMLINK,
+            Code::NoSuchAttribute => Errno::ENODATA,
+            Code::Locked => Errno::EAGAIN,
+            Code::TooManyLocks => Errno::ENOLCK,
+            Code::AttributesTooBig | Code::DiskFull | Code::MasterFull => Errno::ENOSPC,
+            _ => {
+                tracing::warn!(%error, "reported an I/O error to a program");
+                Errno::EIO
+            }
         }
     }
 }

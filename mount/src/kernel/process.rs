@@ -2,8 +2,7 @@
 //! whether a lock comes from `flock` or `fcntl`, nor that a program got a signal while it waits. The mount
 //! reads both in `/proc`, if it can see the program there.
 
-use crate::state::Outcome;
-use fuser::Errno;
+use crate::kernel::errno::{Errno, Outcome};
 use std::future::{Future, pending};
 use std::path::Path;
 use std::pin::Pin;
@@ -452,7 +451,7 @@ mod tests {
         // The test has not waited for the process yet, so `/proc` still shows its signals.
         program.kill().unwrap();
         let done = tokio::time::timeout(LIMIT, done).await.expect("the program still waits").unwrap();
-        assert_eq!(i32::from(done.unwrap_err()), libc::EINTR);
+        assert_eq!(done.unwrap_err().0, libc::EINTR);
         go.send(()).unwrap();
         tokio::time::timeout(LIMIT, told).await.expect("the request does not end").unwrap();
         program.wait().unwrap();

@@ -1,11 +1,11 @@
 //! Creation of files that programs open with `O_CREAT` and that the kernel has not found in its lookup.
 
-use crate::kernel::errno::errno;
+use crate::kernel::errno::{Errno, Outcome};
 use crate::kernel::process::while_wanted;
-use crate::state::{Mount, Outcome};
+use crate::state::Mount;
 use client::{Error, ExactStat, Owner, Result};
 use common::Code;
-use fuser::{Errno, INodeNo};
+use fuser::INodeNo;
 use std::collections::HashMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -80,7 +80,7 @@ impl Mount {
             // file if the program wants that.
             return Err(Errno::ESTALE);
         }
-        made.map_err(|e| errno(&e))
+        made.map_err(Errno::from)
     }
 
     /// Creates an empty file, together with its first chunk if it will probably get data soon.

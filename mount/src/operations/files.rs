@@ -1,16 +1,16 @@
 //! Opens, reads and writes files for the kernel.
 
 use crate::Cache;
-use crate::kernel::errno::errno;
+use crate::kernel::errno::{Errno, Outcome};
 use crate::kernel::process::{check_wanted, while_wanted};
-use crate::state::{Mount, Outcome};
+use crate::state::Mount;
 use crate::tables::early_reads::{EARLY_BYTES, FirstRead};
 use bytes::Bytes;
 use client::file_view::Age;
 use client::{Attr, ExactStat, FileKind, Gathered, KnownErrors, LocalRead, OpenFile, Uncached, boot_time};
 use common::wire::path::inode_path;
 use common::{FileId, Time};
-use fuser::{Errno, FileHandle, FopenFlags, INodeNo, OpenFlags};
+use fuser::{FileHandle, FopenFlags, INodeNo, OpenFlags};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -101,7 +101,7 @@ impl Mount {
         let seen = match flags.0 & libc::O_ACCMODE == libc::O_RDONLY {
             true => {
                 let asked = Instant::now();
-                let mut known = self.client.look_up_inode(id).await.map_err(|e| errno(&e))?;
+                let mut known = self.client.look_up_inode(id).await?;
                 let mut early = None;
                 if open.is_none() && flags.0 & libc::O_DIRECT == 0 && self.will_be_read(&known.attr) {
                     early = self.client.ask_length_and_bytes(&mut known, EARLY_BYTES).await;
@@ -114,7 +114,7 @@ impl Mount {
                 // A quota may leave less space for the file than when it was looked up.
                 let asked = Instant::now();
                 let known = self.client.lookup_with_length(&inode_path(id), id).await;
-                self.exact_stat(known.map_err(|e| errno(&e))?, asked).await?
+                self.exact_stat(known?, asked).await?
             }
         };
         if seen.attr.kind != FileKind::File {
@@ -164,7 +164,7 @@ impl Mount {
         if self.cache == Cache::Strict {
             file.revalidate(None).await;
         }
-        let read = async || file.read(offset, len.into()).await.map_err(|e| errno(&e));
+        let read = async || file.read(offset, len.into()).await.map_err(Errno::from);
         let ends_early = |parts: &[Bytes]| {
             let found: usize = parts.iter().map(Bytes::len).sum();
             found < len as usize && self.is_longer(ino, offset + found as u64)
@@ -187,7 +187,7 @@ impl Mount {
             file.revalidate(None).await;
             parts = read().await?;
             if ends_early(&parts) {
-                let length = file.length().await.map_err(|e| errno(&e))?;
+                let length = file.length().await?;
                 self.kernel_inodes.view(ino, |view| view.ended_early(boot_time(), asked, length));
             }
         }
@@ -218,7 +218,7 @@ impl Mount {
 
     pub async fn send_gathered(&self, ino: INodeNo) -> Outcome<()> {
         let sent = self.get_open_file(ino)?.send_gathered().await;
-        sent.inspect_err(|_| self.forget_contents(self.id(ino))).map_err(|e| errno(&e))
+        sent.inspect_err(|_| self.forget_contents(self.id(ino))).map_err(Errno::from)
     }
 
     pub async fn write(
@@ -244,7 +244,7 @@ impl Mount {
             false if flags.0 & libc::O_DIRECT != 0 => file.write_through(offset, data).await,
             false => file.write(offset, data).await,
         };
-        written.map_err(|e| errno(&e))?;
+        written?;
         self.on_written(file.file(), offset.saturating_add(data.len() as u64));
         if flags.0 & (libc::O_SYNC | libc::O_DSYNC) != 0 || self.cache == Cache::Strict {
             self.sync(ino, handle).await?;
@@ -268,7 +268,7 @@ impl Mount {
             from.revalidate(None).await;
             to.revalidate(None).await;
         }
-        to.clone_range(&from, range, at).await.map_err(|e| errno(&e))
+        to.clone_range(&from, range, at).await.map_err(Errno::from)
     }
 
     /// The errors of writes that `close` need not return: those that `fsync` has returned. A program that only
@@ -291,13 +291,10 @@ impl Mount {
     async fn sync_for(&self, ino: INodeNo, known: KnownErrors) -> Outcome<Arc<OpenFile>> {
         let file = self.get_open_file(ino)?;
         let (synced, is_told) = tokio::join!(file.sync_for(known), self.send_deferred(file.file()));
-        synced.map_err(|e| {
-            self.forget_contents(file.file());
-            errno(&e)
-        })?;
+        synced.inspect_err(|_| self.forget_contents(file.file()))?;
         if is_told {
             // The masters may have refused the attributes: a second `sync` reports it.
-            file.sync_for(known).await.map_err(|e| errno(&e))?;
+            file.sync_for(known).await?;
         }
         Ok(file)
     }
@@ -318,9 +315,9 @@ impl Mount {
         let file = self.sync_for(ino, known).await?;
         // With write-behind, a large new file has its name when `close` returns.
         self.settle_all().await?;
-        file.report().await.map_err(|e| errno(&e))?;
+        file.report().await?;
         match self.cache {
-            Cache::Strict => self.client.send_reports().await.map_err(|e| errno(&e)),
+            Cache::Strict => self.client.send_reports().await.map_err(Errno::from),
             Cache::CloseToOpen => Ok(()),
         }
     }
@@ -338,7 +335,7 @@ impl Mount {
             }
         };
         self.same_call.forget(id);
-        cut.map_err(|e| errno(&e))
+        cut.map_err(Errno::from)
     }
 
     pub async fn allocate(
@@ -362,10 +359,10 @@ impl Mount {
             return Err(Errno::EOPNOTSUPP);
         }
         if zeros {
-            file.zero(offset..end).await.map_err(|e| errno(&e))?;
+            file.zero(offset..end).await?;
         }
         if !keep_size {
-            file.extend(end).await.map_err(|e| errno(&e))?;
+            file.extend(end).await?;
         }
         if self.cache == Cache::Strict {
             self.sync(ino, handle).await?;

@@ -2,8 +2,8 @@
 //! the kernel asks without writing back the pages that programs have changed through mappings, and these are
 //! data.
 
-use crate::kernel::errno::errno;
-use crate::state::{Mount, Outcome};
+use crate::kernel::errno::{Errno, Outcome};
+use crate::state::Mount;
 use fuser::INodeNo;
 
 impl Mount {
@@ -13,8 +13,8 @@ impl Mount {
         let file = self.get_open_file(ino)?;
         // Others may have appended to the file.
         file.revalidate(None).await;
-        let seek = async |from, data| file.seek(from, data).await.map_err(|e| errno(&e));
-        let length = file.length().await.map_err(|e| errno(&e))?;
+        let seek = async |from, data| file.seek(from, data).await.map_err(Errno::from);
+        let length = file.length().await?;
         // The kernel has written back its pages of all holes up to here.
         let mut written_back = from;
         loop {

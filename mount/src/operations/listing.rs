@@ -6,9 +6,9 @@
 //! entries while it reads them meets each one once, as on a local disk.
 
 use crate::Cache;
-use crate::kernel::errno::errno;
+use crate::kernel::errno::{Errno, Outcome};
 use crate::operations::invalidation::Told;
-use crate::state::{Mount, Outcome};
+use crate::state::Mount;
 use client::DirEntry;
 use client::file_view::Age;
 use common::FileId;
@@ -229,7 +229,7 @@ impl Mount {
                 .await
                 .map(|(entries, more)| (entries.into_iter().map(DirEntry::from).collect(), more)),
         };
-        listed.map_err(|e| errno(&e))
+        listed.map_err(Errno::from)
     }
 
     /// `.` and `..` of a directory from an offset on, each with the offset after it and its inode.

@@ -1,13 +1,12 @@
 //! File locks of programs on this machine. The mount decides which program locks which range, within what the
 //! masters have delegated to it (its *claims*). Mostly that is the whole file, and locks need no request.
 
+use crate::kernel::errno::{Errno, Outcome};
 use crate::kernel::process::{CallingProcess, LockKind};
-use crate::state::Outcome;
 use crate::tables::handles::Handles;
 use client::{Error, boot_time};
 use common::limits::{DRIFT_PERCENT, LOCK_LEASE_MS};
 use common::{ClientId, Code, FileId, LockRange, LockRanges, Lockable, Span, Time};
-use fuser::Errno;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -470,11 +469,7 @@ impl crate::state::Mount {
             }
             Err(e) if e.code() == Some(Code::TooManyLocks) => {
                 drop(changing);
-                return if self.make_room().await? {
-                    Ok(false)
-                } else {
-                    Err(crate::kernel::errno::errno(&e))
-                };
+                return if self.make_room().await? { Ok(false) } else { Err(e.into()) };
             }
             Err(e) => self.not_claimed(holder, e, waits)?,
         }
@@ -507,7 +502,7 @@ impl crate::state::Mount {
                 self.locks.lose(holder);
                 Ok(())
             }
-            _ => Err(crate::kernel::errno::errno(&error)),
+            _ => Err(error.into()),
         }
     }
 
@@ -523,7 +518,7 @@ impl crate::state::Mount {
         }
         let asked = boot_time();
         let begun = self.client.begin_locks(self.name.clone()).await;
-        let holder = begun.map_err(|e| crate::kernel::errno::errno(&e))?;
+        let holder = begun?;
         self.locks.state().lease = Some(Lease { holder, until: asked + LEASE });
         tokio::spawn(self.clone().renew_locks(holder));
         Ok(holder)
@@ -585,7 +580,7 @@ impl crate::state::Mount {
         // made durable, since the next owner must see it.
         let kept = self.locks.keep(of, all);
         let written = match self.handles.get(of.file) {
-            Some(file) if kept.is_some() => file.report().await.map_err(|e| crate::kernel::errno::errno(&e)),
+            Some(file) if kept.is_some() => file.report().await.map_err(Errno::from),
             _ => Ok(()),
         };
         if let Some((holder, keep)) = kept

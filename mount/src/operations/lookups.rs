@@ -1,9 +1,9 @@
 //! Looks up names and attributes for the kernel.
 
 use crate::Cache;
-use crate::kernel::errno::errno;
+use crate::kernel::errno::{Errno, Outcome};
 use crate::operations::invalidation::Told;
-use crate::state::{EntryName, Mount, Outcome, written_at};
+use crate::state::{EntryName, Mount, written_at};
 use client::file_view::Age;
 use client::{Attr, CachedStat, ExactStat, FileKind};
 use common::FileId;
@@ -20,7 +20,7 @@ impl Mount {
     /// knows.
     pub async fn stat_with_layout(&self, id: FileId) -> Outcome<ExactStat> {
         let asked = Instant::now();
-        let known = self.client.look_up_inode(id).await.map_err(|e| errno(&e))?;
+        let known = self.client.look_up_inode(id).await?;
         self.exact_stat(known, asked).await
     }
 
@@ -46,7 +46,7 @@ impl Mount {
         }
         self.settle(ino).await?;
         let (asked, since) = (Instant::now(), client::boot_time());
-        let mut known = self.client.look_up_inode(id).await.map_err(|e| errno(&e))?;
+        let mut known = self.client.look_up_inode(id).await?;
         if known.attr.open.is_some()
             && self.is_delegated(id, since)
             && let Some((parent, _)) = self.moved_names.last(id)
@@ -102,7 +102,7 @@ impl Mount {
         }
         self.name_in(parent, name)?;
         let asked = Instant::now();
-        let known = self.client.look_up(directory, name).await.map_err(|e| errno(&e))?;
+        let known = self.client.look_up(directory, name).await?;
         if known.attr.open.is_some() {
             self.habit.looked(directory, asked);
         }
@@ -140,7 +140,7 @@ impl Mount {
         }
         self.send_deferred(file).await;
         let asked = Instant::now();
-        Ok((self.client.lookup_with_chunk(&inode_path(file)).await.map_err(|e| errno(&e))?, asked))
+        Ok((self.client.lookup_with_chunk(&inode_path(file)).await?, asked))
     }
 
     /// Adds what only this mount knows to an answer of the masters. Also needs the time at which the request
@@ -153,19 +153,19 @@ impl Mount {
         if self.behind.as_ref().is_some_and(|behind| behind.core().is_pending(file)) {
             self.settle(self.ino(file)).await?;
             asked = Instant::now();
-            known = self.client.lookup_with_chunk(&inode_path(file)).await.map_err(|e| errno(&e))?;
+            known = self.client.lookup_with_chunk(&inode_path(file)).await?;
         }
         let (mut known, mut asked) = self.with_own_attrs(known, asked).await?;
         if let Some(open) = self.handles.get(file) {
-            return open.exact_stat(known, asked).await.map_err(|e| errno(&e));
+            return open.exact_stat(known, asked).await.map_err(Errno::from);
         }
         if self.client.reported_since(file, asked) {
             // The answer may be older than the last report of this file, which is not kept here any more.
             asked = Instant::now();
-            known = self.client.lookup_with_chunk(&inode_path(file)).await.map_err(|e| errno(&e))?;
+            known = self.client.lookup_with_chunk(&inode_path(file)).await?;
         }
         let written = self.client.unconfirmed_mtime(file, asked);
-        let mut seen = self.client.exact_stat(known).await.map_err(|e| errno(&e))?;
+        let mut seen = self.client.exact_stat(known).await?;
         written_at(&mut seen.attr, written);
         Ok(seen)
     }

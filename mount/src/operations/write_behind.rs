@@ -1,15 +1,16 @@
 //! Operations of programs that a mount with write-behind carries out itself. Each returns `None` if the masters have to
 //! carry it out: in directories that are not delegated, and for operations that are never delayed, such as hard links.
 
+use crate::kernel::errno::{Errno, Outcome};
 use crate::operations::invalidation::Told;
 use crate::operations::listing::What;
-use crate::pending::sender::{Behind, refused};
-use crate::state::{Mount, Outcome};
+use crate::pending::sender::Behind;
+use crate::state::Mount;
 use crate::tables::early_reads::FirstRead;
 use client::write_behind::{AttrChange, Found, Local, NewNode, Place};
 use client::{Attr, CachedStat, Changes, DirEntry, ExactStat, FileKind, Owner, SetTime};
 use common::{FileId, Time};
-use fuser::{Errno, FileHandle, INodeNo};
+use fuser::{FileHandle, INodeNo};
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 use tokio::sync::RwLockReadGuard;
@@ -24,7 +25,7 @@ fn now_ns() -> i64 {
 fn here<T>(outcome: Local<T>) -> Outcome<Option<T>> {
     match outcome {
         Local::Done(done) => Ok(Some(done)),
-        Local::Refused(code) => Err(refused(code)),
+        Local::Refused(code) => Err(client::Error::from(code).into()),
         Local::NotHere => Ok(None),
     }
 }
@@ -109,8 +110,7 @@ impl Mount {
         if attr.kind == FileKind::File
             && !self.has_unsent_name(attr.file)
             && let Some(file) = self.handles.get(attr.file)
-            && let Some((length, written)) =
-                file.known().await.map_err(|e| crate::kernel::errno::errno(&e))?
+            && let Some((length, written)) = file.known().await?
         {
             attr.length = length;
             crate::state::written_at(&mut attr, written.map(crate::kernel::attr::nanos));

@@ -5,8 +5,8 @@
 //! it, and after `LATE` in any case.
 
 use crate::kernel::attr::nanos;
-use crate::kernel::errno::errno;
-use crate::state::{EntryName, Mount, Outcome, written_at};
+use crate::kernel::errno::Outcome;
+use crate::state::{EntryName, Mount, written_at};
 use client::{Attr, Changes, SetTime};
 use common::FileId;
 use common::wire::path::inode_path;
@@ -214,7 +214,7 @@ impl Mount {
         if changes.mtime != SetTime::Keep {
             file.forget_time().await;
         }
-        let here = file.known().await.map_err(|e| errno(&e))?;
+        let here = file.known().await?;
         let mut deferred = new.state.lock().await;
         if deferred.is_over {
             return Ok(None);

@@ -2,10 +2,9 @@
 //! once, and sends the changes a moment later. `client::write_behind` decides what can be answered; this module sends
 //! the changes, renews the delegations, and returns those that other clients need.
 
-use crate::kernel::errno::errno;
+use crate::kernel::errno::{Errno, Outcome};
 use crate::pending::delegate_ahead::{EarlyRequests, Others};
 use crate::pending::new_contents::NewContents;
-use crate::state::Outcome;
 use crate::tables::handles::Handles;
 use client::write_behind::{
     AfterFailure, Change, DelegationReply, DelegationRequest, Named, RESERVED_FILES_MAX,
@@ -14,7 +13,6 @@ use client::write_behind::{
 use client::{ChunkInfo, Client, Error, Policy};
 use common::wire::path::inode_path;
 use common::{ClientId, Code, FileId, Time};
-use fuser::Errno;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -102,10 +100,6 @@ impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::AcqRel);
     }
-}
-
-fn is_refused_with(error: &Error, code: Code) -> bool {
-    matches!(error, Error::Refused(refusal) if refusal.code == code)
 }
 
 impl Behind {
@@ -211,8 +205,8 @@ impl Behind {
             }
             Err(error) => error,
         };
-        let was_removed = removed_since.filter(|_| is_refused_with(&error, Code::CredentialRemoved));
-        if is_refused_with(&error, Code::ClientEnded)
+        let was_removed = removed_since.filter(|_| error.code() == Some(Code::CredentialRemoved));
+        if error.code() == Some(Code::ClientEnded)
             || was_removed.is_some_and(|since| since.elapsed() >= REMOVED_AFTER)
         {
             return self.lose(holder, &error);
@@ -220,8 +214,8 @@ impl Behind {
         if was_removed.is_none() {
             tracing::warn!(%error, "cannot send changes of names to the masters; trying again");
         }
-        *removed_since = is_refused_with(&error, Code::CredentialRemoved)
-            .then(|| was_removed.unwrap_or_else(Instant::now));
+        *removed_since =
+            (error.code() == Some(Code::CredentialRemoved)).then(|| was_removed.unwrap_or_else(Instant::now));
         tokio::time::sleep(AGAIN).await;
     }
 
@@ -265,7 +259,7 @@ impl Behind {
         let request = DelegationRequest::Return { holder, directories: directories.clone(), recalled };
         match self.client.delegation(request).await {
             Ok(_) => self.core().returned(&directories),
-            Err(error) if is_refused_with(&error, Code::ClientEnded) => self.lose(holder, &error),
+            Err(error) if error.code() == Some(Code::ClientEnded) => self.lose(holder, &error),
             Err(_) => tokio::time::sleep(AGAIN).await,
         }
     }
@@ -288,7 +282,7 @@ impl Behind {
                     self.wake.notify_one();
                 }
                 Err(_) if self.is_ending.load(Ordering::Acquire) => return,
-                Err(error) if is_refused_with(&error, Code::ClientEnded) => {
+                Err(error) if error.code() == Some(Code::ClientEnded) => {
                     self.lose(holder, &error);
                     self.begin_anew().await;
                 }
@@ -681,9 +675,4 @@ impl Behind {
         }
         sent
     }
-}
-
-/// The error of a refusal that this mount has decided itself.
-pub fn refused(code: Code) -> Errno {
-    errno(&Error::Refused(code.into()))
 }

@@ -2,8 +2,9 @@
 //! data of files.
 
 use crate::kernel::attr::times;
+use crate::kernel::errno::Outcome;
 use crate::operations::invalidation::Told;
-use crate::state::{Mount, Outcome};
+use crate::state::Mount;
 use bytes::Bytes;
 use client::file_view::{Action, Age, FileView, Measured, Overwrite, Showing, Version, WritePath};
 use client::{Attr, ExactStat, FileKind, boot_time};

@@ -6,12 +6,13 @@
 //! renames something reaches a file that it has just reached by another name, the kernel has to drop that name first. If it
 //! cannot, since the rename has locked the directory, the thread gets `ESTALE`, and the kernel begins the call anew.
 
+use crate::kernel::errno::{Errno, Outcome};
 use crate::kernel::process::CallingProcess;
-use crate::state::{EntryName, Mount, Outcome};
+use crate::state::{EntryName, Mount};
 use client::{Attr, FileKind};
 use common::FileId;
 use common::wire::cache::CACHE_ANSWER_MS;
-use fuser::{Errno, INodeNo};
+use fuser::INodeNo;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
