@@ -7,7 +7,7 @@ use crate::kernel::attr::{dot_attr, exact_nanos, file_type, kind_of, rejected_at
 use crate::kernel::errno::{Errno, Outcome};
 use crate::kernel::identity::{IDENTITY_XATTR, Identity};
 use crate::kernel::process::{CallingProcess, LockKind, check_wanted, while_wanted};
-use crate::operations::invalidation::{Times, Told};
+use crate::operations::invalidation::{KernelAttr, Ttls};
 use crate::operations::listing::Listed;
 use crate::operations::locks::LockRequest;
 use crate::state::{EntryName, Mount};
@@ -57,7 +57,7 @@ const ROOT_WAIT: Duration = Duration::from_secs(5);
 const CLONE_BYTES_MAX: u64 = 1 << 30;
 
 /// Answers the kernel's requests.
-pub struct Gateway {
+pub struct Dispatcher {
     mount: Arc<Mount>,
     runtime: Handle,
     reads: Arc<Reads>,
@@ -90,12 +90,12 @@ fn set_time(time: Option<TimeOrNow>) -> Outcome<SetTime> {
     })
 }
 
-impl Gateway {
+impl Dispatcher {
     /// Must be called within a runtime, which carries out what has to wait.
-    pub fn new(mount: Arc<Mount>, requests: Option<Arc<Requests>>, root: &[u8]) -> io::Result<Gateway> {
+    pub fn new(mount: Arc<Mount>, requests: Option<Arc<Requests>>, root: &[u8]) -> io::Result<Dispatcher> {
         let identity = Identity::new(&mount.client, mount.root, root);
         let reads = Reads::new(mount.clone())?;
-        Ok(Gateway { mount, runtime: Handle::current(), reads, requests, identity })
+        Ok(Dispatcher { mount, runtime: Handle::current(), reads, requests, identity })
     }
 
     /// Begins to answer a request, and to measure it.
@@ -105,7 +105,7 @@ impl Gateway {
             std::mem::forget(self.runtime.enter());
         }
         if op != Op::Getattr {
-            self.mount.same_call.next(req.pid(), None);
+            self.mount.repeated_getattr.next(req.pid(), None);
         }
         Timing::begin(&self.requests, op)
     }
@@ -138,8 +138,8 @@ impl Gateway {
         let done = CallingProcess(caller.0).finish(f(self.mount.clone(), place.clone()), drop);
         self.spawn(timing, async move |mount| match done.await {
             Ok(attr) => {
-                let told = mount.made(place.clone(), attr);
-                mount.reply_entry(reply, place, &told, caller);
+                let stat = mount.made(place.clone(), attr);
+                mount.reply_entry(reply, place, &stat, caller);
             }
             Err(e) => reply.error(e.into()),
         });
@@ -219,7 +219,7 @@ impl Mount {
     }
 }
 
-impl Filesystem for Gateway {
+impl Filesystem for Dispatcher {
     fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
         // `FUSE_ATOMIC_O_TRUNC` is not among them. With it, the kernel opens and empties a file by one
         // request, but still writes back changed pages of older mappings at the same time: old data would
@@ -259,14 +259,14 @@ impl Filesystem for Gateway {
         let (name, thread) = (name.as_bytes().to_vec(), req.pid());
         let caller = (thread, Instant::now());
         match self.mount.known_name(parent, &name, thread) {
-            Some(Some(told)) => return self.mount.reply_entry(reply, (parent, name), &told, caller),
+            Some(Some(stat)) => return self.mount.reply_entry(reply, (parent, name), &stat, caller),
             Some(None) => return self.mount.reply_absent(reply, (parent, name)),
             None => {}
         }
         let found = self.mount.clone().lookup(parent, name.clone(), thread);
         let found = CallingProcess(thread).finish(found, drop);
         self.spawn(timing, async move |mount| match found.await {
-            Ok(told) => mount.reply_entry(reply, (parent, name), &told, caller),
+            Ok(stat) => mount.reply_entry(reply, (parent, name), &stat, caller),
             Err(Errno::ENOENT) => mount.reply_absent(reply, (parent, name)),
             Err(e) => reply.error(e.into()),
         });
@@ -285,11 +285,11 @@ impl Filesystem for Gateway {
     fn getattr(&self, req: &Request, ino: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
         let (timing, id) = (self.time(req, Op::Getattr), self.mount.id(ino));
         // The length of a file to which a program here writes changes all the time.
-        let again = self.mount.same_call.next(req.pid(), Some(id));
+        let again = self.mount.repeated_getattr.next(req.pid(), Some(id));
         let again = again
-            .filter(|told| !self.mount.handles.is_written(id) && self.mount.has_kernel_length(&told.attr));
-        if let Some(told) = again.or_else(|| self.mount.known(id)) {
-            return self.mount.reply_attr(reply, &told);
+            .filter(|stat| !self.mount.handles.is_written(id) && self.mount.has_kernel_length(&stat.attr));
+        if let Some(stat) = again.or_else(|| self.mount.known(id)) {
+            return self.mount.reply_attr(reply, &stat);
         }
         let caller = CallingProcess(req.pid());
         self.spawn(timing, async move |mount| {
@@ -300,7 +300,7 @@ impl Filesystem for Gateway {
                 _ => Ok(found.await),
             };
             match found {
-                Ok(Ok(told)) => mount.reply_attr(reply, &told),
+                Ok(Ok(stat)) => mount.reply_attr(reply, &stat),
                 Ok(Err(Errno::ESTALE)) => match mount.attr_of_deleted(ino) {
                     Some(attr) => reply.attr(&Duration::ZERO, &attr),
                     None => reply.error(Errno::ESTALE.into()),
@@ -308,7 +308,7 @@ impl Filesystem for Gateway {
                 Ok(Err(e)) if ino != INodeNo::ROOT || e != Errno::EIO => reply.error(e.into()),
                 _ => {
                     let last = mount.root_attr.lock().expect("never poisoned").clone();
-                    reply.attr(&Duration::ZERO, &mount.answer(None, &Told::rough(last)).0);
+                    reply.attr(&Duration::ZERO, &mount.answer(None, &KernelAttr::inexact(last)).0);
                 }
             }
         });
@@ -344,13 +344,13 @@ impl Filesystem for Gateway {
             let (here, caller) = (mount.clone(), CallingProcess(thread));
             let set = async move { here.set_attr(ino, size, changes, has_right, thread).await };
             let set = caller.finish(set, drop).await;
-            mount.same_call.forget(mount.id(ino));
+            mount.repeated_getattr.forget(mount.id(ino));
             if let Some(size) = size.filter(|_| set.is_ok()) {
                 mount.kernel_inodes.view(ino, |view| view.truncated(boot_time(), began, size));
             }
             match set {
                 // Older kernels would keep attributes from here although others have changed them since.
-                Ok(attr) => reply.attr(&Duration::ZERO, &mount.answer(None, &Told::rough(attr)).0),
+                Ok(attr) => reply.attr(&Duration::ZERO, &mount.answer(None, &KernelAttr::inexact(attr)).0),
                 Err(e) => reply.error(e.into()),
             }
         });
@@ -361,10 +361,10 @@ impl Filesystem for Gateway {
         let caller = CallingProcess(req.pid());
         self.spawn(timing, async move |mount| {
             let found = async move {
-                if let Some(own) = mount.own_attr(mount.id(ino)).await? {
+                if let Some(own) = mount.delegated_attr(mount.id(ino)).await? {
                     return Ok(own);
                 }
-                mount.settle(ino).await?;
+                mount.flush_inode(ino).await?;
                 mount.client.lookup(&inode_path(mount.id(ino))).await.map_err(Errno::from)
             };
             match caller.finish(found, drop).await {
@@ -391,11 +391,12 @@ impl Filesystem for Gateway {
         self.make(timing, req, reply, place, async move |mount, (_, name)| {
             let path = mount.name_in(parent, &name)?;
             if kind_of(mode) == Some(FileKind::File)
-                && let Some(made) = mount.make_here((parent, &name), NewNode::File, (bits, owner)).await?
+                && let Some(made) =
+                    mount.try_make_delayed((parent, &name), NewNode::File, (bits, owner)).await?
             {
                 return Ok(made);
             }
-            let _at_masters = mount.at_masters(&[(parent, &name)], &[]).await?;
+            let _guard = mount.at_masters(&[(parent, &name)], &[]).await?;
             let made = match kind_of(mode) {
                 Some(FileKind::File) => {
                     let made = while_wanted(mount.client.make_file(path, bits, owner, false)).await;
@@ -404,7 +405,7 @@ impl Filesystem for Gateway {
                 Some(kind) => while_wanted(mount.client.make_special(path, kind, rdev, bits, owner)).await,
                 None => return Err(Errno::EINVAL),
             };
-            mount.check_known(parent, &made);
+            mount.check_outcome(parent, &made);
             made.map_err(Errno::from)
         });
     }
@@ -424,12 +425,14 @@ impl Filesystem for Gateway {
         let (place, owner) = ((parent, name.as_bytes().to_vec()), owner(maker));
         self.make(timing, req, reply, place, async move |mount, (_, name)| {
             let path = mount.name_in(parent, &name)?;
-            if let Some(made) = mount.make_here((parent, &name), NewNode::Directory, (mode, owner)).await? {
+            if let Some(made) =
+                mount.try_make_delayed((parent, &name), NewNode::Directory, (mode, owner)).await?
+            {
                 return Ok(made);
             }
-            let _at_masters = mount.at_masters(&[(parent, &name)], &[]).await?;
+            let _guard = mount.at_masters(&[(parent, &name)], &[]).await?;
             let made = while_wanted(mount.client.make_directory(path, mode, owner)).await;
-            mount.check_known(parent, &made);
+            mount.check_outcome(parent, &made);
             made.map_err(Errno::from)
         });
     }
@@ -439,13 +442,13 @@ impl Filesystem for Gateway {
         let (place, user) = ((parent, name.as_bytes().to_vec()), user(req));
         self.remove(timing, req, reply, place, async move |mount, name| {
             let (path, place) = (mount.name_in(parent, &name)?, (parent, name));
-            if mount.unlink_here(parent, &place.1, false).await?.is_some() {
+            if mount.try_unlink_delayed(parent, &place.1, false).await?.is_some() {
                 return Ok(());
             }
-            let _at_masters = mount.at_masters(&[(parent, &place.1)], &[]).await?;
+            let _guard = mount.at_masters(&[(parent, &place.1)], &[]).await?;
             mount.send_deferred_at(&place).await;
             let removed = while_wanted(mount.client.remove(path, ExpectedKind::NoDirectory, user)).await;
-            mount.check_known(parent, &removed);
+            mount.check_outcome(parent, &removed);
             removed.map(drop).map_err(Errno::from)
         });
     }
@@ -455,12 +458,12 @@ impl Filesystem for Gateway {
         let (place, user) = ((parent, name.as_bytes().to_vec()), user(req));
         self.remove(timing, req, reply, place, async move |mount, name| {
             let path = mount.name_in(parent, &name)?;
-            if mount.unlink_here(parent, &name, true).await?.is_some() {
+            if mount.try_unlink_delayed(parent, &name, true).await?.is_some() {
                 return Ok(());
             }
-            let _at_masters = mount.at_masters(&[(parent, &name)], &[]).await?;
+            let _guard = mount.at_masters(&[(parent, &name)], &[]).await?;
             let removed = while_wanted(mount.client.remove(path, ExpectedKind::Directory, user)).await;
-            mount.check_known(parent, &removed);
+            mount.check_outcome(parent, &removed);
             removed.map(drop).map_err(Errno::from)
         });
     }
@@ -481,13 +484,13 @@ impl Filesystem for Gateway {
             let path = mount.name_in(parent, &name)?;
             let node = NewNode::Symlink { target: target.clone() };
             if !target.is_empty()
-                && let Some(made) = mount.make_here((parent, &name), node, (0o777, owner)).await?
+                && let Some(made) = mount.try_make_delayed((parent, &name), node, (0o777, owner)).await?
             {
                 return Ok(made);
             }
-            let _at_masters = mount.at_masters(&[(parent, &name)], &[]).await?;
+            let _guard = mount.at_masters(&[(parent, &name)], &[]).await?;
             let made = while_wanted(mount.client.make_symlink(path, &target, owner)).await;
-            mount.check_known(parent, &made);
+            mount.check_outcome(parent, &made);
             made.map_err(Errno::from)
         });
     }
@@ -510,9 +513,9 @@ impl Filesystem for Gateway {
         let renamed = caller.finish(async move { here.rename(old, new, flags, user).await }, drop);
         self.spawn(timing, async move |mount| {
             let (renamed, (old, new)) = (renamed.await, places);
-            let is_wrong = renamed.is_ok() && mount.keeps_wrong_name(&old, &new);
+            let is_wrong = renamed.is_ok() && mount.must_expire_renamed(&old, &new);
             let swaps = flags.contains(RenameFlags::RENAME_EXCHANGE);
-            let is_other_wrong = swaps && renamed.is_ok() && mount.keeps_wrong_name(&new, &old);
+            let is_other_wrong = swaps && renamed.is_ok() && mount.must_expire_renamed(&new, &old);
             let is_directory = matches!(&renamed, Ok(Some(moved)) if moved.kind == FileKind::Directory);
             if renamed.is_ok() {
                 mount.known_names.rename(&old, &new, swaps);
@@ -534,7 +537,7 @@ impl Filesystem for Gateway {
             let (here, new, age) = (mount.clone(), place.clone(), Age::Fresh(boot_time()));
             match CallingProcess(caller.0).finish(async move { here.link(ino, new).await }, drop).await {
                 // The kernel would keep attributes from here although others have changed them since.
-                Ok(attr) => mount.reply_entry(reply, place, &Told::exact(attr, 0).aged(age), caller),
+                Ok(attr) => mount.reply_entry(reply, place, &KernelAttr::exact(attr, 0).aged(age), caller),
                 Err(e) => reply.error(e.into()),
             }
         });
@@ -550,7 +553,7 @@ impl Filesystem for Gateway {
             let (opens, unused, handle) = (mount.clone(), mount.clone(), mount.new_handle(flags.0));
             let opened = async move {
                 opens.open(ino, handle, flags, thread).await?;
-                opens.handles.knows_errors(opens.id(ino), handle.0);
+                opens.handles.mark_errors_known(opens.id(ino), handle.0);
                 Ok(())
             };
             match CallingProcess(thread).finish(opened, move |()| unused.close(unused.id(ino), handle)).await
@@ -583,7 +586,7 @@ impl Filesystem for Gateway {
             let (handle, began) = (mount.new_handle(flags), boot_time());
             let opened = (handle, mount.page_flags(flags, true));
             let made = async move {
-                match here.make_file_here((parent, &place), (mode, owner), handle).await {
+                match here.try_create_delayed((parent, &place), (mode, owner), handle).await {
                     // Another client has created it since the kernel looked.
                     Err(Errno::EEXIST) if !exclusive => Ok(None),
                     made => made,
@@ -655,10 +658,10 @@ impl Filesystem for Gateway {
         let (len, caller) = (data.len() as u32, CallingProcess(req.pid()));
         let is_write_back = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
         let data = &*if is_write_back { self.mount.written_back(ino, offset, data) } else { data.into() };
-        if let Some(behind) = &self.mount.behind {
+        if let Some(sender) = &self.mount.sender {
             // The masters choose the place of what is appended.
             let offset = if flags.0 & libc::O_APPEND == 0 { offset } else { u64::MAX };
-            behind.contents.written(self.mount.id(ino), offset, data);
+            sender.contents.written(self.mount.id(ino), offset, data);
         }
         // The kernel names a lock owner only if the data comes straight from a program. What it writes back from mappings
         // changes nothing that it knows.
@@ -714,9 +717,9 @@ impl Filesystem for Gateway {
         let locked = self.mount.locks.has_locked(Lockable { file, flock: false }, owner.0);
         let known = self.mount.errors_before_close(file, fh);
         if !locked && checked.is_ok() {
-            if let Some(behind) = self.mount.closes_later(file) {
+            if let Some(sender) = self.mount.closes_later(file) {
                 return self.spawn(timing, async move |_| {
-                    behind.finish_file(file);
+                    sender.finish_file(file);
                     reply.ok();
                 });
             }
@@ -753,13 +756,13 @@ impl Filesystem for Gateway {
         let timing = self.time(req, Op::Release);
         let file = self.mount.id(ino);
         if !self.mount.locks.knows(file, fh.0) && self.mount.has_unsent_name(file) {
-            let behind = match self.mount.is_written_since_close(file) {
+            let sender = match self.mount.is_written_since_close(file) {
                 true => self.mount.closes_later(file),
                 false => None,
             };
             return self.spawn(timing, async move |mount| {
-                match behind {
-                    Some(behind) => behind.finish_file(file),
+                match sender {
+                    Some(sender) => sender.finish_file(file),
                     // Otherwise, its bytes are being sent, or this waits for them.
                     None if mount.is_written_since_close(file) => {
                         let _ = mount.flush(ino, KnownErrors::ALL).await;
@@ -778,7 +781,7 @@ impl Filesystem for Gateway {
         self.spawn(timing, async move |mount| {
             // The program may have written through a mapping after its last close.
             let flushed = mount.flush(ino, KnownErrors::ALL).await;
-            if let Ok(open) = mount.get_open_file(ino)
+            if let Ok(open) = mount.open_file(ino)
                 && let Err(error) = open.end_emptying().await
             {
                 tracing::warn!(%error, %file, "cannot tell the masters that a file was emptied");
@@ -860,7 +863,7 @@ impl Filesystem for Gateway {
         self.empty(timing, req, reply, async move |mount| {
             let file = mount.sync(ino, fh).await?;
             file.end_emptying().await?;
-            mount.settle_all().await
+            mount.flush_all().await
         });
     }
 
@@ -927,14 +930,14 @@ impl Filesystem for Gateway {
                 Err(e) => return reply.error(e.into()),
             };
             let (began, given, mut fitted, mut sent) = (Instant::now(), entries.len(), 0, vec![]);
-            for Listed { next, name, told, is_current } in entries {
-                let (place, id) = ((ino, name), mount.ino(told.attr.file));
+            for Listed { next, name, stat, is_current } in entries {
+                let (place, id) = ((ino, name), mount.ino(stat.attr.file));
                 mount.kernel_inodes.tell(id);
-                let (attr, times) = match is_current {
-                    true => mount.answer(told.is_exact.then_some(&place), &told),
-                    false => (rejected_attr(&told.attr), Times::default()),
+                let (attr, ttls) = match is_current {
+                    true => mount.answer(stat.is_exact.then_some(&place), &stat),
+                    false => (rejected_attr(&stat.attr), Ttls::default()),
                 };
-                let time = times.name.min(times.attr);
+                let time = ttls.name.min(ttls.attr);
                 if reply.add(attr.ino, next + 2, OsStr::from_bytes(&place.1), &time, &attr, Generation(0)) {
                     mount.kernel_inodes.forget(id, 1);
                     break;
@@ -942,7 +945,7 @@ impl Filesystem for Gateway {
                 fitted += 1;
                 if is_current {
                     mount.known_names.tell(&place, &attr);
-                    sent.push((place, told.attr));
+                    sent.push((place, stat.attr));
                 }
             }
             listing.fitted(fitted, fitted == given).await;
@@ -964,12 +967,12 @@ impl Filesystem for Gateway {
     }
 
     fn fsyncdir(&self, req: &Request, _ino: INodeNo, _fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
-        if self.mount.behind.is_none() {
+        if self.mount.sender.is_none() {
             // Metadata changes are durable at a majority of the masters before they are answered.
             return reply.ok();
         }
         let timing = self.time(req, Op::Fsync);
-        self.empty(timing, req, reply, async move |mount| mount.settle_all().await);
+        self.empty(timing, req, reply, async move |mount| mount.flush_all().await);
     }
 
     fn statfs(&self, req: &Request, _ino: INodeNo, reply: ReplyStatfs) {
@@ -1015,7 +1018,7 @@ impl Filesystem for Gateway {
                 mount.clear_foreign_set_gid(ino, thread, gid).await?;
             }
             if mount.set_mode_for_acl(ino, &name, &value, thread).await? {
-                mount.same_call.forget(mount.id(ino));
+                mount.repeated_getattr.forget(mount.id(ino));
                 return Ok(());
             }
             let there = match flags {
@@ -1035,7 +1038,7 @@ impl Filesystem for Gateway {
         }
         if name == SYNC_XATTR.as_bytes() {
             return self.spawn(timing, async move |mount| {
-                reply.error(mount.settle_all().await.err().unwrap_or(Errno::ENODATA).into());
+                reply.error(mount.flush_all().await.err().unwrap_or(Errno::ENODATA).into());
             });
         }
         if !self.mount.has_xattr(&name) {

@@ -18,7 +18,7 @@ mod tables;
 use client::{Client, FileKind};
 use common::wire::client_master::ACL_RULES;
 use common::wire::delegation::DELEGATION_RULES;
-use fuse::Gateway;
+use fuse::Dispatcher;
 use fuser::{Config, MountOption, SessionACL};
 use futures::future::LocalBoxFuture;
 use state::Mount;
@@ -139,20 +139,20 @@ fn serve<'a>(
             tokio::time::timeout(AGREED_WITHIN, mount.client.wait_for_rules(ACL_RULES, |_| {})).await;
         mount.acls = matches!(agreed, Ok(Ok(_))).then(Default::default);
         if options.write_behind {
-            mount.behind = Some(begin_write_behind(&mount, name).await?);
+            mount.sender = Some(begin_write_behind(&mount, name).await?);
         }
         let mount = Arc::new(mount);
         mount.client.cache_names(operations::invalidation::drops(Arc::downgrade(&mount)));
         let locked = Arc::downgrade(&mount);
         mount.client.look_before_sending(move || {
             if let Some(mount) = locked.upgrade() {
-                mount.locks.notice_end();
+                mount.locks.check_lease();
             }
         });
         let holding = tokio::spawn(mount.clone().keep_orphans());
         let watching =
             (options.cache == Cache::Strict).then(|| tokio::spawn(mount.clone().watch_paged_files()));
-        let gateway = Gateway::new(mount.clone(), options.requests.clone(), &options.root)?;
+        let dispatcher = Dispatcher::new(mount.clone(), options.requests.clone(), &options.root)?;
         let mut config = Config::default();
         config.mount_options = vec![MountOption::FSName(options.source), MountOption::DefaultPermissions];
         if kernel::takes_subtype() {
@@ -165,7 +165,7 @@ fn serve<'a>(
         config.clone_fd = options.threads > 1;
         // Afterwards, this would be a request that nobody answers yet.
         let resolved = point.canonicalize()?;
-        let mut session = fuser::Session::new(gateway, point, &config)?;
+        let mut session = fuser::Session::new(dispatcher, point, &config)?;
         if let Err(error) = kernel::read_ahead(&resolved, options.read_ahead_kib) {
             tracing::warn!(%error, "cannot set the read-ahead of the kernel; sequential reads are slower");
         }
@@ -180,8 +180,8 @@ fn serve<'a>(
         watching.inspect(|watching| watching.abort());
         // The kernel does not wait for the answer to its last request about a file (`release`), so data may be
         // unwritten.
-        let sent = match &mount.behind {
-            Some(behind) => behind.end().await.map_err(|error| io::Error::from_raw_os_error(error.0)),
+        let sent = match &mount.sender {
+            Some(sender) => sender.end().await.map_err(|error| io::Error::from_raw_os_error(error.0)),
             None => Ok(()),
         };
         // All at once, since each can wait for servers that do not answer.
@@ -199,11 +199,14 @@ fn serve<'a>(
     })
 }
 
-async fn begin_write_behind(mount: &Mount, name: String) -> io::Result<Arc<pending::sender::Behind>> {
+async fn begin_write_behind(
+    mount: &Mount,
+    name: String,
+) -> io::Result<Arc<pending::sender::WriteBehindSender>> {
     let agreed = mount.client.wait_for_rules(DELEGATION_RULES, |_| {});
     agreed.await.map_err(io::Error::other)?;
     let (client, handles) = (mount.client.clone(), mount.handles.clone());
-    pending::sender::Behind::start(client, handles, name).await.map_err(|error| match &error {
+    pending::sender::WriteBehindSender::start(client, handles, name).await.map_err(|error| match &error {
         client::Error::Refused(refusal) if refusal.code == common::Code::NoRight => io::Error::other(
             "a client that is limited to a directory, keeps history or may only read cannot delay changes: mount without write-behind",
         ),

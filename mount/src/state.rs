@@ -2,18 +2,18 @@
 
 use crate::kernel::errno::{Errno, Outcome};
 use crate::kernel::process::{CallingProcess, check_wanted, while_wanted};
-use crate::operations::create::Recreated;
+use crate::operations::create::CreateRetries;
 use crate::operations::invalidation::Kernel;
-use crate::operations::listing::Habit;
+use crate::operations::listing::ListingPredictor;
 use crate::operations::locks::Locks;
 use crate::operations::names::KnownNames;
 use crate::pending::new_file_attrs::DeferredAttrs;
-use crate::pending::sender::Behind;
+use crate::pending::sender::WriteBehindSender;
 use crate::tables::acls::Acls;
 use crate::tables::handles::Handles;
 use crate::tables::inodes::KernelInodes;
 use crate::tables::rename_race::MovedNames;
-use crate::tables::repeated_getattr::SameCall;
+use crate::tables::repeated_getattr::RepeatedGetattr;
 use crate::tables::set_ids::SetIds;
 use crate::{Cache, Options};
 use client::{Attr, Changes, Client, Error, SetTime};
@@ -49,11 +49,11 @@ pub struct Mount {
     pub name: String,
     /// `None` if the masters are of an earlier build, which does not know them.
     pub acls: Option<Acls>,
-    pub habit: Habit,
+    pub listing_predictor: ListingPredictor,
     pub moved_names: MovedNames,
-    pub recreated: Recreated,
+    pub create_retries: CreateRetries,
     pub set_ids: SetIds,
-    pub same_call: SameCall,
+    pub repeated_getattr: RepeatedGetattr,
     pub kernel_inodes: KernelInodes,
     pub known_names: KnownNames,
     pub deferred_attrs: DeferredAttrs,
@@ -62,7 +62,7 @@ pub struct Mount {
     /// Whether the kernel drops its pages of a range that is written past them (`FOPEN_DIRECT_IO`): since Linux 6.6.
     pub drops_direct: AtomicBool,
     /// With write-behind: the changes that the masters do not know yet.
-    pub behind: Option<Arc<Behind>>,
+    pub sender: Option<Arc<WriteBehindSender>>,
 }
 
 /// Applies the time of the last write, which the masters may not know yet.
@@ -88,17 +88,17 @@ impl Mount {
             locks_everywhere: !options.local_locks,
             name,
             acls: None,
-            habit: Habit::default(),
+            listing_predictor: ListingPredictor::default(),
             moved_names: MovedNames::default(),
-            recreated: Recreated::default(),
+            create_retries: CreateRetries::default(),
             set_ids: SetIds::default(),
-            same_call: SameCall::default(),
+            repeated_getattr: RepeatedGetattr::default(),
             kernel_inodes: KernelInodes::default(),
             known_names: KnownNames::default(),
             deferred_attrs: DeferredAttrs::default(),
             kernel: OnceLock::new(),
             drops_direct: AtomicBool::new(false),
-            behind: None,
+            sender: None,
         }
     }
 
@@ -145,8 +145,8 @@ impl Mount {
         {
             self.send_deferred(id).await;
             let changes = Changes { mode: Some(left), ..Changes::default() };
-            if self.set_attr_here(id, changes).await?.is_none() {
-                let _at_masters = self.at_masters(&[], &[ino]).await?;
+            if self.try_set_attr_delayed(id, changes).await?.is_none() {
+                let _guard = self.at_masters(&[], &[ino]).await?;
                 while_wanted(self.client.change(inode_path(id), changes)).await?;
             }
             self.set_ids.record_mode(id, left);
@@ -164,7 +164,7 @@ impl Mount {
         }
         // An access control list follows the mode.
         self.send_deferred(id).await;
-        self.settle(ino).await?;
+        self.flush_inode(ino).await?;
         self.client.xattrs(inode_path(id)).await.map_err(Errno::from)
     }
 
@@ -179,7 +179,7 @@ impl Mount {
     ) -> Outcome<()> {
         let id = self.id(ino);
         self.send_deferred(id).await;
-        let _at_masters = self.at_masters(&[], &[ino]).await?;
+        let _guard = self.at_masters(&[], &[ino]).await?;
         let set = while_wanted(self.client.set_xattr(inode_path(id), name, value, there)).await;
         set?;
         if let Some(acls) = self.acls.as_ref().filter(|_| value.is_some()) {
@@ -190,7 +190,7 @@ impl Mount {
 
     /// The attributes of an inode whose changes this mount may delay. The length does not count.
     async fn unsent_attr(&self, id: FileId) -> Outcome<Option<Attr>> {
-        match self.own_attr(id).await? {
+        match self.delegated_attr(id).await? {
             Some(attr) => Ok(Some(attr)),
             None => Ok(self.deferred_attrs.attr(id).await),
         }
@@ -208,7 +208,7 @@ impl Mount {
         let attr = match self.unsent_attr(id).await? {
             Some(attr) => attr,
             None => {
-                self.settle(ino).await?;
+                self.flush_inode(ino).await?;
                 self.client.look_up_inode(id).await?.attr
             }
         };
@@ -242,11 +242,11 @@ impl Mount {
     }
 
     /// The masters may carry out a change of a name later. A delegated directory would miss that.
-    pub fn check_known<T>(&self, parent: INodeNo, outcome: &client::Result<T>) {
-        if let (Some(behind), Err(error)) = (&self.behind, outcome)
+    pub fn check_outcome<T>(&self, parent: INodeNo, outcome: &client::Result<T>) {
+        if let (Some(sender), Err(error)) = (&self.sender, outcome)
             && !matches!(error, Error::Refused(_))
         {
-            behind.refuse(self.id(parent), false);
+            sender.refuse(self.id(parent), false);
         }
     }
 
@@ -270,7 +270,7 @@ impl Mount {
         if size.is_some() {
             at_masters = self.at_masters(&[], &[ino]).await?;
         } else if !changes.is_nothing()
-            && let Some(changed) = self.set_attr_here(id, changes).await?
+            && let Some(changed) = self.try_set_attr_delayed(id, changes).await?
         {
             return Ok(changed);
         }
@@ -292,7 +292,7 @@ impl Mount {
         if at_masters.is_none() {
             at_masters = self.at_masters(&[], &[ino]).await?;
         }
-        let _at_masters = at_masters;
+        let _guard = at_masters;
         if changes.is_nothing() {
             return match cut {
                 Some(seen) => Ok(seen.attr),
@@ -328,11 +328,11 @@ impl Mount {
         let (from, to) = (self.name_in(parent, &name)?, self.name_in(newparent, &newname)?);
         let replace = flags.is_empty();
         if (replace || flags == RenameFlags::RENAME_NOREPLACE)
-            && self.rename_here((parent, &name), (newparent, &newname), replace).await?.is_some()
+            && self.try_rename_delayed((parent, &name), (newparent, &newname), replace).await?.is_some()
         {
             return Ok(None);
         }
-        let _at_masters = self.at_masters(&[(parent, &name), (newparent, &newname)], &[]).await?;
+        let _guard = self.at_masters(&[(parent, &name), (newparent, &newname)], &[]).await?;
         let renamed = match flags {
             RenameFlags::RENAME_EXCHANGE => {
                 while_wanted(self.client.exchange(from, to, user)).await.map(|()| None)
@@ -345,8 +345,8 @@ impl Mount {
             }
             _ => return Err(Errno::EINVAL),
         };
-        self.check_known(newparent, &renamed);
-        self.check_known(parent, &renamed);
+        self.check_outcome(newparent, &renamed);
+        self.check_outcome(parent, &renamed);
         let moved = renamed?;
         if let Some(moved) = &moved {
             self.moved_names.record(moved, (newparent, newname), None);
@@ -354,18 +354,18 @@ impl Mount {
         Ok(moved)
     }
 
-    /// A name was moved here, and the kernel will move it, too. Returns whether it has to drop the new one then: others would
-    /// not have this mount drop it.
-    pub fn keeps_wrong_name(&self, (parent, name): &EntryName, (newparent, newname): &EntryName) -> bool {
+    /// A name was moved here, and the kernel will move it, too. Returns whether the new name has to expire then, since no
+    /// invalidation would arrive for it.
+    pub fn must_expire_renamed(&self, (parent, name): &EntryName, (newparent, newname): &EntryName) -> bool {
         let (old, new) = ((self.id(*parent), name.clone()), (self.id(*newparent), newname.clone()));
-        let is_own = |behind: &Arc<Behind>| behind.core().holds(new.0, behind.now());
-        self.client.has_moved(&old, &new) && !self.behind.as_ref().is_some_and(is_own)
+        let is_own = |sender: &Arc<WriteBehindSender>| sender.core().holds(new.0, sender.now());
+        self.client.has_moved(&old, &new) && !self.sender.as_ref().is_some_and(is_own)
     }
 
     /// Gives an inode another name.
     pub async fn link(self: &Arc<Self>, ino: INodeNo, (parent, name): EntryName) -> Outcome<Attr> {
         let (from, to) = (inode_path(self.id(ino)), self.name_in(parent, &name)?);
-        let _at_masters = self.at_masters(&[(parent, &name)], &[ino]).await?;
+        let _guard = self.at_masters(&[(parent, &name)], &[ino]).await?;
         // The masters refuse delayed changes of a file that also has a name in a directory of others.
         self.on_linked(ino).await?;
         let known = self.client.look_up_inode(self.id(ino)).await?;
@@ -375,7 +375,7 @@ impl Mount {
         self.send_deferred(known.attr.file).await;
         let asked = Instant::now();
         let linked = while_wanted(self.client.link(from, to)).await;
-        self.check_known(parent, &linked);
+        self.check_outcome(parent, &linked);
         match linked {
             Err(e) if e.code() == Some(Code::IsADirectory) => Err(Errno::EPERM),
             Ok(known) => {

@@ -78,7 +78,7 @@ impl Reads {
         BUFFER.with_borrow_mut(|buffer| {
             buffer.resize(buffer.len().max(wanted.size as usize), 0);
             let out = &mut buffer[..wanted.size as usize];
-            match self.mount.read_here(wanted.ino, wanted.offset, out, uncached) {
+            match self.mount.read_local(wanted.ino, wanted.offset, out, uncached) {
                 LocalRead::Read(len) => {
                     reply.data(&out[..len]);
                     Ok(())

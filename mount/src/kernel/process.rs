@@ -205,7 +205,7 @@ impl CallingProcess {
             done = &mut what => done,
             () = self.becomes(is_over) => {
                 request.is_abandoned.store(true, Ordering::Release);
-                request.told.notify_waiters();
+                request.on_abandoned.notify_waiters();
                 tokio::spawn(async move { what.await.map(unused) });
                 Err(Errno::EINTR)
             }
@@ -316,7 +316,7 @@ impl Signals {
 struct Request {
     /// The program was killed, and does not wait for the answer any more.
     is_abandoned: AtomicBool,
-    told: Notify,
+    on_abandoned: Notify,
 }
 
 tokio::task_local! {
@@ -326,11 +326,11 @@ tokio::task_local! {
 /// Returns when the program is killed that waits for this task's request.
 async fn abandoned() {
     let Ok(request) = REQUEST.try_with(Arc::clone) else { return pending().await };
-    let told = request.told.notified();
-    tokio::pin!(told);
-    told.as_mut().enable();
+    let on_abandoned = request.on_abandoned.notified();
+    tokio::pin!(on_abandoned);
+    on_abandoned.as_mut().enable();
     if !request.is_abandoned.load(Ordering::Acquire) {
-        told.await;
+        on_abandoned.await;
     }
 }
 
@@ -366,7 +366,7 @@ mod tests {
         let path = std::env::temp_dir().join(format!("cairn-flock-{}", std::process::id()));
         let held = File::create(&path).unwrap();
         held.lock().unwrap();
-        let (tell, told) = mpsc::channel();
+        let (tell, on_abandoned) = mpsc::channel();
         let waits = std::thread::spawn({
             let path = path.clone();
             move || {
@@ -375,7 +375,7 @@ mod tests {
                 File::open(&path).unwrap().lock().unwrap();
             }
         });
-        let caller = CallingProcess(told.recv().unwrap());
+        let caller = CallingProcess(on_abandoned.recv().unwrap());
         let end = std::time::Instant::now() + Duration::from_secs(10);
         while caller.kind_of_lock(0, i64::MAX as u64) != LockKind::Flock {
             assert!(std::time::Instant::now() < end, "the thread is never seen in flock");
@@ -437,7 +437,7 @@ mod tests {
         let mut program = std::process::Command::new("sleep").arg("60").spawn().unwrap();
         let caller = CallingProcess(program.id());
         let (go, gone) = tokio::sync::oneshot::channel::<()>();
-        let (tell, told) = tokio::sync::oneshot::channel();
+        let (tell, on_abandoned) = tokio::sync::oneshot::channel();
         let what = async move {
             assert!(check_wanted().is_ok());
             assert!(while_wanted(async { Ok(()) }).await.is_ok());
@@ -453,7 +453,7 @@ mod tests {
         let done = tokio::time::timeout(LIMIT, done).await.expect("the program still waits").unwrap();
         assert_eq!(done.unwrap_err().0, libc::EINTR);
         go.send(()).unwrap();
-        tokio::time::timeout(LIMIT, told).await.expect("the request does not end").unwrap();
+        tokio::time::timeout(LIMIT, on_abandoned).await.expect("the request does not end").unwrap();
         program.wait().unwrap();
     }
 }

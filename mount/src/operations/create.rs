@@ -22,9 +22,9 @@ const THREADS_MAX: usize = 1024;
 
 /// Threads that were to create a file which existed already, and when they got `ESTALE` to open it instead.
 #[derive(Default)]
-pub struct Recreated(Mutex<HashMap<u32, Instant>>);
+pub struct CreateRetries(Mutex<HashMap<u32, Instant>>);
 
-impl Recreated {
+impl CreateRetries {
     /// Whether a thread gets `ESTALE`, so that the kernel looks again. It does that only once in a system call.
     fn gets_estale(&self, thread: u32, now: Instant) -> bool {
         let mut threads = self.0.lock().expect("never poisoned");
@@ -61,10 +61,10 @@ impl Mount {
         thread: u32,
     ) -> Outcome<ExactStat> {
         let path = self.name_in(parent, name)?;
-        let _at_masters = self.at_masters(&[(parent, name)], &[]).await?;
+        let _guard = self.at_masters(&[(parent, name)], &[]).await?;
         let is_there = |made: &Result<ExactStat>| !exclusive && is_refused(made, &[Code::Exists]);
         let mut made = self.make_empty(&path, mode, owner).await;
-        if is_there(&made) && !self.recreated.gets_estale(thread, Instant::now()) {
+        if is_there(&made) && !self.create_retries.gets_estale(thread, Instant::now()) {
             // The kernel would not look again after a second `ESTALE`. Others create and delete the file all
             // the time.
             let until = Instant::now() + DELETED_WAIT;
@@ -73,7 +73,7 @@ impl Mount {
                 made = self.make_empty(&path, mode, owner).await;
             }
         }
-        self.check_known(parent, &made);
+        self.check_outcome(parent, &made);
         if is_there(&made) {
             // Another program has created the file since the kernel looked. After `ESTALE` the kernel looks
             // again, and opens the existing file: it still has to check the permissions, and to truncate the
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn a_thread_gets_estale_once_in_a_call() {
-        let (threads, now) = (Recreated::default(), Instant::now());
+        let (threads, now) = (CreateRetries::default(), Instant::now());
         assert!(threads.gets_estale(1, now) && threads.gets_estale(2, now));
         assert!(!threads.gets_estale(1, now), "the file was deleted and created again meanwhile");
         assert!(threads.gets_estale(1, now), "that is another call");

@@ -79,7 +79,7 @@ impl Mount {
         self.kernel_inodes.remove_handle(self.ino(file), Mount::is_writer(handle));
     }
 
-    pub fn get_open_file(&self, ino: INodeNo) -> Outcome<Arc<OpenFile>> {
+    pub fn open_file(&self, ino: INodeNo) -> Outcome<Arc<OpenFile>> {
         self.handles.get(self.id(ino)).ok_or(Errno::EBADF)
     }
 
@@ -92,8 +92,8 @@ impl Mount {
         thread: u32,
     ) -> Outcome<()> {
         let id = self.id(ino);
-        self.recreated.opened(thread);
-        if self.open_here(id, handle).await?.is_some() {
+        self.create_retries.opened(thread);
+        if self.try_open_delegated(id, handle).await?.is_some() {
             return Ok(());
         }
         let (open, began) = (self.handles.get(id), boot_time());
@@ -139,8 +139,8 @@ impl Mount {
     }
 
     /// Reads from the disk of a store on this machine, on the calling thread.
-    pub fn read_here(&self, ino: INodeNo, offset: u64, out: &mut [u8], uncached: Uncached) -> LocalRead {
-        match self.get_open_file(ino) {
+    pub fn read_local(&self, ino: INodeNo, offset: u64, out: &mut [u8], uncached: Uncached) -> LocalRead {
+        match self.open_file(ino) {
             Ok(file) if self.cache != Cache::Strict => match file.try_read(offset, out, uncached) {
                 LocalRead::Read(len) if len < out.len() && self.is_longer(ino, offset + len as u64) => {
                     LocalRead::Not
@@ -153,14 +153,14 @@ impl Mount {
 
     /// Whether it is known where a range is on a disk of this machine. Asks a server if necessary.
     pub async fn is_placed(&self, ino: INodeNo, offset: u64, len: u32) -> bool {
-        match self.get_open_file(ino) {
+        match self.open_file(ino) {
             Ok(file) if self.cache != Cache::Strict => file.is_placed(offset, len.into()).await,
             _ => false,
         }
     }
 
     pub async fn read(&self, ino: INodeNo, offset: u64, len: u32) -> Outcome<Vec<Bytes>> {
-        let (file, id) = (self.get_open_file(ino)?, self.id(ino));
+        let (file, id) = (self.open_file(ino)?, self.id(ino));
         if self.cache == Cache::Strict {
             file.revalidate(None).await;
         }
@@ -198,11 +198,11 @@ impl Mount {
     /// need no more.
     pub fn gather(&self, ino: INodeNo, offset: u64, data: &[u8], flags: OpenFlags) -> Gathered {
         let at_once = flags.0 & (libc::O_APPEND | libc::O_SYNC | libc::O_DSYNC | libc::O_DIRECT) != 0;
-        match self.get_open_file(ino) {
+        match self.open_file(ino) {
             Ok(file)
                 if !at_once
                     && self.cache != Cache::Strict
-                    && !self.is_uncreated(file.file())
+                    && !self.lacks_chunk(file.file())
                     && self.check_lost().is_ok()
                     && !self.deferred_attrs.has_unsent(file.file()) =>
             {
@@ -217,7 +217,7 @@ impl Mount {
     }
 
     pub async fn send_gathered(&self, ino: INodeNo) -> Outcome<()> {
-        let sent = self.get_open_file(ino)?.send_gathered().await;
+        let sent = self.open_file(ino)?.send_gathered().await;
         sent.inspect_err(|_| self.forget_contents(self.id(ino))).map_err(Errno::from)
     }
 
@@ -229,10 +229,10 @@ impl Mount {
         data: &[u8],
         flags: OpenFlags,
     ) -> Outcome<()> {
-        let file = self.get_open_file(ino)?;
+        let file = self.open_file(ino)?;
         self.check_lost()?;
-        if self.is_uncreated(file.file()) {
-            self.settle(ino).await?;
+        if self.lacks_chunk(file.file()) {
+            self.flush_inode(ino).await?;
         }
         if self.deferred_attrs.has_unsent(file.file()) {
             // The masters must get a deferred mode first, since it decides who may read the new data.
@@ -248,7 +248,7 @@ impl Mount {
         self.on_written(file.file(), offset.saturating_add(data.len() as u64));
         if flags.0 & (libc::O_SYNC | libc::O_DSYNC) != 0 || self.cache == Cache::Strict {
             self.sync(ino, handle).await?;
-            self.settle_all().await?;
+            self.flush_all().await?;
         }
         Ok(())
     }
@@ -259,9 +259,9 @@ impl Mount {
             return Ok(0);
         }
         self.forget_contents(self.id(to));
-        self.settle(from).await?;
-        let _at_masters = self.at_masters(&[], &[to]).await?;
-        let (from, to) = (self.get_open_file(from)?, self.get_open_file(to)?);
+        self.flush_inode(from).await?;
+        let _guard = self.at_masters(&[], &[to]).await?;
+        let (from, to) = (self.open_file(from)?, self.open_file(to)?);
         self.send_deferred(to.file()).await;
         check_wanted()?;
         if self.cache == Cache::Strict {
@@ -282,17 +282,17 @@ impl Mount {
 
     /// A file is being closed. Whether nothing has to be flushed, and there are no other errors than these.
     pub fn closes_clean(&self, ino: INodeNo, known: KnownErrors) -> bool {
-        self.get_open_file(ino)
-            .is_ok_and(|file| file.is_clean_for(known) && self.deferred_attrs.ends_at_once(file.file()))
+        self.open_file(ino)
+            .is_ok_and(|file| file.is_clean_for(known) && self.deferred_attrs.try_end(file.file()))
     }
 
     /// Makes everything durable that was written to a file, and its deferred attributes. Returns an error of
     /// earlier writes, unless it is known.
     async fn sync_for(&self, ino: INodeNo, known: KnownErrors) -> Outcome<Arc<OpenFile>> {
-        let file = self.get_open_file(ino)?;
-        let (synced, is_told) = tokio::join!(file.sync_for(known), self.send_deferred(file.file()));
+        let file = self.open_file(ino)?;
+        let (synced, had_deferred) = tokio::join!(file.sync_for(known), self.send_deferred(file.file()));
         synced.inspect_err(|_| self.forget_contents(file.file()))?;
-        if is_told {
+        if had_deferred {
             // The masters may have refused the attributes: a second `sync` reports it.
             file.sync_for(known).await?;
         }
@@ -304,7 +304,7 @@ impl Mount {
         let file = self.id(ino);
         let synced = self.sync_for(ino, self.handles.known_errors(file, handle.0)).await;
         if synced.is_err() {
-            self.handles.knows_errors(file, handle.0);
+            self.handles.mark_errors_known(file, handle.0);
         }
         synced
     }
@@ -314,7 +314,7 @@ impl Mount {
     pub async fn flush(self: &Arc<Self>, ino: INodeNo, known: KnownErrors) -> Outcome<()> {
         let file = self.sync_for(ino, known).await?;
         // With write-behind, a large new file has its name when `close` returns.
-        self.settle_all().await?;
+        self.flush_all().await?;
         file.report().await?;
         match self.cache {
             Cache::Strict => self.client.send_reports().await.map_err(Errno::from),
@@ -334,7 +334,7 @@ impl Mount {
                 while_wanted(self.client.truncate(&inode_path(id), length)).await
             }
         };
-        self.same_call.forget(id);
+        self.repeated_getattr.forget(id);
         cut.map_err(Errno::from)
     }
 
@@ -346,9 +346,9 @@ impl Mount {
         length: u64,
         mode: i32,
     ) -> Outcome<()> {
-        let file = self.get_open_file(ino)?;
+        let file = self.open_file(ino)?;
         self.forget_contents(file.file());
-        let _at_masters = self.at_masters(&[], &[ino]).await?;
+        let _guard = self.at_masters(&[], &[ino]).await?;
         self.send_deferred(file.file()).await;
         check_wanted()?;
         let end = offset.checked_add(length).ok_or(Errno::EFBIG)?;

@@ -10,7 +10,7 @@ impl Mount {
     /// The first offset from `from` on that contains data or, with `data` false, a hole; the end of the file
     /// counts as a hole. `None` if `from` is beyond the end, or if no more data follows.
     pub async fn seek(&self, ino: INodeNo, from: u64, data: bool) -> Outcome<Option<u64>> {
-        let file = self.get_open_file(ino)?;
+        let file = self.open_file(ino)?;
         // Others may have appended to the file.
         file.revalidate(None).await;
         let seek = async |from, data| file.seek(from, data).await.map_err(Errno::from);

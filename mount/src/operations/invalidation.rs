@@ -38,7 +38,7 @@ pub struct Kernel {
 
 /// Attributes for the kernel.
 #[derive(Clone, Debug)]
-pub struct Told {
+pub struct KernelAttr {
     pub attr: Attr,
     /// The log time at which the masters have read them. With 0, the kernel keeps them only if their directory
     /// is delegated.
@@ -49,25 +49,25 @@ pub struct Told {
     pub age: Age,
 }
 
-impl Told {
-    pub fn exact(attr: Attr, read_ns: u64) -> Told {
-        Told { attr, read_ns, is_exact: true, age: Age::Unknown }
+impl KernelAttr {
+    pub fn exact(attr: Attr, read_ns: u64) -> KernelAttr {
+        KernelAttr { attr, read_ns, is_exact: true, age: Age::Unknown }
     }
 
-    pub fn rough(attr: Attr) -> Told {
-        Told { attr, read_ns: 0, is_exact: false, age: Age::Unknown }
+    pub fn inexact(attr: Attr) -> KernelAttr {
+        KernelAttr { attr, read_ns: 0, is_exact: false, age: Age::Unknown }
     }
 
-    pub fn aged(self, age: Age) -> Told {
-        Told { age, ..self }
+    pub fn aged(self, age: Age) -> KernelAttr {
+        KernelAttr { age, ..self }
     }
 
     /// Decides what keeps an answer of the masters right. No cache has a delegated directory, so there it is the
     /// delegation, if it was held since before the question.
-    pub fn read_under(self, was_delegated: bool) -> Told {
+    pub fn read_under(self, was_delegated: bool) -> KernelAttr {
         match self.read_ns {
-            _ if was_delegated => Told { read_ns: 0, ..self },
-            0 if self.attr.file.snapshot_and_file().0 == 0 => Told { is_exact: false, ..self },
+            _ if was_delegated => KernelAttr { read_ns: 0, ..self },
+            0 if self.attr.file.snapshot_and_file().0 == 0 => KernelAttr { is_exact: false, ..self },
             _ => self,
         }
     }
@@ -75,7 +75,7 @@ impl Told {
 
 /// For how long the kernel may keep a name, and the attributes of its inode.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Times {
+pub struct Ttls {
     pub name: Duration,
     pub attr: Duration,
 }
@@ -193,65 +193,65 @@ impl Mount {
     }
 
     /// The attributes for an answer that the kernel gets now, and for how long it may keep them and their name.
-    pub fn answer(&self, place: Option<&EntryName>, told: &Told) -> (FileAttr, Times) {
-        if told.attr.kind == FileKind::File {
-            self.handles.early_reads.check(&told.attr);
+    pub fn answer(&self, place: Option<&EntryName>, stat: &KernelAttr) -> (FileAttr, Ttls) {
+        if stat.attr.kind == FileKind::File {
+            self.handles.early_reads.check(&stat.attr);
         }
-        if told.attr.kind != FileKind::Directory {
-            self.set_ids.record_mode(told.attr.file, told.attr.mode);
+        if stat.attr.kind != FileKind::Directory {
+            self.set_ids.record_mode(stat.attr.file, stat.attr.mode);
         }
         if let Some(acls) = &self.acls {
-            acls.record_sent(&told.attr);
+            acls.record_sent(&stat.attr);
         }
-        let told = self.with_kernel_length(told.clone());
-        (FileAttr { ino: self.ino(told.attr.file), ..file_attr(&told.attr) }, self.kernel_times(place, &told))
+        let stat = self.with_kernel_length(stat.clone());
+        (FileAttr { ino: self.ino(stat.attr.file), ..file_attr(&stat.attr) }, self.ttls(place, &stat))
     }
 
-    fn kernel_times(&self, place: Option<&EntryName>, told: &Told) -> Times {
-        let Attr { file, kind, .. } = told.attr;
-        if place.is_none() && !told.is_exact {
-            return Times::default();
+    fn ttls(&self, place: Option<&EntryName>, stat: &KernelAttr) -> Ttls {
+        let Attr { file, kind, .. } = stat.attr;
+        if place.is_none() && !stat.is_exact {
+            return Ttls::default();
         }
         let directory = place.map(|(directory, name)| (self.id(*directory), &name[..]));
-        let mut times = match (file.snapshot_and_file().0, told.read_ns) {
-            (0, 0) => self.times_of_own(directory, file),
+        let mut ttls = match (file.snapshot_and_file().0, stat.read_ns) {
+            (0, 0) => self.delegated_ttls(directory, file),
             (0, read_ns) => {
-                let times = self.client.kernel_times(directory, Some(file), read_ns);
-                Times { name: duration(times.name), attr: duration(times.attr) }
+                let ttls = self.client.kernel_times(directory, Some(file), read_ns);
+                Ttls { name: duration(ttls.name), attr: duration(ttls.attr) }
             }
             _ => {
                 let in_snapshot =
                     |(at, _): (FileId, &[u8])| (1..FileId::SNAPSHOT_MAX).contains(&at.snapshot_and_file().0);
                 let name = if directory.is_some_and(in_snapshot) { SNAPSHOT } else { Duration::ZERO };
-                Times { name, attr: SNAPSHOT }
+                Ttls { name, attr: SNAPSHOT }
             }
         };
-        if !told.is_exact || (self.cache == Cache::Strict && kind == FileKind::File) {
+        if !stat.is_exact || (self.cache == Cache::Strict && kind == FileKind::File) {
             // Only its primary knows the length.
-            times.attr = Duration::ZERO;
+            ttls.attr = Duration::ZERO;
         }
-        times
+        ttls
     }
 
     /// The same for what only this mount can change at present.
-    fn times_of_own(&self, place: Option<(FileId, &[u8])>, inode: FileId) -> Times {
-        let Some(behind) = &self.behind else { return Times::default() };
-        let (now, mut core) = (behind.now(), behind.core());
+    fn delegated_ttls(&self, place: Option<(FileId, &[u8])>, inode: FileId) -> Ttls {
+        let Some(sender) = &self.sender else { return Ttls::default() };
+        let (now, mut core) = (sender.now(), sender.core());
         let until: Time = core.valid_until().min(now + DELEGATED);
         let left = duration(until.since(now));
-        let mut times = Times::default();
+        let mut ttls = Ttls::default();
         if let Some((directory, name)) = place.filter(|(directory, _)| core.holds(*directory, now)) {
             self.client.tell_kernel(directory, Some(name), inode, until);
-            times.name = left;
+            ttls.name = left;
         } else if place.is_some() {
             // The name of a delegated directory can be in one that is not, and so in the cache.
-            times.name = duration(self.client.kernel_times(place, Some(inode), 0).name);
+            ttls.name = duration(self.client.kernel_times(place, Some(inode), 0).name);
         }
         if let Some(home) = core.home(inode, now) {
             self.client.tell_kernel(home, None, inode, until);
-            times.attr = left;
+            ttls.attr = left;
         }
-        times
+        ttls
     }
 
     /// Answers the kernel with a name that a thread has looked up or made. `caller` is the thread, and when it asked.
@@ -259,18 +259,18 @@ impl Mount {
         self: &Arc<Self>,
         reply: ReplyEntry,
         place: EntryName,
-        told: &Told,
+        stat: &KernelAttr,
         caller: (u32, Instant),
     ) {
         let began = Instant::now();
-        self.kernel_inodes.tell(self.ino(told.attr.file));
-        let (attr, times) = self.answer(Some(&place), told);
+        self.kernel_inodes.tell(self.ino(stat.attr.file));
+        let (attr, ttls) = self.answer(Some(&place), stat);
         self.known_names.tell(&place, &attr);
-        if times.attr.is_zero() && told.read_ns > 0 {
-            self.same_call.tell(caller, told.clone());
+        if ttls.attr.is_zero() && stat.read_ns > 0 {
+            self.repeated_getattr.record(caller, stat.clone());
         }
-        reply.entry_with_ttls(&times.attr, &times.name, &attr, Generation(0));
-        self.expire_late(began, Some(&place), Some(&told.attr));
+        reply.entry_with_ttls(&ttls.attr, &ttls.name, &attr, Generation(0));
+        self.expire_late(began, Some(&place), Some(&stat.attr));
     }
 
     /// Answers the kernel with a file that was just created and opened.
@@ -282,27 +282,27 @@ impl Mount {
         (handle, flags): (FileHandle, FopenFlags),
         caller: (u32, Instant),
     ) {
-        let (began, told) = (Instant::now(), self.made(place.clone(), attr).aged(Age::Fresh(asked)));
-        self.kernel_inodes.tell(self.ino(told.attr.file));
-        let (attr, times) = self.answer(Some(&place), &told);
+        let (began, stat) = (Instant::now(), self.made(place.clone(), attr).aged(Age::Fresh(asked)));
+        self.kernel_inodes.tell(self.ino(stat.attr.file));
+        let (attr, ttls) = self.answer(Some(&place), &stat);
         self.known_names.tell(&place, &attr);
-        let time = times.name.min(times.attr);
+        let time = ttls.name.min(ttls.attr);
         if time.is_zero() {
-            self.same_call.tell(caller, told.clone());
+            self.repeated_getattr.record(caller, stat.clone());
         }
         reply.created(&time, &attr, Generation(0), handle, flags);
-        self.expire_late(began, Some(&place), Some(&told.attr));
+        self.expire_late(began, Some(&place), Some(&stat.attr));
     }
 
     /// Answers the kernel with attributes.
-    pub fn reply_attr(self: &Arc<Self>, reply: ReplyAttr, told: &Told) {
-        if told.attr.file == self.root {
-            self.root_attr.lock().expect("never poisoned").clone_from(&told.attr);
+    pub fn reply_attr(self: &Arc<Self>, reply: ReplyAttr, stat: &KernelAttr) {
+        if stat.attr.file == self.root {
+            self.root_attr.lock().expect("never poisoned").clone_from(&stat.attr);
         }
-        let (began, (attr, times)) = (Instant::now(), self.answer(None, told));
+        let (began, (attr, ttls)) = (Instant::now(), self.answer(None, stat));
         self.known_names.tell_attr(&attr);
-        reply.attr(&times.attr, &attr);
-        self.expire_late(began, None, Some(&told.attr));
+        reply.attr(&ttls.attr, &attr);
+        self.expire_late(began, None, Some(&stat.attr));
     }
 
     /// Answers the kernel that a name does not exist.

@@ -7,7 +7,7 @@
 
 use crate::Cache;
 use crate::kernel::errno::{Errno, Outcome};
-use crate::operations::invalidation::Told;
+use crate::operations::invalidation::KernelAttr;
 use crate::state::Mount;
 use client::DirEntry;
 use client::file_view::Age;
@@ -47,7 +47,7 @@ struct State {
 
 /// What is requested of each entry.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum What {
+pub enum ListingDetail {
     /// Names and kinds.
     Names,
     /// Also the attributes, as in a lookup.
@@ -80,7 +80,7 @@ pub struct Listed {
     /// The position after it.
     pub next: u64,
     pub name: Vec<u8>,
-    pub told: Told,
+    pub stat: KernelAttr,
     /// Whether the name is known to lead to this inode now. Otherwise the kernel must not keep name or attributes.
     pub is_current: bool,
 }
@@ -107,28 +107,34 @@ impl Listing {
     }
 
     /// Names from a position on: at least one, or none at the end.
-    pub async fn names(&self, mount: &Mount, place: u64) -> Outcome<Rest> {
+    pub async fn names(&self, mount: &Mount, position: u64) -> Outcome<Rest> {
         let mut state = self.state.lock().await;
         let page = &state.page;
-        let is_known = place > 0 && (page.is_whole() || (page.first..page.end()).contains(&place));
-        if !is_known && !state.ends_at(place) {
-            self.ask(mount, &mut state, place, LIST_PAGE_MAX, What::Names).await?;
+        let is_known = position > 0 && (page.is_whole() || (page.first..page.end()).contains(&position));
+        if !is_known && !state.ends_at(position) {
+            self.fetch(mount, &mut state, position, LIST_PAGE_MAX, ListingDetail::Names).await?;
         }
-        Ok(state.rest(place))
+        Ok(state.rest(position))
     }
 
     /// Entries from a position on, about as many as fit into an answer. Each has the position after it, and whether its
     /// attributes are current.
-    async fn now(&self, mount: &Mount, place: u64) -> Outcome<Vec<(u64, DirEntry, bool)>> {
+    async fn entries(&self, mount: &Mount, position: u64) -> Outcome<Vec<(u64, DirEntry, bool)>> {
         let mut state = self.state.lock().await;
-        let (fits, is_kept) = (state.fits, place > 0 && state.page.is_whole());
+        let (fits, is_kept) = (state.fits, position > 0 && state.page.is_whole());
         let mut current = vec![];
-        if is_kept && place < state.page.end() {
-            let after = &state.page.entries[place as usize - 1].name;
-            current = mount.list_page(self.directory, after, fits, What::All).await?.0;
-        } else if !is_kept && !state.ends_at(place) {
-            self.ask(mount, &mut state, place, if place == 0 { FIRST_ENTRIES } else { fits }, What::All)
-                .await?;
+        if is_kept && position < state.page.end() {
+            let after = &state.page.entries[position as usize - 1].name;
+            current = mount.list_page(self.directory, after, fits, ListingDetail::All).await?.0;
+        } else if !is_kept && !state.ends_at(position) {
+            self.fetch(
+                mount,
+                &mut state,
+                position,
+                if position == 0 { FIRST_ENTRIES } else { fits },
+                ListingDetail::All,
+            )
+            .await?;
         }
         let entry = |(next, listed): (u64, &DirEntry)| {
             let found =
@@ -138,28 +144,35 @@ impl Listing {
                 None => (next, listed.clone(), !is_kept),
             }
         };
-        Ok(state.rest(place).iter().take(fits as usize).map(entry).collect())
+        Ok(state.rest(position).iter().take(fits as usize).map(entry).collect())
     }
 
-    /// Records how many of the entries returned by `now` fitted into the answer to the kernel.
+    /// Records how many of the entries returned by `entries` fitted into the answer to the kernel.
     pub async fn fitted(&self, given: usize, all: bool) {
         let more = if all { given * 2 } else { given + 1 };
         self.state.lock().await.fits = (more as u32).clamp(FITS, LIST_PAGE_MAX);
     }
 
     /// Requests up to `limit` entries from a position on.
-    async fn ask(&self, mount: &Mount, state: &mut State, place: u64, limit: u32, what: What) -> Outcome<()> {
-        let (mut from, mut after) = state.before(place);
+    async fn fetch(
+        &self,
+        mount: &Mount,
+        state: &mut State,
+        position: u64,
+        limit: u32,
+        detail: ListingDetail,
+    ) -> Outcome<()> {
+        let (mut from, mut after) = state.before(position);
         loop {
             // After a seek back, the entries between the closest remembered name and the position are
             // skipped.
-            let skipped = (place - from).min(LIST_PAGE_MAX.into()) as u32;
+            let skipped = (position - from).min(LIST_PAGE_MAX.into()) as u32;
             let limit = (limit + skipped).min(LIST_PAGE_MAX);
-            let (mut entries, more) = mount.list_page(self.directory, &after, limit, what).await?;
+            let (mut entries, more) = mount.list_page(self.directory, &after, limit, detail).await?;
             let got = entries.len() as u64;
-            if from + got > place || !more {
-                entries.drain(..(place - from).min(got) as usize);
-                state.page = Arc::new(Page { first: place, entries, more });
+            if from + got > position || !more {
+                entries.drain(..(position - from).min(got) as usize);
+                state.page = Arc::new(Page { first: position, entries, more });
                 return Ok(());
             }
             from += got;
@@ -171,33 +184,33 @@ impl Listing {
 
 impl State {
     /// Whether the position is the end of the directory, where the last entries ended.
-    fn ends_at(&self, place: u64) -> bool {
-        place > 0 && place == self.page.end() && !self.page.more
+    fn ends_at(&self, position: u64) -> bool {
+        position > 0 && position == self.page.end() && !self.page.more
     }
 
-    fn rest(&self, place: u64) -> Rest {
-        Rest { page: self.page.clone(), skip: (place - self.page.first) as usize }
+    fn rest(&self, position: u64) -> Rest {
+        Rest { page: self.page.clone(), skip: (position - self.page.first) as usize }
     }
 
-    /// The closest known position up to `place`, and the name before it.
-    fn before(&mut self, place: u64) -> (u64, Vec<u8>) {
-        if place == 0 {
+    /// The closest known position up to `position`, and the name before it.
+    fn before(&mut self, position: u64) -> (u64, Vec<u8>) {
+        if position == 0 {
             self.marks = BTreeMap::from([(0, vec![])]);
         }
         let page = self.page.clone();
-        if place > page.first && place <= page.end() {
-            let name = &page.entries[(place - page.first) as usize - 1].name;
-            self.mark(place, name);
-            return (place, name.clone());
+        if position > page.first && position <= page.end() {
+            let name = &page.entries[(position - page.first) as usize - 1].name;
+            self.mark(position, name);
+            return (position, name.clone());
         }
-        let (from, name) = self.marks.range(..=place).next_back().expect("there is one before all");
+        let (from, name) = self.marks.range(..=position).next_back().expect("there is one before all");
         (*from, name.clone())
     }
 
-    fn mark(&mut self, place: u64, before: &[u8]) {
+    fn mark(&mut self, position: u64, before: &[u8]) {
         let (last, _) = self.marks.last_key_value().expect("there is one before all");
-        if place >= last + MARK_EVERY {
-            self.marks.insert(place, before.to_vec());
+        if position >= last + MARK_EVERY {
+            self.marks.insert(position, before.to_vec());
         }
     }
 }
@@ -214,16 +227,16 @@ impl Mount {
         directory: FileId,
         after: &[u8],
         limit: u32,
-        what: What,
+        detail: ListingDetail,
     ) -> Outcome<(Vec<DirEntry>, bool)> {
-        if let Some(listed) = self.list_here(directory, after, limit, what) {
+        if let Some(listed) = self.try_list_delegated(directory, after, limit, detail) {
             return Ok(listed);
         }
-        self.settle(self.ino(directory)).await?;
+        self.flush_inode(self.ino(directory)).await?;
         let path = inode_path(directory);
-        let listed = match what {
-            What::All => self.client.list_page_plus(&path, after, limit).await,
-            What::Names => self
+        let listed = match detail {
+            ListingDetail::All => self.client.list_page_plus(&path, after, limit).await,
+            ListingDetail::Names => self
                 .client
                 .list_page(&path, after, limit)
                 .await
@@ -244,25 +257,26 @@ impl Mount {
     }
 
     /// Entries of a directory from a position on, and the attributes of each.
-    pub async fn entries(&self, listing: &Listing, place: u64) -> Outcome<Vec<Listed>> {
+    pub async fn entries(&self, listing: &Listing, position: u64) -> Outcome<Vec<Listed>> {
         let (asked, since) = (Instant::now(), client::boot_time());
-        let entries = listing.now(self, place).await?;
-        let looks = self.cache != Cache::Strict && (place > 0 || self.habit.looks(listing.directory, asked));
+        let entries = listing.entries(self, position).await?;
+        let wants_lengths = self.cache != Cache::Strict
+            && (position > 0 || self.listing_predictor.wants_lengths(listing.directory, asked));
         let until = tokio::time::Instant::now() + LENGTHS_WAIT;
         let listed = |(next, found, is_current): (u64, DirEntry, bool)| async move {
-            let told = match is_current {
-                true => self.entry(listing.directory, &found, asked, looks, until).await,
-                false => Told::rough(found.known.attr),
+            let stat = match is_current {
+                true => self.entry(listing.directory, &found, asked, wants_lengths, until).await,
+                false => KernelAttr::inexact(found.known.attr),
             };
-            Listed { next, name: found.name, told, is_current }
+            Listed { next, name: found.name, stat, is_current }
         };
         let listed: Vec<_> = entries.into_iter().map(listed).collect();
         let listed: Vec<Listed> = stream::iter(listed).buffered(LENGTHS_AT_ONCE).collect().await;
         let has_names = self.is_delegated(listing.directory, since);
         let checked = |listed: Listed| {
-            let was_delegated = has_names && self.is_delegated(listed.told.attr.file, since);
-            let age = if listed.told.is_exact { Age::Fresh(since) } else { Age::Unknown };
-            Listed { told: listed.told.aged(age).read_under(was_delegated), ..listed }
+            let was_delegated = has_names && self.is_delegated(listed.stat.attr.file, since);
+            let age = if listed.stat.is_exact { Age::Fresh(since) } else { Age::Unknown };
+            Listed { stat: listed.stat.aged(age).read_under(was_delegated), ..listed }
         };
         Ok(listed.into_iter().map(checked).collect())
     }
@@ -273,19 +287,19 @@ impl Mount {
         directory: FileId,
         found: &DirEntry,
         asked: Instant,
-        looks: bool,
+        wants_lengths: bool,
         until: tokio::time::Instant,
-    ) -> Told {
+    ) -> KernelAttr {
         let attr = found.known.attr.clone();
         let is_open_here = self.handles.get(attr.file).is_some();
-        if (attr.open.is_none() || is_open_here || looks)
+        if (attr.open.is_none() || is_open_here || wants_lengths)
             && let Ok(Ok(seen)) = timeout_at(until, self.exact_stat(found.known.clone(), asked)).await
         {
             let place = (self.ino(directory), found.name.clone());
             self.moved_names.record(&seen.attr, place, None);
             return seen.into();
         }
-        Told::rough(attr)
+        KernelAttr::inexact(attr)
     }
 }
 
@@ -293,42 +307,42 @@ impl Mount {
 /// files that are being written are requested together, not one by one. This concerns only the first entries:
 /// the kernel requests later ones with attributes only if the program has used the first ones.
 #[derive(Default)]
-pub struct Habit(std::sync::Mutex<Lately>);
+pub struct ListingPredictor(std::sync::Mutex<Predictions>);
 
 #[derive(Default)]
-struct Lately {
+struct Predictions {
     /// Number of further listings that get all lengths.
-    looks: u32,
+    listings_left: u32,
     /// The last directory that was listed without them, and when.
     other: Option<(FileId, Instant)>,
 }
 
 /// Number of listings with all lengths after one whose files were looked at.
-const LOOKS: u32 = 16;
+const LISTINGS_WITH_LENGTHS: u32 = 16;
 /// A program that looks at the files does so within this time after the listing.
 const SOON: Duration = Duration::from_secs(1);
 
-impl Habit {
-    fn lately(&self) -> MutexGuard<'_, Lately> {
+impl ListingPredictor {
+    fn predictions(&self) -> MutexGuard<'_, Predictions> {
         self.0.lock().expect("never poisoned")
     }
 
     /// A directory is listed from its beginning. Whether the program will probably look at its files.
-    pub fn looks(&self, directory: FileId, now: Instant) -> bool {
-        let mut lately = self.lately();
-        if lately.looks == 0 {
-            lately.other = Some((directory, now));
+    pub fn wants_lengths(&self, directory: FileId, now: Instant) -> bool {
+        let mut predictions = self.predictions();
+        if predictions.listings_left == 0 {
+            predictions.other = Some((directory, now));
             return false;
         }
-        lately.looks -= 1;
+        predictions.listings_left -= 1;
         true
     }
 
     /// A program looks at a file in a directory.
-    pub fn looked(&self, directory: FileId, now: Instant) {
-        let mut lately = self.lately();
-        if lately.other.is_some_and(|(other, at)| other == directory && now.duration_since(at) < SOON) {
-            *lately = Lately { looks: LOOKS, other: None };
+    pub fn on_file_used(&self, directory: FileId, now: Instant) {
+        let mut predictions = self.predictions();
+        if predictions.other.is_some_and(|(other, at)| other == directory && now.duration_since(at) < SOON) {
+            *predictions = Predictions { listings_left: LISTINGS_WITH_LENGTHS, other: None };
         }
     }
 }
@@ -339,14 +353,14 @@ mod tests {
 
     #[test]
     fn after_a_look_at_listed_files_the_next_listings_get_lengths() {
-        let (habit, now) = (Habit::default(), Instant::now());
-        assert!(!habit.looks(FileId(1), now));
-        habit.looked(FileId(2), now);
-        assert!(!habit.looks(FileId(1), now), "that was another directory");
-        habit.looked(FileId(1), now + SOON);
-        assert!(!habit.looks(FileId(1), now), "that was long after the listing");
-        habit.looked(FileId(1), now);
-        assert!((0..LOOKS).all(|n| habit.looks(FileId(n.into()), now)));
-        assert!(!habit.looks(FileId(1), now));
+        let (listing_predictor, now) = (ListingPredictor::default(), Instant::now());
+        assert!(!listing_predictor.wants_lengths(FileId(1), now));
+        listing_predictor.on_file_used(FileId(2), now);
+        assert!(!listing_predictor.wants_lengths(FileId(1), now), "that was another directory");
+        listing_predictor.on_file_used(FileId(1), now + SOON);
+        assert!(!listing_predictor.wants_lengths(FileId(1), now), "that was long after the listing");
+        listing_predictor.on_file_used(FileId(1), now);
+        assert!((0..LISTINGS_WITH_LENGTHS).all(|n| listing_predictor.wants_lengths(FileId(n.into()), now)));
+        assert!(!listing_predictor.wants_lengths(FileId(1), now));
     }
 }

@@ -50,7 +50,7 @@ impl LockRequest {
 enum Step {
     Locked,
     /// These owners on this mount hold conflicting locks.
-    Here(Vec<u64>),
+    Conflict(Vec<u64>),
     /// This mount has not claimed the range.
     Unclaimed(Lockable),
 }
@@ -78,7 +78,7 @@ pub struct Locks {
 #[derive(Default)]
 struct State {
     lease: Option<Lease>,
-    files: HashMap<Lockable, InFile>,
+    files: HashMap<Lockable, FileLocks>,
     /// Handles through which locks were held that are lost.
     lost: HashSet<u64>,
     /// For each waiting owner, those for whom it waits.
@@ -90,7 +90,7 @@ struct Lease {
     until: Time,
 }
 
-struct InFile {
+struct FileLocks {
     owners: HashMap<u64, Held>,
     claimed: LockRanges,
     /// Whether more is claimed than was requested.
@@ -109,9 +109,9 @@ struct Held {
     handles: BTreeSet<u64>,
 }
 
-impl Default for InFile {
-    fn default() -> InFile {
-        InFile {
+impl Default for FileLocks {
+    fn default() -> FileLocks {
+        FileLocks {
             owners: HashMap::new(),
             claimed: LockRanges::default(),
             wide: false,
@@ -121,7 +121,7 @@ impl Default for InFile {
     }
 }
 
-impl InFile {
+impl FileLocks {
     /// What must stay claimed for the locks that programs hold.
     fn needed(&self) -> LockRanges {
         self.owners.values().flat_map(|held| held.ranges.iter().copied()).collect()
@@ -165,7 +165,7 @@ impl State {
             file.used = Instant::now();
             let others = file.others(wanted);
             if !others.is_empty() {
-                return Ok(Step::Here(others.into_iter().map(|(owner, ..)| owner).collect()));
+                return Ok(Step::Conflict(others.into_iter().map(|(owner, ..)| owner).collect()));
             }
         }
         for of in wanted.all() {
@@ -184,7 +184,7 @@ impl State {
     }
 
     /// Whether one of `others` waits for `owner`, directly or not: to wait for them would be a deadlock.
-    fn is_circle(&self, owner: u64, others: &[u64]) -> bool {
+    fn is_deadlock(&self, owner: u64, others: &[u64]) -> bool {
         let (mut seen, mut todo) = (HashSet::new(), others.to_vec());
         while let Some(other) = todo.pop() {
             if other == owner {
@@ -222,7 +222,7 @@ impl Locks {
     }
 
     /// Looks whether the lease has ended, and discards what was written under its locks then.
-    pub fn notice_end(&self) {
+    pub fn check_lease(&self) {
         if self.used.load(Ordering::Relaxed) {
             drop(self.state());
         }
@@ -246,7 +246,7 @@ impl Locks {
             return false;
         }
         let state = self.state();
-        let locked = |file: &InFile| file.owners.values().any(|held| held.handles.contains(&handle));
+        let locked = |file: &FileLocks| file.owners.values().any(|held| held.handles.contains(&handle));
         state.lost.contains(&handle) || both(file).iter().any(|of| state.files.get(of).is_some_and(locked))
     }
 
@@ -291,7 +291,7 @@ impl Locks {
     /// Forgets a file without locks and claims.
     fn forget(&self, of: Lockable) {
         let mut state = self.state();
-        let is_empty = |file: &InFile| {
+        let is_empty = |file: &FileLocks| {
             file.owners.is_empty() && file.claimed.is_empty() && Arc::strong_count(&file.gate) == 1
         };
         if state.files.get(&of).is_some_and(is_empty) {
@@ -354,7 +354,7 @@ impl Locks {
     /// Claims that no program has used for this long.
     fn unused(&self, since: Duration) -> Vec<Lockable> {
         let state = self.state();
-        let unused = |file: &InFile| {
+        let unused = |file: &FileLocks| {
             file.owners.is_empty() && !file.claimed.is_empty() && file.used.elapsed() >= since
         };
         let files = state.files.iter().filter(|(_, file)| unused(file)).map(|(of, _)| *of);
@@ -379,7 +379,7 @@ impl crate::state::Mount {
         // it.
         self.send_deferred(wanted.file).await;
         // The masters must know the file, and programs compare its name with what others see.
-        self.settle_all().await?;
+        self.flush_all().await?;
         let locked = self.try_lock(&wanted, waits, caller).await;
         // More may be claimed than the locks need, since a request or an earlier lock was larger.
         locked.and(self.trim_both(wanted.file).await)
@@ -397,7 +397,7 @@ impl crate::state::Mount {
             // cannot deadlock.
             let of = Lockable { file: wanted.file, flock: true };
             let step = locks.step(wanted)?;
-            if let Step::Here(_) | Step::Unclaimed(_) = step
+            if let Step::Conflict(_) | Step::Unclaimed(_) = step
                 && locks.has_locked(of, wanted.owner)
             {
                 self.unlock(wanted.file, wanted.kind, wanted.owner, 0, u64::MAX).await?;
@@ -409,11 +409,11 @@ impl crate::state::Mount {
             changed.as_mut().enable();
             match locks.step(wanted)? {
                 Step::Locked => return Ok(()),
-                Step::Here(_) if !waits => return Err(Errno::EAGAIN),
-                Step::Here(others) => {
+                Step::Conflict(_) if !waits => return Err(Errno::EAGAIN),
+                Step::Conflict(others) => {
                     {
                         let mut state = locks.state();
-                        if wanted.kind != LockKind::Flock && state.is_circle(wanted.owner, &others) {
+                        if wanted.kind != LockKind::Flock && state.is_deadlock(wanted.owner, &others) {
                             return Err(Errno::EDEADLK);
                         }
                         state.waiting.insert(wanted.owner, others);
@@ -445,7 +445,7 @@ impl crate::state::Mount {
         match self.locks.step(wanted)? {
             Step::Locked => return Ok(true),
             Step::Unclaimed(unclaimed) if unclaimed == of => {}
-            Step::Here(_) | Step::Unclaimed(_) => return Ok(false),
+            Step::Conflict(_) | Step::Unclaimed(_) => return Ok(false),
         }
         let holder = self.holder().await?;
         let asked = self.client.claim(holder, of, wanted.range, waits).await;
@@ -469,7 +469,7 @@ impl crate::state::Mount {
             }
             Err(e) if e.code() == Some(Code::TooManyLocks) => {
                 drop(changing);
-                return if self.make_room().await? { Ok(false) } else { Err(e.into()) };
+                return if self.return_unused().await? { Ok(false) } else { Err(e.into()) };
             }
             Err(e) => self.not_claimed(holder, e, waits)?,
         }
@@ -485,7 +485,7 @@ impl crate::state::Mount {
     }
 
     /// Returns some unused claims, since the masters accept no more. Whether there were any.
-    async fn make_room(&self) -> Outcome<bool> {
+    async fn return_unused(&self) -> Outcome<bool> {
         let unused = self.locks.unused(Duration::ZERO);
         for of in &unused {
             self.trim_as(*of, true, false).await?;
@@ -529,16 +529,16 @@ impl crate::state::Mount {
         let mut pause = REFUSED.0;
         while let Some(left) = self.locks.time_left(holder) {
             let (asked, until) = (boot_time(), Instant::now() + left);
-            let told = tokio::time::timeout_at(until.into(), self.client.recalls(holder, until)).await;
-            match told {
+            let renewed = tokio::time::timeout_at(until.into(), self.client.recalls(holder, until)).await;
+            match renewed {
                 Ok(Ok(recalls)) => {
                     pause = REFUSED.0;
                     self.locks.renew(holder, asked);
                     for of in recalls {
-                        self.clone().give_back(of, true);
+                        self.clone().return_claim(of, true);
                     }
                     for of in self.locks.unused(UNUSED) {
-                        self.clone().give_back(of, false);
+                        self.clone().return_claim(of, false);
                     }
                 }
                 Ok(Err(e)) if e.code() == Some(Code::ClientEnded) => self.locks.lose(holder),
@@ -555,7 +555,7 @@ impl crate::state::Mount {
         }
     }
 
-    fn give_back(self: Arc<Self>, of: Lockable, recalled: bool) {
+    fn return_claim(self: Arc<Self>, of: Lockable, recalled: bool) {
         tokio::spawn(async move {
             if let Err(error) = self.trim_as(of, true, recalled).await {
                 tracing::warn!(?error, file = %of.file, "data written under a lock is not durable");
@@ -629,7 +629,7 @@ impl crate::state::Mount {
         caller: CallingProcess,
     ) -> Outcome<Option<(LockRange, u32)>> {
         self.locks.used.store(true, Ordering::Relaxed);
-        self.settle_all().await?;
+        self.flush_all().await?;
         // `flock` has no such query.
         let of = Lockable { file: wanted.file, flock: false };
         loop {
@@ -768,7 +768,7 @@ mod tests {
             !Step::Unclaimed(FILE).keeps(flock),
             "it was recalled meanwhile, and another mount may have it"
         );
-        assert!(!Step::Unclaimed(FILE).keeps(FILE) && !Step::Here(vec![]).keeps(FILE));
+        assert!(!Step::Unclaimed(FILE).keeps(FILE) && !Step::Conflict(vec![]).keeps(FILE));
     }
 
     #[test]
@@ -777,7 +777,7 @@ mod tests {
         state.waiting.insert(2, vec![3, 4]);
         state.waiting.insert(4, vec![5, 1]);
         state.waiting.insert(5, vec![4]);
-        assert!(state.is_circle(1, &[2]));
-        assert!(!state.is_circle(6, &[2]));
+        assert!(state.is_deadlock(1, &[2]));
+        assert!(!state.is_deadlock(6, &[2]));
     }
 }

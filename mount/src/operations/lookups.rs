@@ -2,7 +2,7 @@
 
 use crate::Cache;
 use crate::kernel::errno::{Errno, Outcome};
-use crate::operations::invalidation::Told;
+use crate::operations::invalidation::KernelAttr;
 use crate::state::{EntryName, Mount, written_at};
 use client::file_view::Age;
 use client::{Attr, CachedStat, ExactStat, FileKind};
@@ -29,49 +29,49 @@ impl Mount {
     }
 
     /// The same for the kernel, which may get a length that is up to a second old.
-    pub async fn stat_for_kernel(&self, ino: INodeNo) -> Outcome<Told> {
+    pub async fn stat_for_kernel(&self, ino: INodeNo) -> Outcome<KernelAttr> {
         let began = client::boot_time();
-        let mut told = self.measure(ino, self.cache != Cache::Strict).await?;
-        while !self.learn(began, &told.attr, told.age) {
-            told = self.measure(ino, false).await?;
+        let mut stat = self.measure(ino, self.cache != Cache::Strict).await?;
+        while !self.learn(began, &stat.attr, stat.age) {
+            stat = self.measure(ino, false).await?;
         }
-        self.show_length(&told).await;
-        Ok(told)
+        self.show_length(&stat).await;
+        Ok(stat)
     }
 
-    async fn measure(&self, ino: INodeNo, may_be_recent: bool) -> Outcome<Told> {
+    async fn measure(&self, ino: INodeNo, may_be_recent: bool) -> Outcome<KernelAttr> {
         let (id, began) = (self.id(ino), client::boot_time());
-        if let Some(attr) = self.own_attr(id).await? {
-            return Ok(Told::exact(attr, 0).aged(Age::Fresh(began)));
+        if let Some(attr) = self.delegated_attr(id).await? {
+            return Ok(KernelAttr::exact(attr, 0).aged(Age::Fresh(began)));
         }
-        self.settle(ino).await?;
+        self.flush_inode(ino).await?;
         let (asked, since) = (Instant::now(), client::boot_time());
         let mut known = self.client.look_up_inode(id).await?;
         if known.attr.open.is_some()
             && self.is_delegated(id, since)
             && let Some((parent, _)) = self.moved_names.last(id)
         {
-            self.habit.looked(self.id(parent), asked);
+            self.listing_predictor.on_file_used(self.id(parent), asked);
         }
         let mut age = Age::Fresh(since);
         if may_be_recent && !self.handles.is_written(id) {
             self.client.add_recent_length(&mut known);
             age = Age::Recent(since);
         }
-        Ok(Told::from(self.exact_stat(known, asked).await?)
+        Ok(KernelAttr::from(self.exact_stat(known, asked).await?)
             .aged(age)
             .read_under(self.is_delegated(id, since)))
     }
 
     /// What is known of an inode without asking anybody. Only stores know the length of a file.
-    pub fn known(&self, id: FileId) -> Option<Told> {
-        let (attr, read_ns) = self.client.known_attr(id).filter(|_| self.behind.is_none())?;
-        (attr.kind != FileKind::File).then_some(Told::exact(attr, read_ns))
+    pub fn known(&self, id: FileId) -> Option<KernelAttr> {
+        let (attr, read_ns) = self.client.known_attr(id).filter(|_| self.sender.is_none())?;
+        (attr.kind != FileKind::File).then_some(KernelAttr::exact(attr, read_ns))
     }
 
     /// The same for a name. `None` inside it means that the name does not exist.
-    pub fn known_name(&self, parent: INodeNo, name: &[u8], thread: u32) -> Option<Option<Told>> {
-        let found = self.client.known_name(self.id(parent), name).filter(|_| self.behind.is_none())?;
+    pub fn known_name(&self, parent: INodeNo, name: &[u8], thread: u32) -> Option<Option<KernelAttr>> {
+        let found = self.client.known_name(self.id(parent), name).filter(|_| self.sender.is_none())?;
         let Some((attr, read_ns)) = found else {
             self.moved_names.found_nothing(thread);
             return Some(None);
@@ -80,31 +80,31 @@ impl Mount {
             attr.kind != FileKind::File && !self.moved_names.is_suspicious(&attr, (parent, name), thread);
         is_plain.then(|| {
             self.moved_names.record(&attr, (parent, name.to_vec()), Some(thread));
-            Some(Told::exact(attr, read_ns))
+            Some(KernelAttr::exact(attr, read_ns))
         })
     }
 
     /// Looks a name up for a thread of a program.
-    pub async fn lookup(self: Arc<Self>, parent: INodeNo, name: Vec<u8>, thread: u32) -> Outcome<Told> {
+    pub async fn lookup(self: Arc<Self>, parent: INodeNo, name: Vec<u8>, thread: u32) -> Outcome<KernelAttr> {
         let began = Instant::now();
         let found = self.look_up_name(parent, &name).await;
         match &found {
-            Ok(told) => self.reached((parent, name), &told.attr, (thread, began)).await?,
+            Ok(stat) => self.reached((parent, name), &stat.attr, (thread, began)).await?,
             Err(_) => self.moved_names.found_nothing(thread),
         }
         found
     }
 
-    async fn look_up_name(&self, parent: INodeNo, name: &[u8]) -> Outcome<Told> {
+    async fn look_up_name(&self, parent: INodeNo, name: &[u8]) -> Outcome<KernelAttr> {
         let (directory, began) = (self.id(parent), client::boot_time());
-        if let Some(told) = self.look_up_here(parent, name).await? {
-            return Ok(if told.is_exact { told.aged(Age::Fresh(began)) } else { told });
+        if let Some(stat) = self.try_look_up_delegated(parent, name).await? {
+            return Ok(if stat.is_exact { stat.aged(Age::Fresh(began)) } else { stat });
         }
         self.name_in(parent, name)?;
         let asked = Instant::now();
         let known = self.client.look_up(directory, name).await?;
         if known.attr.open.is_some() {
-            self.habit.looked(directory, asked);
+            self.listing_predictor.on_file_used(directory, asked);
         }
         let (known, asked) = self.with_own_attrs(known, asked).await?;
         // The kernel holds the lock of the directory, for which changes by others may have to wait. So this does not wait long
@@ -117,19 +117,21 @@ impl Mount {
             }
             self.exact_stat(known, asked).await
         };
-        let Ok(seen) = tokio::time::timeout(LENGTH_WAIT, exact).await else { return Ok(Told::rough(attr)) };
+        let Ok(seen) = tokio::time::timeout(LENGTH_WAIT, exact).await else {
+            return Ok(KernelAttr::inexact(attr));
+        };
         let seen = seen?;
-        if let Some(behind) = self.behind.as_ref().filter(|_| seen.attr.kind == FileKind::Directory) {
-            behind.early().found(&seen.attr, directory);
+        if let Some(sender) = self.sender.as_ref().filter(|_| seen.attr.kind == FileKind::Directory) {
+            sender.predictor().found(&seen.attr, directory);
         }
-        Ok(Told::from(seen).aged(if may_be_recent { Age::Recent(began) } else { Age::Fresh(began) }))
+        Ok(KernelAttr::from(seen).aged(if may_be_recent { Age::Recent(began) } else { Age::Fresh(began) }))
     }
 
     /// What the kernel gets for an inode that was just created or linked here.
-    pub fn made(&self, place: EntryName, attr: Attr) -> Told {
+    pub fn made(&self, place: EntryName, attr: Attr) -> KernelAttr {
         self.moved_names.record(&attr, place, None);
         let (attr, read_ns) = self.client.known_attr(attr.file).unwrap_or((attr, 0));
-        Told::exact(attr, read_ns)
+        KernelAttr::exact(attr, read_ns)
     }
 
     /// If the answer to a request that was sent at this time lacks attributes that were set here, asks again.
@@ -147,11 +149,11 @@ impl Mount {
     /// was sent to them.
     pub async fn exact_stat(&self, mut known: CachedStat, mut asked: Instant) -> Outcome<ExactStat> {
         let file = known.attr.file;
-        if let Some(own) = self.own_attr(file).await? {
+        if let Some(own) = self.delegated_attr(file).await? {
             return Ok(own.into());
         }
-        if self.behind.as_ref().is_some_and(|behind| behind.core().is_pending(file)) {
-            self.settle(self.ino(file)).await?;
+        if self.sender.as_ref().is_some_and(|sender| sender.core().is_pending(file)) {
+            self.flush_inode(self.ino(file)).await?;
             asked = Instant::now();
             known = self.client.lookup_with_chunk(&inode_path(file)).await?;
         }
@@ -171,8 +173,8 @@ impl Mount {
     }
 }
 
-impl From<ExactStat> for Told {
-    fn from(seen: ExactStat) -> Told {
-        Told::exact(seen.attr, seen.read_ns)
+impl From<ExactStat> for KernelAttr {
+    fn from(seen: ExactStat) -> KernelAttr {
+        KernelAttr::exact(seen.attr, seen.read_ns)
     }
 }

@@ -14,7 +14,7 @@ const FOUND_MAX: usize = 4096;
 
 /// The directories that programs have needed just before.
 #[derive(Default)]
-pub struct EarlyRequests {
+pub struct DelegationPredictor {
     /// How many requests followed each other closely.
     count: u32,
     last: Option<Instant>,
@@ -36,7 +36,7 @@ pub struct Others {
     pub parent: Option<FileId>,
 }
 
-impl EarlyRequests {
+impl DelegationPredictor {
     /// Records where the kernel has found a directory.
     pub fn found(&mut self, directory: &Attr, parent: FileId) {
         if self.found.len() >= FOUND_MAX {
@@ -66,7 +66,7 @@ mod tests {
 
     #[test]
     fn more_directories_are_requested_the_more_were_needed_just_before() {
-        let (mut early, now) = (EarlyRequests::default(), Instant::now());
+        let (mut early, now) = (DelegationPredictor::default(), Instant::now());
         let [root, large, parent, directory] = [1, 2, 3, 4].map(FileId);
         early.found(&Attr { file: large, count: EARLY_ENTRIES_MAX + 1, ..ATTR }, root);
         early.found(&Attr { file: parent, count: EARLY_ENTRIES_MAX, ..ATTR }, large);

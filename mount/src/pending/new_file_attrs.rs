@@ -165,7 +165,7 @@ impl DeferredAttrs {
     /// Whether the masters' answer to a request that was sent at this time may lack changes made here before.
     pub fn is_newer(&self, file: FileId, asked: Instant) -> bool {
         let was_sent_since =
-            || self.sent_at.lock().expect("never poisoned").get(&file).is_some_and(|told| *told >= asked);
+            || self.sent_at.lock().expect("never poisoned").get(&file).is_some_and(|sent| *sent >= asked);
         self.has_unsent(file) || was_sent_since()
     }
 
@@ -177,7 +177,7 @@ impl DeferredAttrs {
         sent_at.insert(file, now);
     }
 
-    fn ends(&self, file: FileId, new: &New, deferred: &mut DeferredState) {
+    fn end(&self, file: FileId, new: &New, deferred: &mut DeferredState) {
         deferred.is_over = true;
         self.files.lock().expect("never poisoned").remove(&file);
         if new.has_unsent.swap(false, Ordering::AcqRel) {
@@ -186,11 +186,11 @@ impl DeferredAttrs {
     }
 
     /// Ends the deferral for a file, unless there are changes to be sent. Whether it has ended.
-    pub fn ends_at_once(&self, file: FileId) -> bool {
+    pub fn try_end(&self, file: FileId) -> bool {
         let Some(new) = self.get(file) else { return true };
         let Ok(mut deferred) = new.state.try_lock() else { return false };
         if deferred.changes.is_none() && deferred.sending.is_none() {
-            self.ends(file, &new, &mut deferred);
+            self.end(file, &new, &mut deferred);
         }
         deferred.is_over
     }
@@ -259,7 +259,7 @@ impl Mount {
         if had_unsent {
             self.deferred_attrs.record_sent(id, Instant::now());
         }
-        self.deferred_attrs.ends(id, &new, &mut deferred);
+        self.deferred_attrs.end(id, &new, &mut deferred);
         had_unsent
     }
 
@@ -282,23 +282,23 @@ mod tests {
 
     #[test]
     fn later_changes_are_merged_with_earlier_ones() {
-        let mut said = DeferredState::of(Attr { ctime_ns: 5, ..ATTR });
+        let mut state = DeferredState::of(Attr { ctime_ns: 5, ..ATTR });
         let keep = Changes::default();
-        said.take(Changes { mtime: SetTime::At(3), ..keep }, 4);
-        assert_eq!((said.attr.mtime_ns, said.attr.atime_ns, said.attr.ctime_ns), (3, 0, 5));
-        said.take(Changes { uid: Some(7), mode: Some(0o100644), ..keep }, 6);
-        said.take(Changes { mode: Some(0o600), atime: SetTime::At(9), ..keep }, 7);
-        assert_eq!((said.attr.mode, said.attr.uid, said.attr.gid, said.attr.ctime_ns), (0o600, 7, 0, 7));
-        let Changes { mode, uid, gid, atime, mtime } = said.changes.unwrap();
+        state.take(Changes { mtime: SetTime::At(3), ..keep }, 4);
+        assert_eq!((state.attr.mtime_ns, state.attr.atime_ns, state.attr.ctime_ns), (3, 0, 5));
+        state.take(Changes { uid: Some(7), mode: Some(0o100644), ..keep }, 6);
+        state.take(Changes { mode: Some(0o600), atime: SetTime::At(9), ..keep }, 7);
+        assert_eq!((state.attr.mode, state.attr.uid, state.attr.gid, state.attr.ctime_ns), (0o600, 7, 0, 7));
+        let Changes { mode, uid, gid, atime, mtime } = state.changes.unwrap();
         assert_eq!((mode, uid, gid), (Some(0o600), Some(7), None));
         assert_eq!((atime, mtime), (SetTime::At(9), SetTime::At(3)));
     }
 
     #[tokio::test]
     async fn changes_are_sent_once_even_if_nobody_waits_for_the_answer() {
-        let (given, keep) = (DeferredAttrs::default(), Changes::default());
-        given.on_created(ATTR, (INodeNo(1), b"a".to_vec()), 3);
-        let new = given.get(ATTR.file).unwrap();
+        let (attrs, keep) = (DeferredAttrs::default(), Changes::default());
+        attrs.on_created(ATTR, (INodeNo(1), b"a".to_vec()), 3);
+        let new = attrs.get(ATTR.file).unwrap();
         new.state.lock().await.take(Changes { mode: Some(0o600), ..keep }, 6);
         let (sent, answer) = (Mutex::new(vec![]), Arc::new(Notify::new()));
         let send = |changes: Changes| {
@@ -307,7 +307,7 @@ mod tests {
             tokio::spawn(async move { answer.notified().await })
         };
         let gives_up = timeout(Duration::ZERO, new.send_changes(send)).await.is_err();
-        assert!(gives_up && !given.ends_at_once(ATTR.file), "a close has to wait for the masters");
+        assert!(gives_up && !attrs.try_end(ATTR.file), "a close has to wait for the masters");
         answer.notify_one();
         assert!(new.send_changes(send).await.1);
         assert!(!new.send_changes(send).await.1, "the masters have got it");
@@ -316,41 +316,41 @@ mod tests {
 
     #[test]
     fn changes_that_change_nothing_are_not_sent() {
-        let said = DeferredState::of(Attr { mode: 0o600, ctime_ns: 5, ..ATTR });
+        let state = DeferredState::of(Attr { mode: 0o600, ctime_ns: 5, ..ATTR });
         let mode = |mode| Changes { mode: Some(mode), ..Changes::default() };
-        assert!(said.changes_nothing(&mode(0o100600), 6) && !said.changes_nothing(&mode(0o640), 6));
+        assert!(state.changes_nothing(&mode(0o100600), 6) && !state.changes_nothing(&mode(0o640), 6));
         assert!(
-            !said.changes_nothing(&mode(0o600), 5 + MOMENT.as_nanos() as i64),
+            !state.changes_nothing(&mode(0o600), 5 + MOMENT.as_nanos() as i64),
             "the change time must be updated"
         );
-        assert!(!said.changes_nothing(&Changes { mtime: SetTime::At(1), ..mode(0o600) }, 6));
-        assert!(!said.changes_nothing(&Changes { uid: Some(1), ..mode(0o600) }, 6));
+        assert!(!state.changes_nothing(&Changes { mtime: SetTime::At(1), ..mode(0o600) }, 6));
+        assert!(!state.changes_nothing(&Changes { uid: Some(1), ..mode(0o600) }, 6));
     }
 
     #[test]
     fn answers_from_before_the_changes_were_sent_are_outdated() {
-        let (given, asked) = (DeferredAttrs::default(), Instant::now());
-        let told = asked + MOMENT;
-        given.record_sent(FileId(7), told);
-        assert!(given.is_newer(FileId(7), asked) && !given.is_newer(FileId(8), asked));
-        assert!(!given.is_newer(FileId(7), told + MOMENT));
-        (0..3 * SENT_CLEANUP_EVERY as u64).for_each(|n| given.record_sent(FileId(100 + n), told + SENT_KEPT));
-        assert!(!given.is_newer(FileId(7), asked) && given.is_newer(FileId(100), asked));
+        let (attrs, asked) = (DeferredAttrs::default(), Instant::now());
+        let sent = asked + MOMENT;
+        attrs.record_sent(FileId(7), sent);
+        assert!(attrs.is_newer(FileId(7), asked) && !attrs.is_newer(FileId(8), asked));
+        assert!(!attrs.is_newer(FileId(7), sent + MOMENT));
+        (0..3 * SENT_CLEANUP_EVERY as u64).for_each(|n| attrs.record_sent(FileId(100 + n), sent + SENT_KEPT));
+        assert!(!attrs.is_newer(FileId(7), asked) && attrs.is_newer(FileId(100), asked));
     }
 
     #[test]
     fn a_file_without_changes_ends_its_deferral_when_it_is_closed() {
-        let (given, file) = (DeferredAttrs::default(), ATTR.file);
+        let (attrs, file) = (DeferredAttrs::default(), ATTR.file);
         let place = |name: &str| (INodeNo(1), name.into());
-        given.on_created(ATTR, place("a"), 0);
-        assert!(given.get(file).is_none(), "the thread is not known");
-        given.on_created(ATTR, place("a"), 3);
-        assert_eq!((given.at(&place("a")), given.at(&place("b"))), (Some(file), None));
-        let new = given.get(file).unwrap();
-        assert!(!given.has_unsent(file) && given.ends_at_once(file) && given.get(file).is_none());
+        attrs.on_created(ATTR, place("a"), 0);
+        assert!(attrs.get(file).is_none(), "the thread is not known");
+        attrs.on_created(ATTR, place("a"), 3);
+        assert_eq!((attrs.at(&place("a")), attrs.at(&place("b"))), (Some(file), None));
+        let new = attrs.get(file).unwrap();
+        assert!(!attrs.has_unsent(file) && attrs.try_end(file) && attrs.get(file).is_none());
         assert!(new.state.try_lock().unwrap().is_over, "a change that waits for the lock must see this");
         let more = (0..2 * NEW_MAX as u64).map(|n| Attr { file: FileId(n), ..ATTR });
-        more.for_each(|attr| given.on_created(attr, place("a"), 3));
-        assert_eq!(given.files.lock().unwrap().len(), NEW_MAX);
+        more.for_each(|attr| attrs.on_created(attr, place("a"), 3));
+        assert_eq!(attrs.files.lock().unwrap().len(), NEW_MAX);
     }
 }

@@ -3,7 +3,7 @@
 //! the changes, renews the delegations, and returns those that other clients need.
 
 use crate::kernel::errno::{Errno, Outcome};
-use crate::pending::delegate_ahead::{EarlyRequests, Others};
+use crate::pending::delegate_ahead::{DelegationPredictor, Others};
 use crate::pending::new_contents::NewContents;
 use crate::tables::handles::Handles;
 use client::write_behind::{
@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Notify, RwLock};
 
 /// When all changes are sent, the mount returns the rest within this time. Otherwise the masters take it back themselves.
-const FAREWELL: Duration = Duration::from_secs(2);
+const END_WAIT: Duration = Duration::from_secs(2);
 /// While changes wait, the mount checks this often whether a batch is due.
 const TICK: Duration = Duration::from_millis(5);
 /// Pause after a request that the masters did not answer.
@@ -46,7 +46,7 @@ const FILES_KEPT: Duration = Duration::from_secs(300);
 const NUMBERS_LOW: u64 = 1024;
 
 /// The changes of a mount that the masters do not know yet, and all that is needed to send them.
-pub struct Behind {
+pub struct WriteBehindSender {
     client: Client,
     handles: Arc<Handles>,
     /// The name of this mount in the masters' lists.
@@ -68,7 +68,7 @@ pub struct Behind {
     requesting: tokio::sync::Mutex<()>,
     /// Held by the task that requests directories early.
     early_task: tokio::sync::Mutex<()>,
-    early: Mutex<EarlyRequests>,
+    predictor: Mutex<DelegationPredictor>,
     /// Wakes the task that sends changes.
     wake: Notify,
     /// Wakes programs when changes were sent.
@@ -102,14 +102,18 @@ impl Drop for Waiting<'_> {
     }
 }
 
-impl Behind {
+impl WriteBehindSender {
     /// Registers the mount at the masters, and starts the tasks that work for it.
     ///
     /// # Errors
     /// The masters do not know delegations, or cannot be reached.
-    pub async fn start(client: Client, handles: Arc<Handles>, name: String) -> client::Result<Arc<Behind>> {
+    pub async fn start(
+        client: Client,
+        handles: Arc<Handles>,
+        name: String,
+    ) -> client::Result<Arc<WriteBehindSender>> {
         let holder = client.begin_delegations(name.clone()).await?;
-        let behind = Arc::new(Behind {
+        let sender = Arc::new(WriteBehindSender {
             client,
             handles,
             name,
@@ -122,7 +126,7 @@ impl Behind {
             refused: Mutex::default(),
             requesting: Default::default(),
             early_task: Default::default(),
-            early: Mutex::default(),
+            predictor: Mutex::default(),
             wake: Notify::new(),
             progress: Notify::new(),
             contents: NewContents::default(),
@@ -130,10 +134,10 @@ impl Behind {
             is_lost: AtomicBool::new(false),
             is_ending: AtomicBool::new(false),
         });
-        behind.reserve_numbers().await?;
-        tokio::spawn(behind.clone().send_changes());
-        tokio::spawn(behind.clone().renew());
-        Ok(behind)
+        sender.reserve_numbers().await?;
+        tokio::spawn(sender.clone().send_changes());
+        tokio::spawn(sender.clone().renew());
+        Ok(sender)
     }
 
     /// The time, as the core counts it.
@@ -147,8 +151,8 @@ impl Behind {
     }
 
     /// Predicts which directories to request.
-    pub fn early(&self) -> MutexGuard<'_, EarlyRequests> {
-        self.early.lock().expect("never poisoned")
+    pub fn predictor(&self) -> MutexGuard<'_, DelegationPredictor> {
+        self.predictor.lock().expect("never poisoned")
     }
 
     fn holder(&self) -> ClientId {
@@ -186,8 +190,8 @@ impl Behind {
                 None => drop(tokio::time::timeout(TICK, self.wake.notified()).await),
             }
             if self.core().numbers_left() < NUMBERS_LOW {
-                let behind = self.clone();
-                tokio::spawn(async move { behind.reserve_numbers().await });
+                let sender = self.clone();
+                tokio::spawn(async move { sender.reserve_numbers().await });
             }
         }
     }
@@ -200,7 +204,7 @@ impl Behind {
             Ok(_) => {
                 *removed_since = None;
                 let named = self.core().answered();
-                named.into_iter().for_each(|file| self.is_named(file));
+                named.into_iter().for_each(|file| self.on_named(file));
                 return self.progress.notify_waiters();
             }
             Err(error) => error,
@@ -220,7 +224,7 @@ impl Behind {
     }
 
     /// A new file has got its name: from now on it is like others.
-    fn is_named(&self, named: Named) {
+    fn on_named(&self, named: Named) {
         if named.is_open {
             self.forget_chunk(named.file);
         }
@@ -329,7 +333,7 @@ impl Behind {
     }
 
     /// A closed file cannot be written: its program has seen no error. Later changes must not be sent without it.
-    fn fails(&self, file: FileId, error: &Error) {
+    fn on_write_failed(&self, file: FileId, error: &Error) {
         let (changes, oldest) = {
             let mut core = self.core();
             let unsent = core.unsent(self.now());
@@ -387,7 +391,7 @@ impl Behind {
     }
 
     /// Waits until the masters have all changes that concern these inodes.
-    pub async fn settle(&self, inodes: &[FileId]) -> Outcome<()> {
+    pub async fn send_for(&self, inodes: &[FileId]) -> Outcome<()> {
         let (last, losses) = {
             let core = self.core();
             if !inodes.iter().any(|inode| core.is_pending(*inode)) {
@@ -437,7 +441,7 @@ impl Behind {
                 return;
             }
             self.request_delegation(directory, false).await;
-            self.early().others(directory, Instant::now())
+            self.predictor().others(directory, Instant::now())
         };
         if let Some(others) = others {
             tokio::spawn(self.clone().request_others(directory, others));
@@ -554,13 +558,13 @@ impl Behind {
                 taken = take().0;
             }
         } else if left < FILES_LOW && self.reserving.try_lock().is_ok() {
-            let (behind, policy) = (self.clone(), policy.clone());
+            let (sender, policy) = (self.clone(), policy.clone());
             tokio::spawn(async move {
-                let _alone = behind.reserving.lock().await;
-                let has = behind.files.lock().expect("never poisoned").get(&policy).map_or(0, VecDeque::len);
+                let _alone = sender.reserving.lock().await;
+                let has = sender.files.lock().expect("never poisoned").get(&policy).map_or(0, VecDeque::len);
                 if has < FILES_LOW {
                     // If this fails, the next program that needs a file tries again.
-                    let _ = behind.reserve_files(directory, &policy).await;
+                    let _ = sender.reserve_files(directory, &policy).await;
                 }
             });
         }
@@ -616,7 +620,7 @@ impl Behind {
     /// Sends the bytes of a closed file. Its name follows when all replicas have them.
     pub fn finish_file(self: &Arc<Self>, file: FileId) {
         let Some(open) = self.handles.get(file) else { return };
-        let behind = self.clone();
+        let sender = self.clone();
         client::begin(&tokio::runtime::Handle::current(), async move {
             // As long as this task waits for them.
             let _persistent = open.persist();
@@ -633,15 +637,15 @@ impl Behind {
                     Err(error) => Err(error),
                 };
                 if let Ok(Some(length)) = length {
-                    behind.core().durable(file, length);
-                    return behind.wake.notify_one();
+                    sender.core().durable(file, length);
+                    return sender.wake.notify_one();
                 }
-                let after = behind.core().failed(file, length.is_err());
+                let after = sender.core().failed(file, length.is_err());
                 match (after, length) {
                     (AfterFailure::SendAgain, _) => {
                         tracing::warn!(%file, "a closed file is not confirmed yet; trying again");
                     }
-                    (AfterFailure::Lost, Err(error)) => return behind.fails(file, &error),
+                    (AfterFailure::Lost, Err(error)) => return sender.on_write_failed(file, &error),
                     _ => return,
                 }
             }
@@ -660,7 +664,7 @@ impl Behind {
                 let now = self.now();
                 self.core().discard(file, now);
             }
-            let _ = tokio::time::timeout(FAREWELL, self.send_all()).await;
+            let _ = tokio::time::timeout(END_WAIT, self.send_all()).await;
         }
         if sent.is_err() && self.check().is_ok() {
             let (changes, oldest) = self.core().unsent(self.now());
@@ -671,7 +675,7 @@ impl Behind {
             // Otherwise, the masters would drop changes that are on their way.
             self.is_ending.store(true, Ordering::Release);
             let end = self.client.delegation(DelegationRequest::End { holder: self.holder() });
-            let _ = tokio::time::timeout(FAREWELL, end).await;
+            let _ = tokio::time::timeout(END_WAIT, end).await;
         }
         sent
     }

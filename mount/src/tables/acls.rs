@@ -28,7 +28,7 @@ struct State {
 struct Lists {
     /// A bit for each of `ACL_XATTRS`, as in `Attr::device`.
     bits: u32,
-    is_let_go: bool,
+    is_forgotten: bool,
 }
 
 fn bit(name: &[u8]) -> u32 {
@@ -43,7 +43,7 @@ impl Acls {
         match attr.device & !(OVERWRITING | DESCRIBED) {
             0 => drop(state.inodes.remove(&file)),
             bits if matches!(attr.kind, FileKind::File | FileKind::Directory) => {
-                state.inodes.insert(file, Lists { bits, is_let_go: false });
+                state.inodes.insert(file, Lists { bits, is_forgotten: false });
             }
             _ => {}
         }
@@ -60,10 +60,10 @@ impl Acls {
     pub fn forget(&self, file: FileId) {
         let mut state = self.0.lock().expect("never poisoned");
         if let Some(lists) = state.inodes.get_mut(&file) {
-            lists.is_let_go = true;
+            lists.is_forgotten = true;
         }
         if state.inodes.len() >= CLEANUP_FROM.max(2 * state.cleaned) {
-            state.inodes.retain(|_, lists| !lists.is_let_go);
+            state.inodes.retain(|_, lists| !lists.is_forgotten);
             state.cleaned = state.inodes.len();
         }
     }

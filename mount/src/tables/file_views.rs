@@ -3,7 +3,7 @@
 
 use crate::kernel::attr::times;
 use crate::kernel::errno::Outcome;
-use crate::operations::invalidation::Told;
+use crate::operations::invalidation::KernelAttr;
 use crate::state::Mount;
 use bytes::Bytes;
 use client::file_view::{Action, Age, FileView, Measured, Overwrite, Showing, Version, WritePath};
@@ -132,16 +132,16 @@ impl Mount {
     }
 
     /// Gives attributes the length that the kernel gets now.
-    pub fn with_kernel_length(&self, mut told: Told) -> Told {
-        if told.attr.kind == FileKind::File {
-            let (ino, found) = (self.ino(told.attr.file), measured(&told.attr, told.age));
+    pub fn with_kernel_length(&self, mut stat: KernelAttr) -> KernelAttr {
+        if stat.attr.kind == FileKind::File {
+            let (ino, found) = (self.ino(stat.attr.file), measured(&stat.attr, stat.age));
             let answer =
                 self.kernel_inodes.view_or_new(ino, found.length, |view| view.answer(boot_time(), &found));
             if let Some(answer) = answer {
-                (told.attr.length, told.is_exact) = (answer.length, told.is_exact && answer.may_keep);
+                (stat.attr.length, stat.is_exact) = (answer.length, stat.is_exact && answer.may_keep);
             }
         }
-        told
+        stat
     }
 
     /// Whether the kernel can get these attributes as they are.
@@ -168,8 +168,8 @@ impl Mount {
     }
 
     /// Has the kernel know the latest length of a file, before `stat` is answered.
-    pub async fn show_length(&self, told: &Told) {
-        let (file, found) = (told.attr.file, measured(&told.attr, told.age));
+    pub async fn show_length(&self, stat: &KernelAttr) {
+        let (file, found) = (stat.attr.file, measured(&stat.attr, stat.age));
         if self.kernel_inodes.view(self.ino(file), |view| view.needs_showing(&found)) == Some(true) {
             self.show(file, Showing::of_length(), false).await;
         }

@@ -8,8 +8,8 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicI32, Ordering};
 use std::sync::{Arc, Mutex};
 
-/// Bound of `Handles::habit`: after this many new files of the other kind, the prediction changes.
-const HABIT_MAX: i32 = 4;
+/// Bound of `Handles::data_votes`: after this many new files of the other kind, the prediction changes.
+const VOTES_MAX: i32 = 4;
 
 /// All open files and directories.
 #[derive(Default)]
@@ -18,7 +18,7 @@ pub struct Handles {
     directories: Mutex<HashMap<u64, Arc<Listing>>>,
     pub early_reads: EarlyReads,
     /// How many more of the last new files got data than stayed empty.
-    habit: AtomicI32,
+    data_votes: AtomicI32,
 }
 
 struct Open {
@@ -65,7 +65,7 @@ impl Handles {
     }
 
     /// A handle is new, or was told of an error: it knows the errors up to now.
-    pub fn knows_errors(&self, file: FileId, handle: u64) {
+    pub fn mark_errors_known(&self, file: FileId, handle: u64) {
         if let Some(open) = self.files.lock().expect("never poisoned").get_mut(&file) {
             let known = open.file.known_errors();
             if known != KnownErrors::default() {
@@ -104,7 +104,7 @@ impl Handles {
 
     /// Predicts whether a new file will soon get data, as most of the last ones did.
     pub fn expects_bytes(&self) -> bool {
-        self.habit.load(Ordering::Relaxed) > 0
+        self.data_votes.load(Ordering::Relaxed) > 0
     }
 
     /// The file, if it is open.
@@ -124,8 +124,8 @@ impl Handles {
         self.early_reads.forget(file);
         if open.is_new {
             let step = if open.file.has_bytes() { 1 } else { -1 };
-            let habit = self.habit.load(Ordering::Relaxed) + step;
-            self.habit.store(habit.clamp(-HABIT_MAX, HABIT_MAX), Ordering::Relaxed);
+            let data_votes = self.data_votes.load(Ordering::Relaxed) + step;
+            self.data_votes.store(data_votes.clamp(-VOTES_MAX, VOTES_MAX), Ordering::Relaxed);
         }
         if !open.is_pinned {
             files.remove(&file);

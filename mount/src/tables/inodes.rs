@@ -39,7 +39,7 @@ impl KernelInodes {
 
     /// The kernel has forgotten so many of these answers.
     pub fn forget(&self, ino: INodeNo, answers: u64) {
-        self.let_go(ino, |inode| inode.answers = inode.answers.saturating_sub(answers));
+        self.release(ino, |inode| inode.answers = inode.answers.saturating_sub(answers));
     }
 
     /// Whether the kernel can know an inode, now or soon.
@@ -71,7 +71,7 @@ impl KernelInodes {
     }
 
     pub fn remove_handle(&self, ino: INodeNo, is_writer: bool) {
-        self.let_go(ino, |inode| inode.view.iter_mut().for_each(|view| view.remove_handle(is_writer)));
+        self.release(ino, |inode| inode.view.iter_mut().for_each(|view| view.remove_handle(is_writer)));
     }
 
     /// The turn of a file, if it is open.
@@ -79,7 +79,7 @@ impl KernelInodes {
         self.all().get(&ino.0)?.turn.clone()
     }
 
-    fn let_go(&self, ino: INodeNo, how: impl FnOnce(&mut Inode)) {
+    fn release(&self, ino: INodeNo, how: impl FnOnce(&mut Inode)) {
         let mut inodes = self.all();
         let Some(inode) = inodes.get_mut(&ino.0) else { return };
         how(inode);

@@ -2,7 +2,7 @@
 //! asks again to check permissions, or to answer `stat`. A call may see what was there after it began, so the first answer
 //! is right for all of it.
 
-use crate::operations::invalidation::Told;
+use crate::operations::invalidation::KernelAttr;
 use common::FileId;
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -12,32 +12,32 @@ use std::time::{Duration, Instant};
 const ONE_CALL: Duration = Duration::from_millis(1);
 /// Maximum number of remembered threads. With more, all are forgotten.
 const THREADS_MAX: usize = 1024;
-/// The last changes are remembered for files together whose numbers have the same rest.
-const CHANGES: usize = 64;
+/// Times of changes are kept in this many buckets, by file id modulo this number.
+const BUCKETS: usize = 64;
 
 /// The last answer to each thread, if the kernel may not keep it.
 #[derive(Default)]
-pub struct SameCall(Mutex<Answers>);
+pub struct RepeatedGetattr(Mutex<Answers>);
 
 #[derive(Default)]
 struct Answers {
-    threads: HashMap<u32, (Told, Instant)>,
+    threads: HashMap<u32, (KernelAttr, Instant)>,
     changed: HashMap<usize, Instant>,
 }
 
-fn rest(file: FileId) -> usize {
-    file.0 as usize % CHANGES
+fn bucket(file: FileId) -> usize {
+    file.0 as usize % BUCKETS
 }
 
-impl SameCall {
+impl RepeatedGetattr {
     /// A thread is about to get these attributes, for which it asked at this time.
-    pub fn tell(&self, (thread, asked): (u32, Instant), told: Told) {
+    pub fn record(&self, (thread, asked): (u32, Instant), stat: KernelAttr) {
         // All programs of another PID namespace have the number 0.
         if thread == 0 {
             return;
         }
         let mut answers = self.0.lock().expect("never poisoned");
-        if answers.changed.get(&rest(told.attr.file)).is_some_and(|changed| *changed >= asked) {
+        if answers.changed.get(&bucket(stat.attr.file)).is_some_and(|changed| *changed >= asked) {
             // The kernel ignores them if they are older than a change by another thread, but would take them for the answer to
             // a later question.
             return;
@@ -45,21 +45,21 @@ impl SameCall {
         if answers.threads.len() >= THREADS_MAX {
             answers.threads.clear();
         }
-        answers.threads.insert(thread, (told, Instant::now()));
+        answers.threads.insert(thread, (stat, Instant::now()));
     }
 
     /// A program has changed a file.
     pub fn forget(&self, file: FileId) {
         let mut answers = self.0.lock().expect("never poisoned");
-        answers.threads.retain(|_, (told, _)| told.attr.file != file);
-        answers.changed.insert(rest(file), Instant::now());
+        answers.threads.retain(|_, (stat, _)| stat.attr.file != file);
+        answers.changed.insert(bucket(file), Instant::now());
     }
 
     /// The next request of a thread. If it is for the same attributes, returns them.
-    pub fn next(&self, thread: u32, wanted: Option<FileId>) -> Option<Told> {
+    pub fn next(&self, thread: u32, wanted: Option<FileId>) -> Option<KernelAttr> {
         let threads = &mut self.0.lock().expect("never poisoned").threads;
-        let (told, at) = if threads.is_empty() { None } else { threads.remove(&thread) }?;
-        (wanted == Some(told.attr.file) && at.elapsed() < ONE_CALL).then_some(told)
+        let (stat, at) = if threads.is_empty() { None } else { threads.remove(&thread) }?;
+        (wanted == Some(stat.attr.file) && at.elapsed() < ONE_CALL).then_some(stat)
     }
 }
 
@@ -70,16 +70,16 @@ mod tests {
 
     #[test]
     fn answers_from_before_a_change_are_not_repeated() {
-        let (same_call, told) = (SameCall::default(), Told::exact(ATTR, 1));
+        let (repeated_getattr, stat) = (RepeatedGetattr::default(), KernelAttr::exact(ATTR, 1));
         let asked = Instant::now();
-        same_call.tell((7, asked), told.clone());
-        same_call.forget(ATTR.file);
-        assert!(same_call.next(7, Some(ATTR.file)).is_none(), "another thread has changed the file");
-        same_call.tell((7, asked), told.clone());
-        assert!(same_call.next(7, Some(ATTR.file)).is_none(), "the answer was late");
+        repeated_getattr.record((7, asked), stat.clone());
+        repeated_getattr.forget(ATTR.file);
+        assert!(repeated_getattr.next(7, Some(ATTR.file)).is_none(), "another thread has changed the file");
+        repeated_getattr.record((7, asked), stat.clone());
+        assert!(repeated_getattr.next(7, Some(ATTR.file)).is_none(), "the answer was late");
         let start = Instant::now();
         while Instant::now() == start {}
-        same_call.tell((7, Instant::now()), told);
-        assert!(same_call.next(7, Some(FileId(ATTR.file.0 + 1))).is_none(), "another file");
+        repeated_getattr.record((7, Instant::now()), stat);
+        assert!(repeated_getattr.next(7, Some(FileId(ATTR.file.0 + 1))).is_none(), "another file");
     }
 }

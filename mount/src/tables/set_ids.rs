@@ -9,7 +9,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// With more files than this, those that the kernel has forgotten are removed.
-const LET_GO_MAX: usize = 4096;
+const CLEANUP_FROM: usize = 4096;
 
 #[derive(Default)]
 pub struct SetIds {
@@ -22,7 +22,7 @@ pub struct SetIds {
 
 struct KnownMode {
     mode: u32,
-    is_let_go: bool,
+    is_forgotten: bool,
 }
 
 /// The mode of a file after a write by a program without `CAP_FSETID`, or after a change of its owner; none
@@ -39,7 +39,7 @@ impl SetIds {
     pub fn record_mode(&self, file: FileId, mode: u32) {
         if without(mode).is_some() {
             let mut modes = self.modes.lock().expect("never poisoned");
-            modes.insert(file, KnownMode { mode, is_let_go: false });
+            modes.insert(file, KnownMode { mode, is_forgotten: false });
             self.count.store(modes.len(), Ordering::Release);
         } else if self.count.load(Ordering::Acquire) > 0 {
             let mut modes = self.modes.lock().expect("never poisoned");
@@ -54,11 +54,11 @@ impl SetIds {
             return;
         }
         let mut modes = self.modes.lock().expect("never poisoned");
-        if let Some(told) = modes.get_mut(&file) {
-            told.is_let_go = true;
+        if let Some(known) = modes.get_mut(&file) {
+            known.is_forgotten = true;
         }
-        if modes.len() > LET_GO_MAX {
-            modes.retain(|_, told| !told.is_let_go);
+        if modes.len() > CLEANUP_FROM {
+            modes.retain(|_, known| !known.is_forgotten);
             self.count.store(modes.len(), Ordering::Release);
         }
     }
@@ -68,7 +68,7 @@ impl SetIds {
         if self.count.load(Ordering::Acquire) == 0 {
             return None;
         }
-        self.modes.lock().expect("never poisoned").get(&file).and_then(|told| without(told.mode))
+        self.modes.lock().expect("never poisoned").get(&file).and_then(|known| without(known.mode))
     }
 }
 
@@ -101,7 +101,7 @@ mod tests {
         ids.record_mode(file, 0o4755);
         ids.forget(file);
         assert_eq!(ids.mode_without_set_ids(file), Some(0o755));
-        for n in 0..=LET_GO_MAX as u64 {
+        for n in 0..=CLEANUP_FROM as u64 {
             ids.record_mode(FileId(100 + n), 0o4755);
         }
         ids.forget(FileId(100));
