@@ -18,7 +18,7 @@ use client::write_behind::NewNode;
 use client::{Attr, Changes, FileKind, Gathered, KnownErrors, Owner, SetTime, begin, boot_time};
 use common::wire::client_master::{ACL_XATTRS, ExpectedKind};
 use common::wire::path::inode_path;
-use common::{LockRange, Lockable};
+use common::{FileId, LockRange, Lockable};
 use fuser::{
     BsdFileFlags, CopyFileRangeFlags, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, InitFlags,
     KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
@@ -172,7 +172,7 @@ impl Dispatcher {
             if check_wanted().is_ok() {
                 let place = (parent, name);
                 mount.known_names.remove(&place);
-                mount.client.has_removed(&(mount.id(parent), place.1));
+                mount.client.has_removed(&place);
             }
             Ok(())
         });
@@ -213,8 +213,8 @@ impl Mount {
     }
 
     /// The permission bits of a new inode. If it inherits an access control list, that applies in place of the umask.
-    fn new_mode(&self, parent: INodeNo, mode: u32, umask: u32) -> u32 {
-        let inherits = self.acls.as_ref().is_some_and(|acls| acls.are_inherited(self.id(parent)));
+    fn new_mode(&self, parent: FileId, mode: u32, umask: u32) -> u32 {
+        let inherits = self.acls.as_ref().is_some_and(|acls| acls.are_inherited(parent));
         if inherits { mode & 0o7777 } else { mode & !umask & 0o7777 }
     }
 }
@@ -255,6 +255,7 @@ impl Filesystem for Dispatcher {
     }
 
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let parent = self.mount.id(parent);
         let timing = self.time(req, Op::Lookup);
         let (name, thread) = (name.as_bytes().to_vec(), req.pid());
         let caller = (thread, Instant::now());
@@ -273,9 +274,12 @@ impl Filesystem for Dispatcher {
     }
 
     fn forget(&self, _req: &Request, ino: INodeNo, nlookup: u64) {
+        let ino = self.mount.id(ino);
         self.mount.kernel_inodes.forget(ino, nlookup);
-        self.mount.known_names.forget(ino, || self.mount.kernel_inodes.contains(ino));
-        let id = self.mount.id(ino);
+        self.mount
+            .known_names
+            .forget(ino, || ino == self.mount.root || self.mount.kernel_inodes.contains(ino));
+        let id = ino;
         self.mount.set_ids.forget(id);
         if let Some(acls) = &self.mount.acls {
             acls.forget(id);
@@ -283,7 +287,8 @@ impl Filesystem for Dispatcher {
     }
 
     fn getattr(&self, req: &Request, ino: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
-        let (timing, id) = (self.time(req, Op::Getattr), self.mount.id(ino));
+        let ino = self.mount.id(ino);
+        let (timing, id) = (self.time(req, Op::Getattr), ino);
         // The length of a file to which a program here writes changes all the time.
         let again = self.mount.repeated_getattr.next(req.pid(), Some(id));
         let again = again
@@ -295,7 +300,7 @@ impl Filesystem for Dispatcher {
         self.spawn(timing, async move |mount| {
             let here = mount.clone();
             let found = caller.finish(async move { here.stat_for_kernel(ino).await }, drop);
-            let found = match ino {
+            let found = match mount.ino(ino) {
                 INodeNo::ROOT => timeout(ROOT_WAIT, found).await,
                 _ => Ok(found.await),
             };
@@ -305,7 +310,7 @@ impl Filesystem for Dispatcher {
                     Some(attr) => reply.attr(&Duration::ZERO, &attr),
                     None => reply.error(Errno::ESTALE.into()),
                 },
-                Ok(Err(e)) if ino != INodeNo::ROOT || e != Errno::EIO => reply.error(e.into()),
+                Ok(Err(e)) if ino != mount.root || e != Errno::EIO => reply.error(e.into()),
                 _ => {
                     let last = mount.root_attr.lock().expect("never poisoned").clone();
                     reply.attr(&Duration::ZERO, &mount.answer(None, &KernelAttr::inexact(last)).0);
@@ -333,6 +338,7 @@ impl Filesystem for Dispatcher {
         kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
+        let ino = self.mount.id(ino);
         let timing = self.time(req, Op::Setattr);
         let (atime, mtime) = match (set_time(atime), set_time(mtime)) {
             (Ok(atime), Ok(mtime)) => (atime, mtime),
@@ -344,7 +350,7 @@ impl Filesystem for Dispatcher {
             let (here, caller) = (mount.clone(), CallingProcess(thread));
             let set = async move { here.set_attr(ino, size, changes, has_right, thread).await };
             let set = caller.finish(set, drop).await;
-            mount.repeated_getattr.forget(mount.id(ino));
+            mount.repeated_getattr.forget(ino);
             if let Some(size) = size.filter(|_| set.is_ok()) {
                 mount.kernel_inodes.view(ino, |view| view.truncated(boot_time(), began, size));
             }
@@ -357,15 +363,16 @@ impl Filesystem for Dispatcher {
     }
 
     fn readlink(&self, req: &Request, ino: INodeNo, reply: ReplyData) {
+        let ino = self.mount.id(ino);
         let timing = self.time(req, Op::Readlink);
         let caller = CallingProcess(req.pid());
         self.spawn(timing, async move |mount| {
             let found = async move {
-                if let Some(own) = mount.delegated_attr(mount.id(ino)).await? {
+                if let Some(own) = mount.delegated_attr(ino).await? {
                     return Ok(own);
                 }
                 mount.flush_inode(ino).await?;
-                mount.client.lookup(&inode_path(mount.id(ino))).await.map_err(Errno::from)
+                mount.client.lookup(&inode_path(ino)).await.map_err(Errno::from)
             };
             match caller.finish(found, drop).await {
                 Ok(attr) => reply.data(&attr.target),
@@ -385,6 +392,7 @@ impl Filesystem for Dispatcher {
         maker: fuser::Owner,
         reply: ReplyEntry,
     ) {
+        let parent = self.mount.id(parent);
         let timing = self.time(req, Op::Mknod);
         let bits = self.mount.new_mode(parent, mode, umask);
         let (place, owner) = ((parent, name.as_bytes().to_vec()), owner(maker));
@@ -420,6 +428,7 @@ impl Filesystem for Dispatcher {
         maker: fuser::Owner,
         reply: ReplyEntry,
     ) {
+        let parent = self.mount.id(parent);
         let timing = self.time(req, Op::Mkdir);
         let mode = self.mount.new_mode(parent, mode, umask);
         let (place, owner) = ((parent, name.as_bytes().to_vec()), owner(maker));
@@ -438,6 +447,7 @@ impl Filesystem for Dispatcher {
     }
 
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let parent = self.mount.id(parent);
         let timing = self.time(req, Op::Unlink);
         let (place, user) = ((parent, name.as_bytes().to_vec()), user(req));
         self.remove(timing, req, reply, place, async move |mount, name| {
@@ -454,6 +464,7 @@ impl Filesystem for Dispatcher {
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let parent = self.mount.id(parent);
         let timing = self.time(req, Op::Rmdir);
         let (place, user) = ((parent, name.as_bytes().to_vec()), user(req));
         self.remove(timing, req, reply, place, async move |mount, name| {
@@ -477,6 +488,7 @@ impl Filesystem for Dispatcher {
         maker: fuser::Owner,
         reply: ReplyEntry,
     ) {
+        let parent = self.mount.id(parent);
         let timing = self.time(req, Op::Symlink);
         let (place, owner) = ((parent, name.as_bytes().to_vec()), owner(maker));
         let target = target.as_os_str().as_bytes().to_vec();
@@ -506,6 +518,8 @@ impl Filesystem for Dispatcher {
         _maker: Option<fuser::Owner>,
         reply: ReplyEmpty,
     ) {
+        let parent = self.mount.id(parent);
+        let newparent = self.mount.id(newparent);
         let timing = self.time(req, Op::Rename);
         let (old, new) = ((parent, name.as_bytes().to_vec()), (newparent, newname.as_bytes().to_vec()));
         let (here, caller, user) = (self.mount.clone(), CallingProcess(req.pid()), user(req));
@@ -531,6 +545,8 @@ impl Filesystem for Dispatcher {
     }
 
     fn link(&self, req: &Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
+        let ino = self.mount.id(ino);
+        let newparent = self.mount.id(newparent);
         let timing = self.time(req, Op::Link);
         let (place, caller) = ((newparent, newname.as_bytes().to_vec()), (req.pid(), Instant::now()));
         self.spawn(timing, async move |mount| {
@@ -544,6 +560,7 @@ impl Filesystem for Dispatcher {
     }
 
     fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
+        let ino = self.mount.id(ino);
         let timing = self.time(req, Op::Open);
         // A handle that can only read has nothing to flush at its close, but the close also releases locks.
         let reads = flags.0 & libc::O_ACCMODE == libc::O_RDONLY && !self.mount.locks_everywhere;
@@ -553,11 +570,10 @@ impl Filesystem for Dispatcher {
             let (opens, unused, handle) = (mount.clone(), mount.clone(), mount.new_handle(flags.0));
             let opened = async move {
                 opens.open(ino, handle, flags, thread).await?;
-                opens.handles.mark_errors_known(opens.id(ino), handle.0);
+                opens.handles.mark_errors_known(ino, handle.0);
                 Ok(())
             };
-            match CallingProcess(thread).finish(opened, move |()| unused.close(unused.id(ino), handle)).await
-            {
+            match CallingProcess(thread).finish(opened, move |()| unused.close(ino, handle)).await {
                 Ok(()) => reply.opened(handle, close | mount.page_flags(flags.0, false)),
                 Err(e) => reply.error(e.into()),
             }
@@ -576,6 +592,7 @@ impl Filesystem for Dispatcher {
         maker: fuser::Owner,
         reply: ReplyCreate,
     ) {
+        let parent = self.mount.id(parent);
         let timing = self.time(req, Op::Create);
         let mode = self.mount.new_mode(parent, mode, umask);
         let (name, owner) = (name.as_bytes().to_vec(), owner(maker));
@@ -627,6 +644,7 @@ impl Filesystem for Dispatcher {
         lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
+        let ino = self.mount.id(ino);
         let timing = self.time(req, Op::Read);
         if let Err(e) = self.mount.locks.check(fh.0) {
             return reply.error(e.into());
@@ -635,7 +653,7 @@ impl Filesystem for Dispatcher {
         if lock_owner.is_none() {
             self.mount.kernel_inodes.view(ino, FileView::begin_fill);
         }
-        let wanted = read_dispatch::ReadRequest { ino, offset, size, caller: CallingProcess(req.pid()) };
+        let wanted = read_dispatch::ReadRequest { id: ino, offset, size, caller: CallingProcess(req.pid()) };
         self.reads.answer(wanted, TimedReply(reply, timing));
     }
 
@@ -651,6 +669,7 @@ impl Filesystem for Dispatcher {
         lock_owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
+        let ino = self.mount.id(ino);
         let timing = self.time(req, Op::Write);
         if let Err(e) = self.mount.locks.check(fh.0) {
             return reply.error(e.into());
@@ -661,7 +680,7 @@ impl Filesystem for Dispatcher {
         if let Some(sender) = &self.mount.sender {
             // The masters choose the place of what is appended.
             let offset = if flags.0 & libc::O_APPEND == 0 { offset } else { u64::MAX };
-            sender.contents.written(self.mount.id(ino), offset, data);
+            sender.contents.written(ino, offset, data);
         }
         // The kernel names a lock owner only if the data comes straight from a program. What it writes back from mappings
         // changes nothing that it knows.
@@ -673,7 +692,7 @@ impl Filesystem for Dispatcher {
         let has_right = !write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
         let can_overwrite = path == WritePath::Direct && flags.0 & libc::O_APPEND == 0;
         let must_wait = can_overwrite && self.mount.has_pages_from(ino, offset)
-            || !has_right && self.mount.set_ids.mode_without_set_ids(self.mount.id(ino)).is_some();
+            || !has_right && self.mount.set_ids.mode_without_set_ids(ino).is_some();
         let gathered = if must_wait { Gathered::Not } else { self.mount.gather(ino, offset, data, flags) };
         match gathered {
             Gathered::Taken => match writing.and_then(Writing::written) {
@@ -701,7 +720,7 @@ impl Filesystem for Dispatcher {
                         if let Some(overwriting) = &mut overwriting {
                             overwriting.drop_pages().await;
                         }
-                        written.inspect_err(|_| mount.forget_contents(mount.id(ino)))
+                        written.inspect_err(|_| mount.forget_contents(ino))
                     };
                     give_written(reply, writing, caller.finish(written, drop).await.map(|()| len)).await;
                 });
@@ -710,10 +729,11 @@ impl Filesystem for Dispatcher {
     }
 
     fn flush(&self, req: &Request, ino: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
+        let ino = self.mount.id(ino);
         let timing = self.time(req, Op::Flush);
         // Checked before anything is sent: if locks were lost, this discards what was written under them.
         let checked = self.mount.locks.check(fh.0);
-        let file = self.mount.id(ino);
+        let file = ino;
         let locked = self.mount.locks.has_locked(Lockable { file, flock: false }, owner.0);
         let known = self.mount.errors_before_close(file, fh);
         if !locked && checked.is_ok() {
@@ -753,8 +773,9 @@ impl Filesystem for Dispatcher {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
+        let ino = self.mount.id(ino);
         let timing = self.time(req, Op::Release);
-        let file = self.mount.id(ino);
+        let file = ino;
         if !self.mount.locks.knows(file, fh.0) && self.mount.has_unsent_name(file) {
             let sender = match self.mount.is_written_since_close(file) {
                 true => self.mount.closes_later(file),
@@ -804,9 +825,10 @@ impl Filesystem for Dispatcher {
         pid: u32,
         reply: ReplyLock,
     ) {
+        let ino = self.mount.id(ino);
         let timing = self.time(req, Op::Getlk);
         let caller = CallingProcess(req.pid());
-        let (file, kind) = (self.mount.id(ino), LockKind::Fcntl);
+        let (file, kind) = (ino, LockKind::Fcntl);
         let range = LockRange { first: start, last: end, exclusive: typ == libc::F_WRLCK };
         let wanted = LockRequest { file, kind, range, owner: lock_owner.0, handle: fh.0, pid };
         let locked = self.mount.clone();
@@ -835,9 +857,10 @@ impl Filesystem for Dispatcher {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
+        let ino = self.mount.id(ino);
         let timing = self.time(req, Op::Setlk);
         let caller = CallingProcess(req.pid());
-        let (file, kind) = (self.mount.id(ino), caller.kind_of_lock(start, end));
+        let (file, kind) = (ino, caller.kind_of_lock(start, end));
         if typ == libc::F_UNLCK {
             let owner = lock_owner.0;
             return self.empty(timing, req, reply, async move |mount| {
@@ -856,6 +879,7 @@ impl Filesystem for Dispatcher {
     }
 
     fn fsync(&self, req: &Request, ino: INodeNo, fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
+        let ino = self.mount.id(ino);
         let timing = self.time(req, Op::Fsync);
         if let Err(e) = self.mount.locks.check(fh.0) {
             return reply.error(e.into());
@@ -868,13 +892,15 @@ impl Filesystem for Dispatcher {
     }
 
     fn opendir(&self, req: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
+        let ino = self.mount.id(ino);
         let _timing = self.time(req, Op::Opendir);
         let handle = self.mount.new_handle(libc::O_RDONLY);
-        self.mount.handles.open_directory(handle.0, self.mount.id(ino));
+        self.mount.handles.open_directory(handle.0, ino);
         reply.opened(handle, FopenFlags::empty());
     }
 
     fn readdir(&self, req: &Request, ino: INodeNo, fh: FileHandle, offset: u64, mut reply: ReplyDirectory) {
+        let ino = self.mount.id(ino);
         let timing = self.time(req, Op::Readdir);
         let caller = CallingProcess(req.pid());
         self.spawn(timing, async move |mount| {
@@ -911,6 +937,7 @@ impl Filesystem for Dispatcher {
         offset: u64,
         mut reply: ReplyDirectoryPlus,
     ) {
+        let ino = self.mount.id(ino);
         let timing = self.time(req, Op::Readdirplus);
         let caller = CallingProcess(req.pid());
         self.spawn(timing, async move |mount| {
@@ -931,7 +958,7 @@ impl Filesystem for Dispatcher {
             };
             let (began, given, mut fitted, mut sent) = (Instant::now(), entries.len(), 0, vec![]);
             for Listed { next, name, stat, is_current } in entries {
-                let (place, id) = ((ino, name), mount.ino(stat.attr.file));
+                let (place, id) = ((ino, name), stat.attr.file);
                 mount.kernel_inodes.tell(id);
                 let (attr, ttls) = match is_current {
                     true => mount.answer(stat.is_exact.then_some(&place), &stat),
@@ -944,7 +971,7 @@ impl Filesystem for Dispatcher {
                 }
                 fitted += 1;
                 if is_current {
-                    mount.known_names.tell(&place, &attr);
+                    mount.known_names.tell(&place, id, &attr);
                     sent.push((place, stat.attr));
                 }
             }
@@ -1007,6 +1034,7 @@ impl Filesystem for Dispatcher {
         _position: u32,
         reply: ReplyEmpty,
     ) {
+        let ino = self.mount.id(ino);
         let timing = self.time(req, Op::Setxattr);
         let (name, value) = (name.as_bytes().to_vec(), value.to_vec());
         if !self.mount.has_xattr(&name) {
@@ -1018,7 +1046,7 @@ impl Filesystem for Dispatcher {
                 mount.clear_foreign_set_gid(ino, thread, gid).await?;
             }
             if mount.set_mode_for_acl(ino, &name, &value, thread).await? {
-                mount.repeated_getattr.forget(mount.id(ino));
+                mount.repeated_getattr.forget(ino);
                 return Ok(());
             }
             let there = match flags {
@@ -1031,6 +1059,7 @@ impl Filesystem for Dispatcher {
     }
 
     fn getxattr(&self, req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
+        let ino = self.mount.id(ino);
         let timing = self.time(req, Op::Getxattr);
         let name = name.as_bytes().to_vec();
         if name == IDENTITY_XATTR.as_bytes() {
@@ -1045,7 +1074,7 @@ impl Filesystem for Dispatcher {
             let is_known = name == CAPABILITY || name.starts_with(b"system.");
             return reply.error(if is_known { Errno::ENODATA } else { Errno::EOPNOTSUPP }.into());
         }
-        if self.mount.acls.as_ref().is_some_and(|acls| acls.lacks(self.mount.id(ino), &name)) {
+        if self.mount.acls.as_ref().is_some_and(|acls| acls.lacks(ino, &name)) {
             return reply.error(Errno::ENODATA.into());
         }
         let caller = CallingProcess(req.pid());
@@ -1060,6 +1089,7 @@ impl Filesystem for Dispatcher {
     }
 
     fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
+        let ino = self.mount.id(ino);
         let timing = self.time(req, Op::Listxattr);
         let (caller, is_root) = (CallingProcess(req.pid()), user(req).is_none());
         self.spawn(timing, async move |mount| {
@@ -1076,6 +1106,7 @@ impl Filesystem for Dispatcher {
     }
 
     fn removexattr(&self, req: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let ino = self.mount.id(ino);
         let timing = self.time(req, Op::Removexattr);
         let name = name.as_bytes().to_vec();
         if !self.mount.has_xattr(&name) {
@@ -1100,6 +1131,7 @@ impl Filesystem for Dispatcher {
         mode: i32,
         reply: ReplyEmpty,
     ) {
+        let ino = self.mount.id(ino);
         let timing = self.time(req, Op::Fallocate);
         if let Err(e) = self.mount.locks.check(fh.0) {
             return reply.error(e.into());
@@ -1135,6 +1167,8 @@ impl Filesystem for Dispatcher {
         _flags: CopyFileRangeFlags,
         reply: ReplyWrite,
     ) {
+        let ino_in = self.mount.id(ino_in);
+        let ino_out = self.mount.id(ino_out);
         let timing = self.time(req, Op::CopyFileRange);
         if let Err(e) = self.mount.locks.check(fh_in.0).and(self.mount.locks.check(fh_out.0)) {
             return reply.error(e.into());
@@ -1167,6 +1201,7 @@ impl Filesystem for Dispatcher {
         whence: i32,
         reply: ReplyLseek,
     ) {
+        let ino = self.mount.id(ino);
         let timing = self.time(req, Op::Lseek);
         let caller = CallingProcess(req.pid());
         self.spawn(timing, async move |mount| {

@@ -29,7 +29,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Instant;
 
 /// A name in a directory.
-pub type EntryName = (INodeNo, Vec<u8>);
+pub type EntryName = (FileId, Vec<u8>);
 
 pub struct Mount {
     pub client: Client,
@@ -121,11 +121,18 @@ impl Mount {
         if id == self.root { INodeNo::ROOT } else { INodeNo(id.0) }
     }
 
-    pub fn name_in(&self, dir: INodeNo, name: &[u8]) -> Outcome<Vec<u8>> {
+    pub fn name_in(&self, dir: FileId, name: &[u8]) -> Outcome<Vec<u8>> {
         match name.len() > common::limits::NAME_BYTES_MAX {
             true => Err(Errno::ENAMETOOLONG),
-            false => Ok(entry_path(self.id(dir), name)),
+            false => Ok(entry_path(dir, name)),
         }
+    }
+
+    /// Has the kernel drop the attributes of an inode, and write back and drop its pages in a range. The length 0 stands for
+    /// all from `offset` on, and a negative offset for none.
+    pub async fn drop_pages(&self, id: FileId, offset: i64, len: i64) {
+        let ino = self.ino(id);
+        self.notify_kernel(move |kernel| kernel.inval_inode(ino, offset, len)).await;
     }
 
     /// Sends a notification to the kernel. It can block until other threads of this mount have answered
@@ -138,33 +145,31 @@ impl Mount {
     }
 
     /// Removes a file's set-id bits before a write or truncation by a program that has no right to keep them.
-    pub async fn clear_set_ids(&self, ino: INodeNo, has_right: bool) -> Outcome<()> {
-        let id = self.id(ino);
+    pub async fn clear_set_ids(&self, id: FileId, has_right: bool) -> Outcome<()> {
         if let Some(left) = self.set_ids.mode_without_set_ids(id)
             && !has_right
         {
             self.send_deferred(id).await;
             let changes = Changes { mode: Some(left), ..Changes::default() };
             if self.try_set_attr_delayed(id, changes).await?.is_none() {
-                let _guard = self.at_masters(&[], &[ino]).await?;
+                let _guard = self.at_masters(&[], &[id]).await?;
                 while_wanted(self.client.change(inode_path(id), changes)).await?;
             }
             self.set_ids.record_mode(id, left);
             // After a write past its pages, the kernel would keep the mode.
-            self.drop_attr_of_open(ino);
+            self.drop_attr_of_open(id);
         }
         Ok(())
     }
 
     /// The extended attributes of a file.
-    pub async fn xattrs(&self, ino: INodeNo) -> Outcome<Vec<(Vec<u8>, Vec<u8>)>> {
-        let id = self.id(ino);
+    pub async fn xattrs(&self, id: FileId) -> Outcome<Vec<(Vec<u8>, Vec<u8>)>> {
         if self.client.lacks_xattrs(id) {
             return Ok(vec![]);
         }
         // An access control list follows the mode.
         self.send_deferred(id).await;
-        self.flush_inode(ino).await?;
+        self.flush_inode(id).await?;
         self.client.xattrs(inode_path(id)).await.map_err(Errno::from)
     }
 
@@ -172,14 +177,13 @@ impl Mount {
     /// not.
     pub async fn set_xattr(
         &self,
-        ino: INodeNo,
+        id: FileId,
         name: &[u8],
         value: Option<&[u8]>,
         there: Option<bool>,
     ) -> Outcome<()> {
-        let id = self.id(ino);
         self.send_deferred(id).await;
-        let _guard = self.at_masters(&[], &[ino]).await?;
+        let _guard = self.at_masters(&[], &[id]).await?;
         let set = while_wanted(self.client.set_xattr(inode_path(id), name, value, there)).await;
         set?;
         if let Some(acls) = self.acls.as_ref().filter(|_| value.is_some()) {
@@ -200,15 +204,14 @@ impl Mount {
     /// the user is in the inode's group. Otherwise anybody could make a program of a foreign group.
     pub async fn clear_foreign_set_gid(
         self: &Arc<Self>,
-        ino: INodeNo,
+        id: FileId,
         thread: u32,
         gid: Option<u32>,
     ) -> Outcome<()> {
-        let id = self.id(ino);
         let attr = match self.unsent_attr(id).await? {
             Some(attr) => attr,
             None => {
-                self.flush_inode(ino).await?;
+                self.flush_inode(id).await?;
                 self.client.look_up_inode(id).await?.attr
             }
         };
@@ -219,48 +222,46 @@ impl Mount {
             return Ok(());
         }
         let changes = Changes { mode: Some(attr.mode & !libc::S_ISGID), ..Changes::default() };
-        self.set_attr(ino, None, changes, true, thread).await.map(drop)
+        self.set_attr(id, None, changes, true, thread).await.map(drop)
     }
 
     /// `cp -a` and `rsync -A` give each new file an access control list that says no more than permission bits. Changes
     /// the mode instead, which can be deferred. Returns `false` if the masters have to take the list.
     pub async fn set_mode_for_acl(
         self: &Arc<Self>,
-        ino: INodeNo,
+        id: FileId,
         name: &[u8],
         value: &[u8],
         thread: u32,
     ) -> Outcome<bool> {
-        let id = self.id(ino);
         let has_none = self.acls.as_ref().is_some_and(|acls| name == ACL_XATTRS[0] && acls.lacks(id, name));
         let Some(acl) = Acl::parse(value).filter(|acl| has_none && !acl.names_others()) else {
             return Ok(false);
         };
         let Some(Attr { mode, .. }) = self.unsent_attr(id).await? else { return Ok(false) };
         let changes = Changes { mode: Some((mode & 0o7000) | u32::from(acl.mode())), ..Changes::default() };
-        self.set_attr(ino, None, changes, true, thread).await.map(|_| true)
+        self.set_attr(id, None, changes, true, thread).await.map(|_| true)
     }
 
     /// The masters may carry out a change of a name later. A delegated directory would miss that.
-    pub fn check_outcome<T>(&self, parent: INodeNo, outcome: &client::Result<T>) {
+    pub fn check_outcome<T>(&self, parent: FileId, outcome: &client::Result<T>) {
         if let (Some(sender), Err(error)) = (&self.sender, outcome)
             && !matches!(error, Error::Refused(_))
         {
-            sender.refuse(self.id(parent), false);
+            sender.refuse(parent, false);
         }
     }
 
     /// Changes attributes. Returns the new ones. With `has_right`, the file keeps its set-id bits when it is truncated.
     pub async fn set_attr(
         self: &Arc<Self>,
-        ino: INodeNo,
+        id: FileId,
         size: Option<u64>,
         mut changes: Changes,
         has_right: bool,
         thread: u32,
     ) -> Outcome<Attr> {
-        let id = self.id(ino);
-        self.clear_set_ids(ino, has_right || size.is_none()).await?;
+        self.clear_set_ids(id, has_right || size.is_none()).await?;
         // `chown` to -1 and -1 changes no owner, but removes the bits, too. It arrives as a change of
         // nothing.
         if changes.uid.is_some() || changes.gid.is_some() || size.is_none() && changes.is_nothing() {
@@ -268,7 +269,7 @@ impl Mount {
         }
         let mut at_masters = None;
         if size.is_some() {
-            at_masters = self.at_masters(&[], &[ino]).await?;
+            at_masters = self.at_masters(&[], &[id]).await?;
         } else if !changes.is_nothing()
             && let Some(changed) = self.try_set_attr_delayed(id, changes).await?
         {
@@ -290,7 +291,7 @@ impl Mount {
             }
         };
         if at_masters.is_none() {
-            at_masters = self.at_masters(&[], &[ino]).await?;
+            at_masters = self.at_masters(&[], &[id]).await?;
         }
         let _guard = at_masters;
         if changes.is_nothing() {
@@ -356,19 +357,18 @@ impl Mount {
 
     /// A name was moved here, and the kernel will move it, too. Returns whether the new name has to expire then, since no
     /// invalidation would arrive for it.
-    pub fn must_expire_renamed(&self, (parent, name): &EntryName, (newparent, newname): &EntryName) -> bool {
-        let (old, new) = ((self.id(*parent), name.clone()), (self.id(*newparent), newname.clone()));
+    pub fn must_expire_renamed(&self, old: &EntryName, new: &EntryName) -> bool {
         let is_own = |sender: &Arc<WriteBehindSender>| sender.core().holds(new.0, sender.now());
-        self.client.has_moved(&old, &new) && !self.sender.as_ref().is_some_and(is_own)
+        self.client.has_moved(old, new) && !self.sender.as_ref().is_some_and(is_own)
     }
 
     /// Gives an inode another name.
-    pub async fn link(self: &Arc<Self>, ino: INodeNo, (parent, name): EntryName) -> Outcome<Attr> {
-        let (from, to) = (inode_path(self.id(ino)), self.name_in(parent, &name)?);
-        let _guard = self.at_masters(&[(parent, &name)], &[ino]).await?;
+    pub async fn link(self: &Arc<Self>, id: FileId, (parent, name): EntryName) -> Outcome<Attr> {
+        let (from, to) = (inode_path(id), self.name_in(parent, &name)?);
+        let _guard = self.at_masters(&[(parent, &name)], &[id]).await?;
         // The masters refuse delayed changes of a file that also has a name in a directory of others.
-        self.on_linked(ino).await?;
-        let known = self.client.look_up_inode(self.id(ino)).await?;
+        self.on_linked(id).await?;
+        let known = self.client.look_up_inode(id).await?;
         if known.attr.links == 0 {
             return Err(Errno::ENOENT);
         }

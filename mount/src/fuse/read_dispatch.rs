@@ -9,7 +9,7 @@ use crate::fuse::metrics::TimedReply;
 use crate::kernel::process::CallingProcess;
 use crate::state::Mount;
 use client::{LARGE_BYTES, LocalRead, Uncached, begin};
-use fuser::INodeNo;
+use common::FileId;
 use std::cell::RefCell;
 use std::io;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ thread_local! {
 /// A read request of the kernel.
 #[derive(Clone, Copy)]
 pub struct ReadRequest {
-    pub ino: INodeNo,
+    pub id: FileId,
     pub offset: u64,
     /// In bytes.
     pub size: u32,
@@ -78,7 +78,7 @@ impl Reads {
         BUFFER.with_borrow_mut(|buffer| {
             buffer.resize(buffer.len().max(wanted.size as usize), 0);
             let out = &mut buffer[..wanted.size as usize];
-            match self.mount.read_local(wanted.ino, wanted.offset, out, uncached) {
+            match self.mount.read_local(wanted.id, wanted.offset, out, uncached) {
                 LocalRead::Read(len) => {
                     reply.data(&out[..len]);
                     Ok(())
@@ -106,7 +106,7 @@ impl Reads {
         let is_large = wanted.size as usize >= LARGE_BYTES;
         if is_large {
             let mount = self.mount.clone();
-            let placed = async move { Ok(mount.is_placed(wanted.ino, wanted.offset, wanted.size).await) };
+            let placed = async move { Ok(mount.is_placed(wanted.id, wanted.offset, wanted.size).await) };
             match wanted.caller.finish(placed, drop).await {
                 Ok(true) => return self.read_local_blocking(wanted, reply),
                 Ok(false) => {}
@@ -118,9 +118,9 @@ impl Reads {
 
     /// Answers with data that servers send.
     async fn read_remote(self: Arc<Reads>, wanted: ReadRequest, reply: TimedReply) {
-        let ReadRequest { ino, offset, size, caller } = wanted;
+        let ReadRequest { id, offset, size, caller } = wanted;
         let mount = self.mount.clone();
-        match caller.finish(async move { mount.read(ino, offset, size).await }, drop).await {
+        match caller.finish(async move { mount.read(id, offset, size).await }, drop).await {
             Ok(parts) if parts.len() == 1 => reply.data(&parts[0]),
             Ok(parts) => BUFFER.with_borrow_mut(|buffer| {
                 buffer.clear();

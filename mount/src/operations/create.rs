@@ -5,7 +5,7 @@ use crate::kernel::process::while_wanted;
 use crate::state::Mount;
 use client::{Error, ExactStat, Owner, Result};
 use common::Code;
-use fuser::INodeNo;
+use common::FileId;
 use std::collections::HashMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -55,7 +55,7 @@ impl Mount {
     /// Creates a file for a thread of a program. If `exclusive`, the file must not exist.
     pub async fn make_file(
         &self,
-        (parent, name): (INodeNo, &[u8]),
+        (parent, name): (FileId, &[u8]),
         (mode, owner): (u32, Owner),
         exclusive: bool,
         thread: u32,

@@ -10,7 +10,7 @@ use client::file_view::Age;
 use client::{Attr, ExactStat, FileKind, Gathered, KnownErrors, LocalRead, OpenFile, Uncached, boot_time};
 use common::wire::path::inode_path;
 use common::{FileId, Time};
-use fuser::{FileHandle, FopenFlags, INodeNo, OpenFlags};
+use fuser::{FileHandle, FopenFlags, OpenFlags};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -65,7 +65,7 @@ impl Mount {
         handle: FileHandle,
         other: Option<Arc<OpenFile>>,
     ) {
-        self.kernel_inodes.add_handle(self.ino(seen.attr.file), seen.attr.length);
+        self.kernel_inodes.add_handle(seen.attr.file, seen.attr.length);
         if let Some(other) = other {
             other.revalidate(None).await;
         }
@@ -76,22 +76,21 @@ impl Mount {
     /// Removes a handle of a file.
     pub fn close(&self, file: FileId, handle: FileHandle) {
         self.handles.close(file, handle.0);
-        self.kernel_inodes.remove_handle(self.ino(file), Mount::is_writer(handle));
+        self.kernel_inodes.remove_handle(file, Mount::is_writer(handle));
     }
 
-    pub fn open_file(&self, ino: INodeNo) -> Outcome<Arc<OpenFile>> {
-        self.handles.get(self.id(ino)).ok_or(Errno::EBADF)
+    pub fn open_file(&self, id: FileId) -> Outcome<Arc<OpenFile>> {
+        self.handles.get(id).ok_or(Errno::EBADF)
     }
 
     /// Opens a file for a thread of a program.
     pub async fn open(
         self: &Arc<Self>,
-        ino: INodeNo,
+        id: FileId,
         handle: FileHandle,
         flags: OpenFlags,
         thread: u32,
     ) -> Outcome<()> {
-        let id = self.id(ino);
         self.create_retries.opened(thread);
         if self.try_open_delegated(id, handle).await?.is_some() {
             return Ok(());
@@ -130,19 +129,19 @@ impl Mount {
     fn will_be_read(&self, attr: &Attr) -> bool {
         self.cache != Cache::Strict
             && attr.length <= EARLY_BYTES.into()
-            && self.kernel_inodes.view(self.ino(attr.file), |view| view.has_pages()) != Some(true)
+            && self.kernel_inodes.view(attr.file, |view| view.has_pages()) != Some(true)
     }
 
     /// Whether a file is known to be longer than this. The kernel takes a short read for the end of the file.
-    fn is_longer(&self, ino: INodeNo, length: u64) -> bool {
-        self.kernel_inodes.view(ino, |view| view.length() > length) == Some(true)
+    fn is_longer(&self, id: FileId, length: u64) -> bool {
+        self.kernel_inodes.view(id, |view| view.length() > length) == Some(true)
     }
 
     /// Reads from the disk of a store on this machine, on the calling thread.
-    pub fn read_local(&self, ino: INodeNo, offset: u64, out: &mut [u8], uncached: Uncached) -> LocalRead {
-        match self.open_file(ino) {
+    pub fn read_local(&self, id: FileId, offset: u64, out: &mut [u8], uncached: Uncached) -> LocalRead {
+        match self.open_file(id) {
             Ok(file) if self.cache != Cache::Strict => match file.try_read(offset, out, uncached) {
-                LocalRead::Read(len) if len < out.len() && self.is_longer(ino, offset + len as u64) => {
+                LocalRead::Read(len) if len < out.len() && self.is_longer(id, offset + len as u64) => {
                     LocalRead::Not
                 }
                 here => here,
@@ -152,22 +151,22 @@ impl Mount {
     }
 
     /// Whether it is known where a range is on a disk of this machine. Asks a server if necessary.
-    pub async fn is_placed(&self, ino: INodeNo, offset: u64, len: u32) -> bool {
-        match self.open_file(ino) {
+    pub async fn is_placed(&self, id: FileId, offset: u64, len: u32) -> bool {
+        match self.open_file(id) {
             Ok(file) if self.cache != Cache::Strict => file.is_placed(offset, len.into()).await,
             _ => false,
         }
     }
 
-    pub async fn read(&self, ino: INodeNo, offset: u64, len: u32) -> Outcome<Vec<Bytes>> {
-        let (file, id) = (self.open_file(ino)?, self.id(ino));
+    pub async fn read(&self, id: FileId, offset: u64, len: u32) -> Outcome<Vec<Bytes>> {
+        let file = self.open_file(id)?;
         if self.cache == Cache::Strict {
             file.revalidate(None).await;
         }
         let read = async || file.read(offset, len.into()).await.map_err(Errno::from);
         let ends_early = |parts: &[Bytes]| {
             let found: usize = parts.iter().map(Bytes::len).sum();
-            found < len as usize && self.is_longer(ino, offset + found as u64)
+            found < len as usize && self.is_longer(id, offset + found as u64)
         };
         let early = match offset {
             0 => self.handles.early_reads.take(id),
@@ -188,7 +187,7 @@ impl Mount {
             parts = read().await?;
             if ends_early(&parts) {
                 let length = file.length().await?;
-                self.kernel_inodes.view(ino, |view| view.ended_early(boot_time(), asked, length));
+                self.kernel_inodes.view(id, |view| view.ended_early(boot_time(), asked, length));
             }
         }
         Ok(parts)
@@ -196,9 +195,9 @@ impl Mount {
 
     /// Collects a write to send it later, on the thread that took it from the kernel. Most writes of a stream
     /// need no more.
-    pub fn gather(&self, ino: INodeNo, offset: u64, data: &[u8], flags: OpenFlags) -> Gathered {
+    pub fn gather(&self, id: FileId, offset: u64, data: &[u8], flags: OpenFlags) -> Gathered {
         let at_once = flags.0 & (libc::O_APPEND | libc::O_SYNC | libc::O_DSYNC | libc::O_DIRECT) != 0;
-        match self.open_file(ino) {
+        match self.open_file(id) {
             Ok(file)
                 if !at_once
                     && self.cache != Cache::Strict
@@ -216,23 +215,23 @@ impl Mount {
         }
     }
 
-    pub async fn send_gathered(&self, ino: INodeNo) -> Outcome<()> {
-        let sent = self.open_file(ino)?.send_gathered().await;
-        sent.inspect_err(|_| self.forget_contents(self.id(ino))).map_err(Errno::from)
+    pub async fn send_gathered(&self, id: FileId) -> Outcome<()> {
+        let sent = self.open_file(id)?.send_gathered().await;
+        sent.inspect_err(|_| self.forget_contents(id)).map_err(Errno::from)
     }
 
     pub async fn write(
         &self,
-        ino: INodeNo,
+        id: FileId,
         handle: FileHandle,
         offset: u64,
         data: &[u8],
         flags: OpenFlags,
     ) -> Outcome<()> {
-        let file = self.open_file(ino)?;
+        let file = self.open_file(id)?;
         self.check_lost()?;
         if self.lacks_chunk(file.file()) {
-            self.flush_inode(ino).await?;
+            self.flush_inode(id).await?;
         }
         if self.deferred_attrs.has_unsent(file.file()) {
             // The masters must get a deferred mode first, since it decides who may read the new data.
@@ -247,18 +246,18 @@ impl Mount {
         written?;
         self.on_written(file.file(), offset.saturating_add(data.len() as u64));
         if flags.0 & (libc::O_SYNC | libc::O_DSYNC) != 0 || self.cache == Cache::Strict {
-            self.sync(ino, handle).await?;
+            self.sync(id, handle).await?;
             self.flush_all().await?;
         }
         Ok(())
     }
 
     /// Copies a range between open files by reference, as far as possible. Returns the number of bytes.
-    pub async fn clone_range(&self, from: INodeNo, range: Range<u64>, to: INodeNo, at: u64) -> Outcome<u64> {
-        if self.copies_later(self.id(from), self.id(to)) {
+    pub async fn clone_range(&self, from: FileId, range: Range<u64>, to: FileId, at: u64) -> Outcome<u64> {
+        if self.copies_later(from, to) {
             return Ok(0);
         }
-        self.forget_contents(self.id(to));
+        self.forget_contents(to);
         self.flush_inode(from).await?;
         let _guard = self.at_masters(&[], &[to]).await?;
         let (from, to) = (self.open_file(from)?, self.open_file(to)?);
@@ -281,15 +280,15 @@ impl Mount {
     }
 
     /// A file is being closed. Whether nothing has to be flushed, and there are no other errors than these.
-    pub fn closes_clean(&self, ino: INodeNo, known: KnownErrors) -> bool {
-        self.open_file(ino)
+    pub fn closes_clean(&self, id: FileId, known: KnownErrors) -> bool {
+        self.open_file(id)
             .is_ok_and(|file| file.is_clean_for(known) && self.deferred_attrs.try_end(file.file()))
     }
 
     /// Makes everything durable that was written to a file, and its deferred attributes. Returns an error of
     /// earlier writes, unless it is known.
-    async fn sync_for(&self, ino: INodeNo, known: KnownErrors) -> Outcome<Arc<OpenFile>> {
-        let file = self.open_file(ino)?;
+    async fn sync_for(&self, id: FileId, known: KnownErrors) -> Outcome<Arc<OpenFile>> {
+        let file = self.open_file(id)?;
         let (synced, had_deferred) = tokio::join!(file.sync_for(known), self.send_deferred(file.file()));
         synced.inspect_err(|_| self.forget_contents(file.file()))?;
         if had_deferred {
@@ -300,19 +299,18 @@ impl Mount {
     }
 
     /// The same for a program that calls `fsync`. Each handle returns an error once.
-    pub async fn sync(&self, ino: INodeNo, handle: FileHandle) -> Outcome<Arc<OpenFile>> {
-        let file = self.id(ino);
-        let synced = self.sync_for(ino, self.handles.known_errors(file, handle.0)).await;
+    pub async fn sync(&self, id: FileId, handle: FileHandle) -> Outcome<Arc<OpenFile>> {
+        let synced = self.sync_for(id, self.handles.known_errors(id, handle.0)).await;
         if synced.is_err() {
-            self.handles.mark_errors_known(file, handle.0);
+            self.handles.mark_errors_known(id, handle.0);
         }
         synced
     }
 
     /// Makes everything durable that was written through the file. `close` returns errors of earlier writes,
     /// unless they are known.
-    pub async fn flush(self: &Arc<Self>, ino: INodeNo, known: KnownErrors) -> Outcome<()> {
-        let file = self.sync_for(ino, known).await?;
+    pub async fn flush(self: &Arc<Self>, id: FileId, known: KnownErrors) -> Outcome<()> {
+        let file = self.sync_for(id, known).await?;
         // With write-behind, a large new file has its name when `close` returns.
         self.flush_all().await?;
         file.report().await?;
@@ -340,15 +338,15 @@ impl Mount {
 
     pub async fn allocate(
         &self,
-        ino: INodeNo,
+        id: FileId,
         handle: FileHandle,
         offset: u64,
         length: u64,
         mode: i32,
     ) -> Outcome<()> {
-        let file = self.open_file(ino)?;
+        let file = self.open_file(id)?;
         self.forget_contents(file.file());
-        let _guard = self.at_masters(&[], &[ino]).await?;
+        let _guard = self.at_masters(&[], &[id]).await?;
         self.send_deferred(file.file()).await;
         check_wanted()?;
         let end = offset.checked_add(length).ok_or(Errno::EFBIG)?;
@@ -365,7 +363,7 @@ impl Mount {
             file.extend(end).await?;
         }
         if self.cache == Cache::Strict {
-            self.sync(ino, handle).await?;
+            self.sync(id, handle).await?;
         }
         Ok(())
     }

@@ -4,13 +4,13 @@
 
 use crate::kernel::errno::{Errno, Outcome};
 use crate::state::Mount;
-use fuser::INodeNo;
+use common::FileId;
 
 impl Mount {
     /// The first offset from `from` on that contains data or, with `data` false, a hole; the end of the file
     /// counts as a hole. `None` if `from` is beyond the end, or if no more data follows.
-    pub async fn seek(&self, ino: INodeNo, from: u64, data: bool) -> Outcome<Option<u64>> {
-        let file = self.open_file(ino)?;
+    pub async fn seek(&self, id: FileId, from: u64, data: bool) -> Outcome<Option<u64>> {
+        let file = self.open_file(id)?;
         // Others may have appended to the file.
         file.revalidate(None).await;
         let seek = async |from, data| file.seek(from, data).await.map_err(Errno::from);
@@ -26,7 +26,7 @@ impl Mount {
                 return Ok(found);
             }
             let (at, len) = (start as i64, (end - start) as i64);
-            self.notify_kernel(move |kernel| kernel.inval_inode(ino, at, len)).await;
+            self.drop_pages(id, at, len).await;
             written_back = end;
         }
     }

@@ -128,9 +128,8 @@ impl Mount {
         let attrs = tokio::task::spawn_blocking(move || {
             let Some(kernel) = mount.kernel.get() else { return };
             for (inode, on_its_way) in inodes {
-                let ino = mount.ino(inode);
-                while !kernel.drop_attr(ino)
-                    && mount.kernel_inodes.contains(ino)
+                while !kernel.drop_attr(mount.ino(inode))
+                    && (inode == mount.root || mount.kernel_inodes.contains(inode))
                     && client::boot_time() < on_its_way
                 {
                     std::thread::sleep(LOOK_AGAIN);
@@ -138,7 +137,7 @@ impl Mount {
             }
         });
         // Each waits for the lock of its directory, but not longer than the kernel uses the name.
-        let names = names.into_iter().map(|(directory, name)| self.drop_name(self.ino(directory), name));
+        let names = names.into_iter().map(|(directory, name)| self.drop_name(directory, name));
         let names = futures::future::join(
             futures::future::join_all(names),
             self.expire_all(expired, expire_from, until),
@@ -166,22 +165,23 @@ impl Mount {
     }
 
     /// Has the kernel drop the attributes of a file that a program is using. That never waits.
-    pub fn drop_attr_of_open(&self, ino: INodeNo) {
+    pub fn drop_attr_of_open(&self, id: FileId) {
         if let Some(kernel) = self.kernel.get() {
-            kernel.drop_attr(ino);
+            kernel.drop_attr(self.ino(id));
         }
     }
 
     /// Has the kernel drop a name that leads elsewhere now. It waits for the lock of the directory, also if this is cancelled.
-    pub async fn drop_name(&self, directory: INodeNo, name: Vec<u8>) {
-        let place = (directory, name);
+    pub async fn drop_name(&self, directory: FileId, name: Vec<u8>) {
+        let (place, directory) = ((directory, name), self.ino(directory));
         self.known_names.remove(&place);
         self.notify_kernel(move |kernel| kernel.inval_entry(directory, OsStr::from_bytes(&place.1))).await;
     }
 
     /// Has the kernel ask again for a name that may still be right. Unlike `drop_name`, this does not affect what is mounted
     /// there, nor programs whose working directory it is.
-    pub async fn expire_name(&self, directory: INodeNo, name: Vec<u8>, is_directory: bool) {
+    pub async fn expire_name(&self, directory: FileId, name: Vec<u8>, is_directory: bool) {
+        let directory = self.ino(directory);
         self.notify_kernel(move |kernel| match kernel.expire_entry(directory, OsStr::from_bytes(&name)) {
             // Older kernels cannot do it.
             Err(error) if error.raw_os_error() == Some(libc::ENOTSUP) && !is_directory => {
@@ -212,7 +212,7 @@ impl Mount {
         if place.is_none() && !stat.is_exact {
             return Ttls::default();
         }
-        let directory = place.map(|(directory, name)| (self.id(*directory), &name[..]));
+        let directory = place.map(|(directory, name)| (*directory, &name[..]));
         let mut ttls = match (file.snapshot_and_file().0, stat.read_ns) {
             (0, 0) => self.delegated_ttls(directory, file),
             (0, read_ns) => {
@@ -263,9 +263,9 @@ impl Mount {
         caller: (u32, Instant),
     ) {
         let began = Instant::now();
-        self.kernel_inodes.tell(self.ino(stat.attr.file));
+        self.kernel_inodes.tell(stat.attr.file);
         let (attr, ttls) = self.answer(Some(&place), stat);
-        self.known_names.tell(&place, &attr);
+        self.known_names.tell(&place, stat.attr.file, &attr);
         if ttls.attr.is_zero() && stat.read_ns > 0 {
             self.repeated_getattr.record(caller, stat.clone());
         }
@@ -283,9 +283,9 @@ impl Mount {
         caller: (u32, Instant),
     ) {
         let (began, stat) = (Instant::now(), self.made(place.clone(), attr).aged(Age::Fresh(asked)));
-        self.kernel_inodes.tell(self.ino(stat.attr.file));
+        self.kernel_inodes.tell(stat.attr.file);
         let (attr, ttls) = self.answer(Some(&place), &stat);
-        self.known_names.tell(&place, &attr);
+        self.known_names.tell(&place, stat.attr.file, &attr);
         let time = ttls.name.min(ttls.attr);
         if time.is_zero() {
             self.repeated_getattr.record(caller, stat.clone());
@@ -300,7 +300,7 @@ impl Mount {
             self.root_attr.lock().expect("never poisoned").clone_from(&stat.attr);
         }
         let (began, (attr, ttls)) = (Instant::now(), self.answer(None, stat));
-        self.known_names.tell_attr(&attr);
+        self.known_names.tell_attr(stat.attr.file, &attr);
         reply.attr(&ttls.attr, &attr);
         self.expire_late(began, None, Some(&stat.attr));
     }
@@ -308,7 +308,7 @@ impl Mount {
     /// Answers the kernel that a name does not exist.
     pub fn reply_absent(self: &Arc<Self>, reply: ReplyEntry, place: EntryName) {
         self.known_names.remove(&place);
-        let directory = self.id(place.0);
+        let directory = place.0;
         let began = Instant::now();
         let time = duration(self.client.kernel_times(Some((directory, &place.1)), None, 0).name);
         if time.is_zero() || !crate::kernel::drops_absent_names() {
@@ -326,8 +326,7 @@ impl Mount {
             let is_directory = attr.is_some_and(|attr| attr.kind == FileKind::Directory);
             tokio::spawn(async move {
                 if let Some(inode) = inode {
-                    let ino = mount.ino(inode);
-                    mount.notify_kernel(move |kernel| kernel.inval_inode(ino, -1, 0)).await;
+                    mount.drop_pages(inode, -1, 0).await;
                 }
                 if let Some((directory, name)) = place {
                     mount.expire_name(directory, name, is_directory).await;

@@ -14,7 +14,6 @@ use client::file_view::Age;
 use common::FileId;
 use common::limits::LIST_PAGE_MAX;
 use common::wire::path::inode_path;
-use fuser::INodeNo;
 use futures::stream::{self, StreamExt};
 use std::collections::BTreeMap;
 use std::sync::{Arc, MutexGuard};
@@ -232,7 +231,7 @@ impl Mount {
         if let Some(listed) = self.try_list_delegated(directory, after, limit, detail) {
             return Ok(listed);
         }
-        self.flush_inode(self.ino(directory)).await?;
+        self.flush_inode(directory).await?;
         let path = inode_path(directory);
         let listed = match detail {
             ListingDetail::All => self.client.list_page_plus(&path, after, limit).await,
@@ -248,12 +247,12 @@ impl Mount {
     /// `.` and `..` of a directory from an offset on, each with the offset after it and its inode.
     pub fn dots(
         &self,
-        ino: INodeNo,
+        id: FileId,
         offset: u64,
-    ) -> impl Iterator<Item = (u64, INodeNo, &'static str)> + use<> {
+    ) -> impl Iterator<Item = (u64, fuser::INodeNo, &'static str)> + use<> {
         // The mounted directory is its own parent, as on other file systems.
-        let parent = self.known_names.of(ino).pop().map_or(ino, |(parent, _)| parent);
-        [(1, ino, "."), (2, parent, "..")].into_iter().skip(offset as usize)
+        let parent = self.known_names.of(id).pop().map_or(id, |(parent, _)| parent);
+        [(1, self.ino(id), "."), (2, self.ino(parent), "..")].into_iter().skip(offset as usize)
     }
 
     /// Entries of a directory from a position on, and the attributes of each.
@@ -295,7 +294,7 @@ impl Mount {
         if (attr.open.is_none() || is_open_here || wants_lengths)
             && let Ok(Ok(seen)) = timeout_at(until, self.exact_stat(found.known.clone(), asked)).await
         {
-            let place = (self.ino(directory), found.name.clone());
+            let place = (directory, found.name.clone());
             self.moved_names.record(&seen.attr, place, None);
             return seen.into();
         }

@@ -8,7 +8,6 @@ use client::file_view::Age;
 use client::{Attr, CachedStat, ExactStat, FileKind};
 use common::FileId;
 use common::wire::path::inode_path;
-use fuser::INodeNo;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -29,29 +28,29 @@ impl Mount {
     }
 
     /// The same for the kernel, which may get a length that is up to a second old.
-    pub async fn stat_for_kernel(&self, ino: INodeNo) -> Outcome<KernelAttr> {
+    pub async fn stat_for_kernel(&self, id: FileId) -> Outcome<KernelAttr> {
         let began = client::boot_time();
-        let mut stat = self.measure(ino, self.cache != Cache::Strict).await?;
+        let mut stat = self.measure(id, self.cache != Cache::Strict).await?;
         while !self.learn(began, &stat.attr, stat.age) {
-            stat = self.measure(ino, false).await?;
+            stat = self.measure(id, false).await?;
         }
         self.show_length(&stat).await;
         Ok(stat)
     }
 
-    async fn measure(&self, ino: INodeNo, may_be_recent: bool) -> Outcome<KernelAttr> {
-        let (id, began) = (self.id(ino), client::boot_time());
+    async fn measure(&self, id: FileId, may_be_recent: bool) -> Outcome<KernelAttr> {
+        let began = client::boot_time();
         if let Some(attr) = self.delegated_attr(id).await? {
             return Ok(KernelAttr::exact(attr, 0).aged(Age::Fresh(began)));
         }
-        self.flush_inode(ino).await?;
+        self.flush_inode(id).await?;
         let (asked, since) = (Instant::now(), client::boot_time());
         let mut known = self.client.look_up_inode(id).await?;
         if known.attr.open.is_some()
             && self.is_delegated(id, since)
             && let Some((parent, _)) = self.moved_names.last(id)
         {
-            self.listing_predictor.on_file_used(self.id(parent), asked);
+            self.listing_predictor.on_file_used(parent, asked);
         }
         let mut age = Age::Fresh(since);
         if may_be_recent && !self.handles.is_written(id) {
@@ -70,8 +69,8 @@ impl Mount {
     }
 
     /// The same for a name. `None` inside it means that the name does not exist.
-    pub fn known_name(&self, parent: INodeNo, name: &[u8], thread: u32) -> Option<Option<KernelAttr>> {
-        let found = self.client.known_name(self.id(parent), name).filter(|_| self.sender.is_none())?;
+    pub fn known_name(&self, parent: FileId, name: &[u8], thread: u32) -> Option<Option<KernelAttr>> {
+        let found = self.client.known_name(parent, name).filter(|_| self.sender.is_none())?;
         let Some((attr, read_ns)) = found else {
             self.moved_names.found_nothing(thread);
             return Some(None);
@@ -85,7 +84,7 @@ impl Mount {
     }
 
     /// Looks a name up for a thread of a program.
-    pub async fn lookup(self: Arc<Self>, parent: INodeNo, name: Vec<u8>, thread: u32) -> Outcome<KernelAttr> {
+    pub async fn lookup(self: Arc<Self>, parent: FileId, name: Vec<u8>, thread: u32) -> Outcome<KernelAttr> {
         let began = Instant::now();
         let found = self.look_up_name(parent, &name).await;
         match &found {
@@ -95,12 +94,12 @@ impl Mount {
         found
     }
 
-    async fn look_up_name(&self, parent: INodeNo, name: &[u8]) -> Outcome<KernelAttr> {
-        let (directory, began) = (self.id(parent), client::boot_time());
-        if let Some(stat) = self.try_look_up_delegated(parent, name).await? {
+    async fn look_up_name(&self, directory: FileId, name: &[u8]) -> Outcome<KernelAttr> {
+        let began = client::boot_time();
+        if let Some(stat) = self.try_look_up_delegated(directory, name).await? {
             return Ok(if stat.is_exact { stat.aged(Age::Fresh(began)) } else { stat });
         }
-        self.name_in(parent, name)?;
+        self.name_in(directory, name)?;
         let asked = Instant::now();
         let known = self.client.look_up(directory, name).await?;
         if known.attr.open.is_some() {
@@ -153,7 +152,7 @@ impl Mount {
             return Ok(own.into());
         }
         if self.sender.as_ref().is_some_and(|sender| sender.core().is_pending(file)) {
-            self.flush_inode(self.ino(file)).await?;
+            self.flush_inode(file).await?;
             asked = Instant::now();
             known = self.client.lookup_with_chunk(&inode_path(file)).await?;
         }

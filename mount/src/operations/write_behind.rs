@@ -10,7 +10,7 @@ use crate::tables::early_reads::FirstRead;
 use client::write_behind::{AttrChange, Found, Local, NewNode, Place};
 use client::{Attr, CachedStat, Changes, DirEntry, ExactStat, FileKind, Owner, SetTime};
 use common::{FileId, Time};
-use fuser::{FileHandle, INodeNo};
+use fuser::FileHandle;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 use tokio::sync::RwLockReadGuard;
@@ -51,13 +51,13 @@ impl Mount {
     /// while this one is there. Keep the result until the change is done.
     pub async fn at_masters(
         &self,
-        names: &[(INodeNo, &[u8])],
-        inodes: &[INodeNo],
+        names: &[(FileId, &[u8])],
+        inodes: &[FileId],
     ) -> Outcome<Option<ChangeGuard<'_>>> {
         let Some(sender) = &self.sender else { return Ok(None) };
         let names: Vec<(FileId, Vec<u8>)> =
-            names.iter().map(|(directory, name)| (self.id(*directory), name.to_vec())).collect();
-        let inodes: Vec<FileId> = inodes.iter().map(|ino| self.id(*ino)).collect();
+            names.iter().map(|(directory, name)| (*directory, name.to_vec())).collect();
+        let inodes = inodes.to_vec();
         sender.send_all().await?;
         let turn = sender.turn.read().await;
         {
@@ -72,9 +72,9 @@ impl Mount {
     }
 
     /// Waits until the masters know the changes of this inode that were made here.
-    pub async fn flush_inode(&self, ino: INodeNo) -> Outcome<()> {
+    pub async fn flush_inode(&self, id: FileId) -> Outcome<()> {
         match &self.sender {
-            Some(sender) => sender.send_for(&[self.id(ino)]).await,
+            Some(sender) => sender.send_for(&[id]).await,
             None => Ok(()),
         }
     }
@@ -98,9 +98,8 @@ impl Mount {
     }
 
     /// An inode gets another name at the masters: delays no more changes of it, and waits for those before.
-    pub async fn on_linked(&self, ino: INodeNo) -> Outcome<()> {
+    pub async fn on_linked(&self, inode: FileId) -> Outcome<()> {
         let Some(sender) = &self.sender else { return Ok(()) };
-        let inode = self.id(ino);
         sender.core().linked(inode);
         sender.send_for(&[inode]).await
     }
@@ -130,10 +129,10 @@ impl Mount {
         self.sender.as_ref().is_some_and(|sender| sender.core().holds_since(inode, since, sender.now()))
     }
 
-    pub async fn try_look_up_delegated(&self, parent: INodeNo, name: &[u8]) -> Outcome<Option<KernelAttr>> {
+    pub async fn try_look_up_delegated(&self, directory: FileId, name: &[u8]) -> Outcome<Option<KernelAttr>> {
         let Some(sender) = &self.sender else { return Ok(None) };
-        self.name_in(parent, name)?;
-        let (directory, asked, since) = (self.id(parent), Instant::now(), sender.now());
+        self.name_in(directory, name)?;
+        let (asked, since) = (Instant::now(), sender.now());
         let found = sender.core().look_up(directory, name, sender.now());
         match found {
             Found::Attr(attr) => return Ok(Some(KernelAttr::exact(self.with_open_file(attr).await?, 0))),
@@ -191,11 +190,10 @@ impl Mount {
     /// Creates a directory, a symlink or an empty file.
     pub async fn try_make_delayed(
         &self,
-        (parent, name): (INodeNo, &[u8]),
+        (directory, name): (FileId, &[u8]),
         node: NewNode,
         (mode, owner): (u32, Owner),
     ) -> Outcome<Option<Attr>> {
-        let directory = self.id(parent);
         let Some(sender) = self.queue_for(directory).await? else { return Ok(None) };
         let place = Place { directory, name: name.to_vec() };
         let owner = common::wire::client_master::Owner { uid: owner.uid, gid: owner.gid };
@@ -209,12 +207,12 @@ impl Mount {
     /// Creates a file, and opens it.
     pub async fn try_create_delayed(
         &self,
-        (parent, name): (INodeNo, &[u8]),
+        (directory, name): (FileId, &[u8]),
         (mode, owner): (u32, Owner),
         handle: FileHandle,
     ) -> Outcome<Option<Attr>> {
         if !self.handles.expects_bytes() {
-            let made = self.try_make_delayed((parent, name), NewNode::File, (mode, owner)).await?;
+            let made = self.try_make_delayed((directory, name), NewNode::File, (mode, owner)).await?;
             let Some(attr) = made else { return Ok(None) };
             if let Some(sender) = &self.sender {
                 sender.contents.created(attr.file);
@@ -223,7 +221,6 @@ impl Mount {
             self.open_new(&seen, handle).await;
             return Ok(Some(seen.attr));
         }
-        let directory = self.id(parent);
         let Some(sender) = self.queue_for(directory).await? else { return Ok(None) };
         // Without a reserved file, the masters create one, or refuse with the reason.
         let Some((reserved, chunk)) = sender.take_file(directory).await else { return Ok(None) };
@@ -248,11 +245,10 @@ impl Mount {
 
     pub async fn try_unlink_delayed(
         &self,
-        parent: INodeNo,
+        directory: FileId,
         name: &[u8],
         is_directory: bool,
     ) -> Outcome<Option<()>> {
-        let directory = self.id(parent);
         let Some(sender) = self.queue_for(directory).await? else { return Ok(None) };
         let place = Place { directory, name: name.to_vec() };
         let removed = outcome_of(sender.core().unlink(place, is_directory, sender.now(), now_ns()))?;
@@ -264,11 +260,11 @@ impl Mount {
 
     pub async fn try_rename_delayed(
         &self,
-        (parent, name): (INodeNo, &[u8]),
-        (newparent, newname): (INodeNo, &[u8]),
+        (parent, name): (FileId, &[u8]),
+        (newparent, newname): (FileId, &[u8]),
         replace: bool,
     ) -> Outcome<Option<()>> {
-        let place = |parent, name: &[u8]| Place { directory: self.id(parent), name: name.to_vec() };
+        let place = |parent, name: &[u8]| Place { directory: parent, name: name.to_vec() };
         let (from, to) = (place(parent, name), place(newparent, newname));
         if self.queue_for(from.directory).await?.is_none() {
             return Ok(None);
@@ -292,7 +288,7 @@ impl Mount {
             None => {
                 if let Some((parent, _)) = &self.moved_names.last(inode) {
                     // If this fails, so does the change below.
-                    let _ = sender.may_change(self.id(*parent)).await;
+                    let _ = sender.may_change(*parent).await;
                 }
                 sender.send_for(&[inode]).await?;
                 if !sender.core().knows(inode) {
@@ -361,7 +357,7 @@ impl Mount {
     }
 
     fn is_small(&self, file: FileId) -> bool {
-        self.kernel_inodes.view(self.ino(file), |view| view.length() <= DELAYED_BYTES_MAX).unwrap_or(true)
+        self.kernel_inodes.view(file, |view| view.length() <= DELAYED_BYTES_MAX).unwrap_or(true)
     }
 
     fn has_small_unsent_file(&self, file: FileId) -> bool {

@@ -276,7 +276,6 @@ impl Mount {
 mod tests {
     use super::*;
     use crate::kernel::attr::ATTR;
-    use fuser::INodeNo;
     use tokio::sync::Notify;
     use tokio::time::timeout;
 
@@ -297,7 +296,7 @@ mod tests {
     #[tokio::test]
     async fn changes_are_sent_once_even_if_nobody_waits_for_the_answer() {
         let (attrs, keep) = (DeferredAttrs::default(), Changes::default());
-        attrs.on_created(ATTR, (INodeNo(1), b"a".to_vec()), 3);
+        attrs.on_created(ATTR, (FileId(1), b"a".to_vec()), 3);
         let new = attrs.get(ATTR.file).unwrap();
         new.state.lock().await.take(Changes { mode: Some(0o600), ..keep }, 6);
         let (sent, answer) = (Mutex::new(vec![]), Arc::new(Notify::new()));
@@ -341,7 +340,7 @@ mod tests {
     #[test]
     fn a_file_without_changes_ends_its_deferral_when_it_is_closed() {
         let (attrs, file) = (DeferredAttrs::default(), ATTR.file);
-        let place = |name: &str| (INodeNo(1), name.into());
+        let place = |name: &str| (FileId(1), name.into());
         attrs.on_created(ATTR, place("a"), 0);
         assert!(attrs.get(file).is_none(), "the thread is not known");
         attrs.on_created(ATTR, place("a"), 3);

@@ -9,7 +9,6 @@ use bytes::Bytes;
 use client::file_view::{Action, Age, FileView, Measured, Overwrite, Showing, Version, WritePath};
 use client::{Attr, ExactStat, FileKind, boot_time};
 use common::{FileId, Time};
-use fuser::INodeNo;
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +31,7 @@ fn measured(attr: &Attr, age: Age) -> Measured {
 /// A change of a file's data by a program here, until the kernel gets the answer.
 pub struct Writing {
     mount: Arc<Mount>,
-    ino: INodeNo,
+    id: FileId,
     end: u64,
     path: WritePath,
     is_written: bool,
@@ -48,13 +47,13 @@ impl Writing {
     /// Reads find the data now. If this returns a future, the kernel must get its answer only after that.
     pub fn written(mut self) -> Option<impl Future<Output = ()> + Send> {
         let written = |view: &mut FileView| view.written(boot_time(), self.end, self.path);
-        let stale = self.mount.kernel_inodes.view(self.ino, written).flatten();
+        let stale = self.mount.kernel_inodes.view(self.id, written).flatten();
         self.is_written = true;
-        let (mount, ino, stale) = (self.mount.clone(), self.ino, stale?);
+        let (mount, id, stale) = (self.mount.clone(), self.id, stale?);
         let (start, len) = (stale.range.start as i64, (stale.range.end - stale.range.start) as i64);
         let dropped = async move {
-            mount.notify_kernel(move |kernel| kernel.inval_inode(ino, start, len)).await;
-            mount.kernel_inodes.view(ino, |view| view.dropped(&stale));
+            mount.drop_pages(id, start, len).await;
+            mount.kernel_inodes.view(id, |view| view.dropped(&stale));
         };
         let Ok(permit) = WAITING_WRITES.try_acquire() else {
             tokio::spawn(dropped);
@@ -77,14 +76,14 @@ impl Writing {
 impl Drop for Writing {
     fn drop(&mut self) {
         let end = self.is_written.then_some(self.end);
-        self.mount.kernel_inodes.view(self.ino, |view| view.end_write(end));
+        self.mount.kernel_inodes.view(self.id, |view| view.end_write(end));
     }
 }
 
 /// A write past the kernel's pages that replaces data, until no mapping can undo it.
 pub struct Overwriting {
     mount: Arc<Mount>,
-    ino: INodeNo,
+    id: FileId,
     offset: u64,
     len: usize,
     write: Overwrite,
@@ -93,50 +92,50 @@ pub struct Overwriting {
 impl Overwriting {
     /// Has the kernel write back and drop its pages in the range of the write. Call it before and after the write.
     pub async fn drop_pages(&mut self) {
-        let (ino, start, len) = (self.ino, self.offset as i64, self.len as i64);
-        if self.mount.kernel_inodes.view(ino, |view| view.must_drop_for(&mut self.write)) == Some(true)
+        let (id, start, len) = (self.id, self.offset as i64, self.len as i64);
+        if self.mount.kernel_inodes.view(id, |view| view.must_drop_for(&mut self.write)) == Some(true)
             && let Ok(_permit) = WAITING_WRITES.try_acquire()
         {
-            self.mount.notify_kernel(move |kernel| kernel.inval_inode(ino, start, len)).await;
+            self.mount.drop_pages(id, start, len).await;
         }
     }
 }
 
 impl Drop for Overwriting {
     fn drop(&mut self) {
-        self.mount.kernel_inodes.view(self.ino, |view| view.end_overwrite(&self.write));
+        self.mount.kernel_inodes.view(self.id, |view| view.end_overwrite(&self.write));
     }
 }
 
 impl Mount {
     /// A program begins to write past the kernel's pages. Returns `None` if that replaces no data.
-    pub fn begin_overwrite(self: &Arc<Self>, ino: INodeNo, offset: u64, data: &Bytes) -> Option<Overwriting> {
-        let write = self.kernel_inodes.view(ino, |view| view.begin_overwrite(offset, data))??;
-        Some(Overwriting { mount: self.clone(), ino, offset, len: data.len(), write })
+    pub fn begin_overwrite(self: &Arc<Self>, id: FileId, offset: u64, data: &Bytes) -> Option<Overwriting> {
+        let write = self.kernel_inodes.view(id, |view| view.begin_overwrite(offset, data))??;
+        Some(Overwriting { mount: self.clone(), id, offset, len: data.len(), write })
     }
 
     /// Whether the kernel may have pages that a direct write at this offset makes old.
-    pub fn has_pages_from(&self, ino: INodeNo, offset: u64) -> bool {
-        self.kernel_inodes.view(ino, |view| view.has_pages_from(offset)) == Some(true)
+    pub fn has_pages_from(&self, id: FileId, offset: u64) -> bool {
+        self.kernel_inodes.view(id, |view| view.has_pages_from(offset)) == Some(true)
     }
 
     /// What to store of pages that the kernel writes back from a mapping.
-    pub fn written_back<'a>(&self, ino: INodeNo, offset: u64, pages: &'a [u8]) -> Cow<'a, [u8]> {
-        self.kernel_inodes.view(ino, |view| view.written_back(offset, pages)).unwrap_or(Cow::Borrowed(pages))
+    pub fn written_back<'a>(&self, id: FileId, offset: u64, pages: &'a [u8]) -> Cow<'a, [u8]> {
+        self.kernel_inodes.view(id, |view| view.written_back(offset, pages)).unwrap_or(Cow::Borrowed(pages))
     }
 
     /// A program begins to change an open file up to this offset.
-    pub fn begin_write(self: &Arc<Self>, ino: INodeNo, end: u64, path: WritePath) -> Option<Writing> {
-        self.kernel_inodes.view(ino, |view| view.begin_write(end, path))?;
-        Some(Writing { mount: self.clone(), ino, end, path, is_written: false })
+    pub fn begin_write(self: &Arc<Self>, id: FileId, end: u64, path: WritePath) -> Option<Writing> {
+        self.kernel_inodes.view(id, |view| view.begin_write(end, path))?;
+        Some(Writing { mount: self.clone(), id, end, path, is_written: false })
     }
 
     /// Gives attributes the length that the kernel gets now.
     pub fn with_kernel_length(&self, mut stat: KernelAttr) -> KernelAttr {
         if stat.attr.kind == FileKind::File {
-            let (ino, found) = (self.ino(stat.attr.file), measured(&stat.attr, stat.age));
+            let (id, found) = (stat.attr.file, measured(&stat.attr, stat.age));
             let answer =
-                self.kernel_inodes.view_or_new(ino, found.length, |view| view.answer(boot_time(), &found));
+                self.kernel_inodes.view_or_new(id, found.length, |view| view.answer(boot_time(), &found));
             if let Some(answer) = answer {
                 (stat.attr.length, stat.is_exact) = (answer.length, stat.is_exact && answer.may_keep);
             }
@@ -147,13 +146,13 @@ impl Mount {
     /// Whether the kernel can get these attributes as they are.
     pub fn has_kernel_length(&self, attr: &Attr) -> bool {
         let agrees = |view: &mut FileView| view.length() == attr.length && !view.is_behind();
-        self.kernel_inodes.view(self.ino(attr.file), agrees).unwrap_or(true)
+        self.kernel_inodes.view(attr.file, agrees).unwrap_or(true)
     }
 
     /// Takes the length of a file for a call that began at this time. If it returns `false`, the call must ask again.
     pub fn learn(&self, began: Time, attr: &Attr, age: Age) -> bool {
         let learn = |view: &mut FileView| view.learn(boot_time(), began, &measured(attr, age));
-        self.kernel_inodes.view(self.ino(attr.file), learn).unwrap_or(true)
+        self.kernel_inodes.view(attr.file, learn).unwrap_or(true)
     }
 
     /// The state of a file for a program that opens or locks it, and when it was asked for. `seen` was asked for when the
@@ -170,7 +169,7 @@ impl Mount {
     /// Has the kernel know the latest length of a file, before `stat` is answered.
     pub async fn show_length(&self, stat: &KernelAttr) {
         let (file, found) = (stat.attr.file, measured(&stat.attr, stat.age));
-        if self.kernel_inodes.view(self.ino(file), |view| view.needs_showing(&found)) == Some(true) {
+        if self.kernel_inodes.view(file, |view| view.needs_showing(&found)) == Some(true) {
             self.show(file, Showing::of_length(), false).await;
         }
     }
@@ -184,29 +183,29 @@ impl Mount {
     }
 
     async fn show(&self, file: FileId, mut showing: Showing, adds_writer: bool) {
-        let ino = self.ino(file);
-        let Some(turn) = self.kernel_inodes.turn(ino) else { return };
+        let Some(turn) = self.kernel_inodes.turn(file) else { return };
         let _turn = turn.lock().await;
         let mut byte = 0;
-        while let Some(action) = self.kernel_inodes.view(ino, |view| view.advance(&mut showing)).flatten() {
+        while let Some(action) = self.kernel_inodes.view(file, |view| view.advance(&mut showing)).flatten() {
             match action {
-                Action::DropPages => self.notify_kernel(move |kernel| kernel.inval_inode(ino, 0, 0)).await,
+                Action::DropPages => self.drop_pages(file, 0, 0).await,
                 Action::ReadByte(offset) => match self.byte_at(file, offset).await {
                     Some(found) => byte = found,
                     None => showing.lacks_byte(),
                 },
                 Action::StoreByte(offset) => {
+                    let ino = self.ino(file);
                     let store = move |kernel: fuser::Notifier| {
                         let stored = kernel.store(ino, offset, &[byte]);
                         kernel.inval_inode(ino, offset as i64, 1).and(stored)
                     };
                     self.notify_kernel(store).await;
                 }
-                Action::DropAttributes => self.drop_attr_of_open(ino),
+                Action::DropAttributes => self.drop_attr_of_open(file),
             }
         }
         if adds_writer {
-            self.kernel_inodes.view(ino, FileView::add_writer);
+            self.kernel_inodes.view(file, FileView::add_writer);
         }
     }
 
@@ -232,9 +231,8 @@ impl Mount {
     pub async fn watch_paged_files(self: Arc<Self>) {
         loop {
             tokio::time::sleep(WATCH_EVERY).await;
-            let is_paged = |file: &FileId| {
-                self.kernel_inodes.view(self.ino(*file), |view| view.has_had_pages()) == Some(true)
-            };
+            let is_paged =
+                |file: &FileId| self.kernel_inodes.view(*file, |view| view.has_had_pages()) == Some(true);
             let looks = self.handles.files().into_iter().filter(is_paged).map(|file| self.catch_up(file));
             // The next look repeats one that has failed.
             futures::future::join_all(looks).await;

@@ -1,7 +1,7 @@
 //! The inodes that the kernel knows, or will know when an answer reaches it, and what it knows of those that are files.
 
 use client::file_view::FileView;
-use fuser::INodeNo;
+use common::FileId;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -33,55 +33,50 @@ impl KernelInodes {
     }
 
     /// The kernel is about to get an answer with this inode.
-    pub fn tell(&self, ino: INodeNo) {
-        self.all().entry(ino.0).or_default().answers += 1;
+    pub fn tell(&self, id: FileId) {
+        self.all().entry(id.0).or_default().answers += 1;
     }
 
     /// The kernel has forgotten so many of these answers.
-    pub fn forget(&self, ino: INodeNo, answers: u64) {
-        self.release(ino, |inode| inode.answers = inode.answers.saturating_sub(answers));
+    pub fn forget(&self, id: FileId, answers: u64) {
+        self.release(id, |inode| inode.answers = inode.answers.saturating_sub(answers));
     }
 
-    /// Whether the kernel can know an inode, now or soon.
-    pub fn contains(&self, ino: INodeNo) -> bool {
-        ino == INodeNo::ROOT || self.all().get(&ino.0).is_some_and(|inode| inode.answers > 0)
+    /// Whether the kernel can know an inode, now or soon. The mounted directory is in no answer, and is not listed here.
+    pub fn contains(&self, id: FileId) -> bool {
+        self.all().get(&id.0).is_some_and(|inode| inode.answers > 0)
     }
 
     /// Uses the view of a file, if the kernel knows it.
-    pub fn view<T>(&self, ino: INodeNo, how: impl FnOnce(&mut FileView) -> T) -> Option<T> {
-        self.all().get_mut(&ino.0)?.view.as_deref_mut().map(how)
+    pub fn view<T>(&self, id: FileId, how: impl FnOnce(&mut FileView) -> T) -> Option<T> {
+        self.all().get_mut(&id.0)?.view.as_deref_mut().map(how)
     }
 
     /// The same for a file that the kernel gets with this length if it does not know it yet. Call `tell` first.
-    pub fn view_or_new<T>(
-        &self,
-        ino: INodeNo,
-        length: u64,
-        how: impl FnOnce(&mut FileView) -> T,
-    ) -> Option<T> {
-        Some(how(self.all().get_mut(&ino.0)?.view.get_or_insert_with(|| Box::new(FileView::new(length)))))
+    pub fn view_or_new<T>(&self, id: FileId, length: u64, how: impl FnOnce(&mut FileView) -> T) -> Option<T> {
+        Some(how(self.all().get_mut(&id.0)?.view.get_or_insert_with(|| Box::new(FileView::new(length)))))
     }
 
     /// A program opens a file. If it has just created it, the kernel will get it with this length.
-    pub fn add_handle(&self, ino: INodeNo, length: u64) {
+    pub fn add_handle(&self, id: FileId, length: u64) {
         let mut inodes = self.all();
-        let inode = inodes.entry(ino.0).or_default();
+        let inode = inodes.entry(id.0).or_default();
         inode.view.get_or_insert_with(|| Box::new(FileView::new(length))).add_handle();
         inode.turn.get_or_insert_default();
     }
 
-    pub fn remove_handle(&self, ino: INodeNo, is_writer: bool) {
-        self.release(ino, |inode| inode.view.iter_mut().for_each(|view| view.remove_handle(is_writer)));
+    pub fn remove_handle(&self, id: FileId, is_writer: bool) {
+        self.release(id, |inode| inode.view.iter_mut().for_each(|view| view.remove_handle(is_writer)));
     }
 
     /// The turn of a file, if it is open.
-    pub fn turn(&self, ino: INodeNo) -> Option<Turn> {
-        self.all().get(&ino.0)?.turn.clone()
+    pub fn turn(&self, id: FileId) -> Option<Turn> {
+        self.all().get(&id.0)?.turn.clone()
     }
 
-    fn release(&self, ino: INodeNo, how: impl FnOnce(&mut Inode)) {
+    fn release(&self, id: FileId, how: impl FnOnce(&mut Inode)) {
         let mut inodes = self.all();
-        let Some(inode) = inodes.get_mut(&ino.0) else { return };
+        let Some(inode) = inodes.get_mut(&id.0) else { return };
         how(inode);
         if inode.is_open() {
             return;
@@ -89,7 +84,7 @@ impl KernelInodes {
         // A turn that somebody holds must be the one of the next handle, too.
         inode.turn.take_if(|turn| Arc::strong_count(turn) == 1);
         if inode.answers == 0 {
-            inodes.remove(&ino.0);
+            inodes.remove(&id.0);
         }
     }
 }
@@ -100,17 +95,17 @@ mod tests {
 
     #[test]
     fn a_view_stays_while_the_kernel_knows_the_file_or_has_it_open() {
-        let (inodes, ino) = (KernelInodes::default(), INodeNo(7));
-        let length = || inodes.view(ino, |view| view.length());
-        inodes.add_handle(ino, 5);
-        inodes.tell(ino);
-        assert_eq!(inodes.view_or_new(ino, 9, |view| view.length()), Some(5));
-        inodes.forget(ino, 1);
-        assert_eq!((length(), inodes.contains(ino)), (Some(5), false));
-        inodes.tell(ino);
-        inodes.remove_handle(ino, false);
-        assert_eq!((length(), inodes.turn(ino).is_some()), (Some(5), false));
-        inodes.forget(ino, 1);
+        let (inodes, id) = (KernelInodes::default(), FileId(7));
+        let length = || inodes.view(id, |view| view.length());
+        inodes.add_handle(id, 5);
+        inodes.tell(id);
+        assert_eq!(inodes.view_or_new(id, 9, |view| view.length()), Some(5));
+        inodes.forget(id, 1);
+        assert_eq!((length(), inodes.contains(id)), (Some(5), false));
+        inodes.tell(id);
+        inodes.remove_handle(id, false);
+        assert_eq!((length(), inodes.turn(id).is_some()), (Some(5), false));
+        inodes.forget(id, 1);
         assert!(inodes.all().is_empty());
     }
 }

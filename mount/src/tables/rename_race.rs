@@ -12,7 +12,6 @@ use crate::state::{EntryName, Mount};
 use client::{Attr, FileKind};
 use common::FileId;
 use common::wire::cache::CACHE_ANSWER_MS;
-use fuser::INodeNo;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -74,7 +73,7 @@ impl MovedNames {
     }
 
     /// Whether `Mount::reached` has to look more closely.
-    pub fn is_suspicious(&self, attr: &Attr, (parent, name): (INodeNo, &[u8]), thread: u32) -> bool {
+    pub fn is_suspicious(&self, attr: &Attr, (parent, name): (FileId, &[u8]), thread: u32) -> bool {
         thread == 0 || self.outdated(attr, &(parent, name.to_vec()), thread, Duration::ZERO).is_some()
     }
 
@@ -123,7 +122,7 @@ mod tests {
     use crate::kernel::attr::ATTR;
 
     fn place(name: &str) -> EntryName {
-        (INodeNo(1), name.into())
+        (FileId(1), name.into())
     }
 
     #[test]

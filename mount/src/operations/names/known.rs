@@ -2,7 +2,8 @@
 //! saying so, so some of these may be gone already.
 
 use crate::state::EntryName;
-use fuser::{FileAttr, FileType, INodeNo};
+use common::FileId;
+use fuser::{FileAttr, FileType};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -27,30 +28,30 @@ struct Inode {
 }
 
 impl State {
-    fn add(&mut self, place: &EntryName, ino: u64) {
-        if self.names.get(place) == Some(&ino) {
+    fn add(&mut self, place: &EntryName, id: u64) {
+        if self.names.get(place) == Some(&id) {
             return;
         }
         self.remove(place);
-        let Some(inode) = self.inodes.get_mut(&ino) else { return };
+        let Some(inode) = self.inodes.get_mut(&id) else { return };
         if inode.attr.as_ref().is_some_and(|attr| attr.kind == FileType::Directory) {
             // The kernel moves a directory that it finds under another name.
             inode.names.drain(..).for_each(|old| _ = self.names.remove(&old));
         }
         let place = Arc::new(place.clone());
         inode.names.push(place.clone());
-        self.names.insert(place, ino);
-        self.unnamed.remove(&ino);
+        self.names.insert(place, id);
+        self.unnamed.remove(&id);
     }
 
     fn remove(&mut self, place: &EntryName) -> Option<u64> {
-        let (place, ino) = self.names.remove_entry(place)?;
-        let inode = self.inodes.get_mut(&ino).expect("names go with their inode");
+        let (place, id) = self.names.remove_entry(place)?;
+        let inode = self.inodes.get_mut(&id).expect("names go with their inode");
         inode.names.retain(|name| !Arc::ptr_eq(name, &place));
         if inode.names.is_empty() && inode.attr.is_none() {
-            self.unnamed.insert(ino);
+            self.unnamed.insert(id);
         }
-        Some(ino)
+        Some(id)
     }
 }
 
@@ -60,17 +61,17 @@ impl KnownNames {
     }
 
     /// The kernel gets a name, and the attributes of its inode.
-    pub fn tell(&self, place: &EntryName, attr: &FileAttr) {
+    pub fn tell(&self, place: &EntryName, id: FileId, attr: &FileAttr) {
         let mut state = self.state();
         let last = (attr.kind != FileType::RegularFile).then(|| Box::new(*attr));
-        state.inodes.entry(attr.ino.0).or_default().attr = last;
-        state.add(place, attr.ino.0);
+        state.inodes.entry(id.0).or_default().attr = last;
+        state.add(place, id.0);
     }
 
     /// The kernel gets attributes without a name.
-    pub fn tell_attr(&self, attr: &FileAttr) {
+    pub fn tell_attr(&self, id: FileId, attr: &FileAttr) {
         if attr.kind != FileType::RegularFile
-            && let Some(inode) = self.state().inodes.get_mut(&attr.ino.0)
+            && let Some(inode) = self.state().inodes.get_mut(&id.0)
         {
             inode.attr = Some(Box::new(*attr));
         }
@@ -85,44 +86,44 @@ impl KnownNames {
     pub fn rename(&self, old: &EntryName, new: &EntryName, exchanges: bool) {
         let mut state = self.state();
         let (moved, other) = (state.remove(old), state.remove(new));
-        moved.into_iter().for_each(|ino| state.add(new, ino));
-        other.filter(|_| exchanges).into_iter().for_each(|ino| state.add(old, ino));
+        moved.into_iter().for_each(|id| state.add(new, id));
+        other.filter(|_| exchanges).into_iter().for_each(|id| state.add(old, id));
     }
 
     /// Removes an inode unless the kernel still knows it. An answer that overtakes this call must not be lost, so
     /// `is_known` is called under the lock.
-    pub fn forget(&self, ino: INodeNo, is_known: impl FnOnce() -> bool) {
+    pub fn forget(&self, id: FileId, is_known: impl FnOnce() -> bool) {
         let mut state = self.state();
         if !is_known()
-            && let Some(inode) = state.inodes.remove(&ino.0)
+            && let Some(inode) = state.inodes.remove(&id.0)
         {
             inode.names.iter().for_each(|name| _ = state.names.remove(name));
-            state.unnamed.remove(&ino.0);
+            state.unnamed.remove(&id.0);
         }
     }
 
     /// The names of an inode.
-    pub fn of(&self, ino: INodeNo) -> Vec<EntryName> {
+    pub fn of(&self, id: FileId) -> Vec<EntryName> {
         let state = self.state();
-        state.inodes.get(&ino.0).iter().flat_map(|inode| &inode.names).map(|name| (**name).clone()).collect()
+        state.inodes.get(&id.0).iter().flat_map(|inode| &inode.names).map(|name| (**name).clone()).collect()
     }
 
     /// The last attributes of an inode that is no regular file.
-    pub fn last_attr(&self, ino: INodeNo) -> Option<FileAttr> {
-        self.state().inodes.get(&ino.0)?.attr.as_deref().copied()
+    pub fn last_attr(&self, id: FileId) -> Option<FileAttr> {
+        self.state().inodes.get(&id.0)?.attr.as_deref().copied()
     }
 
     /// The regular files that the kernel keeps without a name.
-    pub fn unnamed_files(&self) -> Vec<INodeNo> {
-        self.state().unnamed.iter().copied().map(INodeNo).collect()
+    pub fn unnamed_files(&self) -> Vec<FileId> {
+        self.state().unnamed.iter().copied().map(FileId).collect()
     }
 
     /// Up to `limit` regular files with a name, in the order of their numbers and after this one.
-    pub fn named_files(&self, after: INodeNo, limit: usize) -> Vec<INodeNo> {
+    pub fn named_files(&self, after: FileId, limit: usize) -> Vec<FileId> {
         let state = self.state();
         let rest = state.inodes.range((Bound::Excluded(after.0), Bound::Unbounded));
         let files = rest.filter(|(_, inode)| inode.attr.is_none() && !inode.names.is_empty());
-        files.take(limit).map(|(ino, _)| INodeNo(*ino)).collect()
+        files.take(limit).map(|(id, _)| FileId(*id)).collect()
     }
 }
 
@@ -130,45 +131,46 @@ impl KnownNames {
 mod tests {
     use super::*;
     use crate::kernel::attr::dot_attr;
+    use fuser::INodeNo;
 
     fn place(directory: u64, name: &str) -> EntryName {
-        (INodeNo(directory), name.into())
+        (FileId(directory), name.into())
     }
 
-    fn file(ino: u64) -> FileAttr {
-        FileAttr { kind: FileType::RegularFile, ..dot_attr(INodeNo(ino)) }
+    fn file(id: u64) -> FileAttr {
+        FileAttr { kind: FileType::RegularFile, ..dot_attr(INodeNo(id)) }
     }
 
     #[test]
     fn a_file_is_unnamed_from_the_loss_of_its_last_name_until_it_is_forgotten() {
         let known = KnownNames::default();
-        for (name, ino) in [("a", 7), ("b", 7), ("new", 8), ("other", 9)] {
-            known.tell(&place(1, name), &file(ino));
+        for (name, id) in [("a", 7), ("b", 7), ("new", 8), ("other", 9)] {
+            known.tell(&place(1, name), FileId(id), &file(id));
         }
         known.remove(&place(1, "a"));
         known.rename(&place(1, "new"), &place(1, "other"), true);
         assert_eq!(known.unnamed_files(), []);
-        assert_eq!(known.of(INodeNo(9)), [place(1, "new")]);
+        assert_eq!(known.of(FileId(9)), [place(1, "new")]);
         known.rename(&place(1, "other"), &place(1, "b"), false);
-        known.tell(&place(1, "new"), &file(10));
-        assert_eq!(known.unnamed_files(), [INodeNo(7), INodeNo(9)]);
-        assert_eq!(known.named_files(INodeNo(0), 9), [INodeNo(8), INodeNo(10)]);
-        assert_eq!(known.named_files(INodeNo(8), 9), [INodeNo(10)]);
-        known.forget(INodeNo(7), || true);
+        known.tell(&place(1, "new"), FileId(10), &file(10));
+        assert_eq!(known.unnamed_files(), [FileId(7), FileId(9)]);
+        assert_eq!(known.named_files(FileId(0), 9), [FileId(8), FileId(10)]);
+        assert_eq!(known.named_files(FileId(8), 9), [FileId(10)]);
+        known.forget(FileId(7), || true);
         assert_eq!(known.unnamed_files().len(), 2);
-        (7..=10).for_each(|ino| known.forget(INodeNo(ino), || false));
+        (7..=10).for_each(|id| known.forget(FileId(id), || false));
         let state = known.state();
         assert!(state.names.is_empty() && state.inodes.is_empty() && state.unnamed.is_empty());
     }
 
     #[test]
     fn a_directory_has_one_name() {
-        let (known, ino) = (KnownNames::default(), INodeNo(7));
-        known.tell(&place(1, "d"), &dot_attr(ino));
-        known.tell(&place(2, "d"), &dot_attr(ino));
-        assert_eq!(known.of(ino), [place(2, "d")]);
+        let (known, id) = (KnownNames::default(), FileId(7));
+        known.tell(&place(1, "d"), id, &dot_attr(INodeNo(7)));
+        known.tell(&place(2, "d"), id, &dot_attr(INodeNo(7)));
+        assert_eq!(known.of(id), [place(2, "d")]);
         known.remove(&place(2, "d"));
-        assert_eq!((known.of(ino), known.unnamed_files()), (vec![], vec![]));
-        assert!(known.last_attr(ino).is_some());
+        assert_eq!((known.of(id), known.unnamed_files()), (vec![], vec![]));
+        assert!(known.last_attr(id).is_some());
     }
 }

@@ -8,7 +8,7 @@
 
 use crate::state::Mount;
 use common::FileId;
-use fuser::{FileAttr, INodeNo};
+use fuser::FileAttr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ impl Mount {
         loop {
             tokio::time::sleep(EXTEND_EVERY).await;
             let mut files = self.handles.files();
-            files.extend(self.known_names.unnamed_files().into_iter().map(|ino| self.id(ino)));
+            files.extend(self.known_names.unnamed_files());
             files.sort();
             files.dedup();
             if let Err(error) = self.client.hold(&files).await {
@@ -38,18 +38,17 @@ impl Mount {
     }
 
     async fn drop_names_of_orphans(&self) {
-        let mut after = INodeNo(0);
+        let mut after = FileId(0);
         loop {
             tokio::time::sleep(EXTEND_EVERY).await;
             let inodes = self.known_names.named_files(after, CHECKED_MAX);
-            after = inodes.get(CHECKED_MAX - 1).copied().unwrap_or(INodeNo(0));
+            after = inodes.get(CHECKED_MAX - 1).copied().unwrap_or(FileId(0));
             // With write-behind, a new file has no name at the masters for a moment.
             let may_be_deleted = |file: &FileId| is_live(*file) && !self.has_unsent_name(*file);
-            let files: Vec<FileId> =
-                inodes.into_iter().map(|ino| self.id(ino)).filter(may_be_deleted).collect();
+            let files: Vec<FileId> = inodes.into_iter().filter(may_be_deleted).collect();
             // After an error, these files are checked in their next turn.
             for file in self.client.orphans_among(&files).await.unwrap_or_default() {
-                for (directory, name) in self.known_names.of(self.ino(file)) {
+                for (directory, name) in self.known_names.of(file) {
                     self.drop_name(directory, name).await;
                 }
             }
@@ -58,8 +57,8 @@ impl Mount {
 
     /// The attributes of a directory, symlink or special file that the masters have deleted. They keep only regular
     /// files without a name.
-    pub fn attr_of_deleted(&self, ino: INodeNo) -> Option<FileAttr> {
-        let last = self.known_names.last_attr(ino).filter(|_| is_live(self.id(ino)))?;
+    pub fn attr_of_deleted(&self, id: FileId) -> Option<FileAttr> {
+        let last = self.known_names.last_attr(id).filter(|_| is_live(id))?;
         Some(FileAttr { nlink: 0, ..last })
     }
 }
