@@ -3,15 +3,15 @@
 pub(crate) mod metrics;
 pub(crate) mod read_dispatch;
 
+use crate::directories::Listed;
 use crate::kernel::attr::{dot_attr, exact_nanos, file_type, kind_of, rejected_attr};
 use crate::kernel::errno::{Errno, Outcome};
 use crate::kernel::identity::{IDENTITY_XATTR, Identity};
 use crate::kernel::process::{CallingProcess, LockKind, check_wanted, while_wanted};
-use crate::operations::invalidation::{KernelAttr, Ttls};
-use crate::operations::listing::Listed;
-use crate::operations::locks::LockRequest;
+use crate::locks::LockRequest;
 use crate::state::{EntryName, Mount};
-use crate::tables::file_views::Writing;
+use crate::view::file_views::Writing;
+use crate::view::invalidation::{KernelAttr, Ttls};
 use crate::{BACKGROUND_MAX, Cache, REQUEST_BYTES_MAX};
 use client::file_view::{Age, FileView, WritePath};
 use client::write_behind::NewNode;

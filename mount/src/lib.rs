@@ -8,12 +8,15 @@
 //! had closed it before, on any machine. `fsync` returns when the data is durable on every replica. `fsync`
 //! and `close` report errors of earlier writes.
 
+mod directories;
 mod fuse;
+mod handles;
 mod kernel;
+mod locks;
 mod operations;
 mod pending;
 mod state;
-mod tables;
+mod view;
 
 use client::{Client, FileKind};
 use common::wire::client_master::ACL_RULES;
@@ -142,7 +145,7 @@ fn serve<'a>(
             mount.sender = Some(begin_write_behind(&mount, name).await?);
         }
         let mount = Arc::new(mount);
-        mount.client.cache_names(operations::invalidation::drops(Arc::downgrade(&mount)));
+        mount.client.cache_names(view::invalidation::drops(Arc::downgrade(&mount)));
         let locked = Arc::downgrade(&mount);
         mount.client.look_before_sending(move || {
             if let Some(mount) = locked.upgrade() {
@@ -169,7 +172,7 @@ fn serve<'a>(
         if let Err(error) = kernel::read_ahead(&resolved, options.read_ahead_kib) {
             tracing::warn!(%error, "cannot set the read-ahead of the kernel; sequential reads are slower");
         }
-        let kernel = operations::invalidation::Kernel::new(session.notifier(), &session)?;
+        let kernel = view::invalidation::Kernel::new(session.notifier(), &session)?;
         mount.kernel.get_or_init(|| kernel);
         mounted(Unmounter::new(session.unmount_callable(), &resolved)?);
         let served = tokio::select! {

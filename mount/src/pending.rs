@@ -4,3 +4,4 @@ pub(crate) mod delegate_ahead;
 pub(crate) mod new_contents;
 pub(crate) mod new_file_attrs;
 pub(crate) mod sender;
+pub(crate) mod write_behind;

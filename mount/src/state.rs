@@ -1,20 +1,20 @@
 //! The state that all requests of a mount share, and changes of names and attributes.
 
+use crate::directories::ListingPredictor;
+use crate::handles::Handles;
 use crate::kernel::errno::{Errno, Outcome};
 use crate::kernel::process::{CallingProcess, check_wanted, while_wanted};
+use crate::locks::Locks;
 use crate::operations::create::CreateRetries;
-use crate::operations::invalidation::Kernel;
-use crate::operations::listing::ListingPredictor;
-use crate::operations::locks::Locks;
-use crate::operations::names::KnownNames;
 use crate::pending::new_file_attrs::DeferredAttrs;
 use crate::pending::sender::WriteBehindSender;
-use crate::tables::acls::Acls;
-use crate::tables::handles::Handles;
-use crate::tables::inodes::KernelInodes;
-use crate::tables::rename_race::MovedNames;
-use crate::tables::repeated_getattr::RepeatedGetattr;
-use crate::tables::set_ids::SetIds;
+use crate::view::acls::Acls;
+use crate::view::inodes::KernelInodes;
+use crate::view::invalidation::Kernel;
+use crate::view::names::KnownNames;
+use crate::view::rename_race::MovedNames;
+use crate::view::repeated_getattr::RepeatedGetattr;
+use crate::view::set_ids::SetIds;
 use crate::{Cache, Options};
 use client::{Attr, Changes, Client, Error, SetTime};
 use common::acl::Acl;

@@ -1,10 +1,10 @@
 //! Opens, reads and writes files for the kernel.
 
 use crate::Cache;
+use crate::handles::early_reads::{EARLY_BYTES, FirstRead};
 use crate::kernel::errno::{Errno, Outcome};
 use crate::kernel::process::{check_wanted, while_wanted};
 use crate::state::Mount;
-use crate::tables::early_reads::{EARLY_BYTES, FirstRead};
 use bytes::Bytes;
 use client::file_view::Age;
 use client::{Attr, ExactStat, FileKind, Gathered, KnownErrors, LocalRead, OpenFile, Uncached, boot_time};

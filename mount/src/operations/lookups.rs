@@ -2,8 +2,8 @@
 
 use crate::Cache;
 use crate::kernel::errno::{Errno, Outcome};
-use crate::operations::invalidation::KernelAttr;
 use crate::state::{EntryName, Mount, written_at};
+use crate::view::invalidation::KernelAttr;
 use client::file_view::Age;
 use client::{Attr, CachedStat, ExactStat, FileKind};
 use common::FileId;

@@ -2,7 +2,7 @@
 //! version control. This holds only with write-behind, while the directory is delegated to this mount: then no other client
 //! can have opened the file.
 
-use crate::tables::early_reads::EARLY_BYTES;
+use crate::handles::early_reads::EARLY_BYTES;
 use bytes::Bytes;
 use common::FileId;
 use std::collections::{HashMap, VecDeque};

@@ -2,10 +2,10 @@
 //! once, and sends the changes a moment later. `client::write_behind` decides what can be answered; this module sends
 //! the changes, renews the delegations, and returns those that other clients need.
 
+use crate::handles::Handles;
 use crate::kernel::errno::{Errno, Outcome};
 use crate::pending::delegate_ahead::{DelegationPredictor, Others};
 use crate::pending::new_contents::NewContents;
-use crate::tables::handles::Handles;
 use client::write_behind::{
     AfterFailure, Change, DelegationReply, DelegationRequest, Named, RESERVED_FILES_MAX,
     RESERVED_NUMBERS_MAX, ReservedFile, WriteBehind,

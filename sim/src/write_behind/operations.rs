@@ -1,4 +1,4 @@
-//! Operations of programs on a mount, with the rules of `mount/src/operations/write_behind.rs`: what the core cannot answer is asked
+//! Operations of programs on a mount, with the rules of `mount/src/pending/write_behind.rs`: what the core cannot answer is asked
 //! of the masters, after the changes that are pending there were sent.
 
 use super::model::{MERGED, Op};

@@ -1,9 +1,9 @@
 //! File locks of programs on this machine. The mount decides which program locks which range, within what the
 //! masters have delegated to it (its *claims*). Mostly that is the whole file, and locks need no request.
 
+use crate::handles::Handles;
 use crate::kernel::errno::{Errno, Outcome};
 use crate::kernel::process::{CallingProcess, LockKind};
-use crate::tables::handles::Handles;
 use client::{Error, boot_time};
 use common::limits::{DRIFT_PERCENT, LOCK_LEASE_MS};
 use common::{ClientId, Code, FileId, LockRange, LockRanges, Lockable, Span, Time};

@@ -7,8 +7,8 @@
 
 use crate::Cache;
 use crate::kernel::errno::{Errno, Outcome};
-use crate::operations::invalidation::KernelAttr;
 use crate::state::Mount;
+use crate::view::invalidation::KernelAttr;
 use client::DirEntry;
 use client::file_view::Age;
 use common::FileId;

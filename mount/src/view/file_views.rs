@@ -3,8 +3,8 @@
 
 use crate::kernel::attr::times;
 use crate::kernel::errno::Outcome;
-use crate::operations::invalidation::KernelAttr;
 use crate::state::Mount;
+use crate::view::invalidation::KernelAttr;
 use bytes::Bytes;
 use client::file_view::{Action, Age, FileView, Measured, Overwrite, Showing, Version, WritePath};
 use client::{Attr, ExactStat, FileKind, boot_time};

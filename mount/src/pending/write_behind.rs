@@ -1,12 +1,12 @@
 //! Operations of programs that a mount with write-behind carries out itself. Each returns `None` if the masters have to
 //! carry it out: in directories that are not delegated, and for operations that are never delayed, such as hard links.
 
+use crate::directories::ListingDetail;
+use crate::handles::early_reads::FirstRead;
 use crate::kernel::errno::{Errno, Outcome};
-use crate::operations::invalidation::KernelAttr;
-use crate::operations::listing::ListingDetail;
 use crate::pending::sender::WriteBehindSender;
 use crate::state::Mount;
-use crate::tables::early_reads::FirstRead;
+use crate::view::invalidation::KernelAttr;
 use client::write_behind::{AttrChange, Found, Local, NewNode, Place};
 use client::{Attr, CachedStat, Changes, DirEntry, ExactStat, FileKind, Owner, SetTime};
 use common::{FileId, Time};

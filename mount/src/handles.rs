@@ -1,7 +1,9 @@
 //! Open files, each shared by all handles of its inode, and open directories.
 
-use crate::operations::listing::Listing;
-use crate::tables::early_reads::{EarlyReads, FirstRead};
+pub(crate) mod early_reads;
+
+use crate::directories::Listing;
+use crate::handles::early_reads::{EarlyReads, FirstRead};
 use client::{Client, ExactStat, KnownErrors, OpenFile};
 use common::FileId;
 use std::collections::HashMap;
