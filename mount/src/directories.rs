@@ -4,22 +4,19 @@
 //!
 //! The first request gets all names of a small directory, and the listing keeps them. So a program that renames the
 //! entries while it reads them meets each one once, as on a local disk.
+//!
+//! This module may import `pending` and `kernel`.
 
-use crate::Cache;
-use crate::kernel::errno::{Errno, Outcome};
-use crate::state::Mount;
-use crate::view::invalidation::KernelAttr;
-use client::DirEntry;
-use client::file_view::Age;
+use crate::kernel::errno::Outcome;
+use crate::pending::Pending;
+use client::{Client, DirEntry};
 use common::FileId;
 use common::limits::LIST_PAGE_MAX;
 use common::wire::path::inode_path;
-use futures::stream::{self, StreamExt};
-use std::collections::BTreeMap;
-use std::sync::{Arc, MutexGuard};
-use std::time::{Duration, Instant};
+use fuser::FileHandle;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use tokio::sync::Mutex;
-use tokio::time::timeout_at;
 
 /// A name is remembered after each so many entries, to continue from there.
 const MARK_EVERY: u64 = 1024;
@@ -28,9 +25,32 @@ const FITS: u32 = 128;
 /// Number of entries that are requested first. No more fit into the 32 KiB that the C library reads at a time.
 const FIRST_ENTRIES: u32 = 32 * 1024 / 24;
 
+/// The open directories, by their handles.
+#[derive(Default)]
+pub struct Directories(std::sync::Mutex<HashMap<FileHandle, Arc<Listing>>>);
+
+impl Directories {
+    pub fn open(&self, handle: FileHandle, client: Client, pending: Arc<Pending>, directory: FileId) {
+        let (page, marks) = (Arc::new(Page { more: true, ..Page::default() }), BTreeMap::from([(0, vec![])]));
+        let state = Mutex::new(State { page, marks, fits: FITS });
+        let listing = Arc::new(Listing { client, pending, directory, state });
+        self.0.lock().expect("never poisoned").insert(handle, listing);
+    }
+
+    pub fn get(&self, handle: FileHandle) -> Option<Arc<Listing>> {
+        self.0.lock().expect("never poisoned").get(&handle).cloned()
+    }
+
+    pub fn close(&self, handle: FileHandle) {
+        self.0.lock().expect("never poisoned").remove(&handle);
+    }
+}
+
 /// An open directory that is being read.
 pub struct Listing {
-    pub directory: FileId,
+    client: Client,
+    pending: Arc<Pending>,
+    directory: FileId,
     state: Mutex<State>,
 }
 
@@ -46,7 +66,7 @@ struct State {
 
 /// What is requested of each entry.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum ListingDetail {
+enum ListingDetail {
     /// Names and kinds.
     Names,
     /// Also the attributes, as in a lookup.
@@ -74,16 +94,6 @@ impl Page {
     }
 }
 
-/// An entry for an answer with attributes.
-pub struct Listed {
-    /// The position after it.
-    pub next: u64,
-    pub name: Vec<u8>,
-    pub stat: KernelAttr,
-    /// Whether the name is known to lead to this inode now. Otherwise the kernel must not keep name or attributes.
-    pub is_current: bool,
-}
-
 /// Entries from a position on.
 pub struct Rest {
     page: Arc<Page>,
@@ -99,35 +109,28 @@ impl Rest {
 }
 
 impl Listing {
-    /// A directory, from its beginning.
-    pub fn of(directory: FileId) -> Listing {
-        let (page, marks) = (Arc::new(Page { more: true, ..Page::default() }), BTreeMap::from([(0, vec![])]));
-        Listing { directory, state: Mutex::new(State { page, marks, fits: FITS }) }
-    }
-
     /// Names from a position on: at least one, or none at the end.
-    pub async fn names(&self, mount: &Mount, position: u64) -> Outcome<Rest> {
+    pub async fn names(&self, position: u64) -> Outcome<Rest> {
         let mut state = self.state.lock().await;
         let page = &state.page;
         let is_known = position > 0 && (page.is_whole() || (page.first..page.end()).contains(&position));
         if !is_known && !state.ends_at(position) {
-            self.fetch(mount, &mut state, position, LIST_PAGE_MAX, ListingDetail::Names).await?;
+            self.fetch(&mut state, position, LIST_PAGE_MAX, ListingDetail::Names).await?;
         }
         Ok(state.rest(position))
     }
 
     /// Entries from a position on, about as many as fit into an answer. Each has the position after it, and whether its
     /// attributes are current.
-    async fn entries(&self, mount: &Mount, position: u64) -> Outcome<Vec<(u64, DirEntry, bool)>> {
+    pub async fn entries(&self, position: u64) -> Outcome<Vec<(u64, DirEntry, bool)>> {
         let mut state = self.state.lock().await;
         let (fits, is_kept) = (state.fits, position > 0 && state.page.is_whole());
         let mut current = vec![];
         if is_kept && position < state.page.end() {
             let after = &state.page.entries[position as usize - 1].name;
-            current = mount.list_page(self.directory, after, fits, ListingDetail::All).await?.0;
+            current = self.list_page(after, fits, ListingDetail::All).await?.0;
         } else if !is_kept && !state.ends_at(position) {
             self.fetch(
-                mount,
                 &mut state,
                 position,
                 if position == 0 { FIRST_ENTRIES } else { fits },
@@ -152,10 +155,30 @@ impl Listing {
         self.state.lock().await.fits = (more as u32).clamp(FITS, LIST_PAGE_MAX);
     }
 
+    /// Up to `limit` entries after this name, and whether more follow.
+    async fn list_page(
+        &self,
+        after: &[u8],
+        limit: u32,
+        detail: ListingDetail,
+    ) -> Outcome<(Vec<DirEntry>, bool)> {
+        let has_attrs = detail == ListingDetail::All;
+        if let Some(listed) = self.pending.try_list_delegated(self.directory, after, limit, has_attrs) {
+            return Ok(listed);
+        }
+        self.pending.flush_inode(self.directory).await?;
+        let path = inode_path(self.directory);
+        if has_attrs {
+            return Ok(self.client.list_page_plus(&path, after, limit).await?);
+        }
+        let (entries, more) = self.client.list_page(&path, after, limit).await?;
+        Ok((entries.into_iter().map(DirEntry::from).collect(), more))
+    }
+
     /// Requests up to `limit` entries from a position on.
     async fn fetch(
         &self,
-        mount: &Mount,
+
         state: &mut State,
         position: u64,
         limit: u32,
@@ -167,7 +190,7 @@ impl Listing {
             // skipped.
             let skipped = (position - from).min(LIST_PAGE_MAX.into()) as u32;
             let limit = (limit + skipped).min(LIST_PAGE_MAX);
-            let (mut entries, more) = mount.list_page(self.directory, &after, limit, detail).await?;
+            let (mut entries, more) = self.list_page(&after, limit, detail).await?;
             let got = entries.len() as u64;
             if from + got > position || !more {
                 entries.drain(..(position - from).min(got) as usize);
@@ -211,155 +234,5 @@ impl State {
         if position >= last + MARK_EVERY {
             self.marks.insert(position, before.to_vec());
         }
-    }
-}
-
-/// Maximum of lengths requested at once for the entries of a listing ...
-const LENGTHS_AT_ONCE: usize = 64;
-/// ... and how long the listing waits for them. After that, the kernel requests the attributes that it needs.
-pub const LENGTHS_WAIT: Duration = Duration::from_millis(200);
-
-impl Mount {
-    /// Up to `limit` entries of a directory after this name, and whether more follow.
-    pub async fn list_page(
-        &self,
-        directory: FileId,
-        after: &[u8],
-        limit: u32,
-        detail: ListingDetail,
-    ) -> Outcome<(Vec<DirEntry>, bool)> {
-        if let Some(listed) = self.try_list_delegated(directory, after, limit, detail) {
-            return Ok(listed);
-        }
-        self.flush_inode(directory).await?;
-        let path = inode_path(directory);
-        let listed = match detail {
-            ListingDetail::All => self.client.list_page_plus(&path, after, limit).await,
-            ListingDetail::Names => self
-                .client
-                .list_page(&path, after, limit)
-                .await
-                .map(|(entries, more)| (entries.into_iter().map(DirEntry::from).collect(), more)),
-        };
-        listed.map_err(Errno::from)
-    }
-
-    /// `.` and `..` of a directory from an offset on, each with the offset after it and its inode.
-    pub fn dots(
-        &self,
-        id: FileId,
-        offset: u64,
-    ) -> impl Iterator<Item = (u64, fuser::INodeNo, &'static str)> + use<> {
-        // The mounted directory is its own parent, as on other file systems.
-        let parent = self.known_names.of(id).pop().map_or(id, |(parent, _)| parent);
-        [(1, self.ino(id), "."), (2, self.ino(parent), "..")].into_iter().skip(offset as usize)
-    }
-
-    /// Entries of a directory from a position on, and the attributes of each.
-    pub async fn entries(&self, listing: &Listing, position: u64) -> Outcome<Vec<Listed>> {
-        let (asked, since) = (Instant::now(), client::boot_time());
-        let entries = listing.entries(self, position).await?;
-        let wants_lengths = self.cache != Cache::Strict
-            && (position > 0 || self.listing_predictor.wants_lengths(listing.directory, asked));
-        let until = tokio::time::Instant::now() + LENGTHS_WAIT;
-        let listed = |(next, found, is_current): (u64, DirEntry, bool)| async move {
-            let stat = match is_current {
-                true => self.entry(listing.directory, &found, asked, wants_lengths, until).await,
-                false => KernelAttr::inexact(found.known.attr),
-            };
-            Listed { next, name: found.name, stat, is_current }
-        };
-        let listed: Vec<_> = entries.into_iter().map(listed).collect();
-        let listed: Vec<Listed> = stream::iter(listed).buffered(LENGTHS_AT_ONCE).collect().await;
-        let has_names = self.is_delegated(listing.directory, since);
-        let checked = |listed: Listed| {
-            let was_delegated = has_names && self.is_delegated(listed.stat.attr.file, since);
-            let age = if listed.stat.is_exact { Age::Fresh(since) } else { Age::Unknown };
-            Listed { stat: listed.stat.aged(age).read_under(was_delegated), ..listed }
-        };
-        Ok(listed.into_iter().map(checked).collect())
-    }
-
-    /// The attributes of one entry. The masters alone do not know the length of a file that is being written.
-    async fn entry(
-        &self,
-        directory: FileId,
-        found: &DirEntry,
-        asked: Instant,
-        wants_lengths: bool,
-        until: tokio::time::Instant,
-    ) -> KernelAttr {
-        let attr = found.known.attr.clone();
-        let is_open_here = self.handles.get(attr.file).is_some();
-        if (attr.open.is_none() || is_open_here || wants_lengths)
-            && let Ok(Ok(seen)) = timeout_at(until, self.exact_stat(found.known.clone(), asked)).await
-        {
-            let place = (directory, found.name.clone());
-            self.moved_names.record(&seen.attr, place, None);
-            return seen.into();
-        }
-        KernelAttr::inexact(attr)
-    }
-}
-
-/// Predicts whether a program that lists a directory also looks at the files in it. If so, the lengths of
-/// files that are being written are requested together, not one by one. This concerns only the first entries:
-/// the kernel requests later ones with attributes only if the program has used the first ones.
-#[derive(Default)]
-pub struct ListingPredictor(std::sync::Mutex<Predictions>);
-
-#[derive(Default)]
-struct Predictions {
-    /// Number of further listings that get all lengths.
-    listings_left: u32,
-    /// The last directory that was listed without them, and when.
-    other: Option<(FileId, Instant)>,
-}
-
-/// Number of listings with all lengths after one whose files were looked at.
-const LISTINGS_WITH_LENGTHS: u32 = 16;
-/// A program that looks at the files does so within this time after the listing.
-const SOON: Duration = Duration::from_secs(1);
-
-impl ListingPredictor {
-    fn predictions(&self) -> MutexGuard<'_, Predictions> {
-        self.0.lock().expect("never poisoned")
-    }
-
-    /// A directory is listed from its beginning. Whether the program will probably look at its files.
-    pub fn wants_lengths(&self, directory: FileId, now: Instant) -> bool {
-        let mut predictions = self.predictions();
-        if predictions.listings_left == 0 {
-            predictions.other = Some((directory, now));
-            return false;
-        }
-        predictions.listings_left -= 1;
-        true
-    }
-
-    /// A program looks at a file in a directory.
-    pub fn on_file_used(&self, directory: FileId, now: Instant) {
-        let mut predictions = self.predictions();
-        if predictions.other.is_some_and(|(other, at)| other == directory && now.duration_since(at) < SOON) {
-            *predictions = Predictions { listings_left: LISTINGS_WITH_LENGTHS, other: None };
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn after_a_look_at_listed_files_the_next_listings_get_lengths() {
-        let (listing_predictor, now) = (ListingPredictor::default(), Instant::now());
-        assert!(!listing_predictor.wants_lengths(FileId(1), now));
-        listing_predictor.on_file_used(FileId(2), now);
-        assert!(!listing_predictor.wants_lengths(FileId(1), now), "that was another directory");
-        listing_predictor.on_file_used(FileId(1), now + SOON);
-        assert!(!listing_predictor.wants_lengths(FileId(1), now), "that was long after the listing");
-        listing_predictor.on_file_used(FileId(1), now);
-        assert!((0..LISTINGS_WITH_LENGTHS).all(|n| listing_predictor.wants_lengths(FileId(n.into()), now)));
-        assert!(!listing_predictor.wants_lengths(FileId(1), now));
     }
 }

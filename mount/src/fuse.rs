@@ -1,39 +1,41 @@
-//! Receives the kernel's requests, and translates them into operations of `Mount`.
+//! Receives the kernel's requests, translates them into operations of `Mount`, and answers with the results. It has no state
+//! of files or names, and sends nothing to a server itself. It may import all other folders.
 
+mod call;
 pub(crate) mod metrics;
-pub(crate) mod read_dispatch;
+mod read_dispatch;
+mod settings;
 
-use crate::directories::Listed;
-use crate::kernel::attr::{dot_attr, exact_nanos, file_type, kind_of, rejected_attr};
-use crate::kernel::errno::{Errno, Outcome};
+use crate::Options;
+use crate::kernel::EntryName;
+use crate::kernel::attr::{KernelAttr, dot_attr, exact_nanos, file_type, kind_of};
+use crate::kernel::errno::Errno;
 use crate::kernel::identity::{IDENTITY_XATTR, Identity};
-use crate::kernel::process::{CallingProcess, LockKind, check_wanted, while_wanted};
-use crate::locks::LockRequest;
-use crate::state::{EntryName, Mount};
-use crate::view::file_views::Writing;
-use crate::view::invalidation::{KernelAttr, Ttls};
-use crate::{BACKGROUND_MAX, Cache, REQUEST_BYTES_MAX};
+use crate::kernel::process::{CallingProcess, LockKind};
+use crate::locks::table::LockRequest;
+use crate::operations::Mount;
+use crate::operations::names::NewInode;
+use crate::operations::writes::WriteRequest;
+use crate::view::KernelView;
+use call::{Call, reply_empty, reply_xattr};
 use client::file_view::{Age, FileView, WritePath};
-use client::write_behind::NewNode;
-use client::{Attr, Changes, FileKind, Gathered, KnownErrors, Owner, SetTime, begin, boot_time};
-use common::wire::client_master::{ACL_XATTRS, ExpectedKind};
-use common::wire::path::inode_path;
-use common::{FileId, LockRange, Lockable};
+use client::{Changes, FileKind, Owner, SetTime, boot_time};
+use common::LockRange;
+use common::wire::client_master::ACL_XATTRS;
 use fuser::{
-    BsdFileFlags, CopyFileRangeFlags, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, InitFlags,
+    BsdFileFlags, CopyFileRangeFlags, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo,
     KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
     ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite,
     ReplyXattr, Request, TimeOrNow, WriteFlags,
 };
 use metrics::{Op, Requests, TimedReply, Timing};
-use read_dispatch::Reads;
+use read_dispatch::{ReadRequest, Reads};
+use settings::Settings;
 use std::ffi::OsStr;
-use std::future::Future;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
@@ -52,21 +54,15 @@ pub const SYNC_XATTR: &str = "system.cairn.sync";
 /// last known space. Otherwise umount(8) would wait for the masters, too.
 const ROOT_WAIT: Duration = Duration::from_secs(5);
 
-/// Maximum of bytes per `copy_file_range`. Programs call again for the rest, and can be interrupted in
-/// between.
-const CLONE_BYTES_MAX: u64 = 1 << 30;
-
-/// Answers the kernel's requests.
+/// Takes the kernel's requests.
 pub struct Dispatcher {
     mount: Arc<Mount>,
+    view: Arc<KernelView>,
     runtime: Handle,
     reads: Arc<Reads>,
     requests: Option<Arc<Requests>>,
     identity: Identity,
-}
-
-fn owner(owner: fuser::Owner) -> Owner {
-    Owner { uid: owner.uid, gid: owner.gid }
+    settings: Settings,
 }
 
 /// The user of a program; none for root, who may remove other users' files. If the kernel does not say (only
@@ -81,241 +77,88 @@ fn keeps_set_ids(req: &Request) -> bool {
     req.uid() == Some(0)
 }
 
-/// A time to be set; `EINVAL` if it cannot be stored.
-fn set_time(time: Option<TimeOrNow>) -> Outcome<SetTime> {
-    Ok(match time {
-        None => SetTime::Keep,
-        Some(TimeOrNow::Now) => SetTime::Now,
-        Some(TimeOrNow::SpecificTime(time)) => SetTime::At(exact_nanos(time).ok_or(Errno::EINVAL)?),
-    })
+/// A time to be set; `None` if it cannot be stored.
+fn set_time(time: Option<TimeOrNow>) -> Option<SetTime> {
+    match time {
+        None => Some(SetTime::Keep),
+        Some(TimeOrNow::Now) => Some(SetTime::Now),
+        Some(TimeOrNow::SpecificTime(time)) => exact_nanos(time).map(SetTime::At),
+    }
 }
 
 impl Dispatcher {
     /// Must be called within a runtime, which carries out what has to wait.
-    pub fn new(mount: Arc<Mount>, requests: Option<Arc<Requests>>, root: &[u8]) -> io::Result<Dispatcher> {
-        let identity = Identity::new(&mount.client, mount.root, root);
-        let reads = Reads::new(mount.clone())?;
-        Ok(Dispatcher { mount, runtime: Handle::current(), reads, requests, identity })
+    pub fn new(mount: Arc<Mount>, identity: Identity, options: &Options) -> io::Result<Dispatcher> {
+        let (view, reads) = (mount.view().clone(), Reads::new(mount.clone())?);
+        let (requests, settings) = (options.requests.clone(), Settings::new(options));
+        Ok(Dispatcher { mount, view, runtime: Handle::current(), reads, requests, identity, settings })
     }
 
     /// Begins to answer a request, and to measure it.
-    fn time(&self, req: &Request, op: Op) -> Timing {
+    fn call(&self, req: &Request, op: Op) -> Call<'_> {
         if Handle::try_current().is_err() {
             // The threads that take requests belong to the runtime from then on: an answer may begin tasks.
             std::mem::forget(self.runtime.enter());
         }
         if op != Op::Getattr {
-            self.mount.repeated_getattr.next(req.pid(), None);
+            self.view.repeated_getattr().next(req.pid(), None);
         }
-        Timing::begin(&self.requests, op)
+        let (timing, caller) = (Timing::begin(&self.requests, op), CallingProcess(req.pid()));
+        Call { mount: &self.mount, runtime: &self.runtime, timing, caller }
     }
 
-    /// Carries out a request on the runtime, so that its waits do not block the thread that takes requests.
-    fn spawn<F: Future<Output = ()> + Send + 'static>(
-        &self,
-        timing: Timing,
-        f: impl FnOnce(Arc<Mount>) -> F + Send + 'static,
-    ) {
-        let mount = self.mount.clone();
-        begin(&self.runtime, async move {
-            f(mount).await;
-            drop(timing);
-        });
+    fn place(&self, parent: INodeNo, name: &OsStr) -> EntryName {
+        (self.view.id(parent), name.as_bytes().to_vec())
     }
 
-    /// Creates an inode with this name.
-    fn make<F>(
-        &self,
-        timing: Timing,
-        req: &Request,
-        reply: ReplyEntry,
-        place: EntryName,
-        f: impl FnOnce(Arc<Mount>, EntryName) -> F,
-    ) where
-        F: Future<Output = Outcome<Attr>> + Send + 'static,
-    {
-        let caller = (req.pid(), Instant::now());
-        let done = CallingProcess(caller.0).finish(f(self.mount.clone(), place.clone()), drop);
-        self.spawn(timing, async move |mount| match done.await {
-            Ok(attr) => {
-                let stat = mount.made(place.clone(), attr);
-                mount.reply_entry(reply, place, &stat, caller);
-            }
-            Err(e) => reply.error(e.into()),
-        });
+    /// Fails if a lock was held through this handle, and is lost.
+    fn check_locks(&self, handle: FileHandle) -> Result<(), fuser::Errno> {
+        Ok(self.mount.locks().table().check(handle.0)?)
     }
 
-    fn empty<F>(&self, timing: Timing, req: &Request, reply: ReplyEmpty, f: impl FnOnce(Arc<Mount>) -> F)
-    where
-        F: Future<Output = Outcome<()>> + Send + 'static,
-    {
-        let done = CallingProcess(req.pid()).finish(f(self.mount.clone()), drop);
-        self.spawn(timing, async move |_| give(reply, done.await));
-    }
-
-    /// Removes a name.
-    fn remove<F>(
-        &self,
-        timing: Timing,
-        req: &Request,
-        reply: ReplyEmpty,
-        (parent, name): EntryName,
-        f: impl FnOnce(Arc<Mount>, Vec<u8>) -> F,
-    ) where
-        F: Future<Output = Outcome<()>> + Send + 'static,
-    {
-        let done = f(self.mount.clone(), name.clone());
-        self.empty(timing, req, reply, async move |mount| {
-            done.await?;
-            // Otherwise it would have to drop the name when the directory is returned to the masters. If that happens while
-            // a program removes the directory, the kernel holds its lock.
-            if check_wanted().is_ok() {
-                let place = (parent, name);
-                mount.known_names.remove(&place);
-                mount.client.has_removed(&place);
-            }
-            Ok(())
-        });
-    }
-}
-
-fn give(reply: ReplyEmpty, outcome: Outcome<()>) {
-    match outcome {
-        Ok(()) => reply.ok(),
-        Err(e) => reply.error(e.into()),
-    }
-}
-
-async fn give_written(reply: ReplyWrite, writing: Option<Writing>, len: Outcome<u32>) {
-    if let Some(writing) = writing.filter(|_| len.is_ok()) {
-        writing.finish().await;
-    }
-    match len {
-        Ok(len) => reply.written(len),
-        Err(e) => reply.error(e.into()),
-    }
-}
-
-fn give_xattr(reply: ReplyXattr, size: u32, value: Outcome<Vec<u8>>) {
-    match value {
-        Err(e) => reply.error(e.into()),
-        Ok(value) if size == 0 => reply.size(value.len() as u32),
-        Ok(value) if value.len() > size as usize => reply.error(Errno::ERANGE.into()),
-        Ok(value) => reply.data(&value),
-    }
-}
-
-impl Mount {
     /// Whether files can have an extended attribute of this name.
-    fn has_xattr(&self, name: &[u8]) -> bool {
+    fn supports_xattr(&self, name: &[u8]) -> bool {
         let is_known = name != CAPABILITY && XATTRS.iter().any(|kind| name.starts_with(kind));
-        is_known || self.acls.is_some() && ACL_XATTRS.contains(&name)
-    }
-
-    /// The permission bits of a new inode. If it inherits an access control list, that applies in place of the umask.
-    fn new_mode(&self, parent: FileId, mode: u32, umask: u32) -> u32 {
-        let inherits = self.acls.as_ref().is_some_and(|acls| acls.are_inherited(parent));
-        if inherits { mode & 0o7777 } else { mode & !umask & 0o7777 }
+        is_known || self.view.acls().is_some() && ACL_XATTRS.contains(&name)
     }
 }
 
 impl Filesystem for Dispatcher {
     fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        // `FUSE_ATOMIC_O_TRUNC` is not among them. With it, the kernel opens and empties a file by one
-        // request, but still writes back changed pages of older mappings at the same time: old data would
-        // reappear behind the new data. Nor is `FUSE_WRITEBACK_CACHE`: the kernel would trust its own lengths and
-        // times of files, although other machines can have changed them.
-        let wanted = [
-            InitFlags::FUSE_DO_READDIRPLUS,
-            InitFlags::FUSE_READDIRPLUS_AUTO,
-            InitFlags::FUSE_PARALLEL_DIROPS,
-            InitFlags::FUSE_ASYNC_DIO,
-            InitFlags::FUSE_AUTO_INVAL_DATA,
-            InitFlags::FUSE_CACHE_SYMLINKS,
-            InitFlags::FUSE_HANDLE_KILLPRIV_V2,
-        ];
-        for flag in wanted {
-            // Older kernels do not have all of them.
-            let _ = config.add_capabilities(flag);
-        }
-        let drops = config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP).is_ok();
-        self.mount.drops_direct.store(drops, Ordering::Relaxed);
-        if self.mount.locks_everywhere {
-            // If the mount does not request these, the kernel manages locks on this machine by itself.
-            let _ = config.add_capabilities(InitFlags::FUSE_POSIX_LOCKS | InitFlags::FUSE_FLOCK_LOCKS);
-        }
-        if self.mount.acls.is_some() {
-            // The kernel checks access control lists, and leaves the umask to `new_mode`.
-            let _ = config.add_capabilities(InitFlags::FUSE_POSIX_ACL | InitFlags::FUSE_DONT_MASK);
-        }
-        let _ = config.set_max_write(REQUEST_BYTES_MAX);
-        let _ = config.set_max_readahead(REQUEST_BYTES_MAX);
-        let _ = config.set_max_background(BACKGROUND_MAX);
+        self.settings.negotiate(config, self.view.acls().is_some());
         Ok(())
     }
 
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let parent = self.mount.id(parent);
-        let timing = self.time(req, Op::Lookup);
-        let (name, thread) = (name.as_bytes().to_vec(), req.pid());
-        let caller = (thread, Instant::now());
-        match self.mount.known_name(parent, &name, thread) {
-            Some(Some(stat)) => return self.mount.reply_entry(reply, (parent, name), &stat, caller),
-            Some(None) => return self.mount.reply_absent(reply, (parent, name)),
-            None => {}
+        let (call, place) = (self.call(req, Op::Lookup), self.place(parent, name));
+        let (thread, asked) = (req.pid(), (req.pid(), Instant::now()));
+        if let Some(found) = self.mount.known_name(&place, thread) {
+            return self.view.reply_found(reply, place, found, asked);
         }
-        let found = self.mount.clone().lookup(parent, name.clone(), thread);
-        let found = CallingProcess(thread).finish(found, drop);
-        self.spawn(timing, async move |mount| match found.await {
-            Ok(stat) => mount.reply_entry(reply, (parent, name), &stat, caller),
-            Err(Errno::ENOENT) => mount.reply_absent(reply, (parent, name)),
-            Err(e) => reply.error(e.into()),
-        });
+        let name = place.clone();
+        call.run(
+            async move |mount| mount.lookup(name, thread).await,
+            move |view, found| view.reply_found(reply, place, found, asked),
+        );
     }
 
     fn forget(&self, _req: &Request, ino: INodeNo, nlookup: u64) {
-        let ino = self.mount.id(ino);
-        self.mount.kernel_inodes.forget(ino, nlookup);
-        self.mount
-            .known_names
-            .forget(ino, || ino == self.mount.root || self.mount.kernel_inodes.contains(ino));
-        let id = ino;
-        self.mount.set_ids.forget(id);
-        if let Some(acls) = &self.mount.acls {
-            acls.forget(id);
-        }
+        self.view.forget(self.view.id(ino), nlookup);
     }
 
     fn getattr(&self, req: &Request, ino: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
-        let ino = self.mount.id(ino);
-        let (timing, id) = (self.time(req, Op::Getattr), ino);
-        // The length of a file to which a program here writes changes all the time.
-        let again = self.mount.repeated_getattr.next(req.pid(), Some(id));
-        let again = again
-            .filter(|stat| !self.mount.handles.is_written(id) && self.mount.has_kernel_length(&stat.attr));
-        if let Some(stat) = again.or_else(|| self.mount.known(id)) {
-            return self.mount.reply_attr(reply, &stat);
+        let (call, id) = (self.call(req, Op::Getattr), self.view.id(ino));
+        if let Some(stat) = self.mount.known_attr(id, req.pid()) {
+            return self.view.reply_attr(reply, &stat);
         }
-        let caller = CallingProcess(req.pid());
-        self.spawn(timing, async move |mount| {
-            let here = mount.clone();
-            let found = caller.finish(async move { here.stat_for_kernel(ino).await }, drop);
-            let found = match mount.ino(ino) {
-                INodeNo::ROOT => timeout(ROOT_WAIT, found).await,
-                _ => Ok(found.await),
+        let mount = self.mount.clone();
+        let found = call.caller.finish(async move { mount.stat_for_kernel(id).await }, drop);
+        call.spawn(async move |mount| {
+            let found = match ino {
+                INodeNo::ROOT => timeout(ROOT_WAIT, found).await.unwrap_or(Err(Errno::EIO)),
+                _ => found.await,
             };
-            match found {
-                Ok(Ok(stat)) => mount.reply_attr(reply, &stat),
-                Ok(Err(Errno::ESTALE)) => match mount.attr_of_deleted(ino) {
-                    Some(attr) => reply.attr(&Duration::ZERO, &attr),
-                    None => reply.error(Errno::ESTALE.into()),
-                },
-                Ok(Err(e)) if ino != mount.root || e != Errno::EIO => reply.error(e.into()),
-                _ => {
-                    let last = mount.root_attr.lock().expect("never poisoned").clone();
-                    reply.attr(&Duration::ZERO, &mount.answer(None, &KernelAttr::inexact(last)).0);
-                }
-            }
+            mount.view().reply_stat(reply, id, found);
         });
     }
 
@@ -338,47 +181,26 @@ impl Filesystem for Dispatcher {
         kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
-        let ino = self.mount.id(ino);
-        let timing = self.time(req, Op::Setattr);
-        let (atime, mtime) = match (set_time(atime), set_time(mtime)) {
-            (Ok(atime), Ok(mtime)) => (atime, mtime),
-            (Err(e), _) | (_, Err(e)) => return reply.error(e.into()),
+        let (call, id) = (self.call(req, Op::Setattr), self.view.id(ino));
+        let (Some(atime), Some(mtime)) = (set_time(atime), set_time(mtime)) else {
+            return reply.error(fuser::Errno::EINVAL);
         };
-        let changes = Changes { mode, uid, gid, atime, mtime };
-        let (has_right, thread, began) = (!kill_suid_gid, req.pid(), boot_time());
-        self.spawn(timing, async move |mount| {
-            let (here, caller) = (mount.clone(), CallingProcess(thread));
-            let set = async move { here.set_attr(ino, size, changes, has_right, thread).await };
-            let set = caller.finish(set, drop).await;
-            mount.repeated_getattr.forget(ino);
-            if let Some(size) = size.filter(|_| set.is_ok()) {
-                mount.kernel_inodes.view(ino, |view| view.truncated(boot_time(), began, size));
-            }
-            match set {
-                // Older kernels would keep attributes from here although others have changed them since.
-                Ok(attr) => reply.attr(&Duration::ZERO, &mount.answer(None, &KernelAttr::inexact(attr)).0),
-                Err(e) => reply.error(e.into()),
-            }
-        });
+        let (changes, thread, began) = (Changes { mode, uid, gid, atime, mtime }, req.pid(), boot_time());
+        call.run(
+            async move |mount| mount.set_attr(id, size, changes, !kill_suid_gid, thread).await,
+            move |view, set| view.reply_changed(reply, id, size, began, set),
+        );
     }
 
     fn readlink(&self, req: &Request, ino: INodeNo, reply: ReplyData) {
-        let ino = self.mount.id(ino);
-        let timing = self.time(req, Op::Readlink);
-        let caller = CallingProcess(req.pid());
-        self.spawn(timing, async move |mount| {
-            let found = async move {
-                if let Some(own) = mount.delegated_attr(ino).await? {
-                    return Ok(own);
-                }
-                mount.flush_inode(ino).await?;
-                mount.client.lookup(&inode_path(ino)).await.map_err(Errno::from)
-            };
-            match caller.finish(found, drop).await {
-                Ok(attr) => reply.data(&attr.target),
+        let (call, id) = (self.call(req, Op::Readlink), self.view.id(ino));
+        call.run(
+            async move |mount| mount.link_target(id).await,
+            |_, target| match target {
+                Ok(target) => reply.data(&target),
                 Err(e) => reply.error(e.into()),
-            }
-        });
+            },
+        );
     }
 
     fn mknod(
@@ -392,30 +214,14 @@ impl Filesystem for Dispatcher {
         maker: fuser::Owner,
         reply: ReplyEntry,
     ) {
-        let parent = self.mount.id(parent);
-        let timing = self.time(req, Op::Mknod);
-        let bits = self.mount.new_mode(parent, mode, umask);
-        let (place, owner) = ((parent, name.as_bytes().to_vec()), owner(maker));
-        self.make(timing, req, reply, place, async move |mount, (_, name)| {
-            let path = mount.name_in(parent, &name)?;
-            if kind_of(mode) == Some(FileKind::File)
-                && let Some(made) =
-                    mount.try_make_delayed((parent, &name), NewNode::File, (bits, owner)).await?
-            {
-                return Ok(made);
-            }
-            let _guard = mount.at_masters(&[(parent, &name)], &[]).await?;
-            let made = match kind_of(mode) {
-                Some(FileKind::File) => {
-                    let made = while_wanted(mount.client.make_file(path, bits, owner, false)).await;
-                    made.map(|seen| seen.attr)
-                }
-                Some(kind) => while_wanted(mount.client.make_special(path, kind, rdev, bits, owner)).await,
-                None => return Err(Errno::EINVAL),
-            };
-            mount.check_outcome(parent, &made);
-            made.map_err(Errno::from)
-        });
+        let (call, place) = (self.call(req, Op::Mknod), self.place(parent, name));
+        let new = match kind_of(mode) {
+            Some(FileKind::File) => NewInode::Empty,
+            Some(kind) => NewInode::Special(kind, rdev),
+            None => return reply.error(fuser::Errno::EINVAL),
+        };
+        let mode = self.view.new_mode(place.0, mode, umask);
+        call.make(reply, place, new, mode, maker);
     }
 
     fn mkdir(
@@ -428,55 +234,19 @@ impl Filesystem for Dispatcher {
         maker: fuser::Owner,
         reply: ReplyEntry,
     ) {
-        let parent = self.mount.id(parent);
-        let timing = self.time(req, Op::Mkdir);
-        let mode = self.mount.new_mode(parent, mode, umask);
-        let (place, owner) = ((parent, name.as_bytes().to_vec()), owner(maker));
-        self.make(timing, req, reply, place, async move |mount, (_, name)| {
-            let path = mount.name_in(parent, &name)?;
-            if let Some(made) =
-                mount.try_make_delayed((parent, &name), NewNode::Directory, (mode, owner)).await?
-            {
-                return Ok(made);
-            }
-            let _guard = mount.at_masters(&[(parent, &name)], &[]).await?;
-            let made = while_wanted(mount.client.make_directory(path, mode, owner)).await;
-            mount.check_outcome(parent, &made);
-            made.map_err(Errno::from)
-        });
+        let (call, place) = (self.call(req, Op::Mkdir), self.place(parent, name));
+        let mode = self.view.new_mode(place.0, mode, umask);
+        call.make(reply, place, NewInode::Directory, mode, maker);
     }
 
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let parent = self.mount.id(parent);
-        let timing = self.time(req, Op::Unlink);
-        let (place, user) = ((parent, name.as_bytes().to_vec()), user(req));
-        self.remove(timing, req, reply, place, async move |mount, name| {
-            let (path, place) = (mount.name_in(parent, &name)?, (parent, name));
-            if mount.try_unlink_delayed(parent, &place.1, false).await?.is_some() {
-                return Ok(());
-            }
-            let _guard = mount.at_masters(&[(parent, &place.1)], &[]).await?;
-            mount.send_deferred_at(&place).await;
-            let removed = while_wanted(mount.client.remove(path, ExpectedKind::NoDirectory, user)).await;
-            mount.check_outcome(parent, &removed);
-            removed.map(drop).map_err(Errno::from)
-        });
+        let (call, place, user) = (self.call(req, Op::Unlink), self.place(parent, name), user(req));
+        call.run_empty(reply, async move |mount| mount.remove(&place, false, user).await);
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let parent = self.mount.id(parent);
-        let timing = self.time(req, Op::Rmdir);
-        let (place, user) = ((parent, name.as_bytes().to_vec()), user(req));
-        self.remove(timing, req, reply, place, async move |mount, name| {
-            let path = mount.name_in(parent, &name)?;
-            if mount.try_unlink_delayed(parent, &name, true).await?.is_some() {
-                return Ok(());
-            }
-            let _guard = mount.at_masters(&[(parent, &name)], &[]).await?;
-            let removed = while_wanted(mount.client.remove(path, ExpectedKind::Directory, user)).await;
-            mount.check_outcome(parent, &removed);
-            removed.map(drop).map_err(Errno::from)
-        });
+        let (call, place, user) = (self.call(req, Op::Rmdir), self.place(parent, name), user(req));
+        call.run_empty(reply, async move |mount| mount.remove(&place, true, user).await);
     }
 
     fn symlink(
@@ -488,23 +258,8 @@ impl Filesystem for Dispatcher {
         maker: fuser::Owner,
         reply: ReplyEntry,
     ) {
-        let parent = self.mount.id(parent);
-        let timing = self.time(req, Op::Symlink);
-        let (place, owner) = ((parent, name.as_bytes().to_vec()), owner(maker));
-        let target = target.as_os_str().as_bytes().to_vec();
-        self.make(timing, req, reply, place, async move |mount, (_, name)| {
-            let path = mount.name_in(parent, &name)?;
-            let node = NewNode::Symlink { target: target.clone() };
-            if !target.is_empty()
-                && let Some(made) = mount.try_make_delayed((parent, &name), node, (0o777, owner)).await?
-            {
-                return Ok(made);
-            }
-            let _guard = mount.at_masters(&[(parent, &name)], &[]).await?;
-            let made = while_wanted(mount.client.make_symlink(path, &target, owner)).await;
-            mount.check_outcome(parent, &made);
-            made.map_err(Errno::from)
-        });
+        let (call, place) = (self.call(req, Op::Symlink), self.place(parent, name));
+        call.make(reply, place, NewInode::Symlink(target.as_os_str().as_bytes().to_vec()), 0o777, maker);
     }
 
     fn rename(
@@ -518,65 +273,36 @@ impl Filesystem for Dispatcher {
         _maker: Option<fuser::Owner>,
         reply: ReplyEmpty,
     ) {
-        let parent = self.mount.id(parent);
-        let newparent = self.mount.id(newparent);
-        let timing = self.time(req, Op::Rename);
-        let (old, new) = ((parent, name.as_bytes().to_vec()), (newparent, newname.as_bytes().to_vec()));
-        let (here, caller, user) = (self.mount.clone(), CallingProcess(req.pid()), user(req));
-        let places = (old.clone(), new.clone());
-        let renamed = caller.finish(async move { here.rename(old, new, flags, user).await }, drop);
-        self.spawn(timing, async move |mount| {
-            let (renamed, (old, new)) = (renamed.await, places);
-            let is_wrong = renamed.is_ok() && mount.must_expire_renamed(&old, &new);
-            let swaps = flags.contains(RenameFlags::RENAME_EXCHANGE);
-            let is_other_wrong = swaps && renamed.is_ok() && mount.must_expire_renamed(&new, &old);
-            let is_directory = matches!(&renamed, Ok(Some(moved)) if moved.kind == FileKind::Directory);
-            if renamed.is_ok() {
-                mount.known_names.rename(&old, &new, swaps);
-            }
-            give(reply, renamed.map(drop));
-            if is_wrong {
-                mount.expire_name(new.0, new.1, is_directory).await;
-            }
-            if is_other_wrong {
-                mount.expire_name(old.0, old.1, true).await;
-            }
+        let (call, mount, user) = (self.call(req, Op::Rename), self.mount.clone(), user(req));
+        let places = (self.place(parent, name), self.place(newparent, newname));
+        let ((old, new), exchanges) = (places.clone(), flags.contains(RenameFlags::RENAME_EXCHANGE));
+        let renamed = call.caller.finish(async move { mount.rename(old, new, flags, user).await }, drop);
+        call.spawn(async move |mount| match renamed.await {
+            Ok(moved) => mount.view().reply_renamed(reply, places, exchanges, moved).await,
+            Err(e) => reply.error(e.into()),
         });
     }
 
     fn link(&self, req: &Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
-        let ino = self.mount.id(ino);
-        let newparent = self.mount.id(newparent);
-        let timing = self.time(req, Op::Link);
-        let (place, caller) = ((newparent, newname.as_bytes().to_vec()), (req.pid(), Instant::now()));
-        self.spawn(timing, async move |mount| {
-            let (here, new, age) = (mount.clone(), place.clone(), Age::Fresh(boot_time()));
-            match CallingProcess(caller.0).finish(async move { here.link(ino, new).await }, drop).await {
+        let (call, id, place) = (self.call(req, Op::Link), self.view.id(ino), self.place(newparent, newname));
+        let (name, asked, age) = (place.clone(), (req.pid(), Instant::now()), Age::Fresh(boot_time()));
+        call.run(
+            async move |mount| mount.link(id, name).await,
+            move |view, linked| match linked {
                 // The kernel would keep attributes from here although others have changed them since.
-                Ok(attr) => mount.reply_entry(reply, place, &KernelAttr::exact(attr, 0).aged(age), caller),
+                Ok(attr) => view.reply_entry(reply, place, &KernelAttr::exact(attr, 0).aged(age), asked),
                 Err(e) => reply.error(e.into()),
-            }
-        });
+            },
+        );
     }
 
     fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
-        let ino = self.mount.id(ino);
-        let timing = self.time(req, Op::Open);
-        // A handle that can only read has nothing to flush at its close, but the close also releases locks.
-        let reads = flags.0 & libc::O_ACCMODE == libc::O_RDONLY && !self.mount.locks_everywhere;
-        let close = if reads { FopenFlags::FOPEN_NOFLUSH } else { FopenFlags::empty() };
-        let thread = req.pid();
-        self.spawn(timing, async move |mount| {
-            let (opens, unused, handle) = (mount.clone(), mount.clone(), mount.new_handle(flags.0));
-            let opened = async move {
-                opens.open(ino, handle, flags, thread).await?;
-                opens.handles.mark_errors_known(ino, handle.0);
-                Ok(())
-            };
-            match CallingProcess(thread).finish(opened, move |()| unused.close(ino, handle)).await {
-                Ok(()) => reply.opened(handle, close | mount.page_flags(flags.0, false)),
-                Err(e) => reply.error(e.into()),
-            }
+        let (call, id) = (self.call(req, Op::Open), self.view.id(ino));
+        let (handle, caller) = (self.mount.handles().new_handle(flags.0), call.caller);
+        let open_flags = self.settings.open_flags(flags.0);
+        call.spawn(async move |mount| match mount.open(id, handle, flags.0, caller).await {
+            Ok(()) => reply.opened(handle, open_flags),
+            Err(e) => reply.error(e.into()),
         });
     }
 
@@ -592,44 +318,14 @@ impl Filesystem for Dispatcher {
         maker: fuser::Owner,
         reply: ReplyCreate,
     ) {
-        let parent = self.mount.id(parent);
-        let timing = self.time(req, Op::Create);
-        let mode = self.mount.new_mode(parent, mode, umask);
-        let (name, owner) = (name.as_bytes().to_vec(), owner(maker));
-        let (thread, exclusive) = (req.pid(), flags & libc::O_EXCL != 0);
-        let caller = (thread, Instant::now());
-        self.spawn(timing, async move |mount| {
-            let (here, unused, place) = (mount.clone(), mount.clone(), name.clone());
-            let (handle, began) = (mount.new_handle(flags), boot_time());
-            let opened = (handle, mount.page_flags(flags, true));
-            let made = async move {
-                match here.try_create_delayed((parent, &place), (mode, owner), handle).await {
-                    // Another client has created it since the kernel looked.
-                    Err(Errno::EEXIST) if !exclusive => Ok(None),
-                    made => made,
-                }
-            };
-            let close =
-                move |made: Option<Attr>| made.into_iter().for_each(|attr| unused.close(attr.file, handle));
-            match CallingProcess(thread).finish(made, close).await {
-                Ok(Some(attr)) => {
-                    return mount.reply_created(reply, (parent, name), (attr, began), opened, caller);
-                }
-                Ok(None) => {}
-                Err(e) => return reply.error(e.into()),
-            }
-            let (here, place) = (mount.clone(), (parent, name.clone()));
-            let made = async move { here.make_file((parent, &name), (mode, owner), exclusive, thread).await };
-            match CallingProcess(thread).finish(made, drop).await {
-                Ok(seen) => {
-                    if mount.cache != Cache::Strict {
-                        mount.deferred_attrs.on_created(seen.attr.clone(), place.clone(), thread);
-                    }
-                    mount.open_new(&seen, handle).await;
-                    mount.reply_created(reply, place, (seen.attr, began), opened, caller);
-                }
-                Err(e) => reply.error(e.into()),
-            }
+        let (call, place) = (self.call(req, Op::Create), self.place(parent, name));
+        let rights = (self.view.new_mode(place.0, mode, umask), Owner { uid: maker.uid, gid: maker.gid });
+        let (caller, asked, began) = (call.caller, (req.pid(), Instant::now()), boot_time());
+        let (handle, exclusive) = (self.mount.handles().new_handle(flags), flags & libc::O_EXCL != 0);
+        let opened = (handle, self.settings.page_flags(flags, true));
+        call.spawn(async move |mount| match mount.create(&place, rights, handle, exclusive, caller).await {
+            Ok(attr) => mount.view().reply_created(reply, place, (attr, began), opened, asked),
+            Err(e) => reply.error(e.into()),
         });
     }
 
@@ -644,17 +340,16 @@ impl Filesystem for Dispatcher {
         lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let ino = self.mount.id(ino);
-        let timing = self.time(req, Op::Read);
-        if let Err(e) = self.mount.locks.check(fh.0) {
-            return reply.error(e.into());
+        let (call, id) = (self.call(req, Op::Read), self.view.id(ino));
+        if let Err(e) = self.check_locks(fh) {
+            return reply.error(e);
         }
         // The kernel names a lock owner only if the data goes straight to a program.
         if lock_owner.is_none() {
-            self.mount.kernel_inodes.view(ino, FileView::begin_fill);
+            self.view.inodes().view(id, FileView::begin_fill);
         }
-        let wanted = read_dispatch::ReadRequest { id: ino, offset, size, caller: CallingProcess(req.pid()) };
-        self.reads.answer(wanted, TimedReply(reply, timing));
+        self.reads
+            .answer(ReadRequest { id, offset, size, caller: call.caller }, TimedReply(reply, call.timing));
     }
 
     fn write(
@@ -669,98 +364,34 @@ impl Filesystem for Dispatcher {
         lock_owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let ino = self.mount.id(ino);
-        let timing = self.time(req, Op::Write);
-        if let Err(e) = self.mount.locks.check(fh.0) {
-            return reply.error(e.into());
+        let (call, id) = (self.call(req, Op::Write), self.view.id(ino));
+        if let Err(e) = self.check_locks(fh) {
+            return reply.error(e);
         }
-        let (len, caller) = (data.len() as u32, CallingProcess(req.pid()));
-        let is_write_back = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
-        let data = &*if is_write_back { self.mount.written_back(ino, offset, data) } else { data.into() };
-        if let Some(sender) = &self.mount.sender {
-            // The masters choose the place of what is appended.
-            let offset = if flags.0 & libc::O_APPEND == 0 { offset } else { u64::MAX };
-            sender.contents.written(ino, offset, data);
-        }
-        // The kernel names a lock owner only if the data comes straight from a program. What it writes back from mappings
-        // changes nothing that it knows.
-        let path = if lock_owner.is_some() { WritePath::Direct } else { WritePath::Buffered };
-        let writing = match is_write_back {
-            true => None,
-            false => self.mount.begin_write(ino, offset.saturating_add(len.into()), path),
+        let request = WriteRequest {
+            id,
+            handle: fh,
+            offset,
+            flags: flags.0,
+            // The kernel names a lock owner only if the data comes straight from a program.
+            path: if lock_owner.is_some() { WritePath::Direct } else { WritePath::Buffered },
+            is_write_back: write_flags.contains(WriteFlags::FUSE_WRITE_CACHE),
+            has_right: !write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
+            caller: call.caller,
         };
-        let has_right = !write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
-        let can_overwrite = path == WritePath::Direct && flags.0 & libc::O_APPEND == 0;
-        let must_wait = can_overwrite && self.mount.has_pages_from(ino, offset)
-            || !has_right && self.mount.set_ids.mode_without_set_ids(ino).is_some();
-        let gathered = if must_wait { Gathered::Not } else { self.mount.gather(ino, offset, data, flags) };
-        match gathered {
-            Gathered::Taken => match writing.and_then(Writing::written) {
-                None => reply.written(len),
-                Some(dropped) => self.spawn(timing, async move |_| {
-                    dropped.await;
-                    reply.written(len);
-                }),
-            },
-            Gathered::Full => self.spawn(timing, async move |mount| {
-                let sent = caller.finish(async move { mount.send_gathered(ino).await }, drop).await;
-                give_written(reply, writing, sent.map(|()| len)).await;
-            }),
-            Gathered::Not => {
-                let data = bytes::Bytes::copy_from_slice(data);
-                self.spawn(timing, async move |mount| {
-                    let written = async move {
-                        mount.clear_set_ids(ino, has_right).await?;
-                        let mut overwriting =
-                            can_overwrite.then(|| mount.begin_overwrite(ino, offset, &data)).flatten();
-                        if let Some(overwriting) = &mut overwriting {
-                            overwriting.drop_pages().await;
-                        }
-                        let written = mount.write(ino, fh, offset, &data, flags).await;
-                        if let Some(overwriting) = &mut overwriting {
-                            overwriting.drop_pages().await;
-                        }
-                        written.inspect_err(|_| mount.forget_contents(ino))
-                    };
-                    give_written(reply, writing, caller.finish(written, drop).await.map(|()| len)).await;
-                });
-            }
-        }
+        let len = data.len() as u32;
+        let Some(rest) = self.mount.write(request, data) else { return reply.written(len) };
+        call.spawn(async move |_| match rest.await {
+            Ok(()) => reply.written(len),
+            Err(e) => reply.error(e.into()),
+        });
     }
 
     fn flush(&self, req: &Request, ino: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
-        let ino = self.mount.id(ino);
-        let timing = self.time(req, Op::Flush);
-        // Checked before anything is sent: if locks were lost, this discards what was written under them.
-        let checked = self.mount.locks.check(fh.0);
-        let file = ino;
-        let locked = self.mount.locks.has_locked(Lockable { file, flock: false }, owner.0);
-        let known = self.mount.errors_before_close(file, fh);
-        if !locked && checked.is_ok() {
-            if let Some(sender) = self.mount.closes_later(file) {
-                return self.spawn(timing, async move |_| {
-                    sender.finish_file(file);
-                    reply.ok();
-                });
-            }
-            if self.mount.closes_clean(ino, known) {
-                return reply.ok();
-            }
-        }
-        let caller = CallingProcess(req.pid());
-        self.spawn(timing, async move |mount| {
-            let closed = async move {
-                let flushed = checked.and(mount.flush(ino, known).await);
-                // A close releases all `fcntl` locks of its process on the file, whichever handle they were
-                // requested through.
-                let unlocked = match locked {
-                    true => mount.unlock(file, LockKind::Fcntl, owner.0, 0, u64::MAX).await,
-                    false => Ok(()),
-                };
-                flushed.and(unlocked)
-            };
-            give(reply, caller.finish_close(closed).await);
-        });
+        let (call, id) = (self.call(req, Op::Flush), self.view.id(ino));
+        let Some(rest) = self.mount.close_descriptor(id, fh, owner.0) else { return reply.ok() };
+        let closed = call.caller.finish_close(rest);
+        call.spawn(async move |_| reply_empty(reply, closed.await));
     }
 
     fn release(
@@ -773,44 +404,9 @@ impl Filesystem for Dispatcher {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
-        let ino = self.mount.id(ino);
-        let timing = self.time(req, Op::Release);
-        let file = ino;
-        if !self.mount.locks.knows(file, fh.0) && self.mount.has_unsent_name(file) {
-            let sender = match self.mount.is_written_since_close(file) {
-                true => self.mount.closes_later(file),
-                false => None,
-            };
-            return self.spawn(timing, async move |mount| {
-                match sender {
-                    Some(sender) => sender.finish_file(file),
-                    // Otherwise, its bytes are being sent, or this waits for them.
-                    None if mount.is_written_since_close(file) => {
-                        let _ = mount.flush(ino, KnownErrors::ALL).await;
-                    }
-                    None => {}
-                }
-                mount.close(file, fh);
-                reply.ok();
-            });
-        }
-        if self.mount.closes_clean(ino, KnownErrors::ALL) && !self.mount.locks.knows(file, fh.0) {
-            self.mount.close(file, fh);
-            return reply.ok();
-        }
-        // No program waits for this answer, so it must not contain the error that another one needs.
-        self.spawn(timing, async move |mount| {
-            // The program may have written through a mapping after its last close.
-            let flushed = mount.flush(ino, KnownErrors::ALL).await;
-            if let Ok(open) = mount.open_file(ino)
-                && let Err(error) = open.end_emptying().await
-            {
-                tracing::warn!(%error, %file, "cannot tell the masters that a file was emptied");
-            }
-            mount.unlock_handle(file, fh.0).await;
-            mount.close(file, fh);
-            give(reply, flushed);
-        });
+        let (call, id) = (self.call(req, Op::Release), self.view.id(ino));
+        let Some(rest) = self.mount.release(id, fh) else { return reply.ok() };
+        call.spawn(async move |_| reply_empty(reply, rest.await));
     }
 
     fn getlk(
@@ -825,15 +421,12 @@ impl Filesystem for Dispatcher {
         pid: u32,
         reply: ReplyLock,
     ) {
-        let ino = self.mount.id(ino);
-        let timing = self.time(req, Op::Getlk);
-        let caller = CallingProcess(req.pid());
-        let (file, kind) = (ino, LockKind::Fcntl);
+        let (call, file, kind) = (self.call(req, Op::Getlk), self.view.id(ino), LockKind::Fcntl);
         let range = LockRange { first: start, last: end, exclusive: typ == libc::F_WRLCK };
         let wanted = LockRequest { file, kind, range, owner: lock_owner.0, handle: fh.0, pid };
-        let locked = self.mount.clone();
-        let locked = async move { locked.locked(wanted, caller).await };
-        self.spawn(timing, async move |_| match caller.finish(locked, drop).await {
+        let caller = call.caller;
+        let find = async move |mount: Arc<Mount>| mount.find_conflict(wanted, caller).await;
+        call.run(find, move |_, conflict| match conflict {
             Ok(None) => reply.locked(start, end, libc::F_UNLCK, 0),
             Ok(Some((range, pid))) => {
                 let kind = if range.exclusive { libc::F_WRLCK } else { libc::F_RDLCK };
@@ -857,75 +450,56 @@ impl Filesystem for Dispatcher {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        let ino = self.mount.id(ino);
-        let timing = self.time(req, Op::Setlk);
-        let caller = CallingProcess(req.pid());
-        let (file, kind) = (ino, caller.kind_of_lock(start, end));
+        let (call, file, owner) = (self.call(req, Op::Setlk), self.view.id(ino), lock_owner.0);
+        let (caller, kind) = (call.caller, call.caller.kind_of_lock(start, end));
+        let unlock =
+            move |mount: Arc<Mount>| async move { mount.locks().unlock(file, kind, owner, start, end).await };
         if typ == libc::F_UNLCK {
-            let owner = lock_owner.0;
-            return self.empty(timing, req, reply, async move |mount| {
-                mount.unlock(file, kind, owner, start, end).await
-            });
+            return call.run_empty(reply, unlock);
         }
         let range = LockRange { first: start, last: end, exclusive: typ == libc::F_WRLCK };
-        let wanted = LockRequest { file, kind, range, owner: lock_owner.0, handle: fh.0, pid };
-        self.spawn(timing, async move |mount| {
-            let here = mount.clone();
-            let locked = async move { here.lock(wanted, sleep, caller).await };
+        let wanted = LockRequest { file, kind, range, owner, handle: fh.0, pid };
+        call.spawn(async move |mount| {
+            let unlocked = unlock(mount.clone());
+            let locked = async move { mount.lock(wanted, sleep, caller).await };
             // A program that has ended must not hold the lock.
-            let unlock = async move { mount.unlock(file, kind, wanted.owner, start, end).await };
-            give(reply, caller.finish(locked, move |()| drop(tokio::spawn(unlock))).await);
+            reply_empty(reply, caller.finish(locked, move |()| drop(tokio::spawn(unlocked))).await);
         });
     }
 
     fn fsync(&self, req: &Request, ino: INodeNo, fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
-        let ino = self.mount.id(ino);
-        let timing = self.time(req, Op::Fsync);
-        if let Err(e) = self.mount.locks.check(fh.0) {
-            return reply.error(e.into());
+        let (call, id) = (self.call(req, Op::Fsync), self.view.id(ino));
+        if let Err(e) = self.check_locks(fh) {
+            return reply.error(e);
         }
-        self.empty(timing, req, reply, async move |mount| {
-            let file = mount.sync(ino, fh).await?;
-            file.end_emptying().await?;
-            mount.flush_all().await
-        });
+        call.run_empty(reply, async move |mount| mount.fsync(id, fh).await);
     }
 
     fn opendir(&self, req: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
-        let ino = self.mount.id(ino);
-        let _timing = self.time(req, Op::Opendir);
-        let handle = self.mount.new_handle(libc::O_RDONLY);
-        self.mount.handles.open_directory(handle.0, ino);
-        reply.opened(handle, FopenFlags::empty());
+        let _call = self.call(req, Op::Opendir);
+        reply.opened(self.mount.open_directory(self.view.id(ino)), FopenFlags::empty());
     }
 
     fn readdir(&self, req: &Request, ino: INodeNo, fh: FileHandle, offset: u64, mut reply: ReplyDirectory) {
-        let ino = self.mount.id(ino);
-        let timing = self.time(req, Op::Readdir);
-        let caller = CallingProcess(req.pid());
-        self.spawn(timing, async move |mount| {
-            let Some(listing) = mount.handles.directory(fh.0) else {
-                return reply.error(Errno::EBADF.into());
-            };
-            for (next, ino, name) in mount.dots(ino, offset) {
-                if reply.add(ino, next, fuser::FileType::Directory, name) {
-                    return reply.ok();
-                }
-            }
-            let names = async move { listing.names(&mount, offset.saturating_sub(2)).await };
-            match caller.finish(names, drop).await {
+        let (call, id) = (self.call(req, Op::Readdir), self.view.id(ino));
+        let Some(listing) = self.mount.directories().get(fh) else { return reply.error(fuser::Errno::EBADF) };
+        if self.view.dots(id, offset).any(|(next, ino, name)| reply.add(ino, next, FileType::Directory, name))
+        {
+            return reply.ok();
+        }
+        let names = async move |_| listing.names(offset.saturating_sub(2)).await;
+        call.run(names, move |_, names| {
+            let names = match names {
+                Ok(names) => names,
                 Err(e) => return reply.error(e.into()),
-                Ok(rest) => {
-                    for (next, found) in rest.iter() {
-                        let attr = &found.known.attr;
-                        let (ino, kind) = (INodeNo(attr.file.0), file_type(attr.kind));
-                        if reply.add(ino, next + 2, kind, OsStr::from_bytes(&found.name)) {
-                            break;
-                        }
-                    }
+            };
+            for (next, found) in names.iter() {
+                let (ino, kind) = (INodeNo(found.known.attr.file.0), file_type(found.known.attr.kind));
+                if reply.add(ino, next + 2, kind, OsStr::from_bytes(&found.name)) {
+                    break;
                 }
             }
-            reply.ok()
+            reply.ok();
         });
     }
 
@@ -937,47 +511,26 @@ impl Filesystem for Dispatcher {
         offset: u64,
         mut reply: ReplyDirectoryPlus,
     ) {
-        let ino = self.mount.id(ino);
-        let timing = self.time(req, Op::Readdirplus);
-        let caller = CallingProcess(req.pid());
-        self.spawn(timing, async move |mount| {
-            let Some(listing) = mount.handles.directory(fh.0) else {
-                return reply.error(Errno::EBADF.into());
-            };
-            for (next, ino, name) in mount.dots(ino, offset) {
-                if reply.add(ino, next, name, &Duration::ZERO, &dot_attr(ino), Generation(0)) {
-                    return reply.ok();
-                }
+        let (call, id) = (self.call(req, Op::Readdirplus), self.view.id(ino));
+        let Some(listing) = self.mount.directories().get(fh) else { return reply.error(fuser::Errno::EBADF) };
+        for (next, ino, name) in self.view.dots(id, offset) {
+            if reply.add(ino, next, name, &Duration::ZERO, &dot_attr(ino), Generation(0)) {
+                return reply.ok();
             }
-            let listed = listing.clone();
-            let here = mount.clone();
-            let entries = async move { here.entries(&listed, offset.saturating_sub(2)).await };
-            let entries = match caller.finish(entries, drop).await {
+        }
+        let (mount, listed) = (self.mount.clone(), listing.clone());
+        let entries = async move { mount.entries(id, &listed, offset.saturating_sub(2)).await };
+        let entries = call.caller.finish(entries, drop);
+        call.spawn(async move |mount| {
+            let entries = match entries.await {
                 Ok(entries) => entries,
                 Err(e) => return reply.error(e.into()),
             };
-            let (began, given, mut fitted, mut sent) = (Instant::now(), entries.len(), 0, vec![]);
-            for Listed { next, name, stat, is_current } in entries {
-                let (place, id) = ((ino, name), stat.attr.file);
-                mount.kernel_inodes.tell(id);
-                let (attr, ttls) = match is_current {
-                    true => mount.answer(stat.is_exact.then_some(&place), &stat),
-                    false => (rejected_attr(&stat.attr), Ttls::default()),
-                };
-                let time = ttls.name.min(ttls.attr);
-                if reply.add(attr.ino, next + 2, OsStr::from_bytes(&place.1), &time, &attr, Generation(0)) {
-                    mount.kernel_inodes.forget(id, 1);
-                    break;
-                }
-                fitted += 1;
-                if is_current {
-                    mount.known_names.tell(&place, id, &attr);
-                    sent.push((place, stat.attr));
-                }
-            }
+            let (view, began, given) = (mount.view(), Instant::now(), entries.len());
+            let (fitted, sent) = view.add_entries(&mut reply, id, entries);
             listing.fitted(fitted, fitted == given).await;
             reply.ok();
-            sent.iter().for_each(|(place, attr)| mount.expire_late(began, Some(place), Some(attr)));
+            sent.iter().for_each(|(place, attr)| view.expire_late(began, Some(place), Some(attr)));
         });
     }
 
@@ -989,38 +542,24 @@ impl Filesystem for Dispatcher {
         _flags: OpenFlags,
         reply: ReplyEmpty,
     ) {
-        self.mount.handles.close_directory(fh.0);
+        self.mount.directories().close(fh);
         reply.ok();
     }
 
     fn fsyncdir(&self, req: &Request, _ino: INodeNo, _fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
-        if self.mount.sender.is_none() {
+        if !self.mount.pending().has_write_behind() {
             // Metadata changes are durable at a majority of the masters before they are answered.
             return reply.ok();
         }
-        let timing = self.time(req, Op::Fsync);
-        self.empty(timing, req, reply, async move |mount| mount.flush_all().await);
+        self.call(req, Op::Fsync).run_empty(reply, async |mount| mount.pending().flush_all().await);
     }
 
     fn statfs(&self, req: &Request, _ino: INodeNo, reply: ReplyStatfs) {
-        let timing = self.time(req, Op::Statfs);
-        let caller = CallingProcess(req.pid());
-        self.spawn(timing, async move |mount| {
-            let here = mount.clone();
-            let space = timeout(ROOT_WAIT, caller.finish(async move { here.space().await }, drop)).await;
-            let mut last = mount.last_space.lock().expect("never poisoned");
-            if let Ok(Ok(space)) = space {
-                *last = Some(space);
-            }
-            match last.ok_or(Errno::EIO) {
-                Ok((capacity, free)) => {
-                    const BLOCK: u32 = 4096;
-                    let (blocks, free) = (capacity / u64::from(BLOCK), free / u64::from(BLOCK));
-                    let names = common::limits::NAME_BYTES_MAX as u32;
-                    reply.statfs(blocks, free, free, u32::MAX.into(), u32::MAX.into(), BLOCK, names, BLOCK);
-                }
-                Err(e) => reply.error(e.into()),
-            }
+        let (call, mount, root) = (self.call(req, Op::Statfs), self.mount.clone(), self.identity.root_id);
+        let space = call.caller.finish(async move { mount.space(root).await }, drop);
+        call.spawn(async move |mount| {
+            let space = timeout(ROOT_WAIT, space).await;
+            mount.view().reply_space(reply, space.ok().and_then(Result::ok));
         });
     }
 
@@ -1034,91 +573,62 @@ impl Filesystem for Dispatcher {
         _position: u32,
         reply: ReplyEmpty,
     ) {
-        let ino = self.mount.id(ino);
-        let timing = self.time(req, Op::Setxattr);
+        let (call, id) = (self.call(req, Op::Setxattr), self.view.id(ino));
         let (name, value) = (name.as_bytes().to_vec(), value.to_vec());
-        if !self.mount.has_xattr(&name) {
-            return reply.error(Errno::EOPNOTSUPP.into());
+        if !self.supports_xattr(&name) {
+            return reply.error(fuser::Errno::EOPNOTSUPP);
         }
-        let (thread, gid, has_right) = (req.pid(), req.gid(), keeps_set_ids(req));
-        self.empty(timing, req, reply, async move |mount| {
-            if name == ACL_XATTRS[0] && !has_right {
-                mount.clear_foreign_set_gid(ino, thread, gid).await?;
-            }
-            if mount.set_mode_for_acl(ino, &name, &value, thread).await? {
-                mount.repeated_getattr.forget(ino);
-                return Ok(());
-            }
-            let there = match flags {
-                libc::XATTR_CREATE => Some(false),
-                libc::XATTR_REPLACE => Some(true),
-                _ => None,
-            };
-            mount.set_xattr(ino, &name, Some(&value), there).await
+        let exists = match flags {
+            libc::XATTR_CREATE => Some(false),
+            libc::XATTR_REPLACE => Some(true),
+            _ => None,
+        };
+        let (has_right, caller) = (keeps_set_ids(req), (req.pid(), req.gid()));
+        call.run_empty(reply, async move |mount| {
+            mount.set_xattr(id, (&name, &value), exists, has_right, caller).await
         });
     }
 
     fn getxattr(&self, req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
-        let ino = self.mount.id(ino);
-        let timing = self.time(req, Op::Getxattr);
-        let name = name.as_bytes().to_vec();
+        let (call, id, name) = (self.call(req, Op::Getxattr), self.view.id(ino), name.as_bytes().to_vec());
         if name == IDENTITY_XATTR.as_bytes() {
-            return give_xattr(reply, size, Ok(self.identity.encode()));
+            return reply_xattr(reply, size, Ok(self.identity.encode()));
         }
         if name == SYNC_XATTR.as_bytes() {
-            return self.spawn(timing, async move |mount| {
-                reply.error(mount.flush_all().await.err().unwrap_or(Errno::ENODATA).into());
+            return call.spawn(async move |mount| {
+                reply_xattr(reply, size, mount.pending().flush_all().await.and(Err(Errno::ENODATA)));
             });
         }
-        if !self.mount.has_xattr(&name) {
+        if !self.supports_xattr(&name) {
             let is_known = name == CAPABILITY || name.starts_with(b"system.");
             return reply.error(if is_known { Errno::ENODATA } else { Errno::EOPNOTSUPP }.into());
         }
-        if self.mount.acls.as_ref().is_some_and(|acls| acls.lacks(ino, &name)) {
-            return reply.error(Errno::ENODATA.into());
+        if self.view.acls().is_some_and(|acls| acls.lacks(id, &name)) {
+            return reply.error(fuser::Errno::ENODATA);
         }
-        let caller = CallingProcess(req.pid());
-        self.spawn(timing, async move |mount| {
-            let all = caller.finish(async move { mount.xattrs(ino).await }, drop).await;
-            let found = all.and_then(|all| match all.into_iter().find(|(known, _)| *known == name) {
-                Some((_, value)) => Ok(value),
-                None => Err(Errno::ENODATA),
-            });
-            give_xattr(reply, size, found);
-        });
+        let get = async move |mount: Arc<Mount>| {
+            let found = mount.xattrs(id).await?.into_iter().find(|(known, _)| *known == name);
+            found.map(|(_, value)| value).ok_or(Errno::ENODATA)
+        };
+        call.run(get, move |_, value| reply_xattr(reply, size, value));
     }
 
     fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
-        let ino = self.mount.id(ino);
-        let timing = self.time(req, Op::Listxattr);
-        let (caller, is_root) = (CallingProcess(req.pid()), user(req).is_none());
-        self.spawn(timing, async move |mount| {
-            let all = caller.finish(async move { mount.xattrs(ino).await }, drop).await;
-            let seen = |name: &[u8]| is_root || !name.starts_with(b"trusted.");
-            let names = all.map(|all| {
-                all.into_iter()
-                    .filter(|(name, _)| seen(name))
-                    .flat_map(|(name, _)| [name, vec![0]].concat())
-                    .collect()
-            });
-            give_xattr(reply, size, names);
-        });
+        let (call, id, is_root) = (self.call(req, Op::Listxattr), self.view.id(ino), user(req).is_none());
+        let list = async move |mount: Arc<Mount>| {
+            let names = mount.xattrs(id).await?.into_iter().map(|(name, _)| name);
+            let visible = names.filter(|name| is_root || !name.starts_with(b"trusted."));
+            Ok(visible.flat_map(|name| [name, vec![0]].concat()).collect())
+        };
+        call.run(list, move |_, names| reply_xattr(reply, size, names));
     }
 
     fn removexattr(&self, req: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let ino = self.mount.id(ino);
-        let timing = self.time(req, Op::Removexattr);
-        let name = name.as_bytes().to_vec();
-        if !self.mount.has_xattr(&name) {
-            return reply.error(Errno::EOPNOTSUPP.into());
+        let (call, id, name) = (self.call(req, Op::Removexattr), self.view.id(ino), name.as_bytes().to_vec());
+        if !self.supports_xattr(&name) {
+            return reply.error(fuser::Errno::EOPNOTSUPP);
         }
-        self.empty(timing, req, reply, async move |mount| {
-            match mount.set_xattr(ino, &name, None, Some(true)).await {
-                // Each file has an access control list, if only in its permission bits.
-                Err(Errno::ENODATA) if ACL_XATTRS.contains(&&name[..]) => Ok(()),
-                removed => removed,
-            }
-        });
+        call.run_empty(reply, async move |mount| mount.remove_xattr(id, &name).await);
     }
 
     fn fallocate(
@@ -1131,26 +641,13 @@ impl Filesystem for Dispatcher {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        let ino = self.mount.id(ino);
-        let timing = self.time(req, Op::Fallocate);
-        if let Err(e) = self.mount.locks.check(fh.0) {
-            return reply.error(e.into());
+        let (call, id) = (self.call(req, Op::Fallocate), self.view.id(ino));
+        if let Err(e) = self.check_locks(fh) {
+            return reply.error(e);
         }
-        let (has_right, caller, end) =
-            (keeps_set_ids(req), CallingProcess(req.pid()), offset.saturating_add(length));
-        self.spawn(timing, async move |mount| {
-            // The kernel itself drops the pages of what is filled with zeros.
-            let extends = mode & libc::FALLOC_FL_KEEP_SIZE == 0;
-            let writing = extends.then(|| mount.begin_write(ino, end, WritePath::Direct)).flatten();
-            let allocated = async move {
-                mount.clear_set_ids(ino, has_right).await?;
-                mount.allocate(ino, fh, offset, length, mode).await
-            };
-            let allocated = caller.finish(allocated, drop).await;
-            if let Some(writing) = writing.filter(|_| allocated.is_ok()) {
-                writing.finish().await;
-            }
-            give(reply, allocated);
+        let (has_right, caller) = (keeps_set_ids(req), call.caller);
+        call.spawn(async move |mount| {
+            reply_empty(reply, mount.allocate((id, fh), (offset, length), mode, has_right, caller).await);
         });
     }
 
@@ -1167,28 +664,15 @@ impl Filesystem for Dispatcher {
         _flags: CopyFileRangeFlags,
         reply: ReplyWrite,
     ) {
-        let ino_in = self.mount.id(ino_in);
-        let ino_out = self.mount.id(ino_out);
-        let timing = self.time(req, Op::CopyFileRange);
-        if let Err(e) = self.mount.locks.check(fh_in.0).and(self.mount.locks.check(fh_out.0)) {
-            return reply.error(e.into());
+        let call = self.call(req, Op::CopyFileRange);
+        if let Err(e) = self.check_locks(fh_in).and(self.check_locks(fh_out)) {
+            return reply.error(e);
         }
-        let range = offset_in..offset_in.saturating_add(len.min(CLONE_BYTES_MAX));
-        let (has_right, caller) = (keeps_set_ids(req), CallingProcess(req.pid()));
-        self.spawn(timing, async move |mount| {
-            let end = offset_out.saturating_add(range.end - range.start);
-            let writing = mount.begin_write(ino_out, end, WritePath::Direct);
-            let cloned = async move {
-                mount.clear_set_ids(ino_out, has_right).await?;
-                mount.clone_range(ino_in, range, ino_out, offset_out).await
-            };
-            // After `EOPNOTSUPP` the kernel copies the data itself, through its page cache.
-            let len = caller
-                .finish(cloned, drop)
-                .await
-                .and_then(|len| if len > 0 { Ok(len) } else { Err(Errno::EOPNOTSUPP) });
-            let writing = writing.map(|writing| writing.ended_at(offset_out + len.unwrap_or(0)));
-            give_written(reply, writing, len.map(|len| len as u32)).await;
+        let (from, to) = ((self.view.id(ino_in), offset_in), (self.view.id(ino_out), offset_out));
+        let (has_right, caller) = (keeps_set_ids(req), call.caller);
+        call.spawn(async move |mount| match mount.copy(from, to, len, has_right, caller).await {
+            Ok(len) => reply.written(len as u32),
+            Err(e) => reply.error(e.into()),
         });
     }
 
@@ -1201,24 +685,19 @@ impl Filesystem for Dispatcher {
         whence: i32,
         reply: ReplyLseek,
     ) {
-        let ino = self.mount.id(ino);
-        let timing = self.time(req, Op::Lseek);
-        let caller = CallingProcess(req.pid());
-        self.spawn(timing, async move |mount| {
-            let found = async move {
-                let data = match whence {
-                    libc::SEEK_DATA => true,
-                    libc::SEEK_HOLE => false,
-                    _ => return Err(Errno::EINVAL),
-                };
-                let from = u64::try_from(offset).map_err(|_| Errno::ENXIO)?;
-                let found = mount.seek(ino, from, data).await?;
-                found.and_then(|at| i64::try_from(at).ok()).ok_or(Errno::ENXIO)
-            };
-            match caller.finish(found, drop).await {
-                Ok(at) => reply.offset(at),
-                Err(e) => reply.error(e.into()),
-            }
+        let (call, id) = (self.call(req, Op::Lseek), self.view.id(ino));
+        let data = match whence {
+            libc::SEEK_DATA => true,
+            libc::SEEK_HOLE => false,
+            _ => return reply.error(fuser::Errno::EINVAL),
+        };
+        let seek = async move |mount: Arc<Mount>| {
+            let found = mount.seek(id, u64::try_from(offset).map_err(|_| Errno::ENXIO)?, data).await?;
+            found.and_then(|at| i64::try_from(at).ok()).ok_or(Errno::ENXIO)
+        };
+        call.run(seek, |_, found| match found {
+            Ok(at) => reply.offset(at),
+            Err(e) => reply.error(e.into()),
         });
     }
 }

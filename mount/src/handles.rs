@@ -1,24 +1,26 @@
-//! Open files, each shared by all handles of its inode, and open directories.
+//! `Handles` owns the open files, each shared by all handles of its inode, and their first reads. It changes no names,
+//! and imports only `kernel`.
 
 pub(crate) mod early_reads;
 
-use crate::directories::Listing;
-use crate::handles::early_reads::{EarlyReads, FirstRead};
 use client::{Client, ExactStat, KnownErrors, OpenFile};
 use common::FileId;
+use early_reads::{EarlyReads, FirstRead};
+use fuser::FileHandle;
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicI32, Ordering};
+use std::sync::atomic::{AtomicI32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 /// Bound of `Handles::data_votes`: after this many new files of the other kind, the prediction changes.
 const VOTES_MAX: i32 = 4;
 
-/// All open files and directories.
+/// All open files.
 #[derive(Default)]
 pub struct Handles {
     files: Mutex<HashMap<FileId, Open>>,
-    directories: Mutex<HashMap<u64, Arc<Listing>>>,
-    pub early_reads: EarlyReads,
+    /// How many handles of files and directories there have been.
+    issued: AtomicU64,
+    early_reads: EarlyReads,
     /// How many more of the last new files got data than stayed empty.
     data_votes: AtomicI32,
 }
@@ -34,7 +36,22 @@ struct Open {
     is_new: bool,
 }
 
+/// Whether programs can change data through a handle.
+pub fn is_writer(handle: FileHandle) -> bool {
+    handle.0.is_multiple_of(2)
+}
+
 impl Handles {
+    /// A number for a new handle. It is odd if programs can only read through it.
+    pub fn new_handle(&self, flags: i32) -> FileHandle {
+        let only_reads = flags & libc::O_ACCMODE == libc::O_RDONLY;
+        FileHandle(2 * (self.issued.fetch_add(1, Ordering::Relaxed) + 1) + u64::from(only_reads))
+    }
+
+    pub fn early_reads(&self) -> &EarlyReads {
+        &self.early_reads
+    }
+
     /// Adds a handle of a file, which may have been created just now. If the file was open already, returns
     /// it: it may hold older information than `seen`.
     pub fn open(
@@ -137,21 +154,5 @@ impl Handles {
     /// All open files.
     pub fn files(&self) -> Vec<FileId> {
         self.files.lock().expect("never poisoned").keys().copied().collect()
-    }
-
-    /// Adds a directory that is open under this handle.
-    pub fn open_directory(&self, handle: u64, directory: FileId) {
-        let listing = Arc::new(Listing::of(directory));
-        self.directories.lock().expect("never poisoned").insert(handle, listing);
-    }
-
-    /// The directory that is open under this handle.
-    pub fn directory(&self, handle: u64) -> Option<Arc<Listing>> {
-        self.directories.lock().expect("never poisoned").get(&handle).cloned()
-    }
-
-    /// Removes the handle of a directory.
-    pub fn close_directory(&self, handle: u64) {
-        self.directories.lock().expect("never poisoned").remove(&handle);
     }
 }

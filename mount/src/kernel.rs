@@ -1,4 +1,5 @@
-//! Settings of the kernel for a mount, and its list of mounts.
+//! The kernel's side of a mount: its forms of attributes and errors, the programs behind its requests, its settings,
+//! and its list of mounts. Nothing here has state of the mount, or imports another folder.
 
 pub(crate) mod attr;
 pub(crate) mod errno;
@@ -9,6 +10,9 @@ pub(crate) mod unmounter;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
+
+/// A name in a directory.
+pub(crate) type EntryName = (common::FileId, Vec<u8>);
 
 /// Maximum length of a mount's name in characters: with up to 4 bytes each, it fits into the 255 bytes that
 /// the masters accept.

@@ -15,21 +15,17 @@ mod kernel;
 mod locks;
 mod operations;
 mod pending;
-mod state;
 mod view;
 
 use client::{Client, FileKind};
-use common::wire::client_master::ACL_RULES;
-use common::wire::delegation::DELEGATION_RULES;
 use fuse::Dispatcher;
 use fuser::{Config, MountOption, SessionACL};
 use futures::future::LocalBoxFuture;
-use state::Mount;
+use operations::Mount;
 use std::future::Future;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::runtime::Runtime;
 
 /// Maximum of requests that the kernel has in progress without a program waiting for each, like read-ahead.
@@ -60,10 +56,6 @@ pub fn runtime() -> io::Result<Runtime> {
     let workers = (cores() / CORES_A_WORKER).max(1);
     tokio::runtime::Builder::new_multi_thread().worker_threads(workers).enable_all().build()
 }
-
-/// How long a mount waits for masters that have not agreed on their version yet. After that, it does without access
-/// control lists.
-const AGREED_WITHIN: Duration = Duration::from_secs(5);
 
 /// What the kernel may cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -135,27 +127,12 @@ fn serve<'a>(
                 "what is to be mounted is no directory",
             ));
         }
-        let name = kernel::name(point);
-        let mut mount = Mount::new(client, root, &options, name.clone());
-        // Masters of an earlier build refuse this at once. After a start they may need a moment to agree.
-        let agreed =
-            tokio::time::timeout(AGREED_WITHIN, mount.client.wait_for_rules(ACL_RULES, |_| {})).await;
-        mount.acls = matches!(agreed, Ok(Ok(_))).then(Default::default);
-        if options.write_behind {
-            mount.sender = Some(begin_write_behind(&mount, name).await?);
-        }
-        let mount = Arc::new(mount);
-        mount.client.cache_names(view::invalidation::drops(Arc::downgrade(&mount)));
-        let locked = Arc::downgrade(&mount);
-        mount.client.look_before_sending(move || {
-            if let Some(mount) = locked.upgrade() {
-                mount.locks.check_lease();
-            }
-        });
+        let identity = Identity::new(&client, root.file, &options.root);
+        let mount = Arc::new(Mount::start(client, root, &options, kernel::name(point)).await?);
         let holding = tokio::spawn(mount.clone().keep_orphans());
         let watching =
             (options.cache == Cache::Strict).then(|| tokio::spawn(mount.clone().watch_paged_files()));
-        let dispatcher = Dispatcher::new(mount.clone(), options.requests.clone(), &options.root)?;
+        let dispatcher = Dispatcher::new(mount.clone(), identity, &options)?;
         let mut config = Config::default();
         config.mount_options = vec![MountOption::FSName(options.source), MountOption::DefaultPermissions];
         if kernel::takes_subtype() {
@@ -172,8 +149,7 @@ fn serve<'a>(
         if let Err(error) = kernel::read_ahead(&resolved, options.read_ahead_kib) {
             tracing::warn!(%error, "cannot set the read-ahead of the kernel; sequential reads are slower");
         }
-        let kernel = view::invalidation::Kernel::new(session.notifier(), &session)?;
-        mount.kernel.get_or_init(|| kernel);
+        mount.view().connect(session.notifier(), &session)?;
         mounted(Unmounter::new(session.unmount_callable(), &resolved)?);
         let served = tokio::select! {
             served = tokio::task::spawn_blocking(move || session.run()) => served,
@@ -181,39 +157,9 @@ fn serve<'a>(
         };
         holding.abort();
         watching.inspect(|watching| watching.abort());
-        // The kernel does not wait for the answer to its last request about a file (`release`), so data may be
-        // unwritten.
-        let sent = match &mount.sender {
-            Some(sender) => sender.end().await.map_err(|error| io::Error::from_raw_os_error(error.0)),
-            None => Ok(()),
-        };
-        // All at once, since each can wait for servers that do not answer.
-        let flush =
-            mount.handles.files().into_iter().filter_map(|file| mount.handles.get(file)).map(async |file| {
-                mount.send_deferred(file.file()).await;
-                let (synced, reported) = (file.sync().await, file.report().await);
-                synced.and(reported).and(file.end_emptying().await)
-            });
-        let flushed: client::Result<()> = futures::future::join_all(flush).await.into_iter().collect();
-        let flushed = flushed.and(mount.client.send_reports().await);
-        mount.end_locks().await;
+        let ended = mount.end().await;
         served.map_err(io::Error::other)??;
-        sent.and(flushed.map_err(io::Error::other))
-    })
-}
-
-async fn begin_write_behind(
-    mount: &Mount,
-    name: String,
-) -> io::Result<Arc<pending::sender::WriteBehindSender>> {
-    let agreed = mount.client.wait_for_rules(DELEGATION_RULES, |_| {});
-    agreed.await.map_err(io::Error::other)?;
-    let (client, handles) = (mount.client.clone(), mount.handles.clone());
-    pending::sender::WriteBehindSender::start(client, handles, name).await.map_err(|error| match &error {
-        client::Error::Refused(refusal) if refusal.code == common::Code::NoRight => io::Error::other(
-            "a client that is limited to a directory, keeps history or may only read cannot delay changes: mount without write-behind",
-        ),
-        _ => io::Error::other(error),
+        ended
     })
 }
 

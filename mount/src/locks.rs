@@ -1,429 +1,101 @@
-//! File locks of programs on this machine. The mount decides which program locks which range, within what the
-//! masters have delegated to it (its *claims*). Mostly that is the whole file, and locks need no request.
+//! `Locks` owns the file locks of programs on this machine. The mount decides which program locks which range, within what
+//! the masters have delegated to it (its *claims*). Mostly that is the whole file, and locks need no request. This module
+//! requests, renews and returns the claims. It may import `handles` and `kernel`.
+
+pub(crate) mod table;
 
 use crate::handles::Handles;
 use crate::kernel::errno::{Errno, Outcome};
 use crate::kernel::process::{CallingProcess, LockKind};
-use client::{Error, boot_time};
-use common::limits::{DRIFT_PERCENT, LOCK_LEASE_MS};
-use common::{ClientId, Code, FileId, LockRange, LockRanges, Lockable, Span, Time};
-use std::collections::{BTreeSet, HashMap, HashSet};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use client::{Client, Error, boot_time};
+use common::{ClientId, Code, FileId, LockRange, Lockable};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::{Notify, Semaphore};
+use table::{LockRequest, LockTable, Step, both};
+use tokio::sync::Semaphore;
 
-/// How long claims last after a renewal, by the clock of this machine.
-const LEASE: Span = Span::from_ms(LOCK_LEASE_MS * (100 - DRIFT_PERCENT) / 100);
 /// Pause after a refused renewal: the first, and the maximum.
 const REFUSED: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(2));
 /// Maximum of simultaneous requests that wait for locks of other mounts.
 const WAITS_MAX: usize = 64;
 /// A claim that no program has used for this long is returned.
 const UNUSED: Duration = Duration::from_secs(60);
-/// Maximum of claims returned at a time.
-const UNUSED_MAX: usize = 64;
-
-/// A lock that a program requests.
-#[derive(Clone, Copy, Debug)]
-pub struct LockRequest {
-    pub file: FileId,
-    pub kind: LockKind,
-    pub range: LockRange,
-    /// The owner of the lock, as the kernel identifies it.
-    pub owner: u64,
-    /// The open file through which it is requested.
-    pub handle: u64,
-    pub pid: u32,
-}
-
-impl LockRequest {
-    /// The kinds of lock that it counts as.
-    fn all(&self) -> impl Iterator<Item = Lockable> + use<> {
-        let kind = self.kind;
-        both(self.file).into_iter().filter(move |of| kind.may_be(of.flock))
-    }
-}
-
-/// The result of an attempt to lock, without requests to the masters.
-#[derive(Debug)]
-enum Step {
-    Locked,
-    /// These owners on this mount hold conflicting locks.
-    Conflict(Vec<u64>),
-    /// This mount has not claimed the range.
-    Unclaimed(Lockable),
-}
-
-impl Step {
-    /// Whether the mount keeps its claim of the kind `of` while it waits for the other kind. It needs both if
-    /// the kind of a lock is unknown. The masters do not recall a claim that covers only the requested range,
-    /// so all mounts must wait in the same order: first get `fcntl`, then wait for `flock`.
-    fn keeps(&self, of: Lockable) -> bool {
-        matches!(self, Step::Unclaimed(next) if next.flock && !of.flock)
-    }
-}
 
 pub struct Locks {
+    client: Client,
     handles: Arc<Handles>,
-    state: Mutex<State>,
-    /// Notified when locks are released or lost.
-    changed: Notify,
+    /// The name of this mount in the masters' lists of locks.
+    name: String,
+    table: LockTable,
     waits: Semaphore,
+    /// Held while a lease is requested.
     beginning: tokio::sync::Mutex<()>,
-    /// Whether there has been any lock. If not, no handle can have lost one.
-    used: AtomicBool,
-}
-
-#[derive(Default)]
-struct State {
-    lease: Option<Lease>,
-    files: HashMap<Lockable, FileLocks>,
-    /// Handles through which locks were held that are lost.
-    lost: HashSet<u64>,
-    /// For each waiting owner, those for whom it waits.
-    waiting: HashMap<u64, Vec<u64>>,
-}
-
-struct Lease {
-    holder: ClientId,
-    until: Time,
-}
-
-struct FileLocks {
-    owners: HashMap<u64, Held>,
-    claimed: LockRanges,
-    /// Whether more is claimed than was requested.
-    wide: bool,
-    /// Must be held to change the claim.
-    gate: Arc<tokio::sync::Mutex<()>>,
-    used: Instant,
-}
-
-#[derive(Default)]
-struct Held {
-    ranges: LockRanges,
-    /// Whether the lock's kind is unknown, so that it counts as both.
-    is_guess: bool,
-    pid: u32,
-    handles: BTreeSet<u64>,
-}
-
-impl Default for FileLocks {
-    fn default() -> FileLocks {
-        FileLocks {
-            owners: HashMap::new(),
-            claimed: LockRanges::default(),
-            wide: false,
-            gate: Arc::default(),
-            used: Instant::now(),
-        }
-    }
-}
-
-impl FileLocks {
-    /// What must stay claimed for the locks that programs hold.
-    fn needed(&self) -> LockRanges {
-        self.owners.values().flat_map(|held| held.ranges.iter().copied()).collect()
-    }
-
-    /// The conflicting locks of other owners.
-    fn others(&self, wanted: &LockRequest) -> Vec<(u64, LockRange, u32)> {
-        // If one process locks one open file as two owners, one lock is of `flock` and the other of `fcntl`:
-        // no conflict.
-        let is_itself = |held: &Held| {
-            let is_guess = held.is_guess || wanted.kind == LockKind::Unknown;
-            is_guess && wanted.pid != 0 && held.pid == wanted.pid && held.handles.contains(&wanted.handle)
-        };
-        let others = self.owners.iter().filter(|(other, held)| **other != wanted.owner && !is_itself(held));
-        let in_the_way =
-            others.filter_map(|(other, held)| Some((*other, held.ranges.conflict(&wanted.range)?, held.pid)));
-        in_the_way.collect()
-    }
-}
-
-impl State {
-    /// All locks are lost.
-    fn lose(&mut self, handles: &Handles) {
-        self.lease = None;
-        for (of, file) in self.files.drain().filter(|(_, file)| !file.owners.is_empty()) {
-            tracing::error!(file = %of.file, "file locks are lost: the masters did not hear from this mount for too long");
-            self.lost.extend(file.owners.into_values().flat_map(|held| held.handles));
-            if let Some(open) = handles.get(of.file) {
-                // Another machine may have locked the file, and written to it.
-                open.abandon();
-            }
-        }
-    }
-
-    fn step(&mut self, wanted: &LockRequest) -> Outcome<Step> {
-        if self.lost.contains(&wanted.handle) {
-            return Err(Errno::EIO);
-        }
-        for of in wanted.all() {
-            let file = self.files.entry(of).or_default();
-            file.used = Instant::now();
-            let others = file.others(wanted);
-            if !others.is_empty() {
-                return Ok(Step::Conflict(others.into_iter().map(|(owner, ..)| owner).collect()));
-            }
-        }
-        for of in wanted.all() {
-            if !self.files.entry(of).or_default().claimed.covers(&wanted.range) {
-                return Ok(Step::Unclaimed(of));
-            }
-        }
-        for of in wanted.all() {
-            let held = self.files.entry(of).or_default().owners.entry(wanted.owner).or_default();
-            held.ranges.lock(wanted.range);
-            held.is_guess = wanted.kind == LockKind::Unknown;
-            held.pid = wanted.pid;
-            held.handles.insert(wanted.handle);
-        }
-        Ok(Step::Locked)
-    }
-
-    /// Whether one of `others` waits for `owner`, directly or not: to wait for them would be a deadlock.
-    fn is_deadlock(&self, owner: u64, others: &[u64]) -> bool {
-        let (mut seen, mut todo) = (HashSet::new(), others.to_vec());
-        while let Some(other) = todo.pop() {
-            if other == owner {
-                return true;
-            }
-            if seen.insert(other) {
-                todo.extend(self.waiting.get(&other).into_iter().flatten());
-            }
-        }
-        false
-    }
 }
 
 impl Locks {
-    /// The locks of these open files.
-    pub fn new(handles: Arc<Handles>) -> Locks {
-        Locks {
-            handles,
-            state: Mutex::default(),
-            changed: Notify::new(),
-            waits: Semaphore::new(WAITS_MAX),
-            beginning: tokio::sync::Mutex::default(),
-            used: AtomicBool::new(false),
-        }
+    /// The locks of these open files. From now on, the client sends nothing that was written under a lost one.
+    pub fn new(client: &Client, handles: Arc<Handles>, name: String) -> Arc<Locks> {
+        let (table, waits) = (LockTable::new(handles.clone()), Semaphore::new(WAITS_MAX));
+        let beginning = Default::default();
+        let locks = Arc::new(Locks { client: client.clone(), handles, name, table, waits, beginning });
+        let weak = Arc::downgrade(&locks);
+        client.look_before_sending(move || weak.upgrade().iter().for_each(|locks| locks.table.check_lease()));
+        locks
     }
 
-    /// The current state. If the lease has ended, all locks are lost now.
-    fn state(&self) -> MutexGuard<'_, State> {
-        let mut state = self.state.lock().expect("never poisoned");
-        if state.lease.as_ref().is_some_and(|lease| boot_time() >= lease.until) {
-            state.lose(&self.handles);
-            self.changed.notify_waiters();
-        }
-        state
+    pub fn table(&self) -> &LockTable {
+        &self.table
     }
 
-    /// Looks whether the lease has ended, and discards what was written under its locks then.
-    pub fn check_lease(&self) {
-        if self.used.load(Ordering::Relaxed) {
-            drop(self.state());
-        }
-    }
-
-    /// Fails if a lock was held through this handle and is lost. Nothing more may be done through it.
-    pub fn check(&self, handle: u64) -> Outcome<()> {
-        let is_lost = self.used.load(Ordering::Relaxed) && self.state().lost.contains(&handle);
-        if is_lost { Err(Errno::EIO) } else { Ok(()) }
-    }
-
-    /// Whether an owner has locked something.
-    pub fn has_locked(&self, of: Lockable, owner: u64) -> bool {
-        let used = self.used.load(Ordering::Relaxed);
-        used && self.state().files.get(&of).is_some_and(|file| file.owners.contains_key(&owner))
-    }
-
-    /// Whether a lock is held through this handle, or was and is lost.
-    pub fn knows(&self, file: FileId, handle: u64) -> bool {
-        if !self.used.load(Ordering::Relaxed) {
-            return false;
-        }
-        let state = self.state();
-        let locked = |file: &FileLocks| file.owners.values().any(|held| held.handles.contains(&handle));
-        state.lost.contains(&handle) || both(file).iter().any(|of| state.files.get(of).is_some_and(locked))
-    }
-
-    fn step(&self, wanted: &LockRequest) -> Outcome<Step> {
-        self.state().step(wanted)
-    }
-
-    fn gate(&self, of: Lockable) -> Arc<tokio::sync::Mutex<()>> {
-        self.state().files.entry(of).or_default().gate.clone()
-    }
-
-    /// Stores what is claimed according to the masters, unless the lease has changed.
-    fn claimed(&self, holder: ClientId, of: Lockable, ranges: LockRanges, wide: bool) {
-        let mut state = self.state();
-        if state.lease.as_ref().is_some_and(|lease| lease.holder == holder) {
-            let file = state.files.entry(of).or_default();
-            (file.claimed, file.wide) = (ranges, wide);
-        }
-    }
-
-    /// From now on, only what is locked counts as claimed. Returns that, for the masters; none if there is
-    /// nothing to return.
-    fn keep(&self, of: Lockable, recalled: bool) -> Option<(ClientId, LockRanges)> {
-        let mut state = self.state();
-        let holder = state.lease.as_ref()?.holder;
-        let file = state.files.get_mut(&of)?;
-        let needed = file.needed();
-        if file.wide && !recalled || needed == file.claimed {
-            return None;
-        }
-        (file.claimed, file.wide) = (needed.clone(), false);
-        Some((holder, needed))
-    }
-
-    /// Whether more is claimed than needed, and is to be returned.
-    fn has_more(&self, of: Lockable, recalled: bool) -> bool {
-        let state = self.state();
-        let file = state.files.get(&of);
-        file.is_some_and(|file| (recalled || !file.wide) && file.needed() != file.claimed)
-    }
-
-    /// Forgets a file without locks and claims.
-    fn forget(&self, of: Lockable) {
-        let mut state = self.state();
-        let is_empty = |file: &FileLocks| {
-            file.owners.is_empty() && file.claimed.is_empty() && Arc::strong_count(&file.gate) == 1
-        };
-        if state.files.get(&of).is_some_and(is_empty) {
-            state.files.remove(&of);
-        }
-    }
-
-    /// Unlocks a range, in both kinds if the kind of the lock or of the request is unknown.
-    fn unlock(&self, file: FileId, kind: LockKind, owner: u64, first: u64, last: u64) {
-        let mut state = self.state();
-        for of in both(file) {
-            if let Some(file) = state.files.get_mut(&of)
-                && let Some(held) = file.owners.get_mut(&owner)
-                && (held.is_guess || kind.may_be(of.flock))
-            {
-                held.ranges.unlock(first, last);
-                if held.ranges.is_empty() {
-                    file.owners.remove(&owner);
-                }
-                file.used = Instant::now();
-            }
-        }
-        self.changed.notify_waiters();
-    }
-
-    /// A handle was closed: releases all locks held through it, of both kinds.
-    fn unlock_handle(&self, file: FileId, handle: u64) {
-        let mut state = self.state();
-        state.lost.remove(&handle);
-        for of in both(file) {
-            if let Some(file) = state.files.get_mut(&of) {
-                file.owners.retain(|_, held| !held.handles.contains(&handle));
-            }
-        }
-        self.changed.notify_waiters();
-    }
-
-    fn lose(&self, holder: ClientId) {
-        let mut state = self.state.lock().expect("never poisoned");
-        if state.lease.as_ref().is_some_and(|lease| lease.holder == holder) {
-            state.lose(&self.handles);
-            self.changed.notify_waiters();
-        }
-    }
-
-    /// How long a lease still lasts, unless it has ended.
-    fn time_left(&self, holder: ClientId) -> Option<Duration> {
-        let state = self.state();
-        let lease = state.lease.as_ref().filter(|lease| lease.holder == holder)?;
-        Some(Duration::from_nanos(lease.until.since(boot_time()).0))
-    }
-
-    fn renew(&self, holder: ClientId, asked: Time) {
-        let mut state = self.state();
-        if let Some(lease) = state.lease.as_mut().filter(|lease| lease.holder == holder) {
-            lease.until = lease.until.max(asked + LEASE);
-        }
-    }
-
-    /// Claims that no program has used for this long.
-    fn unused(&self, since: Duration) -> Vec<Lockable> {
-        let state = self.state();
-        let unused = |file: &FileLocks| {
-            file.owners.is_empty() && !file.claimed.is_empty() && file.used.elapsed() >= since
-        };
-        let files = state.files.iter().filter(|(_, file)| unused(file)).map(|(of, _)| *of);
-        files.take(UNUSED_MAX).collect()
-    }
-}
-
-fn both(file: FileId) -> [Lockable; 2] {
-    [Lockable { file, flock: false }, Lockable { file, flock: true }]
-}
-
-impl crate::state::Mount {
-    /// Locks a range for a program. With `waits`, waits until that is possible.
-    pub async fn lock(
+    /// Locks a range for a program. With `waits`, waits until that is possible. After each new claim it awaits `catch_up`,
+    /// since other machines may have changed the file.
+    pub async fn lock<F: Future<Output = Outcome<()>>>(
         self: &Arc<Self>,
         wanted: LockRequest,
         waits: bool,
         caller: CallingProcess,
+        catch_up: impl Fn() -> F,
     ) -> Outcome<()> {
-        self.locks.used.store(true, Ordering::Relaxed);
-        // Ends the deferral of attributes: others must see changes made under this lock as soon as they get
-        // it.
-        self.send_deferred(wanted.file).await;
-        // The masters must know the file, and programs compare its name with what others see.
-        self.flush_all().await?;
-        let locked = self.try_lock(&wanted, waits, caller).await;
+        self.table.mark_used();
+        let locked = self.try_lock(&wanted, waits, caller, &catch_up).await;
         // More may be claimed than the locks need, since a request or an earlier lock was larger.
         locked.and(self.trim_both(wanted.file).await)
     }
 
-    async fn try_lock(
+    async fn try_lock<F: Future<Output = Outcome<()>>>(
         self: &Arc<Self>,
         wanted: &LockRequest,
         waits: bool,
         caller: CallingProcess,
+        catch_up: &impl Fn() -> F,
     ) -> Outcome<()> {
-        let locks = &self.locks;
+        let table = &self.table;
         if wanted.kind == LockKind::Flock {
             // Like Linux, releases a `flock` lock before waiting for another one of the same owner. So they
             // cannot deadlock.
             let of = Lockable { file: wanted.file, flock: true };
-            let step = locks.step(wanted)?;
+            let step = table.step(wanted)?;
             if let Step::Conflict(_) | Step::Unclaimed(_) = step
-                && locks.has_locked(of, wanted.owner)
+                && table.has_locked(of, wanted.owner)
             {
                 self.unlock(wanted.file, wanted.kind, wanted.owner, 0, u64::MAX).await?;
             }
         }
         loop {
-            let changed = locks.changed.notified();
+            let changed = table.changed();
             tokio::pin!(changed);
             changed.as_mut().enable();
-            match locks.step(wanted)? {
+            match table.step(wanted)? {
                 Step::Locked => return Ok(()),
                 Step::Conflict(_) if !waits => return Err(Errno::EAGAIN),
                 Step::Conflict(others) => {
-                    {
-                        let mut state = locks.state();
-                        if wanted.kind != LockKind::Flock && state.is_deadlock(wanted.owner, &others) {
-                            return Err(Errno::EDEADLK);
-                        }
-                        state.waiting.insert(wanted.owner, others);
-                    }
+                    table.begin_wait(wanted, others)?;
                     let waited = caller.wait(changed).await;
-                    locks.state().waiting.remove(&wanted.owner);
+                    table.end_wait(wanted.owner);
                     waited?;
                 }
                 Step::Unclaimed(of) => {
-                    if self.claim(of, wanted, waits, caller).await? {
+                    if self.claim(of, wanted, waits, caller, catch_up).await? {
                         return Ok(());
                     }
                 }
@@ -433,16 +105,17 @@ impl crate::state::Mount {
 
     /// Claims what a program wants to lock. Whether the program has its lock now; if not, the caller tries
     /// again.
-    async fn claim(
+    async fn claim<F: Future<Output = Outcome<()>>>(
         self: &Arc<Self>,
         of: Lockable,
         wanted: &LockRequest,
         waits: bool,
         caller: CallingProcess,
+        catch_up: &impl Fn() -> F,
     ) -> Outcome<bool> {
-        let gate = self.locks.gate(of);
+        let gate = self.table.gate(of);
         let changing = gate.lock().await;
-        match self.locks.step(wanted)? {
+        match self.table.step(wanted)? {
             Step::Locked => return Ok(true),
             Step::Unclaimed(unclaimed) if unclaimed == of => {}
             Step::Conflict(_) | Step::Unclaimed(_) => return Ok(false),
@@ -451,13 +124,13 @@ impl crate::state::Mount {
         let asked = self.client.claim(holder, of, wanted.range, waits).await;
         match asked {
             Ok((ranges, wide)) => {
-                let seen = self.catch_up(of.file).await;
+                let seen = catch_up().await;
                 // Stored even if `catch_up` failed: a claim that is not known here would never be
                 // returned.
-                self.locks.claimed(holder, of, ranges, wide);
+                self.table.claimed(holder, of, ranges, wide);
                 // No other task can return the claim before the program has its lock, since that needs the
                 // gate.
-                let step = seen.and_then(|()| self.locks.step(wanted))?;
+                let step = seen.and_then(|()| self.table.step(wanted))?;
                 drop(changing);
                 match step {
                     Step::Locked => return Ok(true),
@@ -474,7 +147,7 @@ impl crate::state::Mount {
             Err(e) => self.not_claimed(holder, e, waits)?,
         }
         drop(changing);
-        let permit = caller.wait(self.locks.waits.acquire()).await?.expect("it is never closed");
+        let permit = caller.wait(self.waits.acquire()).await?.expect("it is never closed");
         let other = caller.wait(self.client.in_the_way(holder, of, wanted.range, waits)).await?;
         drop(permit);
         match other {
@@ -486,7 +159,7 @@ impl crate::state::Mount {
 
     /// Returns some unused claims, since the masters accept no more. Whether there were any.
     async fn return_unused(&self) -> Outcome<bool> {
-        let unused = self.locks.unused(Duration::ZERO);
+        let unused = self.table.unused(Duration::ZERO);
         for of in &unused {
             self.trim_as(*of, true, false).await?;
         }
@@ -499,7 +172,7 @@ impl crate::state::Mount {
             Some(Code::Recalled) => Ok(()),
             Some(Code::Locked) if waits => Ok(()),
             Some(Code::ClientEnded) => {
-                self.locks.lose(holder);
+                self.table.lose(holder);
                 Ok(())
             }
             _ => Err(error.into()),
@@ -508,40 +181,38 @@ impl crate::state::Mount {
 
     /// The id under which this mount claims. Starts a lease if there is none.
     async fn holder(self: &Arc<Self>) -> Outcome<ClientId> {
-        let known = || self.locks.state().lease.as_ref().map(|lease| lease.holder);
-        if let Some(holder) = known() {
+        if let Some(holder) = self.table.holder() {
             return Ok(holder);
         }
-        let _one = self.locks.beginning.lock().await;
-        if let Some(holder) = known() {
+        let _one = self.beginning.lock().await;
+        if let Some(holder) = self.table.holder() {
             return Ok(holder);
         }
         let asked = boot_time();
-        let begun = self.client.begin_locks(self.name.clone()).await;
-        let holder = begun?;
-        self.locks.state().lease = Some(Lease { holder, until: asked + LEASE });
-        tokio::spawn(self.clone().renew_locks(holder));
+        let holder = self.client.begin_locks(self.name.clone()).await?;
+        self.table.begin_lease(holder, asked);
+        tokio::spawn(self.clone().renew(holder));
         Ok(holder)
     }
 
     /// Renews the lease, and returns what others have requested or what is unused.
-    async fn renew_locks(self: Arc<Self>, holder: ClientId) {
+    async fn renew(self: Arc<Self>, holder: ClientId) {
         let mut pause = REFUSED.0;
-        while let Some(left) = self.locks.time_left(holder) {
+        while let Some(left) = self.table.time_left(holder) {
             let (asked, until) = (boot_time(), Instant::now() + left);
             let renewed = tokio::time::timeout_at(until.into(), self.client.recalls(holder, until)).await;
             match renewed {
                 Ok(Ok(recalls)) => {
                     pause = REFUSED.0;
-                    self.locks.renew(holder, asked);
+                    self.table.renew(holder, asked);
                     for of in recalls {
                         self.clone().return_claim(of, true);
                     }
-                    for of in self.locks.unused(UNUSED) {
+                    for of in self.table.unused(UNUSED) {
                         self.clone().return_claim(of, false);
                     }
                 }
-                Ok(Err(e)) if e.code() == Some(Code::ClientEnded) => self.locks.lose(holder),
+                Ok(Err(e)) if e.code() == Some(Code::ClientEnded) => self.table.lose(holder),
                 // The lease ends by itself if this goes on.
                 Ok(Err(error)) => {
                     if pause == REFUSED.0 {
@@ -570,15 +241,15 @@ impl crate::state::Mount {
 
     /// The same; with `all`, even if no other mount has requested it so far.
     async fn trim_as(&self, of: Lockable, all: bool, recalled: bool) -> Outcome<()> {
-        if !self.locks.has_more(of, all) {
-            self.locks.forget(of);
+        if !self.table.has_more(of, all) {
+            self.table.forget(of);
             return Ok(());
         }
-        let gate = self.locks.gate(of);
+        let gate = self.table.gate(of);
         let changing = gate.lock().await;
         // First, no program can lock what will be returned. Then everything written under locks so far is
         // made durable, since the next owner must see it.
-        let kept = self.locks.keep(of, all);
+        let kept = self.table.keep(of, all);
         let written = match self.handles.get(of.file) {
             Some(file) if kept.is_some() => file.report().await.map_err(Errno::from),
             _ => Ok(()),
@@ -589,11 +260,11 @@ impl crate::state::Mount {
             if e.code() != Some(Code::ClientEnded) {
                 tracing::warn!(error = %e, "cannot return file locks to the masters; giving up all of them");
             }
-            self.locks.lose(holder);
+            self.table.lose(holder);
         }
         drop(changing);
         drop(gate);
-        self.locks.forget(of);
+        self.table.forget(of);
         written
     }
 
@@ -611,38 +282,29 @@ impl crate::state::Mount {
         first: u64,
         last: u64,
     ) -> Outcome<()> {
-        self.locks.unlock(file, kind, owner, first, last);
+        self.table.unlock(file, kind, owner, first, last);
         self.trim_both(file).await
     }
 
     /// Releases all locks held through a handle.
     pub async fn unlock_handle(&self, file: FileId, handle: u64) {
-        self.locks.unlock_handle(file, handle);
+        self.table.unlock_handle(file, handle);
         // No program is left to which an error could be reported.
         let _ = self.trim_both(file).await;
     }
 
     /// A lock that conflicts with the wanted one, and its process if that is on this machine.
-    pub async fn locked(
+    pub async fn find_conflict(
         self: &Arc<Self>,
         wanted: LockRequest,
         caller: CallingProcess,
     ) -> Outcome<Option<(LockRange, u32)>> {
-        self.locks.used.store(true, Ordering::Relaxed);
-        self.flush_all().await?;
+        self.table.mark_used();
         // `flock` has no such query.
         let of = Lockable { file: wanted.file, flock: false };
         loop {
-            {
-                let state = self.locks.state();
-                if let Some(file) = state.files.get(&of) {
-                    if let Some((_, range, pid)) = file.others(&wanted).pop() {
-                        return Ok(Some((range, pid)));
-                    }
-                    if file.claimed.covers(&wanted.range) {
-                        return Ok(None);
-                    }
-                }
+            if let Some(conflict) = self.table.conflict(of, &wanted) {
+                return Ok(conflict);
             }
             let holder = self.holder().await?;
             match caller.wait(self.client.in_the_way(holder, of, wanted.range, false)).await? {
@@ -653,131 +315,11 @@ impl crate::state::Mount {
     }
 
     /// Returns all claims, since the mount ends.
-    pub async fn end_locks(&self) {
-        let lease = self.locks.state().lease.take();
-        if let Some(Lease { holder, .. }) = lease
+    pub async fn end(&self) {
+        if let Some(holder) = self.table.end_lease()
             && let Err(error) = self.client.end_locks(holder).await
         {
             tracing::warn!(%error, "cannot tell the masters that all locks are released; they will expire");
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const FILE: Lockable = Lockable { file: FileId(7), flock: false };
-
-    fn wanted(owner: u64, first: u64, last: u64, exclusive: bool) -> LockRequest {
-        LockRequest {
-            file: FILE.file,
-            kind: LockKind::Fcntl,
-            range: LockRange { first, last, exclusive },
-            owner,
-            handle: owner * 10,
-            pid: owner as u32,
-        }
-    }
-
-    /// The whole file is claimed.
-    fn locks() -> Locks {
-        let locks = Locks::new(Arc::default());
-        locks.used.store(true, Ordering::Relaxed);
-        let lease = Lease { holder: ClientId(1), until: boot_time() + Span::from_ms(60_000) };
-        locks.state().lease = Some(lease);
-        let all = [LockRange::ALL].into_iter().collect();
-        locks.claimed(ClientId(1), FILE, all, true);
-        assert!(matches!(locks.step(&wanted(1, 0, 9, true)).unwrap(), Step::Locked));
-        locks
-    }
-
-    #[test]
-    fn programs_of_one_machine_exclude_each_other() {
-        let locks = locks();
-        let is_locked = |wanted: LockRequest| matches!(locks.step(&wanted).unwrap(), Step::Locked);
-        assert!(!is_locked(wanted(2, 5, 15, false)));
-        assert!(is_locked(wanted(2, 10, 15, false)) && is_locked(wanted(3, 12, 20, false)));
-        assert!(is_locked(wanted(1, 0, 9, false)), "a weaker lock replaces its own");
-        assert!(is_locked(wanted(2, 5, 15, false)));
-        locks.unlock(FILE.file, LockKind::Fcntl, 2, 0, u64::MAX);
-        assert!(is_locked(wanted(1, 0, 11, true)));
-        assert!(!locks.has_more(FILE, false), "no other mount has requested the rest");
-
-        assert!(locks.unused(Duration::ZERO).is_empty());
-
-        // A recall returns what is not locked.
-        let (_, kept) = locks.keep(FILE, true).expect("there is more than is needed");
-        let needed: Vec<LockRange> =
-            [wanted(1, 0, 11, true), wanted(3, 12, 20, false)].map(|w| w.range).into();
-        assert_eq!(kept.iter().copied().collect::<Vec<_>>(), needed);
-        assert!(matches!(locks.step(&wanted(2, 30, 31, false)).unwrap(), Step::Unclaimed(_)));
-        assert!(!locks.has_more(FILE, true));
-        locks.unlock_handle(FILE.file, 30);
-        assert!(locks.has_more(FILE, false), "after a recall, unlocked ranges are returned at once");
-    }
-
-    #[test]
-    fn a_handle_that_lost_its_lock_fails_until_it_is_closed() {
-        let locks = locks();
-        assert!(locks.check(10).is_ok() && locks.knows(FILE.file, 10));
-        locks.state.lock().unwrap().lease.as_mut().unwrap().until = boot_time();
-        assert!(locks.check(10).is_err() && locks.check(20).is_ok(), "the lease is over");
-        assert!(locks.step(&wanted(1, 0, 9, true)).is_err());
-        assert!(matches!(locks.step(&wanted(2, 0, 9, true)).unwrap(), Step::Unclaimed(_)));
-        locks.claimed(ClientId(1), FILE, [LockRange::ALL].into_iter().collect(), true);
-        let late = locks.step(&wanted(2, 0, 9, true)).unwrap();
-        assert!(matches!(late, Step::Unclaimed(_)), "the answer belongs to the lease that is over");
-        assert!(locks.knows(FILE.file, 10));
-        locks.unlock_handle(FILE.file, 10);
-        assert!(locks.check(10).is_ok() && !locks.knows(FILE.file, 10));
-    }
-
-    #[test]
-    fn a_lock_of_unknown_kind_conflicts_with_both_kinds() {
-        let locks = locks();
-        locks.unlock(FILE.file, LockKind::Fcntl, 1, 0, u64::MAX);
-        let flock = Lockable { flock: true, ..FILE };
-        let of = |kind, owner| LockRequest { kind, ..wanted(owner, 0, u64::MAX, true) };
-        let step = locks.step(&of(LockKind::Unknown, 2)).unwrap();
-        assert!(matches!(step, Step::Unclaimed(of) if of == flock), "{step:?}");
-        locks.claimed(ClientId(1), flock, [LockRange::ALL].into_iter().collect(), true);
-        let is_locked = |wanted: LockRequest| matches!(locks.step(&wanted).unwrap(), Step::Locked);
-
-        assert!(is_locked(of(LockKind::Flock, 1)) && !is_locked(of(LockKind::Unknown, 2)));
-        locks.unlock(FILE.file, LockKind::Flock, 1, 0, u64::MAX);
-        assert!(is_locked(of(LockKind::Unknown, 2)));
-        assert!(!is_locked(of(LockKind::Flock, 1)) && !is_locked(of(LockKind::Fcntl, 1)));
-        // A program that locks by both calls does not conflict with itself.
-        assert!(is_locked(LockRequest { handle: 20, pid: 2, ..of(LockKind::Fcntl, 3) }));
-        assert!(
-            !is_locked(LockRequest { handle: 20, pid: 0, ..of(LockKind::Flock, 4) }),
-            "the process is not known"
-        );
-        locks.unlock(FILE.file, LockKind::Fcntl, 3, 0, u64::MAX);
-        // The kind of a lock may be known only when it is released.
-        locks.unlock(FILE.file, LockKind::Flock, 2, 0, u64::MAX);
-        assert!(is_locked(of(LockKind::Fcntl, 1)) && is_locked(of(LockKind::Flock, 4)));
-    }
-
-    #[test]
-    fn mounts_that_need_both_kinds_wait_in_the_same_order() {
-        let flock = Lockable { flock: true, ..FILE };
-        assert!(Step::Unclaimed(flock).keeps(FILE));
-        assert!(
-            !Step::Unclaimed(FILE).keeps(flock),
-            "it was recalled meanwhile, and another mount may have it"
-        );
-        assert!(!Step::Unclaimed(FILE).keeps(FILE) && !Step::Conflict(vec![]).keeps(FILE));
-    }
-
-    #[test]
-    fn deadlocks_are_detected() {
-        let mut state = State::default();
-        state.waiting.insert(2, vec![3, 4]);
-        state.waiting.insert(4, vec![5, 1]);
-        state.waiting.insert(5, vec![4]);
-        assert!(state.is_deadlock(1, &[2]));
-        assert!(!state.is_deadlock(6, &[2]));
     }
 }

@@ -1,7 +1,137 @@
-//! What a mount does for each request of a program.
+//! What a mount does for each request of a program. `Mount` combines the owners of its state, which are the modules below
+//! this one, and asks the servers. It has no table of its own but two predictions, and writes no answers to the kernel.
 
-pub(crate) mod create;
-pub(crate) mod files;
-pub(crate) mod holes;
-pub(crate) mod lookups;
-pub(crate) mod orphans;
+mod attributes;
+mod close;
+mod create;
+mod holes;
+mod lengths;
+mod listing;
+mod locking;
+mod lookups;
+pub(crate) mod names;
+mod open;
+mod orphans;
+mod reads;
+pub(crate) mod writes;
+mod xattrs;
+
+use crate::directories::Directories;
+use crate::handles::Handles;
+use crate::kernel::EntryName;
+use crate::kernel::errno::{Errno, Outcome};
+use crate::locks::Locks;
+use crate::pending::Pending;
+use crate::view::KernelView;
+use crate::{Cache, Options};
+use client::{Attr, Client, OpenFile};
+use common::FileId;
+use common::limits::NAME_BYTES_MAX;
+use common::wire::client_master::ACL_RULES;
+use common::wire::path::{entry_path, inode_path};
+use create::CreateRetries;
+use futures::future::join_all;
+use listing::ListingPredictor;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How long a mount waits for masters that have not agreed on their version yet. After that, it does without access
+/// control lists.
+const AGREED_WITHIN: Duration = Duration::from_secs(5);
+
+pub struct Mount {
+    client: Client,
+    cache: Cache,
+    view: Arc<KernelView>,
+    locks: Arc<Locks>,
+    directories: Directories,
+    pending: Arc<Pending>,
+    handles: Arc<Handles>,
+    listing_predictor: ListingPredictor,
+    create_retries: CreateRetries,
+}
+
+impl Mount {
+    /// Prepares to serve the directory `root`. `name` stands for the mount in the masters' lists.
+    pub async fn start(client: Client, root: Attr, options: &Options, name: String) -> io::Result<Mount> {
+        // Masters of an earlier build refuse this at once. After a start they may need a moment to agree.
+        let agreed = timeout(AGREED_WITHIN, client.wait_for_rules(ACL_RULES, |_| {})).await;
+        let (has_acls, cache, handles) =
+            (matches!(agreed, Ok(Ok(_))), options.cache, Arc::<Handles>::default());
+        let write_behind = options.write_behind.then(|| name.clone());
+        let pending = Arc::new(Pending::start(client.clone(), handles.clone(), write_behind).await?);
+        Ok(Mount {
+            view: KernelView::new(&client, handles.clone(), pending.clone(), root, cache, has_acls),
+            locks: Locks::new(&client, handles.clone(), name),
+            directories: Directories::default(),
+            listing_predictor: ListingPredictor::default(),
+            create_retries: CreateRetries::default(),
+            client,
+            cache,
+            pending,
+            handles,
+        })
+    }
+
+    /// Sends everything that the servers lack, and returns delegations and locks.
+    pub async fn end(&self) -> io::Result<()> {
+        let sent = self.pending.end().await.map_err(|error| io::Error::from_raw_os_error(error.0));
+        // The kernel does not wait for the answer to its last request about a file (`release`), so data may be
+        // unwritten. All files are flushed at once, since each can wait for servers that do not answer.
+        let flush =
+            self.handles.files().into_iter().filter_map(|file| self.handles.get(file)).map(async |file| {
+                self.pending.send_deferred(file.file()).await;
+                let (synced, reported) = (file.sync().await, file.report().await);
+                synced.and(reported).and(file.end_emptying().await)
+            });
+        let flushed: client::Result<()> = join_all(flush).await.into_iter().collect();
+        let flushed = flushed.and(self.client.send_reports().await);
+        self.locks.end().await;
+        sent.and(flushed.map_err(io::Error::other))
+    }
+
+    pub fn view(&self) -> &Arc<KernelView> {
+        &self.view
+    }
+
+    pub fn locks(&self) -> &Locks {
+        &self.locks
+    }
+
+    pub fn directories(&self) -> &Directories {
+        &self.directories
+    }
+
+    pub fn pending(&self) -> &Pending {
+        &self.pending
+    }
+
+    pub fn handles(&self) -> &Handles {
+        &self.handles
+    }
+
+    fn open_file(&self, id: FileId) -> Outcome<Arc<OpenFile>> {
+        self.handles.get(id).ok_or(Errno::EBADF)
+    }
+
+    /// The size and the free space of a directory, in bytes.
+    pub async fn space(&self, root: FileId) -> Outcome<(u64, u64)> {
+        if let Some(space) = self.client.space(&inode_path(root)).await? {
+            return Ok((space.total, space.free));
+        }
+        let stores = self.client.stores().await?;
+        let policy = self.client.policy(&inode_path(root)).await?;
+        let replicas = u64::from(policy.replication.unwrap_or(1).max(1));
+        let live = || stores.iter().filter(|s| s.up);
+        let capacity: u64 = live().map(|s| s.capacity).sum();
+        let used: u64 = live().map(|s| s.used).sum();
+        Ok((capacity / replicas, capacity.saturating_sub(used) / replicas))
+    }
+}
+
+/// The path of a name, for the masters.
+fn path_of((directory, name): &EntryName) -> Outcome<Vec<u8>> {
+    if name.len() > NAME_BYTES_MAX { Err(Errno::ENAMETOOLONG) } else { Ok(entry_path(*directory, name)) }
+}

@@ -1,7 +1,137 @@
-//! Changes that programs have made, and that the masters do not have yet.
+//! `Pending` owns the changes that programs have made and the masters do not have yet: the attributes of new files, and
+//! with write-behind everything in delegated directories. It sends them, and never answers the kernel. It may import
+//! `handles` and `kernel`.
 
-pub(crate) mod delegate_ahead;
-pub(crate) mod new_contents;
-pub(crate) mod new_file_attrs;
-pub(crate) mod sender;
-pub(crate) mod write_behind;
+mod delegate_ahead;
+mod new_contents;
+mod new_file_attrs;
+mod sender;
+mod write_behind;
+
+use crate::handles::Handles;
+use crate::kernel::EntryName;
+use crate::kernel::errno::Outcome;
+use client::{Client, Error};
+use common::wire::delegation::DELEGATION_RULES;
+use common::{Code, FileId};
+use new_file_attrs::DeferredAttrs;
+use sender::WriteBehindSender;
+use std::io;
+use std::sync::Arc;
+use tokio::sync::RwLockReadGuard;
+
+pub struct Pending {
+    client: Client,
+    handles: Arc<Handles>,
+    new_files: DeferredAttrs,
+    /// Only with write-behind.
+    sender: Option<Arc<WriteBehindSender>>,
+}
+
+/// A change that this mount makes at the masters. Afterwards, the tables look again for what it concerns.
+pub struct ChangeGuard<'a> {
+    sender: &'a WriteBehindSender,
+    names: Vec<EntryName>,
+    inodes: Vec<FileId>,
+    _turn: RwLockReadGuard<'a, ()>,
+}
+
+impl Drop for ChangeGuard<'_> {
+    fn drop(&mut self) {
+        let mut core = self.sender.core();
+        self.names.iter().for_each(|(directory, name)| core.forget_name(*directory, name));
+        self.inodes.iter().for_each(|inode| core.forget_attr(*inode));
+    }
+}
+
+impl Pending {
+    /// For write-behind, pass the name of the mount in the masters' lists.
+    pub async fn start(
+        client: Client,
+        handles: Arc<Handles>,
+        write_behind: Option<String>,
+    ) -> io::Result<Pending> {
+        let sender = match write_behind {
+            Some(name) => Some(start_sender(&client, &handles, name).await?),
+            None => None,
+        };
+        Ok(Pending { client, handles, new_files: DeferredAttrs::default(), sender })
+    }
+
+    pub fn has_write_behind(&self) -> bool {
+        self.sender.is_some()
+    }
+
+    pub fn new_files(&self) -> &DeferredAttrs {
+        &self.new_files
+    }
+
+    /// Prepares for a change at the masters: they get all earlier changes first, so that none is missing after a crash
+    /// while this one is there. Keep the result until the change is done.
+    pub async fn at_masters(
+        &self,
+        names: &[&EntryName],
+        inodes: &[FileId],
+    ) -> Outcome<Option<ChangeGuard<'_>>> {
+        let Some(sender) = &self.sender else { return Ok(None) };
+        let names: Vec<EntryName> = names.iter().copied().cloned().collect();
+        let inodes = inodes.to_vec();
+        sender.send_all().await?;
+        let turn = sender.turn.read().await;
+        {
+            // Another program must not change these names here in the meantime.
+            let mut core = sender.core();
+            names.iter().for_each(|(directory, name)| core.forget_name(*directory, name));
+        }
+        let concerned: Vec<FileId> =
+            names.iter().map(|(directory, _)| *directory).chain(inodes.iter().copied()).collect();
+        sender.send_for(&concerned).await?;
+        Ok(Some(ChangeGuard { sender, names, inodes, _turn: turn }))
+    }
+
+    /// The masters may carry out a change of a name later. A delegated directory would miss that.
+    pub fn check_outcome<T>(&self, parent: FileId, outcome: &client::Result<T>) {
+        if let (Some(sender), Err(error)) = (&self.sender, outcome)
+            && !matches!(error, Error::Refused(_))
+        {
+            sender.refuse(parent, false);
+        }
+    }
+
+    /// Waits until the masters know the changes of this inode that were made here.
+    pub async fn flush_inode(&self, id: FileId) -> Outcome<()> {
+        let Some(sender) = &self.sender else { return Ok(()) };
+        sender.send_for(&[id]).await
+    }
+
+    /// Waits until the masters know all changes that were made here.
+    pub async fn flush_all(&self) -> Outcome<()> {
+        let Some(sender) = &self.sender else { return Ok(()) };
+        sender.send_all().await
+    }
+
+    /// Refuses writes after changes were lost.
+    pub fn check_lost(&self) -> Outcome<()> {
+        self.sender.as_ref().map_or(Ok(()), |sender| sender.check())
+    }
+
+    /// Sends all delayed changes, and ends the delegations.
+    pub async fn end(&self) -> Outcome<()> {
+        let Some(sender) = &self.sender else { return Ok(()) };
+        sender.end().await
+    }
+}
+
+async fn start_sender(
+    client: &Client,
+    handles: &Arc<Handles>,
+    name: String,
+) -> io::Result<Arc<WriteBehindSender>> {
+    client.wait_for_rules(DELEGATION_RULES, |_| {}).await.map_err(io::Error::other)?;
+    WriteBehindSender::start(client.clone(), handles.clone(), name).await.map_err(|error| match error.code() {
+        Some(Code::NoRight) => io::Error::other(
+            "a client that is limited to a directory, keeps history or may only read cannot delay changes: mount without write-behind",
+        ),
+        _ => io::Error::other(error),
+    })
+}

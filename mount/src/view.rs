@@ -1,10 +1,133 @@
-//! What the mount remembers of open files, and of what the kernel has in its caches.
+//! `KernelView` owns what the kernel has in its caches, as far as this mount's answers tell: inodes, names, lengths and
+//! rights. Each answer with attributes and each invalidation goes through it. It never sends a request to a server. It may
+//! import `pending`, `handles` and `kernel`.
 
-pub(crate) mod acls;
+mod acls;
 pub(crate) mod file_views;
-pub(crate) mod inodes;
-pub(crate) mod invalidation;
-pub(crate) mod names;
-pub(crate) mod rename_race;
-pub(crate) mod repeated_getattr;
-pub(crate) mod set_ids;
+mod inodes;
+mod invalidation;
+mod names;
+mod rename_race;
+mod repeated_getattr;
+pub(crate) mod replies;
+mod set_ids;
+
+use crate::Cache;
+use crate::handles::Handles;
+use crate::pending::Pending;
+use acls::Acls;
+use client::{Attr, Client};
+use common::FileId;
+use fuser::INodeNo;
+use futures::future::{FutureExt, OptionFuture};
+use inodes::KernelInodes;
+use invalidation::Kernel;
+use names::KnownNames;
+use rename_race::MovedNames;
+use repeated_getattr::RepeatedGetattr;
+use set_ids::SetIds;
+use std::sync::{Arc, Mutex, OnceLock};
+
+pub struct KernelView {
+    /// Only for its cache of names, which decides what the kernel may cache.
+    client: Client,
+    handles: Arc<Handles>,
+    pending: Arc<Pending>,
+    cache: Cache,
+    /// The mounted directory, which the kernel calls inode 1.
+    root: FileId,
+    /// Its last known attributes.
+    root_attr: Mutex<Attr>,
+    /// Its size and free space, as far as a program has asked for them.
+    last_space: Mutex<Option<(u64, u64)>>,
+    inodes: KernelInodes,
+    names: KnownNames,
+    /// `None` if the masters are of an earlier build, which does not know them.
+    acls: Option<Acls>,
+    set_ids: SetIds,
+    moved_names: MovedNames,
+    repeated_getattr: RepeatedGetattr,
+    /// Set once the file system is mounted.
+    kernel: OnceLock<Kernel>,
+}
+
+impl KernelView {
+    /// From now on, the client caches names, and invalidates them here.
+    pub fn new(
+        client: &Client,
+        handles: Arc<Handles>,
+        pending: Arc<Pending>,
+        root_attr: Attr,
+        cache: Cache,
+        has_acls: bool,
+    ) -> Arc<KernelView> {
+        let view = Arc::new(KernelView {
+            client: client.clone(),
+            handles,
+            pending,
+            cache,
+            root: root_attr.file,
+            root_attr: Mutex::new(root_attr),
+            last_space: Mutex::default(),
+            inodes: KernelInodes::default(),
+            names: KnownNames::default(),
+            acls: has_acls.then(Acls::default),
+            set_ids: SetIds::default(),
+            moved_names: MovedNames::default(),
+            repeated_getattr: RepeatedGetattr::default(),
+            kernel: OnceLock::new(),
+        });
+        let weak = Arc::downgrade(&view);
+        client.cache_names(Box::new(move |what| {
+            let dropped = OptionFuture::from(weak.upgrade().map(|view| view.invalidate(what)));
+            Box::pin(dropped.map(drop))
+        }));
+        view
+    }
+
+    pub fn id(&self, ino: INodeNo) -> FileId {
+        if ino == INodeNo::ROOT { self.root } else { FileId(ino.0) }
+    }
+
+    fn ino(&self, id: FileId) -> INodeNo {
+        if id == self.root { INodeNo::ROOT } else { INodeNo(id.0) }
+    }
+
+    pub fn inodes(&self) -> &KernelInodes {
+        &self.inodes
+    }
+
+    pub fn names(&self) -> &KnownNames {
+        &self.names
+    }
+
+    pub fn set_ids(&self) -> &SetIds {
+        &self.set_ids
+    }
+
+    pub fn moved_names(&self) -> &MovedNames {
+        &self.moved_names
+    }
+
+    pub fn repeated_getattr(&self) -> &RepeatedGetattr {
+        &self.repeated_getattr
+    }
+
+    pub fn acls(&self) -> Option<&Acls> {
+        self.acls.as_ref()
+    }
+
+    /// The kernel has forgotten so many answers with an inode.
+    pub fn forget(&self, id: FileId, answers: u64) {
+        self.inodes.forget(id, answers);
+        self.names.forget(id, || id == self.root || self.inodes.contains(id));
+        self.set_ids.forget(id);
+        self.acls.iter().for_each(|acls| acls.forget(id));
+    }
+
+    /// The permission bits of a new inode. If it inherits an access control list, that applies in place of the umask.
+    pub fn new_mode(&self, parent: FileId, mode: u32, umask: u32) -> u32 {
+        let inherits = self.acls.as_ref().is_some_and(|acls| acls.are_inherited(parent));
+        if inherits { mode & 0o7777 } else { mode & !umask & 0o7777 }
+    }
+}

@@ -7,7 +7,7 @@
 
 use crate::fuse::metrics::TimedReply;
 use crate::kernel::process::CallingProcess;
-use crate::state::Mount;
+use crate::operations::Mount;
 use client::{LARGE_BYTES, LocalRead, Uncached, begin};
 use common::FileId;
 use std::cell::RefCell;
@@ -41,7 +41,7 @@ pub struct Reads {
     mount: Arc<Mount>,
     runtime: Handle,
     /// Threads that may wait for a disk. They have a runtime of their own, since other blocking tasks of a
-    /// mount (`Mount::notify_kernel`) can wait for reads: in a common pool, they could occupy all
+    /// mount (`KernelView::notify_kernel`) can wait for reads: in a common pool, they could occupy all
     /// threads that these reads need.
     readers: Option<Runtime>,
 }

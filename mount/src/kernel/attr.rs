@@ -1,12 +1,76 @@
 //! Converts attributes of files to and from the kernel's form.
 
-use client::{Attr, FileKind};
+use client::file_view::Age;
+use client::{Attr, ExactStat, FileKind};
+use common::Span;
 use common::limits::{CHUNK_BYTES_MAX, CHUNK_BYTES_UNIT};
+use common::time::after_write;
 use fuser::{FileAttr, FileType, INodeNo};
 use std::time::{Duration, SystemTime};
 
 /// Recommended size of reads and writes, in bytes.
 const BLOCK_SIZE: u32 = 128 * 1024;
+
+/// Attributes for the kernel.
+#[derive(Clone, Debug)]
+pub struct KernelAttr {
+    pub attr: Attr,
+    /// The log time at which the masters have read them. With 0, the kernel keeps them only if their directory
+    /// is delegated.
+    pub read_ns: u64,
+    /// Whether length and times are current. Otherwise the kernel has to ask again if it needs attributes.
+    pub is_exact: bool,
+    /// When the length of a file was measured.
+    pub age: Age,
+}
+
+impl KernelAttr {
+    pub fn exact(attr: Attr, read_ns: u64) -> KernelAttr {
+        KernelAttr { attr, read_ns, is_exact: true, age: Age::Unknown }
+    }
+
+    pub fn inexact(attr: Attr) -> KernelAttr {
+        KernelAttr { attr, read_ns: 0, is_exact: false, age: Age::Unknown }
+    }
+
+    pub fn aged(self, age: Age) -> KernelAttr {
+        KernelAttr { age, ..self }
+    }
+
+    /// Decides what keeps an answer of the masters right. No cache has a delegated directory, so there it is the
+    /// delegation, if it was held since before the question.
+    pub fn read_under(self, was_delegated: bool) -> KernelAttr {
+        match self.read_ns {
+            _ if was_delegated => KernelAttr { read_ns: 0, ..self },
+            0 if self.attr.file.snapshot_and_file().0 == 0 => KernelAttr { is_exact: false, ..self },
+            _ => self,
+        }
+    }
+}
+
+impl From<ExactStat> for KernelAttr {
+    fn from(seen: ExactStat) -> KernelAttr {
+        KernelAttr::exact(seen.attr, seen.read_ns)
+    }
+}
+
+/// For how long the kernel may keep a name, and the attributes of its inode.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Ttls {
+    pub name: Duration,
+    pub attr: Duration,
+}
+
+pub fn duration(span: Span) -> Duration {
+    Duration::from_nanos(span.0)
+}
+
+/// Applies the time of the last write, which the masters may not know yet.
+pub fn written_at(attr: &mut Attr, time_ns: Option<i64>) {
+    if let Some(time_ns) = time_ns {
+        (attr.mtime_ns, attr.ctime_ns) = after_write(attr.mtime_ns, attr.ctime_ns, time_ns);
+    }
+}
 
 /// The kernel's type for a kind of file.
 pub fn file_type(kind: FileKind) -> FileType {

@@ -1,13 +1,16 @@
 //! Creation of files that programs open with `O_CREAT` and that the kernel has not found in its lookup.
 
+use super::path_of;
+use crate::Cache;
+use crate::kernel::EntryName;
 use crate::kernel::errno::{Errno, Outcome};
-use crate::kernel::process::while_wanted;
-use crate::state::Mount;
-use client::{Error, ExactStat, Owner, Result};
+use crate::kernel::process::{CallingProcess, while_wanted};
+use crate::operations::Mount;
+use client::{Attr, Error, ExactStat, Owner};
 use common::Code;
-use common::FileId;
+use fuser::FileHandle;
 use std::collections::HashMap;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// How long a creation is repeated if other programs keep creating and deleting the same file.
@@ -47,22 +50,60 @@ impl CreateRetries {
     }
 }
 
-fn is_refused<T>(made: &Result<T>, codes: &[Code]) -> bool {
+fn is_refused<T>(made: &client::Result<T>, codes: &[Code]) -> bool {
     matches!(made, Err(Error::Refused(refusal)) if codes.contains(&refusal.code))
 }
 
 impl Mount {
-    /// Creates a file for a thread of a program. If `exclusive`, the file must not exist.
-    pub async fn make_file(
+    /// Creates a file and opens it. If `exclusive`, the file must not exist.
+    pub async fn create(
+        self: &Arc<Self>,
+        place: &EntryName,
+        rights: (u32, Owner),
+        handle: FileHandle,
+        exclusive: bool,
+        caller: CallingProcess,
+    ) -> Outcome<Attr> {
+        let (mount, unused, name) = (self.clone(), self.clone(), place.clone());
+        let delayed = async move {
+            let with_chunk = mount.handles.expects_bytes();
+            let seen = match mount.pending.try_create_delayed(&name, rights, with_chunk).await {
+                // Another client has created it since the kernel looked.
+                Err(Errno::EEXIST) if !exclusive => None,
+                made => made?,
+            };
+            let Some(seen) = seen else { return Ok(None) };
+            mount.open_new(&seen, handle).await;
+            if with_chunk {
+                mount.pending.pin_until_named(seen.attr.file);
+            }
+            Ok(Some(seen.attr))
+        };
+        let close = move |made: Option<Attr>| made.iter().for_each(|attr| unused.close(attr.file, handle));
+        if let Some(attr) = caller.finish(delayed, close).await? {
+            return Ok(attr);
+        }
+        let (mount, name) = (self.clone(), place.clone());
+        let made = async move { mount.make_file(&name, rights, exclusive, caller.0).await };
+        let seen = caller.finish(made, drop).await?;
+        if self.cache != Cache::Strict {
+            self.pending.new_files().on_created(seen.attr.clone(), place.clone(), caller.0);
+        }
+        self.open_new(&seen, handle).await;
+        Ok(seen.attr)
+    }
+
+    /// Has the masters create a file.
+    async fn make_file(
         &self,
-        (parent, name): (FileId, &[u8]),
+        place: &EntryName,
         (mode, owner): (u32, Owner),
         exclusive: bool,
         thread: u32,
     ) -> Outcome<ExactStat> {
-        let path = self.name_in(parent, name)?;
-        let _guard = self.at_masters(&[(parent, name)], &[]).await?;
-        let is_there = |made: &Result<ExactStat>| !exclusive && is_refused(made, &[Code::Exists]);
+        let path = path_of(place)?;
+        let _guard = self.pending.at_masters(&[place], &[]).await?;
+        let is_there = |made: &client::Result<ExactStat>| !exclusive && is_refused(made, &[Code::Exists]);
         let mut made = self.make_empty(&path, mode, owner).await;
         if is_there(&made) && !self.create_retries.gets_estale(thread, Instant::now()) {
             // The kernel would not look again after a second `ESTALE`. Others create and delete the file all
@@ -73,7 +114,7 @@ impl Mount {
                 made = self.make_empty(&path, mode, owner).await;
             }
         }
-        self.check_outcome(parent, &made);
+        self.pending.check_outcome(place.0, &made);
         if is_there(&made) {
             // Another program has created the file since the kernel looked. After `ESTALE` the kernel looks
             // again, and opens the existing file: it still has to check the permissions, and to truncate the
@@ -84,7 +125,7 @@ impl Mount {
     }
 
     /// Creates an empty file, together with its first chunk if it will probably get data soon.
-    async fn make_empty(&self, path: &[u8], mode: u32, owner: Owner) -> Result<ExactStat> {
+    async fn make_empty(&self, path: &[u8], mode: u32, owner: Owner) -> client::Result<ExactStat> {
         let chunk = self.handles.expects_bytes();
         let made = while_wanted(self.client.make_file(path.to_vec(), mode, owner, chunk)).await;
         match chunk && is_refused(&made, &[Code::NoServers, Code::QuotaExceeded]) {

@@ -3,7 +3,7 @@
 //! data.
 
 use crate::kernel::errno::{Errno, Outcome};
-use crate::state::Mount;
+use crate::operations::Mount;
 use common::FileId;
 
 impl Mount {
@@ -26,7 +26,7 @@ impl Mount {
                 return Ok(found);
             }
             let (at, len) = (start as i64, (end - start) as i64);
-            self.drop_pages(id, at, len).await;
+            self.view.drop_pages(id, at, len).await;
             written_back = end;
         }
     }

@@ -1,14 +1,16 @@
 //! Looks up names and attributes for the kernel.
 
+use super::path_of;
 use crate::Cache;
+use crate::kernel::EntryName;
+use crate::kernel::attr::{KernelAttr, written_at};
 use crate::kernel::errno::{Errno, Outcome};
-use crate::state::{EntryName, Mount, written_at};
-use crate::view::invalidation::KernelAttr;
+use crate::operations::Mount;
 use client::file_view::Age;
-use client::{Attr, CachedStat, ExactStat, FileKind};
+use client::write_behind::Found;
+use client::{Attr, CachedStat, ExactStat, FileKind, boot_time};
 use common::FileId;
 use common::wire::path::inode_path;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Longest time that a lookup waits for the length of a file.
@@ -17,21 +19,21 @@ const LENGTH_WAIT: Duration = Duration::from_millis(25);
 impl Mount {
     /// The current attributes of an inode. For a file that is open here, they include what only this mount
     /// knows.
-    pub async fn stat_with_layout(&self, id: FileId) -> Outcome<ExactStat> {
+    pub(super) async fn stat_with_layout(&self, id: FileId) -> Outcome<ExactStat> {
         let asked = Instant::now();
         let known = self.client.look_up_inode(id).await?;
         self.exact_stat(known, asked).await
     }
 
-    pub async fn stat(&self, id: FileId) -> Outcome<Attr> {
+    pub(super) async fn stat(&self, id: FileId) -> Outcome<Attr> {
         Ok(self.stat_with_layout(id).await?.attr)
     }
 
     /// The same for the kernel, which may get a length that is up to a second old.
     pub async fn stat_for_kernel(&self, id: FileId) -> Outcome<KernelAttr> {
-        let began = client::boot_time();
+        let began = boot_time();
         let mut stat = self.measure(id, self.cache != Cache::Strict).await?;
-        while !self.learn(began, &stat.attr, stat.age) {
+        while !self.view.learn(began, &stat.attr, stat.age) {
             stat = self.measure(id, false).await?;
         }
         self.show_length(&stat).await;
@@ -39,16 +41,16 @@ impl Mount {
     }
 
     async fn measure(&self, id: FileId, may_be_recent: bool) -> Outcome<KernelAttr> {
-        let began = client::boot_time();
-        if let Some(attr) = self.delegated_attr(id).await? {
+        let began = boot_time();
+        if let Some(attr) = self.pending.delegated_attr(id).await? {
             return Ok(KernelAttr::exact(attr, 0).aged(Age::Fresh(began)));
         }
-        self.flush_inode(id).await?;
-        let (asked, since) = (Instant::now(), client::boot_time());
+        self.pending.flush_inode(id).await?;
+        let (asked, since) = (Instant::now(), boot_time());
         let mut known = self.client.look_up_inode(id).await?;
         if known.attr.open.is_some()
-            && self.is_delegated(id, since)
-            && let Some((parent, _)) = self.moved_names.last(id)
+            && self.pending.is_delegated(id, since)
+            && let Some((parent, _)) = self.view.moved_names().last(id)
         {
             self.listing_predictor.on_file_used(parent, asked);
         }
@@ -59,47 +61,54 @@ impl Mount {
         }
         Ok(KernelAttr::from(self.exact_stat(known, asked).await?)
             .aged(age)
-            .read_under(self.is_delegated(id, since)))
+            .read_under(self.pending.is_delegated(id, since)))
     }
 
-    /// What is known of an inode without asking anybody. Only stores know the length of a file.
-    pub fn known(&self, id: FileId) -> Option<KernelAttr> {
-        let (attr, read_ns) = self.client.known_attr(id).filter(|_| self.sender.is_none())?;
-        (attr.kind != FileKind::File).then_some(KernelAttr::exact(attr, read_ns))
+    /// What is known of an inode without asking anybody, for a thread of a program. Only stores know the length of a file.
+    pub fn known_attr(&self, id: FileId, thread: u32) -> Option<KernelAttr> {
+        // The length of a file to which a program here writes changes all the time.
+        let is_current =
+            |stat: &KernelAttr| !self.handles.is_written(id) && self.view.has_kernel_length(&stat.attr);
+        self.view.repeated_getattr().next(thread, Some(id)).filter(is_current).or_else(|| {
+            let (attr, read_ns) = self.client.known_attr(id).filter(|_| !self.pending.has_write_behind())?;
+            (attr.kind != FileKind::File).then_some(KernelAttr::exact(attr, read_ns))
+        })
     }
 
-    /// The same for a name. `None` inside it means that the name does not exist.
-    pub fn known_name(&self, parent: FileId, name: &[u8], thread: u32) -> Option<Option<KernelAttr>> {
-        let found = self.client.known_name(parent, name).filter(|_| self.sender.is_none())?;
+    /// The same for a name.
+    pub fn known_name(&self, place: &EntryName, thread: u32) -> Option<Outcome<KernelAttr>> {
+        let found = self.client.known_name(place.0, &place.1).filter(|_| !self.pending.has_write_behind())?;
         let Some((attr, read_ns)) = found else {
-            self.moved_names.found_nothing(thread);
-            return Some(None);
+            self.view.moved_names().found_nothing(thread);
+            return Some(Err(Errno::ENOENT));
         };
         let is_plain =
-            attr.kind != FileKind::File && !self.moved_names.is_suspicious(&attr, (parent, name), thread);
+            attr.kind != FileKind::File && !self.view.moved_names().is_suspicious(&attr, place, thread);
         is_plain.then(|| {
-            self.moved_names.record(&attr, (parent, name.to_vec()), Some(thread));
-            Some(KernelAttr::exact(attr, read_ns))
+            self.view.moved_names().record(&attr, place.clone(), Some(thread));
+            Ok(KernelAttr::exact(attr, read_ns))
         })
     }
 
     /// Looks a name up for a thread of a program.
-    pub async fn lookup(self: Arc<Self>, parent: FileId, name: Vec<u8>, thread: u32) -> Outcome<KernelAttr> {
+    pub async fn lookup(&self, place: EntryName, thread: u32) -> Outcome<KernelAttr> {
         let began = Instant::now();
-        let found = self.look_up_name(parent, &name).await;
+        let found = self.look_up_name(&place).await;
         match &found {
-            Ok(stat) => self.reached((parent, name), &stat.attr, (thread, began)).await?,
-            Err(_) => self.moved_names.found_nothing(thread),
+            Ok(stat) => self.view.reached(place, &stat.attr, (thread, began)).await?,
+            Err(_) => self.view.moved_names().found_nothing(thread),
         }
         found
     }
 
-    async fn look_up_name(&self, directory: FileId, name: &[u8]) -> Outcome<KernelAttr> {
-        let began = client::boot_time();
-        if let Some(stat) = self.try_look_up_delegated(directory, name).await? {
+    async fn look_up_name(&self, place: &EntryName) -> Outcome<KernelAttr> {
+        path_of(place)?;
+        let (directory, name, began) = (place.0, &place.1, boot_time());
+        if self.pending.has_write_behind()
+            && let Some(stat) = self.try_look_up_delegated(place).await?
+        {
             return Ok(if stat.is_exact { stat.aged(Age::Fresh(began)) } else { stat });
         }
-        self.name_in(directory, name)?;
         let asked = Instant::now();
         let known = self.client.look_up(directory, name).await?;
         if known.attr.open.is_some() {
@@ -120,39 +129,76 @@ impl Mount {
             return Ok(KernelAttr::inexact(attr));
         };
         let seen = seen?;
-        if let Some(sender) = self.sender.as_ref().filter(|_| seen.attr.kind == FileKind::Directory) {
-            sender.predictor().found(&seen.attr, directory);
+        if seen.attr.kind == FileKind::Directory {
+            self.pending.on_directory_found(&seen.attr, directory);
         }
         Ok(KernelAttr::from(seen).aged(if may_be_recent { Age::Recent(began) } else { Age::Fresh(began) }))
     }
 
-    /// What the kernel gets for an inode that was just created or linked here.
-    pub fn made(&self, place: EntryName, attr: Attr) -> KernelAttr {
-        self.moved_names.record(&attr, place, None);
-        let (attr, read_ns) = self.client.known_attr(attr.file).unwrap_or((attr, 0));
-        KernelAttr::exact(attr, read_ns)
+    /// Looks a name up in a delegated directory. Returns `None` if the masters have to do it.
+    async fn try_look_up_delegated(&self, place: &EntryName) -> Outcome<Option<KernelAttr>> {
+        let (directory, asked, since) = (place.0, Instant::now(), boot_time());
+        match self.pending.look_up_delegated(place).await? {
+            Found::Attr(attr) => return Ok(Some(KernelAttr::exact(attr, 0))),
+            Found::Absent => return Err(Errno::ENOENT),
+            Found::Inode(inode) => {
+                // A program that removes or renames a file needs only its name. Attributes that the kernel has
+                // got before must not be replaced by older ones, though: it would drop its pages.
+                let listed = self.pending.listed_attr(inode);
+                let is_new =
+                    self.view.moved_names().last(inode).is_none() && self.handles.get(inode).is_none();
+                if let Some(attr) = listed.filter(|_| is_new) {
+                    return Ok(Some(KernelAttr::inexact(attr)));
+                }
+                self.pending.flush_inode(inode).await?;
+                match self.stat(inode).await {
+                    Ok(attr) if attr.links > 0 => {
+                        if attr.open.is_some() {
+                            self.listing_predictor.on_file_used(directory, asked);
+                        }
+                        let was_delegated = self.pending.is_delegated(inode, since);
+                        return Ok(Some(KernelAttr::exact(attr, 0).read_under(was_delegated)));
+                    }
+                    // The directory was returned meanwhile, and another client has removed or replaced the name.
+                    Ok(_) | Err(Errno::ESTALE) => {}
+                    Err(e) => return Err(e),
+                }
+            }
+            Found::Unknown => {}
+        }
+        self.pending.flush_inode(directory).await?;
+        Ok(None)
+    }
+
+    /// The target of a symlink.
+    pub async fn link_target(&self, id: FileId) -> Outcome<Vec<u8>> {
+        if let Some(attr) = self.pending.delegated_attr(id).await? {
+            return Ok(attr.target);
+        }
+        self.pending.flush_inode(id).await?;
+        Ok(self.client.lookup(&inode_path(id)).await?.target)
     }
 
     /// If the answer to a request that was sent at this time lacks attributes that were set here, asks again.
     async fn with_own_attrs(&self, known: CachedStat, asked: Instant) -> Outcome<(CachedStat, Instant)> {
         let file = known.attr.file;
-        if !self.deferred_attrs.is_newer(file, asked) {
+        if !self.pending.new_files().is_newer(file, asked) {
             return Ok((known, asked));
         }
-        self.send_deferred(file).await;
+        self.pending.send_deferred(file).await;
         let asked = Instant::now();
         Ok((self.client.lookup_with_chunk(&inode_path(file)).await?, asked))
     }
 
     /// Adds what only this mount knows to an answer of the masters. Also needs the time at which the request
     /// was sent to them.
-    pub async fn exact_stat(&self, mut known: CachedStat, mut asked: Instant) -> Outcome<ExactStat> {
+    pub(super) async fn exact_stat(&self, mut known: CachedStat, mut asked: Instant) -> Outcome<ExactStat> {
         let file = known.attr.file;
-        if let Some(own) = self.delegated_attr(file).await? {
+        if let Some(own) = self.pending.delegated_attr(file).await? {
             return Ok(own.into());
         }
-        if self.sender.as_ref().is_some_and(|sender| sender.core().is_pending(file)) {
-            self.flush_inode(file).await?;
+        if self.pending.has_delayed_change(file) {
+            self.pending.flush_inode(file).await?;
             asked = Instant::now();
             known = self.client.lookup_with_chunk(&inode_path(file)).await?;
         }
@@ -169,11 +215,5 @@ impl Mount {
         let mut seen = self.client.exact_stat(known).await?;
         written_at(&mut seen.attr, written);
         Ok(seen)
-    }
-}
-
-impl From<ExactStat> for KernelAttr {
-    fn from(seen: ExactStat) -> KernelAttr {
-        KernelAttr::exact(seen.attr, seen.read_ns)
     }
 }

@@ -6,9 +6,8 @@
 //! file, the kernel can still have its name. So the mount asks the masters about these files, too, and has the kernel drop
 //! the names of deleted ones.
 
-use crate::state::Mount;
+use crate::operations::Mount;
 use common::FileId;
-use fuser::FileAttr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,7 +27,7 @@ impl Mount {
         loop {
             tokio::time::sleep(EXTEND_EVERY).await;
             let mut files = self.handles.files();
-            files.extend(self.known_names.unnamed_files());
+            files.extend(self.view.names().unnamed_files());
             files.sort();
             files.dedup();
             if let Err(error) = self.client.hold(&files).await {
@@ -41,29 +40,18 @@ impl Mount {
         let mut after = FileId(0);
         loop {
             tokio::time::sleep(EXTEND_EVERY).await;
-            let inodes = self.known_names.named_files(after, CHECKED_MAX);
+            let inodes = self.view.names().named_files(after, CHECKED_MAX);
             after = inodes.get(CHECKED_MAX - 1).copied().unwrap_or(FileId(0));
-            // With write-behind, a new file has no name at the masters for a moment.
-            let may_be_deleted = |file: &FileId| is_live(*file) && !self.has_unsent_name(*file);
+            // Snapshots never change. With write-behind, a new file has no name at the masters for a moment.
+            let may_be_deleted =
+                |file: &FileId| file.snapshot_and_file().0 == 0 && !self.pending.has_unsent_name(*file);
             let files: Vec<FileId> = inodes.into_iter().filter(may_be_deleted).collect();
             // After an error, these files are checked in their next turn.
             for file in self.client.orphans_among(&files).await.unwrap_or_default() {
-                for (directory, name) in self.known_names.of(file) {
-                    self.drop_name(directory, name).await;
+                for (directory, name) in self.view.names().of(file) {
+                    self.view.drop_name(directory, name).await;
                 }
             }
         }
     }
-
-    /// The attributes of a directory, symlink or special file that the masters have deleted. They keep only regular
-    /// files without a name.
-    pub fn attr_of_deleted(&self, id: FileId) -> Option<FileAttr> {
-        let last = self.known_names.last_attr(id).filter(|_| is_live(id))?;
-        Some(FileAttr { nlink: 0, ..last })
-    }
-}
-
-/// Whether an inode lies outside of snapshots.
-fn is_live(inode: FileId) -> bool {
-    inode.snapshot_and_file().0 == 0
 }

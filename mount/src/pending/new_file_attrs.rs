@@ -4,9 +4,10 @@
 //! is flushed. It sends them earlier if a program on this machine asks for the file or does anything else to
 //! it, and after `LATE` in any case.
 
-use crate::kernel::attr::nanos;
+use crate::kernel::EntryName;
+use crate::kernel::attr::{nanos, written_at};
 use crate::kernel::errno::Outcome;
-use crate::state::{EntryName, Mount, written_at};
+use crate::pending::Pending;
 use client::{Attr, Changes, SetTime};
 use common::FileId;
 use common::wire::path::inode_path;
@@ -196,7 +197,7 @@ impl DeferredAttrs {
     }
 }
 
-impl Mount {
+impl Pending {
     /// Takes a change by the thread that created the file. Returns the attributes after it; none if the
     /// change is to be sent now.
     pub async fn defer_attrs(
@@ -205,7 +206,7 @@ impl Mount {
         changes: Changes,
         thread: u32,
     ) -> Outcome<Option<Attr>> {
-        let Some(new) = self.deferred_attrs.get(id).filter(|new| new.maker == thread) else {
+        let Some(new) = self.new_files.get(id).filter(|new| new.maker == thread) else {
             return Ok(None);
         };
         // The masters set the current time by their own clock.
@@ -223,11 +224,11 @@ impl Mount {
         if !deferred.changes_nothing(&changes, now_ns) {
             deferred.take(changes, now_ns);
             if !new.has_unsent.swap(true, Ordering::AcqRel) {
-                self.deferred_attrs.unsent_files.fetch_add(1, Ordering::AcqRel);
-                let mount = self.clone();
+                self.new_files.unsent_files.fetch_add(1, Ordering::AcqRel);
+                let pending = self.clone();
                 tokio::spawn(async move {
                     tokio::time::sleep(LATE).await;
-                    mount.send_deferred(id).await;
+                    pending.send_deferred(id).await;
                 });
             }
         }
@@ -242,7 +243,7 @@ impl Mount {
     /// Sends the deferred changes of a new file to the masters, and ends the deferral. Whether there were
     /// any. The next `sync` of the file reports an error.
     pub async fn send_deferred(&self, id: FileId) -> bool {
-        let Some(new) = self.deferred_attrs.get(id) else { return false };
+        let Some(new) = self.new_files.get(id) else { return false };
         let send = |changes| {
             let (client, handles) = (self.client.clone(), self.handles.clone());
             tokio::spawn(async move {
@@ -257,16 +258,16 @@ impl Mount {
         };
         let (mut deferred, had_unsent) = new.send_changes(send).await;
         if had_unsent {
-            self.deferred_attrs.record_sent(id, Instant::now());
+            self.new_files.record_sent(id, Instant::now());
         }
-        self.deferred_attrs.end(id, &new, &mut deferred);
+        self.new_files.end(id, &new, &mut deferred);
         had_unsent
     }
 
     /// A name is about to be removed. Ends the deferral for its file, whose number of names would otherwise
     /// be outdated.
     pub async fn send_deferred_at(&self, place: &EntryName) {
-        if let Some(id) = self.deferred_attrs.at(place) {
+        if let Some(id) = self.new_files.at(place) {
             self.send_deferred(id).await;
         }
     }

@@ -2,16 +2,15 @@
 //! once, and sends the changes a moment later. `client::write_behind` decides what can be answered; this module sends
 //! the changes, renews the delegations, and returns those that other clients need.
 
+mod delegations;
+mod reserved;
+
 use crate::handles::Handles;
 use crate::kernel::errno::{Errno, Outcome};
-use crate::pending::delegate_ahead::{DelegationPredictor, Others};
+use crate::pending::delegate_ahead::DelegationPredictor;
 use crate::pending::new_contents::NewContents;
-use client::write_behind::{
-    AfterFailure, Change, DelegationReply, DelegationRequest, Named, RESERVED_FILES_MAX,
-    RESERVED_NUMBERS_MAX, ReservedFile, WriteBehind,
-};
-use client::{ChunkInfo, Client, Error, Policy};
-use common::wire::path::inode_path;
+use client::write_behind::{AfterFailure, Change, DelegationRequest, Named, ReservedFile, WriteBehind};
+use client::{ChunkInfo, Client, Error, Policy, boot_time};
 use common::{ClientId, Code, FileId, Time};
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -30,18 +29,6 @@ const AGAIN: Duration = Duration::from_millis(50);
 const REMOVED_AFTER: Duration = Duration::from_secs(5);
 /// How long the masters may take to say what has to be returned.
 const RECALLS_LIMIT: Duration = Duration::from_secs(5);
-/// A directory that could not be delegated is not requested again for this long.
-const REFUSED_FOR: Duration = Duration::from_secs(10);
-/// With more such directories than this, all are forgotten.
-const REFUSED_MAX: usize = 4096;
-/// Maximum number of directories that are requested early at the same time ...
-const AT_ONCE: usize = 16;
-/// ... and how often after each other.
-const ROUNDS_MAX: usize = 8;
-/// More files are reserved when fewer than this are left.
-const FILES_LOW: usize = 128;
-/// Reserved files that are older than this are not used: stores create their chunks only after asking the masters.
-const FILES_KEPT: Duration = Duration::from_secs(300);
 /// More inode numbers are reserved when fewer than this are left.
 const NUMBERS_LOW: u64 = 1024;
 
@@ -140,11 +127,6 @@ impl WriteBehindSender {
         Ok(sender)
     }
 
-    /// The time, as the core counts it.
-    pub fn now(&self) -> Time {
-        client::boot_time()
-    }
-
     /// The tables and the queue.
     pub fn core(&self) -> MutexGuard<'_, WriteBehind> {
         self.core.lock().expect("never poisoned")
@@ -164,8 +146,6 @@ impl WriteBehindSender {
         self.wake.notify_one();
     }
 
-    // --- sending -------------------------------------------------------------------------------
-
     /// Sends batches one after another, and returns directories. Runs until the mount ends.
     async fn send_changes(self: Arc<Self>) {
         let mut removed_since = None;
@@ -181,7 +161,7 @@ impl WriteBehindSender {
             let (batch, is_idle) = {
                 let mut core = self.core();
                 let urgent = self.waiting.load(Ordering::Acquire) > 0 || core.has_to_return();
-                let batch = core.next_batch(urgent, self.now());
+                let batch = core.next_batch(urgent, boot_time());
                 (batch, core.is_sent(core.last_change()))
             };
             match batch {
@@ -245,7 +225,7 @@ impl WriteBehindSender {
     /// Other clients may change files from now on.
     fn forget_contents(&self) {
         self.contents.forget_all();
-        self.handles.early_reads.forget_known();
+        self.handles.early_reads().forget_known();
     }
 
     async fn return_directories(&self, directories: Vec<FileId>) {
@@ -271,11 +251,11 @@ impl WriteBehindSender {
     /// Renews the delegations, and hears which ones other clients need. Runs until the mount ends.
     async fn renew(self: Arc<Self>) {
         while !self.is_lost.load(Ordering::Acquire) {
-            let sent = self.now();
+            let sent = boot_time();
             let holder = self.holder();
             match self.client.delegation_recalls(holder, Instant::now() + RECALLS_LIMIT).await {
                 Ok(recalls) => {
-                    let now = self.now();
+                    let now = boot_time();
                     let mut core = self.core();
                     core.renewed(sent);
                     if !recalls.is_empty() {
@@ -304,7 +284,7 @@ impl WriteBehindSender {
         }
         let ((changes, oldest), is_lost) = {
             let mut core = self.core();
-            let unsent = core.unsent(self.now());
+            let unsent = core.unsent(boot_time());
             let is_lost = core.lose();
             // Programs that wait must not see one without the other.
             self.is_lost.fetch_or(is_lost, Ordering::AcqRel);
@@ -336,7 +316,7 @@ impl WriteBehindSender {
     fn on_write_failed(&self, file: FileId, error: &Error) {
         let (changes, oldest) = {
             let mut core = self.core();
-            let unsent = core.unsent(self.now());
+            let unsent = core.unsent(boot_time());
             core.lose();
             self.is_lost.store(true, Ordering::Release);
             unsent
@@ -368,7 +348,7 @@ impl WriteBehindSender {
             {
                 let core = self.core();
                 self.check()?;
-                if is_over(&core, self.now()) {
+                if is_over(&core, boot_time()) {
                     return Ok(());
                 }
             }
@@ -384,7 +364,7 @@ impl WriteBehindSender {
     /// Waits while too many changes are queued, or the oldest one is too old.
     pub async fn wait_for_space(&self) -> Outcome<()> {
         self.check()?;
-        if self.core().is_full(self.now()) {
+        if self.core().is_full(boot_time()) {
             self.wait(|core, now| !core.is_full(now)).await?;
         }
         Ok(())
@@ -410,192 +390,6 @@ impl WriteBehindSender {
         };
         self.send_to(last, losses).await
     }
-
-    // --- delegations ---------------------------------------------------------------------------
-
-    /// Prepares for a change in a directory. Returns whether it can be made here.
-    pub async fn may_change(self: &Arc<Self>, directory: FileId) -> Outcome<bool> {
-        self.wait_for_space().await?;
-        if self.core().holds(directory, self.now()) {
-            return Ok(true);
-        }
-        self.get_delegation(directory).await;
-        Ok(self.core().holds(directory, self.now()))
-    }
-
-    /// Requests the delegation of an existing directory, with all its names, and perhaps soon others that will be needed
-    /// next.
-    async fn get_delegation(self: &Arc<Self>, directory: FileId) {
-        if self.was_refused(directory, false) {
-            return;
-        }
-        let others = {
-            let _alone = self.requesting.lock().await;
-            if self.core().holds(directory, self.now()) {
-                // It was requested early.
-                return;
-            }
-            // A change at the masters can take long, and others must not wait for it.
-            let Ok(_turn) = self.turn.try_write() else { return };
-            if self.was_refused(directory, false) || !self.core().begin_request(directory, self.now()) {
-                return;
-            }
-            self.request_delegation(directory, false).await;
-            self.predictor().others(directory, Instant::now())
-        };
-        if let Some(others) = others {
-            tokio::spawn(self.clone().request_others(directory, others));
-        }
-    }
-
-    /// Requests directories beside and below one that a program has needed.
-    async fn request_others(self: Arc<Self>, directory: FileId, Others { mut left, parent }: Others) {
-        let Ok(_only) = self.early_task.try_lock() else { return };
-        let mut above: Vec<FileId> = std::iter::once(directory).chain(parent).collect();
-        for _ in 0..ROUNDS_MAX {
-            // Programs that need other directories wait for one round only.
-            let _alone = self.requesting.lock().await;
-            let Ok(_turn) = self.turn.try_write() else { return };
-            let below = self.core().directories_below(&above);
-            let may_request = |directory: &FileId| {
-                !self.was_refused(*directory, true) && self.core().begin_request(*directory, self.now())
-            };
-            let next = parent.into_iter().chain(below).filter(may_request);
-            let requested: Vec<FileId> = next.take(left.min(AT_ONCE)).collect();
-            if requested.is_empty() {
-                return;
-            }
-            futures::future::join_all(requested.iter().map(|next| self.request_delegation(*next, true)))
-                .await;
-            left -= requested.len();
-            above.extend(requested);
-        }
-    }
-
-    /// Whether the masters have refused the delegation of a directory just before. Refused early requests do not count
-    /// for a program that needs the directory now.
-    fn was_refused(&self, directory: FileId, is_early: bool) -> bool {
-        let refused = self.refused.lock().expect("never poisoned");
-        let found = refused.get(&directory).filter(|(at, _)| at.elapsed() < REFUSED_FOR);
-        found.is_some_and(|(_, was_early)| is_early || !was_early)
-    }
-
-    async fn request_delegation(&self, directory: FileId, is_early: bool) {
-        if self.delegate(directory).await.is_none() {
-            self.core().end_request(directory);
-            self.refuse(directory, is_early);
-        }
-    }
-
-    /// Prevents requests for the delegation of a directory for `REFUSED_FOR`.
-    pub fn refuse(&self, directory: FileId, is_early: bool) {
-        let mut refused = self.refused.lock().expect("never poisoned");
-        if refused.len() >= REFUSED_MAX {
-            refused.clear();
-        }
-        refused.insert(directory, (Instant::now(), is_early));
-    }
-
-    async fn delegate(&self, directory: FileId) -> Option<()> {
-        let holder = self.holder();
-        let request = DelegationRequest::Delegate { holder, directory };
-        let Ok(Some(DelegationReply::Delegated { attr, policy })) = self.client.delegation(request).await
-        else {
-            return None;
-        };
-        match self.client.list(&inode_path(directory)).await {
-            Ok(entries) => {
-                let entries = entries.into_iter().map(|entry| (entry.name, entry.attr)).collect();
-                let now = self.now();
-                self.core().add_directory(attr, policy, entries, now);
-                Some(())
-            }
-            Err(_) => {
-                let request =
-                    DelegationRequest::Return { holder, directories: vec![directory], recalled: false };
-                let _ = self.client.delegation(request).await;
-                None
-            }
-        }
-    }
-
-    // --- reserved inodes -----------------------------------------------------------------------
-
-    async fn reserve_numbers(&self) -> client::Result<()> {
-        let Ok(_alone) = self.reserving.try_lock() else { return Ok(()) };
-        if self.core().numbers_left() >= NUMBERS_LOW {
-            return Ok(());
-        }
-        let (holder, numbers, losses) = (self.holder(), RESERVED_NUMBERS_MAX, self.core().losses());
-        let near = String::new();
-        let request = DelegationRequest::Reserve { holder, numbers, files: 0, like: FileId::ROOT, near };
-        if let Some(DelegationReply::Reserved { first, .. }) = self.client.delegation(request).await? {
-            let mut core = self.core();
-            if core.losses() == losses {
-                core.add_numbers(first, numbers);
-            }
-        }
-        Ok(())
-    }
-
-    /// Takes a reserved file for a directory.
-    pub async fn take_file(self: &Arc<Self>, directory: FileId) -> Option<(ReservedFile, ChunkInfo)> {
-        let policy = self.core().policy(directory)?;
-        let take = || {
-            let mut files = self.files.lock().expect("never poisoned");
-            let files = files.entry(policy.clone()).or_default();
-            while files.front().is_some_and(|reserved| reserved.since.elapsed() > FILES_KEPT) {
-                files.pop_front();
-            }
-            (files.pop_front(), files.len())
-        };
-        let (mut taken, left) = take();
-        if taken.is_none() {
-            let _alone = self.reserving.lock().await;
-            taken = take().0;
-            if taken.is_none() {
-                self.reserve_files(directory, &policy).await.ok()?;
-                taken = take().0;
-            }
-        } else if left < FILES_LOW && self.reserving.try_lock().is_ok() {
-            let (sender, policy) = (self.clone(), policy.clone());
-            tokio::spawn(async move {
-                let _alone = sender.reserving.lock().await;
-                let has = sender.files.lock().expect("never poisoned").get(&policy).map_or(0, VecDeque::len);
-                if has < FILES_LOW {
-                    // If this fails, the next program that needs a file tries again.
-                    let _ = sender.reserve_files(directory, &policy).await;
-                }
-            });
-        }
-        taken.map(|reserved| (reserved.file, reserved.chunk))
-    }
-
-    async fn reserve_files(&self, like: FileId, policy: &Policy) -> client::Result<()> {
-        // A new directory may be unknown to the masters. Its policy is that of the nearest one that they know.
-        let like = self.core().known_above(like);
-        let (holder, near) = (self.holder(), self.client.rack().to_owned());
-        let losses = self.core().losses();
-        let request =
-            DelegationRequest::Reserve { holder, numbers: 0, files: RESERVED_FILES_MAX, like, near };
-        if let Some(DelegationReply::Reserved { files, chunk_bytes, .. }) =
-            self.client.delegation(request).await?
-        {
-            let since = Instant::now();
-            let reserved = files.into_iter().map(|(file, chunk)| Reserved {
-                file: ReservedFile { file, chunk_bytes },
-                chunk,
-                since,
-            });
-            let mut files = self.files.lock().expect("never poisoned");
-            if self.core().losses() == losses {
-                files.entry(policy.clone()).or_default().extend(reserved);
-            }
-        }
-        Ok(())
-    }
-
-    // --- files ---------------------------------------------------------------------------------
 
     /// Remembers the chunk of a new file.
     pub fn remember_chunk(&self, file: FileId, chunk: ChunkInfo) {
@@ -661,13 +455,13 @@ impl WriteBehindSender {
         };
         if sent.is_ok() {
             for file in left {
-                let now = self.now();
+                let now = boot_time();
                 self.core().discard(file, now);
             }
             let _ = tokio::time::timeout(END_WAIT, self.send_all()).await;
         }
         if sent.is_err() && self.check().is_ok() {
-            let (changes, oldest) = self.core().unsent(self.now());
+            let (changes, oldest) = self.core().unsent(boot_time());
             let (mount, oldest_ms) = (&self.name, oldest.ms_up());
             tracing::error!(%mount, changes, oldest_ms, "delayed changes are lost, because the mount ends and the masters do not take them: repeat what was done from `oldest_ms` before this line on");
         }

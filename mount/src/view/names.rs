@@ -1,7 +1,7 @@
 //! The names that the kernel has for its inodes, as far as this mount's answers tell. The kernel drops names without
 //! saying so, so some of these may be gone already.
 
-use crate::state::EntryName;
+use crate::kernel::EntryName;
 use common::FileId;
 use fuser::{FileAttr, FileType};
 use std::collections::{BTreeMap, BTreeSet, HashMap};

@@ -6,9 +6,10 @@
 //! renames something reaches a file that it has just reached by another name, the kernel has to drop that name first. If it
 //! cannot, since the rename has locked the directory, the thread gets `ESTALE`, and the kernel begins the call anew.
 
+use crate::kernel::EntryName;
 use crate::kernel::errno::{Errno, Outcome};
 use crate::kernel::process::CallingProcess;
-use crate::state::{EntryName, Mount};
+use crate::view::KernelView;
 use client::{Attr, FileKind};
 use common::FileId;
 use common::wire::cache::CACHE_ANSWER_MS;
@@ -72,9 +73,9 @@ impl MovedNames {
         self.with(|state| state.files.get(&file).map(|reached| reached.place.clone()))
     }
 
-    /// Whether `Mount::reached` has to look more closely.
-    pub fn is_suspicious(&self, attr: &Attr, (parent, name): (FileId, &[u8]), thread: u32) -> bool {
-        thread == 0 || self.outdated(attr, &(parent, name.to_vec()), thread, Duration::ZERO).is_some()
+    /// Whether `KernelView::reached` has to look more closely.
+    pub fn is_suspicious(&self, attr: &Attr, place: &EntryName, thread: u32) -> bool {
+        thread == 0 || self.outdated(attr, place, thread, Duration::ZERO).is_some()
     }
 
     /// The name by which a thread may just have reached a file that has this one now, and not the other any more.
@@ -93,7 +94,7 @@ impl MovedNames {
     }
 }
 
-impl Mount {
+impl KernelView {
     /// A lookup has led a thread to a file. It began at this time.
     pub async fn reached(
         self: &Arc<Self>,
@@ -104,8 +105,8 @@ impl Mount {
         if let Some((directory, name)) = self.moved_names.outdated(attr, &place, thread, began.elapsed()) {
             let renames = tokio::task::spawn_blocking(move || CallingProcess(thread).renames()).await;
             if renames.ok().flatten() != Some(false) {
-                let mount = self.clone();
-                let dropped = tokio::spawn(async move { mount.drop_name(directory, name).await });
+                let view = self.clone();
+                let dropped = tokio::spawn(async move { view.drop_name(directory, name).await });
                 if tokio::time::timeout(DROP_WAIT, dropped).await.is_err() {
                     return Err(Errno::ESTALE);
                 }

@@ -2,7 +2,7 @@
 //! asks again to check permissions, or to answer `stat`. A call may see what was there after it began, so the first answer
 //! is right for all of it.
 
-use crate::view::invalidation::KernelAttr;
+use crate::kernel::attr::KernelAttr;
 use common::FileId;
 use std::collections::HashMap;
 use std::sync::Mutex;

@@ -1,0 +1,79 @@
+//! Which features of FUSE a mount uses, and how the kernel treats the pages of each handle.
+
+use crate::{BACKGROUND_MAX, Cache, Options, REQUEST_BYTES_MAX};
+use fuser::{FopenFlags, InitFlags, KernelConfig};
+
+pub struct Settings {
+    cache: Cache,
+    /// Whether the kernel manages locks, since they hold only among programs of this machine.
+    local_locks: bool,
+    /// Whether the kernel drops its pages of a range that is written past them (`FOPEN_DIRECT_IO`): since Linux 6.6.
+    drops_direct: bool,
+}
+
+impl Settings {
+    pub fn new(options: &Options) -> Settings {
+        Settings { cache: options.cache, local_locks: options.local_locks, drops_direct: false }
+    }
+
+    /// Requests features from the kernel, and records which it has.
+    pub fn negotiate(&mut self, config: &mut KernelConfig, has_acls: bool) {
+        // `FUSE_ATOMIC_O_TRUNC` is not among them. With it, the kernel opens and empties a file by one
+        // request, but still writes back changed pages of older mappings at the same time: old data would
+        // reappear behind the new data. Nor is `FUSE_WRITEBACK_CACHE`: the kernel would trust its own lengths and
+        // times of files, although other machines can have changed them.
+        let wanted = [
+            InitFlags::FUSE_DO_READDIRPLUS,
+            InitFlags::FUSE_READDIRPLUS_AUTO,
+            InitFlags::FUSE_PARALLEL_DIROPS,
+            InitFlags::FUSE_ASYNC_DIO,
+            InitFlags::FUSE_AUTO_INVAL_DATA,
+            InitFlags::FUSE_CACHE_SYMLINKS,
+            InitFlags::FUSE_HANDLE_KILLPRIV_V2,
+        ];
+        for flag in wanted {
+            // Older kernels do not have all of them.
+            let _ = config.add_capabilities(flag);
+        }
+        self.drops_direct = config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP).is_ok();
+        if !self.local_locks {
+            // If the mount does not request these, the kernel manages locks on this machine by itself.
+            let _ = config.add_capabilities(InitFlags::FUSE_POSIX_LOCKS | InitFlags::FUSE_FLOCK_LOCKS);
+        }
+        if has_acls {
+            // The kernel checks access control lists, and leaves the umask to `new_mode`.
+            let _ = config.add_capabilities(InitFlags::FUSE_POSIX_ACL | InitFlags::FUSE_DONT_MASK);
+        }
+        let _ = config.set_max_write(REQUEST_BYTES_MAX);
+        let _ = config.set_max_readahead(REQUEST_BYTES_MAX);
+        let _ = config.set_max_background(BACKGROUND_MAX);
+    }
+
+    /// The flags of a handle for a file that exists already.
+    pub fn open_flags(&self, flags: i32) -> FopenFlags {
+        // A handle that can only read has nothing to flush at its close, but the close also releases locks.
+        let only_reads = flags & libc::O_ACCMODE == libc::O_RDONLY && self.local_locks;
+        self.page_flags(flags, false)
+            | if only_reads { FopenFlags::FOPEN_NOFLUSH } else { FopenFlags::empty() }
+    }
+
+    /// How the kernel treats its pages for a new handle. It keeps them, since the mount drops those that are outdated.
+    /// These handles bypass them:
+    ///
+    /// - Appends. With the cache, the kernel would send two requests for a record that begins within a page
+    ///   that is not cached, and others could append between them. It would also cache the record at what it
+    ///   believes to be the end of the file.
+    /// - Handles that create a file, and can only write: the kernel needs no copy of their data. With other files,
+    ///   a page that a program changes through a mapping could undo such a write.
+    /// - Writes with `O_DIRECT`. Without this flag, the kernel truncates the file when a synchronous write behind
+    ///   the end fails: to the length that it knows, which removes what others have appended.
+    pub fn page_flags(&self, flags: i32, is_new: bool) -> FopenFlags {
+        let (mode, drops) = (flags & libc::O_ACCMODE, self.drops_direct);
+        let is_direct = flags & libc::O_APPEND != 0
+            || drops && (is_new && mode == libc::O_WRONLY || flags & libc::O_DIRECT != 0);
+        match self.cache == Cache::Strict || mode != libc::O_RDONLY && is_direct {
+            true => FopenFlags::FOPEN_KEEP_CACHE | FopenFlags::FOPEN_DIRECT_IO,
+            false => FopenFlags::FOPEN_KEEP_CACHE,
+        }
+    }
+}

@@ -1,0 +1,517 @@
+//! Decides which program locks which range. It sends no requests.
+
+use crate::handles::Handles;
+use crate::kernel::errno::{Errno, Outcome};
+use crate::kernel::process::LockKind;
+use client::boot_time;
+use common::limits::{DRIFT_PERCENT, LOCK_LEASE_MS};
+use common::{ClientId, FileId, LockRange, LockRanges, Lockable, Span, Time};
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+use tokio::sync::Notify;
+use tokio::sync::futures::Notified;
+
+/// How long claims last after a renewal, by the clock of this machine.
+const LEASE: Span = Span::from_ms(LOCK_LEASE_MS * (100 - DRIFT_PERCENT) / 100);
+/// Maximum of claims returned at a time.
+const UNUSED_MAX: usize = 64;
+
+/// A lock that a program requests.
+#[derive(Clone, Copy, Debug)]
+pub struct LockRequest {
+    pub file: FileId,
+    pub kind: LockKind,
+    pub range: LockRange,
+    /// The owner of the lock, as the kernel identifies it.
+    pub owner: u64,
+    /// The open file through which it is requested.
+    pub handle: u64,
+    pub pid: u32,
+}
+
+impl LockRequest {
+    /// The kinds of lock that it counts as.
+    fn all(&self) -> impl Iterator<Item = Lockable> + use<> {
+        let kind = self.kind;
+        both(self.file).into_iter().filter(move |of| kind.may_be(of.flock))
+    }
+}
+
+/// The result of an attempt to lock, without requests to the masters.
+#[derive(Debug)]
+pub(super) enum Step {
+    Locked,
+    /// These owners on this mount hold conflicting locks.
+    Conflict(Vec<u64>),
+    /// This mount has not claimed the range.
+    Unclaimed(Lockable),
+}
+
+impl Step {
+    /// Whether the mount keeps its claim of the kind `of` while it waits for the other kind. It needs both if
+    /// the kind of a lock is unknown. The masters do not recall a claim that covers only the requested range,
+    /// so all mounts must wait in the same order: first get `fcntl`, then wait for `flock`.
+    pub(super) fn keeps(&self, of: Lockable) -> bool {
+        matches!(self, Step::Unclaimed(next) if next.flock && !of.flock)
+    }
+}
+
+/// Which owner holds which range, and what the mount has claimed for that.
+pub struct LockTable {
+    handles: Arc<Handles>,
+    state: Mutex<State>,
+    /// Notified when locks are released or lost.
+    changed: Notify,
+    /// Whether there has been any lock. If not, no handle can have lost one.
+    used: AtomicBool,
+}
+
+#[derive(Default)]
+struct State {
+    lease: Option<Lease>,
+    files: HashMap<Lockable, FileLocks>,
+    /// Handles through which locks were held that are lost.
+    lost: HashSet<u64>,
+    /// For each waiting owner, those for whom it waits.
+    waiting: HashMap<u64, Vec<u64>>,
+}
+
+struct Lease {
+    holder: ClientId,
+    until: Time,
+}
+
+struct FileLocks {
+    owners: HashMap<u64, Held>,
+    claimed: LockRanges,
+    /// Whether more is claimed than was requested.
+    wide: bool,
+    /// Must be held to change the claim.
+    gate: Arc<tokio::sync::Mutex<()>>,
+    used: Instant,
+}
+
+#[derive(Default)]
+struct Held {
+    ranges: LockRanges,
+    /// Whether the lock's kind is unknown, so that it counts as both.
+    is_guess: bool,
+    pid: u32,
+    handles: BTreeSet<u64>,
+}
+
+impl Default for FileLocks {
+    fn default() -> FileLocks {
+        FileLocks {
+            owners: HashMap::new(),
+            claimed: LockRanges::default(),
+            wide: false,
+            gate: Arc::default(),
+            used: Instant::now(),
+        }
+    }
+}
+
+impl FileLocks {
+    /// What must stay claimed for the locks that programs hold.
+    fn needed(&self) -> LockRanges {
+        self.owners.values().flat_map(|held| held.ranges.iter().copied()).collect()
+    }
+
+    /// The conflicting locks of other owners.
+    fn others(&self, wanted: &LockRequest) -> Vec<(u64, LockRange, u32)> {
+        // If one process locks one open file as two owners, one lock is of `flock` and the other of `fcntl`:
+        // no conflict.
+        let is_itself = |held: &Held| {
+            let is_guess = held.is_guess || wanted.kind == LockKind::Unknown;
+            is_guess && wanted.pid != 0 && held.pid == wanted.pid && held.handles.contains(&wanted.handle)
+        };
+        let others = self.owners.iter().filter(|(other, held)| **other != wanted.owner && !is_itself(held));
+        let in_the_way =
+            others.filter_map(|(other, held)| Some((*other, held.ranges.conflict(&wanted.range)?, held.pid)));
+        in_the_way.collect()
+    }
+}
+
+impl State {
+    /// All locks are lost.
+    fn lose(&mut self, handles: &Handles) {
+        self.lease = None;
+        for (of, file) in self.files.drain().filter(|(_, file)| !file.owners.is_empty()) {
+            tracing::error!(file = %of.file, "file locks are lost: the masters did not hear from this mount for too long");
+            self.lost.extend(file.owners.into_values().flat_map(|held| held.handles));
+            if let Some(open) = handles.get(of.file) {
+                // Another machine may have locked the file, and written to it.
+                open.abandon();
+            }
+        }
+    }
+
+    fn step(&mut self, wanted: &LockRequest) -> Outcome<Step> {
+        if self.lost.contains(&wanted.handle) {
+            return Err(Errno::EIO);
+        }
+        for of in wanted.all() {
+            let file = self.files.entry(of).or_default();
+            file.used = Instant::now();
+            let others = file.others(wanted);
+            if !others.is_empty() {
+                return Ok(Step::Conflict(others.into_iter().map(|(owner, ..)| owner).collect()));
+            }
+        }
+        for of in wanted.all() {
+            if !self.files.entry(of).or_default().claimed.covers(&wanted.range) {
+                return Ok(Step::Unclaimed(of));
+            }
+        }
+        for of in wanted.all() {
+            let held = self.files.entry(of).or_default().owners.entry(wanted.owner).or_default();
+            held.ranges.lock(wanted.range);
+            held.is_guess = wanted.kind == LockKind::Unknown;
+            held.pid = wanted.pid;
+            held.handles.insert(wanted.handle);
+        }
+        Ok(Step::Locked)
+    }
+
+    /// Whether one of `others` waits for `owner`, directly or not: to wait for them would be a deadlock.
+    fn is_deadlock(&self, owner: u64, others: &[u64]) -> bool {
+        let (mut seen, mut todo) = (HashSet::new(), others.to_vec());
+        while let Some(other) = todo.pop() {
+            if other == owner {
+                return true;
+            }
+            if seen.insert(other) {
+                todo.extend(self.waiting.get(&other).into_iter().flatten());
+            }
+        }
+        false
+    }
+}
+
+impl LockTable {
+    /// The locks of these open files.
+    pub(super) fn new(handles: Arc<Handles>) -> LockTable {
+        LockTable { handles, state: Mutex::default(), changed: Notify::new(), used: AtomicBool::new(false) }
+    }
+
+    /// The current state. If the lease has ended, all locks are lost now.
+    fn state(&self) -> MutexGuard<'_, State> {
+        let mut state = self.state.lock().expect("never poisoned");
+        if state.lease.as_ref().is_some_and(|lease| boot_time() >= lease.until) {
+            state.lose(&self.handles);
+            self.changed.notify_waiters();
+        }
+        state
+    }
+
+    /// Call this before the first lease or lock.
+    pub(super) fn mark_used(&self) {
+        self.used.store(true, Ordering::Relaxed);
+    }
+
+    /// Completes when locks are released or lost.
+    pub(super) fn changed(&self) -> Notified<'_> {
+        self.changed.notified()
+    }
+
+    /// The id of the current lease.
+    pub(super) fn holder(&self) -> Option<ClientId> {
+        self.state().lease.as_ref().map(|lease| lease.holder)
+    }
+
+    pub(super) fn begin_lease(&self, holder: ClientId, asked: Time) {
+        self.state().lease = Some(Lease { holder, until: asked + LEASE });
+    }
+
+    pub(super) fn end_lease(&self) -> Option<ClientId> {
+        self.state().lease.take().map(|lease| lease.holder)
+    }
+
+    /// An owner begins to wait for others, unless that would be a deadlock.
+    pub(super) fn begin_wait(&self, wanted: &LockRequest, others: Vec<u64>) -> Outcome<()> {
+        let mut state = self.state();
+        if wanted.kind != LockKind::Flock && state.is_deadlock(wanted.owner, &others) {
+            return Err(Errno::EDEADLK);
+        }
+        state.waiting.insert(wanted.owner, others);
+        Ok(())
+    }
+
+    pub(super) fn end_wait(&self, owner: u64) {
+        self.state().waiting.remove(&owner);
+    }
+
+    /// A conflicting lock and its process, if there is one. The outer `None` means that only the masters know.
+    pub(super) fn conflict(&self, of: Lockable, wanted: &LockRequest) -> Option<Option<(LockRange, u32)>> {
+        let state = self.state();
+        let file = state.files.get(&of)?;
+        let conflict = file.others(wanted).pop().map(|(_, range, pid)| (range, pid));
+        (conflict.is_some() || file.claimed.covers(&wanted.range)).then_some(conflict)
+    }
+
+    /// Looks whether the lease has ended, and discards what was written under its locks then.
+    pub fn check_lease(&self) {
+        if self.used.load(Ordering::Relaxed) {
+            drop(self.state());
+        }
+    }
+
+    /// Fails if a lock was held through this handle and is lost. Nothing more may be done through it.
+    pub fn check(&self, handle: u64) -> Outcome<()> {
+        let is_lost = self.used.load(Ordering::Relaxed) && self.state().lost.contains(&handle);
+        if is_lost { Err(Errno::EIO) } else { Ok(()) }
+    }
+
+    /// Whether an owner has locked something.
+    pub fn has_locked(&self, of: Lockable, owner: u64) -> bool {
+        let used = self.used.load(Ordering::Relaxed);
+        used && self.state().files.get(&of).is_some_and(|file| file.owners.contains_key(&owner))
+    }
+
+    /// Whether a lock is held through this handle, or was and is lost.
+    pub fn knows(&self, file: FileId, handle: u64) -> bool {
+        if !self.used.load(Ordering::Relaxed) {
+            return false;
+        }
+        let state = self.state();
+        let locked = |file: &FileLocks| file.owners.values().any(|held| held.handles.contains(&handle));
+        state.lost.contains(&handle) || both(file).iter().any(|of| state.files.get(of).is_some_and(locked))
+    }
+
+    pub(super) fn step(&self, wanted: &LockRequest) -> Outcome<Step> {
+        self.state().step(wanted)
+    }
+
+    pub(super) fn gate(&self, of: Lockable) -> Arc<tokio::sync::Mutex<()>> {
+        self.state().files.entry(of).or_default().gate.clone()
+    }
+
+    /// Stores what is claimed according to the masters, unless the lease has changed.
+    pub(super) fn claimed(&self, holder: ClientId, of: Lockable, ranges: LockRanges, wide: bool) {
+        let mut state = self.state();
+        if state.lease.as_ref().is_some_and(|lease| lease.holder == holder) {
+            let file = state.files.entry(of).or_default();
+            (file.claimed, file.wide) = (ranges, wide);
+        }
+    }
+
+    /// From now on, only what is locked counts as claimed. Returns that, for the masters; none if there is
+    /// nothing to return.
+    pub(super) fn keep(&self, of: Lockable, recalled: bool) -> Option<(ClientId, LockRanges)> {
+        let mut state = self.state();
+        let holder = state.lease.as_ref()?.holder;
+        let file = state.files.get_mut(&of)?;
+        let needed = file.needed();
+        if file.wide && !recalled || needed == file.claimed {
+            return None;
+        }
+        (file.claimed, file.wide) = (needed.clone(), false);
+        Some((holder, needed))
+    }
+
+    /// Whether more is claimed than needed, and is to be returned.
+    pub(super) fn has_more(&self, of: Lockable, recalled: bool) -> bool {
+        let state = self.state();
+        let file = state.files.get(&of);
+        file.is_some_and(|file| (recalled || !file.wide) && file.needed() != file.claimed)
+    }
+
+    /// Forgets a file without locks and claims.
+    pub(super) fn forget(&self, of: Lockable) {
+        let mut state = self.state();
+        let is_empty = |file: &FileLocks| {
+            file.owners.is_empty() && file.claimed.is_empty() && Arc::strong_count(&file.gate) == 1
+        };
+        if state.files.get(&of).is_some_and(is_empty) {
+            state.files.remove(&of);
+        }
+    }
+
+    /// Unlocks a range, in both kinds if the kind of the lock or of the request is unknown.
+    pub(super) fn unlock(&self, file: FileId, kind: LockKind, owner: u64, first: u64, last: u64) {
+        let mut state = self.state();
+        for of in both(file) {
+            if let Some(file) = state.files.get_mut(&of)
+                && let Some(held) = file.owners.get_mut(&owner)
+                && (held.is_guess || kind.may_be(of.flock))
+            {
+                held.ranges.unlock(first, last);
+                if held.ranges.is_empty() {
+                    file.owners.remove(&owner);
+                }
+                file.used = Instant::now();
+            }
+        }
+        self.changed.notify_waiters();
+    }
+
+    /// A handle was closed: releases all locks held through it, of both kinds.
+    pub(super) fn unlock_handle(&self, file: FileId, handle: u64) {
+        let mut state = self.state();
+        state.lost.remove(&handle);
+        for of in both(file) {
+            if let Some(file) = state.files.get_mut(&of) {
+                file.owners.retain(|_, held| !held.handles.contains(&handle));
+            }
+        }
+        self.changed.notify_waiters();
+    }
+
+    pub(super) fn lose(&self, holder: ClientId) {
+        let mut state = self.state.lock().expect("never poisoned");
+        if state.lease.as_ref().is_some_and(|lease| lease.holder == holder) {
+            state.lose(&self.handles);
+            self.changed.notify_waiters();
+        }
+    }
+
+    /// How long a lease still lasts, unless it has ended.
+    pub(super) fn time_left(&self, holder: ClientId) -> Option<Duration> {
+        let state = self.state();
+        let lease = state.lease.as_ref().filter(|lease| lease.holder == holder)?;
+        Some(Duration::from_nanos(lease.until.since(boot_time()).0))
+    }
+
+    pub(super) fn renew(&self, holder: ClientId, asked: Time) {
+        let mut state = self.state();
+        if let Some(lease) = state.lease.as_mut().filter(|lease| lease.holder == holder) {
+            lease.until = lease.until.max(asked + LEASE);
+        }
+    }
+
+    /// Claims that no program has used for this long.
+    pub(super) fn unused(&self, since: Duration) -> Vec<Lockable> {
+        let state = self.state();
+        let unused = |file: &FileLocks| {
+            file.owners.is_empty() && !file.claimed.is_empty() && file.used.elapsed() >= since
+        };
+        let files = state.files.iter().filter(|(_, file)| unused(file)).map(|(of, _)| *of);
+        files.take(UNUSED_MAX).collect()
+    }
+}
+
+pub(super) fn both(file: FileId) -> [Lockable; 2] {
+    [Lockable { file, flock: false }, Lockable { file, flock: true }]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FILE: Lockable = Lockable { file: FileId(7), flock: false };
+
+    fn wanted(owner: u64, first: u64, last: u64, exclusive: bool) -> LockRequest {
+        LockRequest {
+            file: FILE.file,
+            kind: LockKind::Fcntl,
+            range: LockRange { first, last, exclusive },
+            owner,
+            handle: owner * 10,
+            pid: owner as u32,
+        }
+    }
+
+    /// The whole file is claimed.
+    fn locks() -> LockTable {
+        let locks = LockTable::new(Arc::default());
+        locks.used.store(true, Ordering::Relaxed);
+        let lease = Lease { holder: ClientId(1), until: boot_time() + Span::from_ms(60_000) };
+        locks.state().lease = Some(lease);
+        let all = [LockRange::ALL].into_iter().collect();
+        locks.claimed(ClientId(1), FILE, all, true);
+        assert!(matches!(locks.step(&wanted(1, 0, 9, true)).unwrap(), Step::Locked));
+        locks
+    }
+
+    #[test]
+    fn programs_of_one_machine_exclude_each_other() {
+        let locks = locks();
+        let is_locked = |wanted: LockRequest| matches!(locks.step(&wanted).unwrap(), Step::Locked);
+        assert!(!is_locked(wanted(2, 5, 15, false)));
+        assert!(is_locked(wanted(2, 10, 15, false)) && is_locked(wanted(3, 12, 20, false)));
+        assert!(is_locked(wanted(1, 0, 9, false)), "a weaker lock replaces its own");
+        assert!(is_locked(wanted(2, 5, 15, false)));
+        locks.unlock(FILE.file, LockKind::Fcntl, 2, 0, u64::MAX);
+        assert!(is_locked(wanted(1, 0, 11, true)));
+        assert!(!locks.has_more(FILE, false), "no other mount has requested the rest");
+
+        assert!(locks.unused(Duration::ZERO).is_empty());
+
+        // A recall returns what is not locked.
+        let (_, kept) = locks.keep(FILE, true).expect("there is more than is needed");
+        let needed: Vec<LockRange> =
+            [wanted(1, 0, 11, true), wanted(3, 12, 20, false)].map(|w| w.range).into();
+        assert_eq!(kept.iter().copied().collect::<Vec<_>>(), needed);
+        assert!(matches!(locks.step(&wanted(2, 30, 31, false)).unwrap(), Step::Unclaimed(_)));
+        assert!(!locks.has_more(FILE, true));
+        locks.unlock_handle(FILE.file, 30);
+        assert!(locks.has_more(FILE, false), "after a recall, unlocked ranges are returned at once");
+    }
+
+    #[test]
+    fn a_handle_that_lost_its_lock_fails_until_it_is_closed() {
+        let locks = locks();
+        assert!(locks.check(10).is_ok() && locks.knows(FILE.file, 10));
+        locks.state.lock().unwrap().lease.as_mut().unwrap().until = boot_time();
+        assert!(locks.check(10).is_err() && locks.check(20).is_ok(), "the lease is over");
+        assert!(locks.step(&wanted(1, 0, 9, true)).is_err());
+        assert!(matches!(locks.step(&wanted(2, 0, 9, true)).unwrap(), Step::Unclaimed(_)));
+        locks.claimed(ClientId(1), FILE, [LockRange::ALL].into_iter().collect(), true);
+        let late = locks.step(&wanted(2, 0, 9, true)).unwrap();
+        assert!(matches!(late, Step::Unclaimed(_)), "the answer belongs to the lease that is over");
+        assert!(locks.knows(FILE.file, 10));
+        locks.unlock_handle(FILE.file, 10);
+        assert!(locks.check(10).is_ok() && !locks.knows(FILE.file, 10));
+    }
+
+    #[test]
+    fn a_lock_of_unknown_kind_conflicts_with_both_kinds() {
+        let locks = locks();
+        locks.unlock(FILE.file, LockKind::Fcntl, 1, 0, u64::MAX);
+        let flock = Lockable { flock: true, ..FILE };
+        let of = |kind, owner| LockRequest { kind, ..wanted(owner, 0, u64::MAX, true) };
+        let step = locks.step(&of(LockKind::Unknown, 2)).unwrap();
+        assert!(matches!(step, Step::Unclaimed(of) if of == flock), "{step:?}");
+        locks.claimed(ClientId(1), flock, [LockRange::ALL].into_iter().collect(), true);
+        let is_locked = |wanted: LockRequest| matches!(locks.step(&wanted).unwrap(), Step::Locked);
+
+        assert!(is_locked(of(LockKind::Flock, 1)) && !is_locked(of(LockKind::Unknown, 2)));
+        locks.unlock(FILE.file, LockKind::Flock, 1, 0, u64::MAX);
+        assert!(is_locked(of(LockKind::Unknown, 2)));
+        assert!(!is_locked(of(LockKind::Flock, 1)) && !is_locked(of(LockKind::Fcntl, 1)));
+        // A program that locks by both calls does not conflict with itself.
+        assert!(is_locked(LockRequest { handle: 20, pid: 2, ..of(LockKind::Fcntl, 3) }));
+        assert!(
+            !is_locked(LockRequest { handle: 20, pid: 0, ..of(LockKind::Flock, 4) }),
+            "the process is not known"
+        );
+        locks.unlock(FILE.file, LockKind::Fcntl, 3, 0, u64::MAX);
+        // The kind of a lock may be known only when it is released.
+        locks.unlock(FILE.file, LockKind::Flock, 2, 0, u64::MAX);
+        assert!(is_locked(of(LockKind::Fcntl, 1)) && is_locked(of(LockKind::Flock, 4)));
+    }
+
+    #[test]
+    fn mounts_that_need_both_kinds_wait_in_the_same_order() {
+        let flock = Lockable { flock: true, ..FILE };
+        assert!(Step::Unclaimed(flock).keeps(FILE));
+        assert!(
+            !Step::Unclaimed(FILE).keeps(flock),
+            "it was recalled meanwhile, and another mount may have it"
+        );
+        assert!(!Step::Unclaimed(FILE).keeps(FILE) && !Step::Conflict(vec![]).keeps(FILE));
+    }
+
+    #[test]
+    fn deadlocks_are_detected() {
+        let mut state = State::default();
+        state.waiting.insert(2, vec![3, 4]);
+        state.waiting.insert(4, vec![5, 1]);
+        state.waiting.insert(5, vec![4]);
+        assert!(state.is_deadlock(1, &[2]));
+        assert!(!state.is_deadlock(6, &[2]));
+    }
+}

@@ -1,0 +1,115 @@
+//! Changes the mode, owner, times and length of an inode.
+
+use crate::kernel::errno::{Errno, Outcome};
+use crate::kernel::process::{check_wanted, while_wanted};
+use crate::operations::Mount;
+use client::{Attr, Changes, ExactStat, SetTime};
+use common::FileId;
+use common::wire::path::inode_path;
+use std::time::Instant;
+
+impl Mount {
+    /// Changes attributes. Returns the new ones. With `has_right`, the file keeps its set-id bits when it is truncated.
+    pub async fn set_attr(
+        &self,
+        id: FileId,
+        size: Option<u64>,
+        mut changes: Changes,
+        has_right: bool,
+        thread: u32,
+    ) -> Outcome<Attr> {
+        self.clear_set_ids(id, has_right || size.is_none()).await?;
+        // `chown` to -1 and -1 changes no owner, but removes the bits, too. It arrives as a change of
+        // nothing.
+        if changes.uid.is_some() || changes.gid.is_some() || size.is_none() && changes.is_nothing() {
+            changes.mode = changes.mode.or_else(|| self.view.set_ids().mode_without_set_ids(id));
+        }
+        let mut guard = None;
+        if size.is_some() {
+            guard = self.pending.at_masters(&[], &[id]).await?;
+        } else if !changes.is_nothing()
+            && let Some(changed) = self.try_set_attr_delayed(id, changes).await?
+        {
+            return Ok(changed);
+        }
+        let cut = match size {
+            Some(size) => {
+                self.pending.send_deferred(id).await;
+                check_wanted()?;
+                Some(self.truncate_file(id, size).await?)
+            }
+            None => {
+                if let Some(file) = self.handles.get(id) {
+                    // Programs mostly set attributes after their last write. The data is sent now, so that
+                    // the close waits less.
+                    let _ = file.send_gathered().await;
+                }
+                None
+            }
+        };
+        if guard.is_none() {
+            guard = self.pending.at_masters(&[], &[id]).await?;
+        }
+        let _guard = guard;
+        if changes.is_nothing() {
+            return match cut {
+                Some(seen) => Ok(seen.attr),
+                None => self.stat(id).await,
+            };
+        }
+        if cut.is_none()
+            && let Some(attr) = self.pending.defer_attrs(id, changes, thread).await?
+        {
+            return Ok(attr);
+        }
+        self.pending.send_deferred(id).await;
+        if changes.mtime != SetTime::Keep {
+            match self.handles.get(id) {
+                Some(file) => file.forget_time().await,
+                None => self.client.forget_mtime(id).await,
+            }
+        }
+        let asked = Instant::now();
+        let known = while_wanted(self.client.change(inode_path(id), changes)).await?;
+        Ok(self.exact_stat(known, asked).await?.attr)
+    }
+
+    /// Removes a file's set-id bits before a write or truncation by a program that has no right to keep them.
+    pub(super) async fn clear_set_ids(&self, id: FileId, has_right: bool) -> Outcome<()> {
+        if let Some(left) = self.view.set_ids().mode_without_set_ids(id)
+            && !has_right
+        {
+            self.pending.send_deferred(id).await;
+            let changes = Changes { mode: Some(left), ..Changes::default() };
+            if self.try_set_attr_delayed(id, changes).await?.is_none() {
+                let _guard = self.pending.at_masters(&[], &[id]).await?;
+                while_wanted(self.client.change(inode_path(id), changes)).await?;
+            }
+            self.view.set_ids().record_mode(id, left);
+            // After a write past its pages, the kernel would keep the mode.
+            self.view.drop_attr_of_open(id);
+        }
+        Ok(())
+    }
+
+    /// Truncates a file. A program that has it open will mostly write to it again, as after `O_TRUNC`, which
+    /// the kernel sends after the open.
+    async fn truncate_file(&self, id: FileId, length: u64) -> Outcome<ExactStat> {
+        self.handles.early_reads().forget(id);
+        self.forget_contents(id);
+        let cut = match self.handles.get(id) {
+            Some(file) => file.truncate(length, true).await,
+            None => {
+                self.client.forget_mtime(id).await;
+                while_wanted(self.client.truncate(&inode_path(id), length)).await
+            }
+        };
+        self.view.repeated_getattr().forget(id);
+        cut.map_err(Errno::from)
+    }
+
+    async fn try_set_attr_delayed(&self, id: FileId, changes: Changes) -> Outcome<Option<Attr>> {
+        let parent = || self.view.moved_names().last(id).map(|(parent, _)| parent);
+        self.pending.try_set_attr_delayed(id, changes, parent, || self.stat(id)).await
+    }
+}

@@ -1,0 +1,152 @@
+//! Makes what was written durable, and closes files.
+
+use crate::Cache;
+use crate::handles::is_writer;
+use crate::kernel::errno::{Errno, Outcome};
+use crate::kernel::process::LockKind;
+use crate::operations::Mount;
+use client::{KnownErrors, OpenFile};
+use common::{FileId, Lockable};
+use fuser::FileHandle;
+use std::sync::Arc;
+
+/// A closed file with more bytes than this is on all replicas when `close` returns.
+const DELAYED_BYTES_MAX: u64 = 1 << 20;
+
+impl Mount {
+    /// A program closes a descriptor. If this returns a future, the program has to wait for it.
+    pub fn close_descriptor(
+        self: &Arc<Self>,
+        id: FileId,
+        handle: FileHandle,
+        owner: u64,
+    ) -> Option<impl Future<Output = Outcome<()>> + Send + use<>> {
+        // Checked before anything is sent: if locks were lost, this discards what was written under them.
+        let checked = self.locks.table().check(handle.0);
+        let locked = self.locks.table().has_locked(Lockable { file: id, flock: false }, owner);
+        // `close` need not return the errors that `fsync` has returned. A program that only reads would not know what to do
+        // with any.
+        let known =
+            if is_writer(handle) { self.handles.known_errors(id, handle.0) } else { KnownErrors::ALL };
+        if !locked && checked.is_ok() && (self.try_close_delayed(id) || self.closes_clean(id, known)) {
+            return None;
+        }
+        let mount = self.clone();
+        Some(async move {
+            let flushed = checked.and(mount.flush(id, known).await);
+            // A close releases all `fcntl` locks of its process on the file, whichever handle they were requested through.
+            let unlocked = match locked {
+                true => mount.locks.unlock(id, LockKind::Fcntl, owner, 0, u64::MAX).await,
+                false => Ok(()),
+            };
+            flushed.and(unlocked)
+        })
+    }
+
+    /// The last descriptor of a handle is closed, and its mappings are gone. If this returns a future, that closes the
+    /// handle. No program waits for its result, so it must not contain the error that another one needs.
+    pub fn release(
+        self: &Arc<Self>,
+        id: FileId,
+        handle: FileHandle,
+    ) -> Option<impl Future<Output = Outcome<()>> + Send + use<>> {
+        let has_locks = || self.locks.table().knows(id, handle.0);
+        let is_delayed = !has_locks() && self.pending.has_unsent_name(id);
+        let is_done = match is_delayed {
+            true => !self.pending.is_written_since_close(id) || self.try_close_delayed(id),
+            false => self.closes_clean(id, KnownErrors::ALL) && !has_locks(),
+        };
+        if is_done {
+            self.close(id, handle);
+            return None;
+        }
+        let mount = self.clone();
+        Some(async move {
+            if is_delayed {
+                // Otherwise, its bytes are being sent.
+                if mount.pending.is_written_since_close(id) {
+                    let _ = mount.flush(id, KnownErrors::ALL).await;
+                }
+                mount.close(id, handle);
+                return Ok(());
+            }
+            // The program may have written through a mapping after its last close.
+            let flushed = mount.flush(id, KnownErrors::ALL).await;
+            if let Ok(open) = mount.open_file(id)
+                && let Err(error) = open.end_emptying().await
+            {
+                tracing::warn!(%error, file = %id, "cannot tell the masters that a file was emptied");
+            }
+            mount.locks.unlock_handle(id, handle.0).await;
+            mount.close(id, handle);
+            flushed
+        })
+    }
+
+    pub async fn fsync(&self, id: FileId, handle: FileHandle) -> Outcome<()> {
+        let file = self.sync(id, handle).await?;
+        file.end_emptying().await?;
+        self.pending.flush_all().await
+    }
+
+    /// Removes a handle of a file.
+    pub(super) fn close(&self, file: FileId, handle: FileHandle) {
+        self.handles.close(file, handle.0);
+        self.view.inodes().remove_handle(file, is_writer(handle));
+    }
+
+    /// A file is being closed. Whether nothing has to be flushed, and there are no other errors than these.
+    fn closes_clean(&self, id: FileId, known: KnownErrors) -> bool {
+        self.open_file(id)
+            .is_ok_and(|file| file.is_clean_for(known) && self.pending.new_files().try_end(file.file()))
+    }
+
+    /// Makes everything durable that was written to a file, and its deferred attributes. Returns an error of
+    /// earlier writes, unless it is known.
+    async fn sync_for(&self, id: FileId, known: KnownErrors) -> Outcome<Arc<OpenFile>> {
+        let file = self.open_file(id)?;
+        let (synced, had_deferred) =
+            tokio::join!(file.sync_for(known), self.pending.send_deferred(file.file()));
+        synced.inspect_err(|_| self.forget_contents(file.file()))?;
+        if had_deferred {
+            // The masters may have refused the attributes: a second `sync` reports it.
+            file.sync_for(known).await?;
+        }
+        Ok(file)
+    }
+
+    /// The same for a program that calls `fsync`. Each handle returns an error once.
+    pub(super) async fn sync(&self, id: FileId, handle: FileHandle) -> Outcome<Arc<OpenFile>> {
+        let synced = self.sync_for(id, self.handles.known_errors(id, handle.0)).await;
+        if synced.is_err() {
+            self.handles.mark_errors_known(id, handle.0);
+        }
+        synced
+    }
+
+    /// Makes everything durable that was written through the file. `close` returns errors of earlier writes,
+    /// unless they are known.
+    async fn flush(&self, id: FileId, known: KnownErrors) -> Outcome<()> {
+        let file = self.sync_for(id, known).await?;
+        // With write-behind, a large new file has its name when `close` returns.
+        self.pending.flush_all().await?;
+        file.report().await?;
+        match self.cache {
+            Cache::Strict => self.client.send_reports().await.map_err(Errno::from),
+            Cache::CloseToOpen => Ok(()),
+        }
+    }
+
+    pub(super) fn is_small(&self, file: FileId) -> bool {
+        self.view.inodes().view(file, |view| view.length() <= DELAYED_BYTES_MAX).unwrap_or(true)
+    }
+
+    /// Whether a file is small, and the masters will get its name later.
+    pub(super) fn is_small_and_unsent(&self, id: FileId) -> bool {
+        self.pending.check_lost().is_ok() && self.pending.has_unsent_name(id) && self.is_small(id)
+    }
+
+    fn try_close_delayed(&self, id: FileId) -> bool {
+        self.is_small_and_unsent(id) && self.pending.try_close_delayed(id)
+    }
+}

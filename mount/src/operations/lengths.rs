@@ -1,0 +1,98 @@
+//! Brings the length and the pages that the kernel has of an open file up to date, by the steps that `client::file_view`
+//! decides.
+
+use crate::kernel::attr::KernelAttr;
+use crate::kernel::errno::Outcome;
+use crate::operations::Mount;
+use crate::view::file_views::measured;
+use client::file_view::{Action, Age, FileView, Showing, Version};
+use client::{ExactStat, boot_time};
+use common::{FileId, Time};
+use futures::future::join_all;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a call waits for the last byte of a file that has grown elsewhere. A program can open a file whose stores do
+/// not answer.
+const BYTE_WAIT: Duration = Duration::from_secs(1);
+/// With `--strict`, files that the kernel reads into its pages are looked at this often.
+const WATCH_EVERY: Duration = Duration::from_millis(500);
+
+impl Mount {
+    /// The state of a file for a program that opens or locks it, and when it was asked for. `seen` was asked for when the
+    /// call began.
+    pub(super) async fn settled_stat(&self, began: Time, mut seen: ExactStat) -> Outcome<(ExactStat, Time)> {
+        let mut asked = began;
+        while !self.view.learn(began, &seen.attr, Age::Fresh(asked)) {
+            asked = boot_time();
+            seen = self.stat_with_layout(seen.attr.file).await?;
+        }
+        Ok((seen, asked))
+    }
+
+    /// Has the kernel know the latest length of a file, before `stat` is answered.
+    pub(super) async fn show_length(&self, stat: &KernelAttr) {
+        let (file, found) = (stat.attr.file, measured(&stat.attr, stat.age));
+        if self.view.inodes().view(file, |view| view.needs_showing(&found)) == Some(true) {
+            self.show(file, Showing::of_length(), false).await;
+        }
+    }
+
+    /// Has programs find this state of an open file, or a later one. With `adds_writer`, a handle can change it from then on.
+    pub(super) async fn show_version(&self, seen: &ExactStat, asked: Time, adds_writer: bool) {
+        let version =
+            seen.version().map(|times| Version { times, length: seen.attr.length, serial: seen.serial });
+        let showing = Showing::of_version(measured(&seen.attr, Age::Fresh(asked)), version);
+        self.show(seen.attr.file, showing, adds_writer).await;
+    }
+
+    async fn show(&self, file: FileId, mut showing: Showing, adds_writer: bool) {
+        let Some(turn) = self.view.inodes().turn(file) else { return };
+        let _turn = turn.lock().await;
+        let mut byte = 0;
+        while let Some(action) = self.view.inodes().view(file, |view| view.advance(&mut showing)).flatten() {
+            match action {
+                Action::DropPages => self.view.drop_pages(file, 0, 0).await,
+                Action::ReadByte(offset) => match self.byte_at(file, offset).await {
+                    Some(found) => byte = found,
+                    None => showing.lacks_byte(),
+                },
+                Action::StoreByte(offset) => self.view.store_byte(file, offset, byte).await,
+                Action::DropAttributes => self.view.drop_attr_of_open(file),
+            }
+        }
+        if adds_writer {
+            self.view.inodes().view(file, FileView::add_writer);
+        }
+    }
+
+    async fn byte_at(&self, file: FileId, offset: u64) -> Option<u8> {
+        let open = self.handles.get(file)?;
+        let parts = tokio::time::timeout(BYTE_WAIT, open.read(offset, 1)).await.ok()?.ok()?;
+        parts.iter().find_map(|part| part.first().copied())
+    }
+
+    /// Others may have changed a file that is open here, and programs must see that: one of them has locked it.
+    pub(super) async fn catch_up(&self, file: FileId) -> Outcome<()> {
+        if self.handles.get(file).is_none() {
+            return Ok(());
+        }
+        self.handles.early_reads().forget(file);
+        let began = boot_time();
+        let (seen, asked) = self.settled_stat(began, self.stat_with_layout(file).await?).await?;
+        self.show_version(&seen, asked, false).await;
+        Ok(())
+    }
+
+    /// For `--strict`. `sendfile`, `splice` and `mmap` use the kernel's pages and length all the same, and ask for nothing.
+    pub async fn watch_paged_files(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(WATCH_EVERY).await;
+            let is_paged =
+                |file: &FileId| self.view.inodes().view(*file, |view| view.has_had_pages()) == Some(true);
+            let looks = self.handles.files().into_iter().filter(is_paged).map(|file| self.catch_up(file));
+            // The next look repeats one that has failed.
+            join_all(looks).await;
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! Adds, removes and moves names: in a delegated directory if that is possible, and otherwise at the masters.
+
+use super::path_of;
+use crate::kernel::EntryName;
+use crate::kernel::errno::{Errno, Outcome};
+use crate::kernel::process::{check_wanted, while_wanted};
+use crate::operations::Mount;
+use client::write_behind::NewNode;
+use client::{Attr, FileKind, Owner};
+use common::wire::client_master::ExpectedKind;
+use common::wire::path::inode_path;
+use common::{Code, FileId};
+use fuser::RenameFlags;
+use std::time::Instant;
+
+/// What a program creates without opening it.
+pub enum NewInode {
+    Empty,
+    Directory,
+    /// With its target.
+    Symlink(Vec<u8>),
+    /// A pipe, a socket, or a device with its number.
+    Special(FileKind, u32),
+}
+
+impl Mount {
+    pub async fn make(&self, place: &EntryName, new: NewInode, (mode, owner): (u32, Owner)) -> Outcome<Attr> {
+        let path = path_of(place)?;
+        let node = match &new {
+            NewInode::Empty => Some(NewNode::File),
+            NewInode::Directory => Some(NewNode::Directory),
+            NewInode::Symlink(target) if !target.is_empty() => {
+                Some(NewNode::Symlink { target: target.clone() })
+            }
+            NewInode::Symlink(_) | NewInode::Special(..) => None,
+        };
+        if let Some(node) = node
+            && let Some(made) = self.pending.try_make_delayed(place, node, (mode, owner)).await?
+        {
+            return Ok(made);
+        }
+        let _guard = self.pending.at_masters(&[place], &[]).await?;
+        let client = &self.client;
+        let made = match new {
+            NewInode::Empty => {
+                while_wanted(client.make_file(path, mode, owner, false)).await.map(|seen| seen.attr)
+            }
+            NewInode::Directory => while_wanted(client.make_directory(path, mode, owner)).await,
+            NewInode::Symlink(target) => while_wanted(client.make_symlink(path, &target, owner)).await,
+            NewInode::Special(kind, device) => {
+                while_wanted(client.make_special(path, kind, device, mode, owner)).await
+            }
+        };
+        self.pending.check_outcome(place.0, &made);
+        Ok(made?)
+    }
+
+    /// Removes a name. `user` is `None` for root.
+    pub async fn remove(&self, place: &EntryName, is_directory: bool, user: Option<u32>) -> Outcome<()> {
+        let path = path_of(place)?;
+        if self.pending.try_unlink_delayed(place, is_directory).await?.is_none() {
+            let _guard = self.pending.at_masters(&[place], &[]).await?;
+            if !is_directory {
+                self.pending.send_deferred_at(place).await;
+            }
+            let kind = if is_directory { ExpectedKind::Directory } else { ExpectedKind::NoDirectory };
+            let removed = while_wanted(self.client.remove(path, kind, user)).await;
+            self.pending.check_outcome(place.0, &removed);
+            removed?;
+        }
+        // Otherwise the kernel would have to drop the name when the directory is returned to the masters. If that happens
+        // while a program removes the directory, the kernel holds its lock.
+        if check_wanted().is_ok() {
+            self.view.on_removed(place);
+        }
+        Ok(())
+    }
+
+    /// Moves a name, or exchanges two. Returns the attributes of an inode that the masters have moved.
+    pub async fn rename(
+        &self,
+        old: EntryName,
+        new: EntryName,
+        flags: RenameFlags,
+        user: Option<u32>,
+    ) -> Outcome<Option<Attr>> {
+        tokio::join!(self.pending.send_deferred_at(&old), self.pending.send_deferred_at(&new));
+        let (from, to, replace) = (path_of(&old)?, path_of(&new)?, flags.is_empty());
+        let moves = replace || flags == RenameFlags::RENAME_NOREPLACE;
+        if moves && let Some(moved) = self.pending.try_rename_delayed(&old, &new, replace).await? {
+            self.view.moved_names().record(&moved, new, None);
+            return Ok(None);
+        }
+        let _guard = self.pending.at_masters(&[&old, &new], &[]).await?;
+        let renamed = match flags {
+            _ if moves => while_wanted(self.client.move_name(from, to, replace, user)).await.map(Some),
+            RenameFlags::RENAME_EXCHANGE => {
+                while_wanted(self.client.exchange(from, to, user)).await.map(|()| None)
+            }
+            _ => return Err(Errno::EINVAL),
+        };
+        self.pending.check_outcome(new.0, &renamed);
+        self.pending.check_outcome(old.0, &renamed);
+        Ok(renamed?.inspect(|moved| self.view.moved_names().record(moved, new, None)))
+    }
+
+    /// Gives an inode another name.
+    pub async fn link(&self, id: FileId, place: EntryName) -> Outcome<Attr> {
+        let (from, to) = (inode_path(id), path_of(&place)?);
+        let _guard = self.pending.at_masters(&[&place], &[id]).await?;
+        // The masters refuse delayed changes of a file that also has a name in a directory of others.
+        self.pending.on_linked(id).await?;
+        let known = self.client.look_up_inode(id).await?;
+        if known.attr.links == 0 {
+            return Err(Errno::ENOENT);
+        }
+        self.pending.send_deferred(known.attr.file).await;
+        let asked = Instant::now();
+        let linked = while_wanted(self.client.link(from, to)).await;
+        self.pending.check_outcome(place.0, &linked);
+        match linked {
+            Err(e) if e.code() == Some(Code::IsADirectory) => Err(Errno::EPERM),
+            Ok(known) => {
+                let attr = self.exact_stat(known, asked).await?.attr;
+                self.view.moved_names().record(&attr, place, None);
+                Ok(attr)
+            }
+            Err(e) => Err(e.into()),
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! Opens files.
+
+use crate::Cache;
+use crate::handles::early_reads::{EARLY_BYTES, FirstRead};
+use crate::handles::is_writer;
+use crate::kernel::errno::{Errno, Outcome};
+use crate::kernel::process::CallingProcess;
+use crate::operations::Mount;
+use client::file_view::Age;
+use client::{Attr, ExactStat, FileKind, OpenFile, boot_time};
+use common::wire::path::inode_path;
+use common::{FileId, Time};
+use fuser::FileHandle;
+use std::sync::Arc;
+use std::time::Instant;
+
+impl Mount {
+    /// Opens a file for a program.
+    pub async fn open(
+        self: Arc<Self>,
+        id: FileId,
+        handle: FileHandle,
+        flags: i32,
+        caller: CallingProcess,
+    ) -> Outcome<()> {
+        self.create_retries.opened(caller.0);
+        let unused = self.clone();
+        let opened = async move {
+            self.look_up_and_open(id, handle, flags).await?;
+            self.handles.mark_errors_known(id, handle.0);
+            Ok(())
+        };
+        caller.finish(opened, move |()| unused.close(id, handle)).await
+    }
+
+    async fn look_up_and_open(&self, id: FileId, handle: FileHandle, flags: i32) -> Outcome<()> {
+        let asked = boot_time();
+        if let Some(seen) = self.pending.try_open_delegated(id, handle).await? {
+            let open = self.handles.get(id);
+            let contents =
+                self.pending.contents().filter(|_| !is_writer(handle) && !self.handles.is_used(id));
+            let first =
+                contents.and_then(|contents| contents.get(id, seen.attr.length)).map(FirstRead::Known);
+            self.open_seen((&seen, asked), handle, open, first).await;
+            return Ok(());
+        }
+        let (open, began) = (self.handles.get(id), boot_time());
+        let mut first = None;
+        let seen = match flags & libc::O_ACCMODE == libc::O_RDONLY {
+            true => {
+                let asked = Instant::now();
+                let mut known = self.client.look_up_inode(id).await?;
+                let mut early = None;
+                if open.is_none() && flags & libc::O_DIRECT == 0 && self.will_be_read(&known.attr) {
+                    early = self.client.ask_length_and_bytes(&mut known, EARLY_BYTES).await;
+                }
+                let seen = self.exact_stat(known.clone(), asked).await?;
+                first = early.filter(|_| known.agrees(&seen)).map(FirstRead::Sent);
+                seen
+            }
+            false => {
+                // A quota may leave less space for the file than when it was looked up.
+                let asked = Instant::now();
+                let known = self.client.lookup_with_length(&inode_path(id), id).await;
+                self.exact_stat(known?, asked).await?
+            }
+        };
+        if seen.attr.kind != FileKind::File {
+            return Err(Errno::EINVAL);
+        }
+        let (seen, asked) = self.settled_stat(began, seen).await?;
+        self.open_seen((&seen, asked), handle, open, first.filter(|_| asked == began)).await;
+        Ok(())
+    }
+
+    /// Whether a program that opens a file will probably request its first bytes: it is small, and the kernel has no pages
+    /// of it.
+    fn will_be_read(&self, attr: &Attr) -> bool {
+        self.cache != Cache::Strict
+            && attr.length <= EARLY_BYTES.into()
+            && self.view.inodes().view(attr.file, |view| view.has_pages()) != Some(true)
+    }
+
+    /// Opens a file that was just created.
+    pub(super) async fn open_new(&self, seen: &ExactStat, handle: FileHandle) {
+        let open = self.handles.open(&self.client, seen, true, None);
+        // Others can have written to it since.
+        self.add_handle((seen, Time(0)), handle, open).await;
+    }
+
+    /// Opens a file that was looked up at this time, with its first read if that was sent already. `before` is the object that
+    /// it had before the lookup, if it was open here.
+    async fn open_seen(
+        &self,
+        (seen, asked): (&ExactStat, Time),
+        handle: FileHandle,
+        before: Option<Arc<OpenFile>>,
+        early: Option<FirstRead>,
+    ) {
+        let open = self.handles.open(&self.client, seen, false, early);
+        let other = open.filter(|open| !before.is_some_and(|before| Arc::ptr_eq(&before, open)));
+        self.add_handle((seen, asked), handle, other).await;
+    }
+
+    /// `other` is the open file if another thread has opened it since the lookup, perhaps with an older answer.
+    async fn add_handle(
+        &self,
+        (seen, asked): (&ExactStat, Time),
+        handle: FileHandle,
+        other: Option<Arc<OpenFile>>,
+    ) {
+        self.view.inodes().add_handle(seen.attr.file, seen.attr.length);
+        if let Some(other) = other {
+            other.revalidate(None).await;
+        }
+        self.view.learn(asked, &seen.attr, Age::Fresh(asked));
+        self.show_version(seen, asked, is_writer(handle)).await;
+    }
+}

@@ -1,0 +1,71 @@
+//! Reads open files.
+
+use crate::Cache;
+use crate::kernel::errno::{Errno, Outcome};
+use crate::operations::Mount;
+use bytes::Bytes;
+use client::{LocalRead, Uncached, boot_time};
+use common::FileId;
+
+impl Mount {
+    /// Reads from the disk of a store on this machine, on the calling thread.
+    pub fn read_local(&self, id: FileId, offset: u64, out: &mut [u8], uncached: Uncached) -> LocalRead {
+        match self.open_file(id) {
+            Ok(file) if self.cache != Cache::Strict => match file.try_read(offset, out, uncached) {
+                LocalRead::Read(len) if len < out.len() && self.is_longer(id, offset + len as u64) => {
+                    LocalRead::Not
+                }
+                here => here,
+            },
+            _ => LocalRead::Not,
+        }
+    }
+
+    /// Whether it is known where a range is on a disk of this machine. Asks a server if necessary.
+    pub async fn is_placed(&self, id: FileId, offset: u64, len: u32) -> bool {
+        match self.open_file(id) {
+            Ok(file) if self.cache != Cache::Strict => file.is_placed(offset, len.into()).await,
+            _ => false,
+        }
+    }
+
+    pub async fn read(&self, id: FileId, offset: u64, len: u32) -> Outcome<Vec<Bytes>> {
+        let file = self.open_file(id)?;
+        if self.cache == Cache::Strict {
+            file.revalidate(None).await;
+        }
+        let read = async || file.read(offset, len.into()).await.map_err(Errno::from);
+        let ends_early = |parts: &[Bytes]| {
+            let found: usize = parts.iter().map(Bytes::len).sum();
+            found < len as usize && self.is_longer(id, offset + found as u64)
+        };
+        let early = match offset {
+            0 => self.handles.early_reads().take(id),
+            _ => None,
+        };
+        let early = match early {
+            Some(early) => early.bytes(len).await,
+            None => None,
+        };
+        let mut parts = match early {
+            Some(parts) => parts,
+            None => read().await?,
+        };
+        if ends_early(&parts) {
+            // The file has grown since its layout was fetched, or was truncated.
+            let asked = boot_time();
+            file.revalidate(None).await;
+            parts = read().await?;
+            if ends_early(&parts) {
+                let length = file.length().await?;
+                self.view.inodes().view(id, |view| view.ended_early(boot_time(), asked, length));
+            }
+        }
+        Ok(parts)
+    }
+
+    /// Whether a file is known to be longer than this. The kernel takes a short read for the end of the file.
+    fn is_longer(&self, id: FileId, length: u64) -> bool {
+        self.view.inodes().view(id, |view| view.length() > length) == Some(true)
+    }
+}

@@ -1,0 +1,238 @@
+//! Changes the data of open files: writes, copies by reference, and allocations.
+
+use crate::Cache;
+use crate::kernel::errno::{Errno, Outcome};
+use crate::kernel::process::{CallingProcess, check_wanted};
+use crate::operations::Mount;
+use crate::view::file_views::Writing;
+use bytes::Bytes;
+use client::Gathered;
+use client::file_view::WritePath;
+use common::FileId;
+use fuser::FileHandle;
+use futures::future::{Either, FutureExt};
+use std::ops::Range;
+use std::sync::Arc;
+
+/// Maximum of bytes per `copy_file_range`. Programs call again for the rest, and can be interrupted in between.
+const CLONE_BYTES_MAX: u64 = 1 << 30;
+
+/// A write request of the kernel.
+#[derive(Clone, Copy)]
+pub struct WriteRequest {
+    pub id: FileId,
+    pub handle: FileHandle,
+    pub offset: u64,
+    /// Those of open(2).
+    pub flags: i32,
+    pub path: WritePath,
+    /// Whether the kernel writes back pages of a mapping. That changes nothing that it knows.
+    pub is_write_back: bool,
+    /// Whether the file keeps its set-id bits.
+    pub has_right: bool,
+    pub caller: CallingProcess,
+}
+
+impl Mount {
+    /// Does as much of a write as needs no waiting. If it returns a future, the kernel gets its answer after that.
+    pub fn write(
+        self: &Arc<Self>,
+        request: WriteRequest,
+        data: &[u8],
+    ) -> Option<impl Future<Output = Outcome<()>> + Send + use<>> {
+        let WriteRequest { id, offset, flags, path, is_write_back, has_right, caller, .. } = request;
+        let (end, appends) = (offset.saturating_add(data.len() as u64), flags & libc::O_APPEND != 0);
+        let data = &*if is_write_back { self.view.written_back(id, offset, data) } else { data.into() };
+        if let Some(contents) = self.pending.contents() {
+            // The masters choose the place of what is appended.
+            contents.written(id, if appends { u64::MAX } else { offset }, data);
+        }
+        let writing = if is_write_back { None } else { self.view.begin_write(id, end, path) };
+        let can_overwrite = path == WritePath::Direct && !appends;
+        let must_wait = can_overwrite && self.view.has_pages_from(id, offset)
+            || !has_right && self.view.set_ids().mode_without_set_ids(id).is_some();
+        let ungathered = match if must_wait { Gathered::Not } else { self.gather(id, offset, data, flags) } {
+            Gathered::Taken => return Some(Either::Left(writing?.written()?.map(Ok))),
+            Gathered::Full => None,
+            Gathered::Not => Some(Bytes::copy_from_slice(data)),
+        };
+        let mount = self.clone();
+        Some(Either::Right(async move {
+            let written = match ungathered {
+                None => caller.finish(async move { mount.send_gathered(id).await }, drop).await,
+                Some(data) => caller.finish(mount.write_ungathered(request, data, can_overwrite), drop).await,
+            };
+            Writing::finish(writing, written).await
+        }))
+    }
+
+    /// Collects a write to send it later, on the thread that took it from the kernel. Most writes of a stream
+    /// need no more.
+    fn gather(&self, id: FileId, offset: u64, data: &[u8], flags: i32) -> Gathered {
+        let at_once = flags & (libc::O_APPEND | libc::O_SYNC | libc::O_DSYNC | libc::O_DIRECT) != 0;
+        match self.open_file(id) {
+            Ok(file)
+                if !at_once
+                    && self.cache != Cache::Strict
+                    && !self.pending.lacks_chunk(file.file())
+                    && self.pending.check_lost().is_ok()
+                    && !self.pending.new_files().has_unsent(file.file()) =>
+            {
+                let gathered = file.try_gather(offset, data);
+                if !matches!(gathered, Gathered::Not) {
+                    self.pending.on_written(file.file(), offset + data.len() as u64);
+                }
+                gathered
+            }
+            _ => Gathered::Not,
+        }
+    }
+
+    async fn send_gathered(&self, id: FileId) -> Outcome<()> {
+        let sent = self.open_file(id)?.send_gathered().await;
+        sent.inspect_err(|_| self.forget_contents(id)).map_err(Errno::from)
+    }
+
+    /// Writes so that no page of a mapping can undo it.
+    async fn write_ungathered(
+        self: Arc<Self>,
+        request: WriteRequest,
+        data: Bytes,
+        can_overwrite: bool,
+    ) -> Outcome<()> {
+        let WriteRequest { id, offset, has_right, .. } = request;
+        self.clear_set_ids(id, has_right).await?;
+        let mut overwriting = can_overwrite.then(|| self.view.begin_overwrite(id, offset, &data)).flatten();
+        if let Some(overwriting) = &mut overwriting {
+            overwriting.drop_pages().await;
+        }
+        let written = self.write_to_file(request, &data).await;
+        if let Some(overwriting) = &mut overwriting {
+            overwriting.drop_pages().await;
+        }
+        written.inspect_err(|_| self.forget_contents(id))
+    }
+
+    async fn write_to_file(&self, request: WriteRequest, data: &[u8]) -> Outcome<()> {
+        let WriteRequest { id, handle, offset, flags, .. } = request;
+        let file = self.open_file(id)?;
+        self.pending.check_lost()?;
+        if self.pending.lacks_chunk(id) {
+            self.pending.flush_inode(id).await?;
+        }
+        if self.pending.new_files().has_unsent(id) {
+            // The masters must get a deferred mode first, since it decides who may read the new data.
+            self.pending.send_deferred(id).await;
+            check_wanted()?;
+        }
+        let written = match flags & libc::O_APPEND != 0 {
+            true => file.append(data).await.map(drop),
+            false if flags & libc::O_DIRECT != 0 => file.write_through(offset, data).await,
+            false => file.write(offset, data).await,
+        };
+        written?;
+        self.pending.on_written(id, offset.saturating_add(data.len() as u64));
+        if flags & (libc::O_SYNC | libc::O_DSYNC) != 0 || self.cache == Cache::Strict {
+            self.sync(id, handle).await?;
+            self.pending.flush_all().await?;
+        }
+        Ok(())
+    }
+
+    /// Copies up to `len` bytes between open files by reference, as far as possible. Returns their number.
+    pub async fn copy(
+        self: Arc<Self>,
+        (from, start): (FileId, u64),
+        (to, at): (FileId, u64),
+        len: u64,
+        has_right: bool,
+        caller: CallingProcess,
+    ) -> Outcome<u64> {
+        let range = start..start.saturating_add(len.min(CLONE_BYTES_MAX));
+        let writing =
+            self.view.begin_write(to, at.saturating_add(range.end - range.start), WritePath::Direct);
+        let cloned = async move {
+            self.clear_set_ids(to, has_right).await?;
+            self.clone_range(from, range, to, at).await
+        };
+        // After `EOPNOTSUPP` the kernel copies the data itself, through its page cache.
+        let len = caller.finish(cloned, drop).await;
+        let len = len.and_then(|len| if len > 0 { Ok(len) } else { Err(Errno::EOPNOTSUPP) });
+        Writing::finish(writing.map(|writing| writing.ended_at(at + len.unwrap_or(0))), len).await
+    }
+
+    async fn clone_range(&self, from: FileId, range: Range<u64>, to: FileId, at: u64) -> Outcome<u64> {
+        if self.is_small(from) && self.is_small_and_unsent(to) {
+            // A copy by reference would have to wait until the masters know the new file, which takes longer.
+            return Ok(0);
+        }
+        self.forget_contents(to);
+        self.pending.flush_inode(from).await?;
+        let _guard = self.pending.at_masters(&[], &[to]).await?;
+        let (from, to) = (self.open_file(from)?, self.open_file(to)?);
+        self.pending.send_deferred(to.file()).await;
+        check_wanted()?;
+        if self.cache == Cache::Strict {
+            from.revalidate(None).await;
+            to.revalidate(None).await;
+        }
+        to.clone_range(&from, range, at).await.map_err(Errno::from)
+    }
+
+    /// Carries out fallocate(2).
+    pub async fn allocate(
+        self: Arc<Self>,
+        (id, handle): (FileId, FileHandle),
+        (offset, length): (u64, u64),
+        mode: i32,
+        has_right: bool,
+        caller: CallingProcess,
+    ) -> Outcome<()> {
+        // The kernel itself drops the pages of what is filled with zeros.
+        let (end, extends) = (offset.saturating_add(length), mode & libc::FALLOC_FL_KEEP_SIZE == 0);
+        let writing = extends.then(|| self.view.begin_write(id, end, WritePath::Direct)).flatten();
+        let allocated = async move {
+            self.clear_set_ids(id, has_right).await?;
+            self.zero_or_extend(id, handle, offset, length, mode).await
+        };
+        Writing::finish(writing, caller.finish(allocated, drop).await).await
+    }
+
+    async fn zero_or_extend(
+        &self,
+        id: FileId,
+        handle: FileHandle,
+        offset: u64,
+        length: u64,
+        mode: i32,
+    ) -> Outcome<()> {
+        let file = self.open_file(id)?;
+        self.forget_contents(id);
+        let _guard = self.pending.at_masters(&[], &[id]).await?;
+        self.pending.send_deferred(id).await;
+        check_wanted()?;
+        let end = offset.checked_add(length).ok_or(Errno::EFBIG)?;
+        let keep_size = mode & libc::FALLOC_FL_KEEP_SIZE != 0;
+        let zeros = mode & (libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE) != 0;
+        if mode & !(libc::FALLOC_FL_KEEP_SIZE | libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE) != 0
+        {
+            return Err(Errno::EOPNOTSUPP);
+        }
+        if zeros {
+            file.zero(offset..end).await?;
+        }
+        if !keep_size {
+            file.extend(end).await?;
+        }
+        if self.cache == Cache::Strict {
+            self.sync(id, handle).await?;
+        }
+        Ok(())
+    }
+
+    /// A program changes a file in another way than by writing it from beginning to end.
+    pub(super) fn forget_contents(&self, id: FileId) {
+        self.view.repeated_getattr().forget(id);
+        self.pending.contents().iter().for_each(|contents| contents.forget(id));
+    }
+}

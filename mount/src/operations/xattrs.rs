@@ -1,0 +1,109 @@
+//! Extended attributes, and the access control lists among them.
+
+use crate::kernel::errno::{Errno, Outcome};
+use crate::kernel::process::{CallingProcess, while_wanted};
+use crate::operations::Mount;
+use client::{Attr, Changes};
+use common::FileId;
+use common::acl::Acl;
+use common::wire::client_master::ACL_XATTRS;
+use common::wire::path::inode_path;
+
+impl Mount {
+    /// The extended attributes of a file.
+    pub async fn xattrs(&self, id: FileId) -> Outcome<Vec<(Vec<u8>, Vec<u8>)>> {
+        if self.client.lacks_xattrs(id) {
+            return Ok(vec![]);
+        }
+        // An access control list follows the mode.
+        self.pending.send_deferred(id).await;
+        self.pending.flush_inode(id).await?;
+        self.client.xattrs(inode_path(id)).await.map_err(Errno::from)
+    }
+
+    /// Sets an extended attribute for a thread of a program with this group. `exists` is as for `change_xattr`. With
+    /// `has_right`, the inode keeps its set-group-ID bit.
+    pub async fn set_xattr(
+        &self,
+        id: FileId,
+        (name, value): (&[u8], &[u8]),
+        exists: Option<bool>,
+        has_right: bool,
+        (thread, gid): (u32, Option<u32>),
+    ) -> Outcome<()> {
+        if name == ACL_XATTRS[0] && !has_right {
+            self.clear_foreign_set_gid(id, thread, gid).await?;
+        }
+        if self.set_mode_for_acl(id, name, value, thread).await? {
+            self.view.repeated_getattr().forget(id);
+            return Ok(());
+        }
+        self.change_xattr(id, name, Some(value), exists).await
+    }
+
+    pub async fn remove_xattr(&self, id: FileId, name: &[u8]) -> Outcome<()> {
+        match self.change_xattr(id, name, None, Some(true)).await {
+            // Each file has an access control list, if only in its permission bits.
+            Err(Errno::ENODATA) if ACL_XATTRS.contains(&name) => Ok(()),
+            removed => removed,
+        }
+    }
+
+    /// Sets an extended attribute, or removes it. `exists` requires that it exists already, or that it does
+    /// not.
+    async fn change_xattr(
+        &self,
+        id: FileId,
+        name: &[u8],
+        value: Option<&[u8]>,
+        exists: Option<bool>,
+    ) -> Outcome<()> {
+        self.pending.send_deferred(id).await;
+        let _guard = self.pending.at_masters(&[], &[id]).await?;
+        while_wanted(self.client.set_xattr(inode_path(id), name, value, exists)).await?;
+        if let Some(acls) = self.view.acls().filter(|_| value.is_some()) {
+            acls.set(id, name);
+        }
+        Ok(())
+    }
+
+    /// The attributes of an inode whose changes this mount may delay. The length does not count.
+    async fn unsent_attr(&self, id: FileId) -> Outcome<Option<Attr>> {
+        match self.pending.delegated_attr(id).await? {
+            Some(attr) => Ok(Some(attr)),
+            None => Ok(self.pending.new_files().attr(id).await),
+        }
+    }
+
+    /// A user who is not root sets the access control list of an inode. As with `chmod`, the set-group-ID bit goes unless
+    /// the user is in the inode's group. Otherwise anybody could make a program of a foreign group.
+    async fn clear_foreign_set_gid(&self, id: FileId, thread: u32, gid: Option<u32>) -> Outcome<()> {
+        let attr = match self.unsent_attr(id).await? {
+            Some(attr) => attr,
+            None => {
+                self.pending.flush_inode(id).await?;
+                self.client.look_up_inode(id).await?.attr
+            }
+        };
+        if attr.mode & libc::S_ISGID == 0
+            || gid == Some(attr.gid)
+            || CallingProcess(thread).is_in(attr.gid).await
+        {
+            return Ok(());
+        }
+        let changes = Changes { mode: Some(attr.mode & !libc::S_ISGID), ..Changes::default() };
+        self.set_attr(id, None, changes, true, thread).await.map(drop)
+    }
+
+    /// `cp -a` and `rsync -A` give each new file an access control list that says no more than permission bits. Changes
+    /// the mode instead, which can be deferred. Returns `false` if the masters have to take the list.
+    async fn set_mode_for_acl(&self, id: FileId, name: &[u8], value: &[u8], thread: u32) -> Outcome<bool> {
+        let has_none = self.view.acls().is_some_and(|acls| name == ACL_XATTRS[0] && acls.lacks(id, name));
+        let Some(acl) = Acl::parse(value).filter(|acl| has_none && !acl.names_others()) else {
+            return Ok(false);
+        };
+        let Some(Attr { mode, .. }) = self.unsent_attr(id).await? else { return Ok(false) };
+        let changes = Changes { mode: Some((mode & 0o7000) | u32::from(acl.mode())), ..Changes::default() };
+        self.set_attr(id, None, changes, true, thread).await.map(|_| true)
+    }
+}

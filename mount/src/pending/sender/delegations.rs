@@ -1,0 +1,128 @@
+//! Requests the delegations of directories that programs change, or will probably change next.
+
+use crate::kernel::errno::Outcome;
+use crate::pending::delegate_ahead::Others;
+use crate::pending::sender::WriteBehindSender;
+use client::boot_time;
+use client::write_behind::{DelegationReply, DelegationRequest};
+use common::FileId;
+use common::wire::path::inode_path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// A directory that could not be delegated is not requested again for this long.
+const REFUSED_FOR: Duration = Duration::from_secs(10);
+/// With more such directories than this, all are forgotten.
+const REFUSED_MAX: usize = 4096;
+/// Maximum number of directories that are requested early at the same time ...
+const AT_ONCE: usize = 16;
+/// ... and how often after each other.
+const ROUNDS_MAX: usize = 8;
+
+impl WriteBehindSender {
+    /// Prepares for a change in a directory. Returns whether it can be made here.
+    pub async fn may_change(self: &Arc<Self>, directory: FileId) -> Outcome<bool> {
+        self.wait_for_space().await?;
+        if self.core().holds(directory, boot_time()) {
+            return Ok(true);
+        }
+        self.get_delegation(directory).await;
+        Ok(self.core().holds(directory, boot_time()))
+    }
+
+    /// Requests the delegation of an existing directory, with all its names, and perhaps soon others that will be needed
+    /// next.
+    async fn get_delegation(self: &Arc<Self>, directory: FileId) {
+        if self.was_refused(directory, false) {
+            return;
+        }
+        let others = {
+            let _alone = self.requesting.lock().await;
+            if self.core().holds(directory, boot_time()) {
+                // It was requested early.
+                return;
+            }
+            // A change at the masters can take long, and others must not wait for it.
+            let Ok(_turn) = self.turn.try_write() else { return };
+            if self.was_refused(directory, false) || !self.core().begin_request(directory, boot_time()) {
+                return;
+            }
+            self.request_delegation(directory, false).await;
+            self.predictor().others(directory, Instant::now())
+        };
+        if let Some(others) = others {
+            tokio::spawn(self.clone().request_others(directory, others));
+        }
+    }
+
+    /// Requests directories beside and below one that a program has needed.
+    async fn request_others(self: Arc<Self>, directory: FileId, Others { mut left, parent }: Others) {
+        let Ok(_only) = self.early_task.try_lock() else { return };
+        let mut above: Vec<FileId> = std::iter::once(directory).chain(parent).collect();
+        for _ in 0..ROUNDS_MAX {
+            // Programs that need other directories wait for one round only.
+            let _alone = self.requesting.lock().await;
+            let Ok(_turn) = self.turn.try_write() else { return };
+            let below = self.core().directories_below(&above);
+            let may_request = |directory: &FileId| {
+                !self.was_refused(*directory, true) && self.core().begin_request(*directory, boot_time())
+            };
+            let next = parent.into_iter().chain(below).filter(may_request);
+            let requested: Vec<FileId> = next.take(left.min(AT_ONCE)).collect();
+            if requested.is_empty() {
+                return;
+            }
+            futures::future::join_all(requested.iter().map(|next| self.request_delegation(*next, true)))
+                .await;
+            left -= requested.len();
+            above.extend(requested);
+        }
+    }
+
+    /// Whether the masters have refused the delegation of a directory just before. Refused early requests do not count
+    /// for a program that needs the directory now.
+    fn was_refused(&self, directory: FileId, is_early: bool) -> bool {
+        let refused = self.refused.lock().expect("never poisoned");
+        let found = refused.get(&directory).filter(|(at, _)| at.elapsed() < REFUSED_FOR);
+        found.is_some_and(|(_, was_early)| is_early || !was_early)
+    }
+
+    async fn request_delegation(&self, directory: FileId, is_early: bool) {
+        if self.delegate(directory).await.is_none() {
+            self.core().end_request(directory);
+            self.refuse(directory, is_early);
+        }
+    }
+
+    /// Prevents requests for the delegation of a directory for `REFUSED_FOR`.
+    pub fn refuse(&self, directory: FileId, is_early: bool) {
+        let mut refused = self.refused.lock().expect("never poisoned");
+        if refused.len() >= REFUSED_MAX {
+            refused.clear();
+        }
+        refused.insert(directory, (Instant::now(), is_early));
+    }
+
+    async fn delegate(&self, directory: FileId) -> Option<()> {
+        let holder = self.holder();
+        let request = DelegationRequest::Delegate { holder, directory };
+        let Ok(Some(DelegationReply::Delegated { attr, policy })) = self.client.delegation(request).await
+        else {
+            return None;
+        };
+        match self.client.list(&inode_path(directory)).await {
+            Ok(entries) => {
+                let entries = entries.into_iter().map(|entry| (entry.name, entry.attr)).collect();
+                let now = boot_time();
+                self.core().add_directory(attr, policy, entries, now);
+                Some(())
+            }
+            Err(_) => {
+                let request =
+                    DelegationRequest::Return { holder, directories: vec![directory], recalled: false };
+                let _ = self.client.delegation(request).await;
+                None
+            }
+        }
+    }
+}

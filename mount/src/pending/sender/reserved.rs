@@ -1,0 +1,93 @@
+//! Reserves inode numbers, and files with a chunk, so that programs create inodes without waiting for the masters.
+
+use super::{NUMBERS_LOW, Reserved};
+use crate::pending::sender::WriteBehindSender;
+use client::write_behind::{
+    DelegationReply, DelegationRequest, RESERVED_FILES_MAX, RESERVED_NUMBERS_MAX, ReservedFile,
+};
+use client::{ChunkInfo, Policy};
+use common::FileId;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// More files are reserved when fewer than this are left.
+const FILES_LOW: usize = 128;
+/// Reserved files that are older than this are not used: stores create their chunks only after asking the masters.
+const FILES_KEPT: Duration = Duration::from_secs(300);
+
+impl WriteBehindSender {
+    pub(super) async fn reserve_numbers(&self) -> client::Result<()> {
+        let Ok(_alone) = self.reserving.try_lock() else { return Ok(()) };
+        if self.core().numbers_left() >= NUMBERS_LOW {
+            return Ok(());
+        }
+        let (holder, numbers, losses) = (self.holder(), RESERVED_NUMBERS_MAX, self.core().losses());
+        let near = String::new();
+        let request = DelegationRequest::Reserve { holder, numbers, files: 0, like: FileId::ROOT, near };
+        if let Some(DelegationReply::Reserved { first, .. }) = self.client.delegation(request).await? {
+            let mut core = self.core();
+            if core.losses() == losses {
+                core.add_numbers(first, numbers);
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes a reserved file for a directory.
+    pub async fn take_file(self: &Arc<Self>, directory: FileId) -> Option<(ReservedFile, ChunkInfo)> {
+        let policy = self.core().policy(directory)?;
+        let take = || {
+            let mut files = self.files.lock().expect("never poisoned");
+            let files = files.entry(policy.clone()).or_default();
+            while files.front().is_some_and(|reserved| reserved.since.elapsed() > FILES_KEPT) {
+                files.pop_front();
+            }
+            (files.pop_front(), files.len())
+        };
+        let (mut taken, left) = take();
+        if taken.is_none() {
+            let _alone = self.reserving.lock().await;
+            taken = take().0;
+            if taken.is_none() {
+                self.reserve_files(directory, &policy).await.ok()?;
+                taken = take().0;
+            }
+        } else if left < FILES_LOW && self.reserving.try_lock().is_ok() {
+            let (sender, policy) = (self.clone(), policy.clone());
+            tokio::spawn(async move {
+                let _alone = sender.reserving.lock().await;
+                let has = sender.files.lock().expect("never poisoned").get(&policy).map_or(0, VecDeque::len);
+                if has < FILES_LOW {
+                    // If this fails, the next program that needs a file tries again.
+                    let _ = sender.reserve_files(directory, &policy).await;
+                }
+            });
+        }
+        taken.map(|reserved| (reserved.file, reserved.chunk))
+    }
+
+    async fn reserve_files(&self, like: FileId, policy: &Policy) -> client::Result<()> {
+        // A new directory may be unknown to the masters. Its policy is that of the nearest one that they know.
+        let like = self.core().known_above(like);
+        let (holder, near) = (self.holder(), self.client.rack().to_owned());
+        let losses = self.core().losses();
+        let request =
+            DelegationRequest::Reserve { holder, numbers: 0, files: RESERVED_FILES_MAX, like, near };
+        if let Some(DelegationReply::Reserved { files, chunk_bytes, .. }) =
+            self.client.delegation(request).await?
+        {
+            let since = Instant::now();
+            let reserved = files.into_iter().map(|(file, chunk)| Reserved {
+                file: ReservedFile { file, chunk_bytes },
+                chunk,
+                since,
+            });
+            let mut files = self.files.lock().expect("never poisoned");
+            if self.core().losses() == losses {
+                files.entry(policy.clone()).or_default().extend(reserved);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,285 @@
+//! Answers the kernel with names and attributes, decides for how long it may cache them, and records what it has got.
+
+use crate::Cache;
+use crate::kernel::attr::{KernelAttr, Ttls, dot_attr, duration, file_attr, rejected_attr};
+use crate::kernel::errno::{Errno, Outcome};
+use crate::kernel::{EntryName, drops_absent_names};
+use crate::view::KernelView;
+use client::file_view::Age;
+use client::{Attr, FileKind, boot_time};
+use common::limits::NAME_BYTES_MAX;
+use common::{FileId, Time};
+use fuser::{
+    FileAttr, FileHandle, FopenFlags, Generation, INodeNo, ReplyAttr, ReplyCreate, ReplyDirectoryPlus,
+    ReplyEmpty, ReplyEntry, ReplyStatfs,
+};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// What is in a snapshot never changes.
+const SNAPSHOT: Duration = Duration::from_secs(1);
+/// The unit of `statfs`, in bytes.
+const BLOCK_BYTES: u32 = 4096;
+
+/// An entry for an answer with attributes.
+pub struct Listed {
+    /// The position after it.
+    pub next: u64,
+    pub name: Vec<u8>,
+    pub stat: KernelAttr,
+    /// Whether the name is known to lead to this inode now. Otherwise the kernel must not keep name or attributes.
+    pub is_current: bool,
+}
+
+impl KernelView {
+    /// The attributes for an answer that the kernel gets now, and for how long it may keep them and their name.
+    fn answer(&self, place: Option<&EntryName>, stat: &KernelAttr) -> (FileAttr, Ttls) {
+        if stat.attr.kind == FileKind::File {
+            self.handles.early_reads().check(&stat.attr);
+        }
+        if stat.attr.kind != FileKind::Directory {
+            self.set_ids.record_mode(stat.attr.file, stat.attr.mode);
+        }
+        if let Some(acls) = &self.acls {
+            acls.record_sent(&stat.attr);
+        }
+        let stat = self.with_kernel_length(stat.clone());
+        (FileAttr { ino: self.ino(stat.attr.file), ..file_attr(&stat.attr) }, self.ttls(place, &stat))
+    }
+
+    fn ttls(&self, place: Option<&EntryName>, stat: &KernelAttr) -> Ttls {
+        let Attr { file, kind, .. } = stat.attr;
+        if place.is_none() && !stat.is_exact {
+            return Ttls::default();
+        }
+        let directory = place.map(|(directory, name)| (*directory, &name[..]));
+        let mut ttls = match (file.snapshot_and_file().0, stat.read_ns) {
+            (0, 0) => self.pending.delegated_ttls(directory, file),
+            (0, read_ns) => {
+                let ttls = self.client.kernel_times(directory, Some(file), read_ns);
+                Ttls { name: duration(ttls.name), attr: duration(ttls.attr) }
+            }
+            _ => {
+                let in_snapshot =
+                    |(at, _): (FileId, &[u8])| (1..FileId::SNAPSHOT_MAX).contains(&at.snapshot_and_file().0);
+                let name = if directory.is_some_and(in_snapshot) { SNAPSHOT } else { Duration::ZERO };
+                Ttls { name, attr: SNAPSHOT }
+            }
+        };
+        if !stat.is_exact || (self.cache == Cache::Strict && kind == FileKind::File) {
+            // Only its primary knows the length.
+            ttls.attr = Duration::ZERO;
+        }
+        ttls
+    }
+
+    /// What the kernel gets for an inode that was just created or linked here.
+    pub fn made(&self, place: EntryName, attr: Attr) -> KernelAttr {
+        self.moved_names.record(&attr, place, None);
+        let (attr, read_ns) = self.client.known_attr(attr.file).unwrap_or((attr, 0));
+        KernelAttr::exact(attr, read_ns)
+    }
+
+    /// Answers the kernel with a name that a thread has looked up or made. `caller` is the thread, and when it asked.
+    pub fn reply_entry(
+        self: &Arc<Self>,
+        reply: ReplyEntry,
+        place: EntryName,
+        stat: &KernelAttr,
+        caller: (u32, Instant),
+    ) {
+        let began = Instant::now();
+        self.inodes.tell(stat.attr.file);
+        let (attr, ttls) = self.answer(Some(&place), stat);
+        self.names.tell(&place, stat.attr.file, &attr);
+        if ttls.attr.is_zero() && stat.read_ns > 0 {
+            self.repeated_getattr.record(caller, stat.clone());
+        }
+        reply.entry_with_ttls(&ttls.attr, &ttls.name, &attr, Generation(0));
+        self.expire_late(began, Some(&place), Some(&stat.attr));
+    }
+
+    /// Answers the kernel with a file that was just created and opened.
+    pub fn reply_created(
+        self: &Arc<Self>,
+        reply: ReplyCreate,
+        place: EntryName,
+        (attr, asked): (Attr, Time),
+        (handle, flags): (FileHandle, FopenFlags),
+        caller: (u32, Instant),
+    ) {
+        let (began, stat) = (Instant::now(), self.made(place.clone(), attr).aged(Age::Fresh(asked)));
+        self.inodes.tell(stat.attr.file);
+        let (attr, ttls) = self.answer(Some(&place), &stat);
+        self.names.tell(&place, stat.attr.file, &attr);
+        let time = ttls.name.min(ttls.attr);
+        if time.is_zero() {
+            self.repeated_getattr.record(caller, stat.clone());
+        }
+        reply.created(&time, &attr, Generation(0), handle, flags);
+        self.expire_late(began, Some(&place), Some(&stat.attr));
+    }
+
+    /// Answers the kernel with attributes.
+    pub fn reply_attr(self: &Arc<Self>, reply: ReplyAttr, stat: &KernelAttr) {
+        if stat.attr.file == self.root {
+            self.root_attr.lock().expect("never poisoned").clone_from(&stat.attr);
+        }
+        let (began, (attr, ttls)) = (Instant::now(), self.answer(None, stat));
+        self.names.tell_attr(stat.attr.file, &attr);
+        reply.attr(&ttls.attr, &attr);
+        self.expire_late(began, None, Some(&stat.attr));
+    }
+
+    /// Answers `getattr`. If the masters do not answer, the mounted directory has its last known attributes.
+    pub fn reply_stat(self: &Arc<Self>, reply: ReplyAttr, id: FileId, found: Outcome<KernelAttr>) {
+        match found {
+            Ok(stat) => self.reply_attr(reply, &stat),
+            // Without a name, the masters keep only regular files. Other inodes keep their last attributes here.
+            Err(Errno::ESTALE)
+                if let Some(last) = self.names.last_attr(id).filter(|_| id.snapshot_and_file().0 == 0) =>
+            {
+                reply.attr(&Duration::ZERO, &FileAttr { nlink: 0, ..last });
+            }
+            Err(Errno::EIO) if id == self.root => {
+                let last = self.root_attr.lock().expect("never poisoned").clone();
+                self.reply_uncached(reply, last);
+            }
+            Err(e) => reply.error(e.into()),
+        }
+    }
+
+    /// Answers a change of attributes that began at this time, and perhaps truncated the file to `size`.
+    pub fn reply_changed(
+        &self,
+        reply: ReplyAttr,
+        id: FileId,
+        size: Option<u64>,
+        began: Time,
+        changed: Outcome<Attr>,
+    ) {
+        self.repeated_getattr.forget(id);
+        if let Some(size) = size.filter(|_| changed.is_ok()) {
+            self.inodes.view(id, |view| view.truncated(boot_time(), began, size));
+        }
+        match changed {
+            // Older kernels would keep attributes from here although others have changed them since.
+            Ok(attr) => self.reply_uncached(reply, attr),
+            Err(e) => reply.error(e.into()),
+        }
+    }
+
+    /// Answers with attributes that the kernel must not cache.
+    fn reply_uncached(&self, reply: ReplyAttr, attr: Attr) {
+        reply.attr(&Duration::ZERO, &self.answer(None, &KernelAttr::inexact(attr)).0);
+    }
+
+    /// Answers a lookup.
+    pub fn reply_found(
+        self: &Arc<Self>,
+        reply: ReplyEntry,
+        place: EntryName,
+        found: Outcome<KernelAttr>,
+        caller: (u32, Instant),
+    ) {
+        match found {
+            Ok(stat) => self.reply_entry(reply, place, &stat, caller),
+            Err(Errno::ENOENT) => self.reply_absent(reply, place),
+            Err(e) => reply.error(e.into()),
+        }
+    }
+
+    /// Answers the kernel that a name does not exist.
+    fn reply_absent(self: &Arc<Self>, reply: ReplyEntry, place: EntryName) {
+        self.names.remove(&place);
+        let began = Instant::now();
+        let time = duration(self.client.kernel_times(Some((place.0, &place.1)), None, 0).name);
+        if time.is_zero() || !drops_absent_names() {
+            return reply.error(fuser::Errno::ENOENT);
+        }
+        let nothing = dot_attr(INodeNo(0));
+        reply.entry_with_ttls(&Duration::ZERO, &time, &nothing, Generation(0));
+        self.expire_late(began, Some(&place), None);
+    }
+
+    /// The kernel drops a name, since a program has removed it.
+    pub fn on_removed(&self, place: &EntryName) {
+        self.names.remove(place);
+        self.client.has_removed(place);
+    }
+
+    /// Answers that a name was moved, or that two were exchanged. The kernel does the same in its cache.
+    pub async fn reply_renamed(
+        &self,
+        reply: ReplyEmpty,
+        (old, new): (EntryName, EntryName),
+        exchanges: bool,
+        moved: Option<Attr>,
+    ) {
+        // No invalidation would arrive for such a name.
+        let must_expire = |from, to: &EntryName| self.client.has_moved(from, to) && !self.pending.holds(to.0);
+        let (expires_new, expires_old) = (must_expire(&old, &new), exchanges && must_expire(&new, &old));
+        self.names.rename(&old, &new, exchanges);
+        reply.ok();
+        if expires_new {
+            self.expire_name(new.0, new.1, moved.is_some_and(|moved| moved.kind == FileKind::Directory))
+                .await;
+        }
+        if expires_old {
+            self.expire_name(old.0, old.1, true).await;
+        }
+    }
+
+    /// `.` and `..` of a directory from an offset on, each with the offset after it and its inode.
+    pub fn dots(
+        &self,
+        id: FileId,
+        offset: u64,
+    ) -> impl Iterator<Item = (u64, INodeNo, &'static str)> + use<> {
+        // The mounted directory is its own parent, as on other file systems.
+        let parent = self.names.of(id).pop().map_or(id, |(parent, _)| parent);
+        [(1, self.ino(id), "."), (2, self.ino(parent), "..")].into_iter().skip(offset as usize)
+    }
+
+    /// Adds entries to a listing with attributes, as far as they fit. Returns how many did, and those that the kernel
+    /// will cache: pass them to `expire_late` after the answer.
+    pub fn add_entries(
+        &self,
+        reply: &mut ReplyDirectoryPlus,
+        directory: FileId,
+        entries: Vec<Listed>,
+    ) -> (usize, Vec<(EntryName, Attr)>) {
+        let (mut fitted, mut sent) = (0, vec![]);
+        for Listed { next, name, stat, is_current } in entries {
+            let (place, id) = ((directory, name), stat.attr.file);
+            self.inodes.tell(id);
+            let (attr, ttls) = match is_current {
+                true => self.answer(stat.is_exact.then_some(&place), &stat),
+                false => (rejected_attr(&stat.attr), Ttls::default()),
+            };
+            let time = ttls.name.min(ttls.attr);
+            if reply.add(attr.ino, next + 2, OsStr::from_bytes(&place.1), &time, &attr, Generation(0)) {
+                self.inodes.forget(id, 1);
+                break;
+            }
+            fitted += 1;
+            if is_current {
+                self.names.tell(&place, id, &attr);
+                sent.push((place, stat.attr));
+            }
+        }
+        (fitted, sent)
+    }
+
+    /// Answers with the size and free space of the file system, or with the last that are known.
+    pub fn reply_space(&self, reply: ReplyStatfs, space: Option<(u64, u64)>) {
+        let mut last = self.last_space.lock().expect("never poisoned");
+        *last = space.or(*last);
+        let Some((capacity, free)) = *last else { return reply.error(fuser::Errno::EIO) };
+        let (blocks, free) = (capacity / u64::from(BLOCK_BYTES), free / u64::from(BLOCK_BYTES));
+        let inodes = u32::MAX.into();
+        reply.statfs(blocks, free, free, inodes, inodes, BLOCK_BYTES, NAME_BYTES_MAX as u32, BLOCK_BYTES);
+    }
+}
