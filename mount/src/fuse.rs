@@ -119,13 +119,13 @@ impl Dispatcher {
     /// Whether files can have an extended attribute of this name.
     fn supports_xattr(&self, name: &[u8]) -> bool {
         let is_known = name != CAPABILITY && XATTRS.iter().any(|kind| name.starts_with(kind));
-        is_known || self.view.acls().is_some() && ACL_XATTRS.contains(&name)
+        is_known || self.view.has_acls() && ACL_XATTRS.contains(&name)
     }
 }
 
 impl Filesystem for Dispatcher {
     fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        self.settings.negotiate(config, self.view.acls().is_some());
+        self.settings.negotiate(config, self.view.has_acls());
         Ok(())
     }
 
@@ -143,7 +143,7 @@ impl Filesystem for Dispatcher {
     }
 
     fn forget(&self, _req: &Request, ino: INodeNo, nlookup: u64) {
-        self.view.forget(self.view.id(ino), nlookup);
+        self.view.inodes().forget(self.view.id(ino), nlookup);
     }
 
     fn getattr(&self, req: &Request, ino: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
@@ -603,7 +603,7 @@ impl Filesystem for Dispatcher {
             let is_known = name == CAPABILITY || name.starts_with(b"system.");
             return reply.error(if is_known { Errno::ENODATA } else { Errno::EOPNOTSUPP }.into());
         }
-        if self.view.acls().is_some_and(|acls| acls.lacks(id, &name)) {
+        if self.view.inodes().lacks_acl(id, &name) {
             return reply.error(fuser::Errno::ENODATA);
         }
         let get = async move |mount: Arc<Mount>| {

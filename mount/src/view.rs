@@ -2,30 +2,25 @@
 //! rights. Each answer with attributes and each invalidation goes through it. It never sends a request to a server. It may
 //! import `pending`, `handles` and `kernel`.
 
-mod acls;
 pub(crate) mod file_views;
 mod inodes;
 mod invalidation;
-mod names;
 mod rename_race;
 mod repeated_getattr;
 pub(crate) mod replies;
-mod set_ids;
 
 use crate::Cache;
 use crate::handles::Handles;
 use crate::pending::Pending;
-use acls::Acls;
 use client::{Attr, Client};
 use common::FileId;
+use common::wire::client_master::ACL_XATTRS;
 use fuser::INodeNo;
 use futures::future::{FutureExt, OptionFuture};
 use inodes::KernelInodes;
 use invalidation::Kernel;
-use names::KnownNames;
 use rename_race::MovedNames;
 use repeated_getattr::RepeatedGetattr;
-use set_ids::SetIds;
 use std::sync::{Arc, Mutex, OnceLock};
 
 pub struct KernelView {
@@ -41,10 +36,8 @@ pub struct KernelView {
     /// Its size and free space, as far as a program has asked for them.
     last_space: Mutex<Option<(u64, u64)>>,
     inodes: KernelInodes,
-    names: KnownNames,
-    /// `None` if the masters are of an earlier build, which does not know them.
-    acls: Option<Acls>,
-    set_ids: SetIds,
+    /// Masters of an earlier build do not know access control lists.
+    has_acls: bool,
     moved_names: MovedNames,
     repeated_getattr: RepeatedGetattr,
     /// Set once the file system is mounted.
@@ -70,13 +63,13 @@ impl KernelView {
             root_attr: Mutex::new(root_attr),
             last_space: Mutex::default(),
             inodes: KernelInodes::default(),
-            names: KnownNames::default(),
-            acls: has_acls.then(Acls::default),
-            set_ids: SetIds::default(),
+            has_acls,
             moved_names: MovedNames::default(),
             repeated_getattr: RepeatedGetattr::default(),
             kernel: OnceLock::new(),
         });
+        // The kernel knows the mounted directory without a lookup.
+        view.inodes.count_answer(view.root);
         let weak = Arc::downgrade(&view);
         client.cache_names(Box::new(move |what| {
             let dropped = OptionFuture::from(weak.upgrade().map(|view| view.invalidate(what)));
@@ -97,14 +90,6 @@ impl KernelView {
         &self.inodes
     }
 
-    pub fn names(&self) -> &KnownNames {
-        &self.names
-    }
-
-    pub fn set_ids(&self) -> &SetIds {
-        &self.set_ids
-    }
-
     pub fn moved_names(&self) -> &MovedNames {
         &self.moved_names
     }
@@ -113,21 +98,13 @@ impl KernelView {
         &self.repeated_getattr
     }
 
-    pub fn acls(&self) -> Option<&Acls> {
-        self.acls.as_ref()
-    }
-
-    /// The kernel has forgotten so many answers with an inode.
-    pub fn forget(&self, id: FileId, answers: u64) {
-        self.inodes.forget(id, answers);
-        self.names.forget(id, || id == self.root || self.inodes.contains(id));
-        self.set_ids.forget(id);
-        self.acls.iter().for_each(|acls| acls.forget(id));
+    pub fn has_acls(&self) -> bool {
+        self.has_acls
     }
 
     /// The permission bits of a new inode. If it inherits an access control list, that applies in place of the umask.
     pub fn new_mode(&self, parent: FileId, mode: u32, umask: u32) -> u32 {
-        let inherits = self.acls.as_ref().is_some_and(|acls| acls.are_inherited(parent));
+        let inherits = self.has_acls && !self.inodes.lacks_acl(parent, ACL_XATTRS[1]);
         if inherits { mode & 0o7777 } else { mode & !umask & 0o7777 }
     }
 }

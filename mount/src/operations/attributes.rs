@@ -22,7 +22,7 @@ impl Mount {
         // `chown` to -1 and -1 changes no owner, but removes the bits, too. It arrives as a change of
         // nothing.
         if changes.uid.is_some() || changes.gid.is_some() || size.is_none() && changes.is_nothing() {
-            changes.mode = changes.mode.or_else(|| self.view.set_ids().mode_without_set_ids(id));
+            changes.mode = changes.mode.or_else(|| self.view.inodes().mode_without_set_ids(id));
         }
         let mut guard = None;
         if size.is_some() {
@@ -76,7 +76,7 @@ impl Mount {
 
     /// Removes a file's set-id bits before a write or truncation by a program that has no right to keep them.
     pub(super) async fn clear_set_ids(&self, id: FileId, has_right: bool) -> Outcome<()> {
-        if let Some(left) = self.view.set_ids().mode_without_set_ids(id)
+        if let Some(left) = self.view.inodes().mode_without_set_ids(id)
             && !has_right
         {
             self.pending.send_deferred(id).await;
@@ -85,7 +85,7 @@ impl Mount {
                 let _guard = self.pending.at_masters(&[], &[id]).await?;
                 while_wanted(self.client.change(inode_path(id), changes)).await?;
             }
-            self.view.set_ids().record_mode(id, left);
+            self.view.inodes().record_mode(id, left);
             // After a write past its pages, the kernel would keep the mode.
             self.view.drop_attr_of_open(id);
         }

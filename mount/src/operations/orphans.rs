@@ -27,7 +27,7 @@ impl Mount {
         loop {
             tokio::time::sleep(EXTEND_EVERY).await;
             let mut files = self.handles.files();
-            files.extend(self.view.names().unnamed_files());
+            files.extend(self.view.inodes().unnamed_files());
             files.sort();
             files.dedup();
             if let Err(error) = self.client.hold(&files).await {
@@ -40,7 +40,7 @@ impl Mount {
         let mut after = FileId(0);
         loop {
             tokio::time::sleep(EXTEND_EVERY).await;
-            let inodes = self.view.names().named_files(after, CHECKED_MAX);
+            let inodes = self.view.inodes().named_files(after, CHECKED_MAX);
             after = inodes.get(CHECKED_MAX - 1).copied().unwrap_or(FileId(0));
             // Snapshots never change. With write-behind, a new file has no name at the masters for a moment.
             let may_be_deleted =
@@ -48,7 +48,7 @@ impl Mount {
             let files: Vec<FileId> = inodes.into_iter().filter(may_be_deleted).collect();
             // After an error, these files are checked in their next turn.
             for file in self.client.orphans_among(&files).await.unwrap_or_default() {
-                for (directory, name) in self.view.names().of(file) {
+                for (directory, name) in self.view.inodes().names_of(file) {
                     self.view.drop_name(directory, name).await;
                 }
             }

@@ -50,7 +50,7 @@ impl Mount {
         let writing = if is_write_back { None } else { self.view.begin_write(id, end, path) };
         let can_overwrite = path == WritePath::Direct && !appends;
         let must_wait = can_overwrite && self.view.has_pages_from(id, offset)
-            || !has_right && self.view.set_ids().mode_without_set_ids(id).is_some();
+            || !has_right && self.view.inodes().mode_without_set_ids(id).is_some();
         let ungathered = match if must_wait { Gathered::Not } else { self.gather(id, offset, data, flags) } {
             Gathered::Taken => return Some(Either::Left(writing?.written()?.map(Ok))),
             Gathered::Full => None,

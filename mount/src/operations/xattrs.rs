@@ -61,8 +61,8 @@ impl Mount {
         self.pending.send_deferred(id).await;
         let _guard = self.pending.at_masters(&[], &[id]).await?;
         while_wanted(self.client.set_xattr(inode_path(id), name, value, exists)).await?;
-        if let Some(acls) = self.view.acls().filter(|_| value.is_some()) {
-            acls.set(id, name);
+        if value.is_some() {
+            self.view.inodes().record_xattr(id, name);
         }
         Ok(())
     }
@@ -98,7 +98,7 @@ impl Mount {
     /// `cp -a` and `rsync -A` give each new file an access control list that says no more than permission bits. Changes
     /// the mode instead, which can be deferred. Returns `false` if the masters have to take the list.
     async fn set_mode_for_acl(&self, id: FileId, name: &[u8], value: &[u8], thread: u32) -> Outcome<bool> {
-        let has_none = self.view.acls().is_some_and(|acls| name == ACL_XATTRS[0] && acls.lacks(id, name));
+        let has_none = name == ACL_XATTRS[0] && self.view.inodes().lacks_acl(id, name);
         let Some(acl) = Acl::parse(value).filter(|acl| has_none && !acl.names_others()) else {
             return Ok(false);
         };

@@ -1,8 +1,22 @@
-//! The inodes that the kernel knows, or will know when an answer reaches it, and what it knows of those that are files.
+//! The inodes that the kernel knows, or will know when an answer reaches it, and what it knows of each.
+//!
+//! - **Names**, as far as this mount's answers tell. The kernel drops names without saying so, so some of
+//!   these may be gone already.
+//! - **Set-id bits.** With `FUSE_HANDLE_KILLPRIV_V2`, the mount has to remove them when a file is written,
+//!   truncated or given to another owner. In return, the kernel does not ask for the file's capabilities
+//!   before each write. If another machine has set such a bit while the file was open here, it can stay.
+//! - **Access control lists.** The kernel asks for one each time that it checks the permissions of anybody
+//!   but the owner, and hardly any inode has one. So the mount answers from the attributes that it has sent.
 
+use crate::kernel::EntryName;
 use client::file_view::FileView;
+use client::{Attr, FileKind};
 use common::FileId;
-use std::collections::HashMap;
+use common::wire::client_master::{ACL_XATTRS, DESCRIBED, OVERWRITING};
+use fuser::{FileAttr, FileType};
+use std::collections::{BTreeSet, HashMap};
+use std::ops::Bound;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 /// Whoever holds it may notify the kernel of changes that others have made to a file.
@@ -10,7 +24,20 @@ pub type Turn = Arc<tokio::sync::Mutex<()>>;
 
 /// An inode stays until the kernel has forgotten it, and has released its handles.
 #[derive(Default)]
-pub struct KernelInodes(Mutex<HashMap<u64, Inode>>);
+pub struct KernelInodes {
+    table: Mutex<Table>,
+    /// How many inodes have set-id bits to remove. It is mostly 0, and then writes need not take the lock.
+    set_id_files: AtomicUsize,
+}
+
+#[derive(Default)]
+struct Table {
+    inodes: HashMap<FileId, Inode>,
+    names: HashMap<Arc<EntryName>, FileId>,
+    /// The regular files with a name, and those that the kernel keeps although they have lost the last one.
+    named: BTreeSet<FileId>,
+    unnamed: BTreeSet<FileId>,
+}
 
 #[derive(Default)]
 struct Inode {
@@ -19,22 +46,66 @@ struct Inode {
     view: Option<Box<FileView>>,
     /// For an open file.
     turn: Option<Turn>,
+    names: Vec<Arc<EntryName>>,
+    /// The last attributes, unless it is a regular file.
+    attr: Option<Box<FileAttr>>,
+    /// The mode without set-id bits, if there are any to remove.
+    cleared_mode: Option<u32>,
+    /// A bit for each of `ACL_XATTRS` that it has, as in `Attr::device`.
+    acls: u32,
 }
 
-impl Inode {
-    fn is_open(&self) -> bool {
-        self.view.as_ref().is_some_and(|view| view.is_open())
+/// The mode of a file after a write by a program without `CAP_FSETID`, or after a change of its owner; none
+/// if there is no bit to remove. The set-group-ID bit stays if the group may not execute the file: it once
+/// meant mandatory locks.
+fn cleared_mode(mode: u32) -> Option<u32> {
+    let group = if mode & libc::S_IXGRP != 0 { libc::S_ISGID } else { 0 };
+    let left = mode & !(libc::S_ISUID | group);
+    (left != mode).then_some(left)
+}
+
+fn acl_bit(name: &[u8]) -> u32 {
+    ACL_XATTRS.iter().position(|known| *known == name).map_or(0, |at| 1 << at)
+}
+
+impl Table {
+    fn add_name(&mut self, place: &EntryName, id: FileId) {
+        if self.names.get(place) == Some(&id) {
+            return;
+        }
+        self.remove_name(place);
+        let Some(inode) = self.inodes.get_mut(&id) else { return };
+        if inode.attr.is_none() {
+            self.unnamed.remove(&id);
+            self.named.insert(id);
+        } else if inode.attr.as_ref().is_some_and(|attr| attr.kind == FileType::Directory) {
+            // The kernel moves a directory that it finds under another name.
+            inode.names.drain(..).for_each(|old| _ = self.names.remove(&old));
+        }
+        let place = Arc::new(place.clone());
+        inode.names.push(place.clone());
+        self.names.insert(place, id);
+    }
+
+    fn remove_name(&mut self, place: &EntryName) -> Option<FileId> {
+        let (place, id) = self.names.remove_entry(place)?;
+        let inode = self.inodes.get_mut(&id).expect("names go with their inode");
+        inode.names.retain(|name| !Arc::ptr_eq(name, &place));
+        if inode.names.is_empty() && self.named.remove(&id) {
+            self.unnamed.insert(id);
+        }
+        Some(id)
     }
 }
 
 impl KernelInodes {
-    fn all(&self) -> MutexGuard<'_, HashMap<u64, Inode>> {
-        self.0.lock().expect("never poisoned")
+    fn table(&self) -> MutexGuard<'_, Table> {
+        self.table.lock().expect("never poisoned")
     }
 
     /// The kernel is about to get an answer with this inode.
-    pub fn tell(&self, id: FileId) {
-        self.all().entry(id.0).or_default().answers += 1;
+    pub fn count_answer(&self, id: FileId) {
+        self.table().inodes.entry(id).or_default().answers += 1;
     }
 
     /// The kernel has forgotten so many of these answers.
@@ -42,25 +113,30 @@ impl KernelInodes {
         self.release(id, |inode| inode.answers = inode.answers.saturating_sub(answers));
     }
 
-    /// Whether the kernel can know an inode, now or soon. The mounted directory is in no answer, and is not listed here.
+    /// Whether the kernel can know an inode, now or soon.
     pub fn contains(&self, id: FileId) -> bool {
-        self.all().get(&id.0).is_some_and(|inode| inode.answers > 0)
+        self.table().inodes.get(&id).is_some_and(|inode| inode.answers > 0)
     }
 
     /// Uses the view of a file, if the kernel knows it.
     pub fn view<T>(&self, id: FileId, how: impl FnOnce(&mut FileView) -> T) -> Option<T> {
-        self.all().get_mut(&id.0)?.view.as_deref_mut().map(how)
+        self.table().inodes.get_mut(&id)?.view.as_deref_mut().map(how)
     }
 
-    /// The same for a file that the kernel gets with this length if it does not know it yet. Call `tell` first.
+    /// The same for a file that the kernel gets with this length if it does not know it yet. Call `count_answer` first.
     pub fn view_or_new<T>(&self, id: FileId, length: u64, how: impl FnOnce(&mut FileView) -> T) -> Option<T> {
-        Some(how(self.all().get_mut(&id.0)?.view.get_or_insert_with(|| Box::new(FileView::new(length)))))
+        Some(how(self
+            .table()
+            .inodes
+            .get_mut(&id)?
+            .view
+            .get_or_insert_with(|| Box::new(FileView::new(length)))))
     }
 
     /// A program opens a file. If it has just created it, the kernel will get it with this length.
     pub fn add_handle(&self, id: FileId, length: u64) {
-        let mut inodes = self.all();
-        let inode = inodes.entry(id.0).or_default();
+        let mut table = self.table();
+        let inode = table.inodes.entry(id).or_default();
         inode.view.get_or_insert_with(|| Box::new(FileView::new(length))).add_handle();
         inode.turn.get_or_insert_default();
     }
@@ -71,41 +147,126 @@ impl KernelInodes {
 
     /// The turn of a file, if it is open.
     pub fn turn(&self, id: FileId) -> Option<Turn> {
-        self.all().get(&id.0)?.turn.clone()
+        self.table().inodes.get(&id)?.turn.clone()
     }
 
+    /// Takes a reference away from an inode, and removes what no other one keeps.
     fn release(&self, id: FileId, how: impl FnOnce(&mut Inode)) {
-        let mut inodes = self.all();
-        let Some(inode) = inodes.get_mut(&id.0) else { return };
+        let table = &mut *self.table();
+        let Some(inode) = table.inodes.get_mut(&id) else { return };
         how(inode);
-        if inode.is_open() {
+        if inode.answers == 0 {
+            inode.names.drain(..).for_each(|name| _ = table.names.remove(&name));
+            table.named.remove(&id);
+            table.unnamed.remove(&id);
+        }
+        if inode.view.as_ref().is_some_and(|view| view.is_open()) {
             return;
         }
         // A turn that somebody holds must be the one of the next handle, too.
         inode.turn.take_if(|turn| Arc::strong_count(turn) == 1);
         if inode.answers == 0 {
-            inodes.remove(&id.0);
+            self.set_mode(inode, 0);
+            table.inodes.remove(&id);
         }
+    }
+
+    /// The kernel gets a name, and the attributes of its inode. Call `count_answer` first.
+    pub fn record_name(&self, place: &EntryName, id: FileId, attr: &FileAttr) {
+        let mut table = self.table();
+        let Some(inode) = table.inodes.get_mut(&id) else { return };
+        inode.attr = (attr.kind != FileType::RegularFile).then(|| Box::new(*attr));
+        table.add_name(place, id);
+    }
+
+    /// The kernel gets attributes without a name.
+    pub fn record_attr(&self, id: FileId, attr: &FileAttr) {
+        if let Some(last) = self.table().inodes.get_mut(&id).and_then(|inode| inode.attr.as_mut()) {
+            **last = *attr;
+        }
+    }
+
+    /// The kernel drops a name.
+    pub fn remove_name(&self, place: &EntryName) {
+        self.table().remove_name(place);
+    }
+
+    /// The kernel moves a name onto another one, or exchanges the two.
+    pub fn rename(&self, old: &EntryName, new: &EntryName, exchanges: bool) {
+        let mut table = self.table();
+        let (moved, other) = (table.remove_name(old), table.remove_name(new));
+        moved.into_iter().for_each(|id| table.add_name(new, id));
+        other.filter(|_| exchanges).into_iter().for_each(|id| table.add_name(old, id));
+    }
+
+    pub fn names_of(&self, id: FileId) -> Vec<EntryName> {
+        self.table()
+            .inodes
+            .get(&id)
+            .iter()
+            .flat_map(|inode| &inode.names)
+            .map(|name| (**name).clone())
+            .collect()
+    }
+
+    /// The last attributes of an inode that is no regular file.
+    pub fn last_attr(&self, id: FileId) -> Option<FileAttr> {
+        self.table().inodes.get(&id)?.attr.as_deref().copied()
+    }
+
+    /// The regular files that the kernel keeps without a name.
+    pub fn unnamed_files(&self) -> Vec<FileId> {
+        self.table().unnamed.iter().copied().collect()
+    }
+
+    /// Up to `limit` regular files with a name, in the order of their ids and after this one.
+    pub fn named_files(&self, after: FileId, limit: usize) -> Vec<FileId> {
+        self.table().named.range((Bound::Excluded(after), Bound::Unbounded)).take(limit).copied().collect()
+    }
+
+    /// The kernel gets the mode in these attributes, and learns from them which lists there are.
+    pub fn record_rights(&self, attr: &Attr) {
+        let mut table = self.table();
+        let Some(inode) = table.inodes.get_mut(&attr.file) else { return };
+        if attr.kind != FileKind::Directory {
+            self.set_mode(inode, attr.mode);
+        }
+        let acls = attr.device & !(OVERWRITING | DESCRIBED);
+        if acls == 0 || matches!(attr.kind, FileKind::File | FileKind::Directory) {
+            inode.acls = acls;
+        }
+    }
+
+    /// The mount has changed the mode of a file by itself.
+    pub fn record_mode(&self, id: FileId, mode: u32) {
+        self.table().inodes.get_mut(&id).into_iter().for_each(|inode| self.set_mode(inode, mode));
+    }
+
+    fn set_mode(&self, inode: &mut Inode, mode: u32) {
+        match (std::mem::replace(&mut inode.cleared_mode, cleared_mode(mode)), inode.cleared_mode) {
+            (None, Some(_)) => _ = self.set_id_files.fetch_add(1, Ordering::Release),
+            (Some(_), None) => _ = self.set_id_files.fetch_sub(1, Ordering::Release),
+            _ => {}
+        }
+    }
+
+    /// The mode that remains after the set-id bits are removed; none if there is nothing to remove.
+    pub fn mode_without_set_ids(&self, id: FileId) -> Option<u32> {
+        let may_have_any = self.set_id_files.load(Ordering::Acquire) > 0;
+        may_have_any.then(|| self.table().inodes.get(&id)?.cleared_mode)?
+    }
+
+    /// An extended attribute was set. The kernel can ask for it before it gets new attributes.
+    pub fn record_xattr(&self, id: FileId, name: &[u8]) {
+        self.table().inodes.entry(id).and_modify(|inode| inode.acls |= acl_bit(name));
+    }
+
+    /// Whether this is the extended attribute of a list that an inode does not have.
+    pub fn lacks_acl(&self, id: FileId, name: &[u8]) -> bool {
+        let bit = acl_bit(name);
+        bit != 0 && self.table().inodes.get(&id).is_none_or(|inode| inode.acls & bit == 0)
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_view_stays_while_the_kernel_knows_the_file_or_has_it_open() {
-        let (inodes, id) = (KernelInodes::default(), FileId(7));
-        let length = || inodes.view(id, |view| view.length());
-        inodes.add_handle(id, 5);
-        inodes.tell(id);
-        assert_eq!(inodes.view_or_new(id, 9, |view| view.length()), Some(5));
-        inodes.forget(id, 1);
-        assert_eq!((length(), inodes.contains(id)), (Some(5), false));
-        inodes.tell(id);
-        inodes.remove_handle(id, false);
-        assert_eq!((length(), inodes.turn(id).is_some()), (Some(5), false));
-        inodes.forget(id, 1);
-        assert!(inodes.all().is_empty());
-    }
-}
+mod tests;

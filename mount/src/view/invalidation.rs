@@ -65,7 +65,7 @@ impl KernelView {
             let Some(kernel) = view.kernel.get() else { return };
             for (inode, on_its_way) in inodes {
                 while !kernel.drop_attr(view.ino(inode))
-                    && (inode == view.root || view.inodes.contains(inode))
+                    && view.inodes.contains(inode)
                     && boot_time() < on_its_way
                 {
                     std::thread::sleep(LOOK_AGAIN);
@@ -107,7 +107,7 @@ impl KernelView {
     /// Has the kernel drop a name that leads elsewhere now. It waits for the lock of the directory, also if this is cancelled.
     pub async fn drop_name(&self, directory: FileId, name: Vec<u8>) {
         let (place, directory) = ((directory, name), self.ino(directory));
-        self.names.remove(&place);
+        self.inodes.remove_name(&place);
         self.notify_kernel(move |kernel| kernel.inval_entry(directory, OsStr::from_bytes(&place.1))).await;
     }
 

@@ -39,12 +39,7 @@ impl KernelView {
         if stat.attr.kind == FileKind::File {
             self.handles.early_reads().check(&stat.attr);
         }
-        if stat.attr.kind != FileKind::Directory {
-            self.set_ids.record_mode(stat.attr.file, stat.attr.mode);
-        }
-        if let Some(acls) = &self.acls {
-            acls.record_sent(&stat.attr);
-        }
+        self.inodes.record_rights(&stat.attr);
         let stat = self.with_kernel_length(stat.clone());
         (FileAttr { ino: self.ino(stat.attr.file), ..file_attr(&stat.attr) }, self.ttls(place, &stat))
     }
@@ -91,9 +86,9 @@ impl KernelView {
         caller: (u32, Instant),
     ) {
         let began = Instant::now();
-        self.inodes.tell(stat.attr.file);
+        self.inodes.count_answer(stat.attr.file);
         let (attr, ttls) = self.answer(Some(&place), stat);
-        self.names.tell(&place, stat.attr.file, &attr);
+        self.inodes.record_name(&place, stat.attr.file, &attr);
         if ttls.attr.is_zero() && stat.read_ns > 0 {
             self.repeated_getattr.record(caller, stat.clone());
         }
@@ -111,9 +106,9 @@ impl KernelView {
         caller: (u32, Instant),
     ) {
         let (began, stat) = (Instant::now(), self.made(place.clone(), attr).aged(Age::Fresh(asked)));
-        self.inodes.tell(stat.attr.file);
+        self.inodes.count_answer(stat.attr.file);
         let (attr, ttls) = self.answer(Some(&place), &stat);
-        self.names.tell(&place, stat.attr.file, &attr);
+        self.inodes.record_name(&place, stat.attr.file, &attr);
         let time = ttls.name.min(ttls.attr);
         if time.is_zero() {
             self.repeated_getattr.record(caller, stat.clone());
@@ -128,7 +123,7 @@ impl KernelView {
             self.root_attr.lock().expect("never poisoned").clone_from(&stat.attr);
         }
         let (began, (attr, ttls)) = (Instant::now(), self.answer(None, stat));
-        self.names.tell_attr(stat.attr.file, &attr);
+        self.inodes.record_attr(stat.attr.file, &attr);
         reply.attr(&ttls.attr, &attr);
         self.expire_late(began, None, Some(&stat.attr));
     }
@@ -139,7 +134,7 @@ impl KernelView {
             Ok(stat) => self.reply_attr(reply, &stat),
             // Without a name, the masters keep only regular files. Other inodes keep their last attributes here.
             Err(Errno::ESTALE)
-                if let Some(last) = self.names.last_attr(id).filter(|_| id.snapshot_and_file().0 == 0) =>
+                if let Some(last) = self.inodes.last_attr(id).filter(|_| id.snapshot_and_file().0 == 0) =>
             {
                 reply.attr(&Duration::ZERO, &FileAttr { nlink: 0, ..last });
             }
@@ -193,7 +188,7 @@ impl KernelView {
 
     /// Answers the kernel that a name does not exist.
     fn reply_absent(self: &Arc<Self>, reply: ReplyEntry, place: EntryName) {
-        self.names.remove(&place);
+        self.inodes.remove_name(&place);
         let began = Instant::now();
         let time = duration(self.client.kernel_times(Some((place.0, &place.1)), None, 0).name);
         if time.is_zero() || !drops_absent_names() {
@@ -206,7 +201,7 @@ impl KernelView {
 
     /// The kernel drops a name, since a program has removed it.
     pub fn on_removed(&self, place: &EntryName) {
-        self.names.remove(place);
+        self.inodes.remove_name(place);
         self.client.has_removed(place);
     }
 
@@ -221,7 +216,7 @@ impl KernelView {
         // No invalidation would arrive for such a name.
         let must_expire = |from, to: &EntryName| self.client.has_moved(from, to) && !self.pending.holds(to.0);
         let (expires_new, expires_old) = (must_expire(&old, &new), exchanges && must_expire(&new, &old));
-        self.names.rename(&old, &new, exchanges);
+        self.inodes.rename(&old, &new, exchanges);
         reply.ok();
         if expires_new {
             self.expire_name(new.0, new.1, moved.is_some_and(|moved| moved.kind == FileKind::Directory))
@@ -239,7 +234,7 @@ impl KernelView {
         offset: u64,
     ) -> impl Iterator<Item = (u64, INodeNo, &'static str)> + use<> {
         // The mounted directory is its own parent, as on other file systems.
-        let parent = self.names.of(id).pop().map_or(id, |(parent, _)| parent);
+        let parent = self.inodes.names_of(id).pop().map_or(id, |(parent, _)| parent);
         [(1, self.ino(id), "."), (2, self.ino(parent), "..")].into_iter().skip(offset as usize)
     }
 
@@ -254,7 +249,7 @@ impl KernelView {
         let (mut fitted, mut sent) = (0, vec![]);
         for Listed { next, name, stat, is_current } in entries {
             let (place, id) = ((directory, name), stat.attr.file);
-            self.inodes.tell(id);
+            self.inodes.count_answer(id);
             let (attr, ttls) = match is_current {
                 true => self.answer(stat.is_exact.then_some(&place), &stat),
                 false => (rejected_attr(&stat.attr), Ttls::default()),
@@ -266,7 +261,7 @@ impl KernelView {
             }
             fitted += 1;
             if is_current {
-                self.names.tell(&place, id, &attr);
+                self.inodes.record_name(&place, id, &attr);
                 sent.push((place, stat.attr));
             }
         }

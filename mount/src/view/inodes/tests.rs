@@ -1,0 +1,122 @@
+use super::*;
+use crate::kernel::attr::{ATTR, dot_attr};
+use fuser::INodeNo;
+
+#[test]
+fn a_view_stays_while_the_kernel_knows_the_file_or_has_it_open() {
+    let (inodes, id) = (KernelInodes::default(), FileId(7));
+    let length = || inodes.view(id, |view| view.length());
+    inodes.add_handle(id, 5);
+    inodes.count_answer(id);
+    assert_eq!(inodes.view_or_new(id, 9, |view| view.length()), Some(5));
+    inodes.forget(id, 1);
+    assert_eq!((length(), inodes.contains(id)), (Some(5), false));
+    inodes.count_answer(id);
+    inodes.remove_handle(id, false);
+    assert_eq!((length(), inodes.turn(id).is_some()), (Some(5), false));
+    inodes.forget(id, 1);
+    assert!(inodes.table().inodes.is_empty());
+}
+
+fn place(directory: u64, name: &str) -> EntryName {
+    (FileId(directory), name.into())
+}
+
+fn file(id: u64) -> FileAttr {
+    FileAttr { kind: FileType::RegularFile, ..dot_attr(INodeNo(id)) }
+}
+
+#[test]
+fn a_file_is_unnamed_from_the_loss_of_its_last_name_until_it_is_forgotten() {
+    let known = KernelInodes::default();
+    for (name, id) in [("a", 7), ("b", 7), ("new", 8), ("other", 9)] {
+        known.count_answer(FileId(id));
+        known.record_name(&place(1, name), FileId(id), &file(id));
+    }
+    known.remove_name(&place(1, "a"));
+    known.rename(&place(1, "new"), &place(1, "other"), true);
+    assert_eq!(known.unnamed_files(), []);
+    assert_eq!(known.names_of(FileId(9)), [place(1, "new")]);
+    known.rename(&place(1, "other"), &place(1, "b"), false);
+    known.count_answer(FileId(10));
+    known.record_name(&place(1, "new"), FileId(10), &file(10));
+    assert_eq!(known.unnamed_files(), [FileId(7), FileId(9)]);
+    assert_eq!(known.named_files(FileId(0), 9), [FileId(8), FileId(10)]);
+    assert_eq!(known.named_files(FileId(8), 9), [FileId(10)]);
+    known.forget(FileId(7), 1);
+    assert_eq!(known.unnamed_files().len(), 2);
+    (7..=10).for_each(|id| known.forget(FileId(id), 1));
+    let state = known.table();
+    assert!(
+        state.names.is_empty()
+            && state.inodes.is_empty()
+            && state.unnamed.is_empty()
+            && state.named.is_empty()
+    );
+}
+
+#[test]
+fn a_directory_has_one_name() {
+    let (known, id) = (KernelInodes::default(), FileId(7));
+    known.count_answer(id);
+    known.record_name(&place(1, "d"), id, &dot_attr(INodeNo(7)));
+    known.record_name(&place(2, "d"), id, &dot_attr(INodeNo(7)));
+    assert_eq!(known.names_of(id), [place(2, "d")]);
+    known.remove_name(&place(2, "d"));
+    assert_eq!((known.names_of(id), known.unnamed_files()), (vec![], vec![]));
+    assert!(known.last_attr(id).is_some());
+}
+
+#[test]
+fn a_file_loses_the_bits_that_the_kernel_was_told_last() {
+    let (ids, file) = (KernelInodes::default(), FileId(7));
+    ids.count_answer(file);
+    assert_eq!(ids.mode_without_set_ids(file), None);
+    ids.record_mode(file, 0o6755);
+    assert_eq!((ids.mode_without_set_ids(file), ids.mode_without_set_ids(FileId(8))), (Some(0o755), None));
+    ids.record_mode(file, 0o6745);
+    assert_eq!(
+        ids.mode_without_set_ids(file),
+        Some(0o2745),
+        "without group execute, the bit means mandatory locks"
+    );
+    ids.record_mode(file, 0o2745);
+    assert_eq!(ids.mode_without_set_ids(file), None);
+}
+
+#[test]
+fn a_file_that_was_looked_up_again_before_it_was_let_go_loses_its_bits() {
+    let (inodes, attr) = (KernelInodes::default(), Attr { mode: 0o4755, ..ATTR });
+    for _ in 0..2 {
+        inodes.count_answer(attr.file);
+        inodes.record_rights(&attr);
+    }
+    inodes.forget(attr.file, 1);
+    assert_eq!(inodes.mode_without_set_ids(attr.file), Some(0o755));
+    inodes.forget(attr.file, 1);
+    assert_eq!((inodes.mode_without_set_ids(attr.file), inodes.set_id_files.into_inner()), (None, 0));
+}
+
+#[test]
+fn only_inodes_with_lists_are_asked_for() {
+    let (inodes, file) = (KernelInodes::default(), ATTR.file);
+    let [access, default] = ACL_XATTRS;
+    let lacks = |name| inodes.lacks_acl(file, name);
+    inodes.count_answer(file);
+    assert!(lacks(access) && !lacks(b"user.a"));
+    inodes.record_xattr(file, access);
+    assert!(!lacks(access) && lacks(default));
+    inodes.record_rights(&Attr { device: 2, ..ATTR });
+    assert!(lacks(access) && !lacks(default));
+    inodes.record_rights(&ATTR);
+    assert!(lacks(default));
+    inodes.record_rights(&Attr { device: 2, kind: FileKind::BlockDevice, ..ATTR });
+    assert!(lacks(default), "that is the number of a device");
+    inodes.record_xattr(file, access);
+    for other in (100..200).map(FileId) {
+        inodes.count_answer(other);
+        inodes.record_xattr(other, access);
+        inodes.forget(other, 1);
+    }
+    assert!(!lacks(access) && inodes.table().inodes.len() == 1);
+}
