@@ -7,7 +7,7 @@
 //!
 //! This module may import `pending` and `kernel`.
 
-use crate::kernel::errno::Outcome;
+use crate::kernel::Outcome;
 use crate::pending::Pending;
 use client::{Client, DirEntry};
 use common::FileId;

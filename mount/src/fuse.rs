@@ -1,5 +1,5 @@
-//! Receives the kernel's requests, translates them into operations of `Mount`, and answers with the results. It has no state
-//! of files or names, and sends nothing to a server itself. It may import all other folders.
+//! Receives the kernel's requests, translates them into operations of `Mount`, and answers with the results.
+//! It has no state of files or names, and sends nothing to a server itself. It may import all other folders.
 
 mod call;
 pub(crate) mod metrics;
@@ -7,17 +7,16 @@ mod read_dispatch;
 mod settings;
 
 use crate::Options;
-use crate::kernel::EntryName;
 use crate::kernel::attr::{KernelAttr, dot_attr, exact_nanos, file_type, kind_of};
-use crate::kernel::errno::Errno;
 use crate::kernel::identity::{IDENTITY_XATTR, Identity};
-use crate::kernel::process::{CallingProcess, LockKind};
+use crate::kernel::{CallingProcess, EntryName, Errno, LockKind};
 use crate::locks::table::LockRequest;
 use crate::operations::Mount;
 use crate::operations::names::NewInode;
 use crate::operations::writes::WriteRequest;
 use crate::view::KernelView;
-use call::{Call, reply_empty, reply_xattr};
+use crate::view::replies::EntryRequest;
+use call::{Call, Reply};
 use client::file_view::{Age, FileView, WritePath};
 use client::{Changes, FileKind, Owner, SetTime, boot_time};
 use common::LockRange;
@@ -28,7 +27,7 @@ use fuser::{
     ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite,
     ReplyXattr, Request, TimeOrNow, WriteFlags,
 };
-use metrics::{Op, Requests, TimedReply, Timing};
+use metrics::{Op, Requests, Timing};
 use read_dispatch::{ReadRequest, Reads};
 use settings::Settings;
 use std::ffi::OsStr;
@@ -86,6 +85,14 @@ fn set_time(time: Option<TimeOrNow>) -> Option<SetTime> {
     }
 }
 
+fn reply_xattr(reply: ReplyXattr, size: u32, value: &[u8]) {
+    match size as usize {
+        0 => reply.size(value.len() as u32),
+        size if size < value.len() => reply.fail(Errno::ERANGE),
+        _ => reply.data(value),
+    }
+}
+
 impl Dispatcher {
     /// Must be called within a runtime, which carries out what has to wait.
     pub fn new(mount: Arc<Mount>, identity: Identity, options: &Options) -> io::Result<Dispatcher> {
@@ -130,16 +137,14 @@ impl Filesystem for Dispatcher {
     }
 
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let (call, place) = (self.call(req, Op::Lookup), self.place(parent, name));
-        let (thread, asked) = (req.pid(), (req.pid(), Instant::now()));
-        if let Some(found) = self.mount.known_name(&place, thread) {
-            return self.view.reply_found(reply, place, found, asked);
+        let call = self.call(req, Op::Lookup);
+        let request = EntryRequest::new(self.place(parent, name), call.caller);
+        if let Some(found) = self.mount.known_name(&request) {
+            return self.view.reply_found(reply, &request, found);
         }
-        let name = place.clone();
-        call.run(
-            async move |mount| mount.lookup(name, thread).await,
-            move |view, found| view.reply_found(reply, place, found, asked),
-        );
+        let wanted = request.clone();
+        let found = call.run(async move |mount| mount.lookup(wanted).await);
+        call.spawn(async move |mount| mount.view().reply_found(reply, &request, found.await));
     }
 
     fn forget(&self, _req: &Request, ino: INodeNo, nlookup: u64) {
@@ -151,8 +156,7 @@ impl Filesystem for Dispatcher {
         if let Some(stat) = self.mount.known_attr(id, req.pid()) {
             return self.view.reply_attr(reply, &stat);
         }
-        let mount = self.mount.clone();
-        let found = call.caller.finish(async move { mount.stat_for_kernel(id).await }, drop);
+        let found = call.run(async move |mount| mount.stat_for_kernel(id).await);
         call.spawn(async move |mount| {
             let found = match ino {
                 INodeNo::ROOT => timeout(ROOT_WAIT, found).await.unwrap_or(Err(Errno::EIO)),
@@ -186,21 +190,15 @@ impl Filesystem for Dispatcher {
             return reply.error(fuser::Errno::EINVAL);
         };
         let (changes, thread, began) = (Changes { mode, uid, gid, atime, mtime }, req.pid(), boot_time());
-        call.run(
-            async move |mount| mount.set_attr(id, size, changes, !kill_suid_gid, thread).await,
-            move |view, set| view.reply_changed(reply, id, size, began, set),
-        );
+        let set =
+            call.run(async move |mount| mount.set_attr(id, size, changes, !kill_suid_gid, thread).await);
+        call.spawn(async move |mount| mount.view().reply_changed(reply, id, size, began, set.await));
     }
 
     fn readlink(&self, req: &Request, ino: INodeNo, reply: ReplyData) {
         let (call, id) = (self.call(req, Op::Readlink), self.view.id(ino));
-        call.run(
-            async move |mount| mount.link_target(id).await,
-            |_, target| match target {
-                Ok(target) => reply.data(&target),
-                Err(e) => reply.error(e.into()),
-            },
-        );
+        let target = call.run(async move |mount| mount.link_target(id).await);
+        call.answer(reply, target, |reply, _, target| reply.data(&target));
     }
 
     fn mknod(
@@ -273,10 +271,10 @@ impl Filesystem for Dispatcher {
         _maker: Option<fuser::Owner>,
         reply: ReplyEmpty,
     ) {
-        let (call, mount, user) = (self.call(req, Op::Rename), self.mount.clone(), user(req));
+        let (call, user) = (self.call(req, Op::Rename), user(req));
         let places = (self.place(parent, name), self.place(newparent, newname));
         let ((old, new), exchanges) = (places.clone(), flags.contains(RenameFlags::RENAME_EXCHANGE));
-        let renamed = call.caller.finish(async move { mount.rename(old, new, flags, user).await }, drop);
+        let renamed = call.run(async move |mount| mount.rename(old, new, flags, user).await);
         call.spawn(async move |mount| match renamed.await {
             Ok(moved) => mount.view().reply_renamed(reply, places, exchanges, moved).await,
             Err(e) => reply.error(e.into()),
@@ -285,25 +283,19 @@ impl Filesystem for Dispatcher {
 
     fn link(&self, req: &Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
         let (call, id, place) = (self.call(req, Op::Link), self.view.id(ino), self.place(newparent, newname));
-        let (name, asked, age) = (place.clone(), (req.pid(), Instant::now()), Age::Fresh(boot_time()));
-        call.run(
-            async move |mount| mount.link(id, name).await,
-            move |view, linked| match linked {
-                // The kernel would keep attributes from here although others have changed them since.
-                Ok(attr) => view.reply_entry(reply, place, &KernelAttr::exact(attr, 0).aged(age), asked),
-                Err(e) => reply.error(e.into()),
-            },
-        );
+        let (request, age) = (EntryRequest::new(place.clone(), call.caller), Age::Fresh(boot_time()));
+        // The kernel would keep attributes from here although others have changed them since.
+        let stat =
+            call.run(async move |mount| Ok(KernelAttr::exact(mount.link(id, place).await?, 0).aged(age)));
+        call.answer(reply, stat, move |reply, view, stat| view.reply_entry(reply, &request, &stat));
     }
 
     fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
         let (call, id) = (self.call(req, Op::Open), self.view.id(ino));
-        let (handle, caller) = (self.mount.handles().new_handle(flags.0), call.caller);
-        let open_flags = self.settings.open_flags(flags.0);
-        call.spawn(async move |mount| match mount.open(id, handle, flags.0, caller).await {
-            Ok(()) => reply.opened(handle, open_flags),
-            Err(e) => reply.error(e.into()),
-        });
+        let (handle, open_flags) =
+            (self.mount.handles().new_handle(flags.0), self.settings.open_flags(flags.0));
+        let opened = self.mount.clone().open(id, handle, flags.0, call.caller);
+        call.answer(reply, opened, move |reply, _, ()| reply.opened(handle, open_flags));
     }
 
     fn create(
@@ -320,12 +312,12 @@ impl Filesystem for Dispatcher {
     ) {
         let (call, place) = (self.call(req, Op::Create), self.place(parent, name));
         let rights = (self.view.new_mode(place.0, mode, umask), Owner { uid: maker.uid, gid: maker.gid });
-        let (caller, asked, began) = (call.caller, (req.pid(), Instant::now()), boot_time());
+        let (request, began) = (EntryRequest::new(place.clone(), call.caller), boot_time());
         let (handle, exclusive) = (self.mount.handles().new_handle(flags), flags & libc::O_EXCL != 0);
         let opened = (handle, self.settings.page_flags(flags, true));
-        call.spawn(async move |mount| match mount.create(&place, rights, handle, exclusive, caller).await {
-            Ok(attr) => mount.view().reply_created(reply, place, (attr, began), opened, asked),
-            Err(e) => reply.error(e.into()),
+        let made = self.mount.clone().create(place, rights, handle, exclusive, call.caller);
+        call.answer(reply, made, move |reply, view, attr| {
+            view.reply_created(reply, &request, attr, began, opened)
         });
     }
 
@@ -348,8 +340,7 @@ impl Filesystem for Dispatcher {
         if lock_owner.is_none() {
             self.view.inodes().view(id, FileView::begin_fill);
         }
-        self.reads
-            .answer(ReadRequest { id, offset, size, caller: call.caller }, TimedReply(reply, call.timing));
+        self.reads.answer(ReadRequest { id, offset, size, caller: call.caller }, (reply, call.timing));
     }
 
     fn write(
@@ -381,17 +372,14 @@ impl Filesystem for Dispatcher {
         };
         let len = data.len() as u32;
         let Some(rest) = self.mount.write(request, data) else { return reply.written(len) };
-        call.spawn(async move |_| match rest.await {
-            Ok(()) => reply.written(len),
-            Err(e) => reply.error(e.into()),
-        });
+        call.answer(reply, rest, move |reply, _, ()| reply.written(len));
     }
 
     fn flush(&self, req: &Request, ino: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
         let (call, id) = (self.call(req, Op::Flush), self.view.id(ino));
         let Some(rest) = self.mount.close_descriptor(id, fh, owner.0) else { return reply.ok() };
         let closed = call.caller.finish_close(rest);
-        call.spawn(async move |_| reply_empty(reply, closed.await));
+        call.answer(reply, closed, |reply, _, ()| reply.ok());
     }
 
     fn release(
@@ -406,7 +394,7 @@ impl Filesystem for Dispatcher {
     ) {
         let (call, id) = (self.call(req, Op::Release), self.view.id(ino));
         let Some(rest) = self.mount.release(id, fh) else { return reply.ok() };
-        call.spawn(async move |_| reply_empty(reply, rest.await));
+        call.answer(reply, rest, |reply, _, ()| reply.ok());
     }
 
     fn getlk(
@@ -423,17 +411,14 @@ impl Filesystem for Dispatcher {
     ) {
         let (call, file, kind) = (self.call(req, Op::Getlk), self.view.id(ino), LockKind::Fcntl);
         let range = LockRange { first: start, last: end, exclusive: typ == libc::F_WRLCK };
-        let wanted = LockRequest { file, kind, range, owner: lock_owner.0, handle: fh.0, pid };
-        let caller = call.caller;
-        let find = async move |mount: Arc<Mount>| mount.find_conflict(wanted, caller).await;
-        call.run(find, move |_, conflict| match conflict {
-            Ok(None) => reply.locked(start, end, libc::F_UNLCK, 0),
-            Ok(Some((range, pid))) => {
-                let kind = if range.exclusive { libc::F_WRLCK } else { libc::F_RDLCK };
-                // The kernel accepts no greater offset.
-                reply.locked(range.first, range.last.min(i64::MAX as u64), kind, pid);
-            }
-            Err(e) => reply.error(e.into()),
+        let (owner, caller) = (lock_owner.0, call.caller);
+        let wanted = LockRequest { file, kind, range, owner, handle: fh.0, pid, waits: false, caller };
+        let conflict = call.run(async move |mount| mount.find_conflict(wanted).await);
+        call.answer(reply, conflict, move |reply, _, conflict| {
+            let Some((range, pid)) = conflict else { return reply.locked(start, end, libc::F_UNLCK, 0) };
+            let kind = if range.exclusive { libc::F_WRLCK } else { libc::F_RDLCK };
+            // The kernel accepts no greater offset.
+            reply.locked(range.first, range.last.min(i64::MAX as u64), kind, pid);
         });
     }
 
@@ -458,13 +443,12 @@ impl Filesystem for Dispatcher {
             return call.run_empty(reply, unlock);
         }
         let range = LockRange { first: start, last: end, exclusive: typ == libc::F_WRLCK };
-        let wanted = LockRequest { file, kind, range, owner, handle: fh.0, pid };
-        call.spawn(async move |mount| {
-            let unlocked = unlock(mount.clone());
-            let locked = async move { mount.lock(wanted, sleep, caller).await };
-            // A program that has ended must not hold the lock.
-            reply_empty(reply, caller.finish(locked, move |()| drop(tokio::spawn(unlocked))).await);
-        });
+        let wanted = LockRequest { file, kind, range, owner, handle: fh.0, pid, waits: sleep, caller };
+        let (mount, unlocked) = (self.mount.clone(), unlock(self.mount.clone()));
+        // A program that has ended must not hold the lock.
+        let locked =
+            caller.finish(async move { mount.lock(wanted).await }, |()| drop(tokio::spawn(unlocked)));
+        call.answer(reply, locked, |reply, _, ()| reply.ok());
     }
 
     fn fsync(&self, req: &Request, ino: INodeNo, fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
@@ -483,16 +467,13 @@ impl Filesystem for Dispatcher {
     fn readdir(&self, req: &Request, ino: INodeNo, fh: FileHandle, offset: u64, mut reply: ReplyDirectory) {
         let (call, id) = (self.call(req, Op::Readdir), self.view.id(ino));
         let Some(listing) = self.mount.directories().get(fh) else { return reply.error(fuser::Errno::EBADF) };
-        if self.view.dots(id, offset).any(|(next, ino, name)| reply.add(ino, next, FileType::Directory, name))
-        {
-            return reply.ok();
+        for (next, ino, name) in self.view.dots(id, offset) {
+            if reply.add(ino, next, FileType::Directory, name) {
+                return reply.ok();
+            }
         }
-        let names = async move |_| listing.names(offset.saturating_sub(2)).await;
-        call.run(names, move |_, names| {
-            let names = match names {
-                Ok(names) => names,
-                Err(e) => return reply.error(e.into()),
-            };
+        let names = call.run(async move |_| listing.names(offset.saturating_sub(2)).await);
+        call.answer(reply, names, |mut reply, _, names| {
             for (next, found) in names.iter() {
                 let (ino, kind) = (INodeNo(found.known.attr.file.0), file_type(found.known.attr.kind));
                 if reply.add(ino, next + 2, kind, OsStr::from_bytes(&found.name)) {
@@ -518,9 +499,8 @@ impl Filesystem for Dispatcher {
                 return reply.ok();
             }
         }
-        let (mount, listed) = (self.mount.clone(), listing.clone());
-        let entries = async move { mount.entries(id, &listed, offset.saturating_sub(2)).await };
-        let entries = call.caller.finish(entries, drop);
+        let (listed, position) = (listing.clone(), offset.saturating_sub(2));
+        let entries = call.run(async move |mount| mount.entries(id, &listed, position).await);
         call.spawn(async move |mount| {
             let entries = match entries.await {
                 Ok(entries) => entries,
@@ -555,8 +535,8 @@ impl Filesystem for Dispatcher {
     }
 
     fn statfs(&self, req: &Request, _ino: INodeNo, reply: ReplyStatfs) {
-        let (call, mount, root) = (self.call(req, Op::Statfs), self.mount.clone(), self.identity.root_id);
-        let space = call.caller.finish(async move { mount.space(root).await }, drop);
+        let (call, root) = (self.call(req, Op::Statfs), self.identity.root_id);
+        let space = call.run(async move |mount| mount.space(root).await);
         call.spawn(async move |mount| {
             let space = timeout(ROOT_WAIT, space).await;
             mount.view().reply_space(reply, space.ok().and_then(Result::ok));
@@ -592,35 +572,35 @@ impl Filesystem for Dispatcher {
     fn getxattr(&self, req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         let (call, id, name) = (self.call(req, Op::Getxattr), self.view.id(ino), name.as_bytes().to_vec());
         if name == IDENTITY_XATTR.as_bytes() {
-            return reply_xattr(reply, size, Ok(self.identity.encode()));
+            return reply_xattr(reply, size, &self.identity.encode());
         }
         if name == SYNC_XATTR.as_bytes() {
             return call.spawn(async move |mount| {
-                reply_xattr(reply, size, mount.pending().flush_all().await.and(Err(Errno::ENODATA)));
+                reply.fail(mount.pending().flush_all().await.err().unwrap_or(Errno::ENODATA));
             });
         }
         if !self.supports_xattr(&name) {
             let is_known = name == CAPABILITY || name.starts_with(b"system.");
-            return reply.error(if is_known { Errno::ENODATA } else { Errno::EOPNOTSUPP }.into());
+            return reply.fail(if is_known { Errno::ENODATA } else { Errno::EOPNOTSUPP });
         }
         if self.view.inodes().lacks_acl(id, &name) {
             return reply.error(fuser::Errno::ENODATA);
         }
-        let get = async move |mount: Arc<Mount>| {
+        let value = call.run(async move |mount| {
             let found = mount.xattrs(id).await?.into_iter().find(|(known, _)| *known == name);
             found.map(|(_, value)| value).ok_or(Errno::ENODATA)
-        };
-        call.run(get, move |_, value| reply_xattr(reply, size, value));
+        });
+        call.answer(reply, value, move |reply, _, value| reply_xattr(reply, size, &value));
     }
 
     fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
         let (call, id, is_root) = (self.call(req, Op::Listxattr), self.view.id(ino), user(req).is_none());
-        let list = async move |mount: Arc<Mount>| {
+        let names = call.run(async move |mount| {
             let names = mount.xattrs(id).await?.into_iter().map(|(name, _)| name);
             let visible = names.filter(|name| is_root || !name.starts_with(b"trusted."));
-            Ok(visible.flat_map(|name| [name, vec![0]].concat()).collect())
-        };
-        call.run(list, move |_, names| reply_xattr(reply, size, names));
+            Ok(visible.flat_map(|name| [name, vec![0]].concat()).collect::<Vec<u8>>())
+        });
+        call.answer(reply, names, move |reply, _, names| reply_xattr(reply, size, &names));
     }
 
     fn removexattr(&self, req: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -645,10 +625,9 @@ impl Filesystem for Dispatcher {
         if let Err(e) = self.check_locks(fh) {
             return reply.error(e);
         }
-        let (has_right, caller) = (keeps_set_ids(req), call.caller);
-        call.spawn(async move |mount| {
-            reply_empty(reply, mount.allocate((id, fh), (offset, length), mode, has_right, caller).await);
-        });
+        let Some(end) = offset.checked_add(length) else { return reply.fail(Errno::EFBIG) };
+        let done = self.mount.clone().allocate(id, fh, offset..end, mode, keeps_set_ids(req), call.caller);
+        call.answer(reply, done, |reply, _, ()| reply.ok());
     }
 
     fn copy_file_range(
@@ -669,11 +648,8 @@ impl Filesystem for Dispatcher {
             return reply.error(e);
         }
         let (from, to) = ((self.view.id(ino_in), offset_in), (self.view.id(ino_out), offset_out));
-        let (has_right, caller) = (keeps_set_ids(req), call.caller);
-        call.spawn(async move |mount| match mount.copy(from, to, len, has_right, caller).await {
-            Ok(len) => reply.written(len as u32),
-            Err(e) => reply.error(e.into()),
-        });
+        let copied = self.mount.clone().copy(from, to, len, keeps_set_ids(req), call.caller);
+        call.answer(reply, copied, |reply, _, len| reply.written(len as u32));
     }
 
     fn lseek(
@@ -691,13 +667,10 @@ impl Filesystem for Dispatcher {
             libc::SEEK_HOLE => false,
             _ => return reply.error(fuser::Errno::EINVAL),
         };
-        let seek = async move |mount: Arc<Mount>| {
+        let found = call.run(async move |mount| {
             let found = mount.seek(id, u64::try_from(offset).map_err(|_| Errno::ENXIO)?, data).await?;
             found.and_then(|at| i64::try_from(at).ok()).ok_or(Errno::ENXIO)
-        };
-        call.run(seek, |_, found| match found {
-            Ok(at) => reply.offset(at),
-            Err(e) => reply.error(e.into()),
         });
+        call.answer(reply, found, |reply, _, at| reply.offset(at));
     }
 }

@@ -1,5 +1,5 @@
-//! `Handles` owns the open files, each shared by all handles of its inode, and their first reads. It changes no names,
-//! and imports only `kernel`.
+//! `Handles` owns the open files, each shared by all handles of its inode, and their first reads. It changes
+//! no names, and imports only `kernel`.
 
 pub(crate) mod early_reads;
 

@@ -1,12 +1,14 @@
-//! The kernel's side of a mount: its forms of attributes and errors, the programs behind its requests, its settings,
-//! and its list of mounts. Nothing here has state of the mount, or imports another folder.
+//! The kernel's side of a mount: its forms of attributes and errors, the programs behind its requests, its
+//! settings, and its list of mounts. It holds no state of files or names, and imports no other folder.
 
 pub(crate) mod attr;
-pub(crate) mod errno;
+mod errno;
 pub(crate) mod identity;
-pub(crate) mod process;
+mod process;
 pub(crate) mod unmounter;
 
+pub(crate) use errno::{Errno, Outcome};
+pub(crate) use process::{CallingProcess, LockKind, check_wanted, while_wanted};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;

@@ -1,14 +1,15 @@
-//! `Locks` owns the file locks of programs on this machine. The mount decides which program locks which range, within what
-//! the masters have delegated to it (its *claims*). Mostly that is the whole file, and locks need no request. This module
-//! requests, renews and returns the claims. It may import `handles` and `kernel`.
+//! `Locks` owns the file locks of programs on this machine. The mount decides which program locks which
+//! range, within what the masters have delegated to it (its *claims*). Mostly that is the whole file, and
+//! locks need no request. This module requests, renews and returns the claims. It may import `handles` and
+//! `kernel`.
 
 pub(crate) mod table;
 
 use crate::handles::Handles;
-use crate::kernel::errno::{Errno, Outcome};
-use crate::kernel::process::{CallingProcess, LockKind};
+use crate::kernel::{Errno, LockKind, Outcome};
 use client::{Client, Error, boot_time};
 use common::{ClientId, Code, FileId, LockRange, Lockable};
+use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use table::{LockRequest, LockTable, Step, both};
@@ -20,6 +21,9 @@ const REFUSED: (Duration, Duration) = (Duration::from_millis(250), Duration::fro
 const WAITS_MAX: usize = 64;
 /// A claim that no program has used for this long is returned.
 const UNUSED: Duration = Duration::from_secs(60);
+
+/// Awaited after each new claim, since other machines may have changed the file.
+type CatchUp<'a> = &'a (dyn Fn() -> BoxFuture<'a, Outcome<()>> + Sync);
 
 pub struct Locks {
     client: Client,
@@ -33,7 +37,8 @@ pub struct Locks {
 }
 
 impl Locks {
-    /// The locks of these open files. From now on, the client sends nothing that was written under a lost one.
+    /// The locks of these open files. From now on, the client sends nothing that was written under a lost
+    /// one.
     pub fn new(client: &Client, handles: Arc<Handles>, name: String) -> Arc<Locks> {
         let (table, waits) = (LockTable::new(handles.clone()), Semaphore::new(WAITS_MAX));
         let beginning = Default::default();
@@ -47,28 +52,15 @@ impl Locks {
         &self.table
     }
 
-    /// Locks a range for a program. With `waits`, waits until that is possible. After each new claim it awaits `catch_up`,
-    /// since other machines may have changed the file.
-    pub async fn lock<F: Future<Output = Outcome<()>>>(
-        self: &Arc<Self>,
-        wanted: LockRequest,
-        waits: bool,
-        caller: CallingProcess,
-        catch_up: impl Fn() -> F,
-    ) -> Outcome<()> {
+    /// Locks a range for a program.
+    pub async fn lock(self: &Arc<Self>, wanted: LockRequest, catch_up: CatchUp<'_>) -> Outcome<()> {
         self.table.mark_used();
-        let locked = self.try_lock(&wanted, waits, caller, &catch_up).await;
+        let locked = self.try_lock(&wanted, catch_up).await;
         // More may be claimed than the locks need, since a request or an earlier lock was larger.
         locked.and(self.trim_both(wanted.file).await)
     }
 
-    async fn try_lock<F: Future<Output = Outcome<()>>>(
-        self: &Arc<Self>,
-        wanted: &LockRequest,
-        waits: bool,
-        caller: CallingProcess,
-        catch_up: &impl Fn() -> F,
-    ) -> Outcome<()> {
+    async fn try_lock(self: &Arc<Self>, wanted: &LockRequest, catch_up: CatchUp<'_>) -> Outcome<()> {
         let table = &self.table;
         if wanted.kind == LockKind::Flock {
             // Like Linux, releases a `flock` lock before waiting for another one of the same owner. So they
@@ -87,15 +79,15 @@ impl Locks {
             changed.as_mut().enable();
             match table.step(wanted)? {
                 Step::Locked => return Ok(()),
-                Step::Conflict(_) if !waits => return Err(Errno::EAGAIN),
+                Step::Conflict(_) if !wanted.waits => return Err(Errno::EAGAIN),
                 Step::Conflict(others) => {
                     table.begin_wait(wanted, others)?;
-                    let waited = caller.wait(changed).await;
+                    let waited = wanted.caller.wait(changed).await;
                     table.end_wait(wanted.owner);
                     waited?;
                 }
                 Step::Unclaimed(of) => {
-                    if self.claim(of, wanted, waits, caller, catch_up).await? {
+                    if self.claim(of, wanted, catch_up).await? {
                         return Ok(());
                     }
                 }
@@ -105,15 +97,13 @@ impl Locks {
 
     /// Claims what a program wants to lock. Whether the program has its lock now; if not, the caller tries
     /// again.
-    async fn claim<F: Future<Output = Outcome<()>>>(
+    async fn claim(
         self: &Arc<Self>,
         of: Lockable,
         wanted: &LockRequest,
-        waits: bool,
-        caller: CallingProcess,
-        catch_up: &impl Fn() -> F,
+        catch_up: CatchUp<'_>,
     ) -> Outcome<bool> {
-        let gate = self.table.gate(of);
+        let (gate, LockRequest { waits, caller, .. }) = (self.table.gate(of), *wanted);
         let changing = gate.lock().await;
         match self.table.step(wanted)? {
             Step::Locked => return Ok(true),
@@ -121,8 +111,7 @@ impl Locks {
             Step::Conflict(_) | Step::Unclaimed(_) => return Ok(false),
         }
         let holder = self.holder().await?;
-        let asked = self.client.claim(holder, of, wanted.range, waits).await;
-        match asked {
+        match self.client.claim(holder, of, wanted.range, waits).await {
             Ok((ranges, wide)) => {
                 let seen = catch_up().await;
                 // Stored even if `catch_up` failed: a claim that is not known here would never be
@@ -294,11 +283,7 @@ impl Locks {
     }
 
     /// A lock that conflicts with the wanted one, and its process if that is on this machine.
-    pub async fn find_conflict(
-        self: &Arc<Self>,
-        wanted: LockRequest,
-        caller: CallingProcess,
-    ) -> Outcome<Option<(LockRange, u32)>> {
+    pub async fn find_conflict(self: &Arc<Self>, wanted: LockRequest) -> Outcome<Option<(LockRange, u32)>> {
         self.table.mark_used();
         // `flock` has no such query.
         let of = Lockable { file: wanted.file, flock: false };
@@ -307,7 +292,7 @@ impl Locks {
                 return Ok(conflict);
             }
             let holder = self.holder().await?;
-            match caller.wait(self.client.in_the_way(holder, of, wanted.range, false)).await? {
+            match wanted.caller.wait(self.client.in_the_way(holder, of, wanted.range, false)).await? {
                 Ok(other) => return Ok(other.map(|range| (range, 0))),
                 Err(e) => self.not_claimed(holder, e, true)?,
             }

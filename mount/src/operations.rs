@@ -1,5 +1,6 @@
-//! What a mount does for each request of a program. `Mount` combines the owners of its state, which are the modules below
-//! this one, and asks the servers. It has no table of its own but two predictions, and writes no answers to the kernel.
+//! What a mount does for each request of a program. `Mount` asks the servers, and combines the owners of the
+//! mount's state: `view`, `locks`, `directories`, `pending` and `handles`. It never answers the kernel, and
+//! keeps only what single operations remember between calls.
 
 mod attributes;
 mod close;
@@ -18,8 +19,7 @@ mod xattrs;
 
 use crate::directories::Directories;
 use crate::handles::Handles;
-use crate::kernel::EntryName;
-use crate::kernel::errno::{Errno, Outcome};
+use crate::kernel::{EntryName, Errno, Outcome};
 use crate::locks::Locks;
 use crate::pending::Pending;
 use crate::view::KernelView;

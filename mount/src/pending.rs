@@ -1,6 +1,6 @@
-//! `Pending` owns the changes that programs have made and the masters do not have yet: the attributes of new files, and
-//! with write-behind everything in delegated directories. It sends them, and never answers the kernel. It may import
-//! `handles` and `kernel`.
+//! `Pending` owns the changes that programs have made and the masters do not have yet: the attributes of new
+//! files, and with write-behind everything in delegated directories. It sends them, and never answers the
+//! kernel. It may import `handles` and `kernel`.
 
 mod delegate_ahead;
 mod new_contents;
@@ -9,11 +9,9 @@ mod sender;
 mod write_behind;
 
 use crate::handles::Handles;
-use crate::kernel::EntryName;
-use crate::kernel::errno::Outcome;
+use crate::kernel::{EntryName, Outcome};
 use client::{Client, Error};
-use common::wire::delegation::DELEGATION_RULES;
-use common::{Code, FileId};
+use common::FileId;
 use new_file_attrs::DeferredAttrs;
 use sender::WriteBehindSender;
 use std::io;
@@ -52,7 +50,7 @@ impl Pending {
         write_behind: Option<String>,
     ) -> io::Result<Pending> {
         let sender = match write_behind {
-            Some(name) => Some(start_sender(&client, &handles, name).await?),
+            Some(name) => Some(WriteBehindSender::start(client.clone(), handles.clone(), name).await?),
             None => None,
         };
         Ok(Pending { client, handles, new_files: DeferredAttrs::default(), sender })
@@ -120,18 +118,4 @@ impl Pending {
         let Some(sender) = &self.sender else { return Ok(()) };
         sender.end().await
     }
-}
-
-async fn start_sender(
-    client: &Client,
-    handles: &Arc<Handles>,
-    name: String,
-) -> io::Result<Arc<WriteBehindSender>> {
-    client.wait_for_rules(DELEGATION_RULES, |_| {}).await.map_err(io::Error::other)?;
-    WriteBehindSender::start(client.clone(), handles.clone(), name).await.map_err(|error| match error.code() {
-        Some(Code::NoRight) => io::Error::other(
-            "a client that is limited to a directory, keeps history or may only read cannot delay changes: mount without write-behind",
-        ),
-        _ => io::Error::other(error),
-    })
 }

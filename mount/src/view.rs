@@ -1,6 +1,6 @@
-//! `KernelView` owns what the kernel has in its caches, as far as this mount's answers tell: inodes, names, lengths and
-//! rights. Each answer with attributes and each invalidation goes through it. It never sends a request to a server. It may
-//! import `pending`, `handles` and `kernel`.
+//! `KernelView` owns what the kernel has in its caches, as far as this mount's answers tell: inodes, names,
+//! lengths and rights. Each answer with attributes and each invalidation goes through it. It never sends a
+//! request to a server. It may import `pending`, `handles` and `kernel`.
 
 pub(crate) mod file_views;
 mod inodes;

@@ -1,17 +1,31 @@
 //! Runs the operation for a request, and hands its result to what answers the kernel.
 
 use crate::fuse::metrics::Timing;
-use crate::kernel::EntryName;
-use crate::kernel::errno::{Errno, Outcome};
-use crate::kernel::process::CallingProcess;
+use crate::kernel::{CallingProcess, EntryName, Errno, Outcome};
 use crate::operations::Mount;
 use crate::operations::names::NewInode;
 use crate::view::KernelView;
+use crate::view::replies::EntryRequest;
 use client::{Owner, begin};
-use fuser::{ReplyEmpty, ReplyEntry, ReplyXattr};
+use fuser::{
+    ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen,
+    ReplyWrite, ReplyXattr,
+};
 use std::sync::Arc;
-use std::time::Instant;
 use tokio::runtime::Handle;
+
+/// Any answer to the kernel.
+pub trait Reply: Send + 'static {
+    fn fail(self, errno: Errno);
+}
+
+macro_rules! replies {
+    ($($reply:ident)*) => {
+        $(impl Reply for $reply { fn fail(self, errno: Errno) { self.error(errno.into()) } })*
+    };
+}
+
+replies!(ReplyCreate ReplyData ReplyDirectory ReplyEmpty ReplyEntry ReplyLock ReplyLseek ReplyOpen ReplyWrite ReplyXattr);
 
 /// A request of the kernel that is not answered yet.
 pub struct Call<'a> {
@@ -34,49 +48,46 @@ impl Call<'_> {
         });
     }
 
-    /// Answers with the result of an operation, or with `EINTR` as soon as the program is killed.
-    pub fn run<T: Send + 'static, F: Future<Output = Outcome<T>> + Send + 'static>(
-        self,
-        operation: impl FnOnce(Arc<Mount>) -> F,
-        answer: impl FnOnce(&Arc<KernelView>, Outcome<T>) + Send + 'static,
-    ) {
-        let done = self.caller.finish(operation(self.mount.clone()), drop);
-        self.spawn(async move |mount| answer(mount.view(), done.await));
+    /// Wraps an operation so that it ends with `EINTR` as soon as the program is killed.
+    pub fn run<
+        T: Send + 'static,
+        F: Future<Output = Outcome<T>> + Send + 'static,
+        O: FnOnce(Arc<Mount>) -> F,
+    >(
+        &self,
+        operation: O,
+    ) -> impl Future<Output = Outcome<T>> + Send + use<T, F, O> {
+        self.caller.finish(operation(self.mount.clone()), drop)
     }
 
-    /// The same for an operation without a result.
+    /// Waits for an outcome. Answers with its error, or has `answer` answer with its value.
+    pub fn answer<R: Reply, T>(
+        self,
+        reply: R,
+        outcome: impl Future<Output = Outcome<T>> + Send + 'static,
+        answer: impl FnOnce(R, &Arc<KernelView>, T) + Send + 'static,
+    ) {
+        self.spawn(async move |mount| match outcome.await {
+            Ok(value) => answer(reply, mount.view(), value),
+            Err(e) => reply.fail(e),
+        });
+    }
+
+    /// Runs an operation without a result, and answers.
     pub fn run_empty<F: Future<Output = Outcome<()>> + Send + 'static>(
         self,
         reply: ReplyEmpty,
-        operation: impl FnOnce(Arc<Mount>) -> F,
+        operation: impl FnOnce(Arc<Mount>) -> F + 'static,
     ) {
-        self.run(operation, |_, done| reply_empty(reply, done));
+        let done = self.run(operation);
+        self.answer(reply, done, |reply, _, ()| reply.ok());
     }
 
-    /// Creates an inode with this name.
+    /// Creates an inode, and answers.
     pub fn make(self, reply: ReplyEntry, place: EntryName, new: NewInode, mode: u32, owner: fuser::Owner) {
-        let (name, asked) = (place.clone(), (self.caller.0, Instant::now()));
+        let request = EntryRequest::new(place.clone(), self.caller);
         let rights = (mode, Owner { uid: owner.uid, gid: owner.gid });
-        let make = async move |mount: Arc<Mount>| mount.make(&name, new, rights).await;
-        self.run(make, move |view, made| match made {
-            Ok(attr) => view.reply_entry(reply, place.clone(), &view.made(place, attr), asked),
-            Err(e) => reply.error(e.into()),
-        });
-    }
-}
-
-pub fn reply_empty(reply: ReplyEmpty, outcome: Outcome<()>) {
-    match outcome {
-        Ok(()) => reply.ok(),
-        Err(e) => reply.error(e.into()),
-    }
-}
-
-pub fn reply_xattr(reply: ReplyXattr, size: u32, value: Outcome<Vec<u8>>) {
-    match value {
-        Err(e) => reply.error(e.into()),
-        Ok(value) if size == 0 => reply.size(value.len() as u32),
-        Ok(value) if value.len() > size as usize => reply.error(Errno::ERANGE.into()),
-        Ok(value) => reply.data(&value),
+        let made = self.run(async move |mount| mount.make(&place, new, rights).await);
+        self.answer(reply, made, move |reply, view, attr| view.reply_made(reply, &request, attr));
     }
 }

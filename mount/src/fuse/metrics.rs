@@ -1,8 +1,6 @@
 //! Measures how long the kernel waits for answers, if the mount exports metrics.
 
-use crate::kernel::errno::Errno;
 use common::metrics::{MOUNT_REQUESTS, MOUNT_TIME, Page, SharedHistogram};
-use fuser::ReplyData;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -63,22 +61,6 @@ impl Drop for Timing {
         if let Some((requests, op, began)) = &self.0 {
             requests.0[*op as usize].add_time(began.elapsed().as_micros() as u64);
         }
-    }
-}
-
-/// The answer to a read, which ends its measurement.
-pub(crate) struct TimedReply(
-    pub ReplyData,
-    #[expect(dead_code, reason = "it ends its measurement when it is dropped")] pub Timing,
-);
-
-impl TimedReply {
-    pub fn data(self, data: &[u8]) {
-        self.0.data(data);
-    }
-
-    pub fn error(self, error: Errno) {
-        self.0.error(error.into());
     }
 }
 

@@ -5,11 +5,12 @@
 //! threads, almost each request would wake a sleeping one. So these threads never wait for a disk, and copy
 //! only short data.
 
-use crate::fuse::metrics::TimedReply;
-use crate::kernel::process::CallingProcess;
+use crate::fuse::metrics::Timing;
+use crate::kernel::CallingProcess;
 use crate::operations::Mount;
 use client::{LARGE_BYTES, LocalRead, Uncached, begin};
 use common::FileId;
+use fuser::ReplyData;
 use std::cell::RefCell;
 use std::io;
 use std::sync::Arc;
@@ -25,6 +26,9 @@ thread_local! {
     /// The read buffer of each thread. It is kept, since new pages cost more than the copy itself.
     static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(vec![]) };
 }
+
+/// The answer to a read, and its measurement, which ends when it is dropped.
+type TimedReply = (ReplyData, Timing);
 
 /// A read request of the kernel.
 #[derive(Clone, Copy)]
@@ -80,7 +84,7 @@ impl Reads {
             let out = &mut buffer[..wanted.size as usize];
             match self.mount.read_local(wanted.id, wanted.offset, out, uncached) {
                 LocalRead::Read(len) => {
-                    reply.data(&out[..len]);
+                    reply.0.data(&out[..len]);
                     Ok(())
                 }
                 missed => Err((reply, missed)),
@@ -110,7 +114,7 @@ impl Reads {
             match wanted.caller.finish(placed, drop).await {
                 Ok(true) => return self.read_local_blocking(wanted, reply),
                 Ok(false) => {}
-                Err(e) => return reply.error(e),
+                Err(e) => return reply.0.error(e.into()),
             }
         }
         self.read_remote(wanted, reply).await
@@ -121,13 +125,13 @@ impl Reads {
         let ReadRequest { id, offset, size, caller } = wanted;
         let mount = self.mount.clone();
         match caller.finish(async move { mount.read(id, offset, size).await }, drop).await {
-            Ok(parts) if parts.len() == 1 => reply.data(&parts[0]),
+            Ok(parts) if parts.len() == 1 => reply.0.data(&parts[0]),
             Ok(parts) => BUFFER.with_borrow_mut(|buffer| {
                 buffer.clear();
                 parts.iter().for_each(|part| buffer.extend_from_slice(part));
-                reply.data(buffer);
+                reply.0.data(buffer);
             }),
-            Err(e) => reply.error(e),
+            Err(e) => reply.0.error(e.into()),
         }
     }
 }

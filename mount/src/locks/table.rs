@@ -1,8 +1,7 @@
 //! Decides which program locks which range. It sends no requests.
 
 use crate::handles::Handles;
-use crate::kernel::errno::{Errno, Outcome};
-use crate::kernel::process::LockKind;
+use crate::kernel::{CallingProcess, Errno, LockKind, Outcome};
 use client::boot_time;
 use common::limits::{DRIFT_PERCENT, LOCK_LEASE_MS};
 use common::{ClientId, FileId, LockRange, LockRanges, Lockable, Span, Time};
@@ -29,6 +28,9 @@ pub struct LockRequest {
     /// The open file through which it is requested.
     pub handle: u64,
     pub pid: u32,
+    /// Whether the program waits until it can have the lock.
+    pub waits: bool,
+    pub caller: CallingProcess,
 }
 
 impl LockRequest {
@@ -244,7 +246,8 @@ impl LockTable {
         self.state().waiting.remove(&owner);
     }
 
-    /// A conflicting lock and its process, if there is one. The outer `None` means that only the masters know.
+    /// A conflicting lock and its process, if there is one. The outer `None` means that only the masters
+    /// know.
     pub(super) fn conflict(&self, of: Lockable, wanted: &LockRequest) -> Option<Option<(LockRange, u32)>> {
         let state = self.state();
         let file = state.files.get(&of)?;
@@ -411,6 +414,8 @@ mod tests {
             owner,
             handle: owner * 10,
             pid: owner as u32,
+            waits: false,
+            caller: CallingProcess(0),
         }
     }
 

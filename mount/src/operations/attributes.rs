@@ -1,7 +1,6 @@
 //! Changes the mode, owner, times and length of an inode.
 
-use crate::kernel::errno::{Errno, Outcome};
-use crate::kernel::process::{check_wanted, while_wanted};
+use crate::kernel::{Errno, Outcome, check_wanted, while_wanted};
 use crate::operations::Mount;
 use client::{Attr, Changes, ExactStat, SetTime};
 use common::FileId;

@@ -2,8 +2,7 @@
 
 use crate::Cache;
 use crate::handles::is_writer;
-use crate::kernel::errno::{Errno, Outcome};
-use crate::kernel::process::LockKind;
+use crate::kernel::{Errno, LockKind, Outcome};
 use crate::operations::Mount;
 use client::{KnownErrors, OpenFile};
 use common::{FileId, Lockable};
@@ -24,8 +23,8 @@ impl Mount {
         // Checked before anything is sent: if locks were lost, this discards what was written under them.
         let checked = self.locks.table().check(handle.0);
         let locked = self.locks.table().has_locked(Lockable { file: id, flock: false }, owner);
-        // `close` need not return the errors that `fsync` has returned. A program that only reads would not know what to do
-        // with any.
+        // `close` need not return the errors that `fsync` has returned. A program that only reads would not
+        // know what to do with any.
         let known =
             if is_writer(handle) { self.handles.known_errors(id, handle.0) } else { KnownErrors::ALL };
         if !locked && checked.is_ok() && (self.try_close_delayed(id) || self.closes_clean(id, known)) {
@@ -34,7 +33,8 @@ impl Mount {
         let mount = self.clone();
         Some(async move {
             let flushed = checked.and(mount.flush(id, known).await);
-            // A close releases all `fcntl` locks of its process on the file, whichever handle they were requested through.
+            // A close releases all `fcntl` locks of its process on the file, whichever handle they were
+            // requested through.
             let unlocked = match locked {
                 true => mount.locks.unlock(id, LockKind::Fcntl, owner, 0, u64::MAX).await,
                 false => Ok(()),
@@ -43,8 +43,9 @@ impl Mount {
         })
     }
 
-    /// The last descriptor of a handle is closed, and its mappings are gone. If this returns a future, that closes the
-    /// handle. No program waits for its result, so it must not contain the error that another one needs.
+    /// The last descriptor of a handle is closed, and its mappings are gone. If this returns a future, that
+    /// closes the handle. No program waits for its result, so it must not contain the error that another one
+    /// needs.
     pub fn release(
         self: &Arc<Self>,
         id: FileId,

@@ -1,11 +1,8 @@
 //! Creation of files that programs open with `O_CREAT` and that the kernel has not found in its lookup.
 
-use super::path_of;
 use crate::Cache;
-use crate::kernel::EntryName;
-use crate::kernel::errno::{Errno, Outcome};
-use crate::kernel::process::{CallingProcess, while_wanted};
-use crate::operations::Mount;
+use crate::kernel::{CallingProcess, EntryName, Errno, Outcome, while_wanted};
+use crate::operations::{Mount, path_of};
 use client::{Attr, Error, ExactStat, Owner};
 use common::Code;
 use fuser::FileHandle;
@@ -57,8 +54,8 @@ fn is_refused<T>(made: &client::Result<T>, codes: &[Code]) -> bool {
 impl Mount {
     /// Creates a file and opens it. If `exclusive`, the file must not exist.
     pub async fn create(
-        self: &Arc<Self>,
-        place: &EntryName,
+        self: Arc<Self>,
+        place: EntryName,
         rights: (u32, Owner),
         handle: FileHandle,
         exclusive: bool,
@@ -87,7 +84,7 @@ impl Mount {
         let made = async move { mount.make_file(&name, rights, exclusive, caller.0).await };
         let seen = caller.finish(made, drop).await?;
         if self.cache != Cache::Strict {
-            self.pending.new_files().on_created(seen.attr.clone(), place.clone(), caller.0);
+            self.pending.new_files().on_created(seen.attr.clone(), place, caller.0);
         }
         self.open_new(&seen, handle).await;
         Ok(seen.attr)

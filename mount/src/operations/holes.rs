@@ -2,7 +2,7 @@
 //! the kernel asks without writing back the pages that programs have changed through mappings, and these are
 //! data.
 
-use crate::kernel::errno::{Errno, Outcome};
+use crate::kernel::{Errno, Outcome};
 use crate::operations::Mount;
 use common::FileId;
 

@@ -1,8 +1,8 @@
-//! Brings the length and the pages that the kernel has of an open file up to date, by the steps that `client::file_view`
-//! decides.
+//! Brings the length and the pages that the kernel has of an open file up to date, by the steps that
+//! `client::file_view` decides.
 
+use crate::kernel::Outcome;
 use crate::kernel::attr::KernelAttr;
-use crate::kernel::errno::Outcome;
 use crate::operations::Mount;
 use crate::view::file_views::measured;
 use client::file_view::{Action, Age, FileView, Showing, Version};

@@ -2,8 +2,8 @@
 
 use crate::Cache;
 use crate::directories::Listing;
+use crate::kernel::Outcome;
 use crate::kernel::attr::KernelAttr;
-use crate::kernel::errno::Outcome;
 use crate::operations::Mount;
 use crate::view::replies::Listed;
 use client::file_view::Age;
@@ -124,14 +124,14 @@ mod tests {
 
     #[test]
     fn after_a_look_at_listed_files_the_next_listings_get_lengths() {
-        let (listing_predictor, now) = (ListingPredictor::default(), Instant::now());
-        assert!(!listing_predictor.wants_lengths(FileId(1), now));
-        listing_predictor.on_file_used(FileId(2), now);
-        assert!(!listing_predictor.wants_lengths(FileId(1), now), "that was another directory");
-        listing_predictor.on_file_used(FileId(1), now + SOON);
-        assert!(!listing_predictor.wants_lengths(FileId(1), now), "that was long after the listing");
-        listing_predictor.on_file_used(FileId(1), now);
-        assert!((0..LISTINGS_WITH_LENGTHS).all(|n| listing_predictor.wants_lengths(FileId(n.into()), now)));
-        assert!(!listing_predictor.wants_lengths(FileId(1), now));
+        let (predictor, now) = (ListingPredictor::default(), Instant::now());
+        assert!(!predictor.wants_lengths(FileId(1), now));
+        predictor.on_file_used(FileId(2), now);
+        assert!(!predictor.wants_lengths(FileId(1), now), "that was another directory");
+        predictor.on_file_used(FileId(1), now + SOON);
+        assert!(!predictor.wants_lengths(FileId(1), now), "that was long after the listing");
+        predictor.on_file_used(FileId(1), now);
+        assert!((0..LISTINGS_WITH_LENGTHS).all(|n| predictor.wants_lengths(FileId(n.into()), now)));
+        assert!(!predictor.wants_lengths(FileId(1), now));
     }
 }

@@ -1,11 +1,10 @@
 //! Looks up names and attributes for the kernel.
 
-use super::path_of;
 use crate::Cache;
-use crate::kernel::EntryName;
 use crate::kernel::attr::{KernelAttr, written_at};
-use crate::kernel::errno::{Errno, Outcome};
-use crate::operations::Mount;
+use crate::kernel::{EntryName, Errno, Outcome};
+use crate::operations::{Mount, path_of};
+use crate::view::replies::EntryRequest;
 use client::file_view::Age;
 use client::write_behind::Found;
 use client::{Attr, CachedStat, ExactStat, FileKind, boot_time};
@@ -64,7 +63,8 @@ impl Mount {
             .read_under(self.pending.is_delegated(id, since)))
     }
 
-    /// What is known of an inode without asking anybody, for a thread of a program. Only stores know the length of a file.
+    /// What is known of an inode without asking anybody, for a thread of a program. Only stores know the
+    /// length of a file.
     pub fn known_attr(&self, id: FileId, thread: u32) -> Option<KernelAttr> {
         // The length of a file to which a program here writes changes all the time.
         let is_current =
@@ -76,26 +76,25 @@ impl Mount {
     }
 
     /// The same for a name.
-    pub fn known_name(&self, place: &EntryName, thread: u32) -> Option<Outcome<KernelAttr>> {
+    pub fn known_name(&self, request: &EntryRequest) -> Option<Outcome<KernelAttr>> {
+        let (place, thread, moved_names) = (&request.place, request.thread, self.view.moved_names());
         let found = self.client.known_name(place.0, &place.1).filter(|_| !self.pending.has_write_behind())?;
         let Some((attr, read_ns)) = found else {
-            self.view.moved_names().found_nothing(thread);
+            moved_names.found_nothing(thread);
             return Some(Err(Errno::ENOENT));
         };
-        let is_plain =
-            attr.kind != FileKind::File && !self.view.moved_names().is_suspicious(&attr, place, thread);
+        let is_plain = attr.kind != FileKind::File && !moved_names.is_suspicious(&attr, place, thread);
         is_plain.then(|| {
-            self.view.moved_names().record(&attr, place.clone(), Some(thread));
+            moved_names.record(&attr, place.clone(), Some(thread));
             Ok(KernelAttr::exact(attr, read_ns))
         })
     }
 
     /// Looks a name up for a thread of a program.
-    pub async fn lookup(&self, place: EntryName, thread: u32) -> Outcome<KernelAttr> {
-        let began = Instant::now();
+    pub async fn lookup(&self, EntryRequest { place, thread, asked }: EntryRequest) -> Outcome<KernelAttr> {
         let found = self.look_up_name(&place).await;
         match &found {
-            Ok(stat) => self.view.reached(place, &stat.attr, (thread, began)).await?,
+            Ok(stat) => self.view.reached(place, &stat.attr, (thread, asked)).await?,
             Err(_) => self.view.moved_names().found_nothing(thread),
         }
         found

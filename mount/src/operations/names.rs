@@ -1,10 +1,7 @@
 //! Adds, removes and moves names: in a delegated directory if that is possible, and otherwise at the masters.
 
-use super::path_of;
-use crate::kernel::EntryName;
-use crate::kernel::errno::{Errno, Outcome};
-use crate::kernel::process::{check_wanted, while_wanted};
-use crate::operations::Mount;
+use crate::kernel::{EntryName, Errno, Outcome, check_wanted, while_wanted};
+use crate::operations::{Mount, path_of};
 use client::write_behind::NewNode;
 use client::{Attr, FileKind, Owner};
 use common::wire::client_master::ExpectedKind;
@@ -68,8 +65,8 @@ impl Mount {
             self.pending.check_outcome(place.0, &removed);
             removed?;
         }
-        // Otherwise the kernel would have to drop the name when the directory is returned to the masters. If that happens
-        // while a program removes the directory, the kernel holds its lock.
+        // Otherwise the kernel would have to drop the name when the directory is returned to the masters. If
+        // that happens while a program removes the directory, the kernel holds its lock.
         if check_wanted().is_ok() {
             self.view.on_removed(place);
         }

@@ -3,8 +3,7 @@
 use crate::Cache;
 use crate::handles::early_reads::{EARLY_BYTES, FirstRead};
 use crate::handles::is_writer;
-use crate::kernel::errno::{Errno, Outcome};
-use crate::kernel::process::CallingProcess;
+use crate::kernel::{CallingProcess, Errno, Outcome};
 use crate::operations::Mount;
 use client::file_view::Age;
 use client::{Attr, ExactStat, FileKind, OpenFile, boot_time};
@@ -61,8 +60,7 @@ impl Mount {
             false => {
                 // A quota may leave less space for the file than when it was looked up.
                 let asked = Instant::now();
-                let known = self.client.lookup_with_length(&inode_path(id), id).await;
-                self.exact_stat(known?, asked).await?
+                self.exact_stat(self.client.lookup_with_length(&inode_path(id), id).await?, asked).await?
             }
         };
         if seen.attr.kind != FileKind::File {

@@ -1,7 +1,7 @@
 //! Reads open files.
 
 use crate::Cache;
-use crate::kernel::errno::{Errno, Outcome};
+use crate::kernel::{Errno, Outcome};
 use crate::operations::Mount;
 use bytes::Bytes;
 use client::{LocalRead, Uncached, boot_time};

@@ -1,8 +1,7 @@
 //! Changes the data of open files: writes, copies by reference, and allocations.
 
 use crate::Cache;
-use crate::kernel::errno::{Errno, Outcome};
-use crate::kernel::process::{CallingProcess, check_wanted};
+use crate::kernel::{CallingProcess, Errno, Outcome, check_wanted};
 use crate::operations::Mount;
 use crate::view::file_views::Writing;
 use bytes::Bytes;
@@ -14,7 +13,8 @@ use futures::future::{Either, FutureExt};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Maximum of bytes per `copy_file_range`. Programs call again for the rest, and can be interrupted in between.
+/// Maximum of bytes per `copy_file_range`. Programs call again for the rest, and can be interrupted in
+/// between.
 const CLONE_BYTES_MAX: u64 = 1 << 30;
 
 /// A write request of the kernel.
@@ -34,7 +34,8 @@ pub struct WriteRequest {
 }
 
 impl Mount {
-    /// Does as much of a write as needs no waiting. If it returns a future, the kernel gets its answer after that.
+    /// Does as much of a write as needs no waiting. If it returns a future, the kernel gets its answer after
+    /// that.
     pub fn write(
         self: &Arc<Self>,
         request: WriteRequest,
@@ -125,12 +126,11 @@ impl Mount {
             self.pending.send_deferred(id).await;
             check_wanted()?;
         }
-        let written = match flags & libc::O_APPEND != 0 {
-            true => file.append(data).await.map(drop),
-            false if flags & libc::O_DIRECT != 0 => file.write_through(offset, data).await,
-            false => file.write(offset, data).await,
-        };
-        written?;
+        match flags & libc::O_APPEND != 0 {
+            true => _ = file.append(data).await?,
+            false if flags & libc::O_DIRECT != 0 => file.write_through(offset, data).await?,
+            false => file.write(offset, data).await?,
+        }
         self.pending.on_written(id, offset.saturating_add(data.len() as u64));
         if flags & (libc::O_SYNC | libc::O_DSYNC) != 0 || self.cache == Cache::Strict {
             self.sync(id, handle).await?;
@@ -182,18 +182,19 @@ impl Mount {
     /// Carries out fallocate(2).
     pub async fn allocate(
         self: Arc<Self>,
-        (id, handle): (FileId, FileHandle),
-        (offset, length): (u64, u64),
+        id: FileId,
+        handle: FileHandle,
+        range: Range<u64>,
         mode: i32,
         has_right: bool,
         caller: CallingProcess,
     ) -> Outcome<()> {
         // The kernel itself drops the pages of what is filled with zeros.
-        let (end, extends) = (offset.saturating_add(length), mode & libc::FALLOC_FL_KEEP_SIZE == 0);
-        let writing = extends.then(|| self.view.begin_write(id, end, WritePath::Direct)).flatten();
+        let extends = mode & libc::FALLOC_FL_KEEP_SIZE == 0;
+        let writing = extends.then(|| self.view.begin_write(id, range.end, WritePath::Direct)).flatten();
         let allocated = async move {
             self.clear_set_ids(id, has_right).await?;
-            self.zero_or_extend(id, handle, offset, length, mode).await
+            self.zero_or_extend(id, handle, range, mode).await
         };
         Writing::finish(writing, caller.finish(allocated, drop).await).await
     }
@@ -202,8 +203,7 @@ impl Mount {
         &self,
         id: FileId,
         handle: FileHandle,
-        offset: u64,
-        length: u64,
+        range: Range<u64>,
         mode: i32,
     ) -> Outcome<()> {
         let file = self.open_file(id)?;
@@ -211,18 +211,15 @@ impl Mount {
         let _guard = self.pending.at_masters(&[], &[id]).await?;
         self.pending.send_deferred(id).await;
         check_wanted()?;
-        let end = offset.checked_add(length).ok_or(Errno::EFBIG)?;
-        let keep_size = mode & libc::FALLOC_FL_KEEP_SIZE != 0;
-        let zeros = mode & (libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE) != 0;
-        if mode & !(libc::FALLOC_FL_KEEP_SIZE | libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE) != 0
-        {
+        let zeroing = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE;
+        if mode & !(libc::FALLOC_FL_KEEP_SIZE | zeroing) != 0 {
             return Err(Errno::EOPNOTSUPP);
         }
-        if zeros {
-            file.zero(offset..end).await?;
+        if mode & zeroing != 0 {
+            file.zero(range.clone()).await?;
         }
-        if !keep_size {
-            file.extend(end).await?;
+        if mode & libc::FALLOC_FL_KEEP_SIZE == 0 {
+            file.extend(range.end).await?;
         }
         if self.cache == Cache::Strict {
             self.sync(id, handle).await?;

@@ -1,7 +1,6 @@
 //! Extended attributes, and the access control lists among them.
 
-use crate::kernel::errno::{Errno, Outcome};
-use crate::kernel::process::{CallingProcess, while_wanted};
+use crate::kernel::{CallingProcess, Errno, Outcome, while_wanted};
 use crate::operations::Mount;
 use client::{Attr, Changes};
 use common::FileId;
@@ -21,8 +20,8 @@ impl Mount {
         self.client.xattrs(inode_path(id)).await.map_err(Errno::from)
     }
 
-    /// Sets an extended attribute for a thread of a program with this group. `exists` is as for `change_xattr`. With
-    /// `has_right`, the inode keeps its set-group-ID bit.
+    /// Sets an extended attribute for a thread of a program with this group. `exists` is as for
+    /// `change_xattr`. With `has_right`, the inode keeps its set-group-ID bit.
     pub async fn set_xattr(
         &self,
         id: FileId,

@@ -4,9 +4,8 @@
 //! is flushed. It sends them earlier if a program on this machine asks for the file or does anything else to
 //! it, and after `LATE` in any case.
 
-use crate::kernel::EntryName;
 use crate::kernel::attr::{nanos, written_at};
-use crate::kernel::errno::Outcome;
+use crate::kernel::{EntryName, Outcome};
 use crate::pending::Pending;
 use client::{Attr, Changes, SetTime};
 use common::FileId;

@@ -6,13 +6,15 @@ mod delegations;
 mod reserved;
 
 use crate::handles::Handles;
-use crate::kernel::errno::{Errno, Outcome};
+use crate::kernel::{Errno, Outcome};
 use crate::pending::delegate_ahead::DelegationPredictor;
 use crate::pending::new_contents::NewContents;
 use client::write_behind::{AfterFailure, Change, DelegationRequest, Named, ReservedFile, WriteBehind};
 use client::{ChunkInfo, Client, Error, Policy, boot_time};
+use common::wire::delegation::DELEGATION_RULES;
 use common::{ClientId, Code, FileId, Time};
 use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -94,12 +96,15 @@ impl WriteBehindSender {
     ///
     /// # Errors
     /// The masters do not know delegations, or cannot be reached.
-    pub async fn start(
-        client: Client,
-        handles: Arc<Handles>,
-        name: String,
-    ) -> client::Result<Arc<WriteBehindSender>> {
-        let holder = client.begin_delegations(name.clone()).await?;
+    pub async fn start(client: Client, handles: Arc<Handles>, name: String) -> io::Result<Arc<Self>> {
+        client.wait_for_rules(DELEGATION_RULES, |_| {}).await.map_err(io::Error::other)?;
+        let explain = |error: Error| match error.code() {
+            Some(Code::NoRight) => io::Error::other(
+                "a client that is limited to a directory, keeps history or may only read cannot delay changes: mount without write-behind",
+            ),
+            _ => io::Error::other(error),
+        };
+        let holder = client.begin_delegations(name.clone()).await.map_err(explain)?;
         let sender = Arc::new(WriteBehindSender {
             client,
             handles,
@@ -121,7 +126,7 @@ impl WriteBehindSender {
             is_lost: AtomicBool::new(false),
             is_ending: AtomicBool::new(false),
         });
-        sender.reserve_numbers().await?;
+        sender.reserve_numbers().await.map_err(explain)?;
         tokio::spawn(sender.clone().send_changes());
         tokio::spawn(sender.clone().renew());
         Ok(sender)

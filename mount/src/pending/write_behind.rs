@@ -1,10 +1,10 @@
-//! What a mount with write-behind answers and changes without the masters. Each `try_` method returns `None` if the masters
-//! have to do it: in directories that are not delegated, and for operations that are never delayed, such as hard links.
+//! What a mount with write-behind answers and changes without the masters. Each `try_` method returns `None`
+//! if the masters have to do it: in directories that are not delegated, and for operations that are never
+//! delayed, such as hard links.
 
 use crate::handles::is_writer;
-use crate::kernel::EntryName;
 use crate::kernel::attr::{Ttls, duration, nanos, written_at};
-use crate::kernel::errno::Outcome;
+use crate::kernel::{EntryName, Outcome};
 use crate::pending::Pending;
 use crate::pending::new_contents::NewContents;
 use crate::pending::sender::WriteBehindSender;
@@ -240,8 +240,8 @@ impl Pending {
         sender.changed();
     }
 
-    /// Changes attributes, but not the length. Unless only this mount can have changed the inode, it needs the directory
-    /// in which the kernel has found it, and its current attributes.
+    /// Changes attributes, but not the length. Unless only this mount can have changed the inode, it needs
+    /// the directory in which the kernel has found it, and its current attributes.
     pub async fn try_set_attr_delayed<F: Future<Output = Outcome<Attr>>>(
         &self,
         inode: FileId,
@@ -315,10 +315,11 @@ impl Pending {
         }
     }
 
-    /// A program closes a small new file, or one of several descriptors of it. Returns whether it need not wait: then the
-    /// bytes are sent in the background, and the name follows them.
+    /// A program closes a small new file, or one of several descriptors of it. Returns whether it need not
+    /// wait: then the bytes are sent in the background, and the name follows them.
     pub fn try_close_delayed(&self, file: FileId) -> bool {
-        // While changes wait for long, this program waits, too. So it hears of a write that has failed before the close.
+        // While changes wait for long, this program waits, too. So it hears of a write that has failed before
+        // the close.
         let is_delayed = self.ask(|core| !core.is_full(boot_time()) && core.closes_later(file));
         self.sender.iter().filter(|_| is_delayed).for_each(|sender| sender.finish_file(file));
         is_delayed

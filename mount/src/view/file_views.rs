@@ -1,8 +1,8 @@
-//! Tells `client::file_view` what programs write and which lengths the masters report, and carries out what it decides:
-//! the lengths in answers to the kernel, and the pages to drop around a write.
+//! Tells `client::file_view` what programs write and which lengths the masters report, and carries out what
+//! it decides: the lengths in answers to the kernel, and the pages to drop around a write.
 
+use crate::kernel::Outcome;
 use crate::kernel::attr::{KernelAttr, times};
-use crate::kernel::errno::Outcome;
 use crate::view::KernelView;
 use bytes::Bytes;
 use client::file_view::{Age, FileView, Measured, Overwrite, WritePath};

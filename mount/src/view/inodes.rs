@@ -123,7 +123,8 @@ impl KernelInodes {
         self.table().inodes.get_mut(&id)?.view.as_deref_mut().map(how)
     }
 
-    /// The same for a file that the kernel gets with this length if it does not know it yet. Call `count_answer` first.
+    /// The same for a file that the kernel gets with this length if it does not know it yet. Call
+    /// `count_answer` first.
     pub fn view_or_new<T>(&self, id: FileId, length: u64, how: impl FnOnce(&mut FileView) -> T) -> Option<T> {
         Some(how(self
             .table()

@@ -141,8 +141,8 @@ impl KernelView {
         }
     }
 
-    /// Has the kernel drop the attributes of an inode, and write back and drop its pages in a range. The length 0 stands for
-    /// all from `offset` on, and a negative offset for none.
+    /// Has the kernel drop the attributes of an inode, and write back and drop its pages in a range. The
+    /// length 0 stands for all from `offset` on, and a negative offset for none.
     pub async fn drop_pages(&self, id: FileId, offset: i64, len: i64) {
         let ino = self.ino(id);
         self.notify_kernel(move |kernel| kernel.inval_inode(ino, offset, len)).await;

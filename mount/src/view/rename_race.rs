@@ -6,9 +6,7 @@
 //! renames something reaches a file that it has just reached by another name, the kernel has to drop that name first. If it
 //! cannot, since the rename has locked the directory, the thread gets `ESTALE`, and the kernel begins the call anew.
 
-use crate::kernel::EntryName;
-use crate::kernel::errno::{Errno, Outcome};
-use crate::kernel::process::CallingProcess;
+use crate::kernel::{CallingProcess, EntryName, Errno, Outcome};
 use crate::view::KernelView;
 use client::{Attr, FileKind};
 use common::FileId;

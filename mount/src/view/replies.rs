@@ -1,9 +1,9 @@
-//! Answers the kernel with names and attributes, decides for how long it may cache them, and records what it has got.
+//! Answers the kernel with names and attributes, decides for how long it may cache them, and records what it
+//! has got.
 
 use crate::Cache;
 use crate::kernel::attr::{KernelAttr, Ttls, dot_attr, duration, file_attr, rejected_attr};
-use crate::kernel::errno::{Errno, Outcome};
-use crate::kernel::{EntryName, drops_absent_names};
+use crate::kernel::{CallingProcess, EntryName, Errno, Outcome, drops_absent_names};
 use crate::view::KernelView;
 use client::file_view::Age;
 use client::{Attr, FileKind, boot_time};
@@ -22,6 +22,20 @@ use std::time::{Duration, Instant};
 const SNAPSHOT: Duration = Duration::from_secs(1);
 /// The unit of `statfs`, in bytes.
 const BLOCK_BYTES: u32 = 4096;
+
+/// A thread of a program looks up or makes a name.
+#[derive(Clone)]
+pub struct EntryRequest {
+    pub place: EntryName,
+    pub thread: u32,
+    pub asked: Instant,
+}
+
+impl EntryRequest {
+    pub fn new(place: EntryName, caller: CallingProcess) -> EntryRequest {
+        EntryRequest { place, thread: caller.0, asked: Instant::now() }
+    }
+}
 
 /// An entry for an answer with attributes.
 pub struct Listed {
@@ -42,6 +56,14 @@ impl KernelView {
         self.inodes.record_rights(&stat.attr);
         let stat = self.with_kernel_length(stat.clone());
         (FileAttr { ino: self.ino(stat.attr.file), ..file_attr(&stat.attr) }, self.ttls(place, &stat))
+    }
+
+    /// The same for an answer with a name.
+    fn entry(&self, place: &EntryName, stat: &KernelAttr) -> (FileAttr, Ttls) {
+        self.inodes.count_answer(stat.attr.file);
+        let (attr, ttls) = self.answer(Some(place), stat);
+        self.inodes.record_name(place, stat.attr.file, &attr);
+        (attr, ttls)
     }
 
     fn ttls(&self, place: Option<&EntryName>, stat: &KernelAttr) -> Ttls {
@@ -70,51 +92,45 @@ impl KernelView {
         ttls
     }
 
-    /// What the kernel gets for an inode that was just created or linked here.
-    pub fn made(&self, place: EntryName, attr: Attr) -> KernelAttr {
-        self.moved_names.record(&attr, place, None);
+    /// What the kernel gets for an inode that was just created here.
+    fn made(&self, place: &EntryName, attr: Attr) -> KernelAttr {
+        self.moved_names.record(&attr, place.clone(), None);
         let (attr, read_ns) = self.client.known_attr(attr.file).unwrap_or((attr, 0));
         KernelAttr::exact(attr, read_ns)
     }
 
-    /// Answers the kernel with a name that a thread has looked up or made. `caller` is the thread, and when it asked.
-    pub fn reply_entry(
-        self: &Arc<Self>,
-        reply: ReplyEntry,
-        place: EntryName,
-        stat: &KernelAttr,
-        caller: (u32, Instant),
-    ) {
-        let began = Instant::now();
-        self.inodes.count_answer(stat.attr.file);
-        let (attr, ttls) = self.answer(Some(&place), stat);
-        self.inodes.record_name(&place, stat.attr.file, &attr);
+    /// Answers with what a name leads to.
+    pub fn reply_entry(self: &Arc<Self>, reply: ReplyEntry, request: &EntryRequest, stat: &KernelAttr) {
+        let (began, (attr, ttls)) = (Instant::now(), self.entry(&request.place, stat));
         if ttls.attr.is_zero() && stat.read_ns > 0 {
-            self.repeated_getattr.record(caller, stat.clone());
+            self.repeated_getattr.record((request.thread, request.asked), stat.clone());
         }
         reply.entry_with_ttls(&ttls.attr, &ttls.name, &attr, Generation(0));
-        self.expire_late(began, Some(&place), Some(&stat.attr));
+        self.expire_late(began, Some(&request.place), Some(&stat.attr));
     }
 
-    /// Answers the kernel with a file that was just created and opened.
+    /// Answers with an inode that was just created.
+    pub fn reply_made(self: &Arc<Self>, reply: ReplyEntry, request: &EntryRequest, attr: Attr) {
+        self.reply_entry(reply, request, &self.made(&request.place, attr));
+    }
+
+    /// The same for a file that was also opened, by a call that began at the time `asked`.
     pub fn reply_created(
         self: &Arc<Self>,
         reply: ReplyCreate,
-        place: EntryName,
-        (attr, asked): (Attr, Time),
+        request: &EntryRequest,
+        attr: Attr,
+        asked: Time,
         (handle, flags): (FileHandle, FopenFlags),
-        caller: (u32, Instant),
     ) {
-        let (began, stat) = (Instant::now(), self.made(place.clone(), attr).aged(Age::Fresh(asked)));
-        self.inodes.count_answer(stat.attr.file);
-        let (attr, ttls) = self.answer(Some(&place), &stat);
-        self.inodes.record_name(&place, stat.attr.file, &attr);
+        let (began, stat) = (Instant::now(), self.made(&request.place, attr).aged(Age::Fresh(asked)));
+        let (attr, ttls) = self.entry(&request.place, &stat);
         let time = ttls.name.min(ttls.attr);
         if time.is_zero() {
-            self.repeated_getattr.record(caller, stat.clone());
+            self.repeated_getattr.record((request.thread, request.asked), stat.clone());
         }
         reply.created(&time, &attr, Generation(0), handle, flags);
-        self.expire_late(began, Some(&place), Some(&stat.attr));
+        self.expire_late(began, Some(&request.place), Some(&stat.attr));
     }
 
     /// Answers the kernel with attributes.
@@ -132,7 +148,8 @@ impl KernelView {
     pub fn reply_stat(self: &Arc<Self>, reply: ReplyAttr, id: FileId, found: Outcome<KernelAttr>) {
         match found {
             Ok(stat) => self.reply_attr(reply, &stat),
-            // Without a name, the masters keep only regular files. Other inodes keep their last attributes here.
+            // Without a name, the masters keep only regular files. Other inodes keep their last attributes
+            // here.
             Err(Errno::ESTALE)
                 if let Some(last) = self.inodes.last_attr(id).filter(|_| id.snapshot_and_file().0 == 0) =>
             {
@@ -175,28 +192,26 @@ impl KernelView {
     pub fn reply_found(
         self: &Arc<Self>,
         reply: ReplyEntry,
-        place: EntryName,
+        request: &EntryRequest,
         found: Outcome<KernelAttr>,
-        caller: (u32, Instant),
     ) {
         match found {
-            Ok(stat) => self.reply_entry(reply, place, &stat, caller),
-            Err(Errno::ENOENT) => self.reply_absent(reply, place),
+            Ok(stat) => self.reply_entry(reply, request, &stat),
+            Err(Errno::ENOENT) => self.reply_absent(reply, &request.place),
             Err(e) => reply.error(e.into()),
         }
     }
 
     /// Answers the kernel that a name does not exist.
-    fn reply_absent(self: &Arc<Self>, reply: ReplyEntry, place: EntryName) {
-        self.inodes.remove_name(&place);
+    fn reply_absent(self: &Arc<Self>, reply: ReplyEntry, place: &EntryName) {
+        self.inodes.remove_name(place);
         let began = Instant::now();
         let time = duration(self.client.kernel_times(Some((place.0, &place.1)), None, 0).name);
         if time.is_zero() || !drops_absent_names() {
             return reply.error(fuser::Errno::ENOENT);
         }
-        let nothing = dot_attr(INodeNo(0));
-        reply.entry_with_ttls(&Duration::ZERO, &time, &nothing, Generation(0));
-        self.expire_late(began, Some(&place), None);
+        reply.entry_with_ttls(&Duration::ZERO, &time, &dot_attr(INodeNo(0)), Generation(0));
+        self.expire_late(began, Some(place), None);
     }
 
     /// The kernel drops a name, since a program has removed it.
@@ -238,8 +253,8 @@ impl KernelView {
         [(1, self.ino(id), "."), (2, self.ino(parent), "..")].into_iter().skip(offset as usize)
     }
 
-    /// Adds entries to a listing with attributes, as far as they fit. Returns how many did, and those that the kernel
-    /// will cache: pass them to `expire_late` after the answer.
+    /// Adds entries to a listing with attributes, as far as they fit. Returns how many did, and those that
+    /// the kernel will cache: pass them to `expire_late` after the answer.
     pub fn add_entries(
         &self,
         reply: &mut ReplyDirectoryPlus,

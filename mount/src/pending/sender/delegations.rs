@@ -1,6 +1,6 @@
 //! Requests the delegations of directories that programs change, or will probably change next.
 
-use crate::kernel::errno::Outcome;
+use crate::kernel::Outcome;
 use crate::pending::delegate_ahead::Others;
 use crate::pending::sender::WriteBehindSender;
 use client::boot_time;

@@ -1,4 +1,5 @@
-//! Reserves inode numbers, and files with a chunk, so that programs create inodes without waiting for the masters.
+//! Reserves inode numbers, and files with a chunk, so that programs create inodes without waiting for the
+//! masters.
 
 use super::{NUMBERS_LOW, Reserved};
 use crate::pending::sender::WriteBehindSender;
