@@ -12,6 +12,7 @@ use crate::handles::Handles;
 use crate::kernel::{EntryName, Outcome};
 use client::{Client, Error};
 use common::FileId;
+use futures::future::join_all;
 use new_file_attrs::DeferredAttrs;
 use sender::WriteBehindSender;
 use std::io;
@@ -24,6 +25,15 @@ pub struct Pending {
     new_files: DeferredAttrs,
     /// Only with write-behind.
     sender: Option<Arc<WriteBehindSender>>,
+}
+
+/// A name that a change concerns.
+#[derive(Clone, Copy)]
+pub enum Name<'a> {
+    /// A file may lose it.
+    Unlinked(&'a EntryName),
+    /// A new name, or that of a directory.
+    Other(&'a EntryName),
 }
 
 /// A change that this mount makes at the masters. Afterwards, the tables look again for what it concerns.
@@ -64,15 +74,34 @@ impl Pending {
         &self.new_files
     }
 
-    /// Prepares for a change at the masters: they get all earlier changes first, so that none is missing after a crash
-    /// while this one is there. Keep the result until the change is done.
-    pub async fn at_masters(
+    /// Prepares for a change of these names and inodes at the masters. They get all delayed changes first,
+    /// and then the deferred attributes of the files concerned: so none is missing after a crash while this
+    /// change is there. Keep the result until the change is done.
+    pub async fn flush_for(&self, names: &[Name<'_>], inodes: &[FileId]) -> Outcome<Option<ChangeGuard<'_>>> {
+        let guard = self.flush_delayed_for(names, inodes).await?;
+        self.send_deferred_for(names, inodes).await;
+        Ok(guard)
+    }
+
+    /// The second half of `flush_for`. A file that loses its name would keep an outdated number of names.
+    async fn send_deferred_for(&self, names: &[Name<'_>], inodes: &[FileId]) {
+        let mut files = inodes.to_vec();
+        files.extend(names.iter().filter_map(|name| match name {
+            Name::Unlinked(place) => self.new_files.at(place),
+            Name::Other(_) => None,
+        }));
+        join_all(files.into_iter().map(|file| self.send_deferred(file))).await;
+    }
+
+    /// The first half of `flush_for`, for callers that decide later whether deferred attributes are sent.
+    pub async fn flush_delayed_for(
         &self,
-        names: &[&EntryName],
+        names: &[Name<'_>],
         inodes: &[FileId],
     ) -> Outcome<Option<ChangeGuard<'_>>> {
         let Some(sender) = &self.sender else { return Ok(None) };
-        let names: Vec<EntryName> = names.iter().copied().cloned().collect();
+        let names: Vec<EntryName> =
+            names.iter().map(|&(Name::Unlinked(place) | Name::Other(place))| place.clone()).collect();
         let inodes = inodes.to_vec();
         sender.send_all().await?;
         let turn = sender.turn.read().await;

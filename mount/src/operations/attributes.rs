@@ -23,33 +23,23 @@ impl Mount {
         if changes.uid.is_some() || changes.gid.is_some() || size.is_none() && changes.is_nothing() {
             changes.mode = changes.mode.or_else(|| self.view.inodes().mode_without_set_ids(id));
         }
-        let mut guard = None;
-        if size.is_some() {
-            guard = self.pending.at_masters(&[], &[id]).await?;
-        } else if !changes.is_nothing()
-            && let Some(changed) = self.try_set_attr_delayed(id, changes).await?
-        {
-            return Ok(changed);
-        }
-        let cut = match size {
-            Some(size) => {
-                self.pending.send_deferred(id).await;
-                check_wanted()?;
-                Some(self.truncate_file(id, size).await?)
+        let (_guard, cut) = if let Some(size) = size {
+            let guard = self.pending.flush_for(&[], &[id]).await?;
+            check_wanted()?;
+            (guard, Some(self.truncate_file(id, size).await?))
+        } else {
+            if !changes.is_nothing()
+                && let Some(changed) = self.try_set_attr_delayed(id, changes).await?
+            {
+                return Ok(changed);
             }
-            None => {
-                if let Some(file) = self.handles.get(id) {
-                    // Programs mostly set attributes after their last write. The data is sent now, so that
-                    // the close waits less.
-                    let _ = file.send_gathered().await;
-                }
-                None
+            if let Some(file) = self.handles.get(id) {
+                // Programs mostly set attributes after their last write. The data is sent now, so that
+                // the close waits less.
+                let _ = file.send_gathered().await;
             }
+            (self.pending.flush_delayed_for(&[], &[id]).await?, None)
         };
-        if guard.is_none() {
-            guard = self.pending.at_masters(&[], &[id]).await?;
-        }
-        let _guard = guard;
         if changes.is_nothing() {
             return match cut {
                 Some(seen) => Ok(seen.attr),
@@ -81,7 +71,7 @@ impl Mount {
             self.pending.send_deferred(id).await;
             let changes = Changes { mode: Some(left), ..Changes::default() };
             if self.try_set_attr_delayed(id, changes).await?.is_none() {
-                let _guard = self.pending.at_masters(&[], &[id]).await?;
+                let _guard = self.pending.flush_for(&[], &[id]).await?;
                 while_wanted(self.client.change(inode_path(id), changes)).await?;
             }
             self.view.inodes().record_mode(id, left);

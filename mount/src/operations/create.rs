@@ -3,6 +3,7 @@
 use crate::Cache;
 use crate::kernel::{CallingProcess, EntryName, Errno, Outcome, while_wanted};
 use crate::operations::{Mount, path_of};
+use crate::pending::Name;
 use client::{Attr, Error, ExactStat, Owner};
 use common::Code;
 use fuser::FileHandle;
@@ -99,7 +100,7 @@ impl Mount {
         thread: u32,
     ) -> Outcome<ExactStat> {
         let path = path_of(place)?;
-        let _guard = self.pending.at_masters(&[place], &[]).await?;
+        let _guard = self.pending.flush_for(&[Name::Other(place)], &[]).await?;
         let is_there = |made: &client::Result<ExactStat>| !exclusive && is_refused(made, &[Code::Exists]);
         let mut made = self.make_empty(&path, mode, owner).await;
         if is_there(&made) && !self.create_retries.gets_estale(thread, Instant::now()) {

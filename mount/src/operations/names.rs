@@ -2,6 +2,7 @@
 
 use crate::kernel::{EntryName, Errno, Outcome, check_wanted, while_wanted};
 use crate::operations::{Mount, path_of};
+use crate::pending::Name;
 use client::write_behind::NewNode;
 use client::{Attr, FileKind, Owner};
 use common::wire::client_master::ExpectedKind;
@@ -36,7 +37,7 @@ impl Mount {
         {
             return Ok(made);
         }
-        let _guard = self.pending.at_masters(&[place], &[]).await?;
+        let _guard = self.pending.flush_for(&[Name::Other(place)], &[]).await?;
         let client = &self.client;
         let made = match new {
             NewInode::Empty => {
@@ -56,10 +57,8 @@ impl Mount {
     pub async fn remove(&self, place: &EntryName, is_directory: bool, user: Option<u32>) -> Outcome<()> {
         let path = path_of(place)?;
         if self.pending.try_unlink_delayed(place, is_directory).await?.is_none() {
-            let _guard = self.pending.at_masters(&[place], &[]).await?;
-            if !is_directory {
-                self.pending.send_deferred_at(place).await;
-            }
+            let name = if is_directory { Name::Other(place) } else { Name::Unlinked(place) };
+            let _guard = self.pending.flush_for(&[name], &[]).await?;
             let kind = if is_directory { ExpectedKind::Directory } else { ExpectedKind::NoDirectory };
             let removed = while_wanted(self.client.remove(path, kind, user)).await;
             self.pending.check_outcome(place.0, &removed);
@@ -81,14 +80,13 @@ impl Mount {
         flags: RenameFlags,
         user: Option<u32>,
     ) -> Outcome<Option<Attr>> {
-        tokio::join!(self.pending.send_deferred_at(&old), self.pending.send_deferred_at(&new));
         let (from, to, replace) = (path_of(&old)?, path_of(&new)?, flags.is_empty());
         let moves = replace || flags == RenameFlags::RENAME_NOREPLACE;
         if moves && let Some(moved) = self.pending.try_rename_delayed(&old, &new, replace).await? {
             self.view.moved_names().record(&moved, new, None);
             return Ok(None);
         }
-        let _guard = self.pending.at_masters(&[&old, &new], &[]).await?;
+        let _guard = self.pending.flush_for(&[Name::Unlinked(&old), Name::Unlinked(&new)], &[]).await?;
         let renamed = match flags {
             _ if moves => while_wanted(self.client.move_name(from, to, replace, user)).await.map(Some),
             RenameFlags::RENAME_EXCHANGE => {
@@ -104,14 +102,15 @@ impl Mount {
     /// Gives an inode another name.
     pub async fn link(&self, id: FileId, place: EntryName) -> Outcome<Attr> {
         let (from, to) = (inode_path(id), path_of(&place)?);
-        let _guard = self.pending.at_masters(&[&place], &[id]).await?;
+        let _guard = self.pending.flush_delayed_for(&[Name::Other(&place)], &[id]).await?;
         // The masters refuse delayed changes of a file that also has a name in a directory of others.
         self.pending.on_linked(id).await?;
         let known = self.client.look_up_inode(id).await?;
         if known.attr.links == 0 {
             return Err(Errno::ENOENT);
         }
-        self.pending.send_deferred(known.attr.file).await;
+        // Only after the lookup, whose cached answer this can invalidate.
+        self.pending.send_deferred(id).await;
         let asked = Instant::now();
         let linked = while_wanted(self.client.link(from, to)).await;
         self.pending.check_outcome(place.0, &linked);

@@ -168,9 +168,8 @@ impl Mount {
         }
         self.forget_contents(to);
         self.pending.flush_inode(from).await?;
-        let _guard = self.pending.at_masters(&[], &[to]).await?;
+        let _guard = self.pending.flush_for(&[], &[to]).await?;
         let (from, to) = (self.open_file(from)?, self.open_file(to)?);
-        self.pending.send_deferred(to.file()).await;
         check_wanted()?;
         if self.cache == Cache::Strict {
             from.revalidate(None).await;
@@ -208,8 +207,7 @@ impl Mount {
     ) -> Outcome<()> {
         let file = self.open_file(id)?;
         self.forget_contents(id);
-        let _guard = self.pending.at_masters(&[], &[id]).await?;
-        self.pending.send_deferred(id).await;
+        let _guard = self.pending.flush_for(&[], &[id]).await?;
         check_wanted()?;
         let zeroing = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE;
         if mode & !(libc::FALLOC_FL_KEEP_SIZE | zeroing) != 0 {

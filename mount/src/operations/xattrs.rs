@@ -57,8 +57,7 @@ impl Mount {
         value: Option<&[u8]>,
         exists: Option<bool>,
     ) -> Outcome<()> {
-        self.pending.send_deferred(id).await;
-        let _guard = self.pending.at_masters(&[], &[id]).await?;
+        let _guard = self.pending.flush_for(&[], &[id]).await?;
         while_wanted(self.client.set_xattr(inode_path(id), name, value, exists)).await?;
         if value.is_some() {
             self.view.inodes().record_xattr(id, name);

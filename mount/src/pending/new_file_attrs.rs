@@ -142,7 +142,7 @@ impl DeferredAttrs {
     }
 
     /// The new file with this name.
-    fn at(&self, place: &EntryName) -> Option<FileId> {
+    pub(super) fn at(&self, place: &EntryName) -> Option<FileId> {
         let files = self.files.lock().expect("never poisoned");
         files.iter().find_map(|(file, new)| (new.place == *place).then_some(*file))
     }
@@ -261,14 +261,6 @@ impl Pending {
         }
         self.new_files.end(id, &new, &mut deferred);
         had_unsent
-    }
-
-    /// A name is about to be removed. Ends the deferral for its file, whose number of names would otherwise
-    /// be outdated.
-    pub async fn send_deferred_at(&self, place: &EntryName) {
-        if let Some(id) = self.new_files.at(place) {
-            self.send_deferred(id).await;
-        }
     }
 }
 

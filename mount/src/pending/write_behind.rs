@@ -5,9 +5,9 @@
 use crate::handles::is_writer;
 use crate::kernel::attr::{Ttls, duration, nanos, written_at};
 use crate::kernel::{EntryName, Outcome};
-use crate::pending::Pending;
 use crate::pending::new_contents::NewContents;
 use crate::pending::sender::WriteBehindSender;
+use crate::pending::{Name, Pending};
 use client::write_behind::{AttrChange, Found, Local, NewNode, Place, WriteBehind};
 use client::{Attr, CachedStat, Changes, DirEntry, ExactStat, FileKind, Owner, SetTime, boot_time};
 use common::limits::CACHE_MS;
@@ -194,6 +194,9 @@ impl Pending {
         new: &EntryName,
         replace: bool,
     ) -> Outcome<Option<Attr>> {
+        if self.has_write_behind() {
+            self.send_deferred_for(&[Name::Unlinked(old), Name::Unlinked(new)], &[]).await;
+        }
         if self.queue_for(old.0).await?.is_none() {
             return Ok(None);
         }
