@@ -1,5 +1,9 @@
 //! Certificates, join tokens and rights: who may do what, and what each log entry changes.
 
+mod history;
+mod limited;
+mod s3_keys;
+
 use crate::driver::{Driver, code, create, image, register};
 use common::wire::access::{
     ACCESS_RULES, AccessList, AccessReply, AccessRequest, Applicant, LIMITS_RULES, Rights, Role, StoreRight,

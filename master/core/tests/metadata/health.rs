@@ -1,5 +1,8 @@
 //! Counts of live replicas, and spreading replicas over racks.
 
+mod next_failure;
+mod problems;
+
 use crate::driver::{Driver, create, register};
 use common::wire::ChunkConfig;
 use common::wire::chunk_master::Register;

@@ -1,7 +1,7 @@
 //! Hard links are no way around a quota.
 
+use super::posix::{attr, link, mkdir, unlink};
 use crate::driver::{Driver, code, create};
-use crate::posix::{attr, link, mkdir, unlink};
 use common::wire::client_master::{ExpectedKind, MasterReply, Mutation, Quota};
 use common::wire::path::inode_path;
 use common::{Code, FileId, Refusal};

@@ -1,7 +1,7 @@
 //! Health warns of what the next failure would cost, and its advice does no harm.
 
+use super::problems::{cluster, codes, named, without};
 use crate::driver::{Driver, create, register};
-use crate::problems::{cluster, codes, named, without};
 use common::wire::chunk_master::Register;
 use common::wire::client_master::{Mutation, Policy, RepairItem};
 use common::wire::health::Severity;

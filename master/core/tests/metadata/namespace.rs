@@ -1,0 +1,8 @@
+//! Names and files: links, quotas, clones and the trash.
+
+mod clones;
+mod link_quotas;
+mod posix;
+mod refused;
+mod replaced;
+mod trash;
