@@ -106,16 +106,9 @@ const LAYERS: &[Layers] = &[
     Layers {
         krate: "master/core",
         order: "leader image answers objects sharing namespace snapshots replicas chunks access requests tree",
-        exceptions: &[
-            ("access", "snapshots"),
-            ("image", "leader"),
-            ("requests", "access"),
-            ("requests", "namespace"),
-            ("requests", "objects"),
-            ("requests", "sharing"),
-            ("tree", "namespace"),
-            ("tree", "objects"),
-        ],
+        // A description of a request names the code that finds what mounts must drop for it (`Places`), so that
+        // all that is known of a request stands in one place.
+        exceptions: &[("requests", "sharing")],
     },
     Layers {
         krate: "chunkserver",

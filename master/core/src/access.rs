@@ -12,20 +12,14 @@ mod recovery;
 mod rotation;
 mod s3_keys;
 
-pub use limits::Limits;
-pub(crate) use limits::Replaced;
-pub use permissions::Need;
 pub use recovery::RecoveredMaster;
 pub(crate) use s3_keys::S3KeyRecord;
 
-use crate::{Answer, Metadata};
+use crate::{AccessCommand, Answer, AuthorityKey, Founder, Metadata, Need};
 use bincode::{Decode, Encode};
 use common::limits::NAME_BYTES_MAX;
-use common::wire::access::{
-    ACCESS_RULES, AccessList, AccessReply, Applicant, MemberItem, Rights, StoreRight,
-};
+use common::wire::access::{ACCESS_RULES, AccessList, AccessReply, MemberItem, Rights, StoreRight};
 use common::wire::client_master::MasterReply;
-use common::wire::s3_keys::NewS3Key;
 use common::{ClientNumber, Code, FileId, PeerIdentity, Principal, PublicKey, Refusal, Secret, ServerId};
 use history::HistoryKeepers;
 use imbl::OrdMap;
@@ -37,111 +31,6 @@ const SECRETS: usize = 3;
 const SECRET_NS: u64 = 600 * 1_000_000_000;
 /// Numbers of secrets start again after this many.
 const SECRET_NUMBERS: u8 = 128;
-
-/// An authority. Whoever has its private key can make certificates.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct AuthorityKey {
-    /// The public key, by which members verify certificates.
-    pub public: PublicKey,
-    /// The private key.
-    pub private: Secret,
-}
-
-/// A member of a new cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Founder {
-    /// The member. A client becomes an administrator.
-    pub who: Principal,
-    /// Its public key.
-    pub key: PublicKey,
-    /// The unique name of a client, or the host of a server.
-    pub name: String,
-}
-
-/// Log entries about certificates.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum AccessCommand {
-    /// Gives a new cluster its authority and first members.
-    Found {
-        /// The authority.
-        authority: AuthorityKey,
-        /// The members whose certificates it has signed already.
-        members: Vec<Founder>,
-    },
-    /// Gives a new member its number. The answer is a `Certificate` without the certificate itself, which the
-    /// leading master signs.
-    Admit {
-        /// The new member.
-        applicant: Applicant,
-        /// The join token (SHA-256 of its secret), unless an administrator asks.
-        token: Option<[u8; 32]>,
-    },
-    /// Makes a join token.
-    MakeToken {
-        /// SHA-256 of its secret.
-        hash: [u8; 32],
-        /// Whether it also admits masters.
-        masters: bool,
-    },
-    /// A chunkserver passes a store on to another one.
-    HandOver {
-        /// The store's uuid.
-        store: u128,
-        /// Its present chunkserver.
-        from: ServerId,
-        /// The chunkserver that will register it.
-        to: ServerId,
-    },
-    /// Removes a member.
-    Remove {
-        /// The member.
-        who: Principal,
-    },
-    /// Adds an authority, which signs from now on. The earlier ones stay trusted.
-    Rotate {
-        /// The new authority.
-        authority: AuthorityKey,
-    },
-    /// Ends trust in all authorities but the latest.
-    FinishRotation,
-    /// Sets whether callers without a certificate are served, too. This is the only entry that an open cluster
-    /// accepts before `Found`, and it has no effect until then.
-    SetPermissive {
-        /// Whether they are.
-        on: bool,
-    },
-    /// Gives a chunkserver that runs without a certificate one under the number that it has.
-    Enroll {
-        /// 128 random bits of the chunkserver, as in `Register`.
-        server_uuid: u128,
-        /// Its public key.
-        key: PublicKey,
-        /// Its host.
-        name: String,
-    },
-    /// Adds a secret from which the keys for capabilities are made.
-    AddSecret {
-        /// The secret: random bytes.
-        secret: Secret,
-    },
-    /// Chunkservers and clients have shown certificates of the latest authority. Masters accept it from state
-    /// machine version `LIMITS_RULES` on.
-    Renewed {
-        /// The authority.
-        authority: PublicKey,
-        /// The members.
-        members: Vec<Principal>,
-    },
-    /// During a rotation: a master has made a new key. Masters accept it from state machine version `LIMITS_RULES` on.
-    ReplaceKey {
-        /// The master.
-        master: u64,
-        /// Its new public key.
-        key: PublicKey,
-    },
-    /// Adds an S3 key. Masters accept it from state machine version `OBJECT_RULES` on.
-    AddS3Key(NewS3Key),
-}
 
 /// A master or chunkserver with a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

@@ -12,14 +12,12 @@ mod tests;
 
 pub use parts::{PART_BYTES_MAX, bounded_parts};
 
-use crate::access::{AuthorityKey, ClientRecord, MemberRecord, S3KeyRecord, Token};
+use crate::access::{ClientRecord, MemberRecord, S3KeyRecord, Token};
 use crate::answers::exactly_once;
 use crate::chunks::index::ChunkIndex;
-use crate::leader::health::AcceptedSize;
+use crate::chunks::stores::AcceptedSize;
 use crate::namespace::clones::Cloning;
-use crate::namespace::quota::Totals;
 use crate::namespace::trash::{Trashed, UnnamedReason};
-use crate::objects::UploadIndex;
 use crate::sharing::changes::RecentChanges;
 use crate::sharing::delegations::DelegationHolder;
 use crate::sharing::locks::{Claim, Holder};
@@ -29,7 +27,9 @@ use crate::tree::Tree;
 use crate::tree::inode::Extra;
 use crate::tree::name::Name;
 use crate::tree::packed::Packed;
-use crate::{Body, Chunk, Inode, Metadata, RULES, Repair, StoreRecord};
+use crate::tree::totals::Totals;
+use crate::tree::uploads::UploadIndex;
+use crate::{AuthorityKey, Body, Chunk, Inode, Metadata, RULES, Repair, StoreRecord};
 use bincode::{Decode, Encode};
 use common::wire::chunk_master::StoreDetails;
 use common::wire::client_master::{Policy, Quota};

@@ -19,9 +19,7 @@ mod sharing;
 mod snapshots;
 mod tree;
 
-pub use access::{
-    Access, AccessCommand, AuthorityKey, ClientRecord, Founder, Limits, MemberRecord, Need, RecoveredMaster,
-};
+pub use access::{Access, ClientRecord, MemberRecord, RecoveredMaster};
 pub use chunks::Chunk;
 pub use chunks::placement;
 pub use chunks::stores::{StoreRecord, StoreState};
@@ -32,13 +30,16 @@ pub use leader::decisions::Decision;
 pub use leader::failure_detector::{FailureDetector, FailureReport, StoreLiveness, Verdict};
 pub use leader::health::{COPIES_FIRST, CORRUPTION_MS, LeaderView, MasterView, OLD_COPY_DOWN, REPLICA_DOWN};
 pub use leader::members;
-pub use namespace::trash::{CROWDED_PER_MILLE, ExpiredBefore, open_before};
+pub use namespace::trash::{CROWDED_PER_MILLE, open_before};
 pub use replicas::repair::{Repair, RepairCursor};
 pub use requests::command;
-pub use requests::command::{Command, LogCommand, Reply};
-pub use requests::{Answerer, Audit, Description, describe, describe_mutation};
+pub use requests::command::{
+    AccessCommand, AuthorityKey, Command, ExpiredBefore, Founder, LogCommand, Reply,
+};
+pub use requests::{
+    Answerer, Asker, Audit, DelegationConflict, Description, Limits, Need, describe, describe_mutation,
+};
 pub use sharing::cached_places::{CachedPlace, Found, PlaceKind};
-pub use sharing::delegations::{Asker, DelegationConflict};
 pub use sharing::locks::LockConflict;
 pub use sharing::truncations::RecentTruncations;
 pub use tree::inode::{Body, Inode};
@@ -127,7 +128,7 @@ pub struct Metadata {
     /// Servers in maintenance, and the log time at which that ends.
     maintained: OrdMap<ServerId, u64>,
     /// The size of a cluster that is small on purpose.
-    accepted_size: Option<leader::health::AcceptedSize>,
+    accepted_size: Option<chunks::stores::AcceptedSize>,
     /// Quotas of directories.
     quotas: OrdMap<FileId, Quota>,
     /// Stores that never come back: declared lost, or removed from the list.

@@ -10,18 +10,17 @@ pub(crate) mod quota;
 pub(crate) mod space;
 pub(crate) mod trash;
 
-use crate::access::Limits;
 use crate::requests::{UsedPath, describe_mutation};
 use crate::tree::inode::{Body, Inode};
 use crate::tree::name::Name;
+use crate::tree::totals::Totals;
 use crate::tree::{refuse, route};
-use crate::{Answer, LogCommand, Metadata, ROOT};
+use crate::{Answer, Limits, LogCommand, Metadata, ROOT};
 use common::limits::{LINKS_MAX, PATH_BYTES_MAX};
 use common::wire::client_master::{ExpectedKind, FileKind, MasterReply, Mutation, NameChange, Owner};
 use common::wire::objects::ObjectReply;
 use common::wire::path::{Route, entry_path};
 use common::{Code, FileId, Refusal};
-use quota::Totals;
 use trash::NAMES_RULES;
 
 /// Since this version, a refused change leaves the state as it was.

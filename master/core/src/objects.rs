@@ -16,17 +16,12 @@ mod list;
 mod parts;
 mod place;
 mod put;
-mod tags;
 mod uploads;
 
-pub(crate) use concerns::{keys_of_deletions, keys_of_put};
-pub(crate) use tags::Tags;
-pub(crate) use uploads::UploadIndex;
-
-use crate::access::Limits;
 use crate::tree::inode::{Body, Inode, Origin};
 use crate::tree::refuse;
-use crate::{Answer, Metadata};
+use crate::tree::uploads::UploadIndex;
+use crate::{Answer, Limits, Metadata};
 use common::wire::objects::{Condition, OBJECT_RULES, Object, ObjectInfo, StatObject, Version};
 use common::{Code, FileId, Refusal};
 use place::{Intent, Place};

@@ -16,16 +16,19 @@
 //! A description depends only on the request, and is made several times for each. It is also used when a log
 //! entry is applied, so that of a released change must keep its effect.
 
+mod callers;
 pub mod command;
+pub(crate) mod keys;
 mod mutations;
 mod others;
 
+pub(crate) use callers::Replaced;
+pub use callers::{Asker, DelegationConflict, Limits, Need};
 pub use mutations::describe_mutation;
 pub use others::describe;
 
-use crate::access::{Limits, Need, Replaced};
 use crate::sharing::cached_places::Places;
-use crate::{Answer, Asker, DelegationConflict, Metadata};
+use crate::{Answer, Metadata};
 use common::limits::{NAME_BYTES_MAX, PATH_BYTES_MAX};
 use common::wire::client_master::{MasterRequest, Mutation};
 use common::{ChunkHandle, Code, FileId, Refusal};

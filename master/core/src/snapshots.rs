@@ -7,11 +7,10 @@
 //! Later snapshots have higher numbers. The fork of a chunk that was made for snapshot N has the contents for
 //! all snapshots up to N that have no older fork.
 
-use crate::access::Limits;
 use crate::requests::{Description, FileUse};
 use crate::tree::inode::{Body, FilePart, Inode};
 use crate::tree::{Tree, refuse, route};
-use crate::{Answer, Chunk, Metadata, page};
+use crate::{Answer, Chunk, Limits, Metadata, page};
 use bincode::{Decode, Encode};
 use common::limits::{NAME_BYTES_MAX, SNAPSHOTS_MAX};
 use common::wire::ChunkConfig;
@@ -61,6 +60,13 @@ impl Snapshot {
     pub(crate) fn holds(&self, handle: ChunkHandle, file: FileId) -> bool {
         let part_of = |body: &crate::tree::inode::FileBody| body.parts().iter().any(|p| p.handle == handle);
         self.holds_live(handle, file) && self.tree.file(file).is_some_and(part_of)
+    }
+
+    /// Whether an inode is the snapshot's directory, or lies below it.
+    pub(crate) fn contains(&self, inode: FileId) -> bool {
+        let is_below =
+            |dir: FileId| dir == self.head.root || self.tree.above(dir).any(|d| d == self.head.root);
+        inode == self.head.root || self.tree.parents(inode).into_iter().any(is_below)
     }
 }
 

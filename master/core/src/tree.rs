@@ -4,9 +4,10 @@
 pub(crate) mod inode;
 pub(crate) mod name;
 pub(crate) mod packed;
+mod tags;
+pub(crate) mod totals;
+pub(crate) mod uploads;
 
-use crate::namespace::quota::Totals;
-use crate::objects::{Tags, UploadIndex};
 use crate::{Answer, ROOT};
 use common::limits::{CHUNK_BYTES_MAX, PATH_BYTES_MAX, REPLICATION_DEFAULT};
 use common::wire::client_master::Policy;
@@ -18,6 +19,9 @@ use name::Name;
 use packed::Packed;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use tags::Tags;
+use totals::Totals;
+use uploads::UploadIndex;
 
 /// Directories, and the inodes that they name.
 #[derive(Clone, Debug)]

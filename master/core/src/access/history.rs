@@ -12,8 +12,8 @@
 //!
 //! It can still overwrite and truncate files, also those in the trash, since programs use files that they have deleted.
 
-use super::{Access, Limits, refuse};
-use crate::{Answer, Metadata};
+use super::{Access, refuse};
+use crate::{Answer, Limits, Metadata};
 use common::wire::client_master::{Mutation, NameChange};
 use common::wire::objects::{Source, UPLOADS};
 use common::wire::path::Route;

@@ -13,37 +13,13 @@
 //!
 //! A client that must keep history (`history.rs`) is limited in the same way, and its root can be `/`.
 
-use crate::requests::{FileUse, Limited, Use};
-use crate::snapshots::Snapshot;
+use crate::requests::{FileUse, Limited, Replaced, Use};
 use crate::tree::inode::NOWHERE;
-use crate::{Answer, Description, LogCommand, Metadata, describe, describe_mutation};
+use crate::{Answer, Description, Limits, LogCommand, Metadata, describe, describe_mutation};
 use common::wire::access::{ACCESS_RULES, Rights};
 use common::wire::client_master::{MasterReply, MasterRequest, Mutation, NameChange};
 use common::wire::path::{PathBytes, Route, entry_path, inode_path};
 use common::{ChunkHandle, ClientNumber, Code, FileId, PeerIdentity, Principal, Refusal, RequestId};
-
-/// A client, and the directory to which it is limited.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limits {
-    /// The client.
-    pub client: ClientNumber,
-    /// The directory.
-    pub root: FileId,
-}
-
-/// Paths that were replaced: how refusals name them, and how the client does.
-#[derive(Default)]
-pub(crate) struct Replaced(Vec<(String, String)>);
-
-impl Replaced {
-    /// A refusal names a path as the client wrote it.
-    pub fn restore(&self, refusal: Refusal) -> Refusal {
-        match self.0.iter().find(|(replaced, _)| *replaced == refusal.about) {
-            Some((_, written)) => Refusal { about: written.clone(), ..refusal },
-            None => refusal,
-        }
-    }
-}
 
 /// The fields with the paths of a request's description, in the same order. The paths of requests that are
 /// not named here are judged all the same, but stay as the client wrote them.
@@ -88,15 +64,6 @@ fn no_right<T>(about: impl std::fmt::Display) -> Answer<T> {
 
 fn text(path: &[u8]) -> String {
     Refusal::new(Code::NoRight, String::from_utf8_lossy(path)).about
-}
-
-impl Snapshot {
-    /// Whether an inode is the snapshot's directory, or lies below it.
-    pub(crate) fn contains(&self, inode: FileId) -> bool {
-        let is_below =
-            |dir: FileId| dir == self.head.root || self.tree.above(dir).any(|d| d == self.head.root);
-        inode == self.head.root || self.tree.parents(inode).into_iter().any(is_below)
-    }
 }
 
 impl Metadata {

@@ -1,58 +1,8 @@
-//! What callers need for requests, and what a chunkserver may ask for its stores.
+//! What a chunkserver may ask for its stores.
 
 use crate::{Answer, Metadata};
-use common::wire::access::Rights;
 use common::wire::chunk_master::{StoreHeartbeat, StoreRequest};
 use common::{ChunkHandle, Code, Epoch, Refusal, ServerId, StoreId};
-
-/// What a caller needs for a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Need {
-    /// A certificate of the cluster. Any master answers, also one whose state is old.
-    Certificate,
-    /// A certificate that the leading master recognizes.
-    Member,
-    /// A client that may read.
-    Read,
-    /// A client that may change files and names.
-    Write,
-    /// An administrator.
-    Admin,
-    /// An administrator, also in a permissive cluster: the request decides who belongs to the cluster.
-    Control,
-    /// A chunkserver.
-    Server,
-    /// A join token in place of a certificate.
-    Join,
-}
-
-impl Need {
-    /// Whether a client with these rights has it.
-    pub(super) fn is_covered_by(self, rights: &Rights) -> bool {
-        match self {
-            Need::Certificate | Need::Member | Need::Read => true,
-            Need::Write => rights.write,
-            Need::Admin | Need::Control => rights.admin,
-            Need::Server | Need::Join => false,
-        }
-    }
-
-    /// For the refusal of a member that lacks it: the cause and the remedy.
-    pub(super) fn lacking(self) -> &'static str {
-        match self {
-            Need::Certificate | Need::Member => "is no member",
-            Need::Read => "is no client; use a credential file that `cairn admin client add NAME` has made",
-            Need::Write => {
-                "may only read; an administrator can make a credential file that allows more: `cairn admin client add NAME`"
-            }
-            Need::Admin | Need::Control => {
-                "is no administrator; use the credential file of one, who can make another: `cairn admin client add NAME --admin`"
-            }
-            Need::Server => "is no chunkserver",
-            Need::Join => "has a certificate already",
-        }
-    }
-}
 
 impl Metadata {
     /// Whether a chunkserver may send this request: only for its own stores.

@@ -1,7 +1,7 @@
 //! Certificates in backups and after a recovery.
 
-use super::{Access, AuthorityKey, MemberRecord};
-use crate::Metadata;
+use super::{Access, MemberRecord};
+use crate::{AuthorityKey, Metadata};
 use common::wire::access::AccessList;
 use common::{ClientNumber, Principal, PublicKey, Secret, ServerId};
 use imbl::OrdMap;

@@ -1,7 +1,6 @@
 //! The latest answers to each client, so that a change takes effect once, however often it is requested.
 
-use crate::access::Limits;
-use crate::{Asker, LogCommand, Metadata};
+use crate::{Asker, Limits, LogCommand, Metadata};
 use bincode::{Decode, Encode};
 use common::limits::CLIENT_ANSWERS_MAX;
 use common::wire::client_master::{MasterReply, Mutation};

@@ -1,7 +1,7 @@
 //! Answers to the requests that only read the state.
 
-use crate::access::{Limits, Replaced};
-use crate::{Answer, Metadata};
+use crate::requests::Replaced;
+use crate::{Answer, Limits, Metadata};
 use common::limits::LIST_PAGE_MAX;
 use common::wire::ChunkConfig;
 use common::wire::client_master::{MasterReply, MasterRequest, ORPHANS_MAX};

@@ -35,6 +35,15 @@ pub struct StoreRecord {
     pub suspected: bool,
 }
 
+/// The size of a cluster that an administrator has accepted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct AcceptedSize {
+    pub voters: u64,
+    pub servers: u64,
+    /// The most replicas that files wanted then.
+    pub replicas: u64,
+}
+
 /// Chunks that were placed recently count half after ten seconds.
 const RECENT_HALVED_NS: u64 = 10_000_000_000;
 /// One chunk in `StoreRecord::recent`.

@@ -5,8 +5,6 @@
 
 mod next_failure;
 
-pub(crate) use next_failure::AcceptedSize;
-
 use crate::chunks::index::SetAndWant;
 use crate::{Metadata, ROOT};
 use common::limits::{MIN_REPLICAS, REPLICATION_DEFAULT};

@@ -6,7 +6,7 @@
 //! A fork lies on the stores of its source. So the file must want as many replicas, in racks that its policy allows, and all
 //! of them must be live. Otherwise the clone is refused, and the client copies the data.
 
-use crate::namespace::quota::Totals;
+use crate::tree::totals::Totals;
 use crate::{Answer, Metadata};
 use bincode::{Decode, Encode};
 use common::limits::{CHUNK_BYTES_MAX, CLONE_MS, CLONES_MAX};

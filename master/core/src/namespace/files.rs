@@ -1,10 +1,10 @@
 //! Files: how they are created, and get their chunks and length.
 
 use crate::namespace::UNTRACED_RULES;
-use crate::namespace::quota::Totals;
 use crate::namespace::trash::UnnamedReason;
 use crate::tree::inode::{Body, FilePart, Inode, NOWHERE};
 use crate::tree::refuse;
+use crate::tree::totals::Totals;
 use crate::{Answer, Metadata};
 use common::limits::CHUNK_BYTES_MAX;
 use common::wire::client_master::{KEEP_ATTRIBUTES, MasterReply, Owner, REPLACE_RULES, WriteReport};

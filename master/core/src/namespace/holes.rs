@@ -3,8 +3,8 @@
 //! replicas would have to free it as of the same moment, which needs an operation of its own in the data
 //! path. With smaller chunks, punching frees more.
 
-use crate::namespace::quota::Totals;
 use crate::tree::inode::FilePart;
+use crate::tree::totals::Totals;
 use crate::{Answer, Chunk, Metadata};
 use common::limits::CHUNK_BYTES_MAX;
 use common::wire::client_master::MasterReply;

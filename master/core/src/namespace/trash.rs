@@ -1,10 +1,9 @@
 //! The trash, and files without a name: both stay for a while, and are then deleted in bounded steps.
 
-use crate::access::Limits;
-use crate::namespace::quota::Totals;
 use crate::tree::inode::{Body, NOWHERE};
 use crate::tree::name::Name;
-use crate::{Answer, Metadata, ROOT, page};
+use crate::tree::totals::Totals;
+use crate::{Answer, ExpiredBefore, Limits, Metadata, ROOT, page};
 use bincode::{Decode, Encode};
 use common::limits::{
     CHUNK_BYTES_MAX, LINKS_MAX, ORPHAN_MS, ORPHAN_UNEXTENDED_FULL_MS, ORPHAN_UNEXTENDED_MS,
@@ -52,19 +51,6 @@ impl Trashed {
             _ => self.path.clone(),
         }
     }
-}
-
-/// Times of the log's clock: what is older has expired.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct ExpiredBefore {
-    /// Trash that was deleted before this.
-    pub trash_ns: u64,
-    /// Files that have no name yet, and that nobody has written to since.
-    pub uploads_ns: u64,
-    /// Files that have lost their name, and that no client has asked to keep since.
-    pub open_ns: u64,
-    /// Clients that have changed nothing since.
-    pub clients_ns: u64,
 }
 
 /// The value of `ExpiredBefore::open_ns` at a time. Files that no client has asked to keep go sooner while

@@ -5,49 +5,17 @@
 //! first: otherwise the sender could disturb the mounts of strangers, and learn which names they have.
 
 use super::list::{Listing, split_prefix};
-use super::parts::names_of_upload;
-use super::place::is_uploads;
-use crate::access::{Limits, Replaced};
-use crate::requests::Use;
+use crate::requests::keys::{UsedKey, keys_of_deletions, keys_of_put, used};
+use crate::requests::{Replaced, Use};
 use crate::sharing::cached_places::Places;
 use crate::tree::inode::Origin;
-use crate::{Answer, Asker, CachedPlace, DelegationConflict, Metadata, PlaceKind};
+use crate::tree::uploads::is_uploads;
+use crate::{Answer, Asker, CachedPlace, DelegationConflict, Limits, Metadata, PlaceKind};
 use common::wire::client_master::{MasterRequest, Mutation};
-use common::wire::objects::{
-    BucketRef, DeleteObjects, Deletion, ListObjects, PutObject, Source, StatObject, names_of_key,
-};
+use common::wire::objects::{BucketRef, ListObjects, StatObject};
 use common::wire::path::{Route, entry_path};
 use common::{Code, FileId};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// Names below a bucket, and what a request does with the last one: `Enters`, `Creates`, `Removes` or
-/// `RemovesTree`.
-pub(crate) type UsedKey<'a> = (Vec<&'a [u8]>, Use);
-
-/// Nothing if it is no valid key: the request is refused then.
-fn used(key: &[u8], how: Use) -> Option<UsedKey<'_>> {
-    names_of_key(key).ok().map(|(names, _)| (names, how))
-}
-
-pub(crate) fn keys_of_put(put: &PutObject) -> impl Iterator<Item = UsedKey<'_>> {
-    let source = match &put.source {
-        Source::File { .. } | Source::Empty | Source::Present => None,
-        Source::Moved { from } => used(from, Use::Removes),
-        Source::Parts { upload, .. } | Source::CopiedParts { upload, .. } => {
-            Some((names_of_upload(upload), Use::RemovesTree))
-        }
-    };
-    used(&put.key, Use::Creates).into_iter().chain(source)
-}
-
-pub(crate) fn keys_of_deletions(request: &DeleteObjects) -> impl Iterator<Item = UsedKey<'_>> {
-    request.deletions.iter().filter_map(|deletion| match deletion {
-        Deletion::Key { key, .. } => used(key, Use::Removes),
-        Deletion::Unnamed(_) => None,
-        Deletion::Upload(upload) => Some((names_of_upload(upload), Use::RemovesTree)),
-        Deletion::EmptyDirectory(name) => used(name, Use::RemovesTree),
-    })
-}
 
 impl Metadata {
     /// Refuses a question of a limited client about what lies outside its directory.

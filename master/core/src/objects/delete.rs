@@ -1,10 +1,10 @@
 //! Deletes objects, uploads and buckets, and the directories that were only there for them.
 
-use super::place::{Bucket, Intent, Place, is_uploads};
-use crate::access::Limits;
+use super::place::{Bucket, Intent, Place};
 use crate::tree::inode::Origin;
 use crate::tree::refuse;
-use crate::{Answer, Metadata};
+use crate::tree::uploads::is_uploads;
+use crate::{Answer, Limits, Metadata};
 use common::wire::objects::{Condition, DeleteObjects, Deletion, UPLOADS};
 use common::wire::path::entry_path;
 use common::{Code, FileId};

@@ -2,11 +2,10 @@
 //!
 //! That is not the order of names: the directory `a` sorts as `a/`, after `a-b` and `a.b`.
 
-use super::place::is_uploads;
-use crate::access::Limits;
 use crate::tree::inode::Body;
 use crate::tree::name::Name;
-use crate::{Answer, Metadata};
+use crate::tree::uploads::is_uploads;
+use crate::{Answer, Limits, Metadata};
 use common::limits::NAME_BYTES_MAX;
 use common::wire::objects::{
     KEY_BYTES_MAX, ListObjects, Listed, OBJECT_PAGE_MAX, ObjectPage, OpenItem, is_key_name,

@@ -5,11 +5,12 @@
 //! client copies them.
 
 use super::place::{Bucket, Place};
+use crate::requests::keys::names_of_upload;
 use crate::tree::inode::{Body, Origin};
 use crate::tree::name::Name;
 use crate::tree::refuse;
 use crate::{Answer, Chunk, Metadata};
-use common::wire::objects::{LEFT_OUT_MAX, UPLOADS, Version, is_key_name};
+use common::wire::objects::{LEFT_OUT_MAX, Version, is_key_name};
 use common::{ChunkHandle, Code, FileId, Mutant, Refusal};
 use std::collections::BTreeSet;
 
@@ -25,11 +26,6 @@ pub(super) struct Parts {
     pub length: u64,
     /// The policy of all that have data.
     pub policy: Option<u32>,
-}
-
-/// The names that lead from a bucket to the directory of an upload.
-pub(super) fn names_of_upload(upload: &[u8]) -> Vec<&[u8]> {
-    vec![UPLOADS.as_bytes(), upload]
 }
 
 impl Metadata {

@@ -3,9 +3,9 @@
 //! That is decided by inodes, so it holds after any rename. All other paths get the same refusal, whether
 //! something is there or not.
 
-use crate::access::Limits;
+use crate::tree::uploads::is_uploads;
 use crate::tree::{refuse, route};
-use crate::{Answer, Metadata, ROOT};
+use crate::{Answer, Limits, Metadata, ROOT};
 use common::wire::client_master::SNAPSHOT_DIR;
 use common::wire::objects::{BucketRef, UPLOADS, names_of_key};
 use common::wire::path::Route;
@@ -68,10 +68,6 @@ impl Place<'_> {
     pub fn key_at(&self, depth: usize) -> String {
         String::from_utf8_lossy(&self.names[..depth].join(&b'/')).into_owned()
     }
-}
-
-pub(super) fn is_uploads(name: &[u8]) -> bool {
-    name == UPLOADS.as_bytes()
 }
 
 impl Bucket<'_> {

@@ -2,12 +2,12 @@
 
 use super::ATTRIBUTE_PREFIX;
 use super::parts::Parts;
-use super::place::{Bucket, Intent, Place, is_uploads};
-use crate::access::Limits;
-use crate::namespace::quota::Totals;
+use super::place::{Bucket, Intent, Place};
 use crate::tree::inode::{Inode, Origin};
 use crate::tree::refuse;
-use crate::{Answer, Metadata};
+use crate::tree::totals::Totals;
+use crate::tree::uploads::is_uploads;
+use crate::{Answer, Limits, Metadata};
 use common::limits::{NAME_BYTES_MAX, XATTR_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
 use common::wire::client_master::Owner;
 use common::wire::objects::{Attributes, Condition, ContentTag, ObjectInfo, PutObject, Source};

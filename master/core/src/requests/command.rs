@@ -1,11 +1,15 @@
 //! The contents of the masters' log. Entries contain variants by number, so new ones are only added at the
 //! end.
 
-use crate::{AccessCommand, ExpiredBefore};
 use bincode::{Decode, Encode};
+use common::wire::access::Applicant;
 use common::wire::chunk_master::{Register, ReplicaRemoval, StoreDetails, StoreReply};
 use common::wire::client_master::{MasterReply, Mutation};
-use common::{ChunkHandle, ClientId, ClientNumber, Epoch, Refusal, RequestId, ServerId, SessionId, StoreId};
+use common::wire::s3_keys::NewS3Key;
+use common::{
+    ChunkHandle, ClientId, ClientNumber, Epoch, Principal, PublicKey, Refusal, RequestId, Secret, ServerId,
+    SessionId, StoreId,
+};
 
 /// One entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -213,6 +217,124 @@ pub enum Command {
         /// The position in its log.
         position: u64,
     },
+}
+
+/// Times of the log's clock: what is older has expired.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct ExpiredBefore {
+    /// Trash that was deleted before this.
+    pub trash_ns: u64,
+    /// Files that have no name yet, and that nobody has written to since.
+    pub uploads_ns: u64,
+    /// Files that have lost their name, and that no client has asked to keep since.
+    pub open_ns: u64,
+    /// Clients that have changed nothing since.
+    pub clients_ns: u64,
+}
+
+/// Log entries about certificates.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum AccessCommand {
+    /// Gives a new cluster its authority and first members.
+    Found {
+        /// The authority.
+        authority: AuthorityKey,
+        /// The members whose certificates it has signed already.
+        members: Vec<Founder>,
+    },
+    /// Gives a new member its number. The answer is a `Certificate` without the certificate itself, which the
+    /// leading master signs.
+    Admit {
+        /// The new member.
+        applicant: Applicant,
+        /// The join token (SHA-256 of its secret), unless an administrator asks.
+        token: Option<[u8; 32]>,
+    },
+    /// Makes a join token.
+    MakeToken {
+        /// SHA-256 of its secret.
+        hash: [u8; 32],
+        /// Whether it also admits masters.
+        masters: bool,
+    },
+    /// A chunkserver passes a store on to another one.
+    HandOver {
+        /// The store's uuid.
+        store: u128,
+        /// Its present chunkserver.
+        from: ServerId,
+        /// The chunkserver that will register it.
+        to: ServerId,
+    },
+    /// Removes a member.
+    Remove {
+        /// The member.
+        who: Principal,
+    },
+    /// Adds an authority, which signs from now on. The earlier ones stay trusted.
+    Rotate {
+        /// The new authority.
+        authority: AuthorityKey,
+    },
+    /// Ends trust in all authorities but the latest.
+    FinishRotation,
+    /// Sets whether callers without a certificate are served, too. This is the only entry that an open cluster
+    /// accepts before `Found`, and it has no effect until then.
+    SetPermissive {
+        /// Whether they are.
+        on: bool,
+    },
+    /// Gives a chunkserver that runs without a certificate one under the number that it has.
+    Enroll {
+        /// 128 random bits of the chunkserver, as in `Register`.
+        server_uuid: u128,
+        /// Its public key.
+        key: PublicKey,
+        /// Its host.
+        name: String,
+    },
+    /// Adds a secret from which the keys for capabilities are made.
+    AddSecret {
+        /// The secret: random bytes.
+        secret: Secret,
+    },
+    /// Chunkservers and clients have shown certificates of the latest authority. Masters accept it from state
+    /// machine version `LIMITS_RULES` on.
+    Renewed {
+        /// The authority.
+        authority: PublicKey,
+        /// The members.
+        members: Vec<Principal>,
+    },
+    /// During a rotation: a master has made a new key. Masters accept it from state machine version `LIMITS_RULES` on.
+    ReplaceKey {
+        /// The master.
+        master: u64,
+        /// Its new public key.
+        key: PublicKey,
+    },
+    /// Adds an S3 key. Masters accept it from state machine version `OBJECT_RULES` on.
+    AddS3Key(NewS3Key),
+}
+
+/// An authority. Whoever has its private key can make certificates.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct AuthorityKey {
+    /// The public key, by which members verify certificates.
+    pub public: PublicKey,
+    /// The private key.
+    pub private: Secret,
+}
+
+/// A member of a new cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Founder {
+    /// The member. A client becomes an administrator.
+    pub who: Principal,
+    /// Its public key.
+    pub key: PublicKey,
+    /// The unique name of a client, or the host of a server.
+    pub name: String,
 }
 
 impl Command {

@@ -2,7 +2,7 @@
 //! compiles.
 
 use super::{Answerer, Description, FileUse, Limited, Use};
-use crate::objects::{keys_of_deletions, keys_of_put};
+use crate::requests::keys::{keys_of_deletions, keys_of_put};
 use crate::{Metadata, Need};
 use common::FileId;
 use common::limits::{CLAIM_RANGES_MAX, NAME_BYTES_MAX, PATH_BYTES_MAX, XATTR_VALUE_BYTES_MAX};

@@ -1,8 +1,7 @@
 //! Recent changes by clients. When a program opens a file, its mount asks what other clients have changed, so
 //! that its kernel drops outdated cache entries.
 
-use crate::Metadata;
-use crate::access::Limits;
+use crate::{Limits, Metadata};
 use common::limits::CHANGES_KEPT_MS;
 use common::wire::client_master::{CHANGED_FILES_MAX, ChangedFiles};
 use common::{ClientId, FileId};

@@ -13,8 +13,7 @@ mod conflicts;
 #[cfg(test)]
 mod tests;
 
-use crate::access::Limits;
-use crate::{Answer, LogCommand, Metadata};
+use crate::{Answer, Limits, LogCommand, Metadata};
 use bincode::{Decode, Encode};
 use common::limits::NAME_BYTES_MAX;
 use common::wire::client_master::MasterReply;
@@ -25,8 +24,6 @@ use common::wire::delegation::{
 use common::wire::path::inode_path;
 use common::{ClientId, Code, FileId, Refusal};
 use imbl::OrdMap;
-
-pub use conflicts::{Asker, DelegationConflict};
 
 /// After a client had to return a directory, nobody gets the delegation for this long by the log's time. Clients that
 /// take turns would only have to recall it from each other.

@@ -2,8 +2,8 @@
 //! servers have addresses that only their own machine reaches. An administrator can accept the size of a small cluster.
 
 use super::{LeaderView, first_of, is_low, problem};
+use crate::chunks::stores::AcceptedSize;
 use crate::{Answer, Metadata, StoreRecord};
-use bincode::{Decode, Encode};
 use common::limits::MIN_REPLICAS;
 use common::wire::client_master::MasterReply;
 use common::wire::health::{Problem, Severity};
@@ -13,15 +13,6 @@ use std::net::IpAddr;
 
 /// The last sentence of the remedies for a small cluster.
 const OR_ACCEPT: &str = "If the cluster is small on purpose, `cairn admin accept-size` ends this warning.";
-
-/// The size of a cluster that an administrator has accepted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct AcceptedSize {
-    voters: u64,
-    servers: u64,
-    /// The most replicas that files wanted then.
-    replicas: u64,
-}
 
 /// The host in an address of the form `host:port`.
 pub(super) fn host_of(addr: &str) -> &str {

@@ -3,9 +3,9 @@
 //! of names, the files that it concerns get such a directory. The change is refused if that exceeds a quota, or if a file
 //! would have names under two quotas of which neither contains the other.
 
-use super::Totals;
 use crate::requests::{Description, Use, UsedPath};
 use crate::tree::route;
+use crate::tree::totals::Totals;
 use crate::{Answer, Metadata, ROOT};
 use common::wire::client_master::Mutation;
 use common::wire::objects::Source;

@@ -2,32 +2,10 @@
 
 use crate::requests::Use;
 use crate::tree::name::Name;
-use crate::{Description, Metadata, ROOT, describe, describe_mutation};
+use crate::{Asker, DelegationConflict, Description, Metadata, ROOT, describe, describe_mutation};
 use common::wire::client_master::{MasterRequest, Mutation};
 use common::wire::path::Route;
 use common::{ClientId, FileId, Mutant};
-
-/// Who sends a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Asker {
-    /// A client without delegations, or one whose id is unknown.
-    Other,
-    /// The client with this id for delegations.
-    Holder(ClientId),
-    /// The client that sends its changes under this id.
-    Client(ClientId),
-}
-
-/// A delegation that has to be returned before a request can be carried out.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DelegationConflict {
-    /// The client that has it.
-    pub holder: ClientId,
-    /// The directory.
-    pub directory: FileId,
-    /// Whether the request concerns a whole tree, so that the client has to return everything.
-    pub all: bool,
-}
 
 impl Metadata {
     /// The first delegation of another client that a request needs. Requests about the data of files need none: a

@@ -1,0 +1,98 @@
+//! Who sends a request: what it needs for that, to which directory it is limited, and whose delegations are in its way.
+
+use common::wire::access::Rights;
+use common::{ClientId, ClientNumber, FileId, Refusal};
+
+/// What a caller needs for a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Need {
+    /// A certificate of the cluster. Any master answers, also one whose state is old.
+    Certificate,
+    /// A certificate that the leading master recognizes.
+    Member,
+    /// A client that may read.
+    Read,
+    /// A client that may change files and names.
+    Write,
+    /// An administrator.
+    Admin,
+    /// An administrator, also in a permissive cluster: the request decides who belongs to the cluster.
+    Control,
+    /// A chunkserver.
+    Server,
+    /// A join token in place of a certificate.
+    Join,
+}
+
+impl Need {
+    /// Whether a client with these rights has it.
+    pub(crate) fn is_covered_by(self, rights: &Rights) -> bool {
+        match self {
+            Need::Certificate | Need::Member | Need::Read => true,
+            Need::Write => rights.write,
+            Need::Admin | Need::Control => rights.admin,
+            Need::Server | Need::Join => false,
+        }
+    }
+
+    /// For the refusal of a member that lacks it: the cause and the remedy.
+    pub(crate) fn lacking(self) -> &'static str {
+        match self {
+            Need::Certificate | Need::Member => "is no member",
+            Need::Read => "is no client; use a credential file that `cairn admin client add NAME` has made",
+            Need::Write => {
+                "may only read; an administrator can make a credential file that allows more: `cairn admin client add NAME`"
+            }
+            Need::Admin | Need::Control => {
+                "is no administrator; use the credential file of one, who can make another: `cairn admin client add NAME --admin`"
+            }
+            Need::Server => "is no chunkserver",
+            Need::Join => "has a certificate already",
+        }
+    }
+}
+
+/// A client, and the directory to which it is limited.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// The client.
+    pub client: ClientNumber,
+    /// The directory.
+    pub root: FileId,
+}
+
+/// Paths that were replaced: how refusals name them, and how the client does.
+#[derive(Default)]
+pub(crate) struct Replaced(pub Vec<(String, String)>);
+
+impl Replaced {
+    /// A refusal names a path as the client wrote it.
+    pub fn restore(&self, refusal: Refusal) -> Refusal {
+        match self.0.iter().find(|(replaced, _)| *replaced == refusal.about) {
+            Some((_, written)) => Refusal { about: written.clone(), ..refusal },
+            None => refusal,
+        }
+    }
+}
+
+/// Who sends a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Asker {
+    /// A client without delegations, or one whose id is unknown.
+    Other,
+    /// The client with this id for delegations.
+    Holder(ClientId),
+    /// The client that sends its changes under this id.
+    Client(ClientId),
+}
+
+/// A delegation that has to be returned before a request can be carried out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DelegationConflict {
+    /// The client that has it.
+    pub holder: ClientId,
+    /// The directory.
+    pub directory: FileId,
+    /// Whether the request concerns a whole tree, so that the client has to return everything.
+    pub all: bool,
+}

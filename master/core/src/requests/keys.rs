@@ -1,0 +1,38 @@
+//! The keys that changes of objects name.
+
+use super::Use;
+use common::wire::objects::{DeleteObjects, Deletion, PutObject, Source, UPLOADS, names_of_key};
+
+/// Names below a bucket, and what a request does with the last one: `Enters`, `Creates`, `Removes` or
+/// `RemovesTree`.
+pub(crate) type UsedKey<'a> = (Vec<&'a [u8]>, Use);
+
+/// Nothing if it is no valid key: the request is refused then.
+pub(crate) fn used(key: &[u8], how: Use) -> Option<UsedKey<'_>> {
+    names_of_key(key).ok().map(|(names, _)| (names, how))
+}
+
+pub(crate) fn keys_of_put(put: &PutObject) -> impl Iterator<Item = UsedKey<'_>> {
+    let source = match &put.source {
+        Source::File { .. } | Source::Empty | Source::Present => None,
+        Source::Moved { from } => used(from, Use::Removes),
+        Source::Parts { upload, .. } | Source::CopiedParts { upload, .. } => {
+            Some((names_of_upload(upload), Use::RemovesTree))
+        }
+    };
+    used(&put.key, Use::Creates).into_iter().chain(source)
+}
+
+pub(crate) fn keys_of_deletions(request: &DeleteObjects) -> impl Iterator<Item = UsedKey<'_>> {
+    request.deletions.iter().filter_map(|deletion| match deletion {
+        Deletion::Key { key, .. } => used(key, Use::Removes),
+        Deletion::Unnamed(_) => None,
+        Deletion::Upload(upload) => Some((names_of_upload(upload), Use::RemovesTree)),
+        Deletion::EmptyDirectory(name) => used(name, Use::RemovesTree),
+    })
+}
+
+/// The names that lead from a bucket to the directory of an upload.
+pub(crate) fn names_of_upload(upload: &[u8]) -> Vec<&[u8]> {
+    vec![UPLOADS.as_bytes(), upload]
+}

@@ -1,0 +1,40 @@
+//! The index of the directories that have uploads in parts.
+
+use super::Tree;
+use common::FileId;
+use common::wire::objects::UPLOADS;
+use imbl::OrdSet;
+use std::ops::Bound;
+
+pub(crate) fn is_uploads(name: &[u8]) -> bool {
+    name == UPLOADS.as_bytes()
+}
+
+/// The directories that have an entry `UPLOADS`. It follows from the names, so it is not stored.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct UploadIndex(OrdSet<FileId>);
+
+impl UploadIndex {
+    /// Reads all names of a tree.
+    pub fn of(tree: &Tree) -> UploadIndex {
+        let entries = tree.dentries.keys().filter(|(_, name)| is_uploads(name.bytes()));
+        UploadIndex(entries.map(|(directory, _)| *directory).collect())
+    }
+
+    pub fn on_link(&mut self, directory: FileId, name: &[u8]) {
+        if is_uploads(name) {
+            self.0.insert(directory);
+        }
+    }
+
+    pub fn on_unlink(&mut self, directory: FileId, name: &[u8]) {
+        if is_uploads(name) {
+            self.0.remove(&directory);
+        }
+    }
+
+    /// The directories with higher numbers than this one.
+    pub fn after(&self, directory: FileId) -> impl Iterator<Item = FileId> {
+        self.0.range((Bound::Excluded(directory), Bound::Unbounded)).copied()
+    }
+}
