@@ -144,7 +144,7 @@ fn export_cluster(page: &mut Page, state: &Metadata, live: &BTreeSet<StoreId>, n
     if let Ok(space) = state.space_at(b"/") {
         page.add(&CLUSTER_FREE, &[], space.free);
     }
-    page.add(&CLUSTER_REPAIRS, &[], state.repairs_under_way());
+    page.add(&CLUSTER_REPAIRS, &[], state.repairs().count());
 }
 
 /// The number of stores in each state. Each store counts once, in the first state that fits.
@@ -154,8 +154,8 @@ fn stores_by_state(state: &Metadata, now_ns: u64) -> [(&'static str, u64); 6] {
         let is_in = [
             state.is_declared_lost(id),
             store.state == StoreState::Down,
-            state.is_maintained(id, now_ns),
-            state.is_drained(id),
+            state.stores().is_maintained(id, now_ns),
+            state.stores().is_drained(id),
             store.suspected,
             true,
         ];

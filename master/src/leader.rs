@@ -530,14 +530,14 @@ impl Leader {
     /// The clients with lock delegations that were silent for too long.
     pub fn silent_holders(&self) -> Vec<ClientId> {
         self.decide(|leadership, state, now| {
-            self.locks.keep(|holder| state.is_holder(holder));
+            self.locks.keep(|holder| state.locks().is_holder(holder));
             leadership.silent_holders(now, state)
         })
     }
 
     /// Ends all lock delegations of a client. With a term, this is refused in any other one.
     pub async fn end_locks(&self, holder: ClientId, term: Option<u64>) -> Result<(), NotServing> {
-        let claimed = self.state.read().expect("never poisoned").claimed_by(holder);
+        let claimed = self.state.read().expect("never poisoned").locks().claimed_by(holder);
         self.propose(Command::EndLocks { holder }, term).await?;
         self.locks.ended(holder, &claimed);
         Ok(())

@@ -191,7 +191,7 @@ async fn delete_trash_early(leader: &Leader, made: &mut Option<Instant>) -> bool
         if state.has_reclaimable_space() {
             *leader.reclaimable_space_seen.lock().expect("never poisoned") = Some(Instant::now());
         }
-        (state.crowd() > 0, state.trash_to_delete_early(EXPIRE_BUDGET as usize))
+        (state.stores().excess_bytes() > 0, state.trash_to_delete_early(EXPIRE_BUDGET as usize))
     };
     let is_seen = made.is_none_or(|at| at.elapsed() > SPACE_COUNTED_AFTER);
     if let Some(trash_ns) = wanted.filter(|_| is_seen) {

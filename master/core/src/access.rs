@@ -1,7 +1,8 @@
 //! Certificates: the authority that signs them, the members that have one, and join tokens. A cluster without
 //! an authority is open to every caller.
 //!
-//! This module knows keys only as bytes. The leading master signs.
+//! This folder owns `Access`, and judges requests by the tree, which it does not change. It knows keys only as bytes:
+//! the leading master signs.
 
 mod chunkservers;
 mod history;
@@ -15,7 +16,7 @@ mod s3_keys;
 pub use recovery::RecoveredMaster;
 pub(crate) use s3_keys::S3KeyRecord;
 
-use crate::{AccessCommand, Answer, AuthorityKey, Founder, Metadata, Need};
+use crate::{AccessCommand, Answer, AuthorityKey, Founder, Metadata, Need, require, require_rules};
 use bincode::{Decode, Encode};
 use common::limits::NAME_BYTES_MAX;
 use common::wire::access::{ACCESS_RULES, AccessList, AccessReply, MemberItem, Rights, StoreRight};
@@ -313,6 +314,73 @@ impl Access {
         let of_key = self.s3_keys.get(&id).map(|key| key.rights.root);
         self.clients.get(&id).map(|client| client.rights.root).or(of_key).filter(|root| *root != FileId::ROOT)
     }
+
+    /// Checks that a caller is a member now. Only the leading master can judge that, by the present state.
+    /// `now_ns` is the log's time.
+    ///
+    /// # Errors
+    /// It is not, or the cluster has no certificates yet although this master has one.
+    pub fn recognizes(&self, caller: &PeerIdentity, now_ns: u64) -> Answer<()> {
+        let (who, key) = match caller {
+            PeerIdentity::Open if !self.is_closed() => return Ok(()),
+            // Clients that know no certificates cannot decode `NoRight`.
+            PeerIdentity::Open => return refuse(Code::UnknownVersion, NEEDS_FILE),
+            PeerIdentity::Stranger => return refuse(Code::NoRight, NEEDS_FILE),
+            // The first leader is about to log the authority.
+            PeerIdentity::Member { .. } if !self.is_founded() => {
+                return refuse(Code::Unavailable, "the cluster is being founded");
+            }
+            PeerIdentity::Member { who, key } => (*who, key),
+        };
+        if !self.has_key(who, key) {
+            return refuse(Code::CredentialRemoved, who);
+        }
+        if let Principal::Client(id) = who
+            && self.clients[&id].until_ns.is_some_and(|until| until <= now_ns)
+        {
+            return refuse(Code::CredentialRemoved, format!("{who}: its time is over"));
+        }
+        Ok(())
+    }
+
+    /// Whether a caller may do what it asks for. Only the leading master can judge that, by the present state.
+    ///
+    /// # Errors
+    /// It may not.
+    pub fn permits(&self, caller: &PeerIdentity, need: Need, now_ns: u64) -> Answer<()> {
+        if (need, caller) == (Need::Join, &PeerIdentity::Stranger) {
+            return require(self.is_founded(), Code::Unavailable, "the cluster is being founded");
+        }
+        self.recognizes(caller, now_ns)?;
+        let PeerIdentity::Member { who, .. } = caller else {
+            // Otherwise, a stranger could let itself in for good while the cluster is permissive.
+            return match need == Need::Control && self.is_founded() {
+                true => refuse(Code::UnknownVersion, NEEDS_FILE),
+                false => Ok(()),
+            };
+        };
+        let may = match (need, who) {
+            (Need::Certificate | Need::Member, _) => true,
+            (Need::Read | Need::Write | Need::Admin | Need::Control, Principal::Master(_)) => true,
+            (_, Principal::Client(id)) => need.is_covered_by(&self.clients[id].rights),
+            (Need::Server, Principal::Server(_)) => true,
+            (Need::Read | Need::Write | Need::Admin | Need::Control, Principal::Server(_))
+            | (Need::Server, Principal::Master(_))
+            | (Need::Join, _) => false,
+        };
+        require(may, Code::NoRight, format_args!("{who} {}", need.lacking()))
+    }
+
+    fn put_master(&mut self, id: u64, record: MemberRecord) {
+        self.used_masters.insert(id, ());
+        self.masters.insert(id, record);
+    }
+
+    fn put_client(&mut self, id: ClientNumber, record: ClientRecord) {
+        self.next_client = self.next_client.max(id.0.saturating_add(1));
+        self.clients.insert(id, record);
+        self.count_roots();
+    }
 }
 
 impl Metadata {
@@ -325,7 +393,7 @@ impl Metadata {
     pub fn was_given(&self, who: Principal) -> bool {
         match who {
             Principal::Master(id) => self.access.used_masters.contains_key(&id),
-            Principal::Server(id) => id.0 < self.next_server,
+            Principal::Server(id) => id < self.stores.next_server(),
             Principal::Client(id) => id.0 < self.access.next_client,
         }
     }
@@ -341,72 +409,8 @@ impl Metadata {
         }
     }
 
-    /// Checks that a caller is a member now. Only the leading master can judge that, by the present state.
-    /// `now_ns` is the log's time.
-    ///
-    /// # Errors
-    /// It is not, or the cluster has no certificates yet although this master has one.
-    pub fn recognizes(&self, caller: &PeerIdentity, now_ns: u64) -> Answer<()> {
-        let (who, key) = match caller {
-            PeerIdentity::Open if !self.access.is_closed() => return Ok(()),
-            // Clients that know no certificates cannot decode `NoRight`.
-            PeerIdentity::Open => return refuse(Code::UnknownVersion, NEEDS_FILE),
-            PeerIdentity::Stranger => return refuse(Code::NoRight, NEEDS_FILE),
-            // The first leader is about to log the authority.
-            PeerIdentity::Member { .. } if !self.access.is_founded() => {
-                return refuse(Code::Unavailable, "the cluster is being founded");
-            }
-            PeerIdentity::Member { who, key } => (*who, key),
-        };
-        if !self.access.has_key(who, key) {
-            return refuse(Code::CredentialRemoved, who);
-        }
-        if let Principal::Client(id) = who
-            && self.access.clients[&id].until_ns.is_some_and(|until| until <= now_ns)
-        {
-            return refuse(Code::CredentialRemoved, format!("{who}: its time is over"));
-        }
-        Ok(())
-    }
-
-    /// Whether a caller may do what it asks for. Only the leading master can judge that, by the present state.
-    ///
-    /// # Errors
-    /// It may not.
-    pub fn permits(&self, caller: &PeerIdentity, need: Need, now_ns: u64) -> Answer<()> {
-        if (need, caller) == (Need::Join, &PeerIdentity::Stranger) {
-            return match self.access.is_founded() {
-                true => Ok(()),
-                false => refuse(Code::Unavailable, "the cluster is being founded"),
-            };
-        }
-        self.recognizes(caller, now_ns)?;
-        let PeerIdentity::Member { who, .. } = caller else {
-            // Otherwise, a stranger could let itself in for good while the cluster is permissive.
-            return match need == Need::Control && self.access.is_founded() {
-                true => refuse(Code::UnknownVersion, NEEDS_FILE),
-                false => Ok(()),
-            };
-        };
-        let may = match (need, who) {
-            (Need::Certificate | Need::Member, _) => true,
-            (Need::Read | Need::Write | Need::Admin | Need::Control, Principal::Master(_)) => true,
-            (_, Principal::Client(id)) => need.is_covered_by(&self.access.clients[id].rights),
-            (Need::Server, Principal::Server(_)) => true,
-            (Need::Read | Need::Write | Need::Admin | Need::Control, Principal::Server(_))
-            | (Need::Server, Principal::Master(_))
-            | (Need::Join, _) => false,
-        };
-        match may {
-            true => Ok(()),
-            false => refuse(Code::NoRight, format!("{who} {}", need.lacking())),
-        }
-    }
-
     pub(crate) fn change_access(&mut self, command: &AccessCommand) -> Answer<MasterReply> {
-        if self.rules < ACCESS_RULES {
-            return refuse(Code::UnknownVersion, "not all masters know certificates yet");
-        }
+        require_rules(self.rules, ACCESS_RULES, "certificates")?;
         if let AccessCommand::Found { authority, members } = command {
             return self.found(authority, members);
         }
@@ -438,16 +442,22 @@ impl Metadata {
                 secrets.truncate(SECRETS);
                 MasterReply::Done
             }
-            AccessCommand::Renewed { authority, members } => return self.renewed(authority, members),
-            AccessCommand::ReplaceKey { master, key } => return self.replace_key(*master, *key),
+            AccessCommand::Renewed { authority, members } => {
+                return self.access.renewed(self.rules, authority, members);
+            }
+            AccessCommand::ReplaceKey { master, key } => {
+                return self.access.replace_key(self.rules, *master, *key);
+            }
             AccessCommand::AddS3Key(key) => return self.add_s3_key(key),
-            AccessCommand::MakeToken { hash, masters } => return self.make_token(*hash, *masters),
+            AccessCommand::MakeToken { hash, masters } => {
+                return self.access.make_token(*hash, *masters, self.clock_ns);
+            }
             AccessCommand::HandOver { store, from, to } => {
                 if !self.access.servers.contains_key(to) {
                     return refuse(Code::NoSuchStore, to);
                 }
-                self.may_hand_over(*store, Some(*from), *to)?;
-                self.hand_over(*store, *to);
+                self.stores.may_hand_over(*store, Some(*from), *to)?;
+                self.stores.hand_over(*store, *to);
                 return Ok(MasterReply::Done);
             }
             AccessCommand::Remove { who } if !self.was_given(*who) => return refuse(Code::NotFound, who),
@@ -472,7 +482,7 @@ impl Metadata {
                 MasterReply::Done
             }
             AccessCommand::FinishRotation => {
-                self.finish_rotation();
+                self.access.finish_rotation(self.rules);
                 MasterReply::Done
             }
         };
@@ -493,7 +503,7 @@ impl Metadata {
     fn certificate(&mut self, who: Principal, before: usize) -> MasterReply {
         if self.access.member_count() != before {
             self.access.version += 1;
-            self.remember_new(who);
+            self.access.remember_new(self.rules, who);
         }
         let authorities = self.access.trusted();
         MasterReply::Access(AccessReply::Certificate { who, der: vec![], authorities })
@@ -512,11 +522,11 @@ impl Metadata {
         for Founder { who, key, name } in members {
             let (key, name) = (*key, name.clone());
             match *who {
-                Principal::Master(id) => self.put_master(id, MemberRecord { key, name }),
+                Principal::Master(id) => self.access.put_master(id, MemberRecord { key, name }),
                 Principal::Server(id) => self.put_server(id, MemberRecord { key, name }),
                 Principal::Client(id) => {
                     let rights = Rights { root: FileId::ROOT, write: true, admin: true };
-                    self.put_client(id, ClientRecord { key, name, rights, until_ns: None });
+                    self.access.put_client(id, ClientRecord { key, name, rights, until_ns: None });
                 }
             }
         }
@@ -524,19 +534,8 @@ impl Metadata {
         Ok(MasterReply::Done)
     }
 
-    fn put_master(&mut self, id: u64, record: MemberRecord) {
-        self.access.used_masters.insert(id, ());
-        self.access.masters.insert(id, record);
-    }
-
     pub(crate) fn put_server(&mut self, id: ServerId, record: MemberRecord) {
-        self.next_server = self.next_server.max(id.0.saturating_add(1));
+        self.stores.reserve_server(id);
         self.access.servers.insert(id, record);
-    }
-
-    fn put_client(&mut self, id: ClientNumber, record: ClientRecord) {
-        self.access.next_client = self.access.next_client.max(id.0.saturating_add(1));
-        self.access.clients.insert(id, record);
-        self.access.count_roots();
     }
 }

@@ -1,39 +1,19 @@
-//! Chunks: their replicas, epochs and lengths.
+//! Owns `Chunks` with their replicas, epochs and lengths, `Removals` that stores have yet to carry out, and
+//! `RepairAttempts`. The changes here keep these and `Stores` in agreement. Of files, they change only lengths.
 
+pub(crate) mod attempts;
 pub(crate) mod index;
 pub mod placement;
-pub(crate) mod store_details;
-pub(crate) mod store_positions;
-pub(crate) mod stores;
+pub(crate) mod removals;
+pub(crate) mod table;
 
-use crate::{Answer, Metadata};
-use bincode::{Decode, Encode};
+use crate::{Answer, Chunk, Metadata};
 use common::limits::{CHUNK_BYTES_MAX, MIN_REPLICAS};
 use common::wire::ChunkConfig;
-use common::wire::chunk_master::StoreReply;
+use common::wire::chunk_master::{Register, StoreReply};
 use common::wire::client_master::{ChunkReport, Policy};
-use common::{ChunkHandle, Code, Epoch, FileId, Refusal, StoreId};
+use common::{ChunkHandle, Code, Epoch, FileId, Refusal, ServerId, SessionId, StoreId};
 use placement::{PlacementRequest, place};
-
-/// A chunk, as the masters know it.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Chunk {
-    /// The number of its configuration. Each change of the replicas or the primary raises it, and so does a
-    /// takeover by the same primary.
-    pub epoch: Epoch,
-    /// Length in bytes: final if the chunk is sealed, else as last reported.
-    pub length: u64,
-    /// The file that it belongs to.
-    pub file: FileId,
-    /// The number of its replica set in `Metadata::sets`. The set is in chain order.
-    pub set: u32,
-    /// The replica that orders the writes.
-    pub primary: StoreId,
-    /// The configured number of replicas.
-    pub want: u8,
-    /// Whether the length is final.
-    pub sealed: bool,
-}
 
 impl Metadata {
     /// A chunk by its handle.
@@ -41,20 +21,15 @@ impl Metadata {
         self.chunks.get(&handle)
     }
 
-    /// The replicas of a chunk, in chain order.
-    pub fn members_of(&self, chunk: &Chunk) -> &[StoreId] {
-        &self.sets[&chunk.set]
-    }
-
     /// The configuration of a chunk. The leader sets `wait_ms`, since only it knows how long leases still
     /// last.
     pub fn config(&self, handle: ChunkHandle) -> Answer<ChunkConfig> {
-        let chunk = self.chunks.get(&handle).ok_or_else(|| Refusal::new(Code::NoSuchChunk, handle))?;
+        let chunk = self.chunks.find(handle)?;
         Ok(ChunkConfig {
             handle,
             epoch: chunk.epoch,
             primary: chunk.primary,
-            members: self.members_of(chunk).to_vec(),
+            members: self.chunks.members(chunk.set).to_vec(),
             sealed: chunk.sealed.then_some(chunk.length),
             wait_ms: 0,
         })
@@ -70,13 +45,13 @@ impl Metadata {
             length: chunk.length,
             file: chunk.file,
             path: self.tree.path_of(chunk.file),
-            kept: self.kept_for(handle),
-            fork_of: self.fork_of.get(&handle).copied(),
-            forks: self.forks_of(handle),
+            kept: self.snapshots.kept_for(handle),
+            fork_of: self.snapshots.origin_of(handle),
+            forks: self.snapshots.forks_of(handle),
             leaving: config.members.iter().copied().filter(|m| !stay.contains(m)).collect(),
             target: self.repair(handle).map(|r| r.target),
-            old: self.old_copies_of(handle),
-            unconfirmed: self.removed_from(handle).into_iter().map(|(store, _)| store).collect(),
+            old: self.removals.old_copies_of(handle),
+            unconfirmed: self.removals.removed_from(handle).into_iter().map(|(store, _)| store).collect(),
             lacking: None,
             config,
         })
@@ -103,58 +78,25 @@ impl Metadata {
             let about = format!("{} of {want} replicas could be placed", members.len());
             return Err(Refusal::new(Code::NoServers, about));
         }
-        for id in &members {
-            let mut store = self.stores[id].clone();
-            store.placed(self.clock_ns);
-            self.stores.insert(*id, store);
-        }
-        let handle = self.name_chunk();
+        members.iter().for_each(|id| self.stores.on_placed(*id, self.clock_ns));
+        let handle = self.chunks.take_handle();
         let primary = members[0];
         let epoch = Epoch::first(self.generation);
-        let set = self.intern(members);
-        self.put_chunk(handle, Chunk { epoch, length: 0, file, set, primary, want, sealed: false });
+        let set = self.chunks.intern(members);
+        self.chunks.put(handle, Chunk { epoch, length: 0, file, set, primary, want, sealed: false });
         Ok(handle)
     }
 
     /// The handle of the next new chunk. Later chunks get higher ones.
     pub fn next_chunk(&self) -> ChunkHandle {
-        ChunkHandle::new(0, self.next_chunk)
-    }
-
-    /// A handle that no chunk has had before.
-    pub(crate) fn name_chunk(&mut self) -> ChunkHandle {
-        let handle = self.next_chunk();
-        self.next_chunk += 1;
-        handle
-    }
-
-    /// Adds or replaces a chunk. Nothing else may insert one, because this also keeps the index of chunks.
-    pub(crate) fn put_chunk(&mut self, handle: ChunkHandle, chunk: Chunk) {
-        let before = self.chunks.insert(handle, chunk.clone());
-        self.chunk_index.replace(handle, before.as_ref(), Some(&chunk));
-    }
-
-    pub(crate) fn intern(&mut self, members: Vec<StoreId>) -> u32 {
-        if let Some(id) = self.set_ids.get(&members) {
-            return *id;
-        }
-        let id = self.next_set;
-        self.next_set += 1;
-        for a in &members {
-            for b in members.iter().filter(|b| *b != a) {
-                self.partners.insert((*a, *b), ());
-            }
-        }
-        self.sets.insert(id, members.clone());
-        self.set_ids.insert(members, id);
-        id
+        ChunkHandle::new(0, self.chunks.tables().next_chunk)
     }
 
     /// Refuses with `Frozen` if too few live replicas would remain without these.
     pub fn may_remove(&self, handle: ChunkHandle, remove: &[StoreId]) -> Result<(), Refusal> {
-        let chunk = self.chunks.get(&handle).ok_or_else(|| Refusal::new(Code::NoSuchChunk, handle))?;
-        let members = self.members_of(chunk);
-        let live = members.iter().filter(|m| !remove.contains(m) && self.is_up(**m)).count();
+        let chunk = self.chunks.find(handle)?;
+        let members = self.chunks.members(chunk.set);
+        let live = members.iter().filter(|m| !remove.contains(m) && self.stores.is_up(**m)).count();
         let too_few = live < self.live_replicas_min(chunk) && !self.must_leave_first(chunk, remove);
         if members.iter().any(|m| remove.contains(m)) && too_few {
             let about = format!("{handle}: {live} of {} members are alive", members.len());
@@ -173,28 +115,27 @@ impl Metadata {
         remove: &[StoreId],
         primary: Option<StoreId>,
     ) -> Answer<StoreReply> {
-        let chunk = self.chunks.get(&handle).ok_or_else(|| Refusal::new(Code::NoSuchChunk, handle))?;
+        let chunk = self.chunks.find(handle)?;
         if chunk.epoch != epoch {
             return Ok(StoreReply::Config(self.config(handle)?));
         }
         self.may_remove(handle, remove)?;
         let mut chunk = chunk.clone();
-        let members = self.members_of(&chunk).iter().copied();
+        let members = self.chunks.members(chunk.set).iter().copied();
         let (leaving, stay): (Vec<StoreId>, Vec<StoreId>) = members.partition(|m| remove.contains(m));
         let present = Some(chunk.primary).filter(|p| stay.contains(p));
-        let live_ones = stay.iter().copied().filter(|m| self.is_up(*m));
+        let live_ones = stay.iter().copied().filter(|m| self.stores.is_up(*m));
         let next_live = live_ones.min_by_key(|m| self.stores[m].suspected);
         let wanted = primary.filter(|p| stay.contains(p));
         let leads = wanted.or(present).or(next_live);
         chunk.primary = leads.ok_or_else(|| Refusal::new(Code::Frozen, handle))?;
         chunk.epoch = epoch.next();
-        chunk.set = self.intern(stay);
+        chunk.set = self.chunks.intern(stay);
         let now = chunk.epoch;
-        self.put_chunk(handle, chunk);
-        self.repairs.remove(&handle);
-        self.moving.remove(&handle);
+        self.chunks.put(handle, chunk);
+        self.repairs.cancel(handle);
         for id in leaving {
-            self.instruct_removal(id, handle, now);
+            self.removals.instruct(&self.stores, id, handle, now);
         }
         self.discard_old_copies(handle);
         Ok(StoreReply::Config(self.config(handle)?))
@@ -202,7 +143,7 @@ impl Metadata {
 
     /// Seals a chunk, so that its length is final. If it is sealed already, it keeps its length.
     pub(crate) fn seal(&mut self, handle: ChunkHandle, epoch: Epoch, length: u64) -> Answer<StoreReply> {
-        let chunk = self.chunks.get(&handle).ok_or_else(|| Refusal::new(Code::NoSuchChunk, handle))?;
+        let chunk = self.chunks.find(handle)?;
         if !chunk.sealed {
             if chunk.epoch != epoch {
                 return Err(Refusal::new(Code::StaleEpoch, handle));
@@ -221,7 +162,7 @@ impl Metadata {
         chunk.length = length;
         chunk.sealed |= sealed;
         let file = chunk.file;
-        self.put_chunk(handle, chunk);
+        self.chunks.put(handle, chunk);
         if self.tree.inodes.contains_key(&file) {
             self.tree.change_file(file, |inode| inode.set_length(handle, length, sealed));
         }
@@ -229,20 +170,38 @@ impl Metadata {
 
     /// Deletes a chunk. Its stores get the instruction to delete their copies until they confirm it.
     pub(crate) fn delete_chunk(&mut self, handle: ChunkHandle) {
-        let Some(chunk) = self.chunks.remove(&handle) else {
-            return;
-        };
-        self.chunk_index.replace(handle, Some(&chunk), None);
-        for id in self.sets[&chunk.set].clone() {
-            self.instruct_removal(id, handle, Epoch::DELETED);
+        let Some(chunk) = self.chunks.remove(handle) else { return };
+        for id in self.chunks.members(chunk.set).iter().copied() {
+            self.removals.instruct(&self.stores, id, handle, Epoch::DELETED);
         }
         // Removed replicas may have old copies, and a joining one an incomplete copy. These are deleted, too.
-        for id in self.old_copies_of(handle) {
-            self.old_copies.remove(&(handle, id));
-            self.instruct_removal(id, handle, Epoch::DELETED);
+        for id in self.removals.old_copies_of(handle) {
+            self.removals.forget_old_copy(handle, id);
+            self.removals.instruct(&self.stores, id, handle, Epoch::DELETED);
         }
-        self.repairs.remove(&handle);
-        self.moving.remove(&handle);
-        self.end_forks_of(handle);
+        self.repairs.cancel(handle);
+        self.snapshots.end_forks_of(handle, &mut self.removals);
+    }
+
+    /// A store registers and gets a lease. Its process holds the lock of the data directory, so an earlier
+    /// process is dead or has stopped. Therefore it can no longer serve chunks that the store was removed
+    /// from.
+    ///
+    /// A store does not report its chunks. The masters know them: the replicas of each chunk are in their
+    /// log, and a store confirms each instruction to delete. So the restart of a store, or a new leader,
+    /// costs the same with a million chunks as with one.
+    pub(crate) fn register(&mut self, register: &Register, by: Option<ServerId>) -> Answer<StoreReply> {
+        self.may_register(register, by)?;
+        let (store, server, session) = self.stores.register(register, by, self.clock_ns)?;
+        self.removals.settle(store);
+        Ok(StoreReply::Registered { store, server, session, next_chunk: self.next_chunk() })
+    }
+
+    /// Ends a lease. The store stays a replica of its chunks until a write or a repair needs another one.
+    pub(crate) fn store_down(&mut self, id: StoreId, session: SessionId) -> Answer<StoreReply> {
+        if self.stores.end_lease(id, session)? {
+            self.removals.settle(id);
+        }
+        Ok(StoreReply::Done)
     }
 }

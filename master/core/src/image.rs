@@ -1,5 +1,5 @@
 //! Encodes the whole state, for Raft snapshots and backups, and decodes it. Encoding works on a clone, in the
-//! background.
+//! background. Only this folder builds the parts of `Metadata` from their tables.
 //!
 //! The state is a sequence of parts, each with some rows of one table. A row can have any size: that of a file lists all
 //! its chunks. So parts are bounded by bytes (`parts.rs`), and decoded whatever their size.
@@ -14,22 +14,27 @@ pub use parts::{PART_BYTES_MAX, bounded_parts};
 
 use crate::access::{ClientRecord, MemberRecord, S3KeyRecord, Token};
 use crate::answers::exactly_once;
-use crate::chunks::index::ChunkIndex;
-use crate::chunks::stores::AcceptedSize;
+use crate::chunks::attempts::RepairAttempts;
+use crate::chunks::removals::RemovalTables;
+use crate::chunks::table::Chunks;
 use crate::namespace::clones::Cloning;
-use crate::namespace::trash::{Trashed, UnnamedReason};
+use crate::namespace::trash::Trashed;
+use crate::namespace::unnamed::UnnamedReason;
 use crate::sharing::changes::RecentChanges;
 use crate::sharing::delegations::DelegationHolder;
-use crate::sharing::locks::{Claim, Holder};
+use crate::sharing::locks::{Claim, Holder, LockTables};
 use crate::sharing::overwriting::Mark;
-use crate::snapshots::{Forking, Snapshot, SnapshotHead};
+use crate::snapshots::table::{Forking, Snapshot, SnapshotHead, SnapshotTables, Snapshots};
+use crate::stores::AcceptedSize;
 use crate::tree::Tree;
 use crate::tree::inode::Extra;
 use crate::tree::name::Name;
 use crate::tree::packed::Packed;
 use crate::tree::totals::Totals;
 use crate::tree::uploads::UploadIndex;
-use crate::{AuthorityKey, Body, Chunk, Inode, Metadata, RULES, Repair, StoreRecord};
+use crate::{
+    AuthorityKey, Body, Chunk, Inode, Locks, Metadata, RULES, Removals, Repair, StoreRecord, Stores,
+};
 use bincode::{Decode, Encode};
 use common::wire::chunk_master::StoreDetails;
 use common::wire::client_master::{Policy, Quota};
@@ -164,6 +169,9 @@ impl Metadata {
     /// `emit`.
     pub fn encode<E>(&self, mut emit: impl FnMut(Vec<u8>) -> Result<(), E>) -> Result<(), E> {
         let mut out = |part: Part| bounded_parts(common::wire::to_vec(&part)).try_for_each(&mut emit);
+        let (chunks, stores, removals) = (self.chunks.tables(), self.stores.tables(), self.removals.tables());
+        let (repairs, snapshots, locks) =
+            (self.repairs.tables(), self.snapshots.tables(), self.locks.tables());
         out(Part::Head(Head {
             version: Version::V2 as u16,
             clock_ns: self.clock_ns,
@@ -173,13 +181,13 @@ impl Metadata {
             generation: self.generation,
             next: (
                 self.next_file,
-                self.next_chunk,
-                self.next_store,
-                self.next_server,
-                self.next_session,
-                self.next_set,
+                chunks.next_chunk,
+                stores.next_store,
+                stores.next_server,
+                stores.next_session,
+                chunks.next_set,
             ),
-            table: self.table,
+            table: stores.version,
         }))?;
         out(Part::Rules(self.rules))?;
         parts(self.tree.inodes.iter(), Part::Inodes, &mut out)?;
@@ -197,27 +205,27 @@ impl Metadata {
             // One inode per part, because extended attributes can be large.
             out(Part::Extra(*id, extra.clone()))?;
         }
-        parts(self.chunks.iter(), Part::Chunks, &mut out)?;
+        parts(chunks.chunks.iter(), Part::Chunks, &mut out)?;
         parts(all(&self.file_policies), Part::FilePolicies, &mut out)?;
-        parts(all(&self.sets), Part::Sets, &mut out)?;
-        parts(all(&self.stores), Part::Stores, &mut out)?;
-        parts(all(&self.servers), Part::Servers, &mut out)?;
-        for client in &self.clients {
+        parts(all(&chunks.sets), Part::Sets, &mut out)?;
+        parts(all(&stores.records), Part::Stores, &mut out)?;
+        parts(all(&stores.servers), Part::Servers, &mut out)?;
+        for client in self.clients.all() {
             // One client per part, because it may have many remembered answers.
             out(Part::Clients(vec![(*client.0, client.1.clone())]))?;
         }
-        parts(all(&self.trash), Part::Trash, &mut out)?;
+        parts(all(self.trash.entries()), Part::Trash, &mut out)?;
         parts(self.unnamed.iter(), Part::Unnamed, &mut out)?;
-        parts(all(&self.unconfirmed_removals), Part::Orders, &mut out)?;
-        parts(all(&self.deletions), Part::Deletions, &mut out)?;
-        parts(all(&self.repairs), Part::Repairs, &mut out)?;
-        out(Part::NextAttempt(self.next_attempt))?;
-        parts(all(&self.old_copies), Part::Stale, &mut out)?;
-        parts(all(&self.draining), Part::Draining, &mut out)?;
-        parts(all(&self.moving), Part::Moving, &mut out)?;
-        out(Part::NextSnapshot(self.next_snapshot))?;
+        parts(all(&removals.unconfirmed), Part::Orders, &mut out)?;
+        parts(all(&removals.deletions), Part::Deletions, &mut out)?;
+        parts(all(&repairs.repairs), Part::Repairs, &mut out)?;
+        out(Part::NextAttempt(repairs.next_attempt))?;
+        parts(all(&removals.old_copies), Part::Stale, &mut out)?;
+        parts(all(&stores.draining), Part::Draining, &mut out)?;
+        parts(all(&repairs.moves), Part::Moving, &mut out)?;
+        out(Part::NextSnapshot(snapshots.next_snapshot))?;
         let mut base = &self.tree;
-        for (number, snapshot) in self.snapshots.iter().rev() {
+        for (number, snapshot) in snapshots.snapshots.iter().rev() {
             out(Part::Snapshot(*number, snapshot.head.clone()))?;
             let tree = &snapshot.tree;
             let inodes = tree.inodes.unlike(&base.inodes).map(|(id, inode)| (id, inode.cloned()));
@@ -233,21 +241,21 @@ impl Metadata {
             }
             base = tree;
         }
-        parts(all(&self.kept), Part::Kept, &mut out)?;
-        parts(all(&self.forks), Part::Forks, &mut out)?;
-        parts(all(&self.forking), Part::Forking, &mut out)?;
-        parts(all(&self.forking_at), Part::ForkingAt, &mut out)?;
-        parts(all(&self.maintained), Part::Maintained, &mut out)?;
-        parts(all(&self.declared_lost), Part::GivenUp, &mut out)?;
-        out(Part::EmptiedNs(self.emptied_ns))?;
-        parts(all(&self.holders), Part::Holders, &mut out)?;
-        for claim in &self.claims {
+        parts(all(&snapshots.kept), Part::Kept, &mut out)?;
+        parts(all(&snapshots.forks), Part::Forks, &mut out)?;
+        parts(all(&snapshots.forking), Part::Forking, &mut out)?;
+        parts(all(&snapshots.forking_at), Part::ForkingAt, &mut out)?;
+        parts(all(&stores.maintained), Part::Maintained, &mut out)?;
+        parts(all(&stores.declared_lost), Part::GivenUp, &mut out)?;
+        out(Part::EmptiedNs(self.trash.emptied_ns()))?;
+        parts(all(&locks.holders), Part::Holders, &mut out)?;
+        for claim in &locks.claims {
             // One delegation per part, because it may have many ranges.
             out(Part::Claims(vec![(*claim.0, claim.1.clone())]))?;
         }
-        parts(all(&self.contended), Part::Contended, &mut out)?;
+        parts(all(&locks.contended), Part::Contended, &mut out)?;
         parts(all(&self.clones), Part::Clones, &mut out)?;
-        parts(all(&self.details), Part::StoreDetails, &mut out)?;
+        parts(all(&stores.details), Part::StoreDetails, &mut out)?;
         let access = &self.access;
         if access.version > 0 {
             out(Part::Access(access.version, access.authorities.clone(), access.next_client))?;
@@ -271,8 +279,8 @@ impl Metadata {
         parts(all(&access.s3_keys), Part::S3Keys, &mut out)?;
         parts(all(&access.gateways), Part::Gateways, &mut out)?;
         parts(all(access.history_keepers.all()), Part::HistoryKeepers, &mut out)?;
-        parts(all(self.positions.all()), Part::StorePositions, &mut out)?;
-        self.accepted_size.map(Part::AcceptedSize).map_or(Ok(()), &mut out)?;
+        parts(all(&stores.positions), Part::StorePositions, &mut out)?;
+        stores.accepted_size.map(Part::AcceptedSize).map_or(Ok(()), &mut out)?;
         Ok(())
     }
 
@@ -280,6 +288,9 @@ impl Metadata {
     pub fn decode(parts: impl Iterator<Item = impl AsRef<[u8]>>) -> Result<Metadata, Code> {
         let mut state = Metadata::new();
         state.tree.inodes = Packed::new();
+        let (mut chunks, mut stores) = (state.chunks.tables().clone(), state.stores.tables().clone());
+        let (mut repairs, mut snapshots) = (state.repairs.tables().clone(), state.snapshots.tables().clone());
+        let (mut removals, mut locks) = (RemovalTables::default(), LockTables::default());
         let mut headed = false;
         // Policies that inodes refer to, in all trees. Snapshots are encoded as differences, so this does not
         // visit every inode of every tree.
@@ -299,7 +310,18 @@ impl Metadata {
                 Part::Head(head) if head.version != Version::V2 as u16 => return Err(Code::UnknownVersion),
                 Part::Head(head) => {
                     headed = true;
-                    state.restore_head(head);
+                    (state.clock_ns, state.generation, stores.version) =
+                        (head.clock_ns, head.generation, head.table);
+                    (state.applied, state.digest, state.fixed_digest) =
+                        (head.applied, head.digest, head.fixed_digest);
+                    (
+                        state.next_file,
+                        chunks.next_chunk,
+                        stores.next_store,
+                        stores.next_server,
+                        stores.next_session,
+                        chunks.next_set,
+                    ) = head.next;
                 }
                 Part::Inodes(list) => {
                     list.iter().for_each(|(_, inode)| name_policy(inode));
@@ -311,13 +333,13 @@ impl Metadata {
                     state.tree.dentries.extend(named);
                 }
                 Part::Policies(list) => state.tree.policies.extend(list),
-                Part::Chunks(list) => state.chunks.extend(list),
-                Part::Sets(list) => state.restore_sets(list),
-                Part::Stores(list) => state.stores.extend(list),
-                Part::Servers(list) => state.servers.extend(list),
-                Part::Clients(list) => state.clients.extend(list),
+                Part::Chunks(list) => chunks.chunks.extend(list),
+                Part::Sets(list) => chunks.sets.extend(list),
+                Part::Stores(list) => stores.records.extend(list),
+                Part::Servers(list) => stores.servers.extend(list),
+                Part::Clients(list) => state.clients.restore(list),
                 Part::Trash(list) => {
-                    list.into_iter().for_each(|(key, trashed)| state.put_trash(key, trashed))
+                    list.into_iter().for_each(|(key, trashed)| state.trash.put(key, trashed))
                 }
                 Part::Unnamed(list) => {
                     for (file, (seen, why)) in list {
@@ -325,27 +347,28 @@ impl Metadata {
                     }
                 }
                 Part::Extra(id, extra) => drop(state.tree.extras.insert(id, extra)),
-                Part::OtherExtra(id, extra) => make_like(&mut state.tree_of(latest)?.extras, [(id, extra)]),
-                Part::Orders(list) => state.restore_removals(list),
-                Part::Deletions(list) => state.deletions.extend(list),
-                Part::Repairs(list) => state.repairs.extend(list),
-                Part::NextAttempt(next) => state.next_attempt = next,
-                Part::Stale(list) => state.old_copies.extend(list),
-                Part::Draining(list) => state.draining.extend(list),
-                Part::Moving(list) => state.moving.extend(list),
-                Part::FilePolicies(list) => {
-                    state.file_policy_ids.extend(list.iter().map(|(id, policy)| (policy.clone(), *id)));
-                    state.file_policies.extend(list);
+                Part::OtherExtra(id, extra) => {
+                    make_like(&mut tree_of(&mut snapshots, latest)?.extras, [(id, extra)])
                 }
-                Part::NextSnapshot(next) => state.next_snapshot = next,
+                Part::Orders(list) => removals.unconfirmed.extend(list),
+                Part::Deletions(list) => removals.deletions.extend(list),
+                Part::Repairs(list) => repairs.repairs.extend(list),
+                Part::NextAttempt(next) => repairs.next_attempt = next,
+                Part::Stale(list) => removals.old_copies.extend(list),
+                Part::Draining(list) => stores.draining.extend(list),
+                Part::Moving(list) => repairs.moves.extend(list),
+                Part::FilePolicies(list) => {
+                    list.into_iter().for_each(|(n, policy)| state.file_policies.put(n, policy))
+                }
+                Part::NextSnapshot(next) => snapshots.next_snapshot = next,
                 Part::Snapshot(number, head) => {
-                    let base = latest.map_or(&state.tree, |n| &state.snapshots[&n].tree);
+                    let base = latest.map_or(&state.tree, |n| &snapshots.snapshots[&n].tree);
                     let snapshot = Snapshot { head, tree: base.clone() };
-                    state.snapshots.insert(number, snapshot);
+                    snapshots.snapshots.insert(number, snapshot);
                     latest = Some(number);
                 }
                 Part::OtherInodes(list) => {
-                    let inodes = &mut state.tree_of(latest)?.inodes;
+                    let inodes = &mut tree_of(&mut snapshots, latest)?.inodes;
                     for (id, inode) in list {
                         inode.iter().for_each(&mut name_policy);
                         match inode {
@@ -356,31 +379,26 @@ impl Metadata {
                 }
                 Part::OtherDentries(list) => {
                     let named = list.into_iter().map(|((dir, name), child)| ((dir, Name::new(&name)), child));
-                    make_like(&mut state.tree_of(latest)?.dentries, named);
+                    make_like(&mut tree_of(&mut snapshots, latest)?.dentries, named);
                 }
-                Part::OtherPolicies(list) => make_like(&mut state.tree_of(latest)?.policies, list),
+                Part::OtherPolicies(list) => make_like(&mut tree_of(&mut snapshots, latest)?.policies, list),
                 Part::Totals(list) => state.tree.totals.extend(list),
-                Part::OtherTotals(list) => make_like(&mut state.tree_of(latest)?.totals, list),
+                Part::OtherTotals(list) => make_like(&mut tree_of(&mut snapshots, latest)?.totals, list),
                 Part::Quotas(list) => state.quotas.extend(list),
-                Part::Kept(list) => state.kept.extend(list),
-                Part::Forks(list) => {
-                    state.fork_of.extend(list.iter().map(|(key, fork)| (*fork, *key)));
-                    state.forks.extend(list);
-                }
-                Part::Forking(list) => state.forking.extend(list),
-                Part::ForkingAt(list) => state.forking_at.extend(list),
-                Part::Maintained(list) => state.maintained.extend(list),
-                Part::AcceptedSize(size) => state.accepted_size = Some(size),
-                Part::GivenUp(list) => state.declared_lost.extend(list),
-                Part::EmptiedNs(ns) => state.emptied_ns = ns,
-                Part::Holders(list) => state.holders.extend(list),
-                Part::Claims(list) => state.restore_claims(list),
-                Part::Contended(list) => state.contended.extend(list),
+                Part::Kept(list) => snapshots.kept.extend(list),
+                Part::Forks(list) => snapshots.forks.extend(list),
+                Part::Forking(list) => snapshots.forking.extend(list),
+                Part::ForkingAt(list) => snapshots.forking_at.extend(list),
+                Part::Maintained(list) => stores.maintained.extend(list),
+                Part::AcceptedSize(size) => stores.accepted_size = Some(size),
+                Part::GivenUp(list) => stores.declared_lost.extend(list),
+                Part::EmptiedNs(ns) => state.trash.empty_before(ns),
+                Part::Holders(list) => locks.holders.extend(list),
+                Part::Claims(list) => locks.claims.extend(list),
+                Part::Contended(list) => locks.contended.extend(list),
                 Part::Clones(list) => state.clones.extend(list),
-                Part::StoreDetails(list) => state.details.extend(list),
-                Part::StorePositions(list) => {
-                    list.into_iter().for_each(|(id, at)| state.positions.put(id, at))
-                }
+                Part::StoreDetails(list) => stores.details.extend(list),
+                Part::StorePositions(list) => stores.positions.extend(list),
                 Part::Access(version, authorities, next_client) => {
                     let access = &mut state.access;
                     (access.version, access.authorities, access.next_client) =
@@ -411,7 +429,7 @@ impl Metadata {
                 }
                 Part::Tags(list) => list.into_iter().for_each(|(id, tag)| state.tree.tags.set(id, Some(tag))),
                 Part::OtherTags(list) => {
-                    let tags = &mut state.tree_of(latest)?.tags;
+                    let tags = &mut tree_of(&mut snapshots, latest)?.tags;
                     list.into_iter().for_each(|(id, tag)| tags.set(id, tag));
                 }
                 Part::Rules(number) if number > RULES => return Err(Code::UnknownVersion),
@@ -419,58 +437,24 @@ impl Metadata {
             }
         }
         // Replica sets and policies come after what refers to them, so references are checked at the end.
-        let sound = state.chunks.values().all(|c| state.sets.contains_key(&c.set))
+        let sound = chunks.chunks.values().all(|c| chunks.sets.contains_key(&c.set))
             && policies.iter().all(|policy| state.file_policies.contains_key(policy));
         if !headed || !sound || !fragments.is_empty() {
             return Err(Code::BadBody);
         }
-        state.chunk_index = ChunkIndex::of(state.chunks.iter());
+        (state.chunks, state.stores) = (Chunks::restore(chunks), Stores::restore(stores));
+        (state.repairs, state.snapshots) = (RepairAttempts::restore(repairs), Snapshots::restore(snapshots));
+        (state.removals, state.locks) = (Removals::restore(removals), Locks::restore(locks));
+        state.recent_changes = RecentChanges::from(state.clock_ns);
         state.tree.uploads = UploadIndex::of(&state.tree);
         state.access.count_roots();
         Ok(state)
     }
+}
 
-    fn tree_of(&mut self, snapshot: Option<u64>) -> Result<&mut Tree, Code> {
-        let snapshot = snapshot.and_then(|number| self.snapshots.get_mut(&number));
-        snapshot.map(|s| &mut s.tree).ok_or(Code::BadBody)
-    }
-
-    fn restore_head(&mut self, head: Head) {
-        self.clock_ns = head.clock_ns;
-        self.recent_changes = RecentChanges::from(self.clock_ns);
-        self.applied = head.applied;
-        self.digest = head.digest;
-        self.fixed_digest = head.fixed_digest;
-        self.generation = head.generation;
-        self.table = head.table;
-        (
-            self.next_file,
-            self.next_chunk,
-            self.next_store,
-            self.next_server,
-            self.next_session,
-            self.next_set,
-        ) = head.next;
-    }
-
-    fn restore_sets(&mut self, list: Vec<(u32, Vec<StoreId>)>) {
-        for (id, members) in list {
-            for a in &members {
-                for b in members.iter().filter(|b| *b != a) {
-                    self.partners.insert((*a, *b), ());
-                }
-            }
-            self.set_ids.insert(members.clone(), id);
-            self.sets.insert(id, members);
-        }
-    }
-
-    fn restore_removals(&mut self, list: Vec<((StoreId, ChunkHandle), (Epoch, SessionId))>) {
-        for ((store, handle), (epoch, session)) in list {
-            self.unconfirmed_removals.insert((store, handle), (epoch, session));
-            self.removed.insert((handle, store), session);
-        }
-    }
+fn tree_of(tables: &mut SnapshotTables, snapshot: Option<u64>) -> Result<&mut Tree, Code> {
+    let snapshot = snapshot.and_then(|number| tables.snapshots.get_mut(&number));
+    snapshot.map(|s| &mut s.tree).ok_or(Code::BadBody)
 }
 
 fn all<K: Ord + Clone, V: Clone>(map: &OrdMap<K, V>) -> impl Iterator<Item = (K, &V)> {

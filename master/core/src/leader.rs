@@ -3,7 +3,7 @@
 //!
 //! Nothing here reads a clock or sends a message. The caller passes the time and the masters' state, and carries out
 //! the answer, so the simulator runs the same decisions as the masters. All of it is lost with the leader: the next
-//! one begins anew.
+//! one begins anew. Nothing here changes `Metadata`.
 
 mod cache_leases;
 pub(crate) mod decisions;
@@ -14,7 +14,6 @@ mod hot_directories;
 mod leases;
 mod lock_queues;
 pub mod members;
-pub(crate) mod metrics;
 mod recalls;
 mod renewals;
 mod repair_step;

@@ -1,4 +1,5 @@
-//! Changes of names: creating, renaming, linking and deleting files, directories, symlinks and special files.
+//! Changes of names and files. It owns `Trash`, `Unnamed`, the quotas and the unfinished clones, and changes the live
+//! tree. `try_mutate` also passes all other changes of clients on to their folders.
 
 pub(crate) mod acl;
 pub(crate) mod attributes;
@@ -7,12 +8,11 @@ pub(crate) mod files;
 pub(crate) mod holes;
 pub(crate) mod lookup;
 pub(crate) mod quota;
-pub(crate) mod space;
 pub(crate) mod trash;
+pub(crate) mod unnamed;
 
 use crate::requests::{UsedPath, describe_mutation};
 use crate::tree::inode::{Body, Inode};
-use crate::tree::name::Name;
 use crate::tree::totals::Totals;
 use crate::tree::{refuse, route};
 use crate::{Answer, Limits, LogCommand, Metadata, ROOT};
@@ -28,7 +28,7 @@ pub(crate) const UNTRACED_RULES: u16 = 3;
 
 /// What happens to a file when another one takes its name.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Replaced {
+pub(crate) enum ReplacedFile {
     /// It is deleted when nobody has it open. Programs save files by renaming, again and again.
     Goes,
     /// It goes into the trash, because a user has given the command.
@@ -56,7 +56,7 @@ impl Metadata {
         let undoes = self.rules >= UNTRACED_RULES && change.paths.iter().any(|used| self.makes_parents(used));
         let moves_links = self.may_move_links(mutation, &change);
         let before = (undoes || moves_links).then(|| self.clone());
-        let answer = self.refuse_in_snapshot(&change).and_then(|()| {
+        let answer = change.refuse_in_snapshot().and_then(|()| {
             let reply = self.try_mutate(entry, mutation, by)?;
             self.count_links(before.as_ref().filter(|_| moves_links), &change)?;
             Ok(reply)
@@ -106,9 +106,9 @@ impl Metadata {
                 Ok(self.attr_and_chunk(self.attr(id)))
             }
             Mutation::Rename { from, to, replace } => {
-                self.rename(None, from, to, replace.then_some(Replaced::Goes), now)
+                self.rename(None, from, to, replace.then_some(ReplacedFile::Goes), now)
             }
-            Mutation::Replace { from, to } => self.rename(None, from, to, Some(Replaced::ToTrash), now),
+            Mutation::Replace { from, to } => self.rename(None, from, to, Some(ReplacedFile::ToTrash), now),
             Mutation::Unlink { path, recursive, only } => self.unlink(None, path, *recursive, *only, now),
             Mutation::Undelete { path, to } => {
                 let id = self.undelete(by, path, to, now)?;
@@ -126,7 +126,7 @@ impl Metadata {
             Mutation::Exchange { a, b } => self.exchange(None, a, b, now),
             Mutation::ByUser { user, change } => match change {
                 NameChange::Rename { from, to, replace } => {
-                    self.rename(Some(*user), from, to, replace.then_some(Replaced::Goes), now)
+                    self.rename(Some(*user), from, to, replace.then_some(ReplacedFile::Goes), now)
                 }
                 NameChange::Unlink { path, only } => self.unlink(Some(*user), path, false, *only, now),
                 NameChange::Exchange { a, b } => self.exchange(Some(*user), a, b, now),
@@ -162,21 +162,28 @@ impl Metadata {
             Mutation::SetPolicy { path, policy } => self.set_policy(path, policy),
             Mutation::SetQuota { path, quota } => self.set_quota(path, quota),
             Mutation::EmptyTrash { before_ns } => {
-                self.emptied_ns = self.emptied_ns.max(self.clock_ns.min(*before_ns));
+                self.trash.empty_before(self.clock_ns.min(*before_ns));
                 Ok(MasterReply::Done)
             }
             Mutation::Snapshot { path, name } => self.take_snapshot(path, name, now),
             Mutation::DeleteSnapshot { path, name } => self.delete_snapshot(path, name),
-            Mutation::Maintain { server, ms } => self.maintain(*server, *ms),
-            Mutation::Drain { server, on } => self.drain(*server, *on),
-            Mutation::AcceptSize { voters } => self.accept_size(*voters),
-            Mutation::DeclareLost { store } => self.declare_lost(*store),
-            Mutation::Forget { store } => self.forget(*store),
-            Mutation::BeginLocks { holder, name } => self.begin_locks(*holder, name),
-            Mutation::Claim { holder, of, range, patient: _ } => self.claim(*holder, *of, *range),
-            Mutation::Unclaim { holder, of, keep, recalled } => self.unclaim(*holder, *of, keep, *recalled),
+            Mutation::Maintain { server, ms } => self.stores.maintain(*server, *ms, self.clock_ns),
+            Mutation::Drain { server, on } => self.stores.drain(*server, *on),
+            Mutation::AcceptSize { voters } => {
+                self.stores.accept_size(voters.map(|voters| self.health().size(voters)));
+                Ok(MasterReply::Done)
+            }
+            Mutation::DeclareLost { store } => self.stores.declare_lost(*store),
+            Mutation::Forget { store } => self.stores.forget(self.rules, *store),
+            Mutation::BeginLocks { holder, name } => self.locks.begin(*holder, name),
+            Mutation::Claim { holder, of, range, patient: _ } => {
+                self.locks.claim(*holder, *of, *range, self.clock_ns)
+            }
+            Mutation::Unclaim { holder, of, keep, recalled } => {
+                self.locks.unclaim(*holder, *of, keep, recalled.then_some(self.clock_ns))
+            }
             Mutation::EndLocks { holder } => {
-                self.end_locks(*holder);
+                self.locks.end(*holder);
                 Ok(MasterReply::Done)
             }
             Mutation::Delegation(request) => self.delegation(entry, request, by),
@@ -216,8 +223,8 @@ impl Metadata {
         }
         let mut missing = dirs.len();
         for (i, name) in dirs.iter().enumerate() {
-            match self.tree.dentries.get(&(at, Name::new(name))) {
-                Some(child) if self.tree.is_directory(*child) => at = *child,
+            match self.tree.child(at, name) {
+                Some(child) if self.tree.is_directory(child) => at = child,
                 Some(_) => return refuse(Code::NotADirectory, path),
                 None if make => {
                     missing = i;
@@ -295,17 +302,12 @@ impl Metadata {
         self.make(None, path, inode, owner, now)
     }
 
-    /// Renames for a client to which both directories are delegated.
-    pub(crate) fn rename_delegated(&mut self, from: &[u8], to: &[u8], now: i64) -> Answer<MasterReply> {
-        self.rename(None, from, to, Some(Replaced::Goes), now)
-    }
-
-    fn rename(
+    pub(crate) fn rename(
         &mut self,
         user: Option<u32>,
         from: &[u8],
         to: &[u8],
-        replaced: Option<Replaced>,
+        replaced: Option<ReplacedFile>,
         now: i64,
     ) -> Answer<MasterReply> {
         let (from_parent, from_name) = self.parent_of(from, false, now)?;
@@ -313,7 +315,7 @@ impl Metadata {
             return refuse(Code::NotFound, from);
         };
         let (to_parent, to_name) = self.parent_of(to, false, now)?;
-        self.refuse_into_itself(id, to_parent, to)?;
+        self.tree.refuse_into_itself(id, to_parent, to)?;
         let old = self.tree.child(to_parent, &to_name);
         if old.is_some() && replaced.is_none() {
             return refuse(Code::Exists, to);
@@ -329,7 +331,7 @@ impl Metadata {
         let minus = old.map_or(Totals::NOTHING, |old| self.tree.weight(old));
         // `count_links` checks the quotas for a file with several names.
         let plus = if self.tree.names(id) == 1 { self.tree.weight(id) } else { Totals::NOTHING };
-        let above: Vec<FileId> = std::iter::once(from_parent).chain(self.tree.above(from_parent)).collect();
+        let above: Vec<FileId> = self.tree.upwards(from_parent).collect();
         self.within_quotas(to_parent, minus, plus, |dir| above.contains(&dir))?;
         if let Some(old) = old {
             match (&self.tree.inodes[&old].body, self.tree.is_directory(id)) {
@@ -341,19 +343,13 @@ impl Metadata {
             }
             self.refuse_with_snapshots(old, to)?;
             match replaced {
-                Some(Replaced::ToTrash) => self.delete_entry(to_parent, &to_name, to, now),
+                Some(ReplacedFile::ToTrash) => self.delete_entry(to_parent, &to_name, to, now),
                 _ => self.replace_entry(to_parent, &to_name, now),
             }
         }
         self.tree.unlink(from_parent, &from_name, now);
         self.tree.link(to_parent, to_name, id, now);
         Ok(MasterReply::Attr(self.attr(id)))
-    }
-
-    /// Refuses to move a directory into itself.
-    fn refuse_into_itself(&self, id: FileId, parent: FileId, path: &[u8]) -> Answer<()> {
-        let within = id == parent || self.tree.above(parent).any(|at| at == id);
-        if within { refuse(Code::BadArgument, path) } else { Ok(()) }
     }
 
     fn exchange(&mut self, user: Option<u32>, a: &[u8], b: &[u8], now: i64) -> Answer<MasterReply> {
@@ -369,10 +365,10 @@ impl Metadata {
         }
         self.tree.refuse_others(user, one_parent, one, a)?;
         self.tree.refuse_others(user, other_parent, other, b)?;
-        self.refuse_into_itself(one, other_parent, b)?;
-        self.refuse_into_itself(other, one_parent, a)?;
+        self.tree.refuse_into_itself(one, other_parent, b)?;
+        self.tree.refuse_into_itself(other, one_parent, a)?;
         let weights = ids.map(|id| self.tree.weight(id));
-        let both = |at: FileId| std::iter::once(at).chain(self.tree.above(at)).collect::<Vec<_>>();
+        let both = |at: FileId| self.tree.upwards(at).collect::<Vec<_>>();
         let (above_one, above_other) = (both(one_parent), both(other_parent));
         self.within_quotas(other_parent, weights[1], weights[0], |dir| above_one.contains(&dir))?;
         self.within_quotas(one_parent, weights[0], weights[1], |dir| above_other.contains(&dir))?;
@@ -418,7 +414,7 @@ impl Metadata {
         match self.tree.file(old) {
             _ if named => {}
             Some(_) => self.unnamed.put_orphan(old, self.clock_ns),
-            None => self.mark_for_deletion(old),
+            None => self.trash.mark_for_deletion(old),
         }
     }
 
@@ -460,10 +456,10 @@ impl Metadata {
         self.delegations.take(old);
         if !named {
             self.remember_home(old, parent);
-            self.move_to_trash(old, path, now);
+            self.trash.add(old, path, now, self.clock_ns);
         } else if self.rules >= NAMES_RULES {
             // The directory decides which limited clients may see this name.
-            self.move_to_trash(old, &entry_path(parent, name), now);
+            self.trash.add(old, &entry_path(parent, name), now, self.clock_ns);
         }
     }
 

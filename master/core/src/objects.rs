@@ -1,5 +1,6 @@
 //! Objects: files that are put, listed and deleted by their keys. A key is the path below a directory, the
-//! *bucket*. Each change is one entry of the log, and is validated before anything changes.
+//! *bucket*. Each change is one entry of the log, and is validated before anything changes. This folder
+//! owns no state, and changes the tree like `namespace`.
 //!
 //! | What has the name `a` | Key |
 //! |---|---|
@@ -22,8 +23,8 @@ use crate::tree::inode::{Body, Inode, Origin};
 use crate::tree::refuse;
 use crate::tree::uploads::UploadIndex;
 use crate::{Answer, Limits, Metadata};
-use common::wire::objects::{Condition, OBJECT_RULES, Object, ObjectInfo, StatObject, Version};
-use common::{Code, FileId, Refusal};
+use common::wire::objects::{Condition, Object, ObjectInfo, StatObject, Version};
+use common::{Code, FileId};
 use place::{Intent, Place};
 
 /// The beginning of the names of an object's extended attributes.
@@ -51,14 +52,6 @@ impl Metadata {
         let all = extra.iter().flat_map(|extra| &extra.xattrs);
         let attributes = all.filter(|(name, _)| name.starts_with(ATTRIBUTE_PREFIX)).cloned().collect();
         Ok(Object { info: self.object_info(id), attributes, chunk: self.last_chunk(&attr), attr })
-    }
-
-    /// Refuses changes that masters of earlier builds could not read in a Raft snapshot.
-    fn knows_objects(&self) -> Answer<()> {
-        match self.rules >= OBJECT_RULES {
-            true => Ok(()),
-            false => Err(Refusal::new(Code::UnknownVersion, "not all masters know objects yet")),
-        }
     }
 
     /// An inode of the live tree or of a snapshot. For the list of a directory's snapshots, the directory.

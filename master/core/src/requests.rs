@@ -1,5 +1,6 @@
 //! One description for each request to the masters. Access rights, limits to a directory, conflicts with
-//! delegations, read-only snapshots, the caches of mounts and the audit log all follow from it.
+//! delegations, read-only snapshots, the caches of mounts and the audit log all follow from it. This folder
+//! also has the entries of the log, and no state.
 //!
 //! A new request needs its variant, its description, and its code:
 //!
@@ -28,9 +29,11 @@ pub use mutations::describe_mutation;
 pub use others::describe;
 
 use crate::sharing::cached_places::Places;
-use crate::{Answer, Metadata};
+use crate::tree::refuse;
+use crate::{Answer, Metadata, require};
 use common::limits::{NAME_BYTES_MAX, PATH_BYTES_MAX};
-use common::wire::client_master::{MasterRequest, Mutation};
+use common::wire::client_master::{MasterRequest, Mutation, SNAPSHOT_DIR};
+use common::wire::path::Route;
 use common::{ChunkHandle, Code, FileId, Refusal};
 use std::borrow::Cow;
 
@@ -272,5 +275,18 @@ impl<'a> Description<'a> {
         }
         let named = || Some(state.stat(&self.paths.last()?.path).ok()?.file);
         (self.files.first().map(|(file, _)| *file).or_else(named), self.chunk.map(|(handle, _)| handle))
+    }
+
+    /// Refuses changes in snapshots, which are read-only.
+    pub(crate) fn refuse_in_snapshot(&self) -> Answer<()> {
+        let in_one = |path: &&[u8]| {
+            Route::of(path).is_ok_and(|r| r.from.snapshot_and_file().0 > 0 || r.names.contains(&SNAPSHOT_DIR))
+        };
+        if let Some(path) = self.paths.iter().map(|used| &*used.path).find(in_one) {
+            return refuse(Code::ReadOnly, path);
+        }
+        let may_use =
+            |(file, how): &(FileId, FileUse)| *how == FileUse::Reads || file.snapshot_and_file().0 == 0;
+        require(self.files.iter().all(may_use), Code::ReadOnly, "a file of a snapshot")
     }
 }

@@ -1,4 +1,5 @@
-//! What clients need to share files: locks, delegations, and the changes of which others must learn.
+//! What clients need to share files. It owns `Locks`, `Delegations`, and the recent changes of which others must
+//! learn. It changes names only through `namespace`.
 
 pub(crate) mod cached_places;
 pub(crate) mod changes;

@@ -1,20 +1,21 @@
-//! The tree of names. Its maps share their structure with copies, so copying the tree takes no time, and a
-//! copy never changes.
+//! Owns `Tree`, the tree of names with its inodes and totals, and `FilePolicies`. It imports no other folder. The maps
+//! of a tree share their structure with copies, so copying it takes no time, and a copy never changes.
 
 pub(crate) mod inode;
 pub(crate) mod name;
 pub(crate) mod packed;
+pub(crate) mod policies;
 mod tags;
 pub(crate) mod totals;
 pub(crate) mod uploads;
 
 use crate::{Answer, ROOT};
 use common::limits::{CHUNK_BYTES_MAX, PATH_BYTES_MAX, REPLICATION_DEFAULT};
-use common::wire::client_master::Policy;
+use common::wire::client_master::{Policy, SetTime};
 use common::wire::path::Route;
 use common::{Code, FileId, Refusal};
 use imbl::OrdMap;
-use inode::{Body, Extra, FileBody, Inode, NOWHERE};
+use inode::{Body, Extra, FileBody, FilePart, Inode, NOWHERE};
 use name::Name;
 use packed::Packed;
 use std::collections::{BTreeMap, BTreeSet};
@@ -115,6 +116,12 @@ impl Tree {
         Ok(at)
     }
 
+    /// The directory at the end of a path.
+    pub fn directory_at(&self, path: &[u8]) -> Answer<FileId> {
+        let id = self.resolve(path)?;
+        if self.is_directory(id) { Ok(id) } else { refuse(Code::NotADirectory, path) }
+    }
+
     /// Refuses to let an unprivileged user remove an entry of a directory with the sticky bit, unless the
     /// user owns the entry or the directory. Without `user`, nothing is refused. `path` is for the refusal.
     pub fn refuse_others(&self, user: Option<u32>, dir: FileId, id: FileId, path: &[u8]) -> Answer<()> {
@@ -128,6 +135,11 @@ impl Tree {
         }
     }
 
+    /// Refuses to move a directory into itself.
+    pub fn refuse_into_itself(&self, id: FileId, parent: FileId, path: &[u8]) -> Answer<()> {
+        if self.encloses(id, parent) { refuse(Code::BadArgument, path) } else { Ok(()) }
+    }
+
     pub fn is_directory(&self, id: FileId) -> bool {
         matches!(self.inodes[&id].body, Body::Directory { .. })
     }
@@ -137,6 +149,12 @@ impl Tree {
             Body::File(file) => Some(file),
             _ => None,
         }
+    }
+
+    /// The last chunk or hole of a file, and the offset at which it begins.
+    pub fn last_part(&self, file: FileId) -> Option<(FilePart, u64)> {
+        let body = self.file(file)?;
+        body.parts().last().map(|last| (*last, body.length() - last.length))
     }
 
     pub fn has_xattrs(&self, id: FileId) -> bool {
@@ -212,10 +230,8 @@ impl Tree {
         let owning_dir = self.inodes[&id].parent;
         counts.sort_by_key(|(dir, _)| (*dir != owning_dir, *dir));
         let in_dir = |(dir, count): (FileId, u32)| {
-            let entries =
-                self.dentries.range((dir, Name::new(&[]))..).take_while(move |((at, _), _)| *at == dir);
-            let named = entries.filter(move |(_, child)| **child == id).take(count as usize);
-            named.map(|((at, name), _)| (*at, name.bytes().to_vec()))
+            let named = self.entries(dir).filter(move |(child, _)| *child == id).take(count as usize);
+            named.map(move |(_, name)| (dir, name.to_vec()))
         };
         counts.into_iter().flat_map(in_dir).collect()
     }
@@ -311,10 +327,46 @@ impl Tree {
         }
     }
 
+    pub fn set_times(&mut self, id: FileId, atime: SetTime, mtime: SetTime, now: i64) {
+        let at = |time| match time {
+            SetTime::Keep => None,
+            SetTime::Now => Some(now),
+            SetTime::At(ns) => Some(ns),
+        };
+        let (atime, mtime) = (at(atime), at(mtime));
+        if let Some(mtime) = mtime {
+            // Without an access time of its own, an inode shows its modification time in its place (`attr`).
+            // That must not change here, so the old time is stored.
+            let before = self.inodes[&id].mtime_ns;
+            self.keep_atime(id);
+            if atime.is_none() && before != mtime {
+                self.change_extra(id, |extra| extra.atime_ns = extra.atime_ns.or(Some(before)));
+            }
+            self.change(id, |inode| inode.mtime_ns = mtime);
+            // A mount that has set the time reports no time for the writes before.
+            self.tags.set(id, None);
+        }
+        if let Some(atime) = atime {
+            let agree = atime == self.inodes[&id].mtime_ns;
+            self.change_extra(id, |extra| extra.atime_ns = Some(atime).filter(|_| !agree));
+            self.change(id, |inode| inode.set_times_agree(agree));
+        }
+    }
+
     /// The directories above an inode, from the nearest to the root.
     pub fn above(&self, id: FileId) -> impl Iterator<Item = FileId> {
         let up = |at: &FileId| self.inodes.get(at).map(|inode| inode.parent).filter(|at| *at != NOWHERE);
         std::iter::successors(up(&id), up)
+    }
+
+    /// The same, beginning with the inode itself.
+    pub fn upwards(&self, id: FileId) -> impl Iterator<Item = FileId> {
+        std::iter::once(id).chain(self.above(id))
+    }
+
+    /// Whether an inode is `root`, or its owning directory lies within that.
+    pub fn encloses(&self, root: FileId, id: FileId) -> bool {
+        self.upwards(id).any(|at| at == root)
     }
 
     /// The path of an inode, if it has a name. If renames have made the path longer than requests may
@@ -396,7 +448,7 @@ impl Tree {
     /// The policy in effect for an inode. Each field comes from the nearest directory that sets it.
     pub fn policy_of(&self, id: FileId) -> Policy {
         let mut policy = Policy::default();
-        let own = std::iter::once(id).chain(self.above(id)).filter_map(|at| self.policies.get(&at));
+        let own = self.upwards(id).filter_map(|at| self.policies.get(&at));
         for own in own.chain([&default_policy()]) {
             policy = policy.or(own);
         }

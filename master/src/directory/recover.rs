@@ -304,11 +304,11 @@ impl SurveyServer {
     }
 
     fn registers(&self, register: Register, by: Option<(ServerId, PublicKey)>) -> StoreReply {
-        let id = match self.state.may_report_chunks(&register, &self.lost) {
+        let id = match self.state.stores().may_report_chunks(&register, &self.lost) {
             Ok(Some(id)) => id,
             Ok(None) => return StoreReply::RequestChunks { after: None },
             Err(refusal) => {
-                if let Some((id, _)) = self.state.store_by_uuid(register.uuid) {
+                if let Some((id, _)) = self.state.stores().by_uuid(register.uuid) {
                     self.listings.lock().expect("never poisoned").refused.insert(id, refusal.clone());
                 }
                 return StoreReply::Refused { refusal, leader: None };
@@ -398,7 +398,7 @@ impl Handler for SurveyServer {
             Kind::MasterRequest => {
                 let reply = match (common::wire::decode(&frame.body), &self.joining) {
                     (Ok(MasterRequest::Access(AccessRequest::Join { secret, applicant })), Some(joining)) => {
-                        joining.admit(self.state.next_server(), &secret, &applicant)
+                        joining.admit(self.state.stores().next_server(), &secret, &applicant)
                     }
                     _ => MasterReply::refused(Code::Unavailable, ""),
                 };

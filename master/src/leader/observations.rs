@@ -1,4 +1,4 @@
-//! The observations of a master, for reports on the cluster's health (`Metadata::health_report`). It is kept in memory.
+//! The observations of a master, for reports on the cluster's health (`HealthCheck::report`). It is kept in memory.
 //! All masters observe what is in the replicated state, such as which stores are down. Only the leader knows which
 //! masters are silent, and what stores report to it.
 
@@ -111,11 +111,11 @@ impl Observations {
         update(&mut observed.silent, silent);
         observed.different.retain(|id, _| masters.contains_key(id));
         let down = ages(&observed.down);
-        update_one(&mut observed.mixed, state.has_mixed_versions(&down));
-        update_one(&mut observed.low_space, state.is_space_low());
-        update_one(&mut observed.few_racks, state.has_few_racks());
+        update_one(&mut observed.mixed, state.health().has_mixed_versions(&down));
+        update_one(&mut observed.low_space, state.health().is_space_low());
+        update_one(&mut observed.few_racks, state.health().has_few_racks());
         let view = LeaderView { masters: observed.voters(masters), ..LeaderView::default() };
-        let codes = state.cost_of_next_failure(&view).into_iter().map(|problem| problem.code);
+        let codes = state.health().cost_of_next_failure(&view).into_iter().map(|problem| problem.code);
         update(&mut observed.next_failure, codes.collect());
         observed.forget_corruption(&state);
     }

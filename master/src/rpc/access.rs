@@ -88,7 +88,7 @@ impl Rpc {
             }
             // In the state of an open cluster there is no authority. Any master says who it is.
             PeerIdentity::Open if self.credentials.get().is_none() || need == Need::Certificate => {
-                self.state().permits(caller, need, 0)?;
+                self.state().access().permits(caller, need, 0)?;
                 return Ok(None);
             }
             PeerIdentity::Stranger if need != Need::Join => {
@@ -113,7 +113,7 @@ impl Rpc {
             PeerIdentity::Member { who: Principal::Master(_), .. } if is_open => &PeerIdentity::Open,
             caller => caller,
         };
-        state.permits(caller, need, now)?;
+        state.access().permits(caller, need, now)?;
         Ok(state.limits(caller))
     }
 
@@ -122,7 +122,9 @@ impl Rpc {
         let now = self.leader.stamp_ns();
         let state = self.state();
         match caller {
-            PeerIdentity::Member { .. } if state.access().is_founded() => state.permits(caller, need, now),
+            PeerIdentity::Member { .. } if state.access().is_founded() => {
+                state.access().permits(caller, need, now)
+            }
             _ => Ok(()),
         }
     }
@@ -249,7 +251,7 @@ impl Rpc {
                     let token = common_net::hash_of(&secret);
                     // A wrong secret must not fill the log.
                     let now = self.leader.stamp_ns();
-                    let known = self.state().may_join(&token, &applicant, now);
+                    let known = self.state().access().may_join(&token, &applicant, now);
                     match known {
                         Err(why) => refusal(why),
                         // It repeats its request, because it has not received the answer.

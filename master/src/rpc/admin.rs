@@ -40,7 +40,7 @@ impl Rpc {
                 let (chunks, at_risk) = state.at_risk_without(server, now);
                 MaintenanceItem { server, left_ms: until_ns.saturating_sub(now) / 1_000_000, chunks, at_risk }
             };
-            state.maintained(now).map(item).collect()
+            state.stores().maintained(now).map(item).collect()
         };
         match tokio::task::spawn_blocking(count).await {
             Ok(items) => MasterReply::Maintained(items),

@@ -290,9 +290,9 @@ impl Rpc {
             if state.rules() < DETAILS_RULES {
                 return Err(Refusal::new(Code::UnknownVersion, "not all masters know it yet"));
             }
-            let found = state.store_by_uuid(uuid).filter(|(_, s)| s.register.incarnation == incarnation);
+            let found = state.stores().by_uuid(uuid).filter(|(_, s)| s.register.incarnation == incarnation);
             let (id, _) = found.ok_or(Code::NoSuchStore)?;
-            Ok((state.details(id) != Some(&details)).then_some(id))
+            Ok((state.stores().details(id) != Some(&details)).then_some(id))
         });
         match news.await {
             Ok(Some(store)) => self.propose(Command::StoreDetails { store, details }, None).await,
@@ -304,7 +304,7 @@ impl Rpc {
     /// The parent of a chunkserver has seen it exit. `place` is its machine's boot id, and its directory's device and inode.
     async fn exited(&self, uuid: u128, incarnation: u64, place: Option<(u128, (u64, u64))>) -> StoreReply {
         let found = self.read(|state| {
-            let found = state.store_by_uuid(uuid).filter(|(_, s)| s.register.incarnation == incarnation);
+            let found = state.stores().by_uuid(uuid).filter(|(_, s)| s.register.incarnation == incarnation);
             let found = found
                 .filter(|(_, s)| place.is_none_or(|place| place == (s.register.boot_id, s.register.dev_ino)));
             Ok(found.and_then(|(id, s)| s.session().map(|session| (id, session))))

@@ -40,9 +40,9 @@ impl Rpc {
         let expected = state.all_stores().map(|(id, _)| id).filter(|id| !state.is_declared_lost(*id));
         MasterReply::Health(Health {
             replicas: state.replica_counts(|id| live.contains(&id)),
-            lost: state.lost_chunks(),
+            lost: state.health().lost_chunks(),
             down: expected.filter(|id| !live.contains(id)).collect(),
-            crowded: state.crowded_chunks(),
+            crowded: state.chunks_sharing_a_rack(),
         })
     }
 
@@ -59,7 +59,7 @@ impl Rpc {
         for (id, master) in view.masters.iter_mut().filter(|(_, master)| master.silent_ms.is_some()) {
             master.refusal = self.peers.problem_of(*id);
         }
-        let report = tokio::task::spawn_blocking(move || state.health_report(&view)).await;
+        let report = tokio::task::spawn_blocking(move || state.health().report(&view)).await;
         report.map_err(|_| NotServing { code: Code::Unavailable, leader: None })
     }
 

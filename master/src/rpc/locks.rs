@@ -45,7 +45,7 @@ impl Rpc {
             Mutation::Unclaim { of, .. } => Some(LockChange::GivesBack(*of)),
             Mutation::EndLocks { holder } => {
                 let state = self.leader.state.read().expect("never poisoned");
-                Some(LockChange::Ends(*holder, state.claimed_by(*holder)))
+                Some(LockChange::Ends(*holder, state.locks().claimed_by(*holder)))
             }
             _ => None,
         }
@@ -70,7 +70,7 @@ impl Rpc {
     async fn look(&self, of: Lockable, wanted: &WantedRange) -> Result<RangeState, MasterReply> {
         self.leader.ensure_linearizable().await.map_err(not_serving)?;
         let state = self.leader.state.read().expect("never poisoned");
-        if !state.is_holder(wanted.holder) {
+        if !state.locks().is_holder(wanted.holder) {
             return Err(no_holder(wanted.holder));
         }
         Ok(self.leader.locks.look(&state, of, wanted))
@@ -105,7 +105,7 @@ impl Rpc {
         if let Err(e) = self.leader.ensure_linearizable().await {
             return not_serving(e);
         }
-        if !self.leader.state.read().expect("never poisoned").is_holder(holder) {
+        if !self.leader.state.read().expect("never poisoned").locks().is_holder(holder) {
             return no_holder(holder);
         }
         self.leader.on_holder_heard(holder, heard);

@@ -8,32 +8,6 @@ use common::wire::chunk_master::Register;
 use common::{Code, Principal, PublicKey, ServerId, StoreId};
 
 impl Metadata {
-    /// Whether a store can pass to another chunkserver: not while it has a lease, because the new process may
-    /// work on a copy of its directory. `from` must have it, if given.
-    pub(super) fn may_hand_over(&self, uuid: u128, from: Option<ServerId>, to: ServerId) -> Answer<()> {
-        let Some((id, store)) = self.store_by_uuid(uuid) else { return Ok(()) };
-        if store.server == to {
-            return Ok(());
-        }
-        if from.is_some_and(|from| from != store.server) {
-            return refuse(Code::WrongStore, format!("{id} belongs to {}", store.server));
-        }
-        match store.session() {
-            Some(_) => {
-                refuse(Code::StoreInUse, format!("{id} is in service elsewhere; is this directory a copy?"))
-            }
-            None => Ok(()),
-        }
-    }
-
-    pub(super) fn hand_over(&mut self, uuid: u128, to: ServerId) {
-        let Some((id, store)) = self.store_by_uuid(uuid) else { return };
-        let mut store = store.clone();
-        store.server = to;
-        self.stores.insert(id, store);
-        self.table += 1;
-    }
-
     /// Whether a store may be registered by this chunkserver; `None` if it has no certificate.
     pub(crate) fn may_register(&self, register: &Register, by: Option<ServerId>) -> Answer<()> {
         match by {
@@ -49,8 +23,8 @@ impl Metadata {
 
     /// In a permissive cluster, a chunkserver with a certificate must use it: nobody else may speak for it.
     fn may_register_plain(&self, register: &Register) -> Answer<()> {
-        let of_store = self.store_by_uuid(register.uuid).map(|(_, store)| store.server);
-        let all = [of_store, self.servers.get(&register.server_uuid).copied()];
+        let of_store = self.stores.by_uuid(register.uuid).map(|(_, store)| store.server);
+        let all = [of_store, self.stores.tables().servers.get(&register.server_uuid).copied()];
         let known = |id: &ServerId| {
             self.access.servers.contains_key(id) || self.access.removed_servers.contains_key(id)
         };
@@ -67,7 +41,7 @@ impl Metadata {
         if !self.access.is_permissive() {
             return refuse(Code::NoRight, "a chunkserver needs a join token; `cairn admin token` makes one");
         }
-        let Some(id) = self.servers.get(&server_uuid).copied() else {
+        let Some(id) = self.stores.tables().servers.get(&server_uuid).copied() else {
             return refuse(Code::NotFound, "a chunkserver with this id");
         };
         if self.access.removed_servers.contains_key(&id) {

@@ -162,8 +162,7 @@ impl Metadata {
         let (Ok(deepest) | Err(deepest)) = found;
         let uploads = UPLOADS.as_bytes();
         let is_uploads = |(child, parent): (FileId, FileId)| self.tree.child(parent, uploads) == Some(child);
-        let mut upwards =
-            std::iter::once(deepest).chain(self.tree.above(deepest)).zip(self.tree.above(deepest));
+        let mut upwards = self.tree.upwards(deepest).zip(self.tree.above(deepest));
         let is_off = |at: FileId| self.tree.policies.get(&at).is_some_and(|own| own.trash == Some(false));
         self.is_within(by.root, deepest).then(|| Exposure {
             has_no_trash: self.tree.policy_of(deepest).trash == Some(false),

@@ -1,11 +1,11 @@
 //! Admits new members: by a join token, or on behalf of an administrator.
 
-use super::{ClientRecord, MemberRecord, Token, check_name, refuse};
-use crate::{Answer, Metadata};
+use super::{Access, ClientRecord, MemberRecord, Token, check_name, refuse};
+use crate::{Answer, Metadata, require};
 use common::wire::access::{Applicant, CLIENTS_MAX, HISTORY_RULES, Rights, Role};
 use common::wire::client_master::MasterReply;
 use common::wire::objects::OBJECT_RULES;
-use common::{ClientNumber, Code, Principal, PublicKey, ServerId};
+use common::{ClientNumber, Code, Principal, PublicKey};
 
 /// How long a join token is valid, in nanoseconds of the log's time.
 const TOKEN_NS: u64 = 3600 * 1_000_000_000;
@@ -27,7 +27,7 @@ fn check_role(known: Principal, role: &Role) -> Answer<()> {
     }
 }
 
-impl Metadata {
+impl Access {
     /// Checks that a token admits an applicant. It also has to if the applicant is a member already and repeats its
     /// request, because it has not received the answer: otherwise, everybody with an old credential file could get a new
     /// certificate. Returns which member it is, if so.
@@ -48,8 +48,8 @@ impl Metadata {
         };
         let too_old = || refuse(Code::NoRight, format!("the join token is unknown or too old; {again}"));
         // Anybody can ask with a wrong one, so this comes before the search for the applicant among all members.
-        let Some(token) = self.access.tokens.get(token) else { return too_old() };
-        let known = self.access.member_with(&applicant.key);
+        let Some(token) = self.tokens.get(token) else { return too_old() };
+        let known = self.member_with(&applicant.key);
         // A member was admitted in time.
         if now_ns >= token.until_ns && known.is_none() {
             return too_old();
@@ -59,7 +59,7 @@ impl Metadata {
         }
         match applicant.role {
             Role::Server { .. } => Ok(None),
-            Role::Master { .. } if (self.access.masters.len() as u64) < token.masters_below => Ok(None),
+            Role::Master { .. } if (self.masters.len() as u64) < token.masters_below => Ok(None),
             Role::Master { .. } => refuse(
                 Code::NoRight,
                 "the join token admits no further master; `cairn admin token --master` makes one that does",
@@ -70,6 +70,32 @@ impl Metadata {
         }
     }
 
+    /// Refuses a name that no client can have, or that a client or an S3 key has already.
+    pub(super) fn may_name_client(&self, name: &str) -> Answer<()> {
+        check_name(name)?;
+        if name.is_empty() || name.contains('/') {
+            return refuse(Code::BadName, format!("{name:?}"));
+        }
+        let is_taken = self.clients().any(|(_, client)| client.name == name)
+            || self.s3_keys.values().any(|key| key.name == name);
+        require(!is_taken, Code::Exists, format_args!("client {name}"))
+    }
+
+    pub(super) fn make_token(&mut self, hash: [u8; 32], masters: bool, now: u64) -> Answer<MasterReply> {
+        let valid = self.tokens.iter().filter(|(_, token)| now < token.until_ns);
+        self.tokens = valid.map(|(hash, token)| (*hash, token.clone())).collect();
+        if self.tokens.len() >= TOKENS_MAX && !self.tokens.contains_key(&hash) {
+            return refuse(Code::Busy, "too many join tokens were made within an hour");
+        }
+        let more = MASTERS.max(self.masters.len() as u64 + 1);
+        let token = Token { masters_below: if masters { more } else { 0 }, until_ns: now + TOKEN_NS };
+        // A repeated request leaves the token as it is.
+        self.tokens.entry(hash).or_insert(token);
+        Ok(MasterReply::Done)
+    }
+}
+
+impl Metadata {
     /// Gives a new member its number, and a known key the one that it has.
     pub(super) fn admit(&mut self, applicant: &Applicant, token: Option<&[u8; 32]>) -> Answer<Principal> {
         let Applicant { key, role, name } = applicant;
@@ -78,7 +104,7 @@ impl Metadata {
             return check_role(known, role).map(|()| known);
         }
         if let Some(token) = token {
-            self.may_join(token, applicant, self.clock_ns)?;
+            self.access.may_join(token, applicant, self.clock_ns)?;
         }
         check_name(&name)?;
         match role {
@@ -89,16 +115,16 @@ impl Metadata {
                 if id == 0 || is_used(&id) {
                     return refuse(Code::Exists, format!("master {id}: choose an id that no master had"));
                 }
-                self.put_master(id, MemberRecord { key, name });
+                self.access.put_master(id, MemberRecord { key, name });
                 Ok(Principal::Master(id))
             }
             Role::Server { stores } => {
-                let id = ServerId(self.next_server);
+                let id = self.stores.next_server();
                 for store in stores {
-                    self.may_hand_over(*store, None, id)?;
+                    self.stores.may_hand_over(*store, None, id)?;
                 }
                 self.put_server(id, MemberRecord { key, name });
-                stores.iter().for_each(|store| self.hand_over(*store, id));
+                stores.iter().for_each(|store| self.stores.hand_over(*store, id));
                 Ok(Principal::Server(id))
             }
             Role::Client { rights, ms } => self.admit_client(key, name, *rights, *ms).map(Principal::Client),
@@ -128,7 +154,7 @@ impl Metadata {
         rights: Rights,
         ms: Option<u64>,
     ) -> Answer<ClientNumber> {
-        self.may_name_client(&name)?;
+        self.access.may_name_client(&name)?;
         self.may_limit(&rights)?;
         if let Some(store) = self.plain_store().filter(|_| self.access.is_permissive()) {
             // The client could not reach it.
@@ -138,40 +164,12 @@ impl Metadata {
             return refuse(Code::Busy, "the cluster has its most clients; remove some");
         }
         let id = ClientNumber(self.access.next_client);
-        self.put_client(id, ClientRecord { key, name, rights, until_ns: self.after_ms(ms) });
+        self.access.put_client(id, ClientRecord { key, name, rights, until_ns: self.after_ms(ms) });
         Ok(id)
-    }
-
-    /// Refuses a name that no client can have, or that a client or an S3 key has already.
-    pub(super) fn may_name_client(&self, name: &str) -> Answer<()> {
-        check_name(name)?;
-        if name.is_empty() || name.contains('/') {
-            return refuse(Code::BadName, format!("{name:?}"));
-        }
-        let is_taken = self.access.clients().any(|(_, client)| client.name == name)
-            || self.access.s3_keys.values().any(|key| key.name == name);
-        match is_taken {
-            true => refuse(Code::Exists, format!("client {name}")),
-            false => Ok(()),
-        }
     }
 
     /// The log's time after so many milliseconds.
     pub(super) fn after_ms(&self, ms: Option<u64>) -> Option<u64> {
         ms.map(|ms| self.clock_ns.saturating_add(ms.saturating_mul(1_000_000)))
-    }
-
-    pub(super) fn make_token(&mut self, hash: [u8; 32], masters: bool) -> Answer<MasterReply> {
-        let now = self.clock_ns;
-        let valid = self.access.tokens.iter().filter(|(_, token)| now < token.until_ns);
-        self.access.tokens = valid.map(|(hash, token)| (*hash, token.clone())).collect();
-        if self.access.tokens.len() >= TOKENS_MAX && !self.access.tokens.contains_key(&hash) {
-            return refuse(Code::Busy, "too many join tokens were made within an hour");
-        }
-        let more = MASTERS.max(self.access.masters.len() as u64 + 1);
-        let token = Token { masters_below: if masters { more } else { 0 }, until_ns: now + TOKEN_NS };
-        // A repeated request leaves the token as it is.
-        self.access.tokens.entry(hash).or_insert(token);
-        Ok(MasterReply::Done)
     }
 }

@@ -15,7 +15,7 @@
 
 use crate::requests::{FileUse, Limited, Replaced, Use};
 use crate::tree::inode::NOWHERE;
-use crate::{Answer, Description, Limits, LogCommand, Metadata, describe, describe_mutation};
+use crate::{Answer, Description, Limits, LogCommand, Metadata, describe, describe_mutation, require};
 use common::wire::access::{ACCESS_RULES, Rights};
 use common::wire::client_master::{MasterReply, MasterRequest, Mutation, NameChange};
 use common::wire::path::{PathBytes, Route, entry_path, inode_path};
@@ -98,11 +98,11 @@ impl Metadata {
 
     /// Refuses anything but a directory of the live tree.
     pub(super) fn may_be_root(&self, root: FileId) -> Answer<()> {
-        match self.tree.inodes.contains_key(&root) && self.tree.is_directory(root) && self.tree.is_live(root)
-        {
-            true => Ok(()),
-            false => Err(Refusal::new(Code::NotADirectory, root)),
-        }
+        require(
+            self.tree.inodes.contains_key(&root) && self.tree.is_directory(root) && self.tree.is_live(root),
+            Code::NotADirectory,
+            root,
+        )
     }
 
     /// Changes a request so that it can only concern what lies within the root, or refuses it. The answers to
@@ -112,15 +112,6 @@ impl Metadata {
     /// The client may not send this. What lies outside is refused as if it did not exist.
     pub fn limit_request(&self, by: &Limits, request: &mut MasterRequest) -> Answer<()> {
         self.judge_request(by, request, &mut Replaced::default())
-    }
-
-    /// The same for a change. The log contains the change as the client wrote it, because a rename may come
-    /// before it: this is called again when the entry is applied.
-    ///
-    /// # Errors
-    /// As for `limit_request`.
-    pub fn limit_mutation(&self, by: &Limits, mutation: &mut Mutation) -> Answer<()> {
-        self.judge_mutation(by, mutation, &mut Replaced::default())
     }
 
     pub(crate) fn judge_request(
@@ -142,6 +133,8 @@ impl Metadata {
         Ok(())
     }
 
+    /// The log contains a change as the client wrote it, because a rename may come before it: this is called again
+    /// when the entry is applied.
     fn judge_mutation(&self, by: &Limits, mutation: &mut Mutation, replaced: &mut Replaced) -> Answer<()> {
         if let Mutation::Conditional(conditional) = mutation {
             return self.judge_mutation(by, &mut conditional.change, replaced);
@@ -218,17 +211,11 @@ impl Metadata {
     }
 
     pub(crate) fn limit_inode(&self, by: &Limits, inode: FileId) -> Answer<()> {
-        match self.is_within(by.root, inode) {
-            true => Ok(()),
-            false => Err(Refusal::new(Code::NoSuchFileId, inode)),
-        }
+        require(self.is_within(by.root, inode), Code::NoSuchFileId, inode)
     }
 
     fn limit_chunk(&self, by: &Limits, handle: ChunkHandle, snapshot: u64) -> Answer<()> {
-        match self.has_chunk(by, handle, snapshot) {
-            true => Ok(()),
-            false => Err(Refusal::new(Code::NoSuchChunk, handle)),
-        }
+        require(self.has_chunk(by, handle, snapshot), Code::NoSuchChunk, handle)
     }
 
     // --- requests that are judged by code of their own ---------------------------------------
@@ -244,10 +231,7 @@ impl Metadata {
         self.limit_inode(by, *file)?;
         // It sets the length of the last chunk, which a snapshot may take from there. New files are in no
         // snapshot.
-        match self.has_needed_end(*file) {
-            true => Err(Refusal::new(Code::BadArgument, file)),
-            false => Ok(()),
-        }
+        require(!self.has_needed_end(*file), Code::BadArgument, file)
     }
 
     pub(crate) fn limit_add_chunk(&self, by: &Limits, change: &mut Mutation, _: &mut Replaced) -> Answer<()> {
@@ -313,7 +297,7 @@ impl Metadata {
     /// stay.
     pub(crate) fn limit_unclaim(&self, by: &Limits, change: &mut Mutation, _: &mut Replaced) -> Answer<()> {
         let Mutation::Unclaim { holder, of, .. } = *change else { return no_right(by.client) };
-        match self.claims.contains_key(&(of, holder)) {
+        match self.locks.tables().claims.contains_key(&(of, holder)) {
             true => Ok(()),
             false => self.limit_inode(by, of.file),
         }
@@ -353,7 +337,7 @@ impl Metadata {
         let mut at = directory;
         // No home leads back to the same inode, so there are at most as many steps as homes.
         for _ in 0..=self.homes.len() {
-            if at == root || self.tree.above(at).any(|dir| dir == root) {
+            if self.tree.encloses(root, at) {
                 return true;
             }
             let top = self.tree.above(at).last().unwrap_or(at);
@@ -382,7 +366,7 @@ impl Metadata {
         let Some(taken) = self.snapshots.get(&snapshot) else { return false };
         let seen = self.as_of(snapshot, handle);
         let Some(file) = self.chunks.get(&seen).map(|chunk| chunk.file) else { return false };
-        let of = self.fork_of.get(&seen).map_or(seen, |(of, _)| *of);
+        let of = self.snapshots.origin_of(seen).map_or(seen, |(of, _)| of);
         self.is_within(by.root, file.in_snapshot(snapshot))
             && taken.holds(of, file)
             && self.as_of(snapshot, of) == seen
@@ -459,7 +443,7 @@ impl Metadata {
             return;
         }
         let is_root = |dir: &FileId| self.access.roots.contains_key(dir);
-        let nearest = std::iter::once(directory).chain(self.tree.above(directory)).find(is_root);
+        let nearest = self.tree.upwards(directory).find(is_root);
         let top = || self.tree.above(directory).last().unwrap_or(directory);
         let home = nearest.or_else(|| self.homes.get(&top()).copied());
         if let Some(home) = home {

@@ -22,15 +22,15 @@ impl Metadata {
             | StoreRequest::ExitedFrom { uuid, .. }
             | StoreRequest::Details { uuid, .. }
             | StoreRequest::ReportChunks { uuid, .. }
-            | StoreRequest::ReportAccess { uuid, .. } => match self.store_by_uuid(*uuid) {
-                Some((id, _)) => self.is_own(server, id),
+            | StoreRequest::ReportAccess { uuid, .. } => match self.stores.by_uuid(*uuid) {
+                Some((id, _)) => self.stores.require_own(server, id),
                 None => Err(Code::NoSuchStore.into()),
             },
             StoreRequest::Heartbeat(beat)
             | StoreRequest::HeartbeatSince { beat, heard: _ }
             | StoreRequest::HeartbeatAccess { beat, heard: _, access: _, knows: _ } => {
                 let StoreHeartbeat { store, .. } = beat;
-                self.is_own(server, *store)
+                self.stores.require_own(server, *store)
             }
             StoreRequest::OutOfService { store, .. }
             | StoreRequest::Confirm { store, .. }
@@ -44,19 +44,12 @@ impl Metadata {
             | StoreRequest::Figures { store, .. }
             | StoreRequest::SlowRequests { store, .. }
             | StoreRequest::RecordPosition { store, .. }
-            | StoreRequest::CheckLog { store, .. } => self.is_own(server, *store),
+            | StoreRequest::CheckLog { store, .. } => self.stores.require_own(server, *store),
             StoreRequest::Join { store, handle, epoch, .. }
             | StoreRequest::Forked { store, handle, epoch, .. } => {
-                self.is_own(server, *store)?;
+                self.stores.require_own(server, *store)?;
                 self.is_its_primary(*store, *handle, *epoch)
             }
-        }
-    }
-
-    fn is_own(&self, server: ServerId, store: StoreId) -> Answer<()> {
-        match self.store(store) {
-            Some(known) if known.server == server => Ok(()),
-            _ => Err(Refusal::new(Code::NotInSession, format!("{store}, for {server}"))),
         }
     }
 

@@ -3,7 +3,7 @@
 use super::{Access, MemberRecord};
 use crate::{AuthorityKey, Metadata};
 use common::wire::access::AccessList;
-use common::{ClientNumber, Principal, PublicKey, Secret, ServerId};
+use common::{ClientNumber, Principal, PublicKey, Secret};
 use imbl::OrdMap;
 use std::collections::BTreeSet;
 
@@ -20,11 +20,6 @@ pub struct RecoveredMaster {
 }
 
 impl Metadata {
-    /// The number of the next chunkserver.
-    pub fn next_server(&self) -> ServerId {
-        ServerId(self.next_server)
-    }
-
     /// Begins anew with an authority that nobody knows yet: no private key is left with which the masters could show
     /// the members who they are. All of them have to join again.
     pub fn replace_authority(&mut self, new: AuthorityKey) {
@@ -50,7 +45,7 @@ impl Metadata {
     pub fn recover_masters(&mut self, master: RecoveredMaster, new: Option<AuthorityKey>) {
         let RecoveredMaster { id, key, shown_as } = master;
         (self.access.masters, self.access.tokens) = (OrdMap::new(), OrdMap::new());
-        self.put_master(id, MemberRecord { key, name: String::new() });
+        self.access.put_master(id, MemberRecord { key, name: String::new() });
         // Until the rotation ends, in which the new master gets a key of its own.
         self.access.earlier_keys = shown_as.into_iter().map(|lost| (lost, key)).collect();
         self.access.used_masters.extend(shown_as.map(|lost| (lost, ())));

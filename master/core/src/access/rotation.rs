@@ -3,7 +3,7 @@
 //! key on a master's disk has that master's own one, too.
 
 use super::{Access, MemberRecord, refuse};
-use crate::{Answer, Metadata};
+use crate::{Answer, require_rules};
 use common::wire::access::LIMITS_RULES;
 use common::wire::client_master::MasterReply;
 use common::{Code, Principal, PublicKey};
@@ -42,75 +42,74 @@ impl Access {
         };
         self.key_of(who) == Some(*key) || earlier == Some(key)
     }
-}
 
-impl Metadata {
     /// A member was admitted: its key is new, and its certificate is of the latest authority. Masters sign for
     /// themselves.
-    pub(super) fn remember_new(&mut self, who: Principal) {
-        if self.access.knows_renewed() && self.rules >= LIMITS_RULES {
-            self.access.renewed.insert(who, ());
+    pub(super) fn remember_new(&mut self, rules: u16, who: Principal) {
+        if self.knows_renewed() && rules >= LIMITS_RULES {
+            self.renewed.insert(who, ());
         }
     }
 
-    pub(super) fn renewed(&mut self, authority: &PublicKey, members: &[Principal]) -> Answer<MasterReply> {
-        if self.rules < LIMITS_RULES {
-            return refuse(Code::UnknownVersion, "not all masters know it yet");
-        }
-        let is_latest = self.access.authority().is_some_and(|latest| latest.public == *authority);
-        if self.access.knows_renewed() && is_latest {
+    pub(super) fn renewed(
+        &mut self,
+        rules: u16,
+        authority: &PublicKey,
+        members: &[Principal],
+    ) -> Answer<MasterReply> {
+        require_rules(rules, LIMITS_RULES, "it")?;
+        let is_latest = self.authority().is_some_and(|latest| latest.public == *authority);
+        if self.knows_renewed() && is_latest {
             for who in members.iter().filter(|who| !matches!(who, Principal::Master(_))) {
-                if self.access.key_of(*who).is_some() {
-                    self.access.renewed.insert(*who, ());
+                if self.key_of(*who).is_some() {
+                    self.renewed.insert(*who, ());
                 }
             }
         }
         Ok(MasterReply::Done)
     }
 
-    pub(super) fn replace_key(&mut self, master: u64, key: PublicKey) -> Answer<MasterReply> {
-        if self.rules < LIMITS_RULES {
-            return refuse(Code::UnknownVersion, "not all masters know it yet");
-        }
+    pub(super) fn replace_key(&mut self, rules: u16, master: u64, key: PublicKey) -> Answer<MasterReply> {
+        require_rules(rules, LIMITS_RULES, "it")?;
         let who = Principal::Master(master);
-        let Some(record) = self.access.masters.get(&master).cloned() else {
+        let Some(record) = self.masters.get(&master).cloned() else {
             return refuse(Code::CredentialRemoved, who);
         };
         if record.key == key {
             return Ok(MasterReply::Done);
         }
-        if !self.access.is_rotating() {
+        if !self.is_rotating() {
             return refuse(Code::Unexpected, "no rotation is in progress");
         }
-        if !self.access.is_outdated(who) {
+        if !self.is_outdated(who) {
             let why = format!(
                 "another host has given master {master} a new key: remove this master, and add one with a new id"
             );
             return refuse(Code::Exists, why);
         }
-        if let Some(other) = self.access.member_with(&key) {
+        if let Some(other) = self.member_with(&key) {
             return refuse(Code::Exists, format!("{other} has this key"));
         }
-        self.access.earlier_keys.insert(master, record.key);
-        self.access.masters.insert(master, MemberRecord { key, ..record });
-        self.access.renewed.insert(who, ());
+        self.earlier_keys.insert(master, record.key);
+        self.masters.insert(master, MemberRecord { key, ..record });
+        self.renewed.insert(who, ());
         Ok(MasterReply::Done)
     }
 
-    pub(super) fn finish_rotation(&mut self) {
+    pub(super) fn finish_rotation(&mut self, rules: u16) {
         // With its old key, a master could get a new certificate.
-        let masters = self.access.masters().map(|(id, _)| Principal::Master(id));
-        for who in masters.filter(|who| self.access.is_outdated(*who)).collect::<Vec<_>>() {
-            self.access.forget(who);
+        let masters = self.masters().map(|(id, _)| Principal::Master(id));
+        for who in masters.filter(|who| self.is_outdated(*who)).collect::<Vec<_>>() {
+            self.forget(who);
         }
-        self.access.authorities.truncate(1);
-        self.access.earlier_keys = Default::default();
-        if self.rules < FINISH_RULES {
-            self.access.renewed = Default::default();
+        self.authorities.truncate(1);
+        self.earlier_keys = Default::default();
+        if rules < FINISH_RULES {
+            self.renewed = Default::default();
             return;
         }
         // A token names the earlier authority, but the masters check only its secret: with the name of the latest one in
         // its text, it would still admit a host.
-        self.access.tokens = Default::default();
+        self.tokens = Default::default();
     }
 }

@@ -4,7 +4,7 @@
 //! connect, stores do not hear of it, and a rotation of the authority does not wait for it.
 
 use super::{Access, refuse};
-use crate::{Answer, Metadata};
+use crate::{Answer, Metadata, require_rules};
 use bincode::{Decode, Encode};
 use common::wire::access::{AccessReply, Rights};
 use common::wire::client_master::MasterReply;
@@ -47,6 +47,10 @@ impl Access {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         self.s3_keys.range((from, Bound::Unbounded)).map(|(client, key)| (*client, key))
     }
+
+    fn root_of_gateway(&self, client: ClientNumber) -> Option<FileId> {
+        self.gateways.contains_key(&client).then(|| self.clients[&client].rights.root)
+    }
 }
 
 impl Metadata {
@@ -73,9 +77,11 @@ impl Metadata {
         after: Option<ClientNumber>,
         now_ns: u64,
     ) -> Answer<impl Iterator<Item = S3Key>> {
-        self.recognizes(caller, now_ns)?;
+        self.access.recognizes(caller, now_ns)?;
         let root = match caller {
-            PeerIdentity::Member { who: Principal::Client(client), .. } => self.root_of_gateway(*client),
+            PeerIdentity::Member { who: Principal::Client(client), .. } => {
+                self.access.root_of_gateway(*client)
+            }
             _ => None,
         };
         let Some(root) = root else {
@@ -102,7 +108,7 @@ impl Metadata {
         after: Option<ClientNumber>,
         now_ns: u64,
     ) -> impl Iterator<Item = S3KeyItem> {
-        let root = known_to.map_or(Some(FileId::ROOT), |gateway| self.root_of_gateway(gateway));
+        let root = known_to.map_or(Some(FileId::ROOT), |gateway| self.access.root_of_gateway(gateway));
         let keys = self.access.s3_keys_after(after);
         let keys = keys.filter(move |(_, key)| root.is_some_and(|root| self.is_key_within(root, key)));
         keys.map(move |(client, key)| S3KeyItem {
@@ -115,18 +121,12 @@ impl Metadata {
         })
     }
 
-    fn root_of_gateway(&self, client: ClientNumber) -> Option<FileId> {
-        self.access.gateways.contains_key(&client).then(|| self.access.clients[&client].rights.root)
-    }
-
     fn is_key_within(&self, root: FileId, key: &S3KeyRecord) -> bool {
         root == FileId::ROOT || self.is_within(root, key.rights.root)
     }
 
     pub(super) fn add_s3_key(&mut self, new: &NewS3Key) -> Answer<MasterReply> {
-        if self.rules < OBJECT_RULES {
-            return refuse(Code::UnknownVersion, "not all masters know S3 keys yet");
-        }
+        require_rules(self.rules, OBJECT_RULES, "S3 keys")?;
         new.check()?;
         let added = |client| Ok(MasterReply::Access(AccessReply::S3KeyAdded(client)));
         let rights = Rights { root: new.root, write: new.write, admin: false };
@@ -136,7 +136,7 @@ impl Metadata {
                 false => refuse(Code::Exists, format!("the S3 key {} has this access key ID", known.name)),
             };
         }
-        self.may_name_client(&new.name)?;
+        self.access.may_name_client(&new.name)?;
         self.may_be_root(new.root)?;
         if self.access.s3_keys.len() >= S3_KEYS_MAX {
             return refuse(Code::Busy, "the cluster has its most S3 keys; remove some");

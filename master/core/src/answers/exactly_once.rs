@@ -7,6 +7,7 @@ use common::wire::client_master::{MasterReply, Mutation};
 use common::wire::delegation::DelegationReply;
 use common::wire::objects::OBJECT_RULES;
 use common::{ClientId, Code, RequestId};
+use imbl::OrdMap;
 use std::sync::Arc;
 
 /// Since this version, a client that is no longer remembered is told so, and continues under a new id.
@@ -26,6 +27,44 @@ pub(crate) struct ClientAnswers {
     pub(crate) seen_ns: u64,
 }
 
+/// The clients whose answers are remembered.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Clients(OrdMap<ClientId, ClientAnswers>);
+
+impl Clients {
+    pub fn all(&self) -> &OrdMap<ClientId, ClientAnswers> {
+        &self.0
+    }
+
+    pub fn restore(&mut self, list: Vec<(ClientId, ClientAnswers)>) {
+        self.0.extend(list);
+    }
+
+    /// Forgets answers that grant delegations, because all of these have ended. A client that repeats such a
+    /// request must not take the first answer for a new delegation.
+    pub fn forget_granted(&mut self) {
+        let is_grant = |answer: &MasterReply| {
+            let delegated = matches!(answer, MasterReply::Delegation(DelegationReply::Delegated { .. }));
+            delegated || matches!(answer, MasterReply::Claimed { .. })
+        };
+        let had_some = |(_, known): &(&ClientId, &ClientAnswers)| {
+            known.answers.iter().any(|(_, answer)| is_grant(answer))
+        };
+        for id in self.0.iter().filter(had_some).map(|(id, _)| *id).collect::<Vec<_>>() {
+            let known = self.0.get_mut(&id).expect("it was just found");
+            known.answers.retain(|(_, answer)| !is_grant(answer));
+        }
+    }
+
+    /// Removes clients whose last change was before this log time, at most `budget`.
+    pub fn end_idle(&mut self, before_ns: u64, budget: u32) {
+        let idle = self.0.iter().filter(|(_, c)| c.seen_ns < before_ns).map(|(id, _)| *id);
+        for id in idle.take(budget as usize).collect::<Vec<_>>() {
+            self.0.remove(&id);
+        }
+    }
+}
+
 impl Metadata {
     /// Carries out a change, or repeats the answer if that was done before. `by` is the client if it is limited
     /// to a directory.
@@ -38,7 +77,7 @@ impl Metadata {
         by: Option<&Limits>,
     ) -> MasterReply {
         let (whole, mutation) = (mutation, mutation.unconditional());
-        let mut client = match self.clients.get(&request.client) {
+        let mut client = match self.clients.0.get(&request.client) {
             Some(client) if client.lowest == FENCED && self.rules >= OBJECT_RULES => {
                 return MasterReply::refused(Code::Forgotten, request);
             }
@@ -51,7 +90,7 @@ impl Metadata {
                 let is_fence = matches!(mutation, Mutation::DeleteObjects(all) if all.deletions.is_empty());
                 if is_fence && self.rules >= OBJECT_RULES {
                     let fenced = ClientAnswers { lowest: FENCED, answers: vec![], seen_ns: self.clock_ns };
-                    self.clients.insert(request.client, fenced);
+                    self.clients.0.insert(request.client, fenced);
                 }
                 return MasterReply::refused(Code::Forgotten, request);
             }
@@ -71,7 +110,7 @@ impl Metadata {
             return MasterReply::refused(Code::Delegated, conflict.directory);
         }
         if *mutation == Mutation::EndClient {
-            self.clients.remove(&request.client);
+            self.clients.0.remove(&request.client);
             return MasterReply::Done;
         }
         let reply = match (self.check_condition(entry, whole), by) {
@@ -86,42 +125,23 @@ impl Metadata {
         let at = client.answers.partition_point(|(seq, _)| *seq < request.seq);
         client.answers.insert(at, (request.seq, Arc::new(reply.clone())));
         client.seen_ns = self.clock_ns;
-        self.clients.insert(request.client, client);
+        self.clients.0.insert(request.client, client);
         reply
-    }
-
-    /// Forgets answers that grant delegations, because all of these have ended. A client that repeats such a
-    /// request must not take the first answer for a new delegation.
-    pub(crate) fn forget_granted(&mut self) {
-        let is_grant = |answer: &MasterReply| {
-            let delegated = matches!(answer, MasterReply::Delegation(DelegationReply::Delegated { .. }));
-            delegated || matches!(answer, MasterReply::Claimed { .. })
-        };
-        let had_some = |(_, known): &(&ClientId, &ClientAnswers)| {
-            known.answers.iter().any(|(_, answer)| is_grant(answer))
-        };
-        for id in self.clients.iter().filter(had_some).map(|(id, _)| *id).collect::<Vec<_>>() {
-            let known = self.clients.get_mut(&id).expect("it was just found");
-            known.answers.retain(|(_, answer)| !is_grant(answer));
-        }
     }
 
     /// Whether this request was carried out, and its answer is remembered.
     pub fn is_answered(&self, request: RequestId) -> bool {
-        let client = self.clients.get(&request.client);
+        let client = self.clients.0.get(&request.client);
         client.is_some_and(|c| c.answers.binary_search_by_key(&request.seq, |(seq, _)| *seq).is_ok())
     }
 
     /// Whether a client is remembered under this id: for its changes, its locks or its delegations.
     pub fn remembers(&self, id: ClientId) -> bool {
-        self.clients.contains_key(&id) || self.is_holder(id) || self.is_delegation_holder(id)
+        self.clients.0.contains_key(&id) || self.locks.is_holder(id) || self.is_delegation_holder(id)
     }
 
-    /// Removes clients whose last change was before this log time, at most `budget`.
-    pub(crate) fn end_idle_clients(&mut self, before_ns: u64, budget: u32) {
-        let idle = self.clients.iter().filter(|(_, c)| c.seen_ns < before_ns).map(|(id, _)| *id);
-        for id in idle.take(budget as usize).collect::<Vec<_>>() {
-            self.clients.remove(&id);
-        }
+    /// The number of clients whose answers are remembered.
+    pub fn client_count(&self) -> u64 {
+        self.clients.0.len() as u64
     }
 }

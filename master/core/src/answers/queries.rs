@@ -27,7 +27,7 @@ impl Metadata {
         let entries = |limit: u32| limit.clamp(1, LIST_PAGE_MAX) as usize;
         match request {
             MasterRequest::Stat { path } => self.stat(&path).map(MasterReply::Attr),
-            MasterRequest::Lookup { path } => self.lookup_with_chunk(&path),
+            MasterRequest::Lookup { path } => Ok(self.attr_and_chunk(self.stat(&path)?)),
             MasterRequest::Xattrs { path } => self.xattrs(&path).map(MasterReply::Xattrs),
             MasterRequest::List { path, after, limit } => self.list(&path, &after, limit),
             MasterRequest::ListPlus { path, after, limit } => self.list_plus(&path, &after, limit),
@@ -35,7 +35,7 @@ impl Metadata {
             MasterRequest::Config { handle, snapshot } => {
                 self.not_lost(self.as_of(snapshot, handle)).map(MasterReply::Config)
             }
-            MasterRequest::Policy { path } => self.policy_at(&path).map(MasterReply::Policy),
+            MasterRequest::Policy { path } => self.tree.policy_at(&path).map(MasterReply::Policy),
             MasterRequest::Usage { path } => self.usage_of(&path).map(MasterReply::Usage),
             MasterRequest::Space { path } => self.space_at(&path).map(MasterReply::Space),
             MasterRequest::Orphans { files } if files.len() > ORPHANS_MAX => {
@@ -58,9 +58,9 @@ impl Metadata {
                 Ok(MasterReply::ChangedByOthers(self.changes_for(by, client, since_ns)))
             }
             MasterRequest::StoreDetails { after, limit } => {
-                Ok(MasterReply::StoreDetails(self.list_details(after, entries(limit))))
+                Ok(MasterReply::StoreDetails(self.stores.list_details(after, entries(limit))))
             }
-            MasterRequest::Locks { after, limit } => Ok(self.list_locks(after, limit)),
+            MasterRequest::Locks { after, limit } => Ok(self.locks.list(&self.tree, after, limit)),
             MasterRequest::ListObjects(request) => {
                 Ok(MasterReply::Object(ObjectReply::Page(self.list_objects(by, &request)?)))
             }

@@ -118,22 +118,10 @@ fn usable(state: &Metadata, id: StoreId, store: &StoreRecord, wish: &PlacementRe
     store.session().is_some()
         && has_space(store.register.capacity, store.register.used, wish.chunk_bytes)
         && store.register.rack.starts_with(wish.label)
-        && !state.is_drained(id)
+        && !state.stores.is_drained(id)
 }
 
 fn mix(salt: u64, id: StoreId) -> u64 {
     let x = (salt ^ (id.0 as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     x ^ (x >> 29)
-}
-
-impl Metadata {
-    fn widens_scatter(&self, a: StoreId, b: StoreId) -> bool {
-        !self.partners.contains_key(&(a, b))
-            && (self.scatter(a) >= SCATTER_WIDTH || self.scatter(b) >= SCATTER_WIDTH)
-    }
-
-    /// The number of other stores that this one shares chunks with.
-    pub fn scatter(&self, store: StoreId) -> usize {
-        self.partners.range((store, StoreId(0))..=(store, StoreId(u32::MAX))).count()
-    }
 }

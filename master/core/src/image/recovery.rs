@@ -7,7 +7,6 @@
 //! snapshot shows the new data, and the old data is in `FOUND`.
 
 use crate::access::MemberRecord;
-use crate::chunks::stores::{StoreRecord, StoreState};
 use crate::{Answer, Chunk, Command, LogCommand, Metadata};
 use common::limits::MIN_REPLICAS;
 use common::wire::ChunkConfig;
@@ -16,8 +15,7 @@ use common::wire::chunk_master::{Register, ReportedChunk};
 use common::wire::client_master::{MasterReply, Mutation, Owner};
 use common::wire::objects::{UPLOAD_KEY_XATTR, UPLOADS};
 use common::wire::path::{entry_path, inode_path};
-use common::{ChunkHandle, Code, Epoch, FileId, Mutant, PublicKey, Refusal, ServerId, SessionId, StoreId};
-use imbl::OrdMap;
+use common::{ChunkHandle, Epoch, FileId, Mutant, PublicKey, Refusal, ServerId, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The directory for chunks that no file refers to. They belong to the files that were created last.
@@ -172,7 +170,8 @@ impl Metadata {
         let Survey { access: _, stores, mut chunks, accepts_outdated } = survey;
         // Chunkservers that were admitted after the last change that this master has heard of.
         let by = stores.values().filter_map(|(_, by)| *by);
-        for (server, key) in by.filter(|(server, _)| server.0 >= self.next_server).collect::<BTreeSet<_>>() {
+        let next = self.stores.next_server();
+        for (server, key) in by.filter(|(server, _)| *server >= next).collect::<BTreeSet<_>>() {
             self.put_server(server, MemberRecord { key, name: String::new() });
         }
         self.recover_removals(&access);
@@ -182,10 +181,10 @@ impl Metadata {
         let last = configs.map(|config| config.epoch.generation()).max().unwrap_or(0).max(self.generation);
         self.begin_generation(last + 1, chunks.last_key_value().map_or(0, |(handle, _)| handle.counter()));
         for (id, (register, by)) in stores {
-            self.know(id, register, by.map(|(server, _)| server));
+            self.stores.adopt(id, register, by.map(|(server, _)| server));
         }
         for store in lost {
-            self.declare_lost(*store)?;
+            self.stores.declare_lost(*store)?;
         }
         let mut done = Recovered { uploads: self.rescue_uploads(wall_ns), ..Recovered::default() };
         let mut unnamed = BTreeSet::new();
@@ -201,10 +200,10 @@ impl Metadata {
         done.unnamed =
             unnamed.into_iter().filter(|file| self.name_file(*file, wall_ns).is_ok()).count() as u64;
         for (handle, copies) in chunks {
-            let is_deleted = |at: &StoreId| self.deletions.get(&(*at, handle)) == Some(&Epoch::DELETED);
+            let is_deleted = |at: &StoreId| self.removals.deletion(*at, handle) == Some(Epoch::DELETED);
             if copies.at.keys().any(is_deleted) {
                 for store in copies.at.keys() {
-                    self.deletions.insert((*store, handle), Epoch::DELETED);
+                    self.removals.order_deletion(*store, handle, Epoch::DELETED);
                 }
             } else if !copies.members().is_empty() && self.find_chunk(handle, &copies, wall_ns).is_ok() {
                 done.found += 1;
@@ -225,81 +224,34 @@ impl Metadata {
         // Each generation that this state has not heard of has assigned numbers of its own.
         let begun = u64::from(generation - self.generation);
         self.generation = generation;
-        self.next_chunk = self.next_chunk.max(last_chunk + 1) + begun * NUMBERED_SINCE;
+        self.chunks.skip_handles(last_chunk, begun * NUMBERED_SINCE);
         self.next_file += begun * FILES_SINCE;
-        self.next_snapshot += begun * SNAPSHOTS_SINCE;
-        self.next_attempt += begun * NUMBERED_SINCE;
-        self.table += begun * NUMBERED_SINCE;
+        let mut members = 0;
         if self.access.is_founded() {
             // No certificate that was issued since may be valid for another member.
-            self.next_server = self.next_server.saturating_add(begun as u32 * MEMBERS_SINCE);
+            members = begun as u32 * MEMBERS_SINCE;
             self.access.version += begun * NUMBERED_SINCE;
-            self.access.next_client = self.access.next_client.saturating_add(begun as u32 * MEMBERS_SINCE);
+            self.access.next_client = self.access.next_client.saturating_add(members);
         }
-        self.next_session = SessionId::first(self.generation).0;
-        for id in self.stores.keys().copied().collect::<Vec<_>>() {
-            self.settle_removals(id);
-            let store = self.stores[&id].clone();
-            self.stores.insert(id, StoreRecord { state: StoreState::Down, suspected: false, ..store });
-        }
-        (self.repairs, self.moving) = (OrdMap::new(), OrdMap::new());
+        self.stores.begin_generation(generation, members, begun * NUMBERED_SINCE);
+        self.stores.keys().for_each(|id| self.removals.settle(*id));
+        self.repairs.begin_generation(begun * NUMBERED_SINCE);
         // Forks that were completed since have data that is nowhere else. Their copies become files like
         // those of other unknown chunks.
-        (self.forking, self.forking_at, self.clones) = (OrdMap::new(), OrdMap::new(), OrdMap::new());
-        for holder in self.holders().collect::<Vec<_>>() {
-            self.end_locks(holder);
+        self.snapshots.begin_generation(begun * SNAPSHOTS_SINCE);
+        self.clones.clear();
+        for holder in self.locks.holders().collect::<Vec<_>>() {
+            self.locks.end(holder);
         }
         // Their holders may have more or fewer directories by now, and go on with them until they hear that
         // they ended.
         if !Mutant::DelegationsRecovered.on() {
-            self.delegation_holders()
-                .collect::<Vec<_>>()
-                .into_iter()
-                .for_each(|holder| self.end_delegations(holder));
+            for holder in self.delegation_holders().collect::<Vec<_>>() {
+                self.delegations.end(holder);
+            }
         }
-        self.forget_granted();
-        self.renew_trash();
-    }
-
-    /// What was deleted stays in the trash for its full time: it may have been restored since.
-    fn renew_trash(&mut self) {
-        let from = (self.emptied_ns.max(1), FileId(0));
-        let visible: Vec<_> =
-            self.trash.range(from..).map(|(key, trashed)| (*key, trashed.clone())).collect();
-        // They keep their order, by which the newest entry of a name is found.
-        let times = self.clock_ns.saturating_sub(visible.len() as u64)..;
-        visible.iter().for_each(|(key, _)| self.take_trash(*key));
-        for ((key, trashed), at) in visible.into_iter().zip(times) {
-            self.put_trash((at.max(key.0), key.1), trashed);
-        }
-    }
-
-    /// Checks whether the copies of a store count in a recovery without the stores in `lost`. Returns its id:
-    /// `None` if it never had one, and so has no chunks.
-    ///
-    /// # Errors
-    /// Its copies may be outdated, as in `register`.
-    pub fn may_report_chunks(&self, register: &Register, lost: &[StoreId]) -> Answer<Option<StoreId>> {
-        let known = self.store_by_uuid(register.uuid);
-        let claimed = register.store.filter(|id| !self.stores.contains_key(id));
-        let Some(id) = known.map(|(id, _)| id).or(claimed) else { return Ok(None) };
-        if lost.contains(&id) || self.is_declared_lost(id) {
-            return Err(Refusal::new(Code::GivenUp, id));
-        }
-        match known.is_some_and(|(_, store)| register.incarnation < store.register.incarnation) {
-            true => Err(Refusal::new(Code::StoreInUse, format!("{id}: an older incarnation"))),
-            false => Ok(Some(id)),
-        }
-    }
-
-    /// Adds a store, which may be newer than this state.
-    fn know(&mut self, id: StoreId, mut register: Register, by: Option<ServerId>) {
-        register.store = Some(id);
-        self.next_store = self.next_store.max(id.0 + 1);
-        let server = by.unwrap_or_else(|| self.server_of(register.server_uuid));
-        let state = StoreState::Down;
-        self.stores
-            .insert(id, StoreRecord { server, register, state, recent: 0, recent_ns: 0, suspected: false });
+        self.clients.forget_granted();
+        self.trash.renew(self.clock_ns);
     }
 
     /// A chunk continues with the replicas that the stores report.
@@ -311,7 +263,7 @@ impl Metadata {
         done: &mut Recovered,
     ) {
         let mut chunk = self.chunks[&handle].clone();
-        let before = self.members_of(&chunk).to_vec();
+        let before = self.chunks.members(chunk.set).to_vec();
         let has_outdated = !copies.members().is_empty();
         let was_written =
             chunk.length > 0 || chunk.sealed || chunk.epoch.number() > 1 || !copies.at.is_empty();
@@ -338,21 +290,21 @@ impl Metadata {
                 // Nothing was written to the chunk yet, so its stores may create it. If stores are lost, nobody
                 // knows whether that is still so, and the file is listed.
                 chunk.epoch = Epoch::first(self.generation);
-                if !self.declared_lost.is_empty() {
+                if self.stores.declared_lost().next().is_some() {
                     done.missing.extend(self.tree.path_of(chunk.file));
                 }
             }
             if members.is_empty() {
-                members = vec![self.nowhere()];
+                members = vec![self.stores.nowhere(self.generation)];
             }
         }
         let config = copies.config.as_ref();
         done.moved += u64::from(config.is_some() && members != before);
         let leads = config.map_or(chunk.primary, |config| config.primary);
         chunk.primary = one_of(&members, leads);
-        chunk.set = self.intern(members.clone());
+        chunk.set = self.chunks.intern(members.clone());
         let was_sealed = chunk.sealed;
-        self.put_chunk(handle, chunk);
+        self.chunks.put(handle, chunk);
         if is_cut {
             self.set_length(handle, copies.length, false);
         }
@@ -363,13 +315,13 @@ impl Metadata {
         let is_lost = self.is_lost(handle);
         for store in copies.at.keys() {
             if members.contains(store) {
-                self.old_copies.remove(&(handle, *store));
+                self.removals.forget_old_copy(handle, *store);
             } else {
-                self.old_copies.insert((handle, *store), ());
+                self.removals.add_old_copy(handle, *store);
             }
             if members.contains(store) || is_lost {
                 // The old copies of a lost chunk are all that is left of it.
-                self.deletions.remove(&(*store, handle));
+                self.removals.cancel_deletion(*store, handle);
             }
         }
     }
@@ -380,31 +332,7 @@ impl Metadata {
         let mut others = copies.config.iter().flat_map(|config| &config.members);
         members.len() == 1
             && others.any(|member| self.is_declared_lost(*member))
-            && self.declared_lost.len() >= MIN_REPLICAS.min(chunk.want as usize)
-    }
-
-    /// A store that does not exist and is declared lost. It stands for replicas that nobody has.
-    fn nowhere(&mut self) -> StoreId {
-        let uuid = u128::from(self.generation);
-        if let Some((id, _)) = self.store_by_uuid(uuid) {
-            return id;
-        }
-        let id = StoreId(self.next_store);
-        let register = Register {
-            store: Some(id),
-            uuid,
-            server_uuid: uuid,
-            incarnation: 0,
-            boot_id: 0,
-            dev_ino: (0, 0),
-            rack: "nowhere".into(),
-            addr: ([0, 0, 0, 0], 0).into(),
-            capacity: 0,
-            used: 0,
-        };
-        self.know(id, register, None);
-        self.declared_lost.insert(id, ());
-        id
+            && self.stores.declared_lost().count() >= MIN_REPLICAS.min(chunk.want as usize)
     }
 
     /// Carries out a change in the recovered state.
@@ -475,11 +403,11 @@ impl Metadata {
             length: copies.length,
             file,
             primary: one_of(&members, config.primary),
-            set: self.intern(members),
+            set: self.chunks.intern(members),
             want: self.file_policies[&self.tree.inodes[&file].policy].replication.unwrap_or(1),
             sealed: false,
         };
-        self.put_chunk(handle, chunk);
+        self.chunks.put(handle, chunk);
         self.push_part(file, handle, copies.length);
         if let Some(length) = config.sealed {
             self.set_length(handle, length, true);

@@ -25,7 +25,7 @@ fn encoded(state: &Metadata) -> Vec<Vec<u8>> {
 
 /// A file with this many chunks and holes, in turn.
 fn file(state: &mut Metadata, parts: u64) -> Inode {
-    let mut inode = Inode::file(0o644, 0, state.intern_policy(Policy::default()));
+    let mut inode = Inode::file(0o644, 0, state.file_policies.intern(Policy::default()));
     for n in 0..parts {
         inode.push(
             if n % 2 == 0 { ChunkHandle(u64::MAX - 1 - n) } else { ChunkHandle::HOLE },
@@ -55,14 +55,16 @@ fn add_largest_rows(state: &mut Metadata) {
     for first in (0..CLAIM_RANGES_MAX as u64).map(|n| (1 << 60) + 2 * n) {
         ranges.lock(LockRange { first, last: first, exclusive: true });
     }
+    let mut locks = LockTables::default();
     for n in 0..ROWS {
         let id = add(state, ROOT, format!("{n:0NAME_BYTES_MAX$}").as_bytes(), large.clone());
         state.tree.extras.insert(id, extra.clone());
-        state.put_trash((n + 1, id), Trashed { path: vec![b'x'; PATH_BYTES_MAX], deleted_ns: 0 });
-        state.holders.insert(ClientId(n.into()), Holder { name: "m".repeat(NAME_BYTES_MAX), claims: 1 });
+        state.trash.put((n + 1, id), Trashed { path: vec![b'x'; PATH_BYTES_MAX], deleted_ns: 0 });
+        locks.holders.insert(ClientId(n.into()), Holder { name: "m".repeat(NAME_BYTES_MAX), claims: 1 });
         let claim = Claim { ranges: ranges.clone(), wide: false };
-        state.restore_claims(vec![((Lockable { file: id, flock: false }, ClientId(n.into())), claim)]);
+        locks.claims.insert((Lockable { file: id, flock: false }, ClientId(n.into())), claim);
     }
+    state.locks = Locks::restore(locks);
 }
 
 /// Adds an upload whose parts have the greatest length that S3 allows, 5 GiB.
@@ -77,7 +79,8 @@ fn add_upload(state: &mut Metadata) {
 #[track_caller]
 fn assert_same(read: &Metadata, state: &Metadata) {
     let same = |a: &Tree, b: &Tree| a.inodes.iter().eq(b.inodes.iter()) && a.extras == b.extras;
-    assert!(same(&read.tree, &state.tree) && read.trash == state.trash && read.claims == state.claims);
+    assert!(same(&read.tree, &state.tree) && read.trash.entries() == state.trash.entries());
+    assert!(read.locks.tables().claims == state.locks.tables().claims);
     assert!(read.snapshots.keys().eq(state.snapshots.keys()));
     assert!(state.snapshots.iter().all(|(n, snapshot)| same(&read.snapshots[n].tree, &snapshot.tree)));
 }

@@ -1,6 +1,6 @@
 //! Decides requests of stores, as far as the masters' state is sufficient.
 
-use crate::{Answer, Command, Metadata, StoreState};
+use crate::{Answer, Command, Metadata};
 use common::wire::ChunkConfig;
 use common::wire::chunk_master::{StoreReply, StoreRequest};
 use common::{ChunkHandle, Code, Epoch, Refusal, StoreId};
@@ -21,8 +21,7 @@ impl Metadata {
     pub fn decide(&self, request: &StoreRequest) -> Answer<Decision> {
         match *request {
             StoreRequest::Confirm { store, session, handle } => {
-                let is_up = self.store(store).is_some_and(|s| s.state == StoreState::Up(session));
-                match is_up {
+                match self.stores.session_of(store) == Some(session) {
                     true => self.config(handle).map(answer),
                     false => Err(Refusal::new(Code::NotInSession, store)),
                 }
@@ -53,14 +52,14 @@ impl Metadata {
                 }
             }
             // Only the log entry decides this, so that a refusal is final.
-            StoreRequest::Join { handle, epoch, replica: learner, attempt, .. } => {
-                Ok(Decision::Propose(Command::Join { handle, epoch, replica: learner, attempt }))
+            StoreRequest::Join { handle, epoch, replica, attempt, .. } => {
+                Ok(Decision::Propose(Command::Join { handle, epoch, replica, attempt }))
             }
             StoreRequest::AskPosition { uuid } => {
                 Ok(Decision::Answer(StoreReply::Position(self.position_of(uuid))))
             }
             StoreRequest::RecordPosition { store, session, position } => {
-                self.may_record_position(store, session)?;
+                self.stores.may_record_position(self.rules, store, session)?;
                 Ok(Decision::Propose(Command::StorePosition { store, session, position }))
             }
             _ => Ok(Decision::Count),

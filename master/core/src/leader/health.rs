@@ -1,12 +1,15 @@
 //! The health of the cluster: one pure function from the state, and from what only the leader knows, to the
 //! list of problems, each with what an administrator does about it. Chunks are counted by replica set
-//! (`chunk_index`). So the answer takes time by the number of sets, also right after a failure, and not by
+//! (`ChunkIndex`). So the answer takes time by the number of sets, also right after a failure, and not by
 //! the number of chunks.
 
 mod next_failure;
 
+use crate::chunks::attempts::RepairAttempts;
 use crate::chunks::index::SetAndWant;
-use crate::{Metadata, ROOT};
+use crate::chunks::table::Chunks;
+use crate::tree::Tree;
+use crate::{Access, Metadata, ROOT, Stores};
 use common::limits::{MIN_REPLICAS, REPLICATION_DEFAULT};
 use common::wire::client_master::{Policy, RepairItem, ReplicaCount, Space};
 use common::wire::health::{HealthReport, PROBLEM_ITEMS_MAX, Problem, Severity};
@@ -67,13 +70,13 @@ pub struct LeaderView {
     pub masters: BTreeMap<u64, MasterView>,
     /// Chunks that wait for repair.
     pub repairs: Vec<RepairItem>,
-    /// How long the stores in service have had different builds (`Metadata::has_mixed_versions`).
+    /// How long the stores in service have had different builds (`HealthCheck::has_mixed_versions`).
     pub mixed_ms: Option<u64>,
-    /// How long little space has been left (`Metadata::is_space_low`).
+    /// How long little space has been left (`HealthCheck::is_space_low`).
     pub low_space_ms: Option<u64>,
-    /// How long replicas have had to share racks (`Metadata::has_few_racks`).
+    /// How long replicas have had to share racks (`HealthCheck::has_few_racks`).
     pub few_racks_ms: Option<u64>,
-    /// Ages of the problems of `Metadata::cost_of_next_failure`, by their codes.
+    /// Ages of the problems of `HealthCheck::cost_of_next_failure`, by their codes.
     pub next_failure_ms: BTreeMap<String, u64>,
 }
 
@@ -183,32 +186,38 @@ fn how_to_start(kind: &str, hosts: &BTreeSet<String>, view: &LeaderView) -> Stri
     )
 }
 
+/// The parts of the state on which the cluster's health depends.
+pub struct HealthCheck<'a> {
+    stores: &'a Stores,
+    chunks: &'a Chunks,
+    repairs: &'a RepairAttempts,
+    tree: &'a Tree,
+    access: &'a Access,
+}
+
 impl Metadata {
-    /// The replica sets in use: their stores, how many replicas the chunks want, and the number of chunks.
-    pub(crate) fn chunk_sets(&self) -> impl Iterator<Item = (&[StoreId], usize, u64)> {
-        self.chunk_index.counts().map(|((set, want), chunks)| (&self.sets[&set][..], want as usize, chunks))
+    /// Examines the cluster's health.
+    pub fn health(&self) -> HealthCheck<'_> {
+        let Metadata { stores, chunks, repairs, tree, access, .. } = self;
+        HealthCheck { stores, chunks, repairs, tree, access }
     }
 
     /// How many chunks have how many live replicas, fewest first. Surplus replicas do not count.
     pub fn replica_counts(&self, is_live: impl Fn(StoreId) -> bool) -> Vec<ReplicaCount> {
-        let mut counts: BTreeMap<(usize, usize), u64> = BTreeMap::new();
-        for (members, want, chunks) in self.chunk_sets() {
-            let live = members.iter().filter(|m| is_live(**m)).count().min(want);
-            *counts.entry((live, want)).or_default() += chunks;
-        }
-        let count = |((live, want), chunks)| ReplicaCount { want: want as u8, live: live as u8, chunks };
-        counts.into_iter().map(count).collect()
+        self.chunks.replica_counts(is_live)
     }
+}
 
+impl HealthCheck<'_> {
     /// Chunks whose stores are all declared lost, and their data with them.
     pub fn lost_chunks(&self) -> u64 {
-        let lost = |members: &[StoreId]| members.iter().all(|m| self.is_declared_lost(*m));
-        self.chunk_sets().filter(|(members, ..)| lost(members)).map(|(.., chunks)| chunks).sum()
+        let lost = |members: &[StoreId]| members.iter().all(|m| self.stores.is_declared_lost(*m));
+        self.chunks.sets().filter(|(members, ..)| lost(members)).map(|(.., chunks)| chunks).sum()
     }
 
     /// The problems of the cluster, critical ones first; the number of chunks by wanted and live replicas;
     /// and the space that is left for files.
-    pub fn health_report(&self, view: &LeaderView) -> HealthReport {
+    pub fn report(&self, view: &LeaderView) -> HealthReport {
         let (space, is_full) = self.space_for_files();
         let mut problems = self.chunk_problems(view);
         problems.extend(self.stalled_repair(view));
@@ -225,7 +234,7 @@ impl Metadata {
         problems.extend(self.few_racks(view));
         problems.extend(self.cost_of_next_failure(view));
         problems.sort_by_key(|problem| Reverse(problem.severity));
-        let counts = self.replica_counts(|store| !view.down.contains_key(&store));
+        let counts = self.chunks.replica_counts(|store| !view.down.contains_key(&store));
         let chunks = counts.into_iter().map(|c| (c.want, c.live, c.chunks)).collect();
         HealthReport { problems, chunks, usable_free: space.free }
     }
@@ -242,14 +251,14 @@ impl Metadata {
     fn space_for_files(&self) -> (Space, bool) {
         let (policy, wanted) = self.main_policy();
         let least = wanted.min(MIN_REPLICAS as u64);
-        let space = self.space_for(self.replicas_for(&policy), &policy);
-        (space, self.space_for(least, &policy).free == 0)
+        let space = self.stores.space_for(self.stores.replicas_for(&policy), &policy);
+        (space, self.stores.space_for(least, &policy).free == 0)
     }
 
     /// If there are too few servers for any new chunk.
     fn too_few_servers(&self) -> Option<FewServers> {
         let (policy, wanted) = self.main_policy();
-        let (needed, usable) = (wanted.min(MIN_REPLICAS as u64), self.servers_for(&policy));
+        let (needed, usable) = (wanted.min(MIN_REPLICAS as u64), self.stores.servers_for(&policy));
         (usable < needed).then(|| FewServers { needed, usable, label: policy.label.unwrap_or_default() })
     }
 
@@ -261,13 +270,13 @@ impl Metadata {
     /// Chunks that are lost, that cannot be read, or that have a single live replica.
     fn chunk_problems(&self, view: &LeaderView) -> Vec<Problem> {
         let [mut lost, mut unavailable, mut single] = <[Affected; 3]>::default();
-        for (of, chunks) in self.chunk_index.counts() {
-            let members = self.sets[&of.0].iter().copied();
+        for (of, chunks) in self.chunks.index().counts() {
+            let members = self.chunks.members(of.0).iter().copied();
             let (down, live): (Vec<StoreId>, Vec<StoreId>) = members.partition(|m| view.down.contains_key(m));
             // It began when the last of these stores went down. Without any, replicas have left the chunk.
             let ms = down.iter().map(|m| view.down[m]).min().unwrap_or(view.led_ms);
             let affected = match live.len() {
-                0 if down.iter().all(|m| self.is_declared_lost(*m)) => &mut lost,
+                0 if down.iter().all(|m| self.stores.is_declared_lost(*m)) => &mut lost,
                 0 => &mut unavailable,
                 1 if of.1 > 1 => &mut single,
                 _ => continue,
@@ -281,7 +290,7 @@ impl Metadata {
         let restore = format!(
             "Restore these files from a backup, or delete them, and empty the trash: `cairn admin empty-trash`. `cairn admin accept-loss {lost_store}` lists the files that were on that store."
         );
-        let may_return = |id: &&StoreId| !self.is_declared_lost(**id);
+        let may_return = |id: &&StoreId| !self.stores.is_declared_lost(**id);
         let start = format!(
             "{}. These files cannot be read until then. If a disk is lost, `cairn admin accept-loss {}` shows what that means.",
             capitalized(&self.steps_to_return(&unavailable.down, view)),
@@ -310,7 +319,7 @@ impl Metadata {
 
     /// Adds the files of some chunks of a set.
     fn name_files(&self, of: SetAndWant, files: &mut Vec<String>) {
-        for handle in self.chunk_index.after(of, ChunkHandle::HOLE).take(PROBLEM_ITEMS_MAX) {
+        for handle in self.chunks.index().after(of, ChunkHandle::HOLE).take(PROBLEM_ITEMS_MAX) {
             if files.len() >= PROBLEM_ITEMS_MAX {
                 return;
             }
@@ -327,7 +336,8 @@ impl Metadata {
         let serving: BTreeSet<ServerId> = live.map(|(_, store)| store.server).collect();
         // The chunkserver serves other disks. After a restart without this one, it cannot tell which store is missing.
         move |id| {
-            view.out_of_service.contains(&id) || self.store(id).is_some_and(|s| serving.contains(&s.server))
+            view.out_of_service.contains(&id)
+                || self.stores.get(&id).is_some_and(|s| serving.contains(&s.server))
         }
     }
 
@@ -335,13 +345,13 @@ impl Metadata {
     /// both. Empty if none can.
     fn steps_to_return(&self, stores: &BTreeSet<StoreId>, view: &LeaderView) -> String {
         let lacks_disk = self.lacks_disk(view);
-        let may_return = stores.iter().copied().filter(|id| !self.is_declared_lost(*id));
+        let may_return = stores.iter().copied().filter(|id| !self.stores.is_declared_lost(*id));
         let (disks, others): (Vec<StoreId>, Vec<StoreId>) = may_return.partition(|id| lacks_disk(*id));
-        let servers = others.iter().filter_map(|id| self.store(*id)).map(|store| store.server);
+        let servers = others.iter().filter_map(|id| self.stores.get(id)).map(|store| store.server);
         let (revoked, servers): (BTreeSet<ServerId>, BTreeSet<ServerId>) =
             servers.partition(|server| self.is_revoked(*server));
         let place = |id: &StoreId| {
-            let server = self.store(*id).map_or(String::new(), |store| format!(" on {}", store.server));
+            let server = self.stores.get(id).map_or(String::new(), |store| format!(" on {}", store.server));
             format!("{id}{server}{}", self.place_of_store(*id))
         };
         let start = (!servers.is_empty()).then(|| format!("start {}", first_of(&servers)));
@@ -359,17 +369,17 @@ impl Metadata {
 
     /// Where a store is, if it has reported that: ` (host:/data)`.
     fn place_of_store(&self, id: StoreId) -> String {
-        self.details(id).map_or(String::new(), |at| format!(" ({}:{})", at.host, at.dir))
+        self.stores.details(id).map_or(String::new(), |at| format!(" ({}:{})", at.host, at.dir))
     }
 
     /// The server for `cairn admin drain` if these stores are on a single one.
     fn only_server(&self, stores: impl Iterator<Item = StoreId>) -> String {
-        only(stores.filter_map(|id| self.store(id)).map(|store| store.server), "SERVER")
+        only(stores.filter_map(|id| self.stores.get(&id)).map(|store| store.server), "SERVER")
     }
 
     /// A store with its server, and where it is: `s3 of cs2 (host:/data)`.
     fn name_of_store(&self, id: StoreId) -> String {
-        let server = self.store(id).map_or(String::new(), |store| format!(" of {}", store.server));
+        let server = self.stores.get(&id).map_or(String::new(), |store| format!(" of {}", store.server));
         format!("{id}{server}{}", self.place_of_store(id))
     }
 
@@ -423,16 +433,20 @@ impl Metadata {
     /// Corrupt copies that are not replaced, because no other replica is live, or no store could take a new one.
     fn lasting_corruption(&self, view: &LeaderView) -> Option<Problem> {
         let is_replica = |(store, handle): &(StoreId, ChunkHandle)| {
-            self.chunk(*handle).is_some_and(|chunk| self.members_of(chunk).contains(store))
+            self.chunks.get(handle).is_some_and(|chunk| self.chunks.members(chunk.set).contains(store))
         };
         // Few chunks are moved at a time, so the others wait.
-        let is_replacing =
-            view.still_corrupt.keys().any(|(store, handle)| self.moving.get(handle) == Some(store));
-        let is_sound =
-            |copy: (StoreId, ChunkHandle)| self.is_up(copy.0) && !view.still_corrupt.contains_key(&copy);
+        let is_replacing = view
+            .still_corrupt
+            .keys()
+            .any(|(store, handle)| self.repairs.tables().moves.get(handle) == Some(store));
+        let is_sound = |copy: (StoreId, ChunkHandle)| {
+            self.stores.is_up(copy.0) && !view.still_corrupt.contains_key(&copy)
+        };
         let can_be_copied = |handle: ChunkHandle| {
-            self.chunk(handle)
-                .is_some_and(|chunk| self.members_of(chunk).iter().any(|m| is_sound((*m, handle))))
+            self.chunks
+                .get(&handle)
+                .is_some_and(|chunk| self.chunks.members(chunk.set).iter().any(|m| is_sound((*m, handle))))
         };
         let stays =
             |copy: &(StoreId, ChunkHandle)| is_replica(copy) && !(is_replacing && can_be_copied(copy.1));
@@ -450,17 +464,18 @@ impl Metadata {
     /// Stores that are down or slow. An administrator knows of those that are in maintenance or declared
     /// lost, and of those that were emptied to be removed.
     fn store_problems(&self, view: &LeaderView) -> impl Iterator<Item = Problem> {
-        let holds_chunks = |id: StoreId| self.chunk_sets().any(|(members, ..)| members.contains(&id));
+        let holds_chunks = |id: StoreId| self.chunks.sets().any(|(members, ..)| members.contains(&id));
         let is_expected = |id: StoreId| {
-            self.is_declared_lost(id)
-                || self.is_maintained(id, view.now_ns)
-                || self.is_drained(id) && !holds_chunks(id)
+            self.stores.is_declared_lost(id)
+                || self.stores.is_maintained(id, view.now_ns)
+                || self.stores.is_drained(id) && !holds_chunks(id)
         };
         let missed = view.down.iter().filter(|(id, _)| !is_expected(**id));
         let lacks_disk = self.lacks_disk(view);
         let (failed, down): (Vec<_>, Vec<_>) =
             missed.map(|(id, ms)| (*id, *ms)).partition(|(id, _)| lacks_disk(*id));
-        let is_revoked = |id: StoreId| self.store(id).is_some_and(|store| self.is_revoked(store.server));
+        let is_revoked =
+            |id: StoreId| self.stores.get(&id).is_some_and(|store| self.is_revoked(store.server));
         let (revoked, down): (Vec<_>, Vec<_>) = down.into_iter().partition(|(id, _)| is_revoked(*id));
         let slow =
             view.suspected.iter().filter(|(id, ms)| **ms >= LASTING_MS && !view.down.contains_key(*id));
@@ -470,7 +485,8 @@ impl Metadata {
             "Check the disk with `dmesg` and `smartctl`, and replace it. Its chunks get new replicas on other disks: after `cairn admin repair --wait`, `cairn admin forget {}` removes the store.",
             only_store(&failed)
         );
-        let hosts = down.iter().filter_map(|(id, _)| Some(self.store(*id)?.register.addr.ip().to_string()));
+        let hosts =
+            down.iter().filter_map(|(id, _)| Some(self.stores.get(id)?.register.addr.ip().to_string()));
         let start = format!(
             "{} Its log says why it ended. If its process is running, check whether it hangs or is cut off. If it will not return, `cairn admin repair --wait` waits for new replicas, and `cairn admin forget {}` then removes the store.",
             how_to_start("chunkserver", &hosts.collect(), view),
@@ -506,7 +522,7 @@ impl Metadata {
     fn versions(&self, down: &BTreeMap<StoreId, u64>) -> BTreeMap<&str, Vec<StoreId>> {
         let is_used = |id: &StoreId| down.get(id).is_none_or(|ms| *ms < RESTART_MS);
         let mut versions: BTreeMap<&str, Vec<StoreId>> = BTreeMap::new();
-        for (id, details) in self.details.iter().filter(|(id, _)| is_used(id)) {
+        for (id, details) in self.stores.tables().details.iter().filter(|(id, _)| is_used(id)) {
             versions.entry(&details.version).or_default().push(*id);
         }
         versions
@@ -539,7 +555,7 @@ impl Metadata {
             racks.filter(|rack| rack.starts_with(label)).collect()
         };
         let all = racks_of(&|_| true).len() as u64;
-        let used = racks_of(&|id| !self.is_declared_lost(id) && !self.is_drained(id));
+        let used = racks_of(&|id| !self.stores.is_declared_lost(id) && !self.stores.is_drained(id));
         let is_accepted = self.has_few_servers_on_purpose() && used.len() as u64 >= self.servers_in_use();
         ((used.len() as u64) < wanted.min(all) && !is_accepted).then_some(used)
     }

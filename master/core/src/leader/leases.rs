@@ -118,7 +118,7 @@ impl Leases {
 
     /// For how long stores that were removed from a chunk may still serve it, in milliseconds.
     pub fn wait_ms(&self, now: Time, state: &Metadata, handle: ChunkHandle) -> u64 {
-        let removed = state.removed_from(handle).into_iter();
+        let removed = state.removals.removed_from(handle).into_iter();
         let left = removed.map(|(store, session)| {
             let silent = self.silent_for(now, store, session);
             Span(Span::from_ms(SESSION_MS).0.saturating_sub(silent.0)).ms_up()

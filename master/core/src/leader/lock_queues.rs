@@ -95,7 +95,7 @@ impl LockQueues {
     /// Determines whether a client can lock a range now. If another one has it without need, that one has to return
     /// it.
     pub fn look(&mut self, now: Time, state: &Metadata, of: Lockable, wanted: &WantedRange) -> RangeState {
-        match state.lock_conflict(of, wanted.holder, &wanted.range) {
+        match state.locks.conflict(of, wanted.holder, &wanted.range) {
             Some(other) if other.wide => {
                 self.recalls.add(other.holder, of);
                 RangeState::Recalled(other.holder)

@@ -44,11 +44,11 @@ impl Leadership {
 
     /// The clients whose delegations end now, because they were silent for too long.
     pub fn silent_holders(&mut self, now: Time, state: &Metadata) -> Vec<ClientId> {
-        self.holders.retain(|holder, _| state.is_holder(*holder));
+        self.holders.retain(|holder, _| state.locks.is_holder(*holder));
         let silent_for = |holder: &ClientId| match self.holders.get(holder) {
             Some(heard) => now.since(*heard),
             None => self.leases.led_for(now),
         };
-        state.holders().filter(|holder| silent_for(holder) > Span::from_ms(LOCK_LEASE_MS)).collect()
+        state.locks.holders().filter(|holder| silent_for(holder) > Span::from_ms(LOCK_LEASE_MS)).collect()
     }
 }

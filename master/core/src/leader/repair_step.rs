@@ -26,7 +26,7 @@ pub(super) fn next_step(state: &Metadata, handle: ChunkHandle, dead: &BTreeSet<S
     if state.is_lost(handle) {
         return Step::Wait(Code::Lost.text());
     }
-    let is_up = |id: &StoreId| state.store(*id).is_some_and(|s| s.session().is_some());
+    let is_up = |id: &StoreId| state.stores.is_up(*id);
     // A store that counted as dead may have registered since.
     let is_dead = |id: &StoreId| dead.contains(id) && !is_up(id);
     let mut remove: Vec<StoreId> = config.members.iter().copied().filter(is_dead).collect();
@@ -53,7 +53,7 @@ pub(super) fn next_step(state: &Metadata, handle: ChunkHandle, dead: &BTreeSet<S
         return Step::Wait(REPLICA_DOWN);
     }
     // A store with an old copy has the least to copy, so wait for it if it may return soon.
-    if state.old_copies_of(handle).iter().any(|id| !is_up(id) && !is_dead(id)) {
+    if state.removals.old_copies_of(handle).iter().any(|id| !is_up(id) && !is_dead(id)) {
         return Step::Wait(OLD_COPY_DOWN);
     }
     // Check before the proposal, so that no refused command is written to the log.

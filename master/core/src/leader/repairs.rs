@@ -6,7 +6,7 @@
 //! until there is nothing more to do.
 
 use super::repair_step::{Step, next_step};
-use crate::{Command, Metadata, Repair, RepairCursor, Reply};
+use crate::{Chunk, Command, Metadata, Repair, RepairCursor, Reply};
 use common::limits::{COPIES_TO_STORE_MAX, DEAD_MS, REPAIR_ATTEMPT_MS};
 use common::wire::chunk_master::StoreReply;
 use common::wire::client_master::{REPAIR_ITEMS_MAX, RepairItem};
@@ -155,10 +155,10 @@ impl Repairs {
             self.down_since.entry(id).or_insert(now);
         }
         let is_over = |(id, since): &(&StoreId, &Time)| {
-            now.since(**since) > self.times.dead_after && !state.is_maintained(**id, clock_ns)
+            now.since(**since) > self.times.dead_after && !state.stores.is_maintained(**id, clock_ns)
         };
         let over = self.down_since.iter().filter(is_over).map(|(id, _)| *id);
-        let dead: BTreeSet<StoreId> = over.chain(state.declared_lost()).collect();
+        let dead: BTreeSet<StoreId> = over.chain(state.stores.declared_lost()).collect();
         self.later.retain(|_, until| now < *until);
         if dead != self.dead {
             // Other chunks may be more urgent now.
@@ -213,10 +213,10 @@ impl Repairs {
     }
 
     fn items(&self, now: Time, state: &Metadata) -> (Vec<RepairItem>, u64) {
-        let is_up = |id: &&StoreId| state.store(**id).is_some_and(|s| s.session().is_some());
-        let live = |handle| {
-            state.chunk(handle).map_or(0, |chunk| state.members_of(chunk).iter().filter(is_up).count() as u8)
+        let live_of = |chunk: &Chunk| {
+            state.chunks.members(chunk.set).iter().filter(|id| state.stores.is_up(**id)).count()
         };
+        let live = |handle| state.chunk(handle).map_or(0, live_of) as u8;
         let waiting = self.under_replicated.iter();
         let mut waiting: Vec<_> =
             waiting.map(|(handle, w)| (live(*handle), *handle, w.since, w.why)).collect();
@@ -241,8 +241,7 @@ impl Repairs {
         self.began.retain(|attempt, _| attempts.contains(attempt));
         let is_over = |(handle, repair): &(ChunkHandle, Repair)| {
             let began = *self.began.entry((*handle, repair.attempt)).or_insert(now);
-            let is_down = state.store(repair.target).is_none_or(|s| s.session().is_none());
-            is_down || now.since(began) > self.times.attempt
+            !state.stores.is_up(repair.target) || now.since(began) > self.times.attempt
         };
         let over = state.repairs().filter(is_over);
         over.map(|(handle, repair)| Command::EndRepair { handle, attempt: repair.attempt }).collect()
@@ -284,7 +283,7 @@ impl Repairs {
     /// Considers the next chunk in the queue. `salt` decides between equally good stores.
     pub fn next(&mut self, now: Time, state: &Metadata, salt: u64) -> NextRepair {
         let Round { considers, proposes, under_way_max } = self.round;
-        if considers == 0 || proposes == 0 || state.repairs_under_way() >= under_way_max {
+        if considers == 0 || proposes == 0 || state.repairs.tables().repairs.len() >= under_way_max {
             return NextRepair::Nothing;
         }
         let Some(chunk) = self.queue.pop_first() else { return NextRepair::Nothing };

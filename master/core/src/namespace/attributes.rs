@@ -5,7 +5,6 @@ use crate::{Answer, Metadata};
 use common::limits::{NAME_BYTES_MAX, XATTR_BYTES_MAX};
 use common::wire::client_master::{MasterReply, Policy, SetTime};
 use common::{Code, FileId, Refusal};
-use std::collections::BTreeSet;
 
 /// The first state machine version that refuses a label without a matching rack.
 const LABEL_RULES: u16 = 3;
@@ -28,33 +27,7 @@ impl Metadata {
         if mode.is_some() {
             self.on_mode(id);
         }
-        self.set_times(id, atime, mtime, now);
-    }
-
-    pub(crate) fn set_times(&mut self, id: FileId, atime: SetTime, mtime: SetTime, now: i64) {
-        let at = |time| match time {
-            SetTime::Keep => None,
-            SetTime::Now => Some(now),
-            SetTime::At(ns) => Some(ns),
-        };
-        let (atime, mtime) = (at(atime), at(mtime));
-        if let Some(mtime) = mtime {
-            // Without an access time of its own, an inode shows its modification time in its place (`attr`).
-            // That must not change here, so the old time is stored.
-            let before = self.tree.inodes[&id].mtime_ns;
-            self.tree.keep_atime(id);
-            if atime.is_none() && before != mtime {
-                self.tree.change_extra(id, |extra| extra.atime_ns = extra.atime_ns.or(Some(before)));
-            }
-            self.tree.change(id, |inode| inode.mtime_ns = mtime);
-            // A mount that has set the time reports no time for the writes before.
-            self.tree.tags.set(id, None);
-        }
-        if let Some(atime) = atime {
-            let agree = atime == self.tree.inodes[&id].mtime_ns;
-            self.tree.change_extra(id, |extra| extra.atime_ns = Some(atime).filter(|_| !agree));
-            self.tree.change(id, |inode| inode.set_times_agree(agree));
-        }
+        self.tree.set_times(id, atime, mtime, now);
     }
 
     pub(crate) fn set_xattr(
@@ -96,14 +69,11 @@ impl Metadata {
         if let Some(why) = policy.invalid() {
             return Err(Refusal::new(Code::BadArgument, why));
         }
-        let id = self.tree.resolve(path)?;
-        if !self.tree.is_directory(id) {
-            return refuse(Code::NotADirectory, path);
-        }
+        let id = self.tree.directory_at(path)?;
         if let Some(label) = &policy.label
             && self.rules >= LABEL_RULES
         {
-            self.refuse_label(label)?;
+            self.stores.refuse_label(label)?;
         }
         // Since this version, a policy changes only the fields that it sets, and an empty one removes that of
         // the directory. Earlier versions replace the whole policy.
@@ -115,35 +85,5 @@ impl Metadata {
         };
         self.tree.policies.insert(id, policy);
         Ok(MasterReply::Policy(self.tree.policy_at(path)?))
-    }
-
-    /// Refuses a label that no rack begins with: no file in the directory could be stored any more.
-    fn refuse_label(&self, label: &str) -> Answer<()> {
-        /// How many racks the refusal lists.
-        const NAMED: usize = 10;
-        let stores = self.all_stores().filter(|(id, _)| !self.is_declared_lost(*id));
-        let racks: BTreeSet<&str> = stores.map(|(_, store)| store.register.rack.as_str()).collect();
-        if label.is_empty() || racks.iter().any(|rack| rack.starts_with(label)) {
-            return Ok(());
-        }
-        let more = if racks.len() > NAMED { ", ..." } else { "" };
-        let named = racks.into_iter().take(NAMED).collect::<Vec<_>>().join(", ");
-        Err(Refusal::new(Code::BadArgument, format!("no rack begins with {label}; there are {named}{more}")))
-    }
-
-    /// The policy in effect at a path, with every field set.
-    pub fn policy_at(&self, path: &[u8]) -> Answer<Policy> {
-        self.tree.policy_at(path)
-    }
-
-    /// The number of a policy. Files refer to policies by number, since few are different.
-    pub(crate) fn intern_policy(&mut self, policy: Policy) -> u32 {
-        if let Some(id) = self.file_policy_ids.get(&policy) {
-            return *id;
-        }
-        let id = self.file_policies.len() as u32;
-        self.file_policies.insert(id, policy.clone());
-        self.file_policy_ids.insert(policy, id);
-        id
     }
 }

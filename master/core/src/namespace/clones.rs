@@ -40,8 +40,8 @@ impl Metadata {
         at: u64,
     ) -> Answer<MasterReply> {
         let of = self.as_of(snapshot, of);
-        let chunk = self.chunks.get(&of).ok_or_else(|| Refusal::new(Code::NoSuchChunk, of))?;
-        let (epoch, primary, members) = (chunk.epoch, chunk.primary, self.members_of(chunk).to_vec());
+        let chunk = self.chunks.find(of)?;
+        let (epoch, primary, members) = (chunk.epoch, chunk.primary, self.chunks.members(chunk.set).to_vec());
         self.takes_clone(file, at, chunk.length)?;
         let policy = &self.file_policies[&self.tree.inodes[&file].policy];
         let label = policy.label.as_deref().unwrap_or("");
@@ -49,10 +49,10 @@ impl Metadata {
         if policy.replication != Some(chunk.want) || !members.iter().all(suits) {
             return Err(Refusal::new(Code::BadArgument, "the file's chunks must lie elsewhere"));
         }
-        if self.clones.len() >= CLONES_MAX || !members.iter().all(|id| self.is_up(*id)) {
+        if self.clones.len() >= CLONES_MAX || !members.iter().all(|id| self.stores.is_up(*id)) {
             return Err(Refusal::new(Code::Busy, of));
         }
-        let to = self.name_chunk();
+        let to = self.chunks.take_handle();
         let (snapshot, begun_ns) = (self.last_snapshot(), self.clock_ns);
         self.clones.insert(to, Cloning { of, epoch, file, at, snapshot, begun_ns });
         let to = self.fork_at(to, primary, members);
@@ -64,18 +64,18 @@ impl Metadata {
     pub(crate) fn end_clone(&mut self, to: ChunkHandle, length: Option<u64>) -> Answer<MasterReply> {
         let clone = self.clones.remove(&to).ok_or_else(|| Refusal::new(Code::NoSuchChunk, to))?;
         let Some(length) = length else {
-            self.discard_fork(to);
+            self.snapshots.discard_fork(to, &mut self.removals);
             return Ok(MasterReply::Done);
         };
         if let Err(refusal) = self.is_made(&clone, length) {
-            self.discard_fork(to);
+            self.snapshots.discard_fork(to, &mut self.removals);
             return Err(refusal);
         }
-        self.take_forking_at(to);
+        self.snapshots.take_forking_at(to);
         let Cloning { of, file, .. } = clone;
         let (of, epoch) = (self.chunks[&of].clone(), Epoch::first(self.generation));
         self.drop_empty_end(file);
-        self.put_chunk(to, crate::Chunk { epoch, file, length: 0, sealed: false, ..of });
+        self.chunks.put(to, crate::Chunk { epoch, file, length: 0, sealed: false, ..of });
         self.push_part(file, to, 0);
         self.set_length(to, length, true);
         self.unnamed.keep(file, self.clock_ns);
@@ -122,7 +122,7 @@ impl Metadata {
         for _ in 0..budget {
             let Some(to) = self.expired_clone() else { return };
             self.clones.remove(&to);
-            self.discard_fork(to);
+            self.snapshots.discard_fork(to, &mut self.removals);
         }
     }
 
@@ -130,17 +130,5 @@ impl Metadata {
     pub(crate) fn expired_clone(&self) -> Option<ChunkHandle> {
         let (to, clone) = self.clones.get_min()?;
         (clone.begun_ns + CLONE_MS * 1_000_000 < self.clock_ns).then_some(*to)
-    }
-
-    /// Panics if clones and chunks contradict each other.
-    pub(crate) fn check_clones(&self) {
-        for to in self.clones.keys() {
-            assert!(self.chunks.get(to).is_none(), "{to} is both a chunk and an unfinished clone");
-        }
-        let named = self.forking.values().map(|forking| forking.to).chain(self.clones.keys().copied());
-        let named: std::collections::BTreeSet<ChunkHandle> = named.collect();
-        for (to, _) in self.forking_at.keys() {
-            assert!(named.contains(to), "stores may create {to}, which no snapshot or clone needs");
-        }
     }
 }

@@ -1,13 +1,13 @@
 //! Files: how they are created, and get their chunks and length.
 
 use crate::namespace::UNTRACED_RULES;
-use crate::namespace::trash::UnnamedReason;
+use crate::namespace::unnamed::UnnamedReason;
 use crate::tree::inode::{Body, FilePart, Inode, NOWHERE};
 use crate::tree::refuse;
 use crate::tree::totals::Totals;
 use crate::{Answer, Metadata};
 use common::limits::CHUNK_BYTES_MAX;
-use common::wire::client_master::{KEEP_ATTRIBUTES, MasterReply, Owner, REPLACE_RULES, WriteReport};
+use common::wire::client_master::{KEEP_ATTRIBUTES, MasterReply, Owner, Policy, REPLACE_RULES, WriteReport};
 use common::{ChunkHandle, ClientId, Code, FileId, Refusal};
 
 /// Since this version, new contents for an existing file can leave its owner, mode, attributes and other names as
@@ -35,14 +35,8 @@ impl Metadata {
             None => {
                 let more = if chunk.is_some() { Totals::FILE } else { Totals::of_entries(1) };
                 self.within_quotas(parent, Totals::NOTHING, more, |_| false)?;
-                let policies = self.file_policies.len();
-                let policy = self.intern_policy(self.tree.policy_of(parent));
-                let inode = Inode::file(mode, now, policy).owned(owner, &self.tree.inodes[&parent]);
-                let id = self.new_inode(inode);
-                if let Err(refusal) = self.first_chunk(id, chunk) {
-                    self.unmake(id, policies);
-                    return Err(refusal);
-                }
+                let inode = Inode::file(mode, now, 0).owned(owner, &self.tree.inodes[&parent]);
+                let id = self.new_file_with_chunk(inode, self.tree.policy_of(parent), chunk)?;
                 self.tree.link(parent, name, id, now);
                 self.inherit_acl(parent, id);
                 id
@@ -58,30 +52,29 @@ impl Metadata {
         chunk: Option<(&str, u64)>,
         now: i64,
     ) -> Answer<MasterReply> {
-        let policies = self.file_policies.len();
-        let policy = self.intern_policy(self.tree.policy_at(like)?);
-        let id = self.new_inode(Inode::file(0o600, now, policy));
-        if let Err(refusal) = self.first_chunk(id, chunk) {
-            self.unmake(id, policies);
-            return Err(refusal);
-        }
+        let id = self.new_file_with_chunk(Inode::file(0o600, now, 0), self.tree.policy_at(like)?, chunk)?;
         self.unnamed.put(id, self.clock_ns, UnnamedReason::Upload);
         self.opened(id)
     }
 
-    /// Removes a file that was just created, because it cannot get a chunk; and its policy, if that was new,
-    /// too.
-    fn unmake(&mut self, id: FileId, policies: usize) {
+    /// Creates a file without a name, and its first chunk if one is wanted. If it cannot get that, the file is removed
+    /// again; and its policy, if that was new, too.
+    fn new_file_with_chunk(
+        &mut self,
+        mut inode: Inode,
+        policy: Policy,
+        chunk: Option<(&str, u64)>,
+    ) -> Answer<FileId> {
+        let policies = self.file_policies.len();
+        inode.policy = self.file_policies.intern(policy);
+        let id = self.new_inode(inode);
+        let Err(refusal) = self.first_chunk(id, chunk) else { return Ok(id) };
         self.tree.inodes.remove(&id);
-        if self.rules < UNTRACED_RULES {
-            return;
+        if self.rules >= UNTRACED_RULES {
+            self.next_file = id.0;
+            self.file_policies.forget_new(policies);
         }
-        self.next_file = id.0;
-        if self.file_policies.len() > policies
-            && let Some(policy) = self.file_policies.remove(&(policies as u32))
-        {
-            self.file_policy_ids.remove(&policy);
-        }
+        Err(refusal)
     }
 
     /// Gives a file its first chunk if one is wanted and it has none.
@@ -199,17 +192,11 @@ impl Metadata {
         Ok(MasterReply::Attr(self.attr(file)))
     }
 
-    /// The last chunk or hole of a file, and the offset at which it begins.
-    fn last_part(&self, file: FileId) -> Option<(FilePart, u64)> {
-        let body = self.tree.file(file)?;
-        body.parts().last().map(|last| (*last, body.length() - last.length))
-    }
-
     /// Whether a writer can have given a file this length. Only that of its last chunk is not known yet.
     pub(crate) fn may_have_length(&self, file: FileId, length: u64) -> bool {
         // Since this version, a file may end with a hole that is longer than a chunk.
         const LONG_HOLE_RULES: u16 = 3;
-        match self.last_part(file) {
+        match self.tree.last_part(file) {
             Some((hole, start)) if self.rules >= LONG_HOLE_RULES && hole.handle == ChunkHandle::HOLE => {
                 length == start + hole.length
             }
@@ -220,7 +207,8 @@ impl Metadata {
 
     /// Seals the last chunk of a file so that the file has this length, which it may have.
     pub(crate) fn declare_length(&mut self, file: FileId, length: u64) {
-        if let Some((last, start)) = self.last_part(file).filter(|(last, _)| last.handle != ChunkHandle::HOLE)
+        if let Some((last, start)) =
+            self.tree.last_part(file).filter(|(last, _)| last.handle != ChunkHandle::HOLE)
         {
             self.set_length(last.handle, length - start, true);
         }
@@ -343,7 +331,7 @@ impl Metadata {
 
     /// An open chunk has at least `length` bytes. Returns its file if that was not known.
     pub(crate) fn grow(&mut self, handle: ChunkHandle, length: u64) -> Answer<Option<FileId>> {
-        let chunk = self.chunks.get(&handle).ok_or_else(|| Refusal::new(Code::NoSuchChunk, handle))?;
+        let chunk = self.chunks.find(handle)?;
         let file = chunk.file;
         let grows = !chunk.sealed && length > chunk.length && length <= CHUNK_BYTES_MAX;
         if grows {
@@ -388,21 +376,30 @@ impl Metadata {
             // Snapshots from when this chunk was open take the length from it. Until it is forked, it keeps
             // that.
             if !self.is_needed(last.handle) {
-                let mut chunk = self.chunks[&last.handle].clone();
-                chunk.length = last_length;
-                self.put_chunk(last.handle, chunk);
+                self.chunks.change(last.handle, |chunk| chunk.length = last_length);
             }
         } else if length > start {
             body.push(ChunkHandle::HOLE, length - start);
         }
+        self.put_shortened(id, inode, dropped.iter().map(|part| part.handle), now);
+        Ok(MasterReply::Attr(self.attr(id)))
+    }
+
+    /// Stores a file that may have lost data, and releases the chunks that it has lost.
+    pub(crate) fn put_shortened(
+        &mut self,
+        id: FileId,
+        inode: Inode,
+        lost: impl IntoIterator<Item = ChunkHandle>,
+        now: i64,
+    ) {
         self.tree.put_file(id, inode);
         self.tree.touch(id, now, now);
         self.drop_description(id);
-        for part in dropped.iter().filter(|p| p.handle != ChunkHandle::HOLE) {
-            self.record_truncation(part.handle);
-            self.release_chunk(part.handle);
+        for handle in lost.into_iter().filter(|handle| *handle != ChunkHandle::HOLE) {
+            self.record_truncation(handle);
+            self.release_chunk(handle);
         }
-        Ok(MasterReply::Attr(self.attr(id)))
     }
 
     /// Adds a hole at the end of a file that is shorter than `length`.
@@ -453,13 +450,7 @@ impl Metadata {
         if let Some(handle) = new {
             inode.push(handle, 0);
         }
-        self.tree.put_file(id, inode);
-        self.tree.touch(id, now, now);
-        self.drop_description(id);
-        if let Some(handle) = gone {
-            self.record_truncation(handle);
-            self.release_chunk(handle);
-        }
+        self.put_shortened(id, inode, gone, now);
         self.opened(id)
     }
 }

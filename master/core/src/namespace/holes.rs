@@ -5,7 +5,7 @@
 
 use crate::tree::inode::FilePart;
 use crate::tree::totals::Totals;
-use crate::{Answer, Chunk, Metadata};
+use crate::{Answer, Metadata};
 use common::limits::CHUNK_BYTES_MAX;
 use common::wire::client_master::MasterReply;
 use common::{ChunkHandle, Code, FileId, Refusal};
@@ -59,8 +59,7 @@ impl Metadata {
         self.tree.inodes.insert(id, inode);
         self.drop_description_of_put(id);
         self.tree.tags.set(id, None);
-        let chunk = Chunk { length: to - from, sealed: true, ..self.chunks[&handle].clone() };
-        self.put_chunk(handle, chunk);
+        self.chunks.change(handle, |chunk| (chunk.length, chunk.sealed) = (to - from, true));
         let index = index + usize::from(from > start);
         Ok(MasterReply::Chunk(self.chunk_info(id, index)?))
     }
@@ -76,13 +75,7 @@ impl Metadata {
             file.parts().iter().filter(may_go).map(|part| part.handle).collect();
         let mut inode = self.tree.inodes[&id].clone();
         inode.file_mut().punch(&gone);
-        self.tree.put_file(id, inode);
-        self.tree.touch(id, now, now);
-        self.drop_description(id);
-        for handle in gone {
-            self.record_truncation(handle);
-            self.release_chunk(handle);
-        }
+        self.put_shortened(id, inode, gone, now);
         Ok(MasterReply::Done)
     }
 }

@@ -96,11 +96,7 @@ impl Metadata {
         })
     }
 
-    /// Attributes of the inode at a path. For a file, also its last chunk, if that is open or the only one.
-    pub fn lookup_with_chunk(&self, path: &[u8]) -> Answer<MasterReply> {
-        Ok(self.attr_and_chunk(self.stat(path)?))
-    }
-
+    /// For a file, this adds its last chunk, if that is open or the only one.
     pub(crate) fn attr_and_chunk(&self, attr: Attr) -> MasterReply {
         let chunk = self.last_chunk(&attr);
         MasterReply::AttrAndChunk { attr, chunk }
@@ -144,8 +140,8 @@ impl Metadata {
         let id = match self.find(path)? {
             PathTarget::Inode(id) => id,
             PathTarget::Snapshots(root) => {
-                let list = self.snapshots_of(root);
-                let mut rest = list.iter().filter(|(name, _)| after.is_empty() || &name[..] > after);
+                let list = self.snapshots.names_of(root);
+                let mut rest = list.iter().filter(|(name, _)| after.is_empty() || *name > after);
                 let entries =
                     rest.by_ref().take(limit).map(|(name, id)| entry(name, self.attr(*id))).collect();
                 return Ok((entries, rest.next().is_some()));

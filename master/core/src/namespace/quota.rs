@@ -7,7 +7,7 @@ use crate::tree::inode::{FileBody, NOWHERE};
 use crate::tree::totals::Totals;
 use crate::{Answer, Limits, Metadata, page};
 use common::limits::CHUNK_BYTES_UNIT;
-use common::wire::client_master::{MasterReply, Quota, QuotaItem, Usage};
+use common::wire::client_master::{MasterReply, Quota, QuotaItem, Space, Usage};
 use common::{Code, FileId, Refusal};
 use std::ops::Bound;
 
@@ -42,7 +42,7 @@ impl Metadata {
     /// Of the quotas that limit the bytes in a directory, the one with the least left: its limit, and what is
     /// left.
     pub(crate) fn tightest_quota(&self, directory: FileId) -> Option<(u64, u64)> {
-        let limits = std::iter::once(directory).chain(self.tree.above(directory)).filter_map(|id| {
+        let limits = self.tree.upwards(directory).filter_map(|id| {
             let max = self.quotas.get(&id)?.bytes?;
             let used = u64::try_from(self.tree.totals_of(id).bytes).unwrap_or(u64::MAX);
             Some((max, max.saturating_sub(used)))
@@ -62,7 +62,7 @@ impl Metadata {
         if self.quotas.is_empty() {
             return Ok(());
         }
-        for id in std::iter::once(directory).chain(self.tree.above(directory)).filter(|id| !skip(*id)) {
+        for id in self.tree.upwards(directory).filter(|id| !skip(*id)) {
             let Some(quota) = self.quotas.get(&id) else { continue };
             let now = self.tree.totals_of(id);
             let over = |max: Option<u64>, now: u128, minus: u128, plus: u128| {
@@ -82,10 +82,7 @@ impl Metadata {
 
     /// Sets the quota of a directory. An empty one removes it.
     pub(crate) fn set_quota(&mut self, path: &[u8], quota: &Quota) -> Answer<MasterReply> {
-        let id = self.tree.resolve(path)?;
-        if !self.tree.is_directory(id) {
-            return crate::tree::refuse(Code::NotADirectory, path);
-        }
+        let id = self.tree.directory_at(path)?;
         if *quota == Quota::default() {
             self.quotas.remove(&id);
         } else {
@@ -124,5 +121,17 @@ impl Metadata {
         };
         let quota = self.quotas.get(&id).copied().unwrap_or_default();
         Usage { entries, bytes: bytes.try_into().unwrap_or(u64::MAX), quota }
+    }
+
+    /// The total and the free space at a path.
+    pub fn space_at(&self, path: &[u8]) -> Answer<Space> {
+        let policy = self.tree.policy_at(path)?;
+        let space = self.stores.space_for(self.stores.replicas_for(&policy), &policy);
+        let id = self.tree.resolve(path)?;
+        Ok(match self.tightest_quota(id) {
+            Some((max, rest)) if rest < space.free => Space { total: max, free: rest },
+            Some((max, _)) => Space { total: max.min(space.total), ..space },
+            None => space,
+        })
     }
 }

@@ -1,20 +1,18 @@
-//! The trash, and files without a name: both stay for a while, and are then deleted in bounded steps.
+//! The trash, and the end of all that has expired. It is deleted in bounded steps.
 
+use crate::namespace::unnamed::UnnamedReason;
+use crate::tree::Tree;
 use crate::tree::inode::{Body, NOWHERE};
-use crate::tree::name::Name;
 use crate::tree::totals::Totals;
 use crate::{Answer, ExpiredBefore, Limits, Metadata, ROOT, page};
 use bincode::{Decode, Encode};
-use common::limits::{
-    CHUNK_BYTES_MAX, LINKS_MAX, ORPHAN_MS, ORPHAN_UNEXTENDED_FULL_MS, ORPHAN_UNEXTENDED_MS,
-};
+use common::limits::LINKS_MAX;
 use common::wire::access::LIMITS_RULES;
-use common::wire::chunk_master::Register;
 use common::wire::client_master::TrashEntry;
 use common::wire::path::Route;
 use common::{ChunkHandle, Code, FileId, Refusal};
 use imbl::OrdMap;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 /// Since this version, the trash keeps each deleted name, also if the file has others. What was deleted in a directory
@@ -53,102 +51,95 @@ impl Trashed {
     }
 }
 
-/// The value of `ExpiredBefore::open_ns` at a time. Files that no client has asked to keep go sooner while
-/// their space is needed.
-pub fn open_before(now_ns: u64, is_space_needed: bool) -> u64 {
-    let ms = if is_space_needed {
-        ORPHAN_MS - ORPHAN_UNEXTENDED_MS + ORPHAN_UNEXTENDED_FULL_MS
-    } else {
-        ORPHAN_MS
-    };
-    now_ns.saturating_sub(ms * 1_000_000)
-}
-
-/// The space of the trash is needed when a store is fuller than this, in thousandths.
-pub const CROWDED_PER_MILLE: u64 = 900;
-
-/// Why a file without a name is kept for a while.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub(crate) enum UnnamedReason {
-    /// It has no name yet: a client is writing it.
-    Upload,
-    /// It has lost its name, and a client may have it open.
-    Open,
-    /// Like `Open`, and it is in the trash, too.
-    Trashed,
-}
-
-/// The time to record for a file that loses its name now: it expires after `ORPHAN_UNEXTENDED_MS`, unless a
-/// client asks to keep it.
-fn unextended_since(now: u64) -> u64 {
-    now.saturating_sub((ORPHAN_MS - ORPHAN_UNEXTENDED_MS) * 1_000_000)
-}
-
-/// Files without a name that must not be deleted yet. They expire if no client writes to them or asks to keep
-/// them.
+/// What was deleted, and is not gone yet.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Unnamed {
-    /// The log time of the last write or request to keep it, and why it stays.
-    files: OrdMap<FileId, (u64, UnnamedReason)>,
-    by_time: OrdMap<(bool, u64, FileId), ()>,
+pub(crate) struct Trash {
+    /// By the log time of the deletion. What has the time 0 is only marked for deletion.
+    entries: OrdMap<(u64, FileId), Trashed>,
+    by_file: OrdMap<(FileId, u64), ()>,
+    /// Trash from before this log time cannot be restored, and is deleted in bounded steps.
+    emptied_ns: u64,
 }
 
-impl Unnamed {
-    pub fn contains(&self, file: FileId) -> bool {
-        self.files.contains_key(&file)
+impl Trash {
+    pub fn entries(&self) -> &OrdMap<(u64, FileId), Trashed> {
+        &self.entries
     }
 
-    /// Whether a file may get a name. One that is in the trash has to be restored from there.
-    pub fn can_be_named(&self, file: FileId) -> bool {
-        self.files.get(&file).is_some_and(|(_, why)| *why != UnnamedReason::Trashed)
+    pub fn emptied_ns(&self) -> u64 {
+        self.emptied_ns
     }
 
-    /// Whether a file has no name yet.
-    pub fn is_upload(&self, file: FileId) -> bool {
-        self.files.get(&file).is_some_and(|(_, why)| *why == UnnamedReason::Upload)
+    pub fn empty_before(&mut self, ns: u64) {
+        self.emptied_ns = self.emptied_ns.max(ns);
     }
 
-    /// Extends the time of a file that is here.
-    pub fn keep(&mut self, file: FileId, now: u64) {
-        if let Some((_, why)) = self.files.get(&file).copied() {
-            self.put(file, now, why);
+    pub fn put(&mut self, key: (u64, FileId), trashed: Trashed) {
+        self.entries.insert(key, trashed);
+        self.by_file.insert((key.1, key.0), ());
+    }
+
+    fn take(&mut self, key: (u64, FileId)) {
+        self.entries.remove(&key);
+        self.by_file.remove(&(key.1, key.0));
+    }
+
+    /// When a file was last moved into the trash, if it is there.
+    fn last_trashed(&self, file: FileId) -> Option<u64> {
+        self.by_file.range((file, 0)..=(file, u64::MAX)).next_back().map(|((_, at), ())| *at)
+    }
+
+    pub fn add(&mut self, file: FileId, path: &[u8], deleted_ns: i64, clock_ns: u64) {
+        let path = path.to_vec();
+        // One log entry can delete several names of a file. The last one stays the newest, and none is newer than a
+        // directory that is deleted after them.
+        if let Some(earlier) = self.entries.get(&(clock_ns, file)).cloned() {
+            let free = (1..clock_ns).rev().find(|at| !self.entries.contains_key(&(*at, file)));
+            free.into_iter().for_each(|at| self.put((at, file), earlier.clone()));
+        }
+        self.put((clock_ns, file), Trashed { path, deleted_ns });
+    }
+
+    /// Marks an inode for deletion at the next opportunity. It cannot be restored.
+    pub fn mark_for_deletion(&mut self, file: FileId) {
+        self.put((0, file), Trashed { path: vec![], deleted_ns: 0 });
+    }
+
+    /// What can be restored, oldest first, after this entry. That excludes inodes that are marked for
+    /// deletion (time 0), and trash from before the trash was last emptied.
+    fn visible(&self, after: (u64, FileId)) -> impl DoubleEndedIterator<Item = (&(u64, FileId), &Trashed)> {
+        let from = after.max((self.emptied_ns.max(1) - 1, FileId(u64::MAX)));
+        let visible = self.entries.range((Bound::Excluded(from), Bound::Unbounded));
+        visible.filter(|(_, t)| !t.path.is_empty())
+    }
+
+    /// After a recovery, what was deleted stays in the trash for its full time: it may have been restored since.
+    pub fn renew(&mut self, clock_ns: u64) {
+        let from = (self.emptied_ns.max(1), FileId(0));
+        let visible: Vec<_> =
+            self.entries.range(from..).map(|(key, trashed)| (*key, trashed.clone())).collect();
+        // They keep their order, by which the newest entry of a name is found.
+        let times = clock_ns.saturating_sub(visible.len() as u64)..;
+        visible.iter().for_each(|(key, _)| self.take(*key));
+        for ((key, trashed), at) in visible.into_iter().zip(times) {
+            self.put((at.max(key.0), key.1), trashed);
         }
     }
 
-    pub fn put(&mut self, file: FileId, now: u64, why: UnnamedReason) {
-        self.remove(file);
-        self.files.insert(file, (now, why));
-        self.by_time.insert((why == UnnamedReason::Upload, now, file), ());
+    /// The oldest entry, if it has expired.
+    fn expired(&self, before: &ExpiredBefore) -> Option<(u64, FileId)> {
+        let (key, _) = self.entries.get_min()?;
+        (key.0 == 0 || key.0 < before.trash_ns.max(self.emptied_ns)).then_some(*key)
     }
 
-    /// Adds a file that has just lost its name, and that no client has asked to keep yet.
-    pub fn put_orphan(&mut self, file: FileId, now: u64) {
-        self.put(file, unextended_since(now), UnnamedReason::Open);
-    }
-
-    /// Whether there is a file that no client has asked to keep.
-    fn has_unextended(&self, now: u64) -> bool {
-        let first = self.by_time.range((false, 0, FileId(0))..).next();
-        first.is_some_and(|((upload, at, _), ())| !upload && *at <= unextended_since(now))
-    }
-
-    /// Removes a file, and returns why it was kept, if it was.
-    pub fn remove(&mut self, file: FileId) -> Option<UnnamedReason> {
-        let (at, why) = self.files.remove(&file)?;
-        self.by_time.remove(&(why == UnnamedReason::Upload, at, file));
-        Some(why)
-    }
-
-    /// A file that has expired, if there is one.
-    pub fn expired(&self, before: &ExpiredBefore) -> Option<FileId> {
-        let oldest = |upload| self.by_time.range((upload, 0, FileId(0))..).next().map(|(key, ())| *key);
-        let uploads = oldest(true).filter(|(_, at, _)| *at < before.uploads_ns);
-        let open = oldest(false).filter(|(upload, at, _)| !upload && *at < before.open_ns);
-        uploads.or(open).map(|(_, _, file)| file)
-    }
-
-    pub fn iter(&self) -> impl Iterator<Item = (FileId, &(u64, UnnamedReason))> {
-        self.files.iter().map(|(file, held)| (*file, held))
+    /// Panics if the trash contradicts itself or the tree.
+    pub fn check(&self, tree: &Tree, rules: u16) {
+        for (at, file) in self.entries.keys() {
+            let named = tree.inodes.get(file).is_some_and(|inode| inode.parent != NOWHERE);
+            assert!(!named || *at > 0 && rules >= NAMES_RULES, "{file} lies in the trash, and has a name");
+        }
+        let by_file = self.entries.keys().map(|(at, file)| (*file, *at)).collect::<BTreeSet<_>>();
+        assert!(self.by_file.keys().eq(by_file.iter()), "the index of the trash is wrong");
     }
 }
 
@@ -171,42 +162,11 @@ impl Metadata {
         files.iter().filter(nameless).copied().collect()
     }
 
-    pub(crate) fn put_trash(&mut self, key: (u64, FileId), trashed: Trashed) {
-        self.trash.insert(key, trashed);
-        self.trashed.insert((key.1, key.0), ());
-    }
-
-    pub(crate) fn take_trash(&mut self, key: (u64, FileId)) {
-        self.trash.remove(&key);
-        self.trashed.remove(&(key.1, key.0));
-    }
-
-    /// When a file was last moved into the trash, if it is there.
-    fn last_trashed(&self, file: FileId) -> Option<u64> {
-        self.trashed.range((file, 0)..=(file, u64::MAX)).next_back().map(|((_, at), ())| *at)
-    }
-
     /// Whether an entry of the trash is only a name of a file that exists without it: the file has another name, or
     /// lost one later.
     fn is_spare_name(&self, (at, file): (u64, FileId)) -> bool {
         self.tree.inodes.contains_key(&file)
-            && (self.tree.names(file) > 0 || self.last_trashed(file) > Some(at))
-    }
-
-    pub(crate) fn move_to_trash(&mut self, file: FileId, path: &[u8], deleted_ns: i64) {
-        let path = path.to_vec();
-        // One log entry can delete several names of a file. The last one stays the newest, and none is newer than a
-        // directory that is deleted after them.
-        if let Some(earlier) = self.trash.get(&(self.clock_ns, file)).cloned() {
-            let free = (1..self.clock_ns).rev().find(|at| !self.trash.contains_key(&(*at, file)));
-            free.into_iter().for_each(|at| self.put_trash((at, file), earlier.clone()));
-        }
-        self.put_trash((self.clock_ns, file), Trashed { path, deleted_ns });
-    }
-
-    /// Marks an inode for deletion at the next opportunity. It cannot be restored.
-    pub(crate) fn mark_for_deletion(&mut self, file: FileId) {
-        self.put_trash((0, file), Trashed { path: vec![], deleted_ns: 0 });
+            && (self.tree.names(file) > 0 || self.trash.last_trashed(file) > Some(at))
     }
 
     /// Deletes a file that has no name yet, at once.
@@ -215,30 +175,14 @@ impl Metadata {
         self.delete_trashed(0, file, now);
     }
 
-    /// What can be restored, oldest first, after this entry. That excludes inodes that are marked for
-    /// deletion (time 0), and trash from before the trash was last emptied.
-    fn visible_trash(
-        &self,
-        after: (u64, FileId),
-    ) -> impl DoubleEndedIterator<Item = (&(u64, FileId), &Trashed)> {
-        let from = after.max((self.emptied_ns.max(1) - 1, FileId(u64::MAX)));
-        let visible = self.trash.range((Bound::Excluded(from), Bound::Unbounded));
-        visible.filter(|(_, t)| !t.path.is_empty())
-    }
-
-    /// A page of the trash, oldest first.
-    pub fn list_trash(&self, after: (u64, FileId), limit: usize) -> Vec<TrashEntry> {
-        self.trash_for(None, after, limit)
-    }
-
-    /// The same, with only what a limited client may see.
+    /// A page of the trash, oldest first. A limited client gets only what it may see.
     pub(crate) fn trash_for(
         &self,
         by: Option<&Limits>,
         after: (u64, FileId),
         limit: usize,
     ) -> Vec<TrashEntry> {
-        let visible = self.visible_trash(after).filter(|(key, t)| self.may_see_trashed(by, **key, t));
+        let visible = self.trash.visible(after).filter(|(key, t)| self.may_see_trashed(by, **key, t));
         // Entries that were in one directory differ only in their names, so its path is looked up once.
         let mut known = BTreeMap::new();
         let entry = |((log_ns, file), t): (&(u64, FileId), &Trashed)| TrashEntry {
@@ -303,8 +247,11 @@ impl Metadata {
             (ROOT, path) => Some(path),
             (top, path) => {
                 let deletions = deletions.checked_sub(1)?;
-                let deleted =
-                    self.trash.get(&(self.last_trashed(top)?, top)).filter(|t| !t.path.is_empty())?;
+                let deleted = self
+                    .trash
+                    .entries
+                    .get(&(self.trash.last_trashed(top)?, top))
+                    .filter(|t| !t.path.is_empty())?;
                 Some([deleted.path_before(|from| self.path_within(by, from, deletions)), path].concat())
             }
         }
@@ -320,7 +267,7 @@ impl Metadata {
                 && Route::of(&self.trashed_path(by, t, &mut BTreeMap::new()))
                     .is_ok_and(|known| known == route)
         };
-        let mut newest_first = self.visible_trash((0, FileId(0))).rev();
+        let mut newest_first = self.trash.visible((0, FileId(0))).rev();
         let newest = newest_first.find(|(key, t)| same(t) && self.may_see_trashed(by, **key, t));
         match newest {
             Some((key, _)) => Ok(*key),
@@ -347,9 +294,9 @@ impl Metadata {
             LINKS_MAX.. => return Err(Refusal::new(Code::TooManyLinks, String::from_utf8_lossy(path))),
             _ => {}
         }
-        self.take_trash(key);
+        self.trash.take(key);
         // Another of its names may have been in a directory that is being deleted.
-        self.take_trash((0, key.1));
+        self.trash.take((0, key.1));
         self.unnamed.remove(key.1);
         self.homes.remove(&key.1);
         self.tree.link(parent, name, key.1, now);
@@ -358,71 +305,49 @@ impl Metadata {
 
     /// Deletes what is older than the given log times, at most `budget` inodes.
     pub(crate) fn expire(&mut self, before: &ExpiredBefore, budget: u32, now: i64) {
-        let trash_ns = before.trash_ns.max(self.emptied_ns);
-        self.end_idle_clients(before.clients_ns, budget);
+        self.clients.end_idle(before.clients_ns, budget);
         self.sweep_snapshots(budget);
-        self.drop_deletions_of_lost_stores(budget);
+        self.removals.drop_deletions_of_lost_stores(&self.stores, budget);
         self.expire_clones(budget);
         for _ in 0..budget {
             let Some(file) = self.unnamed.expired(before) else {
                 break;
             };
             if self.unnamed.remove(file) != Some(UnnamedReason::Trashed) {
-                self.mark_for_deletion(file);
+                self.trash.mark_for_deletion(file);
             }
         }
         for _ in 0..budget {
-            let Some(((at, file), _)) = self.trash.get_min().cloned() else {
-                break;
-            };
-            if at > 0 && at >= trash_ns {
-                break;
-            }
+            let Some((at, file)) = self.trash.expired(before) else { break };
             self.delete_trashed(at, file, now);
         }
     }
 
     /// Whether `expire` would find work, given these log times.
     pub fn has_expired(&self, before: &ExpiredBefore) -> bool {
-        let trash_ns = before.trash_ns.max(self.emptied_ns);
-        let trash = self.trash.get_min().is_some_and(|((at, _), _)| *at == 0 || *at < trash_ns);
-        trash
-            || self.has_leftovers()
-            || self.has_deletions_of_lost_stores()
+        self.trash.expired(before).is_some()
+            || self.snapshots.leftover().is_some()
+            || self.removals.deletions_on(self.stores.declared_lost()).next().is_some()
             || self.expired_clone().is_some()
             || self.unnamed.expired(before).is_some()
-            || self.clients.values().any(|c| c.seen_ns < before.clients_ns)
-    }
-
-    /// By how many bytes the stores in service are too full, together.
-    pub fn crowd(&self) -> u128 {
-        let in_service = self.all_stores().filter(|(_, store)| store.session().is_some());
-        let registers = in_service.map(|(_, store)| &store.register);
-        let excess = |r: &Register| {
-            // The limit is lower for a small store, which gets new chunks only while there is space for two.
-            let most =
-                (r.capacity / 1000 * CROWDED_PER_MILLE).min(r.capacity.saturating_sub(2 * CHUNK_BYTES_MAX));
-            r.used.saturating_sub(most)
-        };
-        registers.map(excess).map(u128::from).sum()
+            || self.clients.all().values().any(|c| c.seen_ns < before.clients_ns)
     }
 
     /// Whether deleted files still take space that can become free: in the trash, which is emptied when
     /// stores are crowded; as files that no client seems to have open; or on a store that has to delete them.
     pub fn has_reclaimable_space(&self) -> bool {
-        let deletes =
-            |id| self.deletions.range((id, ChunkHandle(0))..=(id, ChunkHandle(u64::MAX))).next().is_some();
-        !self.trash.is_empty()
+        let in_service = self.stores.keys().copied().filter(|id| self.stores.is_up(*id));
+        !self.trash.entries.is_empty()
             || self.unnamed.has_unextended(self.clock_ns)
-            || self.all_stores().any(|(id, store)| store.session().is_some() && deletes(id))
+            || self.removals.deletions_on(in_service).next().is_some()
     }
 
     /// If stores are crowded: the log time before which trash has to go to free enough space. At most
     /// `budget` entries are older than that.
     pub fn trash_to_delete_early(&self, budget: usize) -> Option<u64> {
-        let mut wanted = self.crowd();
+        let mut wanted = self.stores.excess_bytes();
         let mut before = None;
-        for (key, _) in self.trash.iter().take(budget) {
+        for (key, _) in self.trash.entries.iter().take(budget) {
             if wanted == 0 {
                 break;
             }
@@ -437,30 +362,29 @@ impl Metadata {
     /// Deletes one inode of the trash. The entries of a directory are marked for deletion one by one first.
     fn delete_trashed(&mut self, at: u64, file: FileId, now: i64) {
         let Some(inode) = self.tree.inodes.get(&file).cloned() else {
-            self.take_trash((at, file));
+            self.trash.take((at, file));
             return;
         };
         if self.rules >= NAMES_RULES && self.is_spare_name((at, file)) {
-            return self.take_trash((at, file));
+            return self.trash.take((at, file));
         }
         if self.unnamed.contains(file) {
             // A client has it open. It is deleted when none has.
             let seen = self.clock_ns;
-            self.take_trash((at, file));
+            self.trash.take((at, file));
             self.unnamed.put(file, seen, UnnamedReason::Open);
             return;
         }
         if let Body::Directory { entries: 1.., .. } = inode.body {
-            let range = (file, Name::new(&[]))..;
-            let child = self.tree.dentries.range(range).next().map(|(k, v)| (k.clone(), *v));
-            let ((parent, name), child) = child.expect("a directory that counts entries has one");
-            assert_eq!(parent, file);
+            let (child, name) =
+                self.tree.entries(file).next().expect("a directory that counts entries has one");
+            let name = name.to_vec();
             // The entry may have another name elsewhere, and its change time must not go back. Earlier versions
             // set it to the modification time of the directory.
             let now = if self.rules < LIMITS_RULES { inode.mtime_ns } else { now };
-            if !self.tree.unlink(parent, name.bytes(), now).1 {
-                self.remember_home(child, parent);
-                self.mark_for_deletion(child);
+            if !self.tree.unlink(file, &name, now).1 {
+                self.remember_home(child, file);
+                self.trash.mark_for_deletion(child);
             }
             return;
         }
@@ -469,12 +393,17 @@ impl Metadata {
                 self.release_chunk(part.handle);
             }
         }
-        self.take_trash((at, file));
+        self.trash.take((at, file));
         self.tree.inodes.remove(&file);
         self.tree.policies.remove(&file);
         self.tree.extras.remove(&file);
         self.tree.tags.set(file, None);
         self.quotas.remove(&file);
         self.forget_home(file);
+    }
+
+    /// The number of entries in the trash.
+    pub fn trash_count(&self) -> u64 {
+        self.trash.entries.len() as u64
     }
 }

@@ -4,8 +4,8 @@ use super::place::{Bucket, Intent, Place};
 use crate::tree::inode::Origin;
 use crate::tree::refuse;
 use crate::tree::uploads::is_uploads;
-use crate::{Answer, Limits, Metadata};
-use common::wire::objects::{Condition, DeleteObjects, Deletion, UPLOADS};
+use crate::{Answer, Limits, Metadata, require_rules};
+use common::wire::objects::{Condition, DeleteObjects, Deletion, OBJECT_RULES, UPLOADS};
 use common::wire::path::entry_path;
 use common::{Code, FileId};
 
@@ -18,7 +18,8 @@ impl Metadata {
         request: &DeleteObjects,
         now: i64,
     ) -> Answer<Vec<Option<Code>>> {
-        self.knows_objects()?;
+        // Masters of earlier builds could not read the result in a Raft snapshot.
+        require_rules(self.rules, OBJECT_RULES, "objects")?;
         if request.deletions.is_empty() {
             return Ok(vec![]);
         }

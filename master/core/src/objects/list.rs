@@ -208,13 +208,9 @@ impl Metadata {
     ) -> Box<dyn Iterator<Item = Entry<'a>> + 'a> {
         let (number, inner) = directory.snapshot_and_file();
         let Some((tree, _)) = self.view(directory) else {
-            let own = self.snapshots.iter().filter(|(_, snapshot)| snapshot.head.root == inner);
-            let own = own.map(|(number, snapshot)| (&snapshot.head.name[..], inner.in_snapshot(*number)));
             let is_due =
-                |(name, _): &Entry<'a>| std::ops::RangeBounds::contains(&(from, Bound::Unbounded), name);
-            let mut list: Vec<Entry> = own.filter(is_due).collect();
-            list.sort();
-            return Box::new(list.into_iter());
+                move |(name, _): &Entry<'a>| std::ops::RangeBounds::contains(&(from, Bound::Unbounded), name);
+            return Box::new(self.snapshots.names_of(inner).into_iter().filter(is_due));
         };
         let entries = tree.dentries.range((from.map(|name| (inner, Name::new(name))), Bound::Unbounded));
         let entries = entries.take_while(move |((parent, _), _)| *parent == inner);

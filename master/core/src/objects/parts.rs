@@ -7,9 +7,8 @@
 use super::place::{Bucket, Place};
 use crate::requests::keys::names_of_upload;
 use crate::tree::inode::{Body, Origin};
-use crate::tree::name::Name;
 use crate::tree::refuse;
-use crate::{Answer, Chunk, Metadata};
+use crate::{Answer, Metadata};
 use common::wire::objects::{LEFT_OUT_MAX, Version, is_key_name};
 use common::{ChunkHandle, Code, FileId, Mutant, Refusal};
 use std::collections::BTreeSet;
@@ -56,10 +55,9 @@ impl Metadata {
             return shared("too many parts");
         }
         let left_out: BTreeSet<&FileId> = left_out.iter().collect();
-        let entries = self.tree.dentries.range((directory, Name::new(&[]))..);
-        let entries = entries.take_while(|((parent, _), _)| *parent == directory);
-        let used = entries.filter(|((_, name), id)| is_key_name(name.bytes()) && !left_out.contains(id));
-        let files: Vec<FileId> = used.map(|(_, id)| *id).filter(|id| self.is_file(*id)).collect();
+        let used =
+            self.tree.entries(directory).filter(|(id, name)| is_key_name(name) && !left_out.contains(id));
+        let files: Vec<FileId> = used.map(|(id, _)| id).filter(|id| self.is_file(*id)).collect();
         if Version::digest(files.iter().map(|id| self.object_info(*id).version)) != digest {
             return refuse(Code::PartsChanged, upload.key);
         }
@@ -79,7 +77,7 @@ impl Metadata {
                 return shared("too many chunks");
             }
             let is_needed = snapshot.is_some_and(|snapshot| snapshot.holds_file(*id))
-                || file.parts().iter().any(|part| self.forking.contains_key(&part.handle));
+                || file.parts().iter().any(|part| self.snapshots.is_forking(part.handle));
             if is_needed && !Mutant::NeededPartsMoved.on() {
                 return shared("a snapshot holds a part");
             }
@@ -101,7 +99,7 @@ impl Metadata {
             for part in inode.file_mut().parts() {
                 whole.file_mut().push(part.handle, part.length);
                 if part.handle != ChunkHandle::HOLE {
-                    self.put_chunk(part.handle, Chunk { file: to, ..self.chunks[&part.handle].clone() });
+                    self.chunks.change(part.handle, |chunk| chunk.file = to);
                 }
             }
             inode.file_mut().keep(0, None);

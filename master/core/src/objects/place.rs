@@ -178,7 +178,7 @@ impl Metadata {
             (0, _) if name == SNAPSHOT_DIR => {
                 self.entries_in(directory).map(|_| directory.in_snapshot(FileId::SNAPSHOT_MAX))
             }
-            (FileId::SNAPSHOT_MAX, root) => Some(root.in_snapshot(self.find_snapshot(root, name)?)),
+            (FileId::SNAPSHOT_MAX, root) => Some(root.in_snapshot(self.snapshots.find(root, name)?)),
             (number, inner) => Some(self.view(directory)?.0.child(inner, name)?.in_snapshot(number)),
         }
     }

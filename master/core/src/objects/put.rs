@@ -7,10 +7,10 @@ use crate::tree::inode::{Inode, Origin};
 use crate::tree::refuse;
 use crate::tree::totals::Totals;
 use crate::tree::uploads::is_uploads;
-use crate::{Answer, Limits, Metadata};
+use crate::{Answer, Limits, Metadata, require_rules};
 use common::limits::{NAME_BYTES_MAX, XATTR_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
 use common::wire::client_master::Owner;
-use common::wire::objects::{Attributes, Condition, ContentTag, ObjectInfo, PutObject, Source};
+use common::wire::objects::{Attributes, Condition, ContentTag, OBJECT_RULES, ObjectInfo, PutObject, Source};
 use common::{Code, FileId, Refusal};
 use std::collections::BTreeMap;
 
@@ -47,7 +47,8 @@ impl Metadata {
         put: &PutObject,
         now: i64,
     ) -> Answer<ObjectInfo> {
-        self.knows_objects()?;
+        // Masters of earlier builds could not read the result in a Raft snapshot.
+        require_rules(self.rules, OBJECT_RULES, "objects")?;
         let bucket = self.bucket(by, &put.bucket)?;
         let place = self.place(&bucket, &put.key, Intent::Write)?;
         let id = match &put.source {
@@ -217,10 +218,9 @@ impl Metadata {
         if self.quotas.is_empty() {
             return Ok(());
         }
-        let from = |at: FileId| std::iter::once(at).chain(self.tree.above(at));
         let deepest = place.trail[place.trail.len().min(place.names.len()) - 1];
-        for directory in from(deepest).filter(|directory| self.quotas.contains_key(directory)) {
-            let source = growth.source.filter(|(source, _)| from(*source).any(|at| at == directory));
+        for directory in self.tree.upwards(deepest).filter(|directory| self.quotas.contains_key(directory)) {
+            let source = growth.source.filter(|(source, _)| self.tree.encloses(directory, *source));
             let minus = growth.replaced + source.map_or(Totals::NOTHING, |(_, weight)| weight);
             self.within_quotas(directory, minus, growth.added, |at| at != directory).map_err(|refusal| {
                 let depth = place.trail.iter().position(|at| *at == directory);
@@ -261,7 +261,7 @@ impl Metadata {
 
     /// Creates an empty file without a name. By default it gets the policy of this directory.
     fn new_file(&mut self, directory: FileId, policy: Option<u32>, now: i64) -> FileId {
-        let policy = policy.unwrap_or_else(|| self.intern_policy(self.tree.policy_of(directory)));
+        let policy = policy.unwrap_or_else(|| self.file_policies.intern(self.tree.policy_of(directory)));
         self.new_inode(Inode::file(FILE_MODE, now, policy))
     }
 

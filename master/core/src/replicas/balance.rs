@@ -9,8 +9,6 @@ use common::wire::chunk_master::StoreReply;
 use common::{ChunkHandle, Code, Epoch, Refusal, StoreId};
 use std::collections::BTreeSet;
 
-/// Maximum number of chunks that are moved at a time.
-const MOVES_MAX: usize = 2;
 /// A chunk moves only between stores whose use differs by at least this, in thousandths of their capacity.
 const BALANCED_PERMILLE: u64 = 100;
 /// It moves only if their use also differs by at least this, in bytes. Stores report their use with a delay,
@@ -18,18 +16,14 @@ const BALANCED_PERMILLE: u64 = 100;
 const BALANCED_BYTES: u64 = 8 * CHUNK_BYTES_MAX;
 
 impl Metadata {
-    /// The chunks that are being moved, and the store that each one leaves.
-    pub fn moving(&self) -> impl Iterator<Item = (ChunkHandle, StoreId)> {
-        self.moving.iter().map(|(handle, from)| (*handle, *from))
-    }
-
     /// The next move that brings the cluster closer to balance, among the `limit` chunks after `after`; and
     /// where to continue.
     pub fn wanted_move(&self, after: ChunkHandle, limit: usize) -> (Option<Command>, ChunkHandle) {
-        if self.moving.len() >= MOVES_MAX {
+        if !self.repairs.may_move() {
             return (None, after);
         }
-        let usable = |(id, s): &(StoreId, &StoreRecord)| s.session().is_some() && !self.is_drained(*id);
+        let usable =
+            |(id, s): &(StoreId, &StoreRecord)| s.session().is_some() && !self.stores.is_drained(*id);
         let far = |from: &StoreRecord, to: &StoreRecord| {
             from.permille().saturating_sub(to.permille()) >= BALANCED_PERMILLE
                 && from.register.used.saturating_sub(to.register.used) >= BALANCED_BYTES
@@ -47,16 +41,15 @@ impl Metadata {
             return (None, after);
         }
         sources.sort_by_key(|(_, s, _)| std::cmp::Reverse(s.permille()));
-        let mut window: Vec<(ChunkHandle, &Chunk)> =
-            self.chunks.from(ChunkHandle(after.0.saturating_add(1))).take(limit).collect();
+        let mut window: Vec<(ChunkHandle, &Chunk)> = self.chunks.after(after).take(limit).collect();
         let last = window.last().map_or(after, |(handle, _)| *handle);
-        let is_end = self.chunks.from(ChunkHandle(last.0.saturating_add(1))).next().is_none();
+        let is_end = self.chunks.after(last).next().is_none();
         let next = if is_end { ChunkHandle(0) } else { last };
         // A move takes a fraction of a second, however small the chunk is. So the longest ones go first.
         window.sort_by_key(|(_, chunk)| std::cmp::Reverse(chunk.length));
         for (handle, chunk) in window {
-            let members = self.members_of(chunk);
-            let whole = members.len() == chunk.want as usize && members.iter().all(|m| self.is_up(*m));
+            let members = self.chunks.members(chunk.set);
+            let whole = members.len() == chunk.want as usize && members.iter().all(|m| self.stores.is_up(*m));
             if !whole || self.needs_repair(handle) {
                 continue;
             }
@@ -67,7 +60,9 @@ impl Metadata {
                 let others: Vec<StoreId> = members.iter().copied().filter(|m| m != from).collect();
                 let target = place_one(self, &wish, members, &others, &[], near);
                 // Balance must not reduce the number of racks that a chunk is on.
-                if target.is_some_and(|t| self.racks(others.iter().chain([&t])) >= self.racks(members)) {
+                if target.is_some_and(|t| {
+                    self.stores.rack_count(others.iter().chain([&t])) >= self.stores.rack_count(members)
+                }) {
                     return (Some(Command::Move { handle, epoch: chunk.epoch, from: *from }), next);
                 }
             }
@@ -75,20 +70,11 @@ impl Metadata {
         (None, next)
     }
 
-    /// Whether another move may begin now.
-    pub(crate) fn may_move(&self) -> bool {
-        self.moving.len() < MOVES_MAX
-    }
-
     /// Whether a chunk may begin to move away from a store now.
     pub(crate) fn may_move_from(&self, handle: ChunkHandle, chunk: &Chunk, from: StoreId) -> bool {
-        self.members_of(chunk).contains(&from) && !self.needs_repair(handle) && self.may_move()
-    }
-
-    /// The number of racks that these stores are in.
-    fn racks<'a>(&self, stores: impl IntoIterator<Item = &'a StoreId>) -> usize {
-        let racks = stores.into_iter().filter_map(|id| self.store(*id)).map(|s| s.register.rack.as_str());
-        racks.collect::<BTreeSet<_>>().len()
+        self.chunks.members(chunk.set).contains(&from)
+            && !self.needs_repair(handle)
+            && self.repairs.may_move()
     }
 
     /// Begins to move a chunk away from one of its stores.
@@ -98,11 +84,11 @@ impl Metadata {
         epoch: Epoch,
         from: StoreId,
     ) -> Answer<StoreReply> {
-        let chunk = self.chunks.get(&handle).ok_or_else(|| Refusal::new(Code::NoSuchChunk, handle))?;
+        let chunk = self.chunks.find(handle)?;
         if chunk.epoch != epoch || !self.may_move_from(handle, chunk, from) {
             return Err(Refusal::new(Code::RepairVoid, handle));
         }
-        self.moving.insert(handle, from);
+        self.repairs.begin_move(handle, from);
         Ok(StoreReply::Done)
     }
 }

@@ -13,18 +13,18 @@ const FROZEN_RULES: u16 = 3;
 impl Metadata {
     /// Whether a chunk has live replicas, but too few to remove the others.
     pub fn is_frozen(&self, chunk: &Chunk) -> bool {
-        let live = self.members_of(chunk).iter().filter(|m| self.is_up(**m)).count();
+        let live = self.chunks.members(chunk.set).iter().filter(|m| self.stores.is_up(**m)).count();
         self.rules >= FROZEN_RULES && (1..self.live_replicas_min(chunk)).contains(&live)
     }
 
     /// The next step to repair a frozen chunk whose other replicas count as dead: make a live replica the
     /// primary, then copy it.
     pub fn next_for_frozen(&self, handle: ChunkHandle, salt: u64) -> Answer<Command> {
-        let chunk = self.chunks.get(&handle).ok_or_else(|| Refusal::new(Code::NoSuchChunk, handle))?;
-        let (epoch, members) = (chunk.epoch, self.members_of(chunk));
-        let live = members.iter().copied().find(|m| self.is_up(*m)).filter(|_| self.is_frozen(chunk));
+        let chunk = self.chunks.find(handle)?;
+        let (epoch, members) = (chunk.epoch, self.chunks.members(chunk.set));
+        let live = members.iter().copied().find(|m| self.stores.is_up(*m)).filter(|_| self.is_frozen(chunk));
         let survivor = live.ok_or_else(|| Refusal::new(Code::Frozen, handle))?;
-        if !self.is_up(chunk.primary) {
+        if !self.stores.is_up(chunk.primary) {
             return Ok(Command::Reconfigure { handle, epoch, remove: vec![], primary: Some(survivor) });
         }
         let dead = members.iter().copied().find(|m| self.must_leave_first(chunk, &[*m]));
@@ -47,8 +47,8 @@ impl Metadata {
         corrupt: StoreId,
         sound: &[StoreId],
     ) -> Answer<Command> {
-        let chunk = self.chunks.get(&handle).ok_or_else(|| Refusal::new(Code::NoSuchChunk, handle))?;
-        let (epoch, members) = (chunk.epoch, self.members_of(chunk));
+        let chunk = self.chunks.find(handle)?;
+        let (epoch, members) = (chunk.epoch, self.chunks.members(chunk.set));
         if self.rules < FROZEN_RULES || sound.is_empty() {
             return Err(Refusal::new(Code::Frozen, handle));
         }
@@ -57,7 +57,7 @@ impl Metadata {
             return Ok(Command::Reconfigure { handle, epoch, remove: vec![], primary });
         }
         // A new replica waits for those that are down.
-        let can_be_copied = sound.contains(&chunk.primary) && members.iter().all(|m| self.is_up(*m));
+        let can_be_copied = sound.contains(&chunk.primary) && members.iter().all(|m| self.stores.is_up(*m));
         // Another rack is better than no replica, so the label does not matter.
         let wish =
             PlacementRequest { replicas: 1, chunk_bytes: chunk.length, label: "", near: "", salt: handle.0 };
@@ -71,7 +71,7 @@ impl Metadata {
     /// Whether these are a single dead replica of a frozen chunk that has the maximum number of replicas: it
     /// must leave before a new one can join.
     pub(crate) fn must_leave_first(&self, chunk: &Chunk, remove: &[StoreId]) -> bool {
-        let is_full = self.members_of(chunk).len() >= REPLICATION_MAX as usize;
-        is_full && remove.len() == 1 && !self.is_up(remove[0]) && self.is_frozen(chunk)
+        let is_full = self.chunks.members(chunk.set).len() >= REPLICATION_MAX as usize;
+        is_full && remove.len() == 1 && !self.stores.is_up(remove[0]) && self.is_frozen(chunk)
     }
 }

@@ -8,23 +8,19 @@ use common::{ChunkHandle, StoreId};
 use std::collections::BTreeSet;
 
 impl Metadata {
-    fn rack_of(&self, id: StoreId) -> &str {
-        self.store(id).map_or("", |store| store.register.rack.as_str())
-    }
-
     /// Whether several stores of a replica set share a rack, all are live, and another rack has space for a
     /// replica. Racks do not count if the label of some directory may exclude them for this set.
-    fn is_crowded(
+    fn could_spread(
         &self,
         members: &[StoreId],
         free: &[&StoreRecord],
         free_racks: &BTreeSet<&str>,
         labels: &BTreeSet<&str>,
     ) -> bool {
-        let racks: BTreeSet<&str> = members.iter().map(|m| self.rack_of(*m)).collect();
+        let racks: BTreeSet<&str> = members.iter().map(|m| self.stores.rack_of(*m)).collect();
         if racks.len() == members.len()
             || free_racks.is_subset(&racks)
-            || !members.iter().all(|m| self.is_up(*m))
+            || !members.iter().all(|m| self.stores.is_up(*m))
         {
             return false;
         }
@@ -42,41 +38,39 @@ impl Metadata {
     }
 
     /// Replica sets whose chunks should be spread over more racks.
-    fn crowded_sets(&self) -> BTreeSet<&[StoreId]> {
+    fn sets_sharing_a_rack(&self) -> BTreeSet<&[StoreId]> {
         let labels = self.file_policies.values().filter_map(|policy| policy.label.as_deref());
         let labels: BTreeSet<&str> = labels.filter(|label| !label.is_empty()).collect();
         let takes_one = |(id, s): &(StoreId, &StoreRecord)| {
             s.session().is_some()
                 && !s.suspected
-                && !self.is_drained(*id)
+                && !self.stores.is_drained(*id)
                 && has_space(s.register.capacity, s.register.used, CHUNK_BYTES_MAX)
         };
         let free: Vec<&StoreRecord> = self.all_stores().filter(takes_one).map(|(_, store)| store).collect();
         let free_racks: BTreeSet<&str> = free.iter().map(|store| store.register.rack.as_str()).collect();
-        let sets = self.chunk_sets().map(|(members, ..)| members);
-        sets.filter(|members| self.is_crowded(members, &free, &free_racks, &labels)).collect()
+        let sets = self.chunks.sets().map(|(members, ..)| members);
+        sets.filter(|members| self.could_spread(members, &free, &free_racks, &labels)).collect()
     }
 
     /// The number of chunks with several replicas in one rack, though another rack has space for one.
-    pub fn crowded_chunks(&self) -> u64 {
-        let crowded = self.crowded_sets();
-        self.chunk_sets().filter(|(members, ..)| crowded.contains(members)).map(|(.., chunks)| chunks).sum()
+    pub fn chunks_sharing_a_rack(&self) -> u64 {
+        let sharing = self.sets_sharing_a_rack();
+        self.chunks.sets().filter(|(members, ..)| sharing.contains(members)).map(|(.., chunks)| chunks).sum()
     }
 
     /// The next move that spreads a chunk over more racks, among the `limit` chunks after `after`; and where
     /// to continue.
     pub fn wanted_spread(&self, after: ChunkHandle, limit: usize) -> (Option<Command>, ChunkHandle) {
-        let crowded = self.crowded_sets();
-        if crowded.is_empty() || !self.may_move() {
+        let sharing = self.sets_sharing_a_rack();
+        if sharing.is_empty() || !self.repairs.may_move() {
             return (None, after);
         }
-        let racks =
-            |stores: &[StoreId]| stores.iter().map(|m| self.rack_of(*m)).collect::<BTreeSet<_>>().len();
         let mut at = after;
-        for (handle, chunk) in self.chunks.from(ChunkHandle(after.0.saturating_add(1))).take(limit) {
+        for (handle, chunk) in self.chunks.after(after).take(limit) {
             at = handle;
-            let members = self.members_of(chunk);
-            if !crowded.contains(members) || members.len() != chunk.want as usize || self.needs_repair(handle)
+            let members = self.chunks.members(chunk.set);
+            if !sharing.contains(members) || members.len() != chunk.want as usize || self.needs_repair(handle)
             {
                 continue;
             }
@@ -92,12 +86,12 @@ impl Metadata {
                     continue;
                 };
                 others.push(target);
-                if racks(&others) > racks(members) {
+                if self.stores.rack_count(&others) > self.stores.rack_count(members) {
                     return (Some(Command::Move { handle, epoch: chunk.epoch, from }), at);
                 }
             }
         }
-        let end = self.chunks.from(ChunkHandle(at.0.saturating_add(1))).next().is_none();
+        let end = self.chunks.after(at).next().is_none();
         (None, if end { ChunkHandle(0) } else { at })
     }
 }

@@ -6,27 +6,13 @@
 use crate::chunks::index::SetAndWant;
 use crate::chunks::placement::{PlacementRequest, place_one};
 use crate::{Answer, Chunk, Metadata};
-use bincode::{Decode, Encode};
-use common::limits::{COPIES_FROM_STORE_MAX, COPIES_TO_STORE_MAX, MIN_REPLICAS, REPLICATION_MAX};
+use common::limits::{COPIES_FROM_STORE_MAX, MIN_REPLICAS, REPLICATION_MAX};
 use common::wire::chunk_master::{RepairInstruction, StoreReply};
 use common::{ChunkHandle, Code, Epoch, Refusal, StoreId};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// The state machine version from which on new replicas follow the label of the file's directory.
 const LABEL_RULES: u16 = 3;
-
-/// An attempt to add a replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Repair {
-    /// The store that makes the copy.
-    pub target: StoreId,
-    /// The number of the attempt. It is never used again.
-    pub attempt: u64,
-    /// The chunk's epoch when the attempt began. A new epoch ends the attempt.
-    pub epoch: Epoch,
-    /// When the attempt began, in the log's time.
-    pub since_ns: u64,
-}
 
 /// The position at which the search for chunks to repair continues.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -40,26 +26,11 @@ pub struct RepairCursor {
 }
 
 impl Metadata {
-    /// The attempts in progress, by chunk.
-    pub fn repairs(&self) -> impl Iterator<Item = (ChunkHandle, Repair)> {
-        self.repairs.iter().map(|(handle, repair)| (*handle, *repair))
-    }
-
-    /// The number of attempts in progress.
-    pub fn repairs_under_way(&self) -> usize {
-        self.repairs.len()
-    }
-
-    /// The attempt in progress for a chunk.
-    pub fn repair(&self, handle: ChunkHandle) -> Option<Repair> {
-        self.repairs.get(&handle).copied()
-    }
-
     /// The chunks that a store has to copy.
     pub fn repairs_for(&self, store: StoreId) -> Vec<RepairInstruction> {
-        let mine = self.repairs.iter().filter(|(_, r)| r.target == store);
+        let mine = self.repairs().filter(|(_, r)| r.target == store);
         mine.filter_map(|(handle, r)| {
-            Some(RepairInstruction { config: self.config(*handle).ok()?, attempt: r.attempt })
+            Some(RepairInstruction { config: self.config(handle).ok()?, attempt: r.attempt })
         })
         .collect()
     }
@@ -68,7 +39,7 @@ impl Metadata {
     /// down count like the others.
     pub fn needs_repair(&self, handle: ChunkHandle) -> bool {
         self.chunks.get(&handle).is_some_and(|c| {
-            let (members, staying) = (self.members_of(c).len(), self.staying(handle, c).len());
+            let (members, staying) = (self.chunks.members(c.set).len(), self.staying(handle, c).len());
             staying != c.want as usize || staying < members
         })
     }
@@ -76,9 +47,10 @@ impl Metadata {
     /// When the chunks of a set are repaired, if they have to be. Those with fewer live replicas have a lower
     /// number. Those without any come last, because nothing can be done for them until a server returns.
     fn turn_of(&self, (set, want): SetAndWant, is_dead: &dyn Fn(StoreId) -> bool) -> Option<usize> {
-        let members = &self.sets[&set];
+        let members = self.chunks.members(set);
         let live = members.iter().filter(|m| !is_dead(**m)).count();
-        let all_stay = self.draining.is_empty() || !members.iter().any(|m| self.is_drained(*m));
+        let all_stay =
+            self.stores.tables().draining.is_empty() || !members.iter().any(|m| self.stores.is_drained(*m));
         let is_whole = all_stay && live == members.len() && live == want as usize;
         (!is_whole).then_some(if live == 0 { usize::MAX } else { live })
     }
@@ -86,7 +58,7 @@ impl Metadata {
     /// Whether a chunk has missing or dead replicas, or some that have to leave.
     pub fn is_to_repair(&self, handle: ChunkHandle, is_dead: &dyn Fn(StoreId) -> bool) -> bool {
         let is_due = |chunk: &Chunk| self.turn_of((chunk.set, chunk.want), is_dead).is_some();
-        self.moving.contains_key(&handle) || self.chunks.get(&handle).is_some_and(is_due)
+        self.repairs.tables().moves.contains_key(&handle) || self.chunks.get(&handle).is_some_and(is_due)
     }
 
     /// Finds chunks with missing or dead replicas, or with some that have to leave: up to `limit` of them, in
@@ -99,18 +71,19 @@ impl Metadata {
         limit: usize,
         is_dead: &dyn Fn(StoreId) -> bool,
     ) -> (Vec<(usize, ChunkHandle)>, Option<RepairCursor>) {
-        let due = self.chunk_index.counts().filter_map(|(of, _)| Some((self.turn_of(of, is_dead)?, of)));
+        let due = self.chunks.index().counts().filter_map(|(of, _)| Some((self.turn_of(of, is_dead)?, of)));
         let mut due: Vec<(usize, SetAndWant)> = due.filter(|due| *due >= (from.turn, from.of)).collect();
         due.sort_unstable();
         // The sets of chunks that are being moved may be whole. These are few, and one of them may leave a corrupt replica,
         // so that one counts as missing.
         let with_turn = |handle: &ChunkHandle| {
-            Some((self.members_of(self.chunks.get(handle)?).len().saturating_sub(1), *handle))
+            Some((self.chunks.members(self.chunks.get(handle)?.set).len().saturating_sub(1), *handle))
         };
-        let mut found: Vec<_> = self.moving.keys().filter_map(with_turn).collect();
+        let mut found: Vec<_> = self.repairs.tables().moves.keys().filter_map(with_turn).collect();
         for (turn, of) in due {
             let is_begun = (turn, of) == (from.turn, from.of);
-            for handle in self.chunk_index.after(of, if is_begun { from.after } else { ChunkHandle::HOLE }) {
+            for handle in self.chunks.index().after(of, if is_begun { from.after } else { ChunkHandle::HOLE })
+            {
                 found.push((turn, handle));
                 if found.len() >= limit {
                     return (found, Some(RepairCursor { turn, of, after: handle }));
@@ -122,9 +95,9 @@ impl Metadata {
 
     /// The chunks of which a store is a replica.
     pub fn chunks_on(&self, store: StoreId) -> impl Iterator<Item = ChunkHandle> {
-        let sets = self.chunk_index.counts().map(|(of, _)| of);
-        let has_it = move |(set, _): &SetAndWant| self.sets[set].contains(&store);
-        sets.filter(has_it).flat_map(move |of| self.chunk_index.after(of, ChunkHandle::HOLE))
+        let sets = self.chunks.index().counts().map(|(of, _)| of);
+        let has_it = move |(set, _): &SetAndWant| self.chunks.members(*set).contains(&store);
+        sets.filter(has_it).flat_map(move |of| self.chunks.index().after(of, ChunkHandle::HOLE))
     }
 
     /// Removes a corrupt replica from its chunk, if enough others are live, and has the copy deleted at once.
@@ -139,15 +112,15 @@ impl Metadata {
             return Ok(StoreReply::Config(before));
         }
         let reply = self.reconfigure(handle, epoch, &[store], None)?;
-        self.old_copies.remove(&(handle, store));
-        self.deletions.insert((store, handle), epoch.next());
+        self.removals.forget_old_copy(handle, store);
+        self.removals.order_deletion(store, handle, epoch.next());
         Ok(reply)
     }
 
     /// The label of the chunk's file: replicas belong in racks whose names start with it. If only a snapshot
     /// still has the file, the label comes from there.
     pub(crate) fn label_of(&self, handle: ChunkHandle, chunk: &Chunk) -> &str {
-        let kept = || self.snapshots.get(&self.kept_for(handle)?)?.tree.inodes.get(&chunk.file);
+        let kept = || self.snapshots.get(&self.snapshots.kept_for(handle)?)?.tree.inodes.get(&chunk.file);
         let inode = self.tree.inodes.get(&chunk.file).or_else(kept);
         let policy = inode.and_then(|inode| self.file_policies.get(&inode.policy));
         policy.and_then(|policy| policy.label.as_deref()).unwrap_or("")
@@ -156,26 +129,26 @@ impl Metadata {
     /// The store that would get the next replica of a chunk, or why no attempt can begin now. `salt` decides
     /// between equally good stores.
     pub fn repair_target(&self, handle: ChunkHandle, epoch: Epoch, salt: u64) -> Answer<StoreId> {
-        let chunk = self.chunks.get(&handle).ok_or_else(|| Refusal::new(Code::NoSuchChunk, handle))?;
+        let chunk = self.chunks.find(handle)?;
         // Count only the replicas that stay. The others leave once enough of these are live.
         let mut staying = self.staying(handle, chunk);
-        let members = self.members_of(chunk);
+        let members = self.chunks.members(chunk.set);
         if self.is_frozen(chunk) {
-            staying.retain(|m| self.is_up(*m));
+            staying.retain(|m| self.stores.is_up(*m));
         }
         let room = members.len() < REPLICATION_MAX as usize;
         let due = chunk.epoch == epoch && staying.len() < chunk.want as usize && room;
-        if !due || self.repairs.contains_key(&handle) {
+        if !due || self.repair(handle).is_some() {
             return Err(Refusal::new(Code::RepairVoid, handle));
         }
         let has_same_source =
-            |h: &&ChunkHandle| self.chunks.get(h).is_some_and(|c| c.primary == chunk.primary);
-        if self.repairs.keys().filter(has_same_source).count() >= COPIES_FROM_STORE_MAX {
+            |(h, _): &(ChunkHandle, _)| self.chunks.get(h).is_some_and(|c| c.primary == chunk.primary);
+        if self.repairs().filter(has_same_source).count() >= COPIES_FROM_STORE_MAX {
             return Err(Refusal::new(Code::Busy, handle));
         }
         let label = if self.rules >= LABEL_RULES { self.label_of(handle, chunk) } else { "" };
-        let old_copies: Vec<StoreId> = self.old_copies_of(handle);
-        let busy = self.busy_targets();
+        let old_copies: Vec<StoreId> = self.removals.old_copies_of(handle);
+        let busy = self.repairs.busy_targets();
         let place = |label, busy: &BTreeSet<StoreId>| {
             let wish = PlacementRequest { replicas: 1, chunk_bytes: chunk.length, label, near: "", salt };
             place_one(self, &wish, members, &staying, &old_copies, busy)
@@ -185,9 +158,8 @@ impl Metadata {
         let label = if place(label, &BTreeSet::new()).is_none() { "" } else { label };
         let target = place(label, &busy);
         // An old copy that is to be deleted cannot be the start of a new one. Wait until it is gone.
-        let ordered = |t: StoreId| {
-            self.unconfirmed_removals.contains_key(&(t, handle)) || self.deletions.contains_key(&(t, handle))
-        };
+        let ordered =
+            |t| self.removals.is_unconfirmed(t, handle) || self.removals.deletion(t, handle).is_some();
         match target {
             Some(target) if busy.contains(&target) || ordered(target) => {
                 Err(Refusal::new(Code::Busy, target))
@@ -205,15 +177,6 @@ impl Metadata {
         }
     }
 
-    /// Stores that already make as many copies as they can at a time (`COPIES_TO_STORE_MAX`).
-    fn busy_targets(&self) -> BTreeSet<StoreId> {
-        let mut count = BTreeMap::<StoreId, usize>::new();
-        for repair in self.repairs.values() {
-            *count.entry(repair.target).or_default() += 1;
-        }
-        count.into_iter().filter(|(_, n)| *n >= COPIES_TO_STORE_MAX).map(|(store, _)| store).collect()
-    }
-
     /// Begins an attempt to add a replica.
     pub(crate) fn begin_repair(
         &mut self,
@@ -222,23 +185,9 @@ impl Metadata {
         salt: u64,
     ) -> Answer<StoreReply> {
         let target = self.repair_target(handle, epoch, salt)?;
-        let attempt = self.next_attempt;
-        self.next_attempt += 1;
-        self.old_copies.insert((handle, target), ());
-        self.repairs.insert(handle, Repair { target, attempt, epoch, since_ns: self.clock_ns });
-        let mut store = self.stores[&target].clone();
-        store.placed(self.clock_ns);
-        self.stores.insert(target, store);
-        Ok(StoreReply::Done)
-    }
-
-    /// Ends an attempt that has failed.
-    pub(crate) fn end_repair(&mut self, handle: ChunkHandle, attempt: u64) -> Answer<StoreReply> {
-        if self.repairs.get(&handle).is_some_and(|r| r.attempt == attempt) {
-            self.repairs.remove(&handle);
-            // If the attempt was part of a move, that ends as well. Another one may follow later.
-            self.moving.remove(&handle);
-        }
+        self.removals.add_old_copy(handle, target);
+        self.repairs.begin(handle, target, epoch, self.clock_ns);
+        self.stores.on_placed(target, self.clock_ns);
         Ok(StoreReply::Done)
     }
 
@@ -252,28 +201,24 @@ impl Metadata {
         replica: StoreId,
         attempt: u64,
     ) -> Answer<StoreReply> {
-        let chunk = self.chunks.get(&handle).ok_or_else(|| Refusal::new(Code::NoSuchChunk, handle))?;
+        let chunk = self.chunks.find(handle)?;
         if chunk.epoch != epoch {
             return Ok(StoreReply::Config(self.config(handle)?));
         }
         let mut chunk = chunk.clone();
-        let mut members = self.members_of(&chunk).to_vec();
-        let known = self.repairs.get(&handle).filter(|r| r.attempt == attempt).copied();
-        let good = known.is_some_and(|r| r.target == replica)
-            && self.is_up(replica)
+        let mut members = self.chunks.members(chunk.set).to_vec();
+        let good = self.repairs.end(handle, attempt).is_some_and(|r| r.target == replica)
+            && self.stores.is_up(replica)
             && !members.contains(&replica)
-            && !self.unconfirmed_removals.contains_key(&(replica, handle));
-        if known.is_some() {
-            self.repairs.remove(&handle);
-        }
+            && !self.removals.is_unconfirmed(replica, handle);
         if !good {
             return Err(Refusal::new(Code::RepairVoid, handle));
         }
         members.push(replica);
         chunk.epoch = epoch.next();
-        chunk.set = self.intern(members);
-        self.put_chunk(handle, chunk);
-        self.old_copies.remove(&(handle, replica));
+        chunk.set = self.chunks.intern(members);
+        self.chunks.put(handle, chunk);
+        self.removals.forget_old_copy(handle, replica);
         self.discard_old_copies(handle);
         Ok(StoreReply::Config(self.config(handle)?))
     }
@@ -282,20 +227,14 @@ impl Metadata {
     pub(crate) fn discard_old_copies(&mut self, handle: ChunkHandle) {
         let chunk = &self.chunks[&handle];
         let epoch = chunk.epoch;
-        if self.members_of(chunk).len() < chunk.want as usize {
+        if self.chunks.members(chunk.set).len() < chunk.want as usize {
             return;
         }
-        for store in self.old_copies_of(handle) {
-            self.old_copies.remove(&(handle, store));
+        for store in self.removals.old_copies_of(handle) {
+            self.removals.forget_old_copy(handle, store);
             if !self.is_declared_lost(store) {
-                self.deletions.insert((store, handle), epoch);
+                self.removals.order_deletion(store, handle, epoch);
             }
         }
-    }
-
-    /// Stores that may have an old copy of a chunk, but are not its replicas.
-    pub fn old_copies_of(&self, handle: ChunkHandle) -> Vec<StoreId> {
-        let range = (handle, StoreId(0))..=(handle, StoreId(u32::MAX));
-        self.old_copies.range(range).map(|((_, store), ())| *store).collect()
     }
 }

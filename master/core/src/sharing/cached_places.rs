@@ -122,7 +122,7 @@ impl Places<'_> {
         if old == new || !self.tree.is_directory(moved) {
             return;
         }
-        let above = |at: FileId| std::iter::once(at).chain(self.tree.above(at));
+        let above = |at: FileId| self.tree.upwards(at);
         let stays: Vec<FileId> = above(new).collect();
         let left: Vec<FileId> = above(old).filter(|at| !stays.contains(at)).collect();
         let place = |directory| CachedPlace { directory, name: None, inode: None, kind: PlaceKind::Left };

@@ -68,12 +68,6 @@ impl Metadata {
         self.recent_changes.changes.back().is_some_and(|last| last.at_ns == self.clock_ns)
     }
 
-    /// What other clients have changed after a log time, but at most `CHANGES_KEPT_MS` ago. `files` is `None`
-    /// if there are too many, or not all of them are remembered.
-    pub fn changed_by_others(&self, client: ClientId, since_ns: u64) -> ChangedFiles {
-        self.changes_for(None, client, since_ns)
-    }
-
     /// The inodes that clients have changed after a log time, without those that were new. `None` if there are too many, or
     /// not all of them are remembered.
     pub(crate) fn inodes_changed_since(&self, since_ns: u64) -> Option<Vec<FileId>> {
@@ -86,8 +80,9 @@ impl Metadata {
         is_known.then(|| files.into_iter().collect())
     }
 
-    /// The same, with only what a limited client may see. What was deleted for good is left out: nobody can say
-    /// any more where it was.
+    /// What other clients have changed after a log time, but at most `CHANGES_KEPT_MS` ago. `files` is `None` if there
+    /// are too many, or not all are remembered. A limited client hears nothing of what was deleted for good: nobody can
+    /// say any more where it was.
     pub(crate) fn changes_for(&self, by: Option<&Limits>, client: ClientId, since_ns: u64) -> ChangedFiles {
         let recent = &self.recent_changes;
         let since_ns = since_ns.max(self.clock_ns.saturating_sub(CHANGES_KEPT_MS * 1_000_000));
@@ -131,21 +126,21 @@ mod tests {
     fn clients_learn_which_known_inodes_others_have_changed() {
         let mut state = Metadata::new();
         apply(&mut state, 1, 1, 1, mkdir("/a"));
-        let first = state.changed_by_others(ClientId(2), 0);
+        let first = state.changes_for(None, ClientId(2), 0);
         assert_eq!(first.files, Some(vec![(FileId::ROOT, false)]), "new inodes are in no cache");
         assert_eq!(
-            state.changed_by_others(ClientId(1), 0).files,
+            state.changes_for(None, ClientId(1), 0).files,
             Some(vec![]),
             "a client's own changes are left out"
         );
-        assert_eq!(state.changed_by_others(ClientId(2), first.until_ns).files, Some(vec![]));
+        assert_eq!(state.changes_for(None, ClientId(2), first.until_ns).files, Some(vec![]));
         let a = state.stat(b"/a").unwrap().file;
         apply(&mut state, 1, 2, 2, chmod("/a"));
-        let second = state.changed_by_others(ClientId(2), first.until_ns);
+        let second = state.changes_for(None, ClientId(2), first.until_ns);
         assert_eq!(second.files, Some(vec![(a, false)]));
         let unlink = Mutation::Unlink { path: "/a".into(), recursive: false, only: ExpectedKind::Anything };
         apply(&mut state, 1, 3, 3, unlink);
-        let third = state.changed_by_others(ClientId(2), second.until_ns);
+        let third = state.changes_for(None, ClientId(2), second.until_ns);
         assert_eq!(third.files, Some(vec![(FileId::ROOT, false), (a, true)]));
     }
 
@@ -155,7 +150,7 @@ mod tests {
         apply(&mut state, 1, 1, 1, mkdir("/a"));
         apply(&mut state, 3, 1, 2 + CHANGES_KEPT_MS, mkdir("/a/b"));
         let a = state.stat(b"/a").unwrap().file;
-        assert_eq!(state.changed_by_others(ClientId(2), 0).files, Some(vec![(a, false)]));
+        assert_eq!(state.changes_for(None, ClientId(2), 0).files, Some(vec![(a, false)]));
     }
 
     #[test]
@@ -166,10 +161,10 @@ mod tests {
         recent.push(Change { at_ns: 8, ..change(7) });
         assert_eq!(recent.changes.len(), 1, "equal changes are merged");
         let mut state = Metadata { recent_changes: recent, clock_ns: 9, ..Metadata::new() };
-        assert_eq!(state.changed_by_others(ClientId(2), 4).files, None);
-        assert_eq!(state.changed_by_others(ClientId(2), 5).files, Some(vec![(FileId(1), false)]));
+        assert_eq!(state.changes_for(None, ClientId(2), 4).files, None);
+        assert_eq!(state.changes_for(None, ClientId(2), 5).files, Some(vec![(FileId(1), false)]));
         (0..=CHANGES_MAX as u64).for_each(|n| state.recent_changes.push(change(10 + n)));
         assert_eq!(state.recent_changes.changes.len(), CHANGES_MAX);
-        assert_eq!(state.changed_by_others(ClientId(2), 9).files, None);
+        assert_eq!(state.changes_for(None, ClientId(2), 9).files, None);
     }
 }

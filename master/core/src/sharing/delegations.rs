@@ -6,14 +6,15 @@
 //! - A batch is carried out as a whole or not at all, and only once: each holder numbers its batches.
 //! - The masters never have a reason to refuse a change of a holder, because nobody else can change the directory.
 //!   Where quotas, snapshots or the sticky bit could be such a reason, nothing is delegated, nor where new inodes
-//!   can inherit access control lists, nor while disks are almost full (`crowd`).
+//!   can inherit access control lists, nor while disks are almost full (`Stores::excess_bytes`).
 
 mod batch;
 mod conflicts;
 #[cfg(test)]
 mod tests;
 
-use crate::{Answer, Limits, LogCommand, Metadata};
+use crate::tree::Tree;
+use crate::{Answer, Asker, Limits, LogCommand, Metadata, require_rules};
 use bincode::{Decode, Encode};
 use common::limits::NAME_BYTES_MAX;
 use common::wire::client_master::MasterReply;
@@ -108,6 +109,98 @@ impl Delegations {
     pub(crate) fn restore_contended(&mut self, list: Vec<(FileId, u64)>) {
         self.contended.extend(list);
     }
+
+    fn begin(&mut self, holder: ClientId, client: ClientId, name: &str) -> Answer<MasterReply> {
+        if name.len() > NAME_BYTES_MAX {
+            return Err(Refusal::new(Code::BadArgument, "name: at most 255 bytes"));
+        }
+        if self.holders.contains_key(&holder) {
+            return Err(Refusal::new(Code::Exists, format!("holder {holder} of directories")));
+        }
+        if self.holders.len() >= HOLDERS_MAX {
+            return Err(Refusal::new(
+                Code::TooManyLocks,
+                format!("{HOLDERS_MAX} clients delay their changes"),
+            ));
+        }
+        let known = DelegationHolder { name: name.into(), client, batch: 0, numbers: vec![], directories: 0 };
+        self.holders.insert(holder, known);
+        Ok(MasterReply::Done)
+    }
+
+    /// `recalled_ns` is the log time if another client needs them.
+    fn give_back(
+        &mut self,
+        holder: ClientId,
+        directories: &[FileId],
+        recalled_ns: Option<u64>,
+    ) -> Answer<MasterReply> {
+        if directories.len() > RETURNED_MAX {
+            return Err(Refusal::new(Code::BadArgument, format!("at most {RETURNED_MAX} directories")));
+        }
+        for directory in directories {
+            if self.directories.get(directory) != Some(&holder) {
+                continue;
+            }
+            self.take(*directory);
+            if let Some(clock_ns) = recalled_ns {
+                if self.contended.len() >= CONTENDED_MAX {
+                    // Directories that clients take turns with will be noticed again.
+                    self.contended = OrdMap::new();
+                }
+                self.contended.insert(*directory, clock_ns);
+            }
+        }
+        Ok(MasterReply::Done)
+    }
+
+    /// Removes a client and its delegations: it has ended, or was silent for too long.
+    pub(crate) fn end(&mut self, holder: ClientId) {
+        for directory in self.held_by(holder) {
+            self.take(directory);
+        }
+        self.holders.remove(&holder);
+    }
+
+    pub(crate) fn check(&self, tree: &Tree) {
+        let Delegations { holders, directories, held, .. } = self;
+        for (directory, holder) in directories {
+            assert!(held.contains_key(&(*holder, *directory)), "{directory} is missing in `held`");
+            assert!(
+                tree.inodes.contains_key(directory) && tree.is_directory(*directory),
+                "{directory} is delegated, but no directory"
+            );
+        }
+        assert_eq!(held.len(), directories.len(), "`held` has delegations that do not exist");
+        for (holder, known) in holders {
+            let count = self.held_by(*holder).len();
+            assert_eq!(count, known.directories as usize, "{holder}: wrong number of delegations");
+        }
+    }
+
+    /// Uses a reserved number. It and those below it cannot be used again.
+    fn take_number(&mut self, holder: ClientId, inode: FileId) -> Answer<()> {
+        let numbers = &mut self.holders.get_mut(&holder).expect("the caller found it").numbers;
+        numbers.retain(|(_, end)| inode.0 < *end);
+        match numbers.first_mut() {
+            Some((next, end)) if *next <= inode.0 => {
+                *next = inode.0 + 1;
+                if next == end {
+                    numbers.remove(0);
+                }
+                Ok(())
+            }
+            _ => Err(Refusal::new(Code::NoSuchFileId, format!("{inode} is not reserved"))),
+        }
+    }
+
+    fn has_delegation_of(&self, by: Asker, holder: ClientId) -> bool {
+        match by {
+            Asker::Other => false,
+            Asker::Holder(id) => id == holder,
+            Asker::Client(id) => self.holders.get(&holder).is_some_and(|known| known.client == id),
+        }
+    }
 }
 
 fn ended<T>(holder: ClientId) -> Answer<T> {
@@ -146,9 +239,7 @@ impl Metadata {
         request: &DelegationRequest,
         by: Option<&Limits>,
     ) -> Answer<MasterReply> {
-        if self.rules < DELEGATION_RULES {
-            return Err(Refusal::new(Code::UnknownVersion, "not all masters know it yet"));
-        }
+        require_rules(self.rules, DELEGATION_RULES, "it")?;
         if let Some(by) = by {
             let why = format!("{} is limited to a directory, so it cannot delay its changes", by.client);
             return Err(Refusal::new(Code::NoRight, why));
@@ -161,38 +252,20 @@ impl Metadata {
             (_, None) => return ended(holder),
         }
         match request {
-            DelegationRequest::Begin { name, .. } => self.begin_delegations(holder, client, name),
+            DelegationRequest::Begin { name, .. } => self.delegations.begin(holder, client, name),
             DelegationRequest::Delegate { directory, .. } => self.delegate(holder, *directory),
             DelegationRequest::Reserve { numbers, files, like, near, .. } => {
                 self.reserve(holder, (*numbers, *files), *like, (near, entry.salt), entry.wall_ns)
             }
             DelegationRequest::Batch { number, changes, .. } => self.batch(holder, *number, changes),
             DelegationRequest::Return { directories, recalled, .. } => {
-                self.return_delegations(holder, directories, *recalled)
+                self.delegations.give_back(holder, directories, recalled.then_some(self.clock_ns))
             }
             DelegationRequest::End { .. } => {
-                self.end_delegations(holder);
+                self.delegations.end(holder);
                 Ok(MasterReply::Done)
             }
         }
-    }
-
-    fn begin_delegations(&mut self, holder: ClientId, client: ClientId, name: &str) -> Answer<MasterReply> {
-        if name.len() > NAME_BYTES_MAX {
-            return Err(Refusal::new(Code::BadArgument, "name: at most 255 bytes"));
-        }
-        if self.is_delegation_holder(holder) {
-            return Err(Refusal::new(Code::Exists, format!("holder {holder} of directories")));
-        }
-        if self.delegations.holders.len() >= HOLDERS_MAX {
-            return Err(Refusal::new(
-                Code::TooManyLocks,
-                format!("{HOLDERS_MAX} clients delay their changes"),
-            ));
-        }
-        let known = DelegationHolder { name: name.into(), client, batch: 0, numbers: vec![], directories: 0 };
-        self.delegations.holders.insert(holder, known);
-        Ok(MasterReply::Done)
     }
 
     fn delegate(&mut self, holder: ClientId, directory: FileId) -> Answer<MasterReply> {
@@ -212,15 +285,13 @@ impl Metadata {
                 if contended.is_some_and(|at| self.clock_ns < at.saturating_add(CONTENDED_NS)) {
                     return Err(Refusal::new(Code::Locked, directory));
                 }
-                let has_quota = std::iter::once(directory)
-                    .chain(self.tree.above(directory))
-                    .any(|at| self.quotas.contains_key(&at));
+                let has_quota = self.tree.upwards(directory).any(|at| self.quotas.contains_key(&at));
                 let known = &self.delegations.holders[&holder];
                 if attr.mode & STICKY != 0
                     || attr.device != 0
                     || attr.count > DELEGATED_ENTRIES_MAX
                     || has_quota
-                    || self.crowd() > 0
+                    || self.stores.excess_bytes() > 0
                     || self.refuse_with_snapshots(directory, &path).is_err()
                     || known.directories >= DIRECTORIES_MAX
                 {
@@ -270,54 +341,5 @@ impl Metadata {
             known.numbers.push((from, self.next_file));
         }
         Ok(delegated(DelegationReply::Reserved { first: FileId(from), files: made, chunk_bytes }))
-    }
-
-    fn return_delegations(
-        &mut self,
-        holder: ClientId,
-        directories: &[FileId],
-        recalled: bool,
-    ) -> Answer<MasterReply> {
-        if directories.len() > RETURNED_MAX {
-            return Err(Refusal::new(Code::BadArgument, format!("at most {RETURNED_MAX} directories")));
-        }
-        for directory in directories {
-            if self.delegated_to(*directory) != Some(holder) {
-                continue;
-            }
-            self.delegations.take(*directory);
-            if recalled {
-                if self.delegations.contended.len() >= CONTENDED_MAX {
-                    // Directories that clients take turns with will be noticed again.
-                    self.delegations.contended = OrdMap::new();
-                }
-                self.delegations.contended.insert(*directory, self.clock_ns);
-            }
-        }
-        Ok(MasterReply::Done)
-    }
-
-    /// Removes a client and its delegations: it has ended, or was silent for too long.
-    pub(crate) fn end_delegations(&mut self, holder: ClientId) {
-        for directory in self.delegations.held_by(holder) {
-            self.delegations.take(directory);
-        }
-        self.delegations.holders.remove(&holder);
-    }
-
-    pub(crate) fn check_delegations(&self) {
-        let Delegations { holders, directories, held, .. } = &self.delegations;
-        for (directory, holder) in directories {
-            assert!(held.contains_key(&(*holder, *directory)), "{directory} is missing in `held`");
-            assert!(
-                self.tree.inodes.contains_key(directory) && self.tree.is_directory(*directory),
-                "{directory} is delegated, but no directory"
-            );
-        }
-        assert_eq!(held.len(), directories.len(), "`held` has delegations that do not exist");
-        for (holder, known) in holders {
-            let count = self.delegations.held_by(*holder).len();
-            assert_eq!(count, known.directories as usize, "{holder}: wrong number of delegations");
-        }
     }
 }

@@ -3,11 +3,13 @@
 //! of which nobody else has claimed anything gets the whole file, so that its further locks need no master.
 //! When another client needs a part, the first one returns what it does not use.
 
-use crate::{Answer, Metadata};
+use crate::Answer;
+use crate::tree::Tree;
 use bincode::{Decode, Encode};
 use common::limits::{CLAIM_RANGES_MAX, HOLDER_CLAIMS_MAX, HOLDERS_MAX};
 use common::wire::client_master::{LockItem, MasterReply};
 use common::{ClientId, Code, LockRange, LockRanges, Lockable, Refusal};
+use imbl::OrdMap;
 use std::ops::Bound;
 
 /// After a client had to return a part of a file, nobody gets the whole file for this long by the log's time.
@@ -28,7 +30,7 @@ pub struct Holder {
 }
 
 /// What one client has claimed of a file.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Claim {
     /// The claimed ranges; never empty.
     pub(crate) ranges: LockRanges,
@@ -51,9 +53,34 @@ fn no_holder(holder: ClientId) -> Refusal {
     Refusal::new(Code::ClientEnded, format!("holder {holder} of locks"))
 }
 
-impl Metadata {
+/// What an image contains of the locks.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LockTables {
+    pub holders: OrdMap<ClientId, Holder>,
+    pub claims: OrdMap<(Lockable, ClientId), Claim>,
+    /// Log time at which a client last had to return a claim.
+    pub contended: OrdMap<Lockable, u64>,
+}
+
+/// All claims, and the clients that may have some.
+#[derive(Clone, Debug, Default)]
+pub struct Locks {
+    tables: LockTables,
+    /// The claims by client.
+    claimed: OrdMap<(ClientId, Lockable), ()>,
+}
+
+impl Locks {
+    pub(crate) fn restore(tables: LockTables) -> Locks {
+        Locks { claimed: tables.claims.keys().map(|(of, holder)| ((*holder, *of), ())).collect(), tables }
+    }
+
+    pub(crate) fn tables(&self) -> &LockTables {
+        &self.tables
+    }
+
     /// The first claim of another client that conflicts with this range.
-    pub fn lock_conflict(&self, of: Lockable, holder: ClientId, range: &LockRange) -> Option<LockConflict> {
+    pub fn conflict(&self, of: Lockable, holder: ClientId, range: &LockRange) -> Option<LockConflict> {
         let others = self.claims_of(of).filter(|(other, _)| *other != holder);
         let mut conflicts = others.filter_map(|(holder, claim)| {
             let range = claim.ranges.conflict(range)?;
@@ -64,12 +91,12 @@ impl Metadata {
 
     /// Whether a client may have claims.
     pub fn is_holder(&self, holder: ClientId) -> bool {
-        self.holders.contains_key(&holder)
+        self.tables.holders.contains_key(&holder)
     }
 
     /// All clients that may have claims.
     pub fn holders(&self) -> impl Iterator<Item = ClientId> + '_ {
-        self.holders.keys().copied()
+        self.tables.holders.keys().copied()
     }
 
     /// The files of which a client has claimed something.
@@ -79,19 +106,19 @@ impl Metadata {
 
     fn claims_of(&self, of: Lockable) -> impl Iterator<Item = (ClientId, &Claim)> {
         let range = (of, ClientId(0))..=(of, ClientId(u128::MAX));
-        self.claims.range(range).map(|((_, holder), claim)| (*holder, claim))
+        self.tables.claims.range(range).map(|((_, holder), claim)| (*holder, claim))
     }
 
     /// A page of all claims.
-    pub fn list_locks(&self, after: Option<(Lockable, ClientId)>, limit: u32) -> MasterReply {
+    pub(crate) fn list(&self, tree: &Tree, after: Option<(Lockable, ClientId)>, limit: u32) -> MasterReply {
         let limit = limit.clamp(1, LOCKS_PAGE_MAX) as usize;
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let claims = self.claims.range((from, Bound::Unbounded));
+        let claims = self.tables.claims.range((from, Bound::Unbounded));
         let item = |((of, holder), claim): (&(Lockable, ClientId), &Claim)| LockItem {
             of: *of,
-            path: self.tree.path_of(of.file),
+            path: tree.path_of(of.file),
             holder: *holder,
-            name: self.holders.get(holder).map_or(String::new(), |h| h.name.clone()),
+            name: self.tables.holders.get(holder).map_or(String::new(), |h| h.name.clone()),
             ranges: claim.ranges.clone(),
             wide: claim.wide,
         };
@@ -102,36 +129,43 @@ impl Metadata {
         let items = crate::page(claims.map(item), limit, bytes);
         let last = items.last().map(|item| (item.of, item.holder));
         let more = last.is_some_and(|last| {
-            self.claims.range((Bound::Excluded(last), Bound::Unbounded)).next().is_some()
+            self.tables.claims.range((Bound::Excluded(last), Bound::Unbounded)).next().is_some()
         });
         MasterReply::Locks { items, more }
     }
 
-    pub(crate) fn begin_locks(&mut self, holder: ClientId, name: &str) -> Answer<MasterReply> {
-        if self.holders.contains_key(&holder) {
+    pub(crate) fn begin(&mut self, holder: ClientId, name: &str) -> Answer<MasterReply> {
+        if self.tables.holders.contains_key(&holder) {
             return Err(Refusal::new(Code::Exists, format!("holder {holder} of locks")));
         }
-        if self.holders.len() >= HOLDERS_MAX {
+        if self.tables.holders.len() >= HOLDERS_MAX {
             return Err(Refusal::new(Code::TooManyLocks, format!("{HOLDERS_MAX} hold some")));
         }
-        self.holders.insert(holder, Holder { name: name.to_owned(), claims: 0 });
+        self.tables.holders.insert(holder, Holder { name: name.to_owned(), claims: 0 });
         Ok(MasterReply::Done)
     }
 
-    pub(crate) fn claim(&mut self, holder: ClientId, of: Lockable, range: LockRange) -> Answer<MasterReply> {
-        let Some(Holder { claims, .. }) = self.holders.get(&holder) else { return Err(no_holder(holder)) };
-        if let Some(other) = self.lock_conflict(of, holder, &range) {
+    pub(crate) fn claim(
+        &mut self,
+        holder: ClientId,
+        of: Lockable,
+        range: LockRange,
+        clock_ns: u64,
+    ) -> Answer<MasterReply> {
+        let Some(Holder { claims, .. }) = self.tables.holders.get(&holder) else {
+            return Err(no_holder(holder));
+        };
+        if let Some(other) = self.conflict(of, holder, &range) {
             return Err(Code::from(other).into());
         }
         let alone = self.claims_of(of).all(|(other, _)| other == holder);
         let contended =
-            self.contended.get(&of).is_some_and(|since| self.clock_ns < since.saturating_add(CONTENDED_NS));
-        let before = self.claims.get(&(of, holder)).cloned();
+            self.tables.contended.get(&of).is_some_and(|since| clock_ns < since.saturating_add(CONTENDED_NS));
+        let before = self.tables.claims.get(&(of, holder)).cloned();
         if before.is_none() && *claims >= HOLDER_CLAIMS_MAX {
             return Err(Refusal::new(Code::TooManyLocks, format!("in {HOLDER_CLAIMS_MAX} files")));
         }
-        let mut claim =
-            before.clone().unwrap_or_else(|| Claim { ranges: LockRanges::default(), wide: false });
+        let mut claim = before.unwrap_or_default();
         if alone && !contended {
             claim = Claim { ranges: [LockRange::ALL].into_iter().collect(), wide: true };
         } else {
@@ -145,51 +179,52 @@ impl Metadata {
         Ok(reply)
     }
 
+    /// Returns all of a claim but `keep`. `recalled_ns` is the log time if another client needs it.
     pub(crate) fn unclaim(
         &mut self,
         holder: ClientId,
         of: Lockable,
         keep: &LockRanges,
-        recalled: bool,
+        recalled_ns: Option<u64>,
     ) -> Answer<MasterReply> {
-        if !self.holders.contains_key(&holder) {
+        if !self.tables.holders.contains_key(&holder) {
             return Err(no_holder(holder));
         }
         let none = LockRanges::default();
-        let claimed = self.claims.get(&(of, holder)).map_or(&none, |claim| &claim.ranges);
+        let claimed = self.tables.claims.get(&(of, holder)).map_or(&none, |claim| &claim.ranges);
         if !claimed.cover(keep) {
             return Err(Refusal::new(Code::BadArgument, "it keeps what it has not claimed"));
         }
         let kept = (!keep.is_empty()).then(|| Claim { ranges: keep.clone(), wide: false });
         self.put_claim(of, holder, kept);
-        if recalled {
-            if self.contended.len() >= CONTENDED_MAX {
+        if let Some(clock_ns) = recalled_ns {
+            if self.tables.contended.len() >= CONTENDED_MAX {
                 // Files that clients take turns with will be noticed again.
-                self.contended.clear();
+                self.tables.contended.clear();
             }
-            self.contended.insert(of, self.clock_ns);
+            self.tables.contended.insert(of, clock_ns);
         }
         Ok(MasterReply::Done)
     }
 
     /// Removes a client and its claims: it has ended, or was silent for too long.
-    pub(crate) fn end_locks(&mut self, holder: ClientId) {
+    pub(crate) fn end(&mut self, holder: ClientId) {
         for of in self.claimed_by(holder) {
             self.put_claim(of, holder, None);
         }
-        self.holders.remove(&holder);
+        self.tables.holders.remove(&holder);
     }
 
     fn put_claim(&mut self, of: Lockable, holder: ClientId, claim: Option<Claim>) {
         let is_there = claim.is_some();
         let before = match claim {
-            Some(claim) => self.claims.insert((of, holder), claim),
-            None => self.claims.remove(&(of, holder)),
+            Some(claim) => self.tables.claims.insert((of, holder), claim),
+            None => self.tables.claims.remove(&(of, holder)),
         };
         if before.is_some() == is_there {
             return;
         }
-        let of_holder = self.holders.get_mut(&holder).expect("only registered clients have claims");
+        let of_holder = self.tables.holders.get_mut(&holder).expect("only registered clients have claims");
         if is_there {
             of_holder.claims += 1;
             self.claimed.insert((holder, of), ());
@@ -199,13 +234,8 @@ impl Metadata {
         }
     }
 
-    pub(crate) fn restore_claims(&mut self, list: Vec<((Lockable, ClientId), Claim)>) {
-        self.claimed.extend(list.iter().map(|((of, holder), _)| ((*holder, *of), ())));
-        self.claims.extend(list);
-    }
-
-    pub(crate) fn check_locks(&self) {
-        for ((of, holder), claim) in &self.claims {
+    pub(crate) fn check(&self) {
+        for ((of, holder), claim) in &self.tables.claims {
             assert!(claim.ranges.is_sound() && !claim.ranges.is_empty(), "{of:?}: {:?}", claim.ranges);
             assert!(
                 self.claimed.contains_key(&(*holder, *of)),
@@ -216,8 +246,8 @@ impl Metadata {
                 assert_eq!(conflict, None, "{of:?} is claimed by {holder} and {other}");
             }
         }
-        assert_eq!(self.claims.len(), self.claimed.len(), "`claimed` has claims that do not exist");
-        for (holder, Holder { claims, .. }) in &self.holders {
+        assert_eq!(self.tables.claims.len(), self.claimed.len(), "`claimed` has claims that do not exist");
+        for (holder, Holder { claims, .. }) in &self.tables.holders {
             assert_eq!(self.claimed_by(*holder).len(), *claims as usize, "{holder}: wrong number of claims");
         }
     }

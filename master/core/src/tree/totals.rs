@@ -60,7 +60,7 @@ impl Tree {
         if minus == plus {
             return;
         }
-        let all: Vec<FileId> = std::iter::once(directory).chain(self.above(directory)).collect();
+        let all: Vec<FileId> = self.upwards(directory).collect();
         for id in all {
             let before = self.totals_of(id);
             let now = Totals {

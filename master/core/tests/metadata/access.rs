@@ -93,7 +93,7 @@ fn an_open_cluster_stays_as_it_was() {
     let token = AccessCommand::MakeToken { hash: [1; 32], masters: true };
     assert_eq!(code(&tell(&mut d, token)), Some(Code::Unexpected), "nothing but a founding closes it");
     for need in [Need::Certificate, Need::Read, Need::Write, Need::Admin, Need::Server] {
-        assert_eq!(d.state.permits(&PeerIdentity::Open, need, 0), Ok(()));
+        assert_eq!(d.state.access().permits(&PeerIdentity::Open, need, 0), Ok(()));
     }
     // `StoreDetails`, the last part that earlier builds know, has this number.
     assert!(image(&d.state).iter().all(|part| part[0] <= LAST_RELEASED_PART));
@@ -117,7 +117,7 @@ fn entries_can_be_repeated_and_survive_an_image() {
         assert_eq!(admitted(&tell(&mut d, command.clone())), who);
         d.state = d.reread();
         assert_eq!(admitted(&tell(&mut d, command)), who, "the answer was lost");
-        assert_eq!(d.state.recognizes(&member(who, 50 + n as u8), 0), Ok(()));
+        assert_eq!(d.state.access().recognizes(&member(who, 50 + n as u8), 0), Ok(()));
         assert_eq!(tell(&mut d, AccessCommand::Remove { who }), MasterReply::Done);
         assert_eq!(tell(&mut d, AccessCommand::Remove { who }), MasterReply::Done);
         d.state = d.reread();
@@ -199,11 +199,11 @@ fn callers_may_do_what_their_certificate_allows_and_nothing_else() {
     ];
     for (name, caller, may) in callers {
         for need in all {
-            let permitted = d.state.permits(&caller, need, now);
+            let permitted = d.state.access().permits(&caller, need, now);
             assert_eq!(permitted.is_ok(), may.contains(&need), "{name}, {need:?}: {permitted:?}");
         }
     }
-    assert!(d.state.permits(&member(brief, 44), Read, later).is_err(), "its time is over");
+    assert!(d.state.access().permits(&member(brief, 44), Read, later).is_err(), "its time is over");
 
     // A master whose state is old refuses only what it knows to be wrong.
     assert!(!d.state.is_removed(&member(Principal::Master(9), 19)), "it may have joined since");
@@ -212,7 +212,7 @@ fn callers_may_do_what_their_certificate_allows_and_nothing_else() {
 
     let mut new = Driver::new();
     new.apply(Command::Rules { number: ACCESS_RULES });
-    let refused = new.state.permits(&member(Principal::Server(CS1), 21), Server, 0).unwrap_err();
+    let refused = new.state.access().permits(&member(Principal::Server(CS1), 21), Server, 0).unwrap_err();
     assert_eq!(refused.code, Code::Unavailable, "the first leader is about to log the authority");
 }
 
@@ -328,7 +328,8 @@ fn a_store_passes_to_another_chunkserver_only_while_it_has_no_lease() {
     assert_eq!(d.state.store(store).unwrap().server, CS1);
     d.mutate(Mutation::Drain { server: CS1, on: true });
     d.mutate(Mutation::Maintain { server: CS1, ms: 1000 });
-    let announced = |d: &Driver| (d.state.draining().count(), d.state.maintained(d.state.clock_ns()).count());
+    let announced =
+        |d: &Driver| (d.state.draining().count(), d.state.stores().maintained(d.state.clock_ns()).count());
     assert_eq!(announced(&d), (1, 1));
     assert_eq!(tell(&mut d, hand_over(CS1, CS2)), MasterReply::Done);
     assert_eq!(d.state.store(store).unwrap().server, CS2);
@@ -379,7 +380,7 @@ fn a_join_token_admits_servers_for_an_hour_and_masters_up_to_the_third() {
     assert_eq!(code(&tell(&mut d, admit(7, server(), Some(servers)))), Some(Code::NoRight), "it is too old");
     let may_join = |n, token| {
         let applicant = Applicant { key: key(n), role: server(), name: String::new() };
-        d.state.may_join(&token, &applicant, u64::MAX).is_ok()
+        d.state.access().may_join(&token, &applicant, u64::MAX).is_ok()
     };
     assert!(
         may_join(8, servers) && !may_join(7, servers),
@@ -404,7 +405,7 @@ fn after_a_recovery_removed_members_stay_removed_and_numbers_are_new() {
     survey.store(StoreId(2), register(1, "r", 0), Some((later_id, key(51))));
     old.recover(survey, &[], 7).unwrap();
     old.recover_masters(RecoveredMaster { id: 2, key: key(12), shown_as: None }, Some(authority(100)));
-    let knows = |who, n| old.recognizes(&member(who, n), 0).is_ok();
+    let knows = |who, n| old.access().recognizes(&member(who, n), 0).is_ok();
     assert!(knows(Principal::Server(CS1), 21) && knows(later, 51) && knows(Principal::Master(2), 12));
     assert!(!knows(removed, 50) && !knows(Principal::Master(1), 11));
     assert_eq!(old.store(StoreId(2)).unwrap().server, later_id);
@@ -444,7 +445,7 @@ fn after_a_recovery_members_stay_removed_that_only_the_stores_know_to_be_removed
     };
     let of_backup = backup.access().list_for_stores();
     let state = recover(&[latest.clone(), of_backup.clone()]);
-    let knows = |state: &Metadata, who, n| state.recognizes(&member(who, n), 0).is_ok();
+    let knows = |state: &Metadata, who, n| state.access().recognizes(&member(who, n), 0).is_ok();
     assert!(knows(&state, kept, 41) && knows(&state, Principal::Server(CS1), 21));
     assert!(!knows(&state, removed, 42) && !knows(&state, Principal::Server(CS2), 22));
     assert!(knows(&state, Principal::Master(1), 11) && knows(&state, Principal::Master(7), 11));
@@ -560,7 +561,7 @@ fn a_rotation_replaces_the_keys_of_the_masters() {
         d.state = d.reread();
     }
     assert_eq!(code(&tell(&mut d, replace(1, 15))), Some(Code::Exists), "the first one counts");
-    let knows = |d: &Driver, who, n| d.state.recognizes(&member(who, n), 0).is_ok();
+    let knows = |d: &Driver, who, n| d.state.access().recognizes(&member(who, n), 0).is_ok();
     let first = Principal::Master(1);
     assert!(knows(&d, first, 11) && knows(&d, first, 12), "it has a certificate for the new key only now");
     tell(&mut d, AccessCommand::FinishRotation);
@@ -576,7 +577,7 @@ fn a_permissive_cluster_serves_callers_without_a_certificate_but_lets_none_in_fo
     use Need::*;
     let all = [Certificate, Member, Read, Write, Admin, Control, Server];
     let may = |d: &Driver| {
-        let permits = |need: &Need| d.state.permits(&PeerIdentity::Open, *need, 0).is_ok();
+        let permits = |need: &Need| d.state.access().permits(&PeerIdentity::Open, *need, 0).is_ok();
         all.into_iter().filter(permits).collect::<Vec<_>>()
     };
     let permissive = |on| AccessCommand::SetPermissive { on };
@@ -595,9 +596,9 @@ fn a_permissive_cluster_serves_callers_without_a_certificate_but_lets_none_in_fo
     tell(&mut d, AccessCommand::Found { authority: authority(99), members });
     d.state = d.reread();
     assert_eq!(may(&d), [Certificate, Member, Read, Write, Admin, Server]);
-    let refused = d.state.permits(&PeerIdentity::Open, Control, 0).unwrap_err();
+    let refused = d.state.access().permits(&PeerIdentity::Open, Control, 0).unwrap_err();
     assert_eq!(refused.code, Code::UnknownVersion, "released clients cannot decode `NoRight`");
-    assert!(d.state.permits(&member(Principal::Client(ClientNumber(1)), 31), Control, 0).is_ok());
+    assert!(d.state.access().permits(&member(Principal::Client(ClientNumber(1)), 31), Control, 0).is_ok());
 
     // Chunkservers keep their numbers, and the first key wins.
     let plain = |d: &mut Driver, n| match d.apply(Command::Register(register(n, "r", 0))) {

@@ -1,9 +1,11 @@
 //! A metadata state machine to which a test applies commands.
 
 use common::wire::chunk_master::Register;
-use common::wire::client_master::{MasterReply, Mutation, Owner};
+use common::wire::client_master::{
+    ChangedFiles, MasterReply, MasterRequest, Mutation, Owner, SnapshotInfo, TrashEntry,
+};
 use common::*;
-use master_core::{Command, LogCommand, Metadata, Reply};
+use master_core::{Answer, Command, LogCommand, Metadata, Reply};
 
 /// The state, and the log that led to it.
 pub struct Driver {
@@ -115,5 +117,42 @@ pub fn code(reply: &MasterReply) -> Option<Code> {
     match reply {
         MasterReply::Refused { code, .. } => Some(*code),
         _ => None,
+    }
+}
+
+/// The queries that tests often ask, as a client without limits.
+pub trait Queries {
+    fn ask(&self, request: MasterRequest) -> Answer<MasterReply>;
+
+    fn list_trash(&self, after: (u64, FileId), limit: u32) -> Vec<TrashEntry> {
+        let Ok(MasterReply::Trash(page)) = self.ask(MasterRequest::Trash { after, limit }) else { panic!() };
+        page
+    }
+
+    fn list_snapshots(&self, after: u64, limit: u32) -> Vec<SnapshotInfo> {
+        let Ok(MasterReply::Snapshots(page)) = self.ask(MasterRequest::Snapshots { after, limit }) else {
+            panic!()
+        };
+        page
+    }
+
+    fn changed_by_others(&self, client: ClientId, since_ns: u64) -> ChangedFiles {
+        let asked = self.ask(MasterRequest::ChangedByOthers { client, since_ns });
+        let Ok(MasterReply::ChangedByOthers(changed)) = asked else { panic!() };
+        changed
+    }
+
+    fn list_locks(&self, limit: u32) -> MasterReply {
+        self.ask(MasterRequest::Locks { after: None, limit }).expect("it is never refused")
+    }
+
+    fn lookup_with_chunk(&self, path: &[u8]) -> Answer<MasterReply> {
+        self.ask(MasterRequest::Lookup { path: path.into() })
+    }
+}
+
+impl Queries for Metadata {
+    fn ask(&self, request: MasterRequest) -> Answer<MasterReply> {
+        self.answer(None, request)
     }
 }

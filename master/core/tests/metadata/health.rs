@@ -43,11 +43,11 @@ fn chunks_are_counted_by_their_live_replicas_at_once() {
     assert_eq!(counts(&d.state), [(1, 1, 1), (1, 3, 20)]);
     down(&mut d, config.primary);
     assert_eq!(counts(&d.state), [(0, 1, 1), (0, 3, 20)]);
-    assert_eq!((d.state.counts().2, d.state.lost_chunks()), (21, 0));
+    assert_eq!((d.state.counts().2, d.state.health().lost_chunks()), (21, 0));
     // Derived values are the same after decoding.
     assert_eq!(counts(&d.reread()), counts(&d.state));
     d.mutate(Mutation::DeclareLost { store: config.primary });
-    assert_eq!(d.state.lost_chunks(), 1);
+    assert_eq!(d.state.health().lost_chunks(), 1);
     d.mutate(Mutation::Unlink {
         path: b"/three".into(),
         recursive: true,
@@ -97,12 +97,12 @@ fn replicas_in_the_same_rack_are_counted_and_spread_again() {
     d.apply(Command::Rules { number: RULES });
     let MasterReply::AttrAndChunk { chunk: Some(chunk), .. } = d.mutate(create("/f", true)) else { panic!() };
     let none = ChunkHandle(0);
-    assert_eq!((d.state.crowded_chunks(), d.state.wanted_spread(none, 99).0), (0, None));
+    assert_eq!((d.state.chunks_sharing_a_rack(), d.state.wanted_spread(none, 99).0), (0, None));
     let moved = Register { store: Some(StoreId(3)), incarnation: 2, ..register(2, "r1", 0) };
     d.apply(Command::Register(moved));
-    assert_eq!(d.state.crowded_chunks(), 0, "there is no other rack");
+    assert_eq!(d.state.chunks_sharing_a_rack(), 0, "there is no other rack");
     d.apply(Command::Register(register(3, "r4", 0)));
-    assert_eq!(d.state.crowded_chunks(), 1);
+    assert_eq!(d.state.chunks_sharing_a_rack(), 1);
     let (Some(command), _) = d.state.wanted_spread(none, 99) else { panic!("a chunk has to move") };
     let Command::Move { from, .. } = command else { panic!("{command:?}") };
     assert!([StoreId(1), StoreId(3)].contains(&from), "{from}");
@@ -119,7 +119,7 @@ fn new_replicas_follow_the_label() {
     let policy = Policy { replication: Some(2), label: Some("ssd".into()), ..Policy::default() };
     d.mutate(Mutation::SetPolicy { path: b"/".into(), policy });
     let MasterReply::AttrAndChunk { chunk: Some(chunk), .. } = d.mutate(create("/f", true)) else { panic!() };
-    assert_eq!(d.state.crowded_chunks(), 0);
+    assert_eq!(d.state.chunks_sharing_a_rack(), 0);
     let ChunkConfig { handle, epoch, .. } = chunk.config;
     d.mutate(Mutation::Drain { server: ServerId(1), on: true });
     let target = d.state.repair_target(handle, epoch, 1).expect("a replica elsewhere is better than none");

@@ -13,7 +13,7 @@ mod requests;
 mod source;
 mod world;
 
-use crate::driver::image;
+use crate::driver::{Queries, image};
 use changes::Change;
 use common::wire::client_master::{ChangedFiles, MasterReply, MasterRequest, Mutation};
 use common::{ClientId, Code, FileId, Refusal};

@@ -1,6 +1,6 @@
 //! Lock delegations: no two clients ever have conflicting claims. The random test prints its seed.
 
-use crate::driver::{Driver, code, create, image};
+use crate::driver::{Driver, Queries, code, create, image};
 use common::wire::client_master::{LockItem, MasterReply, Mutation};
 use common::*;
 use master_core::{Command, LogCommand};
@@ -39,7 +39,7 @@ fn claimed(reply: MasterReply) -> (LockRanges, bool) {
 }
 
 fn listed(d: &Driver) -> Vec<LockItem> {
-    match d.state.list_locks(None, 100) {
+    match d.state.list_locks(100) {
         MasterReply::Locks { items, more: false } => items,
         other => panic!("not all locks: {other:?}"),
     }

@@ -8,7 +8,7 @@ mod rights;
 mod trash;
 mod writes;
 
-use crate::driver::{Driver, code, create, image, register};
+use crate::driver::{Driver, Queries, code, create, image, register};
 use common::wire::client_master::{
     ACL_XATTRS, Attr, DESCRIBED, MasterReply, MasterRequest, Mutation, Owner, Policy, Quota, SetTime,
     WriteReport,

@@ -1,6 +1,6 @@
 //! Compares snapshots with a model, which keeps old trees and the contents of their files.
 
-use crate::driver::{Driver, code, create, image};
+use crate::driver::{Driver, Queries, code, create, image};
 use common::wire::chunk_master::{StoreReply, TruncationCursor};
 use common::wire::client_master::{
     ExpectedKind, FileKind, MasterReply, Mutation, NameChange, Owner, Quota, SetTime,

@@ -1,8 +1,8 @@
 //! Compares the name space with a model, and checks the rules of placement. Random tests print their seed.
 
-use crate::driver::{CAPACITY, Driver, code, create, image, register};
+use crate::driver::{CAPACITY, Driver, Queries, code, create, image, register};
 use common::limits::CHUNK_BYTES_MAX;
-use common::wire::client_master::{ExpectedKind, MasterReply, Mutation, Owner, Policy, Quota};
+use common::wire::client_master::{ExpectedKind, MasterReply, MasterRequest, Mutation, Owner, Policy, Quota};
 use common::*;
 use master_core::placement::{PlacementRequest, SCATTER_WIDTH, place};
 use master_core::{CROWDED_PER_MILLE, Command, ExpiredBefore, Metadata, RULES, Reply};
@@ -372,11 +372,11 @@ fn a_removed_replica_is_waited_for_until_its_store_confirms() {
         remove: vec![gone],
         primary: None,
     });
-    assert_eq!(d.state.removed_from(config.handle), vec![(gone, session)]);
+    assert_eq!(d.state.removals().removed_from(config.handle), vec![(gone, session)]);
     let (orders, all) = d.state.removals_for(gone, 10);
     assert!(all && orders.len() == 1);
     d.apply(Command::Confirmed { store: gone, session, removals: orders });
-    assert!(d.state.removed_from(config.handle).is_empty());
+    assert!(d.state.removals().removed_from(config.handle).is_empty());
     let second = d.state.config(config.handle).unwrap();
     assert_eq!(second.members.len(), 2);
 }
@@ -388,7 +388,10 @@ fn policies_are_inherited_downwards() {
     let set = |replication, chunk_bytes| Policy { replication, chunk_bytes, ..Policy::default() };
     d.mutate(Mutation::SetPolicy { path: b"/".to_vec(), policy: set(Some(2), None) });
     d.mutate(Mutation::SetPolicy { path: b"/a".to_vec(), policy: set(None, Some(1 << 20)) });
-    let policy = d.state.policy_at(b"/a/b/c").unwrap();
+    let Ok(MasterReply::Policy(policy)) = d.state.ask(MasterRequest::Policy { path: b"/a/b/c".into() })
+    else {
+        panic!()
+    };
     assert_eq!((policy.replication, policy.chunk_bytes), (Some(2), Some(1 << 20)));
     let bad = d.mutate(Mutation::SetPolicy { path: b"/".to_vec(), policy: set(Some(6), None) });
     assert_eq!(code(&bad), Some(Code::BadArgument));
@@ -670,6 +673,6 @@ fn a_full_store_makes_the_oldest_trash_go() {
     let most = (1 << 30) - 2 * CHUNK_BYTES_MAX;
     for (used, crowd) in [(most, 0), (most + 5, 5)] {
         d.apply(Command::Usage { stores: vec![(first, 1 << 30, used)] });
-        assert_eq!(d.state.crowd(), crowd);
+        assert_eq!(d.state.stores().excess_bytes(), crowd);
     }
 }

@@ -193,7 +193,7 @@ mod tests {
             assert_eq!(credential.principal(), Some(Principal::Master(shown)));
             assert_eq!(state.access().key_of(Principal::Master(4)), credential.key());
             let (who, key) = (Principal::Master(shown), credential.key().expect("it has a certificate"));
-            assert_eq!(state.recognizes(&PeerIdentity::Member { who, key }, 0), Ok(()));
+            assert_eq!(state.access().recognizes(&PeerIdentity::Member { who, key }, 0), Ok(()));
         }
     }
 }

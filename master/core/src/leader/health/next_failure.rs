@@ -1,13 +1,11 @@
 //! Finds what the next failure would cost although no server is down: the cluster is too small, a rack is full, or
 //! servers have addresses that only their own machine reaches. An administrator can accept the size of a small cluster.
 
-use super::{LeaderView, first_of, is_low, problem};
-use crate::chunks::stores::AcceptedSize;
-use crate::{Answer, Metadata, StoreRecord};
+use super::{HealthCheck, LeaderView, first_of, is_low, problem};
+use crate::stores::AcceptedSize;
+use common::ServerId;
 use common::limits::MIN_REPLICAS;
-use common::wire::client_master::MasterReply;
 use common::wire::health::{Problem, Severity};
-use common::{ServerId, StoreId};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
@@ -31,12 +29,10 @@ pub(super) fn has_majority_without(host: &str, view: &LeaderView) -> bool {
     others.filter(|master| master.silent_ms.is_none()).count() > view.masters.len() / 2
 }
 
-impl Metadata {
-    /// Records the present size as accepted, or with `None` forgets it. The state does not know how many masters vote.
-    pub(crate) fn accept_size(&mut self, voters: Option<u32>) -> Answer<MasterReply> {
-        let (servers, replicas) = (self.servers_in_use(), self.most_replicas());
-        self.accepted_size = voters.map(|voters| AcceptedSize { voters: voters.into(), servers, replicas });
-        Ok(MasterReply::Done)
+impl HealthCheck<'_> {
+    /// The present size of the cluster. The state does not know how many masters vote.
+    pub(crate) fn size(&self, voters: u32) -> AcceptedSize {
+        AcceptedSize { voters: voters.into(), servers: self.servers_in_use(), replicas: self.most_replicas() }
     }
 
     /// The problems that make the next failure cost more than a pause. Servers that are down count as present here,
@@ -51,15 +47,10 @@ impl Metadata {
         all.into_iter().flatten().map(with_age).collect()
     }
 
-    /// The stores that are neither declared lost nor drained.
-    fn stores_in_use(&self) -> impl Iterator<Item = (StoreId, &StoreRecord)> {
-        self.all_stores().filter(|(id, _)| !self.is_declared_lost(*id) && !self.is_drained(*id))
-    }
-
     /// The number of their servers, in the racks that the root directory allows.
     pub(super) fn servers_in_use(&self) -> u64 {
         let label = self.main_policy().0.label.unwrap_or_default();
-        let allowed = self.stores_in_use().filter(|(_, store)| store.register.rack.starts_with(&label));
+        let allowed = self.stores.in_use().filter(|(_, store)| store.register.rack.starts_with(&label));
         allowed.map(|(_, store)| store.server).collect::<BTreeSet<ServerId>>().len() as u64
     }
 
@@ -69,7 +60,7 @@ impl Metadata {
         let (policy, wanted) = self.main_policy();
         match policy.label.is_some_and(|label| !label.is_empty()) {
             true => wanted,
-            false => self.chunk_sets().map(|(_, want, _)| want as u64).fold(wanted, u64::max),
+            false => self.chunks.sets().map(|(_, want, _)| want as u64).fold(wanted, u64::max),
         }
     }
 
@@ -82,13 +73,14 @@ impl Metadata {
         let covers = |size: AcceptedSize| {
             self.servers_in_use() >= size.servers && self.most_replicas() <= size.replicas
         };
-        self.accepted_size.is_some_and(covers)
+        self.stores.tables().accepted_size.is_some_and(covers)
     }
 
     /// The failure of one master, or of one host with several, would leave no majority.
     fn few_masters(&self, view: &LeaderView) -> Option<Problem> {
         let voters = view.masters.len();
-        if voters == 0 || self.accepted_size.is_some_and(|size| voters as u64 >= size.voters) {
+        if voters == 0 || self.stores.tables().accepted_size.is_some_and(|size| voters as u64 >= size.voters)
+        {
             return None;
         }
         let hosts: Vec<&str> = view.masters.values().map(|master| host_of(&master.addr)).collect();
@@ -141,14 +133,15 @@ impl Metadata {
     /// The servers have space for new chunks, but too few racks have.
     fn full_racks(&self) -> Option<Problem> {
         let (policy, _) = self.main_policy();
-        let replicas = self.replicas_for(&policy);
+        let replicas = self.stores.replicas_for(&policy);
         let (space, spread) =
-            (self.space_for(replicas, &policy), self.space_across_racks(replicas, &policy)?);
+            (self.stores.space_for(replicas, &policy), self.stores.space_across_racks(replicas, &policy)?);
         if is_low(&space) || !is_low(&spread) {
             return None;
         }
         // Racks whose space is used up first have no more than can be stored across racks.
-        let racks = self.space_of_racks(&policy).into_iter().filter(|(_, rack)| rack.free <= spread.free);
+        let racks =
+            self.stores.space_of_racks(&policy).into_iter().filter(|(_, rack)| rack.free <= spread.free);
         let racks: Vec<String> = racks.map(|(name, _)| name.into()).collect();
         let (when, mib) = (if spread.free == 0 { "now" } else { "soon" }, space.free >> 20);
         let remedy = format!(
@@ -159,7 +152,7 @@ impl Metadata {
 
     /// Servers with a loopback address, in a cluster that other machines are meant to reach.
     fn local_addresses(&self, view: &LeaderView) -> Option<Problem> {
-        let stores = || self.stores_in_use().filter(|(_, store)| store.session().is_some());
+        let stores = || self.stores.in_use().filter(|(_, store)| store.session().is_some());
         let of_stores =
             stores().map(|(_, store)| (store.server.to_string(), store.register.addr.to_string()));
         let of_masters = view.masters.iter().map(|(id, master)| (format!("m{id}"), master.addr.clone()));

@@ -100,7 +100,7 @@ impl Metadata {
 
     /// The directories whose quotas apply to what is in this one, the nearest first. In the trash, none applies.
     fn quotas_over(&self, directory: FileId) -> Vec<FileId> {
-        let mut all: Vec<FileId> = std::iter::once(directory).chain(self.tree.above(directory)).collect();
+        let mut all: Vec<FileId> = self.tree.upwards(directory).collect();
         let is_live = all.last() == Some(&ROOT);
         all.retain(|at| is_live && self.quotas.contains_key(at));
         all

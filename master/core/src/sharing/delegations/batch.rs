@@ -1,9 +1,10 @@
 //! Carries out the changes of a client in directories that are delegated to it.
 
 use super::ended;
+use crate::namespace::ReplacedFile;
 use crate::tree::inode::{Inode, NOWHERE};
 use crate::tree::{refuse, route};
-use crate::{Answer, Metadata};
+use crate::{Answer, Metadata, require};
 use common::limits::PATH_BYTES_MAX;
 use common::wire::client_master::{ExpectedKind, MasterReply, Owner, SNAPSHOT_DIR, SetTime};
 use common::wire::delegation::{BATCH_CHANGES_MAX, Change, ChangeKind, NewNode, Place};
@@ -34,7 +35,7 @@ impl Metadata {
         };
         if let Err(refusal) = done {
             *self = before;
-            self.end_delegations(holder);
+            self.delegations.end(holder);
             return Err(Refusal::new(Code::ClientEnded, format!("a delayed change was refused: {refusal}")));
         }
         self.delegations.holders.get_mut(&holder).expect("just seen").batch = number;
@@ -46,12 +47,12 @@ impl Metadata {
         match &change.kind {
             ChangeKind::Make { inode, place, node, mode, owner } => {
                 let path = self.path_delegated_to(holder, place)?;
-                self.take_number(holder, *inode)?;
+                self.delegations.take_number(holder, *inode)?;
                 let mode = (*mode & 0o7777) as u16;
                 let new = match node {
                     NewNode::Directory => Inode::directory(mode, now),
                     NewNode::File => {
-                        let policy = self.intern_policy(self.tree.policy_of(place.directory));
+                        let policy = self.file_policies.intern(self.tree.policy_of(place.directory));
                         Inode::file(mode, now, policy)
                     }
                     NewNode::Symlink { target } => {
@@ -69,7 +70,7 @@ impl Metadata {
             ChangeKind::Name { file, place, length, mode, owner, atime_ns, mtime_ns, ctime_ns } => {
                 let path = self.path_delegated_to(holder, place)?;
                 self.name_reserved(*file, (place, &path), *length, (*mode, *owner), now)?;
-                self.set_times(*file, SetTime::At(*atime_ns), SetTime::At(*mtime_ns), now);
+                self.tree.set_times(*file, SetTime::At(*atime_ns), SetTime::At(*mtime_ns), now);
                 self.tree.change(*file, |inode| inode.ctime_ns = *ctime_ns);
             }
             ChangeKind::SetAttr { inode, mode, uid, gid, atime, mtime } => {
@@ -79,7 +80,7 @@ impl Metadata {
             ChangeKind::Rename { from, to } => {
                 let (old, new) = (self.path_delegated_to(holder, from)?, self.path_delegated_to(holder, to)?);
                 self.must_hold_directory_at(holder, to)?;
-                self.rename_delegated(&old, &new, now)?;
+                self.rename(None, &old, &new, Some(ReplacedFile::Goes), now)?;
             }
             ChangeKind::Unlink { place } => {
                 let path = self.path_delegated_to(holder, place)?;
@@ -89,7 +90,7 @@ impl Metadata {
             ChangeKind::Discard { file } => {
                 if self.unnamed.is_upload(*file) {
                     self.unnamed.remove(*file);
-                    self.mark_for_deletion(*file);
+                    self.trash.mark_for_deletion(*file);
                 }
             }
         }
@@ -124,26 +125,7 @@ impl Metadata {
             return Err(Refusal::new(Code::NoSuchFileId, inode));
         }
         let directories = if self.tree.is_directory(inode) { vec![inode] } else { self.tree.parents(inode) };
-        match directories.iter().all(|at| self.delegated_to(*at) == Some(holder)) {
-            true => Ok(()),
-            false => Err(Refusal::new(Code::Delegated, inode)),
-        }
-    }
-
-    /// Uses a reserved number. It and those below it cannot be used again.
-    fn take_number(&mut self, holder: ClientId, inode: FileId) -> Answer<()> {
-        let numbers = &mut self.delegations.holders.get_mut(&holder).expect("the caller found it").numbers;
-        numbers.retain(|(_, end)| inode.0 < *end);
-        match numbers.first_mut() {
-            Some((next, end)) if *next <= inode.0 => {
-                *next = inode.0 + 1;
-                if next == end {
-                    numbers.remove(0);
-                }
-                Ok(())
-            }
-            _ => Err(Refusal::new(Code::NoSuchFileId, format!("{inode} is not reserved"))),
-        }
+        require(directories.iter().all(|at| self.delegated_to(*at) == Some(holder)), Code::Delegated, inode)
     }
 
     /// Gives a reserved file its name. Its last chunk stays open, since a program may still write to it.

@@ -1,11 +1,10 @@
 //! Which requests concern a directory that is delegated to another client.
 
 use crate::requests::Use;
-use crate::tree::name::Name;
 use crate::{Asker, DelegationConflict, Description, Metadata, ROOT, describe, describe_mutation};
 use common::wire::client_master::{MasterRequest, Mutation};
 use common::wire::path::Route;
-use common::{ClientId, FileId, Mutant};
+use common::{FileId, Mutant};
 
 impl Metadata {
     /// The first delegation of another client that a request needs. Requests about the data of files need none: a
@@ -24,24 +23,15 @@ impl Metadata {
         found.or_else(|| request.more_conflicts.as_ref()?(self, by))
     }
 
-    fn has_delegation_of(&self, by: Asker, holder: ClientId) -> bool {
-        match by {
-            Asker::Other => false,
-            Asker::Holder(id) => id == holder,
-            Asker::Client(id) => {
-                self.delegations.holders.get(&holder).is_some_and(|known| known.client == id)
-            }
-        }
-    }
-
     /// The first delegation that prevents this use of a path.
     pub(crate) fn conflict_at(&self, by: Asker, path: &[u8], how: Use) -> Option<DelegationConflict> {
         if how == Use::Imitates || how == Use::Looks && Mutant::LookupUnrecalled.on() {
             return None;
         }
         let conflict = |directory: FileId| {
-            let holder =
-                self.delegated_to(directory).filter(|holder| !self.has_delegation_of(by, *holder))?;
+            let holder = self
+                .delegated_to(directory)
+                .filter(|holder| !self.delegations.has_delegation_of(by, *holder))?;
             Some(DelegationConflict { holder, directory, all: false })
         };
         let Route { from, names } = Route::of(path).ok()?;
@@ -50,7 +40,7 @@ impl Metadata {
             if let Some(found) = conflict(at) {
                 return Some(found);
             }
-            at = *self.tree.dentries.get(&(at, Name::new(name)))?;
+            at = self.tree.child(at, name)?;
         }
         let inode = self.tree.inodes.get(&at)?;
         if !matches!(inode.body, crate::Body::Directory { .. }) {
@@ -80,7 +70,7 @@ impl Metadata {
     /// A delegation at or below a directory, whoever has it: an operation on a tree must find everything in it that
     /// programs have done before.
     fn conflict_below(&self, root: FileId) -> Option<DelegationConflict> {
-        let is_below = |at: FileId| at == root || root == ROOT || self.tree.above(at).any(|dir| dir == root);
+        let is_below = |at: FileId| root == ROOT || self.tree.encloses(root, at);
         let mut found = self.delegations.directories.iter().filter(|(directory, _)| is_below(**directory));
         found.next().map(|(directory, holder)| DelegationConflict {
             holder: *holder,

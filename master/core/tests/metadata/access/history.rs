@@ -136,7 +136,7 @@ fn it_can_neither_destroy_history_nor_have_others_do_so() {
         assert_eq!(code(&d.mutate_for(client, change.clone())), None, "{change:?}");
     }
     let caller = member(Principal::Client(client), KEY);
-    assert!(d.state.permits(&caller, Need::Control, 0).is_err(), "it adds no clients or S3 keys");
+    assert!(d.state.access().permits(&caller, Need::Control, 0).is_err(), "it adds no clients or S3 keys");
 }
 
 #[test]

@@ -326,7 +326,9 @@ fn changes_reach_only_what_lies_within_the_root() {
         Mutation::Forget { store: StoreId(1) },
     ];
     for mutation in refused {
-        let judged = d.state.limit_mutation(&by, &mut mutation.clone()).map_err(|refusal| refusal.code);
+        let mut request =
+            MasterRequest::Mutate { request: RequestId::default(), lowest: 1, mutation: mutation.clone() };
+        let judged = d.state.limit_request(&by, &mut request).map_err(|refusal| refusal.code);
         assert_eq!(judged, Err(Code::NoRight), "{mutation:?}");
         assert_eq!(code(&d.mutate_for(by.client, mutation)), Some(Code::NoRight));
     }

@@ -189,7 +189,7 @@ fn an_s3_key_is_no_member() {
     let who = Principal::Client(number);
     assert_eq!(d.state.access().list_for_stores(), before);
     assert_eq!(d.state.access().key_of(who), None, "no certificate can be signed for it");
-    assert_eq!(d.state.recognizes(&member(who, 0), 0).unwrap_err().code, Code::CredentialRemoved);
+    assert_eq!(d.state.access().recognizes(&member(who, 0), 0).unwrap_err().code, Code::CredentialRemoved);
     assert_eq!(code(&d.mutate_for(number, create("/x/new", false))), Some(Code::CredentialRemoved));
     tell(&mut d, AccessCommand::Rotate { authority: authority(98) });
     assert!(

@@ -29,11 +29,11 @@ pub fn without(stores: &[(u32, u64)]) -> LeaderView {
 }
 
 pub fn codes(d: &Driver, view: &LeaderView) -> Vec<String> {
-    d.state.health_report(view).problems.into_iter().map(|problem| problem.code).collect()
+    d.state.health().report(view).problems.into_iter().map(|problem| problem.code).collect()
 }
 
 pub fn named(d: &Driver, view: &LeaderView, code: &str) -> Problem {
-    let report = d.state.health_report(view);
+    let report = d.state.health().report(view);
     let found = report.problems.iter().find(|problem| problem.code == code);
     found.unwrap_or_else(|| panic!("no {code}: {report:?}")).clone()
 }
@@ -46,7 +46,7 @@ fn down(d: &mut Driver, store: StoreId) {
 #[test]
 fn a_healthy_cluster_has_no_problems() {
     let d = cluster();
-    let report = d.state.health_report(&without(&[]));
+    let report = d.state.health().report(&without(&[]));
     assert_eq!((report.problems, report.chunks), (vec![], vec![(3, 3, 1)]));
     assert!(report.usable_free > 900 * GIB, "{}", report.usable_free);
 }
@@ -63,7 +63,7 @@ fn chunks_at_risk_are_reported_with_their_files_and_servers() {
     assert_eq!((single.severity, single.count, single.ms), (Severity::Critical, 1, 2 * MINUTE));
     assert_eq!(single.items, ["/f"]);
     assert!(single.remedy.contains("start cs1, cs2"), "{}", single.remedy);
-    assert_eq!(d.state.health_report(&two).chunks, [(3, 1, 1)]);
+    assert_eq!(d.state.health().report(&two).chunks, [(3, 1, 1)]);
 
     let all = |ms| without(&[(1, HOUR), (2, HOUR), (3, ms)]);
     assert_eq!(codes(&d, &all(0)), ["DATA_UNAVAILABLE", "STORE_DOWN"]);
@@ -300,7 +300,7 @@ fn space_is_low_before_writes_are_refused() {
     let mut with = |used: [u64; 3]| {
         let stores = (1..=3).map(StoreId).zip(used).map(|(id, used)| (id, 100 * GIB, used * GIB));
         d.apply(Command::Usage { stores: stores.collect() });
-        assert_eq!(d.state.is_space_low(), !codes(&d, &without(&[])).is_empty());
+        assert_eq!(d.state.health().is_space_low(), !codes(&d, &without(&[])).is_empty());
         codes(&d, &without(&[]))
     };
     assert_eq!(with([80, 80, 80]), [""; 0]);
@@ -328,9 +328,9 @@ fn too_few_servers_for_new_chunks_are_reported() {
     let mut d = cluster();
     let few = |ms| LeaderView { low_space_ms: Some(ms), ..without(&[]) };
     d.mutate(Mutation::Drain { server: ServerId(3), on: true });
-    assert!(!d.state.is_space_low() && !codes(&d, &few(MINUTE)).contains(&"SERVERS_FEW".into()));
+    assert!(!d.state.health().is_space_low() && !codes(&d, &few(MINUTE)).contains(&"SERVERS_FEW".into()));
     down(&mut d, StoreId(2));
-    assert!(d.state.is_space_low());
+    assert!(d.state.health().is_space_low());
     assert_eq!(named(&d, &without(&[]), "SERVERS_FEW").ms, 0, "at once");
     let problem = named(&d, &few(MINUTE), "SERVERS_FEW");
     assert_eq!(
@@ -345,7 +345,7 @@ fn too_few_servers_for_new_chunks_are_reported() {
     d.mutate(Mutation::SetPolicy { path: b"/".into(), policy });
     assert_eq!(codes(&d, &few(MINUTE)), [""; 0]);
     d.apply(Command::Register(Register { incarnation: 2, ..register(2, "r4", 0) }));
-    assert!(d.state.is_space_low());
+    assert!(d.state.health().is_space_low());
     let problem = named(&d, &few(MINUTE), "SERVERS_FEW");
     assert_eq!(problem.items, ["0 of 1 server in racks whose names begin with r3"]);
     assert!(problem.remedy.ends_with("with `cairn admin policy / --label PREFIX`."), "{}", problem.remedy);
@@ -369,8 +369,8 @@ fn late_scrubs_mixed_versions_and_few_racks_are_reported() {
         d.apply(Command::StoreDetails { store: StoreId(store), details });
     }
     let second_down = |ms| [(StoreId(2), ms)].into();
-    assert!(d.state.has_mixed_versions(&second_down(MINUTE - 1)), "it may only restart");
-    assert!(!d.state.has_mixed_versions(&second_down(MINUTE)));
+    assert!(d.state.health().has_mixed_versions(&second_down(MINUTE - 1)), "it may only restart");
+    assert!(!d.state.health().has_mixed_versions(&second_down(MINUTE)));
     let mixed = |ms| LeaderView { mixed_ms: Some(ms), ..without(&[]) };
     assert_eq!(codes(&d, &mixed(day - 1)), [""; 0]);
     let problem = named(&d, &mixed(day), "VERSIONS_MIXED");
@@ -384,7 +384,7 @@ fn late_scrubs_mixed_versions_and_few_racks_are_reported() {
     d.servers(&["r1", "r2", "r2", "r3"], |_| 0);
     assert_eq!(codes(&d, &without(&[])), [""; 0]);
     d.mutate(Mutation::Drain { server: ServerId(4), on: true });
-    assert!(d.state.has_few_racks());
+    assert!(d.state.health().has_few_racks());
     let few = named(&d, &LeaderView { few_racks_ms: Some(7), ..without(&[]) }, "RACKS_FEW");
     assert_eq!(few.ms, 7, "not since the master leads");
     assert_eq!((few.severity, few.items, few.count), (Severity::Warning, vec!["r1".into(), "r2".into()], 2));

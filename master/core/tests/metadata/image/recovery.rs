@@ -84,7 +84,7 @@ fn survey(state: &Metadata, chance: &mut Chance) -> Survey {
             }
             survey.add_copy(*member, ReportedChunk { config, removed: false, length: 0 });
         }
-        for store in state.old_copies_of(handle) {
+        for store in state.removals().old_copies_of(handle) {
             survey.add_copy(store, ReportedChunk { config: config.clone(), removed: true, length: 0 });
         }
     }
@@ -347,7 +347,7 @@ fn an_outdated_copy_is_used_only_if_the_administrator_accepts_it() {
     assert!(refused.is_lost(chunk));
     assert_eq!((&done.missing, &done.outdated), (&vec![b"/f".to_vec()], &vec![b"/f".to_vec()]));
     // The copy stays, so the administrator can still decide otherwise, by another recovery.
-    assert_eq!(refused.old_copies_of(chunk), [away]);
+    assert_eq!(refused.removals().old_copies_of(chunk), [away]);
     for mut state in [refused, cluster.d.state.clone()] {
         let mut survey = cluster.survey(&lost);
         survey.accept_outdated();
@@ -373,14 +373,14 @@ fn stores_that_were_given_up_or_copied_do_not_report_chunks() {
     d.apply(Command::StoreDown { store: gone, session });
     d.mutate(Mutation::DeclareLost { store: gone });
     let asks = |n, incarnation, lost: &[StoreId]| {
-        d.state.may_report_chunks(&register(n, incarnation), lost).map_err(|refusal| refusal.code)
+        d.state.stores().may_report_chunks(&register(n, incarnation), lost).map_err(|refusal| refusal.code)
     };
     assert_eq!(asks(0, 1, &[]), Err(Code::GivenUp));
     assert_eq!(asks(2, 1, &[StoreId(3)]), Err(Code::GivenUp));
     assert_eq!(asks(1, 4, &[]), Err(Code::StoreInUse), "its directory was restored from a copy");
     assert_eq!(asks(1, 6, &[]), Ok(Some(StoreId(2))));
     assert_eq!(asks(7, 1, &[]), Ok(Some(StoreId(8))), "it is newer than the state");
-    assert_eq!(d.state.may_report_chunks(&crate::driver::register(9, "r1", 0), &[]), Ok(None));
+    assert_eq!(d.state.stores().may_report_chunks(&crate::driver::register(9, "r1", 0), &[]), Ok(None));
 }
 
 #[test]
@@ -408,7 +408,7 @@ fn delegations_and_locks_do_not_outlive_a_recovery() {
     let survey = survey(&d.state, &mut Chance(1));
     d.state.recover(survey, &[], 7).unwrap();
     d.state.check();
-    assert!(!d.state.is_delegation_holder(holder) && !d.state.is_holder(holder));
+    assert!(!d.state.is_delegation_holder(holder) && !d.state.locks().is_holder(holder));
     assert!(!d.state.has_delegations());
     // The answers were lost, and the mount asks again: it must not believe that it has got them.
     for (seq, mutation) in [(3, &delegate), (4, &claim)] {

@@ -5,6 +5,7 @@
 use super::requests::{administration, mutation, secret_name};
 use super::source::{Side, Source};
 use super::world::{PLACES, World, text};
+use crate::driver::Queries;
 use common::limits::CHUNK_BYTES_UNIT;
 use common::wire::ChunkConfig;
 use common::wire::access::LIMITS_RULES;

@@ -2,6 +2,7 @@
 
 use super::source::{Side, Source};
 use super::world::{CLIENT, HOLDERS, PLACES, World};
+use crate::driver::Queries;
 use common::wire::access::AccessRequest;
 use common::wire::client_master::{
     ExpectedKind, FileKind, MasterChange, MasterReply, MasterRequest, Mutation, NameChange, Owner, Policy,

@@ -1,7 +1,7 @@
 //! One of the two clusters, and plain walks through its tree.
 
 use super::source::Next;
-use crate::driver::register;
+use crate::driver::{Queries, register};
 use common::limits::LIST_PAGE_MAX;
 use common::wire::access::{AccessReply, Applicant, Rights, Role};
 use common::wire::chunk_master::StoreReply;
@@ -166,12 +166,12 @@ impl World {
             }
             MasterRequest::LockConflict { holder, of, range, .. } => {
                 judged?;
-                let conflict = state.lock_conflict(of, holder, &range).map(|other| other.range);
-                Ok(MasterReply::LockConflict(conflict.filter(|_| state.is_holder(holder))))
+                let conflict = state.locks().conflict(of, holder, &range).map(|other| other.range);
+                Ok(MasterReply::LockConflict(conflict.filter(|_| state.locks().is_holder(holder))))
             }
             MasterRequest::Recalls { holder } => {
                 judged?;
-                Ok(MasterReply::Recalls(state.claimed_by(holder)))
+                Ok(MasterReply::Recalls(state.locks().claimed_by(holder)))
             }
             MasterRequest::Status
             | MasterRequest::Health
@@ -352,7 +352,7 @@ impl World {
             entry.path.drain(..entry.path.iter().rposition(|byte| *byte == b'/').unwrap_or(0));
             facts.insert(format!("{} in the trash", entry.file), vec![format!("{entry:?}")]);
         }
-        let MasterReply::Locks { items, .. } = self.state.list_locks(None, 1000) else { unreachable!() };
+        let MasterReply::Locks { items, .. } = self.state.list_locks(1000) else { unreachable!() };
         for item in
             items.into_iter().filter(|item| is_outside(&item.of.file) && !HOLDERS.contains(&item.holder))
         {

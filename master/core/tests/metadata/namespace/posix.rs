@@ -1,6 +1,6 @@
 //! Names, times and attributes as POSIX specifies them. Random tests print their seed.
 
-use crate::driver::{Driver, code, create};
+use crate::driver::{Driver, Queries, code, create};
 use common::wire::chunk_master::TruncationCursor;
 use common::wire::client_master::{
     ACL_RULES, ACL_XATTRS, Attr, ChunkInfo, Condition, ExpectedKind, FileKind, MasterReply, Mutation,

@@ -1,6 +1,6 @@
 //! What happens to a file when another one takes its name.
 
-use crate::driver::{Driver, code, create};
+use crate::driver::{Driver, Queries, code, create};
 use common::wire::client_master::{KEEP_ATTRIBUTES, MasterReply, Mutation, Owner, Policy, SetTime};
 use common::{Code, FileId};
 use master_core::{Command, RULES};

@@ -1,7 +1,7 @@
 //! What is in the trash, and its end.
 
 use super::posix::{attr, link, mkdir, unlink};
-use crate::driver::{Driver, code, create};
+use crate::driver::{Driver, Queries, code, create};
 use common::wire::access::LIMITS_RULES;
 use common::wire::client_master::{ExpectedKind, Mutation, Owner, SetTime};
 use common::wire::delegation::{Change, ChangeKind, DelegationRequest, Place};

@@ -33,8 +33,8 @@ fn the_details_of_a_store_stay_known_while_it_is_down() {
     let session = d.state.store(StoreId(1)).unwrap().session().unwrap();
     d.apply(Command::StoreDown { store: StoreId(1), session });
     let read = d.reread();
-    assert_eq!(read.list_details(StoreId(0), 10), [(StoreId(1), details)]);
-    assert!(read.list_details(StoreId(1), 10).is_empty());
+    assert_eq!(read.stores().list_details(StoreId(0), 10), [(StoreId(1), details)]);
+    assert!(read.stores().list_details(StoreId(1), 10).is_empty());
 }
 
 #[test]
@@ -94,5 +94,5 @@ fn only_a_store_without_a_lease_and_without_chunks_can_be_removed() {
     assert_eq!(refused(&d.apply(Command::Register(known.register))), Some(Code::WrongStore));
     // The server can have a new disk, which gets a new store id.
     d.apply(Command::Register(register(7, "r1", 0)));
-    assert_eq!(d.state.store_by_uuid(8).unwrap().0, StoreId(4));
+    assert_eq!(d.state.stores().by_uuid(8).unwrap().0, StoreId(4));
 }

@@ -173,7 +173,7 @@ fn old_copies_are_preferred_for_repair_and_deleted_once_the_chunk_is_complete() 
     let other = d.state.repair(two.handle).unwrap();
     assert_ne!(other.target, gone);
     let three = config(store(&mut d, join(&two, other.target, other.attempt)));
-    assert!(d.state.old_copies_of(two.handle).is_empty());
+    assert!(d.state.removals().old_copies_of(two.handle).is_empty());
     let (orders, _) = d.state.removals_for(gone, 10);
     assert_eq!(orders, [ReplicaRemoval { handle: two.handle, epoch: three.epoch, discard: true }]);
 }
@@ -185,7 +185,7 @@ fn a_corrupt_replica_is_removed_and_deleted_if_two_others_remain() {
     let condemn = |epoch, store| Command::Condemn { handle, epoch, store };
     let two = config(store(&mut d, condemn(whole.epoch, bad)));
     assert!(!two.members.contains(&bad));
-    assert_eq!(d.state.old_copies_of(handle), [], "a corrupt copy cannot be used for repair");
+    assert_eq!(d.state.removals().old_copies_of(handle), [], "a corrupt copy cannot be used for repair");
     let (orders, _) = d.state.removals_for(bad, 10);
     assert!(orders.contains(&ReplicaRemoval { handle, epoch: two.epoch, discard: true }), "{orders:?}");
     assert_eq!(store(&mut d, condemn(two.epoch, two.members[1])), Err(Code::Frozen));
@@ -239,7 +239,7 @@ fn chunks_move_from_a_full_store_to_an_empty_one() {
     d.mutate(Mutation::ReportLength { handle: long, length: 1 << 20 });
     assert_eq!(d.state.wanted_move(ChunkHandle(0), 100).0, None, "all stores are equally full");
     d.apply(Command::Register(register(3, "r3", 0)));
-    let empty = d.state.store_by_uuid(4).unwrap().0;
+    let empty = d.state.stores().by_uuid(4).unwrap().0;
     let (Some(Command::Move { handle, epoch, from }), _) = d.state.wanted_move(ChunkHandle(0), 100) else {
         panic!("nothing is moved")
     };
@@ -295,7 +295,7 @@ fn attempts_and_old_copies_survive_encoding() {
     store(&mut d, begin(&two)).unwrap();
     let read = d.reread();
     assert_eq!(read.repair(two.handle), d.state.repair(two.handle));
-    assert_eq!(read.old_copies_of(two.handle), d.state.old_copies_of(two.handle));
+    assert_eq!(read.removals().old_copies_of(two.handle), d.state.removals().old_copies_of(two.handle));
     d.state = read;
     let repair = d.state.repair(two.handle).unwrap();
     assert_eq!(config(store(&mut d, join(&two, repair.target, repair.attempt))).members.len(), 3);
@@ -327,7 +327,7 @@ fn a_chunk_continues_without_replicas_on_lost_stores() {
     assert_eq!(give_up(&mut d, c), None);
     let one = config(leave(&mut d, whole.epoch, vec![b, c]));
     assert_eq!((&one.members[..], one.primary), (&[a][..], a));
-    assert!(d.state.old_copies_of(handle).is_empty() && !d.state.is_lost(handle));
+    assert!(d.state.removals().old_copies_of(handle).is_empty() && !d.state.is_lost(handle));
     let register = d.state.store(b).unwrap().register.clone();
     assert_eq!(store(&mut d, Command::Register(register)), Err(Code::GivenUp));
 
@@ -339,5 +339,8 @@ fn a_chunk_continues_without_replicas_on_lost_stores() {
     assert_eq!(leave(&mut d, one.epoch, vec![a]), Err(Code::Frozen));
     d.state.check();
     let read = d.reread();
-    assert_eq!(read.declared_lost().collect::<Vec<_>>(), d.state.declared_lost().collect::<Vec<_>>());
+    assert_eq!(
+        read.stores().declared_lost().collect::<Vec<_>>(),
+        d.state.stores().declared_lost().collect::<Vec<_>>()
+    );
 }

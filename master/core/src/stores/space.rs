@@ -1,11 +1,16 @@
-//! Computes how much can be stored in a directory, with as many replicas as its policy wants, on different
-//! servers, and within its quotas. Racks do not limit that: replicas share a rack when the others are full.
+//! Computes how much can be stored, with as many replicas as a policy wants, on different servers. Racks do not
+//! limit that: replicas share a rack when the others are full.
 
-use crate::{Answer, Metadata, StoreRecord};
-use common::ServerId;
+use super::{StoreRecord, Stores};
+use crate::Answer;
 use common::limits::{CHUNK_BYTES_MAX, FULL_PERMILLE, MIN_REPLICAS, REPLICATION_DEFAULT};
+use common::wire::chunk_master::Register;
 use common::wire::client_master::{Policy, Space};
+use common::{Code, Refusal, ServerId};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The space of the trash is needed when a store is fuller than this, in thousandths.
+pub const CROWDED_PER_MILLE: u64 = 900;
 
 /// The use in bytes up to which a store gets new chunks (`has_space`).
 fn most(capacity: u64, chunk_bytes: u64) -> u64 {
@@ -34,25 +39,14 @@ fn storable_space<K>(places: &BTreeMap<K, Space>, replicas: u64) -> Space {
     Space { total: of(|space| space.total), free: of(|space| space.free) }
 }
 
-impl Metadata {
-    /// The total and the free space at a path.
-    pub fn space_at(&self, path: &[u8]) -> Answer<Space> {
-        let policy = self.tree.policy_at(path)?;
-        let space = self.space_for(self.replicas_for(&policy), &policy);
-        let id = self.tree.resolve(path)?;
-        Ok(match self.tightest_quota(id) {
-            Some((max, rest)) if rest < space.free => Space { total: max, free: rest },
-            Some((max, _)) => Space { total: max.min(space.total), ..space },
-            None => space,
-        })
-    }
-
+impl Stores {
     /// The stores on which new chunks with this policy can be placed, if they have space.
     fn stores_for<'a>(&'a self, policy: &'a Policy) -> impl Iterator<Item = &'a StoreRecord> {
         let label = policy.label.as_deref().unwrap_or("");
-        let is_in_use =
-            |store: &StoreRecord| store.session().is_some() && !self.draining.contains_key(&store.server);
-        self.stores.values().filter(move |store| is_in_use(store) && store.register.rack.starts_with(label))
+        let is_in_use = |store: &StoreRecord| {
+            store.session().is_some() && !self.tables.draining.contains_key(&store.server)
+        };
+        self.values().filter(move |store| is_in_use(store) && store.register.rack.starts_with(label))
     }
 
     /// The number of their servers.
@@ -98,6 +92,33 @@ impl Metadata {
             space.free = space.free.saturating_add(total.saturating_sub(store.register.used));
         }
         places
+    }
+
+    /// By how many bytes the stores in service are too full, together.
+    pub fn excess_bytes(&self) -> u128 {
+        let in_service = self.all().filter(|(_, store)| store.session().is_some());
+        let registers = in_service.map(|(_, store)| &store.register);
+        let excess = |r: &Register| {
+            // The limit is lower for a small store, which gets new chunks only while there is space for two.
+            let most =
+                (r.capacity / 1000 * CROWDED_PER_MILLE).min(r.capacity.saturating_sub(2 * CHUNK_BYTES_MAX));
+            r.used.saturating_sub(most)
+        };
+        registers.map(excess).map(u128::from).sum()
+    }
+
+    /// Refuses a label that no rack begins with: no file in the directory could be stored any more.
+    pub(crate) fn refuse_label(&self, label: &str) -> Answer<()> {
+        /// How many racks the refusal lists.
+        const NAMED: usize = 10;
+        let stores = self.all().filter(|(id, _)| !self.is_declared_lost(*id));
+        let racks: BTreeSet<&str> = stores.map(|(_, store)| store.register.rack.as_str()).collect();
+        if label.is_empty() || racks.iter().any(|rack| rack.starts_with(label)) {
+            return Ok(());
+        }
+        let more = if racks.len() > NAMED { ", ..." } else { "" };
+        let named = racks.into_iter().take(NAMED).collect::<Vec<_>>().join(", ");
+        Err(Refusal::new(Code::BadArgument, format!("no rack begins with {label}; there are {named}{more}")))
     }
 }
 

@@ -1,0 +1,168 @@
+//! Replicas that have left their chunks: what their stores have to confirm or delete, and where old copies may be.
+
+use crate::{Answer, Metadata, Stores};
+use common::wire::chunk_master::{ReplicaRemoval, StoreReply};
+use common::{ChunkHandle, Code, Epoch, Refusal, SessionId, StoreId};
+use imbl::OrdMap;
+use std::ops::RangeInclusive;
+
+/// What an image contains of them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RemovalTables {
+    /// Replicas that were removed from a chunk while their store had this lease, under which it might still
+    /// serve them. An entry stays until the store confirms the removal or the lease ends.
+    pub unconfirmed: OrdMap<(StoreId, ChunkHandle), (Epoch, SessionId)>,
+    /// Copies from before this epoch, which stores must delete. An entry stays until the store confirms it.
+    pub deletions: OrdMap<(StoreId, ChunkHandle), Epoch>,
+    /// Stores that may hold an old copy of a chunk of which they are no replica.
+    pub old_copies: OrdMap<(ChunkHandle, StoreId), ()>,
+}
+
+/// All removed replicas.
+#[derive(Clone, Debug, Default)]
+pub struct Removals {
+    tables: RemovalTables,
+    /// `unconfirmed` by chunk: the stores that a new epoch has to wait for.
+    by_chunk: OrdMap<(ChunkHandle, StoreId), SessionId>,
+}
+
+fn of_store(store: StoreId) -> RangeInclusive<(StoreId, ChunkHandle)> {
+    (store, ChunkHandle(0))..=(store, ChunkHandle(u64::MAX))
+}
+
+pub(crate) fn of_chunk(handle: ChunkHandle) -> RangeInclusive<(ChunkHandle, StoreId)> {
+    (handle, StoreId(0))..=(handle, StoreId(u32::MAX))
+}
+
+impl Removals {
+    pub(crate) fn restore(tables: RemovalTables) -> Removals {
+        let by_chunk =
+            tables.unconfirmed.iter().map(|((store, handle), (_, lease))| ((*handle, *store), *lease));
+        Removals { by_chunk: by_chunk.collect(), tables }
+    }
+
+    pub(crate) fn tables(&self) -> &RemovalTables {
+        &self.tables
+    }
+
+    /// Instructs `id` that it is no replica of `handle` from `epoch` on. The instruction stays until the
+    /// store confirms it or its lease ends.
+    pub(crate) fn instruct(&mut self, stores: &Stores, id: StoreId, handle: ChunkHandle, epoch: Epoch) {
+        if stores.is_declared_lost(id) {
+            return;
+        }
+        if epoch == Epoch::DELETED {
+            self.settle_one(id, handle);
+            return self.order_deletion(id, handle, epoch);
+        }
+        self.add_old_copy(handle, id);
+        // A store without a lease serves nothing, and asks about each chunk when it returns.
+        if let Some(session) = stores.session_of(id) {
+            self.tables.unconfirmed.insert((id, handle), (epoch, session));
+            self.by_chunk.insert((handle, id), session);
+        }
+    }
+
+    /// A store has carried out instructions.
+    pub(crate) fn confirm(
+        &mut self,
+        stores: &Stores,
+        (id, session): (StoreId, SessionId),
+        removals: &[ReplicaRemoval],
+    ) -> Answer<StoreReply> {
+        if stores.get(&id).ok_or(Code::NoSuchStore)?.session() != Some(session) {
+            return Err(Refusal::new(Code::NotInSession, id));
+        }
+        for ReplicaRemoval { handle, epoch, discard } in removals {
+            if *discard && self.deletion(id, *handle).is_some_and(|since| since <= *epoch) {
+                self.cancel_deletion(id, *handle);
+            }
+            if self.tables.unconfirmed.get(&(id, *handle)).is_some_and(|(since, _)| since <= epoch) {
+                self.settle_one(id, *handle);
+            }
+        }
+        Ok(StoreReply::Done)
+    }
+
+    /// The lease under which `id` might still have served chunks that it was removed from has ended.
+    pub(crate) fn settle(&mut self, id: StoreId) {
+        let handles: Vec<_> = self.tables.unconfirmed.range(of_store(id)).map(|(key, _)| key.1).collect();
+        handles.into_iter().for_each(|handle| self.settle_one(id, handle));
+    }
+
+    fn settle_one(&mut self, id: StoreId, handle: ChunkHandle) {
+        self.tables.unconfirmed.remove(&(id, handle));
+        self.by_chunk.remove(&(handle, id));
+    }
+
+    pub(crate) fn is_unconfirmed(&self, store: StoreId, handle: ChunkHandle) -> bool {
+        self.by_chunk.contains_key(&(handle, store))
+    }
+
+    /// Stores that were removed from a chunk and may still serve it, and the leases under which they may.
+    pub fn removed_from(&self, handle: ChunkHandle) -> Vec<(StoreId, SessionId)> {
+        self.by_chunk.range(of_chunk(handle)).map(|((_, store), session)| (*store, *session)).collect()
+    }
+
+    pub(crate) fn order_deletion(&mut self, store: StoreId, handle: ChunkHandle, before: Epoch) {
+        self.tables.deletions.insert((store, handle), before);
+    }
+
+    pub(crate) fn cancel_deletion(&mut self, store: StoreId, handle: ChunkHandle) {
+        self.tables.deletions.remove(&(store, handle));
+    }
+
+    pub(crate) fn deletion(&self, store: StoreId, handle: ChunkHandle) -> Option<Epoch> {
+        self.tables.deletions.get(&(store, handle)).copied()
+    }
+
+    /// The copies that these stores have to delete.
+    pub(crate) fn deletions_on(
+        &self,
+        stores: impl IntoIterator<Item = StoreId>,
+    ) -> impl Iterator<Item = (StoreId, ChunkHandle)> {
+        stores.into_iter().flat_map(|id| self.tables.deletions.range(of_store(id)).map(|(key, _)| *key))
+    }
+
+    /// Drops instructions to delete copies on lost stores, since these will never confirm them. At most
+    /// `budget` at a time, so that the work per log entry is bounded.
+    pub(crate) fn drop_deletions_of_lost_stores(&mut self, stores: &Stores, budget: u32) {
+        let keys: Vec<_> = self.deletions_on(stores.declared_lost()).take(budget as usize).collect();
+        keys.into_iter().for_each(|(store, handle)| self.cancel_deletion(store, handle));
+    }
+
+    /// Stores that may have an old copy of a chunk, but are not its replicas.
+    pub fn old_copies_of(&self, handle: ChunkHandle) -> Vec<StoreId> {
+        self.tables.old_copies.range(of_chunk(handle)).map(|((_, store), ())| *store).collect()
+    }
+
+    pub(crate) fn add_old_copy(&mut self, handle: ChunkHandle, store: StoreId) {
+        self.tables.old_copies.insert((handle, store), ());
+    }
+
+    pub(crate) fn forget_old_copy(&mut self, handle: ChunkHandle, store: StoreId) {
+        self.tables.old_copies.remove(&(handle, store));
+    }
+}
+
+impl Metadata {
+    /// The replicas that have left their chunks.
+    pub fn removals(&self) -> &Removals {
+        &self.removals
+    }
+
+    /// The instructions that a store has not confirmed yet, at most `limit`: first removals, then deletions.
+    /// Also says whether these are all removals, because the store's lease is extended only then. Deletions
+    /// can wait.
+    pub fn removals_for(&self, store: StoreId, limit: usize) -> (Vec<ReplicaRemoval>, bool) {
+        let RemovalTables { unconfirmed, deletions, .. } = &self.removals.tables;
+        let instruction = |handle, epoch, discard| ReplicaRemoval { handle, epoch, discard };
+        let mut removals =
+            unconfirmed.range(of_store(store)).map(|(key, (epoch, _))| instruction(key.1, *epoch, false));
+        let mut instructions: Vec<ReplicaRemoval> = removals.by_ref().take(limit).collect();
+        let all = removals.next().is_none();
+        let deletions = deletions.range(of_store(store)).take(limit - instructions.len());
+        instructions.extend(deletions.map(|(key, epoch)| instruction(key.1, *epoch, true)));
+        (instructions, all)
+    }
+}

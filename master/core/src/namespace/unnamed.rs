@@ -1,0 +1,103 @@
+//! Files without a name: those that a client is still writing, and those that it may still have open.
+
+use crate::ExpiredBefore;
+use bincode::{Decode, Encode};
+use common::FileId;
+use common::limits::{ORPHAN_MS, ORPHAN_UNEXTENDED_FULL_MS, ORPHAN_UNEXTENDED_MS};
+use imbl::OrdMap;
+
+/// The value of `ExpiredBefore::open_ns` at a time. Files that no client has asked to keep go sooner while
+/// their space is needed.
+pub fn open_before(now_ns: u64, is_space_needed: bool) -> u64 {
+    let ms = if is_space_needed {
+        ORPHAN_MS - ORPHAN_UNEXTENDED_MS + ORPHAN_UNEXTENDED_FULL_MS
+    } else {
+        ORPHAN_MS
+    };
+    now_ns.saturating_sub(ms * 1_000_000)
+}
+
+/// Why a file without a name is kept for a while.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub(crate) enum UnnamedReason {
+    /// It has no name yet: a client is writing it.
+    Upload,
+    /// It has lost its name, and a client may have it open.
+    Open,
+    /// Like `Open`, and it is in the trash, too.
+    Trashed,
+}
+
+/// The time to record for a file that loses its name now: it expires after `ORPHAN_UNEXTENDED_MS`, unless a
+/// client asks to keep it.
+fn unextended_since(now: u64) -> u64 {
+    now.saturating_sub((ORPHAN_MS - ORPHAN_UNEXTENDED_MS) * 1_000_000)
+}
+
+/// Files without a name that must not be deleted yet. They expire if no client writes to them or asks to keep
+/// them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Unnamed {
+    /// The log time of the last write or request to keep it, and why it stays.
+    files: OrdMap<FileId, (u64, UnnamedReason)>,
+    by_time: OrdMap<(bool, u64, FileId), ()>,
+}
+
+impl Unnamed {
+    pub fn contains(&self, file: FileId) -> bool {
+        self.files.contains_key(&file)
+    }
+
+    /// Whether a file may get a name. One that is in the trash has to be restored from there.
+    pub fn can_be_named(&self, file: FileId) -> bool {
+        self.files.get(&file).is_some_and(|(_, why)| *why != UnnamedReason::Trashed)
+    }
+
+    /// Whether a file has no name yet.
+    pub fn is_upload(&self, file: FileId) -> bool {
+        self.files.get(&file).is_some_and(|(_, why)| *why == UnnamedReason::Upload)
+    }
+
+    /// Extends the time of a file that is here.
+    pub fn keep(&mut self, file: FileId, now: u64) {
+        if let Some((_, why)) = self.files.get(&file).copied() {
+            self.put(file, now, why);
+        }
+    }
+
+    pub fn put(&mut self, file: FileId, now: u64, why: UnnamedReason) {
+        self.remove(file);
+        self.files.insert(file, (now, why));
+        self.by_time.insert((why == UnnamedReason::Upload, now, file), ());
+    }
+
+    /// Adds a file that has just lost its name, and that no client has asked to keep yet.
+    pub fn put_orphan(&mut self, file: FileId, now: u64) {
+        self.put(file, unextended_since(now), UnnamedReason::Open);
+    }
+
+    /// Whether there is a file that no client has asked to keep.
+    pub fn has_unextended(&self, now: u64) -> bool {
+        let first = self.by_time.range((false, 0, FileId(0))..).next();
+        first.is_some_and(|((upload, at, _), ())| !upload && *at <= unextended_since(now))
+    }
+
+    /// Removes a file, and returns why it was kept, if it was.
+    pub fn remove(&mut self, file: FileId) -> Option<UnnamedReason> {
+        let (at, why) = self.files.remove(&file)?;
+        self.by_time.remove(&(why == UnnamedReason::Upload, at, file));
+        Some(why)
+    }
+
+    /// A file that has expired, if there is one.
+    pub fn expired(&self, before: &ExpiredBefore) -> Option<FileId> {
+        let oldest = |upload| self.by_time.range((upload, 0, FileId(0))..).next().map(|(key, ())| *key);
+        let uploads = oldest(true).filter(|(_, at, _)| *at < before.uploads_ns);
+        let open = oldest(false).filter(|(upload, at, _)| !upload && *at < before.open_ns);
+        uploads.or(open).map(|(_, _, file)| file)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (FileId, &(u64, UnnamedReason))> {
+        self.files.iter().map(|(file, held)| (*file, held))
+    }
+}

@@ -1,0 +1,338 @@
+//! The snapshots, the chunks that only they need, and the forks that replace chunks in them.
+
+use crate::chunks::removals::of_chunk;
+use crate::chunks::table::Chunks;
+use crate::tree::inode::{Body, FileBody};
+use crate::tree::{Tree, refuse};
+use crate::{Answer, Metadata, Removals};
+use bincode::{Decode, Encode};
+use common::limits::SNAPSHOTS_MAX;
+use common::{ChunkHandle, Code, Epoch, FileId, Refusal, StoreId};
+use imbl::OrdMap;
+use std::collections::BTreeSet;
+
+/// A snapshot of a directory.
+#[derive(Clone, Debug)]
+pub(crate) struct Snapshot {
+    pub head: SnapshotHead,
+    /// The whole tree at that time, not only the part below the directory.
+    pub tree: Tree,
+}
+
+/// What a snapshot has besides its tree.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct SnapshotHead {
+    pub root: FileId,
+    pub name: Vec<u8>,
+    /// Wall clock, nanoseconds since 1970.
+    pub taken_ns: i64,
+    /// Chunks with this handle and later ones are newer than the snapshot.
+    pub next_chunk: u64,
+    /// Number and bytes of the chunks that only snapshots need, this one being the latest of them.
+    pub kept: (u64, u64),
+}
+
+impl Snapshot {
+    /// Whether the snapshot contains a file.
+    pub(crate) fn holds_file(&self, file: FileId) -> bool {
+        self.tree.file(file).is_some() && self.contains(file)
+    }
+
+    /// Whether the snapshot contains a chunk that the live tree has, or had until now.
+    fn holds_live(&self, handle: ChunkHandle, file: FileId) -> bool {
+        handle.counter() < self.head.next_chunk && self.holds_file(file)
+    }
+
+    /// The same for any chunk: it may have left its file before the snapshot was taken.
+    pub(crate) fn holds(&self, handle: ChunkHandle, file: FileId) -> bool {
+        let part_of = |body: &FileBody| body.parts().iter().any(|p| p.handle == handle);
+        self.holds_live(handle, file) && self.tree.file(file).is_some_and(part_of)
+    }
+
+    /// Whether an inode is the snapshot's directory, or lies below it.
+    pub(crate) fn contains(&self, inode: FileId) -> bool {
+        inode == self.head.root
+            || self.tree.parents(inode).into_iter().any(|dir| self.tree.encloses(self.head.root, dir))
+    }
+}
+
+/// An unfinished fork of a chunk.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct Forking {
+    /// The chunk's epoch when the fork began. In another epoch a new one begins, with another handle.
+    epoch: Epoch,
+    to: ChunkHandle,
+}
+
+/// What an image contains of the snapshots.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SnapshotTables {
+    pub snapshots: OrdMap<u64, Snapshot>,
+    pub next_snapshot: u64,
+    /// Chunks that only snapshots need, with the number of the latest snapshot that does.
+    pub kept: OrdMap<(u64, ChunkHandle), ()>,
+    /// The fork that replaces a chunk in snapshots, up to the one with this number.
+    pub forks: OrdMap<(ChunkHandle, u64), ChunkHandle>,
+    /// Unfinished forks for snapshots.
+    pub forking: OrdMap<ChunkHandle, Forking>,
+    /// All stores that may hold an unfinished fork, for a snapshot or for a clone.
+    pub forking_at: OrdMap<(ChunkHandle, StoreId), ()>,
+}
+
+/// All snapshots.
+#[derive(Clone, Debug)]
+pub(crate) struct Snapshots {
+    tables: SnapshotTables,
+    /// The reverse of `forks`.
+    origins: OrdMap<ChunkHandle, (ChunkHandle, u64)>,
+}
+
+/// Anybody may read the snapshots, by their numbers.
+impl std::ops::Deref for Snapshots {
+    type Target = OrdMap<u64, Snapshot>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.tables.snapshots
+    }
+}
+
+impl Snapshots {
+    pub fn restore(tables: SnapshotTables) -> Snapshots {
+        Snapshots { origins: tables.forks.iter().map(|(key, fork)| (*fork, *key)).collect(), tables }
+    }
+
+    pub fn tables(&self) -> &SnapshotTables {
+        &self.tables
+    }
+
+    /// Adds a snapshot, and returns its number.
+    pub fn add(&mut self, snapshot: Snapshot) -> Answer<u64> {
+        let number = self.tables.next_snapshot;
+        if self.find(snapshot.head.root, &snapshot.head.name).is_some() {
+            return refuse(Code::Exists, &snapshot.head.name);
+        }
+        if self.len() >= SNAPSHOTS_MAX || number >= FileId::SNAPSHOT_MAX {
+            return Err(Refusal::new(Code::TooManySnapshots, SNAPSHOTS_MAX));
+        }
+        self.tables.next_snapshot += 1;
+        self.tables.snapshots.insert(number, snapshot);
+        Ok(number)
+    }
+
+    pub fn remove(&mut self, number: u64) {
+        self.tables.snapshots.remove(&number);
+    }
+
+    /// Forgets all unfinished forks, and skips this many numbers of snapshots.
+    pub fn begin_generation(&mut self, skipped: u64) {
+        self.tables.next_snapshot += skipped;
+        (self.tables.forking, self.tables.forking_at) = Default::default();
+    }
+
+    pub fn find(&self, root: FileId, name: &[u8]) -> Option<u64> {
+        let found = self.iter().find(|(_, s)| s.head.root == root && s.head.name == name);
+        found.map(|(number, _)| *number)
+    }
+
+    /// The names and ids of a directory's snapshots, sorted by name.
+    pub fn names_of(&self, root: FileId) -> Vec<(&[u8], FileId)> {
+        let of_root = self.iter().filter(|(_, s)| s.head.root == root);
+        let mut list: Vec<_> = of_root.map(|(n, s)| (&s.head.name[..], root.in_snapshot(*n))).collect();
+        list.sort();
+        list
+    }
+
+    /// The oldest fork of a chunk that serves this snapshot or a later one.
+    fn fork_for(&self, number: u64, handle: ChunkHandle) -> Option<ChunkHandle> {
+        self.tables.forks.range((handle, number)..=(handle, u64::MAX)).next().map(|(_, fork)| *fork)
+    }
+
+    /// The forks of a chunk, and the latest snapshot that each one serves.
+    pub fn forks_of(&self, handle: ChunkHandle) -> Vec<(ChunkHandle, u64)> {
+        let forks = self.tables.forks.range((handle, 0)..=(handle, u64::MAX));
+        forks.map(|((_, number), fork)| (*fork, *number)).collect()
+    }
+
+    /// For a fork: the chunk that it replaces, and the latest snapshot in which it does.
+    pub fn origin_of(&self, fork: ChunkHandle) -> Option<(ChunkHandle, u64)> {
+        self.origins.get(&fork).copied()
+    }
+
+    /// The latest snapshot that needs this chunk of the live tree itself, because no fork replaces it.
+    pub fn needed_by(&self, handle: ChunkHandle, chunks: &Chunks) -> Option<u64> {
+        let file = chunks.get(&handle)?.file;
+        let young = |s: &Snapshot| handle.counter() >= s.head.next_chunk;
+        let mut older = self.iter().rev().take_while(|(_, s)| !young(s));
+        let (number, _) = older.find(|(_, s)| s.holds_live(handle, file))?;
+        // A fork that replaces the chunk in the latest one does so in all earlier ones.
+        self.fork_for(*number, handle).is_none().then_some(*number)
+    }
+
+    /// The latest snapshot that needs a chunk, if only snapshots do.
+    pub fn kept_for(&self, handle: ChunkHandle) -> Option<u64> {
+        self.keys().rev().copied().find(|number| self.tables.kept.contains_key(&(*number, handle)))
+    }
+
+    /// Keeps a chunk for the snapshot that is the latest to need it.
+    pub fn keep(&mut self, number: u64, handle: ChunkHandle, chunks: &Chunks) {
+        self.tables.kept.insert((number, handle), ());
+        let bytes = chunks.get(&handle).map_or(0, |c| c.length);
+        if let Some(Snapshot { head, .. }) = self.tables.snapshots.get_mut(&number) {
+            head.kept = (head.kept.0.saturating_add(1), head.kept.1.saturating_add_signed(bytes as i64));
+        }
+    }
+
+    /// A chunk whose latest snapshot is deleted.
+    pub fn leftover(&self) -> Option<(u64, ChunkHandle)> {
+        // There are few snapshots, and each is skipped in one step.
+        let mut from = 0;
+        while let Some(((number, handle), ())) = self.tables.kept.range((from, ChunkHandle(0))..).next() {
+            if !self.contains_key(number) {
+                return Some((*number, *handle));
+            }
+            from = number + 1;
+        }
+        None
+    }
+
+    /// Passes a leftover on to the next older snapshot that needs it. Returns `false` if it has to be deleted.
+    pub fn pass_on(&mut self, number: u64, handle: ChunkHandle, chunks: &Chunks) -> bool {
+        self.tables.kept.remove(&(number, handle));
+        let Some(file) = chunks.get(&handle).map(|c| c.file) else { return true };
+        let origin = self.origin_of(handle);
+        let of = origin.map_or(handle, |(of, _)| of);
+        let heir = self.range(..number).rev().find(|(_, s)| s.holds(of, file)).map(|(n, _)| *n);
+        // Not if an older fork serves that snapshot.
+        let heir = heir.filter(|heir| self.fork_for(*heir, of).is_none_or(|fork| fork == handle));
+        let Some(heir) = heir else { return false };
+        if let Some(key) = origin {
+            self.tables.forks.remove(&key);
+            self.tables.forks.insert((of, heir), handle);
+            self.origins.insert(handle, (of, heir));
+        }
+        self.keep(heir, handle, chunks);
+        true
+    }
+
+    pub fn is_forking(&self, handle: ChunkHandle) -> bool {
+        self.tables.forking.contains_key(&handle)
+    }
+
+    /// The unfinished fork of a chunk, if it began in this epoch.
+    pub fn fork_in(&self, handle: ChunkHandle, epoch: Epoch) -> Option<ChunkHandle> {
+        self.tables.forking.get(&handle).filter(|fork| fork.epoch == epoch).map(|fork| fork.to)
+    }
+
+    pub fn begin_fork(&mut self, handle: ChunkHandle, epoch: Epoch, to: ChunkHandle) {
+        self.tables.forking.insert(handle, Forking { epoch, to });
+    }
+
+    /// These stores may hold the unfinished fork `to` from now on.
+    pub fn allow_fork(&mut self, to: ChunkHandle, stores: &[StoreId]) {
+        self.tables.forking_at.extend(stores.iter().map(|store| ((to, *store), ())));
+    }
+
+    /// The fork `to` is no longer unfinished. Returns the stores that may hold it.
+    pub fn take_forking_at(&mut self, to: ChunkHandle) -> Vec<StoreId> {
+        let stores: Vec<StoreId> =
+            self.tables.forking_at.range(of_chunk(to)).map(|(key, ())| key.1).collect();
+        stores.iter().for_each(|store| _ = self.tables.forking_at.remove(&(to, *store)));
+        stores
+    }
+
+    /// The chunk `to` replaces `handle` in the snapshots up to `number`.
+    pub fn complete_fork(&mut self, handle: ChunkHandle, number: u64, to: ChunkHandle, chunks: &Chunks) {
+        self.tables.forking.remove(&handle);
+        self.take_forking_at(to);
+        self.tables.forks.insert((handle, number), to);
+        self.origins.insert(to, (handle, number));
+        self.keep(number, to, chunks);
+    }
+
+    /// Drops the unfinished fork of a chunk.
+    pub fn abandon_fork(&mut self, handle: ChunkHandle, removals: &mut Removals) {
+        if let Some(Forking { to, .. }) = self.tables.forking.remove(&handle) {
+            self.discard_fork(to, removals);
+        }
+    }
+
+    /// Lets all stores delete a fork that they may have created.
+    pub fn discard_fork(&mut self, to: ChunkHandle, removals: &mut Removals) {
+        for store in self.take_forking_at(to) {
+            removals.order_deletion(store, to, Epoch::DELETED);
+        }
+    }
+
+    /// A chunk is deleted: drops its unfinished fork, or the chunk's entry if it is a fork itself.
+    pub fn end_forks_of(&mut self, handle: ChunkHandle, removals: &mut Removals) {
+        self.abandon_fork(handle, removals);
+        if let Some((of, number)) = self.origins.remove(&handle) {
+            self.tables.forks.remove(&(of, number));
+        }
+    }
+}
+
+impl Metadata {
+    /// The chunk with the contents that `handle` had when a snapshot was taken. For number 0, the chunk
+    /// itself.
+    pub fn as_of(&self, number: u64, handle: ChunkHandle) -> ChunkHandle {
+        if number == 0 {
+            // Forks belong to snapshots.
+            return handle;
+        }
+        self.snapshots.fork_for(number, handle).unwrap_or(handle)
+    }
+
+    /// All chunks that replace others in snapshots.
+    pub fn forks(&self) -> impl Iterator<Item = ChunkHandle> {
+        self.snapshots.origins.keys().copied()
+    }
+
+    /// Panics if snapshots, clones and chunks contradict each other.
+    pub(crate) fn check_snapshots(&self) {
+        let Snapshots { tables: SnapshotTables { forks, kept, forking, forking_at, .. }, origins } =
+            &self.snapshots;
+        for ((of, number), fork) in forks.iter() {
+            assert_eq!(origins.get(fork), Some(&(*of, *number)), "{fork} is a fork of {of}");
+            assert!(
+                kept.contains_key(&(*number, *fork)),
+                "{fork} serves snapshot {number}, which does not keep it"
+            );
+        }
+        assert_eq!(forks.len(), origins.len());
+        for (_, handle) in kept.keys() {
+            let chunk = self.chunks.get(handle).expect("what is kept exists");
+            let live =
+                self.tree.file(chunk.file).is_some_and(|f| f.parts().iter().any(|p| p.handle == *handle));
+            assert!(!live, "{handle} is kept for snapshots, and live");
+        }
+        for (number, snapshot) in self.snapshots.iter() {
+            let root = snapshot.head.root;
+            assert!(self.tree.path_of(root).is_some(), "the directory of a snapshot is gone");
+            for (id, inode) in snapshot.tree.inodes.iter().filter(|(id, _)| snapshot.holds_file(*id)) {
+                let Body::File(file) = &inode.body else { continue };
+                for part in file.parts().iter().filter(|p| p.handle != ChunkHandle::HOLE) {
+                    let handle = self.as_of(*number, part.handle);
+                    let chunk = self.chunks.get(&handle);
+                    let chunk =
+                        chunk.unwrap_or_else(|| panic!("snapshot {number} has lost {handle} of {id}"));
+                    // Otherwise `needed_by` would not find the snapshot.
+                    assert_eq!(chunk.file, id, "{handle} has left a file that snapshot {number} holds");
+                }
+            }
+            let range = (*number, ChunkHandle(0))..=(*number, ChunkHandle(u64::MAX));
+            assert_eq!(
+                snapshot.head.kept.0,
+                kept.range(range).count() as u64,
+                "snapshot {number}: wrong number of kept chunks"
+            );
+        }
+        for to in self.clones.keys() {
+            assert!(self.chunks.get(to).is_none(), "{to} is both a chunk and an unfinished clone");
+        }
+        let named: BTreeSet<_> = forking.values().map(|fork| &fork.to).chain(self.clones.keys()).collect();
+        for (to, _) in forking_at.keys() {
+            assert!(named.contains(to), "stores may create {to}, which no snapshot or clone needs");
+        }
+    }
+}

@@ -1,0 +1,336 @@
+//! Owns `Stores`: the stores, their chunkservers, and their leases, which are called sessions in the code. It knows
+//! nothing of chunks or files, and no code outside this folder can change it but by its methods.
+
+mod outages;
+mod recovery;
+mod reports;
+pub(crate) mod space;
+
+use crate::{Answer, Metadata, require};
+use bincode::{Decode, Encode};
+use common::limits::STORES_MAX;
+use common::wire::StoreInfo;
+use common::wire::chunk_master::{Register, StoreDetails, StoreReply};
+use common::{Code, Refusal, ServerId, SessionId, StoreId};
+use imbl::OrdMap;
+use std::collections::BTreeSet;
+
+/// Whether a store is in service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum StoreState {
+    /// It has this lease.
+    Up(SessionId),
+    /// Its last lease has ended.
+    Down,
+}
+
+/// A data directory of a chunkserver.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct StoreRecord {
+    /// The chunkserver.
+    pub server: ServerId,
+    /// What it reported when it registered. Capacity and use are kept up to date.
+    pub register: Register,
+    /// Whether it has a lease.
+    pub state: StoreState,
+    /// Chunks that were placed here recently, in units of 1/256 chunk, as of `recent_ns`. Halved at each
+    /// multiple of `RECENT_HALVED_NS` of log time, at the same moments for all stores, so that they can be
+    /// compared.
+    pub recent: u32,
+    /// Log time of the last placement.
+    pub recent_ns: u64,
+    /// Whether the store is suspected. Then it comes last in every choice, even with a lease.
+    pub suspected: bool,
+}
+
+/// The size of a cluster that an administrator has accepted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct AcceptedSize {
+    pub voters: u64,
+    pub servers: u64,
+    /// The most replicas that files wanted then.
+    pub replicas: u64,
+}
+
+/// Chunks that were placed recently count half after ten seconds.
+const RECENT_HALVED_NS: u64 = 10_000_000_000;
+/// One chunk in `StoreRecord::recent`.
+const RECENT_ONE: u32 = 256;
+
+impl StoreRecord {
+    /// Its lease, if it has one.
+    pub fn session(&self) -> Option<SessionId> {
+        match self.state {
+            StoreState::Up(session) => Some(session),
+            StoreState::Down => None,
+        }
+    }
+
+    /// Used bytes per thousand bytes of capacity.
+    pub fn permille(&self) -> u64 {
+        (self.register.used as u128 * 1000 / self.register.capacity.max(1) as u128) as u64
+    }
+
+    /// Chunks that were placed here recently, as of `clock_ns`, in units of 1/256 chunk.
+    pub fn recent(&self, clock_ns: u64) -> u32 {
+        let halvings = (clock_ns / RECENT_HALVED_NS).saturating_sub(self.recent_ns / RECENT_HALVED_NS);
+        self.recent >> halvings.min(31)
+    }
+}
+
+/// What an image contains of the stores.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct StoreTables {
+    pub records: OrdMap<StoreId, StoreRecord>,
+    /// The chunkservers by their uuids.
+    pub servers: OrdMap<u128, ServerId>,
+    /// What stores have reported of their hosts, directories and disks.
+    pub details: OrdMap<StoreId, StoreDetails>,
+    /// The last position of its log that each store has reported, and the lease under which it did.
+    pub positions: OrdMap<StoreId, (SessionId, u64)>,
+    /// Servers that are drained.
+    pub draining: OrdMap<ServerId, ()>,
+    /// Servers in maintenance, and the log time at which that ends.
+    pub maintained: OrdMap<ServerId, u64>,
+    /// Stores that never come back: declared lost, or removed from the list.
+    pub declared_lost: OrdMap<StoreId, ()>,
+    /// The size of a cluster that is small on purpose.
+    pub accepted_size: Option<AcceptedSize>,
+    pub next_store: u32,
+    pub next_server: u32,
+    pub next_session: u64,
+    /// Increases with every change of the store table that clients can see.
+    pub version: u64,
+}
+
+/// All stores and their chunkservers.
+#[derive(Clone, Debug)]
+pub struct Stores {
+    tables: StoreTables,
+}
+
+/// Anybody may read the records.
+impl std::ops::Deref for Stores {
+    type Target = OrdMap<StoreId, StoreRecord>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.tables.records
+    }
+}
+
+impl Stores {
+    pub(crate) fn restore(tables: StoreTables) -> Stores {
+        Stores { tables }
+    }
+
+    pub(crate) fn tables(&self) -> &StoreTables {
+        &self.tables
+    }
+
+    pub(crate) fn all(&self) -> impl Iterator<Item = (StoreId, &StoreRecord)> {
+        self.iter().map(|(id, store)| (*id, store))
+    }
+
+    pub(crate) fn find(&self, id: StoreId) -> Answer<&StoreRecord> {
+        self.get(&id).ok_or_else(|| Refusal::new(Code::NoSuchStore, id))
+    }
+
+    /// The lease of a store, if it has one.
+    pub fn session_of(&self, id: StoreId) -> Option<SessionId> {
+        self.get(&id)?.session()
+    }
+
+    pub(crate) fn is_up(&self, id: StoreId) -> bool {
+        self.session_of(id).is_some()
+    }
+
+    /// A store by the uuid of its directory.
+    pub fn by_uuid(&self, uuid: u128) -> Option<(StoreId, &StoreRecord)> {
+        self.all().find(|(_, s)| s.register.uuid == uuid)
+    }
+
+    fn server_of(&mut self, uuid: u128) -> ServerId {
+        if let Some(id) = self.tables.servers.get(&uuid) {
+            return *id;
+        }
+        let id = ServerId(self.tables.next_server);
+        self.tables.next_server += 1;
+        self.tables.servers.insert(uuid, id);
+        id
+    }
+
+    /// A chunkserver has got this number with its certificate, so no other one may get it.
+    pub(crate) fn reserve_server(&mut self, id: ServerId) {
+        self.tables.next_server = self.tables.next_server.max(id.0.saturating_add(1));
+    }
+
+    /// The number of the next chunkserver.
+    pub fn next_server(&self) -> ServerId {
+        ServerId(self.tables.next_server)
+    }
+
+    /// Gives a store a lease, and a new one its id. `by` is the chunkserver if it has a certificate.
+    pub(crate) fn register(
+        &mut self,
+        register: &Register,
+        by: Option<ServerId>,
+        clock_ns: u64,
+    ) -> Answer<(StoreId, ServerId, SessionId)> {
+        let known = self.by_uuid(register.uuid).map(|(id, s)| (id, s.clone()));
+        let claimed = register.store;
+        let id = match (&known, claimed) {
+            (Some((id, old)), claimed) if claimed.is_none_or(|c| c == *id) => {
+                if by.is_some_and(|by| by != old.server) {
+                    let about = format!("{id} belongs to {}, which must pass it on", old.server);
+                    return Err(Refusal::new(Code::WrongStore, about));
+                }
+                let moved =
+                    old.register.dev_ino != register.dev_ino || old.register.boot_id != register.boot_id;
+                if moved && old.session().is_some() {
+                    let about = format!("{id} is in service elsewhere; is this directory a copy?");
+                    return Err(Refusal::new(Code::StoreInUse, about));
+                }
+                if register.incarnation < old.register.incarnation {
+                    return Err(Refusal::new(Code::StoreInUse, format!("{id}: an older incarnation")));
+                }
+                if self.is_declared_lost(*id) {
+                    return Err(Refusal::new(Code::GivenUp, id));
+                }
+                *id
+            }
+            (None, None) if self.len() < STORES_MAX => {
+                let id = StoreId(self.tables.next_store);
+                self.tables.next_store += 1;
+                id
+            }
+            (None, None) => return Err(Refusal::new(Code::Busy, "the cluster has its most stores")),
+            _ => {
+                return Err(Refusal::new(
+                    Code::WrongStore,
+                    "the masters do not know this directory under its id",
+                ));
+            }
+        };
+        let server = by.unwrap_or_else(|| self.server_of(register.server_uuid));
+        let session = SessionId(self.tables.next_session);
+        self.tables.next_session += 1;
+        let (recent, recent_ns) = known.map_or((0, clock_ns), |(_, s)| (s.recent, s.recent_ns));
+        let mut register = register.clone();
+        register.store = Some(id);
+        let state = StoreState::Up(session);
+        let record = StoreRecord { server, register, state, recent, recent_ns, suspected: false };
+        self.tables.records.insert(id, record);
+        self.tables.version += 1;
+        Ok((id, server, session))
+    }
+
+    /// Changes a store in a way that clients can see.
+    fn change(&mut self, id: StoreId, how: impl FnOnce(&mut StoreRecord)) -> Answer<()> {
+        how(self.tables.records.get_mut(&id).ok_or(Code::NoSuchStore)?);
+        self.tables.version += 1;
+        Ok(())
+    }
+
+    /// Ends a lease. Returns whether the store still had it.
+    pub(crate) fn end_lease(&mut self, id: StoreId, session: SessionId) -> Answer<bool> {
+        let has_it = self.get(&id).ok_or(Code::NoSuchStore)?.session() == Some(session);
+        if has_it {
+            self.change(id, |store| store.state = StoreState::Down)?;
+        }
+        Ok(has_it)
+    }
+
+    /// Marks a store as suspected, or removes the mark.
+    pub(crate) fn set_suspected(&mut self, id: StoreId, suspected: bool) -> Answer<StoreReply> {
+        self.change(id, |store| store.suspected = suspected).map(|()| StoreReply::Done)
+    }
+
+    pub(crate) fn set_usage(&mut self, stores: &[(StoreId, u64, u64)]) -> Answer<StoreReply> {
+        for (id, capacity, used) in stores {
+            if let Some(store) = self.tables.records.get_mut(id) {
+                (store.register.capacity, store.register.used) = (*capacity, *used);
+            }
+        }
+        Ok(StoreReply::Done)
+    }
+
+    /// Counts a replica that was placed on a store.
+    pub(crate) fn on_placed(&mut self, id: StoreId, clock_ns: u64) {
+        let store = self.tables.records.get_mut(&id).expect("it was just chosen");
+        (store.recent, store.recent_ns) = (store.recent(clock_ns).saturating_add(RECENT_ONE), clock_ns);
+    }
+
+    /// Whether a store can pass to another chunkserver: not while it has a lease, because the new process may
+    /// work on a copy of its directory. `from` must have it, if given.
+    pub(crate) fn may_hand_over(&self, uuid: u128, from: Option<ServerId>, to: ServerId) -> Answer<()> {
+        let Some((id, store)) = self.by_uuid(uuid) else { return Ok(()) };
+        if store.server == to {
+            return Ok(());
+        }
+        if from.is_some_and(|from| from != store.server) {
+            return Err(Refusal::new(Code::WrongStore, format!("{id} belongs to {}", store.server)));
+        }
+        let about = format_args!("{id} is in service elsewhere; is this directory a copy?");
+        require(store.session().is_none(), Code::StoreInUse, about)
+    }
+
+    pub(crate) fn hand_over(&mut self, uuid: u128, to: ServerId) {
+        if let Some((id, _)) = self.by_uuid(uuid) {
+            self.change(id, |store| store.server = to).expect("it was just found");
+        }
+    }
+
+    /// Refuses a chunkserver that speaks for the store of another one.
+    pub(crate) fn require_own(&self, server: ServerId, store: StoreId) -> Answer<()> {
+        let is_own = self.get(&store).is_some_and(|known| known.server == server);
+        require(is_own, Code::NotInSession, format_args!("{store}, for {server}"))
+    }
+
+    pub(crate) fn rack_of(&self, id: StoreId) -> &str {
+        self.get(&id).map_or("", |store| store.register.rack.as_str())
+    }
+
+    /// The number of racks that these stores are in.
+    pub(crate) fn rack_count<'a>(&self, stores: impl IntoIterator<Item = &'a StoreId>) -> usize {
+        let racks = stores.into_iter().filter_map(|id| self.get(id)).map(|s| s.register.rack.as_str());
+        racks.collect::<BTreeSet<_>>().len()
+    }
+}
+
+impl Metadata {
+    /// All stores and their chunkservers.
+    pub fn stores(&self) -> &Stores {
+        &self.stores
+    }
+
+    /// A store by its id.
+    pub fn store(&self, id: StoreId) -> Option<&StoreRecord> {
+        self.stores.get(&id)
+    }
+
+    /// All stores, by id.
+    pub fn all_stores(&self) -> impl Iterator<Item = (StoreId, &StoreRecord)> {
+        self.stores.all()
+    }
+
+    /// The version of the store table.
+    pub fn table_version(&self) -> u64 {
+        self.stores.tables.version
+    }
+
+    /// The store table, as clients and chunkservers get it.
+    pub fn store_table(&self) -> Vec<StoreInfo> {
+        let info = |(id, s): (&StoreId, &StoreRecord)| StoreInfo {
+            store: *id,
+            server: s.server,
+            rack: s.register.rack.clone(),
+            addr: s.register.addr,
+            up: s.session().is_some(),
+            capacity: s.register.capacity,
+            used: s.register.used,
+            doubted: s.suspected,
+            given_up: self.is_declared_lost(*id),
+        };
+        self.stores.iter().map(info).collect()
+    }
+}

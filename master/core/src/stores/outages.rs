@@ -1,0 +1,125 @@
+//! What administrators announce: servers that are drained or in maintenance, stores that never come back, and a
+//! cluster that is small on purpose. `replicas` draws the consequences for chunks.
+
+use super::{AcceptedSize, StoreRecord, Stores};
+use crate::{Answer, Metadata, require};
+use common::limits::MAINTENANCE_MS_MAX;
+use common::wire::chunk_master::DETAILS_RULES;
+use common::wire::client_master::MasterReply;
+use common::{Code, Refusal, ServerId, StoreId};
+
+impl Stores {
+    /// Begins or ends the drain of a server. A repetition has no effect.
+    pub(crate) fn drain(&mut self, server: ServerId, on: bool) -> Answer<MasterReply> {
+        require(self.has_stores(server), Code::NoSuchStore, server)?;
+        match on {
+            true => self.tables.draining.insert(server, ()),
+            false => self.tables.draining.remove(&server),
+        };
+        Ok(MasterReply::Done)
+    }
+
+    /// Announces that a server may be down for this many milliseconds, during which its replicas are not
+    /// replaced. 0 ends the maintenance.
+    pub(crate) fn maintain(&mut self, server: ServerId, ms: u64, clock_ns: u64) -> Answer<MasterReply> {
+        require(self.has_stores(server), Code::NoSuchStore, server)?;
+        if ms > MAINTENANCE_MS_MAX {
+            return Err(Refusal::new(Code::BadArgument, "maintenance takes at most a week"));
+        }
+        match ms {
+            0 => self.tables.maintained.remove(&server),
+            ms => self.tables.maintained.insert(server, clock_ns + ms * 1_000_000),
+        };
+        Ok(MasterReply::Done)
+    }
+
+    /// The servers in maintenance at this time of the log, and when it ends. The state also keeps entries whose time is
+    /// over, and those of servers whose stores belong to others now.
+    pub fn maintained(&self, now_ns: u64) -> impl Iterator<Item = (ServerId, u64)> {
+        let all = self.tables.maintained.iter().map(|(server, until)| (*server, *until));
+        all.filter(move |(server, until)| *until > now_ns && self.has_stores(*server))
+    }
+
+    /// Whether a server has any stores. All of them can pass to another server, for example when a host joins again
+    /// with its disks and gets a new number.
+    fn has_stores(&self, server: ServerId) -> bool {
+        self.values().any(|store| store.server == server)
+    }
+
+    /// Whether a store's server is in maintenance at this time of the log.
+    pub fn is_maintained(&self, store: StoreId, now_ns: u64) -> bool {
+        let until = self.get(&store).and_then(|s| self.tables.maintained.get(&s.server));
+        until.is_some_and(|until| *until > now_ns)
+    }
+
+    /// Whether a store is on a server that is being drained.
+    pub fn is_drained(&self, store: StoreId) -> bool {
+        self.get(&store).is_some_and(|s| self.tables.draining.contains_key(&s.server))
+    }
+
+    /// Declares a store lost, which is final. A repetition has no effect.
+    pub(crate) fn declare_lost(&mut self, store: StoreId) -> Answer<MasterReply> {
+        if self.find(store)?.session().is_some() {
+            return Err(Refusal::new(Code::StoreInUse, format!("{store} is in service; drain it instead")));
+        }
+        if self.tables.declared_lost.insert(store, ()).is_none() {
+            self.tables.version += 1;
+        }
+        Ok(MasterReply::Done)
+    }
+
+    pub(crate) fn is_declared_lost(&self, store: StoreId) -> bool {
+        self.tables.declared_lost.contains_key(&store)
+    }
+
+    /// The stores that are declared lost.
+    pub fn declared_lost(&self) -> impl Iterator<Item = StoreId> {
+        self.tables.declared_lost.keys().copied()
+    }
+
+    /// The stores that are neither declared lost nor drained.
+    pub(crate) fn in_use(&self) -> impl Iterator<Item = (StoreId, &StoreRecord)> {
+        self.all().filter(|(id, _)| !self.is_declared_lost(*id) && !self.is_drained(*id))
+    }
+
+    /// Removes a store that never comes back from the list. The caller has asked `may_forget` before. This
+    /// still holds, because a store without a lease cannot become a replica.
+    pub(crate) fn forget(&mut self, rules: u16, store: StoreId) -> Answer<MasterReply> {
+        if rules < DETAILS_RULES {
+            return Err(Code::UnknownVersion.into());
+        }
+        let known = self.find(store)?;
+        if known.session().is_some() {
+            return Err(Refusal::new(Code::StoreInUse, store));
+        }
+        let server = known.server;
+        self.tables.records.remove(&store);
+        self.tables.details.remove(&store);
+        self.tables.positions.remove(&store);
+        // Its open instructions are dropped like those of stores that are declared lost.
+        self.tables.declared_lost.insert(store, ());
+        if !self.has_stores(server) {
+            self.tables.draining.remove(&server);
+            self.tables.maintained.remove(&server);
+        }
+        self.tables.version += 1;
+        Ok(MasterReply::Done)
+    }
+
+    /// Records a size of the cluster as accepted, or with `None` forgets it.
+    pub(crate) fn accept_size(&mut self, size: Option<AcceptedSize>) {
+        self.tables.accepted_size = size;
+    }
+}
+
+impl Metadata {
+    /// The servers that are being drained. The state also keeps entries of servers whose stores belong to others now.
+    pub fn draining(&self) -> impl Iterator<Item = ServerId> {
+        self.stores.tables.draining.keys().copied().filter(|server| self.stores.has_stores(*server))
+    }
+
+    /// Whether a store is declared lost.
+    pub fn is_declared_lost(&self, store: StoreId) -> bool {
+        self.stores.is_declared_lost(store)
+    }
+}

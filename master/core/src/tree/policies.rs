@@ -1,0 +1,43 @@
+//! The policies that files were created with. Files refer to them by number, and they are kept for good, since few
+//! are different.
+
+use common::wire::client_master::Policy;
+use imbl::OrdMap;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct FilePolicies {
+    by_number: OrdMap<u32, Policy>,
+    numbers: OrdMap<Policy, u32>,
+}
+
+/// Anybody may read the policies.
+impl std::ops::Deref for FilePolicies {
+    type Target = OrdMap<u32, Policy>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.by_number
+    }
+}
+
+impl FilePolicies {
+    pub fn put(&mut self, number: u32, policy: Policy) {
+        self.by_number.insert(number, policy.clone());
+        self.numbers.insert(policy, number);
+    }
+
+    /// The number of a policy, which may be new.
+    pub fn intern(&mut self, policy: Policy) -> u32 {
+        self.numbers.get(&policy).copied().unwrap_or_else(|| {
+            let number = self.len() as u32;
+            self.put(number, policy);
+            number
+        })
+    }
+
+    /// Forgets the policy that was added when there were `count`, if any was.
+    pub fn forget_new(&mut self, count: usize) {
+        if let Some(policy) = self.by_number.remove(&(count as u32)) {
+            self.numbers.remove(&policy);
+        }
+    }
+}
