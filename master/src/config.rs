@@ -1,13 +1,16 @@
 //! The master's configuration: a TOML file, every field checked.
 
-use crate::certificates::founding::FOUNDING;
-use crate::directory::credential::CREDENTIAL;
 use common::Principal;
 use common_net::{Credential, CredentialFile, config};
 use serde::{Deserialize, Serialize};
 use std::io::ErrorKind;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
+
+/// The credential file in a master's directory.
+pub const CREDENTIAL: &str = "credential.toml";
+/// The file in a master's directory with the log entry that gives the cluster its authority.
+pub const FOUNDING: &str = "founding";
 
 /// The configuration of a master.
 #[derive(Clone, Debug, Serialize, Deserialize)]

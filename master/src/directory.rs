@@ -5,11 +5,10 @@ pub mod backup;
 pub mod credential;
 pub(crate) mod recover;
 
-use crate::certificates::founding::FOUNDING;
-use crate::config::Config;
+use crate::config::{CREDENTIAL, Config, FOUNDING};
 use crate::raft::peers::{Peers, needs_credential};
 use anyhow::{Context, bail};
-use credential::{CLOSED, CREDENTIAL};
+use credential::CLOSED;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{ErrorKind, Write};

@@ -167,7 +167,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         tokio::spawn(tasks::join_group::join_group(rpc.clone(), config.dir.clone()));
     }
     tokio::spawn(tasks::run(leader.clone(), tasks::from(rpc.clone())));
-    tokio::spawn(leader::observations::keep_report(rpc.clone()));
+    tokio::spawn(tasks::keep_report(rpc.clone()));
     tokio::spawn(rpc::end_idle_delegations(rpc.clone()));
     // The master with the lowest id founds a new cluster. The others wait until they hear from it.
     let founds = config.initial.iter().map(|m| m.id).min() == Some(config.id);

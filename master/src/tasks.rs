@@ -9,7 +9,7 @@ pub(crate) mod repair;
 pub(crate) mod version_upgrade;
 
 use crate::leader::Leader;
-use crate::rpc::StoreUsage;
+use crate::rpc::{Rpc, StoreUsage};
 use common::limits::{CHUNK_BYTES_MAX, CLIENT_ANSWERS_MS, ORPHAN_UNEXTENDED_FULL_MS, TRASH_MS, has_space};
 use common::{Principal, SessionId, StoreId};
 use master_core::leader::Repairs;
@@ -36,6 +36,8 @@ const SPACE_NEEDED_FOR: Duration = Duration::from_secs(1);
 const UPLOAD_MS: u64 = 3600 * 1000;
 /// Most clients that are removed at a time because their time is over.
 const EXPIRED_CLIENTS_MAX: usize = 64;
+/// How often the leader reports problems for its metrics.
+const REPORT_EVERY: Duration = Duration::from_secs(5);
 
 /// Runs forever, and acts while this master is the leader.
 pub async fn run(leader: Arc<Leader>, usage: impl Fn() -> Vec<(common::StoreId, u64, u64)> + Send + 'static) {
@@ -206,6 +208,19 @@ async fn delete_trash_early(leader: &Leader, made: &mut Option<Instant>) -> bool
 /// The reported usage, as `run` needs it.
 pub fn from(usage: Arc<crate::rpc::Rpc>) -> impl Fn() -> Vec<(common::StoreId, u64, u64)> + Send + 'static {
     move || StoreUsage::take(&usage.usage)
+}
+
+/// Keeps the last report on the cluster's health, for metrics. Runs forever.
+pub async fn keep_report(rpc: Arc<Rpc>) {
+    loop {
+        tokio::time::sleep(REPORT_EVERY).await;
+        // Another master leads, or no majority follows this one. Then nothing is known.
+        let report = match rpc.leader.leading_term() {
+            Some(_) => rpc.health_report().await.ok(),
+            None => None,
+        };
+        *rpc.last_health.lock().expect("never poisoned") = report;
+    }
 }
 
 #[cfg(test)]

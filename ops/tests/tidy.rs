@@ -93,15 +93,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         krate: "master",
         order: "http tasks certificates rpc leader directory raft config",
-        exceptions: &[
-            ("certificates", "tasks"),
-            ("config", "certificates"),
-            ("config", "directory"),
-            ("directory", "certificates"),
-            ("leader", "rpc"),
-            ("rpc", "certificates"),
-            ("rpc", "tasks"),
-        ],
+        exceptions: &[("rpc", "certificates")],
     },
     Layers {
         krate: "master/core",

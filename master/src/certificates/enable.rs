@@ -6,11 +6,11 @@
 //! So each master first promises to call no other one without TLS any more (`Plain::Accepted`), and only then the
 //! authority is logged. Whatever stops this in between, it begins again, and goes on with what is there.
 
-use crate::certificates::founding::{self, FOUNDING};
-use crate::certificates::rotation;
-use crate::directory::credential::{self, CREDENTIAL};
+use crate::certificates::{founding, rotation};
+use crate::config::{CREDENTIAL, FOUNDING};
+use crate::directory::credential;
+use crate::raft::members;
 use crate::rpc::Rpc;
-use crate::tasks::membership::members;
 use anyhow::{Context, anyhow, bail, ensure};
 use common::wire::access::{ACCESS_RULES, AccessReply, AccessRequest, Applicant, Role};
 use common::wire::client_master::{MasterReply, MasterRequest};

@@ -14,8 +14,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The file with the log entry.
-pub const FOUNDING: &str = "founding";
+pub use crate::config::FOUNDING;
+
 /// How often a master checks whether the cluster is founded.
 const LOOK: Duration = Duration::from_millis(20);
 /// Pause between attempts to delete the file.

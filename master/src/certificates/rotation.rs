@@ -5,9 +5,10 @@ mod acceptance;
 mod trust;
 
 use crate::certificates::enable;
-use crate::directory::credential::{self, CREDENTIAL};
+use crate::config::CREDENTIAL;
+use crate::directory::credential;
+use crate::raft::members;
 use crate::rpc::Rpc;
-use crate::tasks::membership::members;
 use anyhow::{Context, bail};
 use common::wire::access::{AccessRequest, LIMITS_RULES};
 use common::wire::client_master::{MasterReply, MasterRequest};

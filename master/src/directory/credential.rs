@@ -1,8 +1,7 @@
 //! The certificate of a master. Only files in its directory decide whether the master is closed: with a certificate
 //! it speaks nothing but TLS, whatever its state contains, unless the file `plain` says otherwise.
 
-use crate::certificates::founding::FOUNDING;
-use crate::config::Config;
+use crate::config::{Config, FOUNDING};
 use anyhow::{Context, bail, ensure};
 use common::Principal;
 use common::wire::access::ACCESS_RULES;
@@ -11,8 +10,8 @@ use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-/// The credential file in a master's directory.
-pub const CREDENTIAL: &str = "credential.toml";
+pub use crate::config::CREDENTIAL;
+
 /// An empty file: this master has had a certificate, so it must not start without one.
 pub const CLOSED: &str = "closed";
 /// What a master with a certificate does without TLS, while callers without one are still served. The port must
@@ -175,7 +174,7 @@ mod tests {
         assert!(refused(&config(2, "")).contains("of m1, not of master 2"));
         assert!(refused(&config(1, "rules = 3")).contains("needs 4"));
 
-        std::fs::remove_file(dir.join(crate::certificates::founding::FOUNDING)).expect("it is there");
+        std::fs::remove_file(dir.join(FOUNDING)).expect("it is there");
         std::fs::remove_file(dir.join(CREDENTIAL)).expect("it is there");
         assert!(refused(&config(1, "")).contains("credential.toml is missing"), "it has been closed before");
         std::fs::write(dir.join(CREDENTIAL), "").expect("there is space");

@@ -3,16 +3,13 @@
 //! masters are silent, and what stores report to it.
 
 use crate::leader::Leader;
-use crate::rpc::Rpc;
 use common::{ChunkHandle, StoreId};
 use master_core::members::Member;
 use master_core::{CORRUPTION_MS, LeaderView, MasterView, Metadata};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// How often the leader reports problems for its metrics.
-const REPORT_EVERY: Duration = Duration::from_secs(5);
 /// A store that was suspected counts as well only after this time: a slow disk gets new work between two suspicions.
 const WELL_AFTER: Duration = Duration::from_secs(30);
 /// A store repeats its report of a corrupt copy every 500 ms. If it has not done so for this time, the copy was replaced.
@@ -253,19 +250,6 @@ impl Observed {
         last.keys().for_each(|id| {
             self.suspected.entry(*id).or_insert(now);
         });
-    }
-}
-
-/// Keeps the last report on the cluster's health, for metrics. Runs forever.
-pub async fn keep_report(rpc: Arc<Rpc>) {
-    loop {
-        tokio::time::sleep(REPORT_EVERY).await;
-        // Another master leads, or no majority follows this one. Then nothing is known.
-        let report = match rpc.leader.leading_term() {
-            Some(_) => rpc.health_report().await.ok(),
-            None => None,
-        };
-        *rpc.last_health.lock().expect("never poisoned") = report;
     }
 }
 

@@ -20,8 +20,10 @@ pub use node::RaftNode;
 
 use common::limits::{ELECTION_MS_MAX, ELECTION_MS_MIN, RAFT_HEARTBEAT_MS};
 use master_core::{LogCommand, Reply};
+use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{Config, SnapshotPolicy};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -146,3 +148,13 @@ fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Option<(T, usize)> {
     let config = bincode::config::standard().with_limit::<LIMIT>();
     bincode::serde::decode_from_slice(bytes, config).ok()
 }
+
+/// The members that this master knows.
+pub(crate) fn members(raft: &Raft) -> BTreeMap<u64, RaftNode> {
+    let metrics = raft.metrics();
+    let metrics = metrics.borrow_watched();
+    metrics.membership_config.membership().nodes().map(|(id, node)| (*id, node.clone())).collect()
+}
+
+/// The first state machine version in which all masters can read recorded directories.
+pub(crate) const DIRECTORY_RULES: u16 = 3;

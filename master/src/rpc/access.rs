@@ -5,8 +5,8 @@ use super::capabilities::with_capabilities;
 use super::client::{not_serving, refusal};
 use super::{Rpc, audit};
 use crate::leader::NotServing;
+use crate::raft::members;
 use crate::rpc::slow::Steps;
-use crate::tasks::membership::members;
 use common::limits::{LIST_PAGE_MAX, SESSION_MS};
 use common::wire::access::{
     AccessReply, AccessRequest, Applicant, HISTORY_RULES, LIMITS_RULES, MemberItem, Role,

@@ -3,8 +3,7 @@
 use super::Rpc;
 use crate::leader::NotOffered;
 use crate::raft::peers::mismatch;
-use crate::raft::{RaftNode, TypeConfig};
-use crate::tasks::membership::{DIRECTORY_RULES, members};
+use crate::raft::{DIRECTORY_RULES, RaftNode, TypeConfig, members};
 use common::limits::RAFT_HEARTBEAT_MS;
 use common::wire::client_master::{KnownMaster, MasterChange, MasterIdentity, MasterReply, MasterRequest};
 use common::{Code, Principal, Refusal};

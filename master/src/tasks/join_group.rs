@@ -1,8 +1,8 @@
 //! A master that has joined with a token, and is in no group yet: it asks the leader to add it.
 
-use crate::directory::credential::CREDENTIAL;
+use crate::config::CREDENTIAL;
+use crate::raft::members;
 use crate::rpc::Rpc;
-use crate::tasks::membership::members;
 use common::wire::Caller;
 use common::wire::client_master::{MasterChange, MasterReply, MasterRequest};
 use common_net::{CredentialFile, Introduction, Masters, Wait};

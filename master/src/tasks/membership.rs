@@ -2,7 +2,7 @@
 //! masters have moved. Warns about clocks that differ.
 
 use crate::raft::peers::mismatch;
-use crate::raft::{Raft, RaftNode};
+use crate::raft::{DIRECTORY_RULES, RaftNode, members};
 use crate::rpc::Rpc;
 use common::Code;
 use common::wire::client_master::{MasterIdentity, MasterReply, MasterRequest};
@@ -21,15 +21,6 @@ const EVERY: Duration = Duration::from_secs(1);
 const COMPARE_ROUNDS: u64 = 10;
 /// How long masters that have joined have to become voters. After that, the leader tries again.
 const PROMOTE_LIMIT: Duration = Duration::from_secs(10);
-/// The first state machine version in which all masters can read recorded directories.
-pub const DIRECTORY_RULES: u16 = 3;
-
-/// The members that this master knows.
-pub fn members(raft: &Raft) -> BTreeMap<u64, RaftNode> {
-    let metrics = raft.metrics();
-    let metrics = metrics.borrow_watched();
-    metrics.membership_config.membership().nodes().map(|(id, node)| (*id, node.clone())).collect()
-}
 
 /// The problems that were logged last, so that each is logged once.
 #[derive(Default)]
