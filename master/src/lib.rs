@@ -8,6 +8,7 @@ mod http;
 mod leader;
 pub mod raft;
 mod rpc;
+mod server;
 mod tasks;
 
 use anyhow::{Context, bail};

@@ -5,18 +5,14 @@ mod admin;
 mod audit;
 mod backup;
 mod caches;
-pub(crate) mod callers;
 mod capabilities;
 mod chunkserver;
 mod client;
 mod client_ids;
 mod delegations;
 mod health;
-mod last_use;
-pub(crate) mod load_history;
 mod locks;
 mod members;
-pub(crate) mod metrics;
 mod s3_keys;
 pub(crate) mod slow;
 
@@ -30,7 +26,10 @@ use crate::raft::log::LogStore;
 use crate::raft::network::{self, Inbound};
 use crate::raft::peers::Peers;
 use crate::raft::state_machine::LastEntry;
-use callers::{Callers, Listed};
+use crate::server::callers::{Callers, Listed};
+use crate::server::last_use::{LastUse, LastUses};
+use crate::server::load_history::Histories;
+use crate::server::metrics::Counters;
 use common::limits::ELECTION_MS_MAX;
 use common::wire::chunk_master::{StoreReply, StoreRequest};
 use common::wire::client_master::{MasterReply, MasterRequest};
@@ -38,9 +37,6 @@ use common::wire::frame::Kind;
 use common::wire::health::HealthReport;
 use common::{ClusterId, Code, PeerIdentity, PublicKey};
 use common_net::{Credentials, Frame, Handler, Peer, Reply, ReplyFuture};
-use last_use::LastUse;
-use load_history::Histories;
-use metrics::Counters;
 use slow::{SlowRequests, Steps};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -117,7 +113,6 @@ pub use backup::Backups;
 pub use chunkserver::StoreUsage;
 pub use client_ids::ClientIds;
 pub use delegations::{DelegationRecaller, end_idle_delegations};
-pub use last_use::LastUses;
 
 impl Rpc {
     /// A restarted master does not vote within the longest election timeout, because the leader that it

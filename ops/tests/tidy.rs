@@ -92,7 +92,7 @@ const LAYERS: &[Layers] = &[
     },
     Layers {
         krate: "master",
-        order: "http tasks certificates rpc leader directory raft config",
+        order: "http tasks certificates rpc server leader directory raft config",
         exceptions: &[("rpc", "certificates")],
     },
     Layers {

@@ -1,7 +1,7 @@
 //! Remembers requests that took long. Other requests cost two looks at the clock.
 
 use crate::raft::state_machine::Shared;
-use crate::rpc::metrics::variant;
+use crate::server::metrics::variant;
 use common::wire;
 use common::wire::client_master::MasterRequest;
 use common::wire::slow::{SLOW_KEPT, SLOW_MS, SLOW_REPORTED_KEPT, SlowRequest};
