@@ -1,8 +1,8 @@
 //! Certificates: the authority that signs them, the members that have one, and join tokens. A cluster without
 //! an authority is open to every caller.
 //!
-//! This folder owns `Access`, and judges requests by the tree, which it does not change. It knows keys only as bytes:
-//! the leading master signs.
+//! This folder owns `Access`, and judges requests by the tree, which it does not change. It knows keys only
+//! as bytes: the leading master signs.
 
 mod chunkservers;
 mod history;

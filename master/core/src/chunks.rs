@@ -1,5 +1,6 @@
 //! Owns `Chunks` with their replicas, epochs and lengths, `Removals` that stores have yet to carry out, and
-//! `RepairAttempts`. The changes here keep these and `Stores` in agreement. Of files, they change only lengths.
+//! `RepairAttempts`. The changes here keep these and `Stores` in agreement. Of files, they change only
+//! lengths.
 
 pub(crate) mod attempts;
 pub(crate) mod index;

@@ -76,8 +76,8 @@ pub type Answer<T> = Result<T, Refusal>;
 /// The root directory.
 pub const ROOT: FileId = FileId::ROOT;
 
-/// The whole state of the masters. Its methods are the requests that concern several parts. Each part with more than
-/// one table keeps these private, and its methods get only the other parts that they need.
+/// The whole state of the masters. Its methods are the requests that concern several parts. Each part with
+/// more than one table keeps these private, and its methods get only the other parts that they need.
 #[derive(Clone, Debug)]
 pub struct Metadata {
     /// The state machine version in effect. It is 0, which means the same as 1, until the masters of a new

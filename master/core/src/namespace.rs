@@ -1,5 +1,5 @@
-//! Changes of names and files. It owns `Trash`, `Unnamed`, the quotas and the unfinished clones, and changes the live
-//! tree. `try_mutate` also passes all other changes of clients on to their folders.
+//! Changes of names and files. It owns `Trash`, `Unnamed`, the quotas and the unfinished clones, and changes
+//! the live tree. `try_mutate` also passes all other changes of clients on to their folders.
 
 pub(crate) mod acl;
 pub(crate) mod attributes;

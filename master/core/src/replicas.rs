@@ -1,5 +1,5 @@
-//! Decides which chunks get other replicas: after failures, for a drain, and for balance. It owns no state, changes
-//! that of `chunks` and `stores`, and reads of files only their labels and paths.
+//! Decides which chunks get other replicas: after failures, for a drain, and for balance. It owns no state,
+//! changes that of `chunks` and `stores`, and reads of files only their labels and paths.
 
 pub(crate) mod balance;
 pub(crate) mod drain;

@@ -1,5 +1,5 @@
-//! Owns `Stores`: the stores, their chunkservers, and their leases, which are called sessions in the code. It knows
-//! nothing of chunks or files, and no code outside this folder can change it but by its methods.
+//! Owns `Stores`: the stores, their chunkservers, and their leases, which are called sessions in the code. It
+//! knows nothing of chunks or files, and no code outside this folder can change it but by its methods.
 
 mod outages;
 mod recovery;

@@ -1,5 +1,6 @@
-//! Owns `Tree`, the tree of names with its inodes and totals, and `FilePolicies`. It imports no other folder. The maps
-//! of a tree share their structure with copies, so copying it takes no time, and a copy never changes.
+//! Owns `Tree`, the tree of names with its inodes and totals, and `FilePolicies`. It imports no other folder.
+//! The maps of a tree share their structure with copies, so copying it takes no time, and a copy never
+//! changes.
 
 pub(crate) mod inode;
 pub(crate) mod name;

@@ -133,8 +133,8 @@ impl Metadata {
         Ok(())
     }
 
-    /// The log contains a change as the client wrote it, because a rename may come before it: this is called again
-    /// when the entry is applied.
+    /// The log contains a change as the client wrote it, because a rename may come before it: this is called
+    /// again when the entry is applied.
     fn judge_mutation(&self, by: &Limits, mutation: &mut Mutation, replaced: &mut Replaced) -> Answer<()> {
         if let Mutation::Conditional(conditional) = mutation {
             return self.judge_mutation(by, &mut conditional.change, replaced);

@@ -1,4 +1,5 @@
-//! Replicas that have left their chunks: what their stores have to confirm or delete, and where old copies may be.
+//! Replicas that have left their chunks: what their stores have to confirm or delete, and where old copies
+//! may be.
 
 use crate::{Answer, Metadata, Stores};
 use common::wire::chunk_master::{ReplicaRemoval, StoreReply};

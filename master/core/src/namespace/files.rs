@@ -57,8 +57,8 @@ impl Metadata {
         self.opened(id)
     }
 
-    /// Creates a file without a name, and its first chunk if one is wanted. If it cannot get that, the file is removed
-    /// again; and its policy, if that was new, too.
+    /// Creates a file without a name, and its first chunk if one is wanted. If it cannot get that, the file
+    /// is removed again; and its policy, if that was new, too.
     fn new_file_with_chunk(
         &mut self,
         mut inode: Inode,

@@ -113,7 +113,8 @@ impl Trash {
         visible.filter(|(_, t)| !t.path.is_empty())
     }
 
-    /// After a recovery, what was deleted stays in the trash for its full time: it may have been restored since.
+    /// After a recovery, what was deleted stays in the trash for its full time: it may have been restored
+    /// since.
     pub fn renew(&mut self, clock_ns: u64) {
         let from = (self.emptied_ns.max(1), FileId(0));
         let visible: Vec<_> =

@@ -1,4 +1,5 @@
-//! Who sends a request: what it needs for that, to which directory it is limited, and whose delegations are in its way.
+//! Who sends a request: what it needs for that, to which directory it is limited, and whose delegations are
+//! in its way.
 
 use common::wire::access::Rights;
 use common::{ClientId, ClientNumber, FileId, Refusal};

@@ -80,9 +80,9 @@ impl Metadata {
         is_known.then(|| files.into_iter().collect())
     }
 
-    /// What other clients have changed after a log time, but at most `CHANGES_KEPT_MS` ago. `files` is `None` if there
-    /// are too many, or not all are remembered. A limited client hears nothing of what was deleted for good: nobody can
-    /// say any more where it was.
+    /// What other clients have changed after a log time, but at most `CHANGES_KEPT_MS` ago. `files` is `None`
+    /// if there are too many, or not all are remembered. A limited client hears nothing of what was deleted
+    /// for good: nobody can say any more where it was.
     pub(crate) fn changes_for(&self, by: Option<&Limits>, client: ClientId, since_ns: u64) -> ChangedFiles {
         let recent = &self.recent_changes;
         let since_ns = since_ns.max(self.clock_ns.saturating_sub(CHANGES_KEPT_MS * 1_000_000));

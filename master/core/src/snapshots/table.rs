@@ -195,7 +195,8 @@ impl Snapshots {
         None
     }
 
-    /// Passes a leftover on to the next older snapshot that needs it. Returns `false` if it has to be deleted.
+    /// Passes a leftover on to the next older snapshot that needs it. Returns `false` if it has to be
+    /// deleted.
     pub fn pass_on(&mut self, number: u64, handle: ChunkHandle, chunks: &Chunks) -> bool {
         self.tables.kept.remove(&(number, handle));
         let Some(file) = chunks.get(&handle).map(|c| c.file) else { return true };

@@ -1,5 +1,5 @@
-//! What administrators announce: servers that are drained or in maintenance, stores that never come back, and a
-//! cluster that is small on purpose. `replicas` draws the consequences for chunks.
+//! What administrators announce: servers that are drained or in maintenance, stores that never come back, and
+//! a cluster that is small on purpose. `replicas` draws the consequences for chunks.
 
 use super::{AcceptedSize, StoreRecord, Stores};
 use crate::{Answer, Metadata, require};

@@ -1,5 +1,5 @@
-//! What stores report of themselves: where they are, for administrators, and how far their logs have come. A store
-//! whose log ends earlier was set back to an older image, and does not register.
+//! What stores report of themselves: where they are, for administrators, and how far their logs have come. A
+//! store whose log ends earlier was set back to an older image, and does not register.
 
 use super::Stores;
 use crate::{Answer, Metadata, page, require, require_rules};

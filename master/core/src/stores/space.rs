@@ -1,5 +1,5 @@
-//! Computes how much can be stored, with as many replicas as a policy wants, on different servers. Racks do not
-//! limit that: replicas share a rack when the others are full.
+//! Computes how much can be stored, with as many replicas as a policy wants, on different servers. Racks do
+//! not limit that: replicas share a rack when the others are full.
 
 use super::{StoreRecord, Stores};
 use crate::Answer;

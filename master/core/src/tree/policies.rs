@@ -1,5 +1,5 @@
-//! The policies that files were created with. Files refer to them by number, and they are kept for good, since few
-//! are different.
+//! The policies that files were created with. Files refer to them by number, and they are kept for good,
+//! since few are different.
 
 use common::wire::client_master::Policy;
 use imbl::OrdMap;

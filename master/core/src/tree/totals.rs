@@ -1,4 +1,5 @@
-//! The entries and bytes below each directory. They are updated with each change, so reading them takes no time.
+//! The entries and bytes below each directory. They are updated with each change, so reading them takes no
+//! time.
 
 use super::Tree;
 use crate::tree::inode::Body;
