@@ -1,5 +1,5 @@
-//! A master's data directory: which master it belongs to, and the random number by which other masters
-//! recognize it.
+//! A master's data directory: which master it belongs to, the random number by which other masters recognize
+//! it, its credential, and how it is made anew in a recovery. It needs no running master.
 
 pub mod backup;
 pub mod credential;
@@ -110,16 +110,23 @@ fn write(dir: &Path, name: &str, text: &str) -> anyhow::Result<()> {
     Ok(File::open(dir)?.sync_all()?)
 }
 
+/// The contents of a file, if it exists. `read` is `std::fs::read` or the like.
+pub(crate) fn read_if_exists<'a, T>(
+    path: &'a Path,
+    read: fn(&'a Path) -> std::io::Result<T>,
+) -> anyhow::Result<Option<T>> {
+    match read(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        read => read.map(Some).with_context(|| format!("read {}", path.display())),
+    }
+}
+
 /// The random number of a directory, if it has one.
 fn read_number(dir: &Path) -> anyhow::Result<Option<u128>> {
     let path = dir.join("uuid");
-    match std::fs::read_to_string(&path) {
-        Ok(text) => u128::from_str_radix(text.trim(), 16)
-            .map(Some)
-            .with_context(|| format!("{} is not 32 hexadecimal digits", path.display())),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error).with_context(|| format!("read {}", path.display())),
-    }
+    let Some(text) = read_if_exists(&path, std::fs::read_to_string)? else { return Ok(None) };
+    let number = u128::from_str_radix(text.trim(), 16);
+    number.map(Some).with_context(|| format!("{} is not 32 hexadecimal digits", path.display()))
 }
 
 /// The random number of a directory, which gets one if it has none.
@@ -194,12 +201,7 @@ pub(crate) fn is_its_own(config: &Config) -> anyhow::Result<bool> {
 
 /// The master that a directory belongs to, if there is one.
 pub(crate) fn identity_in(dir: &Path) -> anyhow::Result<Option<String>> {
-    let path = dir.join("identity");
-    match std::fs::read_to_string(&path) {
-        Ok(found) => Ok(Some(found)),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error).with_context(|| format!("read {}", path.display())),
-    }
+    read_if_exists(&dir.join("identity"), std::fs::read_to_string)
 }
 
 #[cfg(test)]

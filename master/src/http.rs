@@ -3,7 +3,7 @@
 
 pub(crate) mod dashboard;
 
-use crate::rpc::Rpc;
+use crate::server::Master;
 use common::StoreId;
 use common::limits::{DISK_HUNG_MS, ELECTION_MS_MAX};
 use common::metrics::*;
@@ -21,43 +21,39 @@ use std::time::{Duration, UNIX_EPOCH};
 const BEHIND_MAX: u64 = 10_000;
 /// A follower that has not heard from the leader for this long has none. Until then it has missed several heartbeats.
 const LEADER_SILENT_MAX: Duration = Duration::from_millis(2 * ELECTION_MS_MAX);
-/// A store that was heard of within this time has its replicas counted as live. It has missed three heartbeats at most.
-const HEARD_WITHIN: Duration = Duration::from_millis(900);
 
 /// The routes of the master's HTTP server. `master` is empty until the master has read its state.
-pub fn routes(master: Arc<OnceLock<Arc<Rpc>>>, dashboard: Dashboard) -> Routes {
+pub fn routes(master: Arc<OnceLock<Arc<Master>>>, dashboard: Dashboard) -> Routes {
     Arc::new(move |request| {
-        let master = master.get();
-        let is_ready = || match master {
-            Some(rpc) => ready(rpc),
-            None => Err("the master reads its state".into()),
-        };
+        let master = master.get().map(|master| &**master);
+        let is_ready = || master.map_or_else(|| Err("the master reads its state".into()), ready);
         let answer = http::answer(request, is_ready, |page| {
-            if let Some(rpc) = master {
-                export(rpc, page);
+            if let Some(master) = master {
+                export(master, page);
             }
         });
-        let answer = answer.or_else(|| dashboard.answer(request, master.map(|rpc| &**rpc)));
+        let answer = answer.or_else(|| dashboard.answer(request, master));
         answer.unwrap_or_else(http::not_found)
     })
 }
 
 /// Whether the master has a leader, applies its log, and its disk completes writes.
-fn ready(rpc: &Rpc) -> Result<(), String> {
-    if rpc.log.disk_watchdog().stalled_for() >= Duration::from_millis(DISK_HUNG_MS) {
+fn ready(master: &Master) -> Result<(), String> {
+    if master.log.disk_watchdog().stalled_for() >= Duration::from_millis(DISK_HUNG_MS) {
         return Err("the disk of the Raft log completes no writes".into());
     }
     // A follower still names the last leader when that is gone.
-    let silent_max = LEADER_SILENT_MAX * rpc.time_scale as u32;
-    let follows = || rpc.leader.current_leader().is_some() && rpc.leader_silence() < silent_max;
-    let has_leader = match rpc.leader.leading_term() {
-        Some(_) => rpc.leader.leads_majority(),
+    let silent_max = LEADER_SILENT_MAX * master.time_scale as u32;
+    let follows =
+        || master.leader.current_leader().is_some() && master.contacts.leader_silence() < silent_max;
+    let has_leader = match master.leader.leading_term() {
+        Some(_) => master.leader.leads_majority(),
         None => follows(),
     };
     if !has_leader {
         return Err("no master leads a majority".into());
     }
-    let metrics = rpc.leader.raft.metrics().borrow_watched().clone();
+    let metrics = master.leader.raft.metrics().borrow_watched().clone();
     let committed = metrics.cluster_committed.map_or(0, |id| id.index);
     let applied = metrics.last_applied.map_or(0, |id| id.index);
     match committed.saturating_sub(applied) {
@@ -66,9 +62,9 @@ fn ready(rpc: &Rpc) -> Result<(), String> {
     }
 }
 
-fn export(rpc: &Rpc, page: &mut Page) {
-    let metrics = rpc.leader.raft.metrics().borrow_watched().clone();
-    let leads = rpc.leader.leads_majority();
+fn export(master: &Master, page: &mut Page) {
+    let metrics = master.leader.raft.metrics().borrow_watched().clone();
+    let leads = master.leader.leads_majority();
     page.add(&MASTER_LEADER, &[], u8::from(leads));
     page.add(&MASTER_TERM, &[], metrics.current_term);
     let indices = [
@@ -79,36 +75,33 @@ fn export(rpc: &Rpc, page: &mut Page) {
     for (at, index) in indices {
         page.add(&MASTER_INDEX, &[at], index.unwrap_or(0));
     }
-    page.add(&MASTER_LOG, &[], rpc.log.bytes_after(0));
-    if let Some(members) = rpc.leader.members() {
+    page.add(&MASTER_LOG, &[], master.log.bytes_after(0));
+    if let Some(members) = master.leader.members() {
         for (id, member) in members.all.iter().filter(|(id, _)| **id != members.leader) {
             page.add(&MASTER_LAG, &[&id.to_string()], member.behind);
         }
     }
-    let written = rpc.images.written().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+    let written = master.images.written().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
     page.add(&MASTER_SNAPSHOT, &[], written.map_or(0, |at| at.as_secs()));
-    page.add(&PLAIN_CONNECTIONS, &[], rpc.callers.count());
-    let disk = rpc.log.disk_watchdog();
-    page.add_histogram(&MASTER_COMMIT, &[], &rpc.leader.commit_times.get());
+    page.add(&PLAIN_CONNECTIONS, &[], master.callers.count());
+    let disk = master.log.disk_watchdog();
+    page.add_histogram(&MASTER_COMMIT, &[], &master.leader.commit_times.get());
     page.add_histogram(&MASTER_DISK, &[], &disk.times.get());
     page.add_histogram(&MASTER_BATCH, &[], &disk.entries.get());
-    for (caller, op, n) in rpc.counters.received() {
+    for (caller, op, n) in master.counters.received() {
         page.add(&MASTER_REQUESTS, &[caller, op], n);
     }
-    for (code, n) in rpc.counters.refused() {
+    for (code, n) in master.counters.refused() {
         page.add(&MASTER_REFUSALS, &[code.name()], n);
     }
     if leads {
-        let state = rpc.leader.state.read().expect("never poisoned").clone();
-        let is_heard = |(id, session)| rpc.leader.silent_for(id, session) <= HEARD_WITHIN;
-        let leased = state.all_stores().filter_map(|(id, store)| Some((id, store.session()?)));
-        let live = leased.filter(|store| is_heard(*store)).map(|(id, _)| id).collect();
-        export_cluster(page, &state, &live, rpc.leader.stamp_ns());
-        page.add(&OLD_CERTIFICATES, &[], rpc.old_certificates(&state));
-        let (repairs, _) = &*rpc.leader.repairs.lock().expect("never poisoned");
+        let state = master.leader.state().clone();
+        export_cluster(page, &state, &master.leader.live_stores(&state), master.leader.stamp_ns());
+        page.add(&OLD_CERTIFICATES, &[], master.outdated_members(&state, master.rotates_to()).len());
+        let (repairs, _) = &*master.leader.repairs.lock().expect("never poisoned");
         let oldest_ms = repairs.iter().map(|item| item.ms).max().unwrap_or(0);
         page.add(&CLUSTER_REPAIR_AGE, &[], oldest_ms as f64 / 1e3);
-        if let Some(report) = &*rpc.last_health.lock().expect("never poisoned") {
+        if let Some(report) = &*master.last_health.lock().expect("never poisoned") {
             export_problems(page, report);
         }
     }

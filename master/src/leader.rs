@@ -1,9 +1,11 @@
 //! The leader's side of a master: writes commands to the log with a time and a random number, and decides when
 //! reads may be answered. `master_core::leader` decides about leases of stores, suspicions, repairs and locks; this
-//! passes it the time and the state.
+//! passes it the time and the state. This folder owns `Leader` and what waits for it, and knows no connection
+//! or file.
 
 pub(crate) mod batcher;
 pub(crate) mod cache_waits;
+pub(crate) mod delegation_waits;
 pub(crate) mod lock_waits;
 pub(crate) mod observations;
 
@@ -28,7 +30,7 @@ use openraft::errors::{ClientWriteError, Fatal, ForwardToLeader, LinearizableRea
 use openraft::{ReadPolicy, ServerState};
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, RwLockReadGuard};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
@@ -60,6 +62,9 @@ const READ_LEASE_MS: u64 = ELECTION_MS_MAX / 2;
 /// A master that has acknowledged no heartbeat for this long counts as down when the group of masters is to
 /// change. In milliseconds.
 const LIVE_MS: u64 = 2 * ELECTION_MS_MAX;
+/// A store counts as live if it has a lease and was heard of within this time, so it has missed three
+/// heartbeats at most.
+pub const HEARD_WITHIN: Duration = Duration::from_millis(900);
 /// Maximum number of commands that wait for a batch. With more, `propose` waits for a place in the queue.
 const PROPOSALS_MAX: usize = 4096;
 /// If a proposal or a ReadIndex round takes longer, there is no majority.
@@ -69,7 +74,7 @@ const QUORUM_LIMIT: Duration = Duration::from_nanos(PROPOSAL_LIMIT.0);
 pub struct Leader {
     /// The Raft node.
     pub raft: Raft,
-    /// The replicated state. A query needs a successful `ensure_linearizable` first.
+    /// The replicated state.
     pub state: Shared,
     /// The chunks in need of repair, and their number, as of the last round of repair.
     pub repairs: Mutex<(Vec<RepairItem>, u64)>,
@@ -149,6 +154,11 @@ impl Leader {
         tokio::spawn(leader.clone().rounds());
         tokio::spawn(leader.clone().run_batches(Batcher::new(queue)?));
         Ok(leader)
+    }
+
+    /// Locks the replicated state for reading. A query needs a successful `ensure_linearizable` first.
+    pub fn state(&self) -> RwLockReadGuard<'_, Metadata> {
+        self.state.read().expect("never poisoned")
     }
 
     /// Whether no other master can lead now, and the state contains every acknowledged change. A majority has
@@ -426,7 +436,7 @@ impl Leader {
 
     /// The log's time. It continues from the last entry by the monotonic clock of this machine.
     pub fn stamp_ns(&self) -> u64 {
-        let state_ns = self.state.read().expect("never poisoned").clock_ns();
+        let state_ns = self.state().clock_ns();
         self.leadership.lock().expect("never poisoned").log_time_ns(self.now(), state_ns)
     }
 
@@ -447,7 +457,7 @@ impl Leader {
     pub fn begin_if_new(&self) -> Option<u64> {
         let term = self.leading_term()?;
         if self.leadership.lock().expect("never poisoned").term() < term {
-            let state = self.state.read().expect("never poisoned");
+            let state = self.state();
             let mut leadership = self.leadership.lock().expect("never poisoned");
             leadership.begin_if_new(term, self.now(), state.clock_ns());
         }
@@ -459,7 +469,7 @@ impl Leader {
     /// writes.
     pub fn decide<T>(&self, decide: impl FnOnce(&mut Leadership, &Metadata, Time) -> T) -> T {
         self.begin_if_new();
-        let state = self.state.read().expect("never poisoned");
+        let state = self.state();
         let mut leadership = self.leadership.lock().expect("never poisoned");
         decide(&mut leadership, &state, self.now())
     }
@@ -477,10 +487,19 @@ impl Leader {
     }
 
     /// How long ago a store with this lease was last heard of.
-    pub fn silent_for(&self, store: StoreId, session: SessionId) -> Duration {
+    fn silent_for(&self, store: StoreId, session: SessionId) -> Duration {
         self.begin_if_new();
         let leadership = self.leadership.lock().expect("never poisoned");
         Duration::from_nanos(leadership.leases.silent_for(self.now(), store, session).0)
+    }
+
+    /// The stores that have a lease, and were heard of just now.
+    pub fn live_stores(&self, state: &Metadata) -> BTreeSet<StoreId> {
+        let leased = state.all_stores().filter_map(|(id, store)| Some((id, store.session()?)));
+        leased
+            .filter(|(id, session)| self.silent_for(*id, *session) <= HEARD_WITHIN)
+            .map(|(id, _)| id)
+            .collect()
     }
 
     /// Records when a store's heartbeat was received.
@@ -537,7 +556,7 @@ impl Leader {
 
     /// Ends all lock delegations of a client. With a term, this is refused in any other one.
     pub async fn end_locks(&self, holder: ClientId, term: Option<u64>) -> Result<(), NotServing> {
-        let claimed = self.state.read().expect("never poisoned").locks().claimed_by(holder);
+        let claimed = self.state().locks().claimed_by(holder);
         self.propose(Command::EndLocks { holder }, term).await?;
         self.locks.ended(holder, &claimed);
         Ok(())

@@ -14,11 +14,9 @@ mod tasks;
 use anyhow::{Context, bail};
 pub use certificates::founding;
 use config::Config;
-pub use directory::backup;
-pub use directory::credential;
 pub use directory::recover::{AcceptedLoss, Awaited, Source, recover};
-pub use directory::{ADMINISTRATOR, init, prepare};
-pub(crate) use directory::{identity, identity_in, is_its_own};
+pub use directory::{ADMINISTRATOR, backup, credential, init, prepare};
+use leader::delegation_waits::DelegationRecaller;
 use master_core::RULES;
 pub use master_core::recovery::{FOUND, FoundUpload, Recovered};
 use raft::RaftNode;
@@ -28,6 +26,8 @@ use raft::log::LogStore;
 use raft::network::{Acknowledged, Network};
 use raft::peers::{Peers, needs_credential};
 use raft::state_machine::StateMachine;
+use server::Master;
+use server::contacts::Contacts;
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
 use std::io::{self, ErrorKind};
@@ -56,7 +56,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
             "other users of this machine can read this master's files"
         );
     }
-    if !is_its_own(&config)? {
+    if !directory::is_its_own(&config)? {
         bail!(
             "{} holds no master. If it should, mount its disk. The directory of a new master is made with --init; one whose disk is lost \
              comes back under another id, because others count on what it had (docs/deploy.md)",
@@ -116,64 +116,58 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     let raft =
         openraft::Raft::new(config.id, raft::config(config.time_scale), network, log, state_machine).await?;
     let leader = leader::Leader::start(raft.clone(), state, acknowledged, followers, config.time_scale)?;
-    let rpc = Arc::new(rpc::Rpc {
+    let master = Arc::new(Master {
         leader: leader.clone(),
         id: config.id,
+        dir: config.dir.clone(),
         directory: directory.clone(),
         listen: config.listen.clone(),
         peers,
         changes: Default::default(),
-        slow: Default::default(),
-        started,
-        called_ms: Default::default(),
-        led_ms: Default::default(),
-        is_new,
+        contacts: Contacts::new(started, is_new, config.time_scale),
         disk_space: room.clone(),
         images,
         rules: config.rules.map_or(RULES, |rules| rules.min(RULES)),
         time_scale: config.time_scale,
-        usage: rpc::StoreUsage::default(),
+        usage: Default::default(),
         cluster,
         credentials: credentials.clone(),
-        acceptance: Default::default(),
-        closing: certificates::enable::Closing::new(config.dir.clone()),
         callers: Arc::default(),
         last_uses: Default::default(),
-        client_ids: Default::default(),
-        backups: rpc::Backups::default(),
         log: segments.clone(),
-        last_entry,
         histories: Default::default(),
         counters: Default::default(),
         last_health: Default::default(),
-        delegations: Default::default(),
     });
+    let closing = Arc::new(certificates::enable::Closing::new(config.dir.clone()));
+    let delegations = Arc::new(DelegationRecaller::new(leader.clone()));
+    let rpc = Arc::new(rpc::Rpc::new(master.clone(), closing.clone(), last_entry, delegations.clone()));
     // Nothing else sets it.
-    let _ = monitored.set(rpc.clone());
-    let handler = Arc::new(rpc::RequestHandler(rpc.clone()));
+    let _ = monitored.set(master.clone());
+    let handler = Arc::new(rpc::RequestHandler(rpc));
     tokio::spawn(common_net::serve_as(listener, cluster, credentials, handler));
-    // A master that was open gets its certificate from `closing.rs`.
-    if let Some(entry) = founding.filter(|_| !rpc.credentials.accept_plain()) {
-        tokio::spawn(certificates::founding::run(rpc.clone(), config.dir.clone(), entry));
+    // A master that was open gets its certificate from `certificates/enable.rs`.
+    if let Some(entry) = founding.filter(|_| !master.credentials.accept_plain()) {
+        tokio::spawn(certificates::founding::run(master.clone(), entry));
     }
     tokio::spawn(directory.keep_trying());
     tokio::spawn(tasks::handover::watch(leader.clone(), watchdog, config.time_scale));
     tokio::spawn(raft::compaction::run(raft.clone(), segments.clone(), room.clone()));
     tokio::spawn(tasks::handover::watch_room(leader.clone(), room, segments));
-    tokio::spawn(tasks::version_upgrade::raise(rpc.clone()));
-    tokio::spawn(tasks::membership::watch(rpc.clone()));
-    tokio::spawn(certificates::rotation::follow(rpc.clone(), config.dir.clone()));
-    tokio::spawn(certificates::enable::run(rpc.clone()));
-    if config.initial.is_empty() && rpc.credentials.get().is_some() {
-        tokio::spawn(tasks::join_group::join_group(rpc.clone(), config.dir.clone()));
+    tokio::spawn(tasks::version_upgrade::raise(master.clone()));
+    tokio::spawn(tasks::membership::watch(master.clone()));
+    tokio::spawn(certificates::rotation::follow(master.clone()));
+    tokio::spawn(certificates::enable::run(master.clone(), closing));
+    if config.initial.is_empty() && master.credentials.get().is_some() {
+        tokio::spawn(tasks::join_group::join_group(master.clone()));
     }
-    tokio::spawn(tasks::run(leader.clone(), tasks::from(rpc.clone())));
-    tokio::spawn(tasks::keep_report(rpc.clone()));
-    tokio::spawn(rpc::end_idle_delegations(rpc.clone()));
+    tokio::spawn(tasks::run(master.clone()));
+    tokio::spawn(tasks::keep_report(master.clone()));
+    tokio::spawn(delegations.watch());
     // The master with the lowest id founds a new cluster. The others wait until they hear from it.
     let founds = config.initial.iter().map(|m| m.id).min() == Some(config.id);
     // A master that was killed before its first vote has an entry already.
-    if is_new && founds && !raft.is_initialized().await? && !is_founded(&config, &rpc.peers).await {
+    if is_new && founds && !raft.is_initialized().await? && !is_founded(&config, &master.peers).await {
         let members: BTreeMap<u64, RaftNode> =
             config.initial.iter().map(|m| (m.id, RaftNode::new(&m.addr))).collect();
         raft.initialize(members).await.context("found the cluster")?;

@@ -1,6 +1,196 @@
-//! What the requests, the background tasks and the HTTP server of a master share.
+//! Owns `Master`: what the requests, the background tasks and the HTTP server of a master share. It answers
+//! what they all ask, and starts no task.
 
 pub(crate) mod callers;
+pub(crate) mod contacts;
 pub(crate) mod last_use;
 pub(crate) mod load_history;
 pub(crate) mod metrics;
+
+use crate::directory::DirectoryNumber;
+use crate::leader::{HEARD_WITHIN, Leader, NotServing};
+use crate::raft::disk_space::DiskSpace;
+use crate::raft::image::Images;
+use crate::raft::log::LogStore;
+use crate::raft::peers::Peers;
+use crate::raft::{RaftNode, members};
+use callers::Callers;
+use common::wire::access::MemberItem;
+use common::wire::client_master::{KnownMaster, MasterIdentity, Status};
+use common::wire::health::HealthReport;
+use common::{ClusterId, Code, PublicKey, StoreId};
+use common_net::Credentials;
+use contacts::Contacts;
+use last_use::LastUses;
+use load_history::Histories;
+use master_core::Metadata;
+use metrics::Counters;
+use openraft::async_runtime::watch::WatchReceiver;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+/// A running master.
+pub struct Master {
+    /// What this master does as leader.
+    pub leader: Arc<Leader>,
+    /// The id of this master.
+    pub id: u64,
+    /// Its data directory.
+    pub dir: PathBuf,
+    /// The random number of that.
+    pub directory: Arc<DirectoryNumber>,
+    /// The address in its configuration.
+    pub listen: String,
+    /// The other masters.
+    pub peers: Arc<Peers>,
+    /// Held while the group of masters is changed.
+    pub changes: tokio::sync::Mutex<()>,
+    /// When it started, and when other masters called.
+    pub contacts: Contacts,
+    /// The space on its disk.
+    pub disk_space: Arc<DiskSpace>,
+    /// Its Raft snapshots.
+    pub images: Arc<Images>,
+    /// The latest state machine version that this master may use.
+    pub rules: u16,
+    /// Multiplies the election timeout.
+    pub time_scale: u64,
+    /// Disk usage of stores that is not in the log yet.
+    pub usage: StoreUsage,
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// The certificate of this master. Without one, the cluster is open.
+    pub credentials: Credentials,
+    /// Who is connected without a certificate.
+    pub callers: Arc<Callers>,
+    /// The last connection of each member.
+    pub last_uses: LastUses,
+    /// The Raft log.
+    pub log: LogStore,
+    /// The load of the stores within the last hour.
+    pub histories: Histories,
+    /// Requests and refusals since the start.
+    pub counters: Counters,
+    /// The last report on the cluster's health, if this master leads.
+    pub last_health: Mutex<Option<HealthReport>>,
+}
+
+impl Master {
+    /// The addresses of all masters.
+    pub fn master_addrs(&self) -> Vec<String> {
+        members(&self.leader.raft).into_values().map(|node| node.addr).collect()
+    }
+
+    /// The answer to `cairn admin status`.
+    pub async fn status(&self) -> Status {
+        let metrics = self.leader.raft.metrics().borrow_watched().clone();
+        let voters: BTreeSet<u64> = metrics.membership_config.membership().voter_ids().collect();
+        let masters = metrics.membership_config.membership().nodes();
+        let masters = masters.map(|(id, node)| (*id, node.addr.clone(), voters.contains(id))).collect();
+        let state = self.leader.state();
+        let (files, chunks, degraded) = state.counts();
+        let stores = || state.all_stores().filter(|(id, _)| !state.is_declared_lost(*id));
+        let up = stores().filter(|(_, s)| s.session().is_some()).count() as u64;
+        Status {
+            id: self.id,
+            leader: self.leader.current_leader(),
+            term: metrics.current_term,
+            applied: metrics.last_applied.map_or(0, |id| id.index),
+            last_log: metrics.last_log_index.unwrap_or(0),
+            snapshot: metrics.snapshot.map_or(0, |id| id.index),
+            masters,
+            files,
+            chunks,
+            degraded,
+            stores: (stores().count() as u64, up),
+            digest: state.fixed_digest(),
+            rules: (state.rules(), self.rules),
+        }
+    }
+
+    /// The identity of this master, and what it knows of its group.
+    pub fn identity(&self) -> MasterIdentity {
+        let known = |(id, RaftNode { addr, directory })| KnownMaster { id, addr, directory };
+        MasterIdentity {
+            id: self.id,
+            directory: self.directory.get(),
+            listen: self.listen.clone(),
+            leader: self.leader.current_leader(),
+            wall_ns: crate::leader::wall_ns(),
+            members: members(&self.leader.raft).into_iter().map(known).collect(),
+        }
+    }
+
+    /// The latest authority, while a rotation is in progress.
+    pub fn rotates_to(&self) -> Option<PublicKey> {
+        let state = self.leader.state();
+        let access = state.access();
+        access.authority().filter(|_| access.is_rotating()).map(|latest| latest.public)
+    }
+
+    /// The latest authority, if the masters know which members have a certificate of it.
+    pub fn latest_authority(&self) -> Option<PublicKey> {
+        let state = self.leader.state();
+        let access = state.access();
+        access.authority().filter(|_| access.knows_renewed()).map(|latest| latest.public)
+    }
+
+    /// The members that have or use an old certificate while a rotation to `latest` is in progress.
+    pub fn outdated_members(&self, state: &Metadata, latest: Option<PublicKey>) -> Vec<MemberItem> {
+        // After a rotation, the others have lost their access already.
+        let members = latest.into_iter().flat_map(|_| state.access().members_after(None, 0));
+        members.map(|item| self.last_uses.describe(item, latest)).filter(|item| item.is_outdated).collect()
+    }
+
+    /// The state, and the stores that are live. A new leader first listens for as long as a live store may be
+    /// silent, because it does not know which stores the last leader has heard of.
+    pub async fn live_stores(&self) -> Result<(Metadata, BTreeSet<StoreId>), NotServing> {
+        let mut wait = Some(Duration::ZERO);
+        while let Some(rest) = wait {
+            tokio::time::sleep(rest).await;
+            self.leader.ensure_linearizable().await?;
+            wait = HEARD_WITHIN.checked_sub(self.leader.led_for()).filter(|rest| !rest.is_zero());
+        }
+        let state = self.leader.state().clone();
+        let live = self.leader.live_stores(&state);
+        Ok((state, live))
+    }
+
+    /// The problems of the cluster. Finding the paths of affected files searches whole directories, so
+    /// another thread makes the report.
+    ///
+    /// # Errors
+    /// This master is not the leader, or no majority follows it.
+    pub async fn health_report(&self) -> Result<HealthReport, NotServing> {
+        let (state, live) = self.live_stores().await?;
+        let scrubs = self.histories.scrubs(Instant::now(), |id| live.contains(&id));
+        let scrubs = scrubs.iter().map(|scrub| (scrub.store, (scrub.scrubbed_ms, scrub.period_ms))).collect();
+        let mut view = self.leader.observations.view(&self.leader, &state, &live, scrubs);
+        for (id, master) in view.masters.iter_mut().filter(|(_, master)| master.silent_ms.is_some()) {
+            master.refusal = self.peers.problem_of(*id);
+        }
+        let report = tokio::task::spawn_blocking(move || state.health().report(&view)).await;
+        report.map_err(|_| NotServing { code: Code::Unavailable, leader: None })
+    }
+}
+
+/// Capacity and used bytes of the disks of stores.
+pub type DiskUsage = BTreeMap<StoreId, (u64, u64)>;
+
+/// What stores report of their disks, until it is written to the log.
+#[derive(Default)]
+pub struct StoreUsage(Mutex<DiskUsage>);
+
+impl StoreUsage {
+    /// A store has reported this.
+    pub fn record(&self, store: StoreId, capacity: u64, used: u64) {
+        self.0.lock().expect("never poisoned").insert(store, (capacity, used));
+    }
+
+    /// What was reported since the last call.
+    pub fn take(&self) -> DiskUsage {
+        std::mem::take(&mut self.0.lock().expect("never poisoned"))
+    }
+}

@@ -1,5 +1,5 @@
-//! Background tasks of the leader: ends expired leases, starts repairs, writes disk usage to the log, and
-//! deletes what has expired.
+//! Background tasks. They get `Master`, and never see a request. This file has the leader's main loop: it
+//! ends expired leases, starts repairs, writes disk usage to the log, and deletes what has expired.
 
 pub(crate) mod digests;
 pub(crate) mod handover;
@@ -9,7 +9,7 @@ pub(crate) mod repair;
 pub(crate) mod version_upgrade;
 
 use crate::leader::Leader;
-use crate::rpc::{Rpc, StoreUsage};
+use crate::server::{DiskUsage, Master};
 use common::limits::{CHUNK_BYTES_MAX, CLIENT_ANSWERS_MS, ORPHAN_UNEXTENDED_FULL_MS, TRASH_MS, has_space};
 use common::{Principal, SessionId, StoreId};
 use master_core::leader::Repairs;
@@ -40,7 +40,8 @@ const EXPIRED_CLIENTS_MAX: usize = 64;
 const REPORT_EVERY: Duration = Duration::from_secs(5);
 
 /// Runs forever, and acts while this master is the leader.
-pub async fn run(leader: Arc<Leader>, usage: impl Fn() -> Vec<(common::StoreId, u64, u64)> + Send + 'static) {
+pub async fn run(master: Arc<Master>) {
+    let leader = &master.leader;
     let (mut used, mut reported) = (Instant::now(), BTreeMap::new());
     let (mut crowded, mut made_room) = (false, None);
     let mut expired = Instant::now();
@@ -54,26 +55,26 @@ pub async fn run(leader: Arc<Leader>, usage: impl Fn() -> Vec<(common::StoreId, 
             if expired.elapsed() > EXPIRE_EVERY {
                 expired = Instant::now();
                 // If this master becomes the leader, it knows since when stores are down.
-                leader.observations.update(&leader);
+                leader.observations.update(leader);
             }
             continue;
         };
-        end_lapsed(&leader, term, &mut lapsed).await;
-        repair::run_round(&mut repairs, &leader, term).await;
-        reported.extend(usage().into_iter().map(|(store, capacity, used)| (store, (capacity, used))));
+        end_lapsed(leader, term, &mut lapsed).await;
+        repair::run_round(&mut repairs, leader, term).await;
+        reported.extend(master.usage.take());
         let every = if crowded { USAGE_EVERY_CROWDED } else { USAGE_EVERY };
-        if used.elapsed() > every || has_filled_up(&leader, &reported) {
+        if used.elapsed() > every || has_filled_up(leader, &reported) {
             used = Instant::now();
-            put_usage(&leader, std::mem::take(&mut reported)).await;
-            crowded = delete_trash_early(&leader, &mut made_room).await;
+            put_usage(leader, std::mem::take(&mut reported)).await;
+            crowded = delete_trash_early(leader, &mut made_room).await;
         }
         if expired.elapsed() > EXPIRE_EVERY {
             expired = Instant::now();
-            leader.observations.update(&leader);
-            end_silent_holders(&leader, term).await;
-            expire(&leader).await;
-            end_certificates(&leader, term).await;
-            add_secrets(&leader, term).await;
+            leader.observations.update(leader);
+            end_silent_holders(leader, term).await;
+            expire(leader).await;
+            end_certificates(leader, term).await;
+            add_secrets(leader, term).await;
             leader.end_suspicions().await;
         }
     }
@@ -96,7 +97,7 @@ async fn end_lapsed(leader: &Leader, term: u64, logged: &mut BTreeSet<(StoreId, 
 /// Removes clients whose time is over. Then the stores hear of it, too.
 async fn end_certificates(leader: &Leader, term: u64) {
     let now = leader.stamp_ns();
-    let expired = leader.state.read().expect("never poisoned").access().expired(now, EXPIRED_CLIENTS_MAX);
+    let expired = leader.state().access().expired(now, EXPIRED_CLIENTS_MAX);
     for id in expired {
         let command = Command::Access(AccessCommand::Remove { who: Principal::Client(id) });
         // Without a majority nothing is decided, and the next round tries again.
@@ -111,7 +112,7 @@ async fn add_secrets(leader: &Leader, term: u64) {
     loop {
         // This locks the state, too: a second lock of this thread could wait for ever behind one that writes.
         let now = leader.stamp_ns();
-        if !leader.state.read().expect("never poisoned").access().needs_secret(now) {
+        if !leader.state().access().needs_secret(now) {
             return;
         }
         // Without a majority nothing is decided, and the next round tries again.
@@ -129,12 +130,9 @@ async fn end_silent_holders(leader: &Leader, term: u64) {
     }
 }
 
-/// What stores have reported of their disks: capacity and used bytes.
-type Reported = BTreeMap<StoreId, (u64, u64)>;
-
-async fn put_usage(leader: &Leader, mut reported: Reported) {
+async fn put_usage(leader: &Leader, mut reported: DiskUsage) {
     {
-        let state = leader.state.read().expect("never poisoned");
+        let state = leader.state();
         reported.retain(|id, said| {
             state.store(*id).is_some_and(|s| (s.register.capacity, s.register.used) != *said)
         });
@@ -146,8 +144,8 @@ async fn put_usage(leader: &Leader, mut reported: Reported) {
 }
 
 /// Whether a store has reported that it is full, but still gets new chunks. Writes to them would be refused.
-fn has_filled_up(leader: &Leader, reported: &Reported) -> bool {
-    let state = leader.state.read().expect("never poisoned");
+fn has_filled_up(leader: &Leader, reported: &DiskUsage) -> bool {
+    let state = leader.state();
     reported.iter().any(|(id, said)| {
         state.store(*id).is_some_and(|s| fills_up((s.register.capacity, s.register.used), *said))
     })
@@ -167,7 +165,7 @@ async fn expire(leader: &Leader) {
     let now_ns = leader.stamp_ns();
     loop {
         let before = {
-            let state = leader.state.read().expect("never poisoned");
+            let state = leader.state();
             let ago = |ms: u64| now_ns.saturating_sub(ms * 1_000_000);
             let before = ExpiredBefore {
                 trash_ns: ago(TRASH_MS),
@@ -189,7 +187,7 @@ async fn expire(leader: &Leader) {
 /// When disks are almost full, deletes the oldest trash early. Returns whether they are.
 async fn delete_trash_early(leader: &Leader, made: &mut Option<Instant>) -> bool {
     let (crowded, wanted) = {
-        let state = leader.state.read().expect("never poisoned");
+        let state = leader.state();
         if state.has_reclaimable_space() {
             *leader.reclaimable_space_seen.lock().expect("never poisoned") = Some(Instant::now());
         }
@@ -205,21 +203,16 @@ async fn delete_trash_early(leader: &Leader, made: &mut Option<Instant>) -> bool
     crowded
 }
 
-/// The reported usage, as `run` needs it.
-pub fn from(usage: Arc<crate::rpc::Rpc>) -> impl Fn() -> Vec<(common::StoreId, u64, u64)> + Send + 'static {
-    move || StoreUsage::take(&usage.usage)
-}
-
 /// Keeps the last report on the cluster's health, for metrics. Runs forever.
-pub async fn keep_report(rpc: Arc<Rpc>) {
+pub async fn keep_report(master: Arc<Master>) {
     loop {
         tokio::time::sleep(REPORT_EVERY).await;
         // Another master leads, or no majority follows this one. Then nothing is known.
-        let report = match rpc.leader.leading_term() {
-            Some(_) => rpc.health_report().await.ok(),
+        let report = match master.leader.leading_term() {
+            Some(_) => master.health_report().await.ok(),
             None => None,
         };
-        *rpc.last_health.lock().expect("never poisoned") = report;
+        *master.last_health.lock().expect("never poisoned") = report;
     }
 }
 

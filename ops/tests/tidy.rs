@@ -92,14 +92,14 @@ const LAYERS: &[Layers] = &[
     },
     Layers {
         krate: "master",
-        order: "http tasks certificates rpc server leader directory raft config",
-        exceptions: &[("rpc", "certificates")],
+        order: "http tasks rpc certificates server leader directory raft config",
+        exceptions: &[],
     },
     Layers {
         krate: "master/core",
         order: "leader image answers objects sharing namespace snapshots replicas chunks access stores requests tree",
-        // A description of a request names the code that finds what mounts must drop for it (`Places`), so that
-        // all that is known of a request stands in one place.
+        // A description of a request names the code that finds what mounts must drop for it (`Places`), so
+        // that all that is known of a request stands in one place.
         exceptions: &[("requests", "sharing")],
     },
     Layers {

@@ -10,7 +10,7 @@ use crate::certificates::{founding, rotation};
 use crate::config::{CREDENTIAL, FOUNDING};
 use crate::directory::credential;
 use crate::raft::members;
-use crate::rpc::Rpc;
+use crate::server::Master;
 use anyhow::{Context, anyhow, bail, ensure};
 use common::wire::access::{ACCESS_RULES, AccessReply, AccessRequest, Applicant, Role};
 use common::wire::client_master::{MasterReply, MasterRequest};
@@ -183,18 +183,18 @@ fn is_signed_by(file: &CredentialFile, authority: &PublicKey) -> bool {
 }
 
 /// Runs until the process ends.
-pub async fn run(rpc: Arc<Rpc>) {
+pub async fn run(master: Arc<Master>, closing: Arc<Closing>) {
     let (mut last, mut refused_since) = (String::new(), None);
-    let mut is_followed = rpc.credentials.get().is_some();
+    let mut is_followed = master.credentials.get().is_some();
     loop {
         tokio::time::sleep(LOOK).await;
-        let is_founded = || rpc.leader.state.read().expect("never poisoned").access().is_founded();
-        if !is_followed && rpc.credentials.get().is_some() && is_founded() {
+        let is_founded = || master.leader.state().access().is_founded();
+        if !is_followed && master.credentials.get().is_some() && is_founded() {
             tracing::info!("this master knows the authority");
             is_followed = true;
-            tokio::spawn(rotation::follow(rpc.clone(), rpc.closing.dir.clone()));
+            tokio::spawn(rotation::follow(master.clone()));
         }
-        let why = match step(&rpc, &mut refused_since).await {
+        let why = match step(&master, &closing, &mut refused_since).await {
             Ok(()) => String::new(),
             Err(error) => format!("{error:#}"),
         };
@@ -205,16 +205,16 @@ pub async fn run(rpc: Arc<Rpc>) {
     }
 }
 
-async fn step(rpc: &Rpc, refused_since: &mut Option<Instant>) -> anyhow::Result<()> {
-    follow_state(rpc, refused_since).await?;
+async fn step(master: &Master, closing: &Closing, refused_since: &mut Option<Instant>) -> anyhow::Result<()> {
+    follow_state(master, refused_since).await?;
     // A new cluster that begins with certificates is founded by `founding.rs`.
-    if !rpc.credentials.accept_plain() {
+    if !master.credentials.accept_plain() {
         return Ok(());
     }
-    match founding::read(&rpc.closing.dir)? {
+    match founding::read(&master.dir)? {
         Some(AccessCommand::Found { authority, members }) => {
-            let done = close(rpc, authority, members).await;
-            rpc.closing.end();
+            let done = close(master, closing, authority, members).await;
+            closing.end();
             done
         }
         _ => Ok(()),
@@ -222,79 +222,80 @@ async fn step(rpc: &Rpc, refused_since: &mut Option<Instant>) -> anyhow::Result<
 }
 
 /// Accepts callers without TLS as long as the state says so.
-async fn follow_state(rpc: &Rpc, refused_since: &mut Option<Instant>) -> anyhow::Result<()> {
+async fn follow_state(master: &Master, refused_since: &mut Option<Instant>) -> anyhow::Result<()> {
     let (is_founded, is_permissive) = {
-        let state = rpc.leader.state.read().expect("never poisoned");
+        let state = master.leader.state();
         (state.access().is_founded(), state.access().is_permissive())
     };
-    if !is_founded || rpc.credentials.get().is_none() {
+    if !is_founded || master.credentials.get().is_none() {
         return Ok(());
     }
     if is_permissive {
         *refused_since = None;
-        if rpc.credentials.plain() != Plain::Accepted {
-            set_plain(rpc, Plain::Accepted).await?;
+        if master.credentials.plain() != Plain::Accepted {
+            set_plain(master, Plain::Accepted).await?;
         }
-    } else if rpc.credentials.plain() != Plain::Refused
+    } else if master.credentials.plain() != Plain::Refused
         && refused_since.get_or_insert_with(Instant::now).elapsed() > REFUSE_AFTER
     {
-        set_plain(rpc, Plain::Refused).await?;
+        set_plain(master, Plain::Refused).await?;
     }
     Ok(())
 }
 
-async fn set_plain(rpc: &Rpc, plain: Plain) -> anyhow::Result<()> {
+async fn set_plain(master: &Master, plain: Plain) -> anyhow::Result<()> {
     // The disk may be slow, and Raft must not wait for it.
-    let dir = rpc.closing.dir.clone();
+    let dir = master.dir.clone();
     tokio::task::spawn_blocking(move || credential::save_plain(&dir, plain)).await??;
-    rpc.credentials.set_plain(plain);
+    master.credentials.set_plain(plain);
     Ok(())
 }
 
 /// Uses a new certificate from now on, and calls without TLS whoever has none.
-async fn adopt(rpc: &Rpc, file: &CredentialFile) -> anyhow::Result<()> {
+async fn adopt(master: &Master, file: &CredentialFile) -> anyhow::Result<()> {
     let credential = Credential::of(file).map_err(anyhow::Error::msg)?.context("there is no certificate")?;
     // First, since a master that has a certificate and not this file calls nobody without TLS.
-    set_plain(rpc, Plain::Used).await?;
-    let (dir, file) = (rpc.closing.dir.clone(), file.clone());
+    set_plain(master, Plain::Used).await?;
+    let (dir, file) = (master.dir.clone(), file.clone());
     tokio::task::spawn_blocking(move || credential::save(&dir, &file)).await??;
-    rpc.credentials.set(credential);
+    master.credentials.set(credential);
     Ok(())
 }
 
 /// Gives all masters certificates and the cluster its authority.
 async fn close(
-    rpc: &Rpc,
+    master: &Master,
+    closing: &Closing,
     authority: master_core::AuthorityKey,
     mut founders: Vec<Founder>,
 ) -> anyhow::Result<()> {
-    let (closing, public) = (&rpc.closing, authority.public);
-    let state = || rpc.leader.state.read().expect("never poisoned");
+    let public = authority.public;
+    let state = || master.leader.state();
     if state().access().is_founded() {
         return closing.remove(FOUNDING);
     }
-    let term = take_lead(rpc).await?;
-    let _turn = rpc.changes.lock().await;
-    rpc.leader.ensure_linearizable().await.map_err(|_| anyhow!("this master does not lead any more"))?;
+    let term = take_lead(master).await?;
+    let _turn = master.changes.lock().await;
+    master.leader.ensure_linearizable().await.map_err(|_| anyhow!("this master does not lead any more"))?;
     if state().access().is_founded() {
         return closing.remove(FOUNDING);
     }
     ensure!(state().rules() >= ACCESS_RULES, "not all masters know certificates: upgrade them first");
 
     closing.begin(&authority.private, &founders)?;
-    certify_itself(rpc, &public).await?;
-    let others: Vec<u64> = members(&rpc.leader.raft).into_keys().filter(|id| *id != rpc.id).collect();
+    certify_itself(master, closing, &public).await?;
+    let others: Vec<u64> = members(&master.leader.raft).into_keys().filter(|id| *id != master.id).collect();
     tracing::info!("this master has a certificate; the others get theirs");
-    try_join_all(others.iter().map(|id| certify(rpc, *id, public))).await?;
+    try_join_all(others.iter().map(|id| certify(master, closing, *id, public))).await?;
     tracing::info!("all masters have certificates");
 
-    let own = rpc.credentials.get().and_then(|own| own.key()).context("this master has no certificate")?;
-    let mut keys = BTreeMap::from([(rpc.id, own)]);
+    let own = master.credentials.get().and_then(|own| own.key()).context("this master has no certificate")?;
+    let mut keys = BTreeMap::from([(master.id, own)]);
     for id in others {
         // One after another, so that a majority always follows this master.
-        keys.insert(id, end_plain(rpc, id, public).await?);
+        keys.insert(id, end_plain(master, closing, id, public).await?);
     }
-    set_plain(rpc, Plain::Accepted).await?;
+    set_plain(master, Plain::Accepted).await?;
     tracing::info!("the masters call each other by TLS only");
 
     founders.retain(|founder| !matches!(founder.who, Principal::Master(_)));
@@ -306,7 +307,7 @@ async fn close(
     for command in
         [AccessCommand::SetPermissive { on: true }, AccessCommand::Found { authority, members: founders }]
     {
-        match rpc.leader.propose(Command::Access(command), Some(term)).await {
+        match master.leader.propose(Command::Access(command), Some(term)).await {
             Ok(Reply::Client(MasterReply::Done)) => {}
             Ok(Reply::Client(MasterReply::Refused { code, about, .. })) => bail!("{about}: {code}"),
             Ok(_) => bail!("unexpected answer"),
@@ -318,16 +319,16 @@ async fn close(
 }
 
 /// Asks the leader to hand over to this master, and returns the term in which it leads.
-async fn take_lead(rpc: &Rpc) -> anyhow::Result<u64> {
-    if let Some(term) = rpc.leader.leading_term() {
+async fn take_lead(master: &Master) -> anyhow::Result<u64> {
+    if let Some(term) = master.leader.leading_term() {
         return Ok(term);
     }
-    let leader = rpc.leader.current_leader().context("no master leads")?;
-    let (conn, _) = rpc.peers.dial(leader, ANSWER_LIMIT).await?;
-    ask(&conn, &MasterRequest::TransferLeader { id: rpc.id }, FOLLOW_LIMIT).await?;
+    let leader = master.leader.current_leader().context("no master leads")?;
+    let (conn, _) = master.peers.dial(leader, ANSWER_LIMIT).await?;
+    ask(&conn, &MasterRequest::TransferLeader { id: master.id }, FOLLOW_LIMIT).await?;
     let began = Instant::now();
     loop {
-        match rpc.leader.leading_term() {
+        match master.leader.leading_term() {
             Some(term) => return Ok(term),
             None if began.elapsed() > FOLLOW_LIMIT => bail!("master {leader} does not hand over"),
             None => tokio::time::sleep(LOOK_AGAIN).await,
@@ -346,50 +347,55 @@ pub(crate) async fn ask(conn: &Conn, request: &MasterRequest, limit: Duration) -
 }
 
 /// Signs for this master itself, unless it has done so before.
-async fn certify_itself(rpc: &Rpc, public: &PublicKey) -> anyhow::Result<()> {
-    if rpc.closing.has_certificate_of(public) {
+async fn certify_itself(master: &Master, closing: &Closing, public: &PublicKey) -> anyhow::Result<()> {
+    if closing.has_certificate_of(public) {
         return Ok(());
     }
     ensure!(
-        rpc.credentials.may_call_plain(),
+        master.credentials.may_call_plain(),
         "the masters have agreed on the authority of another attempt. Start the master again on which it began. If that is lost, stop all \
          masters, delete `credential.toml`, `closed` and `plain` in their directories, and start them: the cluster is open again"
     );
-    let addrs: Vec<String> = members(&rpc.leader.raft).into_values().map(|node| node.addr).collect();
+    let addrs = master.master_addrs();
     let file = {
-        let signs = rpc.closing.signs.lock().expect("never poisoned");
+        let signs = closing.signs.lock().expect("never poisoned");
         let signing = signs.as_ref().context("there is no authority")?;
-        signing.authority.credential(rpc.cluster, &addrs, Principal::Master(rpc.id)).0
+        signing.authority.credential(master.cluster, &addrs, Principal::Master(master.id)).0
     };
-    adopt(rpc, &file).await
+    adopt(master, &file).await
 }
 
 /// Lets another master get its certificate, unless it has one.
-async fn certify(rpc: &Rpc, id: u64, authority: PublicKey) -> anyhow::Result<()> {
+async fn certify(master: &Master, closing: &Closing, id: u64, authority: PublicKey) -> anyhow::Result<()> {
     let done = async {
-        let (conn, _) = rpc.peers.dial(id, ANSWER_LIMIT).await?;
+        let (conn, _) = master.peers.dial(id, ANSWER_LIMIT).await?;
         if let PeerIdentity::Member { key, .. } = conn.identity() {
-            return rpc.closing.check(id, key);
+            return closing.check(id, key);
         }
-        rpc.closing.set_asked(id, true);
+        closing.set_asked(id, true);
         let done = ask(&conn, &close_request(authority), CERTIFY_LIMIT).await;
-        rpc.closing.set_asked(id, false);
+        closing.set_asked(id, false);
         done
     };
     done.await.with_context(|| format!("master {id} gets no certificate"))
 }
 
 /// Lets another master promise that it calls nobody without TLS any more. Returns its key.
-async fn end_plain(rpc: &Rpc, id: u64, authority: PublicKey) -> anyhow::Result<PublicKey> {
+async fn end_plain(
+    master: &Master,
+    closing: &Closing,
+    id: u64,
+    authority: PublicKey,
+) -> anyhow::Result<PublicKey> {
     let done = async {
-        let (conn, _) = rpc.peers.dial(id, ANSWER_LIMIT).await?;
+        let (conn, _) = master.peers.dial(id, ANSWER_LIMIT).await?;
         let PeerIdentity::Member { key, .. } = conn.identity() else { bail!("it speaks no TLS yet") };
-        rpc.closing.check(id, key)?;
+        closing.check(id, key)?;
         ask(&conn, &close_request(authority), ANSWER_LIMIT).await?;
         let began = Instant::now();
         loop {
             let group =
-                rpc.leader.members_heard(began.elapsed()).context("this master does not lead any more")?;
+                master.leader.members_heard(began.elapsed()).context("this master does not lead any more")?;
             match group.all.get(&id) {
                 Some(member) if member.live => return Ok(key),
                 _ if began.elapsed() > FOLLOW_LIMIT => bail!("it does not follow by TLS"),
@@ -405,13 +411,18 @@ fn close_request(authority: PublicKey) -> MasterRequest {
 }
 
 /// Answers what masters ask each other before the state has an authority. `None` for all other requests.
-pub async fn answer(rpc: &Rpc, caller: &PeerIdentity, request: &MasterRequest) -> Option<MasterReply> {
+pub async fn answer(
+    master: &Master,
+    closing: &Closing,
+    caller: &PeerIdentity,
+    request: &MasterRequest,
+) -> Option<MasterReply> {
     let MasterRequest::Access(request) = request else { return None };
     match request {
         AccessRequest::Join { applicant, .. } if *caller == PeerIdentity::Stranger => {
-            rpc.closing.sign(rpc.cluster, applicant).await
+            closing.sign(master.cluster, applicant).await
         }
-        AccessRequest::Close { authority } => Some(match obey(rpc, caller, authority).await {
+        AccessRequest::Close { authority } => Some(match obey(master, closing, caller, authority).await {
             Ok(()) => MasterReply::Done,
             Err(error) => MasterReply::refused(Code::Unavailable, format!("{error:#}")),
         }),
@@ -421,23 +432,27 @@ pub async fn answer(rpc: &Rpc, caller: &PeerIdentity, request: &MasterRequest) -
 
 /// Does what the leader asks: without TLS, to get a certificate from it; by TLS, to call nobody without TLS any
 /// more. Anybody can send the first request, so this master asks the leader that it follows.
-async fn obey(rpc: &Rpc, caller: &PeerIdentity, authority: &PublicKey) -> anyhow::Result<()> {
-    let closing = &rpc.closing;
+async fn obey(
+    master: &Master,
+    closing: &Closing,
+    caller: &PeerIdentity,
+    authority: &PublicKey,
+) -> anyhow::Result<()> {
     // The leader may have been restarted while this master requests a certificate from it. It signs only while its own
     // request waits here.
     let _turn = closing.turn.lock().await;
-    let is_founded = rpc.leader.state.read().expect("never poisoned").access().is_founded();
+    let is_founded = master.leader.state().access().is_founded();
     ensure!(!is_founded, "the cluster has an authority");
-    let leader =
-        rpc.leader.current_leader().filter(|leader| *leader != rpc.id).context("no other master leads")?;
+    let other = master.leader.current_leader().filter(|leader| *leader != master.id);
+    let leader = other.context("no other master leads")?;
     match caller {
-        PeerIdentity::Open if rpc.credentials.may_call_plain() => {}
+        PeerIdentity::Open if master.credentials.may_call_plain() => {}
         PeerIdentity::Member { who, .. } if *who == Principal::Master(leader) => {
             ensure!(
                 closing.has_certificate_of(authority),
                 "this master has no certificate of this authority"
             );
-            return set_plain(rpc, Plain::Accepted).await;
+            return set_plain(master, Plain::Accepted).await;
         }
         _ => bail!("only the leader may ask for this"),
     }
@@ -450,28 +465,28 @@ async fn obey(rpc: &Rpc, caller: &PeerIdentity, authority: &PublicKey) -> anyhow
     {
         ensure!(own.public > *authority, "the same command was given on this host");
     }
-    let group = members(&rpc.leader.raft);
+    let group = members(&master.leader.raft);
     let addr = group.get(&leader).context("the leader is no member")?.addr.clone();
     if closing.file(JOINING).is_some_and(|file| file.certificate.is_some() && !is_signed_by(&file, authority))
     {
         closing.remove(JOINING)?;
     }
     // The leader asks for no secret: it signs only for the members of its group.
-    let token = Token::new(addr, rpc.cluster, *authority);
+    let token = Token::new(addr, master.cluster, *authority);
     let path = closing.dir.join(JOINING);
     tokio::select! {
-        joined = join(&token, Role::Master { id: Some(rpc.id) }, &path) => joined?,
-        () = another_leads(rpc, leader) => bail!("another master leads now"),
+        joined = join(&token, Role::Master { id: Some(master.id) }, &path) => joined?,
+        () = another_leads(master, leader) => bail!("another master leads now"),
     };
     let file = closing.file(JOINING).context("the certificate was not saved")?;
-    adopt(rpc, &file).await?;
+    adopt(master, &file).await?;
     closing.remove(FOUNDING)?;
     closing.remove(JOINING)
 }
 
 /// Returns when this master follows another leader than this one.
-async fn another_leads(rpc: &Rpc, leader: u64) {
-    while rpc.leader.current_leader().is_none_or(|now| now == leader) {
+async fn another_leads(master: &Master, leader: u64) {
+    while master.leader.current_leader().is_none_or(|now| now == leader) {
         tokio::time::sleep(LOOK_AGAIN).await;
     }
 }

@@ -2,7 +2,8 @@
 //! before any master runs. The file `founding` in the masters' directories holds the log entry with which the
 //! first leader begins, and is deleted when the masters' state contains it.
 
-use crate::rpc::Rpc;
+use crate::directory::read_if_exists;
+use crate::server::Master;
 use anyhow::{Context, ensure};
 use common::wire::access::ACCESS_RULES;
 use common::wire::client_master::MasterReply;
@@ -10,7 +11,7 @@ use common::{ClusterId, Principal};
 use common_net::{Authority, CredentialFile, write_for_owner_of_directory};
 use master_core::{AccessCommand, AuthorityKey, Command, Founder, Reply};
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -67,11 +68,7 @@ pub(crate) fn save(dir: &Path, entry: &AccessCommand) -> anyhow::Result<()> {
 /// The file cannot be read, or is damaged.
 pub(crate) fn read(dir: &Path) -> anyhow::Result<Option<AccessCommand>> {
     let path = dir.join(FOUNDING);
-    let bytes = match std::fs::read(&path) {
-        Ok(bytes) => bytes,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error).with_context(|| format!("read {}", path.display())),
-    };
+    let Some(bytes) = read_if_exists(&path, std::fs::read)? else { return Ok(None) };
     let entry = common::wire::from_slice::<AccessCommand>(&bytes).ok();
     let entry = entry.filter(|entry| matches!(entry, AccessCommand::Found { .. }));
     ensure!(entry.is_some(), "{} is damaged: create the cluster anew", path.display());
@@ -79,21 +76,21 @@ pub(crate) fn read(dir: &Path) -> anyhow::Result<Option<AccessCommand>> {
 }
 
 /// Founds the cluster if this master leads, and deletes the file when any master has done so.
-pub(crate) async fn run(rpc: Arc<Rpc>, dir: PathBuf, entry: AccessCommand) {
+pub(crate) async fn run(master: Arc<Master>, entry: AccessCommand) {
     loop {
         let (rules, is_founded) = {
-            let state = rpc.leader.state.read().expect("never poisoned");
+            let state = master.leader.state();
             (state.rules(), state.access().is_founded())
         };
         if is_founded {
             break;
         }
-        if let Some(term) = rpc.leader.leading_term() {
+        if let Some(term) = master.leader.leading_term() {
             // All masters of a closed cluster know these rules: earlier builds have no TLS.
             let rules_known = rules >= ACCESS_RULES
-                || rpc.leader.propose(Command::Rules { number: ACCESS_RULES }, Some(term)).await.is_ok();
+                || master.leader.propose(Command::Rules { number: ACCESS_RULES }, Some(term)).await.is_ok();
             if rules_known {
-                let found = rpc.leader.propose(Command::Access(entry.clone()), Some(term)).await;
+                let found = master.leader.propose(Command::Access(entry.clone()), Some(term)).await;
                 if let Ok(Reply::Client(MasterReply::Refused { code, about, .. })) = found {
                     tracing::error!(%code, about, "the cluster cannot be founded");
                 }
@@ -102,7 +99,7 @@ pub(crate) async fn run(rpc: Arc<Rpc>, dir: PathBuf, entry: AccessCommand) {
         tokio::time::sleep(LOOK).await;
     }
     // It contains the authority's private key, which is in the masters' log now.
-    while let Err(error) = std::fs::remove_file(dir.join(FOUNDING)) {
+    while let Err(error) = std::fs::remove_file(master.dir.join(FOUNDING)) {
         if error.kind() == ErrorKind::NotFound {
             break;
         }

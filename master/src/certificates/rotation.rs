@@ -6,17 +6,15 @@ mod trust;
 
 use crate::certificates::enable;
 use crate::config::CREDENTIAL;
-use crate::directory::credential;
-use crate::raft::members;
-use crate::rpc::Rpc;
+use crate::directory::{credential, read_if_exists};
+use crate::server::Master;
 use anyhow::{Context, bail};
 use common::wire::access::{AccessRequest, LIMITS_RULES};
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common::{PeerIdentity, Principal, PublicKey};
 use common_net::{Authority, Credential, CredentialFile, new_key, public_key};
 use master_core::{AccessCommand, Command, Reply};
-use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use trust::{Ended, is_state_older};
@@ -38,17 +36,17 @@ const NEW_KEY: &str = "new-key.toml";
 const RECORDED_MAX: usize = 1024;
 
 /// Runs until the process ends, or at once returns in an open cluster.
-pub async fn follow(rpc: Arc<Rpc>, dir: PathBuf) {
-    let Some(mut seen) = rpc.credentials.get().map(|own| own.authorities().to_vec()) else { return };
+pub async fn follow(master: Arc<Master>) {
+    let Some(mut seen) = master.credentials.get().map(|own| own.authorities().to_vec()) else { return };
     let (mut last, mut ended) = (String::new(), Ended::default());
     loop {
-        pause(&rpc, &mut seen).await;
+        pause(&master, &mut seen).await;
         // First what needs no other master. Each step is tried: a rotation must also end for a master that
         // could not replace its key.
-        let renewed = renew(&rpc, &dir, &mut ended).await;
-        let replaced = replace_key(&rpc, &dir).await;
-        record_renewed(&rpc).await;
-        let named = name_masters(&rpc, &dir).await;
+        let renewed = renew(&master, &mut ended).await;
+        let replaced = replace_key(&master).await;
+        record_renewed(&master).await;
+        let named = name_masters(&master).await;
         let why =
             renewed.and(replaced).and(named).map_or_else(|error| format!("{error:#}"), |()| String::new());
         if !why.is_empty() && why != last {
@@ -59,11 +57,11 @@ pub async fn follow(rpc: Arc<Rpc>, dir: PathBuf) {
 }
 
 /// Waits for `LOOK`, or until the state has other authorities than those `seen` last.
-async fn pause(rpc: &Rpc, seen: &mut Vec<PublicKey>) {
+async fn pause(master: &Master, seen: &mut Vec<PublicKey>) {
     let began = Instant::now();
     while began.elapsed() < LOOK {
         tokio::time::sleep(LOOK_FOR_CHANGE).await;
-        let trusted = trusted(rpc);
+        let trusted = trusted(master);
         if trusted != *seen && !is_state_older(seen, &trusted) {
             *seen = trusted;
             return;
@@ -72,32 +70,34 @@ async fn pause(rpc: &Rpc, seen: &mut Vec<PublicKey>) {
 }
 
 /// The authorities in the state, the latest first.
-fn trusted(rpc: &Rpc) -> Vec<PublicKey> {
-    rpc.leader.state.read().expect("never poisoned").access().trusted()
+fn trusted(master: &Master) -> Vec<PublicKey> {
+    master.leader.state().access().trusted()
 }
 
 /// Keeps the addresses of all masters in the credential file: an administrator uses it when the first master is lost.
-async fn name_masters(rpc: &Rpc, dir: &Path) -> anyhow::Result<()> {
-    let mut masters: Vec<String> = members(&rpc.leader.raft).into_values().map(|node| node.addr).collect();
+async fn name_masters(master: &Master) -> anyhow::Result<()> {
+    let mut masters = master.master_addrs();
     masters.sort();
-    let text = std::fs::read_to_string(dir.join(CREDENTIAL))?;
+    let text = std::fs::read_to_string(master.dir.join(CREDENTIAL))?;
     let mut file = CredentialFile::parse(&text).map_err(anyhow::Error::msg)?;
     file.masters.sort();
     if masters.is_empty() || masters == file.masters {
         return Ok(());
     }
     file.masters = masters;
-    save(dir, CREDENTIAL, &file).await
+    save(&master.dir, CREDENTIAL, &file).await
 }
 
 /// As the leader, writes to the log which members have shown a certificate of the latest authority. The next leader
 /// would not know it otherwise, and the rotation could not be finished before all of them have called that one.
-async fn record_renewed(rpc: &Rpc) {
+async fn record_renewed(master: &Master) {
     // Also after the end of a rotation: a member may have got its certificate shortly before, and not have shown it yet.
-    let (Some(term), Some(authority)) = (rpc.leader.leading_term(), rpc.latest_authority()) else { return };
-    let mut members = rpc.last_uses.with_certificate_of(authority);
+    let (Some(term), Some(authority)) = (master.leader.leading_term(), master.latest_authority()) else {
+        return;
+    };
+    let mut members = master.last_uses.with_certificate_of(authority);
     {
-        let state = rpc.leader.state.read().expect("never poisoned");
+        let state = master.leader.state();
         if state.rules() < LIMITS_RULES {
             return;
         }
@@ -109,17 +109,17 @@ async fn record_renewed(rpc: &Rpc) {
     if !members.is_empty() {
         // Without a majority nothing is decided, and the next round tries again.
         let command = Command::Access(AccessCommand::Renewed { authority, members });
-        let _ = rpc.leader.propose(command, Some(term)).await;
+        let _ = master.leader.propose(command, Some(term)).await;
     }
 }
 
 /// Gives the masters a new key for this master, once in each rotation: whoever has read its disk has the present one.
-async fn replace_key(rpc: &Rpc, dir: &Path) -> anyhow::Result<()> {
-    let Some(own) = rpc.credentials.get() else { return Ok(()) };
+async fn replace_key(master: &Master) -> anyhow::Result<()> {
+    let Some(own) = master.credentials.get() else { return Ok(()) };
     let needs_one = {
-        let state = rpc.leader.state.read().expect("never poisoned");
+        let state = master.leader.state();
         let access = state.access();
-        let who = Principal::Master(rpc.id);
+        let who = Principal::Master(master.id);
         // With the new key the rotation can end, and a master that has not followed its beginning would take
         // the state for an old one from then on.
         let has_followed = own.authorities().starts_with(&access.trusted());
@@ -131,40 +131,36 @@ async fn replace_key(rpc: &Rpc, dir: &Path) -> anyhow::Result<()> {
     if !needs_one {
         return Ok(());
     }
-    let key = match begun_key(dir)? {
+    let key = match begun_key(&master.dir)? {
         Some((_, key)) if Some(key) != own.key() => key,
         _ => {
             let (secret, key) = new_key();
             let file = CredentialFile {
                 certificate: None,
-                ..CredentialFile::of_member(rpc.cluster, &[], &[], &[], &secret)
+                ..CredentialFile::of_member(master.cluster, &[], &[], &[], &secret)
             };
             // First, since the masters must never know a key that is lost.
-            save(dir, NEW_KEY, &file).await?;
+            save(&master.dir, NEW_KEY, &file).await?;
             key
         }
     };
-    if let Some(term) = rpc.leader.leading_term() {
-        let command = AccessCommand::ReplaceKey { master: rpc.id, key };
-        return match rpc.leader.propose(Command::Access(command), Some(term)).await {
+    if let Some(term) = master.leader.leading_term() {
+        let command = AccessCommand::ReplaceKey { master: master.id, key };
+        return match master.leader.propose(Command::Access(command), Some(term)).await {
             Ok(Reply::Client(MasterReply::Refused { code, about, .. })) => bail!("{code}: {about}"),
             // Another master may lead now. The next round asks that one.
             _ => Ok(()),
         };
     }
-    let Some(leader) = rpc.leader.current_leader() else { return Ok(()) };
-    let (conn, _) = rpc.peers.dial(leader, ANSWER_LIMIT).await?;
+    let Some(leader) = master.leader.current_leader() else { return Ok(()) };
+    let (conn, _) = master.peers.dial(leader, ANSWER_LIMIT).await?;
     enable::ask(&conn, &MasterRequest::Access(AccessRequest::ReplaceKey { key }), ANSWER_LIMIT).await
 }
 
 /// The key that this master has made for the rotation in progress, or for an earlier one.
 fn begun_key(dir: &Path) -> anyhow::Result<Option<(CredentialFile, PublicKey)>> {
     let path = dir.join(NEW_KEY);
-    let text = match std::fs::read_to_string(&path) {
-        Ok(text) => text,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error).with_context(|| format!("read {}", path.display())),
-    };
+    let Some(text) = read_if_exists(&path, std::fs::read_to_string)? else { return Ok(None) };
     let file = CredentialFile::parse(&text).map_err(anyhow::Error::msg);
     let file = file.with_context(|| path.display().to_string())?;
     let key = file.begun_key().and_then(|secret| public_key(&secret).ok());
@@ -173,11 +169,11 @@ fn begun_key(dir: &Path) -> anyhow::Result<Option<(CredentialFile, PublicKey)>> 
 
 /// Changes the credential file to what the state demands: the trusted authorities, and a certificate for the present
 /// key. Each master has the authority's key in its state, and signs for itself.
-async fn renew(rpc: &Rpc, dir: &Path, ended: &mut Ended) -> anyhow::Result<()> {
-    let is_alone = rpc.leader.leading_term().is_none() && rpc.silence() > ALONE_AFTER;
-    let (who, Some(own)) = (Principal::Master(rpc.id), rpc.credentials.get()) else { return Ok(()) };
+async fn renew(master: &Master, ended: &mut Ended) -> anyhow::Result<()> {
+    let is_alone = master.leader.leading_term().is_none() && master.contacts.silence() > ALONE_AFTER;
+    let (who, Some(own)) = (Principal::Master(master.id), master.credentials.get()) else { return Ok(()) };
     let (trusted, authority, key, knows_own) = {
-        let state = rpc.leader.state.read().expect("never poisoned");
+        let state = master.leader.state();
         let access = state.access();
         if is_state_older(own.authorities(), &access.trusted()) {
             return Ok(());
@@ -200,11 +196,11 @@ async fn renew(rpc: &Rpc, dir: &Path, ended: &mut Ended) -> anyhow::Result<()> {
     if is_signed && own.authorities() == accepted {
         return Ok(());
     }
-    let text = std::fs::read_to_string(dir.join(CREDENTIAL))?;
+    let text = std::fs::read_to_string(master.dir.join(CREDENTIAL))?;
     let mut file = CredentialFile::parse(&text).map_err(anyhow::Error::msg)?;
     if !is_signed {
         if own.key() != Some(key) {
-            match begun_key(dir)?.filter(|(_, new)| *new == key) {
+            match begun_key(&master.dir)?.filter(|(_, new)| *new == key) {
                 Some((new, _)) => file.key = new.key,
                 None if knows_own => bail!(
                     "another host has given the masters a new key for this master: remove this master, and add one with a new id"
@@ -213,11 +209,11 @@ async fn renew(rpc: &Rpc, dir: &Path, ended: &mut Ended) -> anyhow::Result<()> {
             }
         }
         let authority = Authority::from_secret(&authority.private).map_err(anyhow::Error::msg)?;
-        file = file.renewed(vec![], Some(&authority.sign(rpc.cluster, who, &key)));
+        file = file.renewed(vec![], Some(&authority.sign(master.cluster, who, &key)));
     }
-    replace(rpc, dir, &file.renewed(names(&accepted), None)).await?;
-    match begun_key(dir)? {
-        Some((_, new)) if !is_signed && new == key => Ok(std::fs::remove_file(dir.join(NEW_KEY))?),
+    replace(master, &file.renewed(names(&accepted), None)).await?;
+    match begun_key(&master.dir)? {
+        Some((_, new)) if !is_signed && new == key => Ok(std::fs::remove_file(master.dir.join(NEW_KEY))?),
         _ => Ok(()),
     }
 }
@@ -226,11 +222,11 @@ fn names(keys: &[PublicKey]) -> Vec<String> {
     keys.iter().map(PublicKey::to_string).collect()
 }
 
-async fn replace(rpc: &Rpc, dir: &Path, file: &CredentialFile) -> anyhow::Result<()> {
+async fn replace(master: &Master, file: &CredentialFile) -> anyhow::Result<()> {
     let credential = Credential::of(file).map_err(anyhow::Error::msg)?;
-    save(dir, CREDENTIAL, file).await?;
+    save(&master.dir, CREDENTIAL, file).await?;
     if let Some(credential) = credential {
-        rpc.credentials.set(credential);
+        master.credentials.set(credential);
     }
     Ok(())
 }

@@ -2,6 +2,7 @@
 //! it speaks nothing but TLS, whatever its state contains, unless the file `plain` says otherwise.
 
 use crate::config::{Config, FOUNDING};
+use crate::directory::read_if_exists;
 use anyhow::{Context, bail, ensure};
 use common::Principal;
 use common::wire::access::ACCESS_RULES;
@@ -66,14 +67,13 @@ fn is_shown_as(dir: &Path, owner: Option<Principal>) -> bool {
 
 fn load_plain(dir: &Path) -> anyhow::Result<Plain> {
     let path = dir.join(PLAIN);
-    match std::fs::read_to_string(&path) {
-        Ok(text) if text == ACCEPTED => Ok(Plain::Accepted),
-        Ok(text) if text == USED => Ok(Plain::Used),
-        Ok(_) => {
+    match read_if_exists(&path, std::fs::read_to_string)?.as_deref() {
+        None => Ok(Plain::Refused),
+        Some(ACCEPTED) => Ok(Plain::Accepted),
+        Some(USED) => Ok(Plain::Used),
+        Some(_) => {
             bail!("{} is damaged: delete it, and this master demands TLS from all callers", path.display())
         }
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Plain::Refused),
-        Err(error) => Err(error).with_context(|| format!("read {}", path.display())),
     }
 }
 
@@ -83,18 +83,14 @@ fn load_plain(dir: &Path) -> anyhow::Result<Plain> {
 /// The file is lost, damaged, or belongs to another master.
 pub(crate) fn load(config: &Config) -> anyhow::Result<Credentials> {
     let (path, closed) = (config.dir.join(CREDENTIAL), config.dir.join(CLOSED));
-    let text = match std::fs::read_to_string(&path) {
-        Ok(text) => text,
-        Err(error) if error.kind() == ErrorKind::NotFound => {
-            let exists = |path: &Path| path.try_exists().with_context(|| format!("read {}", path.display()));
-            // A master that has run without a certificate is about to get one (`closing.rs`).
-            let is_new = !exists(&config.dir.join("log"))?;
-            if exists(&closed)? || is_new && exists(&config.dir.join(FOUNDING))? {
-                bail!(lost(config));
-            }
-            return Ok(Credentials::default());
+    let Some(text) = read_if_exists(&path, std::fs::read_to_string)? else {
+        let exists = |path: &Path| path.try_exists().with_context(|| format!("read {}", path.display()));
+        // A master that has run without a certificate is about to get one (`certificates/enable.rs`).
+        let is_new = !exists(&config.dir.join("log"))?;
+        if exists(&closed)? || is_new && exists(&config.dir.join(FOUNDING))? {
+            bail!(lost(config));
         }
-        Err(error) => return Err(error).with_context(|| format!("read {}", path.display())),
+        return Ok(Credentials::default());
     };
     let credential = parse(&text).with_context(|| path.display().to_string())?;
     let (cluster, owner) = (credential.cluster(), credential.principal());

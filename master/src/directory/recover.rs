@@ -79,7 +79,7 @@ pub fn recover(
     mut tell: impl FnMut(Awaited),
 ) -> anyhow::Result<Recovered> {
     std::fs::create_dir_all(&config.dir).with_context(|| format!("make {}", config.dir.display()))?;
-    ensure!(!crate::is_its_own(config)?, "{} has a master already: start it", config.dir.display());
+    ensure!(!super::is_its_own(config)?, "{} has a master already: start it", config.dir.display());
     // Existing files may belong to anybody: a chunkserver's directory has a `log`, too.
     let is_empty = std::fs::read_dir(&config.dir)?.next().is_none();
     ensure!(
@@ -127,10 +127,10 @@ pub fn recover(
 
 /// Locks the directory of a master of this cluster that is not running.
 fn take(config: &Config, from: &Path) -> anyhow::Result<File> {
-    let old = crate::identity_in(from)?.with_context(|| format!("{} holds no master", from.display()))?;
+    let old = super::identity_in(from)?.with_context(|| format!("{} holds no master", from.display()))?;
     let same_cluster = old.starts_with(&format!("cluster {}\n", config.cluster));
     ensure!(same_cluster, "{} belongs to another cluster: {}", from.display(), old.replace('\n', " "));
-    ensure!(old != crate::identity(config), "id: one that no master of this cluster had");
+    ensure!(old != super::identity(config), "id: one that no master of this cluster had");
     let lock = File::open(from.join("LOCK")).with_context(|| format!("open {}/LOCK", from.display()))?;
     ensure!(lock.try_lock().is_ok(), "the master of {} is running: stop it first", from.display());
     Ok(lock)

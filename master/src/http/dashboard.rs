@@ -10,7 +10,7 @@ mod source;
 mod text;
 mod view;
 
-use crate::rpc::Rpc;
+use crate::server::Master;
 use common_net::http::{Request, Response};
 use source::Source;
 use std::net::IpAddr;
@@ -36,9 +36,10 @@ impl Dashboard {
         Dashboard { own, token_file, source: OnceLock::new() }
     }
 
-    /// Answers a request; `None` if it is not for the dashboard. `rpc` is missing until the master has read its state.
-    /// This waits for the leading master, so it must run on a thread that may wait, of a runtime.
-    pub fn answer(&self, request: &Request, rpc: Option<&Rpc>) -> Option<Response> {
+    /// Answers a request; `None` if it is not for the dashboard. `master` is missing until the master has
+    /// read its state. This waits for the leading master, so it must run on a thread that may wait, of a
+    /// runtime.
+    pub fn answer(&self, request: &Request, master: Option<&Master>) -> Option<Response> {
         let file = match request.path.as_str() {
             "/" | "/files" => None,
             "/dashboard.js" => Some(("text/javascript", include_str!("dashboard/dashboard.js"))),
@@ -46,12 +47,13 @@ impl Dashboard {
             "/dashboard.svg" => Some(("image/svg+xml", include_str!("dashboard/dashboard.svg"))),
             _ => return None,
         };
-        let mut response = match (guard::refuse(request, self.own, self.token_file.as_deref()), file, rpc) {
+        let mut response = match (guard::refuse(request, self.own, self.token_file.as_deref()), file, master)
+        {
             (Some(refusal), ..) => refusal,
             (None, Some((kind, text)), _) => Response::new(200, kind, text),
             (None, None, None) => Response::text(503, "this master still reads its state; try again soon"),
-            (None, None, Some(rpc)) => {
-                Response::new(200, "text/html; charset=utf-8", self.html(request, rpc))
+            (None, None, Some(master)) => {
+                Response::new(200, "text/html; charset=utf-8", self.html(request, master))
             }
         };
         response.headers.push(("Content-Security-Policy", POLICY.into()));
@@ -59,11 +61,11 @@ impl Dashboard {
         Some(response)
     }
 
-    fn html(&self, request: &Request, rpc: &Rpc) -> String {
-        let source = self.source.get_or_init(|| Source::new(rpc));
+    fn html(&self, request: &Request, master: &Master) -> String {
+        let source = self.source.get_or_init(|| Source::new(master));
         let runtime = tokio::runtime::Handle::current();
         match request.path.as_str() {
-            "/" => page::page(&runtime.block_on(source.view(&rpc.master_addrs()))),
+            "/" => page::page(&runtime.block_on(source.view(&master.master_addrs()))),
             _ => {
                 let path = files::path_in(&request.query).unwrap_or_else(|| b"/".to_vec());
                 files::files_page(&runtime.block_on(source.files(path)))

@@ -1,6 +1,6 @@
-//! The observations of a master, for reports on the cluster's health (`HealthCheck::report`). It is kept in memory.
-//! All masters observe what is in the replicated state, such as which stores are down. Only the leader knows which
-//! masters are silent, and what stores report to it.
+//! The observations of a master, for reports on the cluster's health (`HealthCheck::report`). It is kept in
+//! memory. All masters observe what is in the replicated state, such as which stores are down. Only the
+//! leader knows which masters are silent, and what stores report to it.
 
 use crate::leader::Leader;
 use common::{ChunkHandle, StoreId};
@@ -97,7 +97,7 @@ impl Observations {
     pub fn update(&self, leader: &Leader) {
         let masters = leader.members().map(|members| members.all).unwrap_or_default();
         let silent = masters.iter().filter(|(_, master)| !master.live).map(|(id, _)| *id).collect();
-        let state = leader.state.read().expect("never poisoned");
+        let state = leader.state();
         let down = state.all_stores().filter(|(_, store)| store.session().is_none());
         let down: BTreeSet<StoreId> = down.map(|(id, _)| id).collect();
         let suspected = state.all_stores().filter(|(_, store)| store.suspected).map(|(id, _)| id).collect();

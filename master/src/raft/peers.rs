@@ -47,8 +47,9 @@ impl Peers {
     }
 
     /// Whether Raft may send something to a member by this connection. The log contains the authority's private
-    /// key, but only from the moment on in which no master calls another one without TLS any more (`closing.rs`). A
-    /// connection with this master's earlier certificate is refused when a rotation has ended (`rotation.rs`).
+    /// key, but only from the moment on in which no master calls another one without TLS any more
+    /// (`certificates/enable.rs`). A connection with this master's earlier certificate is refused when a
+    /// rotation has ended (`rotation.rs`).
     pub fn may_use(&self, id: u64, conn: &Conn) -> bool {
         let credentials = &self.introduction.credentials;
         match conn.identity() {

@@ -4,6 +4,7 @@ use super::caches::{self, ForCache};
 use super::capabilities::with_capabilities;
 use super::client::{not_serving, refusal};
 use super::{Rpc, audit};
+use crate::certificates::enable;
 use crate::leader::NotServing;
 use crate::raft::members;
 use crate::rpc::slow::Steps;
@@ -16,8 +17,7 @@ use common::wire::objects::OBJECT_RULES;
 use common::{Code, FileId, PeerIdentity, Principal, PublicKey, Refusal, ServerId};
 use common_net::Authority;
 use master_core::{
-    AccessCommand, Answerer, Asker, AuthorityKey, Command, Description, Limits, Metadata, Need, Reply,
-    describe,
+    AccessCommand, Answerer, Asker, AuthorityKey, Command, Description, Limits, Need, Reply, describe,
 };
 use std::time::{Duration, Instant};
 
@@ -53,20 +53,18 @@ fn is_itself(caller: &PeerIdentity, id: u64) -> bool {
 }
 
 impl Rpc {
-    pub(super) fn state(&self) -> std::sync::RwLockReadGuard<'_, Metadata> {
-        self.leader.state.read().expect("never poisoned")
-    }
-
     /// Whether a caller may replicate the log to this master. This master may have been away, so it cannot
     /// demand to know the caller; it refuses only one that was removed, or whose `authority` is not trusted any more:
     /// the connection may be from before the end of a rotation.
     pub(super) fn may_replicate(&self, caller: &PeerIdentity, authority: Option<PublicKey>) -> bool {
         match caller {
-            PeerIdentity::Open => self.credentials.may_call_plain() && !self.state().access().is_founded(),
+            PeerIdentity::Open => {
+                self.master.credentials.may_call_plain() && !self.leader.state().access().is_founded()
+            }
             PeerIdentity::Member { who: Principal::Master(_), .. } => {
-                let own = self.credentials.get();
+                let own = self.master.credentials.get();
                 let is_trusted = authority.zip(own).is_some_and(|(authority, own)| own.trusts(&authority));
-                is_trusted && !self.state().is_removed(caller)
+                is_trusted && !self.leader.state().is_removed(caller)
             }
             PeerIdentity::Member { .. } | PeerIdentity::Stranger => false,
         }
@@ -83,19 +81,19 @@ impl Rpc {
         let no_right = |why: &str| Err(Refusal::new(Code::NoRight, why).into());
         match caller {
             // Clients that know no certificates cannot decode `NoRight`.
-            PeerIdentity::Open if !self.credentials.accept_plain() => {
+            PeerIdentity::Open if !self.master.credentials.accept_plain() => {
                 return Err(Refusal::new(Code::UnknownVersion, "this cluster needs a credential file").into());
             }
             // In the state of an open cluster there is no authority. Any master says who it is.
-            PeerIdentity::Open if self.credentials.get().is_none() || need == Need::Certificate => {
-                self.state().access().permits(caller, need, 0)?;
+            PeerIdentity::Open if self.master.credentials.get().is_none() || need == Need::Certificate => {
+                self.leader.state().access().permits(caller, need, 0)?;
                 return Ok(None);
             }
             PeerIdentity::Stranger if need != Need::Join => {
                 return no_right("this cluster needs a credential file: `cairn admin client add` makes one");
             }
             PeerIdentity::Member { .. } if need == Need::Certificate => {
-                let state = self.state();
+                let state = self.leader.state();
                 return match state.is_removed(caller) {
                     true => Err(Refusal::from(Code::CredentialRemoved).into()),
                     false => Ok(state.limits(caller)),
@@ -106,9 +104,9 @@ impl Rpc {
         self.leader.ensure_linearizable().await.map_err(Denied::Elsewhere)?;
         // This locks the state, too. A second lock of this thread could wait for ever behind one that writes.
         let now = self.leader.stamp_ns();
-        let state = self.state();
+        let state = self.leader.state();
         // Masters of an open cluster get certificates before the state knows any.
-        let is_open = self.credentials.accept_plain() && !state.access().is_founded();
+        let is_open = self.master.credentials.accept_plain() && !state.access().is_founded();
         let caller = match caller {
             PeerIdentity::Member { who: Principal::Master(_), .. } if is_open => &PeerIdentity::Open,
             caller => caller,
@@ -120,7 +118,7 @@ impl Rpc {
     /// Judges a member again after its request has waited: it may have been removed meanwhile.
     pub(super) fn permits_still(&self, caller: &PeerIdentity, need: Need) -> Result<(), Refusal> {
         let now = self.leader.stamp_ns();
-        let state = self.state();
+        let state = self.leader.state();
         match caller {
             PeerIdentity::Member { .. } if state.access().is_founded() => {
                 state.access().permits(caller, need, now)
@@ -140,7 +138,7 @@ impl Rpc {
             Mutation::BeginLocks { holder, .. } => Some(*holder),
             _ => None,
         };
-        let may_use = |id| self.client_ids.may_use(*who, id, |id| self.state().remembers(id));
+        let may_use = |id| self.client_ids.may_use(*who, id, |id| self.leader.state().remembers(id));
         match std::iter::once(request.client).chain(holder).all(may_use) {
             true => Ok(()),
             false => Err(Refusal::new(
@@ -157,7 +155,7 @@ impl Rpc {
         request: MasterRequest,
         steps: &mut Steps,
     ) -> MasterReply {
-        if let Some(reply) = crate::certificates::enable::answer(self, &caller, &request).await {
+        if let Some(reply) = enable::answer(&self.master, &self.closing, &caller, &request).await {
             return reply;
         }
         let mut cache = None;
@@ -219,7 +217,7 @@ impl Rpc {
             audit::done(&caller, &change, &reply);
         }
         let reply = match by {
-            Some(by) => with_capabilities(&self.state(), &by, is_judged_with_answer, reply),
+            Some(by) => with_capabilities(&self.leader.state(), &by, is_judged_with_answer, reply),
             None => reply,
         };
         match cache {
@@ -231,7 +229,7 @@ impl Rpc {
     /// Judges what a limited client asks for, before anything begins: a claim recalls the locks of others, and a
     /// change takes space in the log. Queries and changes are judged again by the state that they read or change.
     fn judge(&self, by: &Limits, request: &MasterRequest) -> Result<(), Refusal> {
-        let state = self.state();
+        let state = self.leader.state();
         // A repeated change may not be possible any more, but it has an answer. A claim recalls locks before that.
         let is_answered = match request {
             MasterRequest::Mutate { mutation: Mutation::Claim { .. }, .. } => false,
@@ -251,7 +249,7 @@ impl Rpc {
                     let token = common_net::hash_of(&secret);
                     // A wrong secret must not fill the log.
                     let now = self.leader.stamp_ns();
-                    let known = self.state().access().may_join(&token, &applicant, now);
+                    let known = self.leader.state().access().may_join(&token, &applicant, now);
                     match known {
                         Err(why) => refusal(why),
                         // It repeats its request, because it has not received the answer.
@@ -262,7 +260,7 @@ impl Rpc {
                 AccessRequest::Enroll { server_uuid, key, name } => {
                     self.certify(AccessCommand::Enroll { server_uuid, key, name }).await
                 }
-                _ if self.state().access().is_founded() => {
+                _ if self.leader.state().access().is_founded() => {
                     MasterReply::refused(Code::UnknownVersion, "this cluster needs a credential file")
                 }
                 _ => MasterReply::refused(Code::Unexpected, "this cluster has no certificates"),
@@ -317,7 +315,7 @@ impl Rpc {
                 }
             }
             AccessRequest::PlainCallers => {
-                MasterReply::Access(AccessReply::PlainCallers(self.callers.list()))
+                MasterReply::Access(AccessReply::PlainCallers(self.master.callers.list()))
             }
             AccessRequest::Enroll { .. } => {
                 MasterReply::refused(Code::Unexpected, "this chunkserver has a certificate already")
@@ -326,12 +324,12 @@ impl Rpc {
             AccessRequest::S3Keys { after } => self.s3_keys(caller, after),
             AccessRequest::S3KeyItems { known_to, after } => self.s3_key_items(known_to, after),
             AccessRequest::Gateways => {
-                MasterReply::Access(AccessReply::Gateways(self.state().access().gateways().collect()))
+                MasterReply::Access(AccessReply::Gateways(self.leader.state().access().gateways().collect()))
             }
             AccessRequest::HistoryKeepers => MasterReply::Access(AccessReply::HistoryKeepers(
-                self.state().access().history_keepers().collect(),
+                self.leader.state().access().history_keepers().collect(),
             )),
-            AccessRequest::Close { .. } => unreachable!("`closing.rs` answers it"),
+            AccessRequest::Close { .. } => unreachable!("`certificates/enable.rs` answers it"),
         }
     }
 
@@ -350,7 +348,7 @@ impl Rpc {
     /// Gives a member its number and signs its certificate.
     async fn certify(&self, command: AccessCommand) -> MasterReply {
         // Also before the change: a member that gets no certificate would occupy its name.
-        if let Err(refused) = self.acceptance.wait(self).await {
+        if let Err(refused) = self.acceptance.wait(&self.master).await {
             return refusal(refused);
         }
         match self.change_access(command).await {
@@ -376,7 +374,7 @@ impl Rpc {
     /// Waits until all stores with a lease serve callers by the present list. A store that does not answer
     /// loses its lease, and serves nobody until it has the list.
     pub(super) async fn wait_until_stores_know_access(&self) -> MasterReply {
-        let version = self.state().access().version();
+        let version = self.leader.state().access().version();
         let began = Instant::now();
         loop {
             if let Err(elsewhere) = self.leader.ensure_linearizable().await {
@@ -407,10 +405,10 @@ impl Rpc {
     /// Signs a certificate for the key that the masters know for a member. It is of the latest authority,
     /// also for a new master: the rotation may end before that one has the state and can sign for itself.
     async fn certificate(&self, who: Principal) -> MasterReply {
-        if let Err(refused) = self.acceptance.wait(self).await {
+        if let Err(refused) = self.acceptance.wait(&self.master).await {
             return refusal(refused);
         }
-        let state = self.state();
+        let state = self.leader.state();
         let access = state.access();
         let (Some(authority), Some(key)) = (access.authority(), access.key_of(who)) else {
             return MasterReply::refused(Code::CredentialRemoved, who);
@@ -423,7 +421,7 @@ impl Rpc {
         match Authority::from_secret(&authority.private) {
             Ok(authority) => MasterReply::Access(AccessReply::Certificate {
                 who,
-                der: authority.sign(self.cluster, who, &key),
+                der: authority.sign(self.master.cluster, who, &key),
                 authorities: access.trusted(),
             }),
             Err(error) => MasterReply::refused(Code::Unavailable, format!("the authority's key: {error}")),
@@ -433,7 +431,7 @@ impl Rpc {
     /// Waits until a state machine version is in effect. New masters agree on the latest one within a moment.
     pub(super) async fn wait_for_rules(&self, rules: u16) -> Result<(), Refusal> {
         let began = Instant::now();
-        while self.state().rules() < rules {
+        while self.leader.state().rules() < rules {
             if began.elapsed() > Duration::from_millis(2 * SESSION_MS) {
                 let why = "not all masters know it yet; `cairn admin status` names those that are waited for";
                 return Err(Refusal::new(Code::UnknownVersion, why));
@@ -466,7 +464,7 @@ impl Rpc {
         }
         let began = Instant::now();
         loop {
-            let has_no_key = |id: &&u64| self.state().access().is_outdated(Principal::Master(**id));
+            let has_no_key = |id: &&u64| self.leader.state().access().is_outdated(Principal::Master(**id));
             let Some(id) = group.all.keys().find(has_no_key) else { break };
             // They replace their keys within a few seconds.
             if began.elapsed() > Duration::from_millis(2 * SESSION_MS) {
@@ -475,19 +473,13 @@ impl Rpc {
             }
             tokio::time::sleep(LOOK_AGAIN).await;
         }
-        let outdated: Vec<String> = {
-            let latest = self.rotates_to();
-            let state = self.state();
-            let members = state.access().members_after(None, 0);
-            let members =
-                members.map(|item| self.last_uses.describe(item, latest)).filter(|item| item.is_outdated);
-            let text = |item: MemberItem| match item.name.as_str() {
-                "" => item.who.to_string(),
-                name => format!("{} ({name})", item.who),
-            };
-            // After a rotation, the others have lost their access already.
-            members.filter(|_| latest.is_some()).map(text).collect()
+        let latest = self.master.rotates_to();
+        let text = |item: MemberItem| match item.name.as_str() {
+            "" => item.who.to_string(),
+            name => format!("{} ({name})", item.who),
         };
+        let outdated = self.master.outdated_members(&self.leader.state(), latest);
+        let outdated: Vec<String> = outdated.into_iter().map(text).collect();
         if !anyway && !outdated.is_empty() {
             let named = outdated[..outdated.len().min(NAMED_MAX)].join(", ");
             let others = match outdated.len().saturating_sub(NAMED_MAX) {
@@ -502,35 +494,11 @@ impl Rpc {
         self.change_access(AccessCommand::FinishRotation).await
     }
 
-    /// The latest authority, while a rotation is in progress.
-    pub(crate) fn rotates_to(&self) -> Option<PublicKey> {
-        let state = self.state();
-        let access = state.access();
-        access.authority().filter(|_| access.is_rotating()).map(|latest| latest.public)
-    }
-
-    /// The latest authority, if the masters know which members have a certificate of it.
-    pub(crate) fn latest_authority(&self) -> Option<PublicKey> {
-        let state = self.state();
-        let access = state.access();
-        access.authority().filter(|_| access.knows_renewed()).map(|latest| latest.public)
-    }
-
-    /// The number of members that have or use an old certificate while a rotation is in progress.
-    pub(crate) fn old_certificates(&self, state: &Metadata) -> usize {
-        let latest = self.rotates_to();
-        if latest.is_none() {
-            return 0;
-        }
-        let members = state.access().members_after(None, 0);
-        members.map(|item| self.last_uses.describe(item, latest)).filter(|item| item.is_outdated).count()
-    }
-
     fn members_after(&self, after: Option<Principal>) -> MasterReply {
-        let (now, latest) = (self.leader.stamp_ns(), self.rotates_to());
-        let state = self.state();
+        let (now, latest) = (self.leader.stamp_ns(), self.master.rotates_to());
+        let state = self.leader.state();
         let mut rest =
-            state.access().members_after(after, now).map(|item| self.last_uses.describe(item, latest));
+            state.access().members_after(after, now).map(|item| self.master.last_uses.describe(item, latest));
         let items = rest.by_ref().take(LIST_PAGE_MAX as usize).collect();
         MasterReply::Access(AccessReply::Members { items, more: rest.next().is_some() })
     }

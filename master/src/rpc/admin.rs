@@ -1,126 +1,90 @@
-//! Requests of administrators: status, drains, maintenance, quotas, and details of chunks and stores.
+//! Questions of administrators: health, drains, maintenance, and details of chunks and stores.
 
 use super::Rpc;
-use common::wire::client_master::{DrainItem, MaintenanceItem, MasterReply, MasterRequest, Status};
+use super::client::{not_serving, refusal};
+use common::wire::client_master::{DrainItem, Health, MaintenanceItem, MasterReply};
 use common::{ChunkHandle, Code, ServerId, StoreId};
-use master_core::Limits;
-use openraft::async_runtime::watch::WatchReceiver;
-use std::collections::BTreeSet;
+use master_core::{Answer, Metadata};
 
 impl Rpc {
-    /// The chunks that are left on drained servers. This examines all replica sets, so it uses a clone of
-    /// the state, which takes no time to make, and another thread.
-    pub(super) async fn drains(&self) -> MasterReply {
-        if let Err(e) = self.leader.ensure_linearizable().await {
-            return super::client::not_serving(e);
+    /// Asks a question that takes long, because it examines all replica sets or searches whole directories
+    /// for paths. So another thread answers it by a clone of the state, which takes no time to make. It also
+    /// gets the log's time.
+    pub(super) async fn query_clone(
+        &self,
+        ask: impl FnOnce(&Metadata, u64) -> Answer<MasterReply> + Send + 'static,
+    ) -> MasterReply {
+        if let Err(elsewhere) = self.leader.ensure_linearizable().await {
+            return not_serving(elsewhere);
         }
-        let state = self.leader.state.read().expect("never poisoned").clone();
-        let count = move || {
-            let item = |server| {
-                let (chunks, copies) = state.left_on(server);
-                DrainItem { server, chunks, copies }
-            };
-            state.draining().map(item).collect()
-        };
-        match tokio::task::spawn_blocking(count).await {
-            Ok(items) => MasterReply::Drains(items),
-            Err(e) => MasterReply::refused(Code::Unavailable, e),
+        let (now_ns, state) = (self.leader.stamp_ns(), self.leader.state().clone());
+        match tokio::task::spawn_blocking(move || ask(&state, now_ns)).await {
+            Ok(answer) => answer.unwrap_or_else(refusal),
+            Err(error) => MasterReply::refused(Code::Unavailable, error),
         }
     }
 
-    /// The servers in maintenance, and the chunks that would be at risk without each.
-    pub(super) async fn maintenance(&self) -> MasterReply {
-        if let Err(e) = self.leader.ensure_linearizable().await {
-            return super::client::not_serving(e);
-        }
-        let (now, state) =
-            (self.leader.stamp_ns(), self.leader.state.read().expect("never poisoned").clone());
-        let count = move || {
-            let item = |(server, until_ns): (ServerId, u64)| {
-                let (chunks, at_risk) = state.at_risk_without(server, now);
-                MaintenanceItem { server, left_ms: until_ns.saturating_sub(now) / 1_000_000, chunks, at_risk }
-            };
-            state.stores().maintained(now).map(item).collect()
-        };
-        match tokio::task::spawn_blocking(count).await {
-            Ok(items) => MasterReply::Maintained(items),
-            Err(e) => MasterReply::refused(Code::Unavailable, e),
-        }
-    }
-
-    /// Everything that is known about a chunk. Finding the path of its file searches whole directories, so
-    /// another thread does it.
+    /// Everything that is known about a chunk.
     pub(super) async fn explain(&self, handle: ChunkHandle) -> MasterReply {
-        if let Err(e) = self.leader.ensure_linearizable().await {
-            return super::client::not_serving(e);
+        let mut reply =
+            self.query_clone(move |state, _| state.explain(handle).map(MasterReply::Explained)).await;
+        if let MasterReply::Explained(report) = &mut reply {
+            report.config.wait_ms = self.wait_ms(handle);
+            let (items, _) = &*self.leader.repairs.lock().expect("never poisoned");
+            report.lacking = items.iter().find(|i| i.handle == handle).map(|i| (i.ms, i.why.clone()));
         }
-        let state = self.leader.state.read().expect("never poisoned").clone();
-        let mut story = match tokio::task::spawn_blocking(move || state.explain(handle)).await {
-            Ok(Ok(story)) => story,
-            Ok(Err(refusal)) => return MasterReply::refused(refusal.code, refusal.about),
-            Err(e) => return MasterReply::refused(Code::Unavailable, e),
-        };
-        story.config.wait_ms = self.wait_ms(handle);
-        let (items, _) = &*self.leader.repairs.lock().expect("never poisoned");
-        story.lacking = items.iter().find(|i| i.handle == handle).map(|i| (i.ms, i.why.clone()));
-        MasterReply::Explained(story)
+        reply
     }
 
-    /// The consequences of declaring a store lost. Finding the paths of lost files searches whole directories, so
-    /// another thread does it.
+    /// The consequences of declaring a store lost.
     pub(super) async fn remaining(&self, store: StoreId) -> MasterReply {
-        if let Err(e) = self.leader.ensure_linearizable().await {
-            return super::client::not_serving(e);
-        }
-        let state = self.leader.state.read().expect("never poisoned").clone();
-        match tokio::task::spawn_blocking(move || state.remaining_without(store)).await {
-            Ok(Ok(remaining)) => MasterReply::Remaining(remaining),
-            Ok(Err(refusal)) => MasterReply::refused(refusal.code, refusal.about),
-            Err(e) => MasterReply::refused(Code::Unavailable, e),
-        }
+        self.query_clone(move |state, _| state.remaining_without(store).map(MasterReply::Remaining)).await
     }
 
-    /// A page of the quotas. Finding their paths searches whole directories, so another thread does it.
-    pub(super) async fn quotas(&self, by: Option<Limits>, request: MasterRequest) -> MasterReply {
-        if let Err(e) = self.leader.ensure_linearizable().await {
-            return super::client::not_serving(e);
-        }
-        let state = self.leader.state.read().expect("never poisoned").clone();
-        match tokio::task::spawn_blocking(move || state.answer(by.as_ref(), request)).await {
-            Ok(answer) => answer.unwrap_or_else(super::client::refusal),
-            Err(e) => MasterReply::refused(Code::Unavailable, e),
-        }
+    /// Counts chunks by their live replicas.
+    pub(super) async fn health(&self) -> MasterReply {
+        let (state, live) = match self.master.live_stores().await {
+            Ok(found) => found,
+            Err(e) => return not_serving(e),
+        };
+        let expected = state.all_stores().map(|(id, _)| id).filter(|id| !state.is_declared_lost(*id));
+        MasterReply::Health(Health {
+            replicas: state.replica_counts(|id| live.contains(&id)),
+            lost: state.health().lost_chunks(),
+            down: expected.filter(|id| !live.contains(id)).collect(),
+            crowded: state.chunks_sharing_a_rack(),
+        })
     }
 
-    /// The addresses of all masters.
-    pub(crate) fn master_addrs(&self) -> Vec<String> {
-        let metrics = self.leader.raft.metrics().borrow_watched().clone();
-        metrics.membership_config.membership().nodes().map(|(_, node)| node.addr.clone()).collect()
-    }
-
-    pub(crate) async fn status(&self) -> Status {
-        let metrics = self.leader.raft.metrics().borrow_watched().clone();
-        let voters: BTreeSet<u64> = metrics.membership_config.membership().voter_ids().collect();
-        let masters = metrics.membership_config.membership().nodes();
-        let masters = masters.map(|(id, node)| (*id, node.addr.clone(), voters.contains(id))).collect();
-        let state = self.leader.state.read().expect("never poisoned");
-        let (files, chunks, degraded) = state.counts();
-        let stores = || state.all_stores().filter(|(id, _)| !state.is_declared_lost(*id));
-        let up = stores().filter(|(_, s)| s.session().is_some()).count() as u64;
-        Status {
-            id: self.id,
-            leader: self.leader.current_leader(),
-            term: metrics.current_term,
-            applied: metrics.last_applied.map_or(0, |id| id.index),
-            last_log: metrics.last_log_index.unwrap_or(0),
-            snapshot: metrics.snapshot.map_or(0, |id| id.index),
-            masters,
-            files,
-            chunks,
-            degraded,
-            stores: (stores().count() as u64, up),
-            digest: state.fixed_digest(),
-            rules: (state.rules(), self.rules),
+    /// The problems of the cluster. A client that is limited to a directory does not learn the names of files
+    /// elsewhere.
+    pub(super) async fn limited_health_report(&self, is_limited: bool) -> MasterReply {
+        match self.master.health_report().await {
+            Ok(mut report) => {
+                if is_limited {
+                    report.problems.iter_mut().for_each(|problem| problem.items.clear());
+                }
+                MasterReply::HealthReport(report)
+            }
+            Err(e) => not_serving(e),
         }
     }
+}
+
+/// The chunks that are left on drained servers.
+pub(super) fn drains(state: &Metadata, _now_ns: u64) -> Answer<MasterReply> {
+    let item = |server| {
+        let (chunks, copies) = state.left_on(server);
+        DrainItem { server, chunks, copies }
+    };
+    Ok(MasterReply::Drains(state.draining().map(item).collect()))
+}
+
+/// The servers in maintenance, and the chunks that would be at risk without each.
+pub(super) fn maintenance(state: &Metadata, now_ns: u64) -> Answer<MasterReply> {
+    let item = |(server, until_ns): (ServerId, u64)| {
+        let (chunks, at_risk) = state.at_risk_without(server, now_ns);
+        MaintenanceItem { server, left_ms: until_ns.saturating_sub(now_ns) / 1_000_000, chunks, at_risk }
+    };
+    Ok(MasterReply::Maintained(state.stores().maintained(now_ns).map(item).collect()))
 }

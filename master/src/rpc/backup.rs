@@ -131,7 +131,7 @@ impl Rpc {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let masters = metrics.membership_config.membership().nodes();
         let description = Description {
-            cluster: self.cluster,
+            cluster: self.master.cluster,
             wall_ns: now.as_nanos() as i64,
             term: metrics.current_term,
             index: metrics.last_applied.map_or(0, |id| id.index),
@@ -139,6 +139,6 @@ impl Rpc {
             build: common::VERSION.into(),
         };
         // Whoever has a copy must not be able to make certificates.
-        (description, self.leader.state.read().expect("never poisoned").clone().without_secrets())
+        (description, self.leader.state().clone().without_secrets())
     }
 }

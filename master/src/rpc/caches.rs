@@ -5,7 +5,6 @@ use super::Rpc;
 use super::client::not_serving;
 use crate::leader::NotServing;
 use crate::leader::cache_waits::CacheMark;
-use common::limits::ELECTION_MS_MAX;
 use common::wire::cache::{
     CACHE_POLL_MS, CachePoll, CacheReply, CacheRequest, CachedReply, CachedRequest, ChangeSeen, MayCache,
 };
@@ -135,9 +134,7 @@ impl Rpc {
         let Some(term) = self.leader.begin_if_new() else { return Err(self.leader.elsewhere()) };
         // A new leader may lack changes that have been acknowledged.
         self.leader.ensure_linearizable().await?;
-        // Before it was restarted, this master may have granted leases that it does not know.
-        let quiet = Duration::from_millis(ELECTION_MS_MAX * self.time_scale);
-        if let Some(left) = quiet.checked_sub(self.started.elapsed()).filter(|_| !self.is_new) {
+        if let Some(left) = self.master.contacts.unknown_leases_left() {
             tokio::time::sleep(left).await;
         }
         let (author, began) = (by.map(|cache| cache.by), Instant::now());

@@ -123,7 +123,7 @@ impl Rpc {
     /// Why no client can be limited to a directory at present, if so: a master or a store of an earlier build
     /// would serve it like any other client, or not at all.
     fn why_no_limits(&self) -> Option<String> {
-        if self.leader.state.read().expect("never poisoned").rules() < LIMITS_RULES {
+        if self.leader.state().rules() < LIMITS_RULES {
             return Some("not all masters know clients that are limited to a directory: upgrade them".into());
         }
         let lacking =
@@ -150,7 +150,7 @@ impl Rpc {
             }
             tokio::time::sleep(LOOK_AGAIN).await;
         }
-        let has_secrets = !self.leader.state.read().expect("never poisoned").access().secrets().is_empty();
+        let has_secrets = !self.leader.state().access().secrets().is_empty();
         if !has_secrets {
             self.leader.add_secret(None).await.map_err(not_serving)?;
         }

@@ -11,21 +11,10 @@ use common::wire::slow::SlowRequest;
 use common::{ChunkHandle, Code, Epoch, PeerIdentity, Refusal, ServerId, SessionId, Span, StoreId};
 use master_core::leader::{Heartbeat, Judgement, KnownAccess, Renewed, ReplicaReport};
 use master_core::{Command, Decision, FailureReport, Metadata, Reply};
-use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::Instant;
 
-/// What stores report of their disks, until it is written to the log: capacity and used bytes.
-#[derive(Default)]
-pub struct StoreUsage(Mutex<BTreeMap<StoreId, (u64, u64)>>);
-
-impl StoreUsage {
-    /// What was reported since the last call.
-    pub fn take(&self) -> Vec<(StoreId, u64, u64)> {
-        let taken = std::mem::take(&mut *self.0.lock().expect("never poisoned"));
-        taken.into_iter().map(|(store, (capacity, used))| (store, capacity, used)).collect()
-    }
-}
+/// The answer to a store, or the reply with which its request has ended early.
+pub(super) type Outcome = Result<StoreReply, StoreReply>;
 
 fn not_serving(not_here: NotServing) -> StoreReply {
     StoreReply::Refused { refusal: not_here.code.into(), leader: not_here.leader }
@@ -48,11 +37,9 @@ impl Rpc {
             Err(Denied::Refused(why)) => return refused(why),
             Err(Denied::Elsewhere(elsewhere)) => return not_serving(elsewhere),
         };
-        let may = server.map_or(Ok(()), |server| {
-            self.leader.state.read().expect("never poisoned").may_store(server, &request)
-        });
+        let may = server.map_or(Ok(()), |server| self.leader.state().may_store(server, &request));
         match (may, &request) {
-            (Ok(()), _) => self.store(request, received, server).await,
+            (Ok(()), _) => self.store(request, received, server).await.unwrap_or_else(|reply| reply),
             // The store registers again, and hears whose it is.
             (
                 Err(why),
@@ -65,11 +52,11 @@ impl Rpc {
     }
 
     /// Answers a request of a chunkserver. `server` is its number if it has a certificate.
-    async fn store(&self, request: StoreRequest, received: Instant, server: Option<ServerId>) -> StoreReply {
-        match request {
+    async fn store(&self, request: StoreRequest, received: Instant, server: Option<ServerId>) -> Outcome {
+        Ok(match request {
             StoreRequest::Register(register) => {
                 if register.rack.is_empty() || register.rack.len() > 255 {
-                    return refused(Refusal::new(Code::BadArgument, "rack: 1-255 bytes"));
+                    return Err(refused(Refusal::new(Code::BadArgument, "rack: 1-255 bytes")));
                 }
                 let command = match server {
                     Some(server) => Command::RegisterBy { server, register },
@@ -83,79 +70,63 @@ impl Rpc {
             }
             StoreRequest::Heartbeat(beat) => {
                 let heartbeat = Heartbeat { beat, heard: TruncationCursor::default(), access: None };
-                match self.heartbeat(&heartbeat, received).await {
-                    Ok(Renewed { renewal, .. }) => StoreReply::Renewed(renewal),
-                    Err(reply) => reply,
-                }
+                StoreReply::Renewed(self.heartbeat(&heartbeat, received).await?.renewal)
             }
             StoreRequest::HeartbeatSince { beat, heard } => {
-                match self.heartbeat(&Heartbeat { beat, heard, access: None }, received).await {
-                    Ok(Renewed { renewal, heard, truncated }) => {
-                        StoreReply::RenewedSince { renewal, heard, truncated }
-                    }
-                    Err(reply) => reply,
-                }
+                let heartbeat = Heartbeat { beat, heard, access: None };
+                let Renewed { renewal, heard, truncated } = self.heartbeat(&heartbeat, received).await?;
+                StoreReply::RenewedSince { renewal, heard, truncated }
             }
             StoreRequest::HeartbeatAccess { beat, heard, access: version, knows: form } => {
                 let access = Some(KnownAccess { version, form });
                 let heartbeat = Heartbeat { beat, heard, access };
-                match self.heartbeat(&heartbeat, received).await {
-                    Ok(Renewed { renewal, heard, truncated }) => {
-                        let state = self.leader.state.read().expect("never poisoned");
-                        let is_old = state.access().version() != version;
-                        let access = is_old.then(|| list_for(state.access(), heartbeat.beat.store));
-                        StoreReply::RenewedAccess { renewal, heard, truncated, access }
-                    }
-                    Err(reply) => reply,
-                }
+                let Renewed { renewal, heard, truncated } = self.heartbeat(&heartbeat, received).await?;
+                let state = self.leader.state();
+                let is_old = state.access().version() != version;
+                let access = is_old.then(|| list_for(state.access(), heartbeat.beat.store));
+                StoreReply::RenewedAccess { renewal, heard, truncated, access }
             }
-            StoreRequest::Exited { uuid, incarnation } => self.exited(uuid, incarnation, None).await,
+            StoreRequest::Exited { uuid, incarnation } => self.exited(uuid, incarnation, None).await?,
             StoreRequest::ExitedFrom { uuid, incarnation, boot_id, dev_ino } => {
-                self.exited(uuid, incarnation, Some((boot_id, dev_ino))).await
+                self.exited(uuid, incarnation, Some((boot_id, dev_ino))).await?
             }
             StoreRequest::OutOfService { store, session } => {
                 let reply = self.propose(Command::StoreDown { store, session }, None).await;
                 self.leader.observations.on_out_of_service(store);
                 reply
             }
-            StoreRequest::Late { store, session, ms } => self.on_slow_disk(store, session, ms).await,
+            StoreRequest::Late { store, session, ms } => self.on_slow_disk(store, session, ms).await?,
             StoreRequest::Details { uuid, incarnation, details } => {
-                self.details(uuid, incarnation, details).await
+                self.details(uuid, incarnation, details).await?
             }
-            StoreRequest::CheckLog { store, last_known: heard } => self.check_log(store, heard).await,
+            StoreRequest::CheckLog { store, last_known: heard } => self.check_log(store, heard).await?,
             StoreRequest::Silent { store: reporter, handle, epoch, suspects } => {
                 let what = FailureReport::Silent;
-                self.on_failure_report(ReplicaReport { reporter, handle, epoch, suspects, what }).await
+                self.on_failure_report(ReplicaReport { reporter, handle, epoch, suspects, what }).await?
             }
             StoreRequest::Slow { store: reporter, handle, epoch, suspect } => {
                 let (suspects, what) = (vec![suspect], FailureReport::Slow);
-                self.on_failure_report(ReplicaReport { reporter, handle, epoch, suspects, what }).await
+                self.on_failure_report(ReplicaReport { reporter, handle, epoch, suspects, what }).await?
             }
             StoreRequest::Corrupt { store, handle, epoch } => {
                 self.leader.observations.on_corruption(store, handle);
-                self.condemn((store, handle), epoch, true).await
+                self.condemn((store, handle), epoch, true).await?
             }
             StoreRequest::Figures { store, session, figures, scrub_per_mille } => {
-                let current = self.read(|state| Ok(state.store(store).and_then(|s| s.session()))).await;
-                match current {
-                    Ok(current) if current == Some(session) => {
-                        self.histories.add(store, figures, scrub_per_mille.0, Instant::now());
-                        StoreReply::Done
-                    }
-                    Ok(_) => refused(Refusal::new(Code::NotInSession, store)),
-                    Err(reply) => reply,
+                if self.read(|state| Ok(state.stores().session_of(store))).await? != Some(session) {
+                    return Err(refused(Refusal::new(Code::NotInSession, store)));
                 }
+                self.master.histories.add(store, figures, scrub_per_mille.0, Instant::now());
+                StoreReply::Done
             }
             StoreRequest::SlowRequests { requests, .. } if requests.iter().any(SlowRequest::is_too_long) => {
                 refused(Refusal::new(Code::BadArgument, "a description of a slow request is too long"))
             }
-            StoreRequest::SlowRequests { store, requests } => match self.read(|_| Ok(())).await {
-                Ok(()) => {
-                    self.slow.reported(store, requests);
-                    StoreReply::Done
-                }
-                Err(reply) => reply,
-            },
+            StoreRequest::SlowRequests { store, requests } => {
+                self.read(|_| Ok(())).await?;
+                self.slow.reported(store, requests);
+                StoreReply::Done
+            }
             // Stores send this only during a recovery.
             StoreRequest::ReportChunks { .. } | StoreRequest::ReportAccess { .. } => {
                 refused(Code::Unexpected.into())
@@ -167,16 +138,11 @@ impl Rpc {
             | StoreRequest::Forked { .. }
             | StoreRequest::AskPosition { .. }
             | StoreRequest::RecordPosition { .. }
-            | StoreRequest::Seal { .. } => self.decided(request).await,
-        }
-    }
-
-    /// Answers a request that the masters' state decides.
-    async fn decided(&self, request: StoreRequest) -> StoreReply {
-        match self.read(|state| state.decide(&request)).await {
-            Ok(decision) => self.carry_out(decision, None).await,
-            Err(reply) => reply,
-        }
+            | StoreRequest::Seal { .. } => {
+                let decision = self.read(|state| state.decide(&request)).await?;
+                self.carry_out(decision, None).await
+            }
+        })
     }
 
     /// Answers a store as it was decided. A decision that depends on what this leader knows is valid only in its
@@ -214,7 +180,7 @@ impl Rpc {
 
     async fn read<T>(&self, read: impl FnOnce(&Metadata) -> Result<T, Refusal>) -> Result<T, StoreReply> {
         self.leader.ensure_linearizable().await.map_err(not_serving)?;
-        read(&self.leader.state.read().expect("never poisoned")).map_err(refused)
+        read(&self.leader.state()).map_err(refused)
     }
 
     /// Renews a lease. For that, a majority must confirm the leader after the heartbeat has arrived, and the
@@ -233,58 +199,46 @@ impl Rpc {
         self.leader.on_heartbeat(store, session, received);
         self.leader.ensure_linearizable().await.map_err(not_serving)?;
         let renewed = self.leader.renew(heartbeat, received).ok_or(StoreReply::Lapsed)?;
-        self.usage.0.lock().expect("never poisoned").insert(store, (capacity, used));
+        self.master.usage.record(store, capacity, used);
         Ok(renewed)
     }
 
     /// A store reports a slow disk. The reply says whether to take itself out of service. Then the store
     /// stops serving first, and ends its lease itself.
-    async fn on_slow_disk(&self, store: StoreId, session: SessionId, ms: u64) -> StoreReply {
-        if let Err(elsewhere) = self.leader.ensure_linearizable().await {
-            return not_serving(elsewhere);
-        }
+    async fn on_slow_disk(&self, store: StoreId, session: SessionId, ms: u64) -> Outcome {
+        self.leader.ensure_linearizable().await.map_err(not_serving)?;
         let decided = self.leader.decide(|leadership, state, now| {
             leadership.suspicions.on_slow_disk((now, state), (store, session), Span::from_ms(ms))
         });
-        match decided {
-            Ok(true) => {
-                tracing::warn!(%store, ms, "the disk of this store is stalled: its chunks continue without it");
-                StoreReply::Done
-            }
-            Ok(false) => refused(Refusal::new(Code::Busy, "too many stores are stalled or down")),
-            Err(refusal) => refused(refusal),
+        if !decided.map_err(refused)? {
+            return Err(refused(Refusal::new(Code::Busy, "too many stores are stalled or down")));
         }
+        tracing::warn!(%store, ms, "the disk of this store is stalled: its chunks continue without it");
+        Ok(StoreReply::Done)
     }
 
     /// Checks that this master has everything that the masters had acknowledged when a store last heard from
     /// them. If not, it was started from an older copy of its directory, or elected by a master that was.
-    async fn check_log(&self, store: StoreId, heard: Option<LogEntry>) -> StoreReply {
-        if let Err(elsewhere) = self.leader.ensure_linearizable().await {
-            return not_serving(elsewhere);
-        }
+    async fn check_log(&self, store: StoreId, heard: Option<LogEntry>) -> Outcome {
+        self.leader.ensure_linearizable().await.map_err(not_serving)?;
         let lacks = match heard {
-            Some(entry) => self.log.lacks(entry).await,
+            Some(entry) => self.master.log.lacks(entry).await,
             None => Ok(false),
         };
-        match lacks {
-            Ok(lacks) => {
-                if lacks {
-                    tracing::error!(%store, entry = heard.map(|entry| entry.index), "this master lacks changes that were acknowledged, says a \
-                        store: a master was started from an old copy of its directory. Stop the masters (docs/backup.md)");
-                }
-                StoreReply::LogChecked {
-                    is_entry_missing: lacks,
-                    last: *self.last_entry.lock().expect("never poisoned"),
-                }
-            }
-            Err(error) => refused(Refusal::new(Code::Busy, format!("read the Raft log: {error}"))),
+        let lacks = lacks
+            .map_err(|error| refused(Refusal::new(Code::Busy, format!("read the Raft log: {error}"))))?;
+        if lacks {
+            tracing::error!(%store, entry = heard.map(|entry| entry.index), "this master lacks changes that were acknowledged, says a \
+                store: a master was started from an old copy of its directory. Stop the masters (docs/backup.md)");
         }
+        let last = *self.last_entry.lock().expect("never poisoned");
+        Ok(StoreReply::LogChecked { is_entry_missing: lacks, last })
     }
 
     /// A store reports its host and directory. Nothing is written to the log if that is known already.
-    async fn details(&self, uuid: u128, incarnation: u64, details: StoreDetails) -> StoreReply {
+    async fn details(&self, uuid: u128, incarnation: u64, details: StoreDetails) -> Outcome {
         if details.is_too_long() {
-            return refused(Refusal::new(Code::BadArgument, "a store's details are too long"));
+            return Err(refused(Refusal::new(Code::BadArgument, "a store's details are too long")));
         }
         let news = self.read(|state| {
             if state.rules() < DETAILS_RULES {
@@ -294,26 +248,20 @@ impl Rpc {
             let (id, _) = found.ok_or(Code::NoSuchStore)?;
             Ok((state.stores().details(id) != Some(&details)).then_some(id))
         });
-        match news.await {
-            Ok(Some(store)) => self.propose(Command::StoreDetails { store, details }, None).await,
-            Ok(None) => StoreReply::Done,
-            Err(reply) => reply,
-        }
+        let Some(store) = news.await? else { return Ok(StoreReply::Done) };
+        Ok(self.propose(Command::StoreDetails { store, details }, None).await)
     }
 
     /// The parent of a chunkserver has seen it exit. `place` is its machine's boot id, and its directory's device and inode.
-    async fn exited(&self, uuid: u128, incarnation: u64, place: Option<(u128, (u64, u64))>) -> StoreReply {
+    async fn exited(&self, uuid: u128, incarnation: u64, place: Option<(u128, (u64, u64))>) -> Outcome {
         let found = self.read(|state| {
             let found = state.stores().by_uuid(uuid).filter(|(_, s)| s.register.incarnation == incarnation);
             let found = found
                 .filter(|(_, s)| place.is_none_or(|place| place == (s.register.boot_id, s.register.dev_ino)));
             Ok(found.and_then(|(id, s)| s.session().map(|session| (id, session))))
         });
-        match found.await {
-            Ok(Some((store, session))) => self.propose(Command::StoreDown { store, session }, None).await,
-            Ok(None) => StoreReply::Done,
-            Err(reply) => reply,
-        }
+        let Some((store, session)) = found.await? else { return Ok(StoreReply::Done) };
+        Ok(self.propose(Command::StoreDown { store, session }, None).await)
     }
 
     /// A replica is corrupt: its own store reports it, or somebody has compared it with the others. It is
@@ -323,36 +271,28 @@ impl Rpc {
         (store, handle): (StoreId, ChunkHandle),
         epoch: Epoch,
         by_itself: bool,
-    ) -> StoreReply {
+    ) -> Outcome {
         let term = self.leader.begin_if_new();
-        if let Err(elsewhere) = self.leader.ensure_linearizable().await {
-            return not_serving(elsewhere);
-        }
+        self.leader.ensure_linearizable().await.map_err(not_serving)?;
         let corrupt = self.leader.observations.corrupt_copies_of(handle);
         let decided = self.leader.decide(|leadership, state, now| {
             leadership.on_corruption((now, state), (store, handle), epoch, by_itself, &corrupt)
         });
-        match decided {
-            Ok(decision) => {
-                if matches!(decision, Decision::Propose(_)) {
-                    tracing::warn!(%store, %handle, by_itself, "a replica is corrupt: replacing it");
-                }
-                match self.carry_out(decision, term).await {
-                    // The chunk is being moved away from the store, which keeps its replica until that is done.
-                    StoreReply::Done => refused(Refusal::new(Code::Busy, handle)),
-                    reply => reply,
-                }
-            }
-            Err(refusal) => refused(refusal),
+        let decision = decided.map_err(refused)?;
+        if matches!(decision, Decision::Propose(_)) {
+            tracing::warn!(%store, %handle, by_itself, "a replica is corrupt: replacing it");
+        }
+        match self.carry_out(decision, term).await {
+            // The chunk is being moved away from the store, which keeps its replica until that is done.
+            StoreReply::Done => Err(refused(Refusal::new(Code::Busy, handle))),
+            reply => Ok(reply),
         }
     }
 
     /// A primary reports that replicas do not answer, or are slow.
-    async fn on_failure_report(&self, report: ReplicaReport) -> StoreReply {
+    async fn on_failure_report(&self, report: ReplicaReport) -> Outcome {
         let term = self.leader.begin_if_new();
-        if let Err(elsewhere) = self.leader.ensure_linearizable().await {
-            return not_serving(elsewhere);
-        }
+        self.leader.ensure_linearizable().await.map_err(not_serving)?;
         let Judgement { suspect, decision } =
             self.leader.decide(|leadership, state, now| leadership.judge(now, state, &report));
         tracing::debug!(?report, ?suspect, ?decision, "a failure report");
@@ -361,9 +301,6 @@ impl Rpc {
             tracing::warn!(%store, %reporter, ?suspects, ?what, "a store is suspected to be faulty: check its disk and network");
             self.leader.propose_suspected(store, true).await;
         }
-        match decision {
-            Ok(decision) => self.carry_out(decision, term).await,
-            Err(refusal) => refused(refusal),
-        }
+        Ok(self.carry_out(decision.map_err(refused)?, term).await)
     }
 }

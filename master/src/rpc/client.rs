@@ -1,8 +1,8 @@
 //! Requests of clients: names, layouts, and configurations of chunks.
 
-use super::Rpc;
 use super::caches::ForCache;
 use super::delegations::returns_directories;
+use super::{Rpc, admin};
 use crate::leader::{NotServing, wall_ns};
 use common::limits::SESSION_MS;
 use common::wire::chunk_master::{DETAILS_RULES, StoreReply};
@@ -52,8 +52,8 @@ impl Rpc {
     async fn refuse_if_disk_is_full(&self, request: RequestId, grows: bool) -> Option<MasterReply> {
         // A follower does not refuse here, but names the leader later.
         self.leader.leading_term()?;
-        let short_for = self.disk_space.short_for()?;
-        if !grows && self.disk_space.log_left() >= LOG_KEPT_BYTES {
+        let short_for = self.master.disk_space.short_for()?;
+        if !grows && self.master.disk_space.log_left() >= LOG_KEPT_BYTES {
             return None;
         }
         // An earlier attempt of this client may still be carried out. Then it must not hear that the change
@@ -67,8 +67,8 @@ impl Rpc {
         if let Err(elsewhere) = self.leader.ensure_linearizable().await {
             return Some(not_serving(elsewhere));
         }
-        let is_answered = self.leader.state.read().expect("never poisoned").is_answered(request);
-        (!is_answered).then(|| MasterReply::refused(Code::MasterFull, format!("master {}", self.id)))
+        let is_answered = self.leader.state().is_answered(request);
+        (!is_answered).then(|| MasterReply::refused(Code::MasterFull, format!("master {}", self.master.id)))
     }
 
     /// Answers a client. `by` is set if it is limited to a directory, `asker` tells which delegations are its own, and `cache`
@@ -84,7 +84,9 @@ impl Rpc {
             MasterRequest::Mutate { request, lowest, mutation } => {
                 self.mutate(caller, (by, cache), request, lowest, mutation).await
             }
-            MasterRequest::Quotas { .. } => self.quotas(by, request).await,
+            MasterRequest::Quotas { .. } => {
+                self.query_clone(move |s, _| s.answer(by.as_ref(), request)).await
+            }
             _ if answerer == Answerer::Names => self.look_up(caller, by, (asker, cache), request).await,
             _ if answerer == Answerer::State => self.query(|s| s.answer(by.as_ref(), request)).await,
             MasterRequest::SpaceExpected => {
@@ -109,14 +111,15 @@ impl Rpc {
             MasterRequest::Figures { after_ms, limit } => {
                 self.query(|state| {
                     let is_listed = |store| state.store(store).is_some();
-                    Ok(MasterReply::Figures(self.histories.after(after_ms, limit, Instant::now(), is_listed)))
+                    let figures = self.master.histories.after(after_ms, limit, Instant::now(), is_listed);
+                    Ok(MasterReply::Figures(figures))
                 })
                 .await
             }
             MasterRequest::Scrubs => {
                 self.query(|state| {
-                    let has_lease = |id| state.store(id).is_some_and(|store| store.session().is_some());
-                    Ok(MasterReply::Scrubs(self.histories.scrubs(Instant::now(), has_lease)))
+                    let has_lease = |id| state.stores().session_of(id).is_some();
+                    Ok(MasterReply::Scrubs(self.master.histories.scrubs(Instant::now(), has_lease)))
                 })
                 .await
             }
@@ -125,11 +128,11 @@ impl Rpc {
                 let (items, count) = self.leader.repairs.lock().expect("never poisoned").clone();
                 self.query(|_| Ok(MasterReply::Repairs { items, count })).await
             }
-            MasterRequest::Drains => self.drains().await,
-            MasterRequest::Maintenance => self.maintenance().await,
+            MasterRequest::Drains => self.query_clone(admin::drains).await,
+            MasterRequest::Maintenance => self.query_clone(admin::maintenance).await,
             MasterRequest::Explain { handle } => self.explain(handle).await,
             MasterRequest::Condemn { handle, epoch, store } => {
-                for_client(self.condemn((store, handle), epoch, false).await)
+                for_client(self.condemn((store, handle), epoch, false).await.unwrap_or_else(|reply| reply))
             }
             MasterRequest::Remaining { store } => self.remaining(store).await,
             // Clients of earlier versions know only this reply.
@@ -152,7 +155,7 @@ impl Rpc {
                 self.wait_for_range(of, WantedRange { holder, range, patient }).await
             }
             MasterRequest::Backup { id, from } => self.backup(id, from).await,
-            MasterRequest::Status => MasterReply::Status(self.status().await),
+            MasterRequest::Status => MasterReply::Status(self.master.status().await),
             MasterRequest::AddMaster { id, addr } => {
                 self.change_masters_as_released(MasterChange::Add { id, addr }).await
             }
@@ -162,12 +165,12 @@ impl Rpc {
             MasterRequest::TransferLeader { id } => {
                 self.change_masters_as_released(MasterChange::Lead { id }).await
             }
-            MasterRequest::Identify => MasterReply::Identity(self.identity()),
+            MasterRequest::Identify => MasterReply::Identity(self.master.identity()),
             MasterRequest::Version => MasterReply::Version(common::VERSION.into()),
             MasterRequest::SlowRequests => MasterReply::SlowRequests(self.slow.list()),
-            MasterRequest::HasSpace => match self.disk_space.is_short() {
+            MasterRequest::HasSpace => match self.master.disk_space.is_short() {
                 false => MasterReply::Done,
-                true => MasterReply::refused(Code::MasterFull, format!("master {}", self.id)),
+                true => MasterReply::refused(Code::MasterFull, format!("master {}", self.master.id)),
             },
             MasterRequest::ChangeMasters { change, force } => self.change_masters(change, force).await,
             _ => MasterReply::refused(Code::Unexpected, "this master has no code for the request"),
@@ -212,7 +215,7 @@ impl Rpc {
             }
             Ok(Reply::Client(reply)) => {
                 self.after_lock(lock, &reply);
-                self.after_delegation(holder);
+                holder.into_iter().for_each(|holder| self.delegations.on_returned(holder));
                 reply
             }
             Ok(Reply::Store(_)) => unreachable!("a mutation has a client's answer"),
@@ -224,7 +227,7 @@ impl Rpc {
     /// has an empty state, and the client would take its refusal for final while the leader carries out the
     /// change.
     pub(super) async fn before_known(&self, rules: u16) -> Option<MasterReply> {
-        let is_known = || self.leader.state.read().expect("never poisoned").rules() >= rules;
+        let is_known = || self.leader.state().rules() >= rules;
         if is_known() {
             return None;
         }
@@ -255,7 +258,7 @@ impl Rpc {
         read: impl FnOnce(&Metadata) -> Result<MasterReply, Refusal>,
     ) -> MasterReply {
         match self.leader.ensure_linearizable().await {
-            Ok(()) => read(&self.leader.state.read().expect("never poisoned")).unwrap_or_else(refusal),
+            Ok(()) => read(&self.leader.state()).unwrap_or_else(refusal),
             Err(e) => not_serving(e),
         }
     }

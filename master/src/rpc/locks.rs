@@ -44,7 +44,7 @@ impl Rpc {
             Mutation::Claim { holder, of, range, .. } => Some(LockChange::Claims(*holder, *of, *range)),
             Mutation::Unclaim { of, .. } => Some(LockChange::GivesBack(*of)),
             Mutation::EndLocks { holder } => {
-                let state = self.leader.state.read().expect("never poisoned");
+                let state = self.leader.state();
                 Some(LockChange::Ends(*holder, state.locks().claimed_by(*holder)))
             }
             _ => None,
@@ -69,7 +69,7 @@ impl Rpc {
     /// return it.
     async fn look(&self, of: Lockable, wanted: &WantedRange) -> Result<RangeState, MasterReply> {
         self.leader.ensure_linearizable().await.map_err(not_serving)?;
-        let state = self.leader.state.read().expect("never poisoned");
+        let state = self.leader.state();
         if !state.locks().is_holder(wanted.holder) {
             return Err(no_holder(wanted.holder));
         }
@@ -105,7 +105,7 @@ impl Rpc {
         if let Err(e) = self.leader.ensure_linearizable().await {
             return not_serving(e);
         }
-        if !self.leader.state.read().expect("never poisoned").locks().is_holder(holder) {
+        if !self.leader.state().locks().is_holder(holder) {
             return no_holder(holder);
         }
         self.leader.on_holder_heard(holder, heard);

@@ -5,7 +5,7 @@ use crate::leader::NotOffered;
 use crate::raft::peers::mismatch;
 use crate::raft::{DIRECTORY_RULES, RaftNode, TypeConfig, members};
 use common::limits::RAFT_HEARTBEAT_MS;
-use common::wire::client_master::{KnownMaster, MasterChange, MasterIdentity, MasterReply, MasterRequest};
+use common::wire::client_master::{MasterChange, MasterIdentity, MasterReply, MasterRequest};
 use common::{Code, Principal, Refusal};
 use master_core::members::Members;
 use master_core::{AccessCommand, Command};
@@ -34,19 +34,6 @@ fn refused(why: impl std::fmt::Display) -> Refusal {
 }
 
 impl Rpc {
-    /// The identity of this master, and what it knows of its group.
-    pub(crate) fn identity(&self) -> MasterIdentity {
-        let known = |(id, RaftNode { addr, directory })| KnownMaster { id, addr, directory };
-        MasterIdentity {
-            id: self.id,
-            directory: self.directory.get(),
-            listen: self.listen.clone(),
-            leader: self.leader.current_leader(),
-            wall_ns: crate::leader::wall_ns(),
-            members: members(&self.leader.raft).into_iter().map(known).collect(),
-        }
-    }
-
     /// Changes the group.
     pub(super) async fn change_masters(&self, change: MasterChange, force: bool) -> MasterReply {
         if let Err(e) = self.leader.ensure_linearizable().await {
@@ -54,7 +41,7 @@ impl Rpc {
         }
         // Each change is checked against the group as the one before has left it. The leader itself also
         // records directories and addresses, which takes a moment.
-        let Ok(_turn) = tokio::time::timeout(TURN_WITHIN, self.changes.lock()).await else {
+        let Ok(_turn) = tokio::time::timeout(TURN_WITHIN, self.master.changes.lock()).await else {
             let why = "another change of the masters is under way; `cairn admin status` shows it";
             return MasterReply::refused(Code::MastersUnchanged, why);
         };
@@ -64,10 +51,7 @@ impl Rpc {
             MasterChange::Move { id, addr } => self.move_master(id, addr, force).await,
             MasterChange::Lead { id } => self.transfer_leader(id).await,
         };
-        match done {
-            Ok(()) => MasterReply::Done,
-            Err(refusal) => MasterReply::refused(refusal.code, refusal.about),
-        }
+        done.map_or_else(super::client::refusal, |()| MasterReply::Done)
     }
 
     /// Like `change_masters`, for clients that do not know its refusal.
@@ -84,7 +68,7 @@ impl Rpc {
     /// one may have died just before.
     async fn allowed(&self, check: impl Fn(&Members) -> Result<(), String>) -> Result<(), Refusal> {
         let (began, limit) =
-            (Instant::now(), Duration::from_millis(HEARTBEATS * RAFT_HEARTBEAT_MS * self.time_scale));
+            (Instant::now(), Duration::from_millis(HEARTBEATS * RAFT_HEARTBEAT_MS * self.master.time_scale));
         loop {
             let Some(members) = self.leader.members_heard(began.elapsed()) else {
                 return Err(Code::NotLeader.into());
@@ -99,7 +83,7 @@ impl Rpc {
 
     /// Checks that the expected master answers at an address.
     async fn proves(&self, id: u64, addr: &str, directory: Option<u128>) -> Result<MasterIdentity, Refusal> {
-        let found = match self.peers.identify(addr, IDENTIFY_LIMIT).await {
+        let found = match self.master.peers.identify(addr, IDENTIFY_LIMIT).await {
             Ok((_, found)) => found,
             Err(error) => {
                 return Err(refused(format!(
@@ -129,7 +113,7 @@ impl Rpc {
                 "master {id} leads a group of its own: its `initial` must be empty when it is first started. Make its directory anew"
             )));
         }
-        let knows = self.leader.state.read().expect("never poisoned").rules() >= DIRECTORY_RULES;
+        let knows = self.leader.state().rules() >= DIRECTORY_RULES;
         let node = RaftNode { addr: addr.clone(), directory: found.directory.filter(|_| knows) };
         self.change(ChangeMembers::AddNodes(BTreeMap::from([(id, node)])), true).await?;
         let added = async {
@@ -149,13 +133,12 @@ impl Rpc {
         if let Err(e) = self.leader.ensure_linearizable().await {
             return super::client::not_serving(e);
         }
-        let Ok(_turn) = tokio::time::timeout(TURN_WITHIN, self.changes.lock()).await else {
+        let Ok(_turn) = tokio::time::timeout(TURN_WITHIN, self.master.changes.lock()).await else {
             return MasterReply::refused(Code::MastersUnchanged, "another change is under way; try again");
         };
         let added = async {
             // It may have been removed while it waited.
-            let is_admitted =
-                self.leader.state.read().expect("never poisoned").access().masters().any(|(m, _)| m == id);
+            let is_admitted = self.leader.state().access().masters().any(|(m, _)| m == id);
             if !is_admitted {
                 return Err(Refusal::new(Code::CredentialRemoved, format!("master {id}")));
             }
@@ -168,16 +151,13 @@ impl Rpc {
             let node = RaftNode { addr: addr.clone(), directory: found.directory };
             self.change(ChangeMembers::AddNodes(BTreeMap::from([(id, node)])), true).await
         };
-        match added.await {
-            Ok(()) => MasterReply::Done,
-            Err(refusal) => MasterReply::refused(refusal.code, refusal.about),
-        }
+        added.await.map_or_else(super::client::refusal, |()| MasterReply::Done)
     }
 
     /// Whether the master at an address has applied the log up to this entry. A master with an earlier build
     /// may have the entry in its log, and stop when it applies it.
     async fn has_applied(&self, addr: &str, index: u64) -> bool {
-        let Ok((conn, _)) = self.peers.identify(addr, IDENTIFY_LIMIT).await else { return false };
+        let Ok((conn, _)) = self.master.peers.identify(addr, IDENTIFY_LIMIT).await else { return false };
         let status = conn.call::<_, MasterReply>(&MasterRequest::Status, 0, vec![], IDENTIFY_LIMIT).await;
         matches!(status, Ok((MasterReply::Status(status), _)) if status.applied >= index)
     }
@@ -186,7 +166,7 @@ impl Rpc {
     /// entry by entry.
     async fn catches_up(&self, id: u64, addr: &str) -> Result<(), Refusal> {
         let (began, mut heard) = (Instant::now(), Instant::now());
-        let there = self.status().await.applied;
+        let there = self.master.status().await.applied;
         loop {
             let Some(members) = self.leader.members() else {
                 return Err(Code::NotLeader.into());
@@ -214,7 +194,7 @@ impl Rpc {
         let who = Principal::Master(id);
         // A master with a certificate can be outside the group: it has only joined, or an earlier leader has changed
         // the group and not answered, and the client repeats its request.
-        let was_admitted = self.leader.state.read().expect("never poisoned").was_given(who);
+        let was_admitted = self.leader.state().was_given(who);
         if !was_admitted || members(&self.leader.raft).contains_key(&id) {
             self.leave_group(id, force).await?;
         }
@@ -249,7 +229,7 @@ impl Rpc {
             self.proves(id, &addr, directory).await?;
         }
         let node = RaftNode { addr, directory };
-        self.peers.record(id, &node);
+        self.master.peers.record(id, &node);
         self.change(ChangeMembers::SetNodes(BTreeMap::from([(id, node)])), true).await
     }
 

@@ -25,7 +25,7 @@ impl Rpc {
     pub(super) fn s3_keys(&self, caller: &PeerIdentity, after: Option<ClientNumber>) -> MasterReply {
         // This locks the state, too, so it comes first.
         let now = self.leader.stamp_ns();
-        match self.state().s3_keys_for(caller, after, now).map(page) {
+        match self.leader.state().s3_keys_for(caller, after, now).map(page) {
             Ok((items, more)) => MasterReply::Access(AccessReply::S3Keys { items, more }),
             Err(refused) => refusal(refused),
         }
@@ -37,7 +37,7 @@ impl Rpc {
         after: Option<ClientNumber>,
     ) -> MasterReply {
         let now = self.leader.stamp_ns();
-        let (items, more) = page(self.state().s3_key_items(known_to, after, now));
+        let (items, more) = page(self.leader.state().s3_key_items(known_to, after, now));
         MasterReply::Access(AccessReply::S3KeyItems { items, more })
     }
 }

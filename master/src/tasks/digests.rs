@@ -2,7 +2,7 @@
 //! the memory of a machine. The digests are those of the replies to log entries, so a difference is found only after it
 //! has changed a reply.
 
-use crate::rpc::Rpc;
+use crate::server::Master;
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common_net::Conn;
 use futures::future::join_all;
@@ -18,13 +18,13 @@ fn differs(own: (u64, u64), other: (u64, u64)) -> Option<bool> {
 }
 
 /// Asks the other masters for their digests.
-pub async fn compare(rpc: &Rpc, others: impl Iterator<Item = (u64, Conn)>) {
+pub async fn compare(master: &Master, others: impl Iterator<Item = (u64, Conn)>) {
     let asked = others.map(|(id, conn)| async move {
         let answer = conn.call::<_, MasterReply>(&MasterRequest::Status, 0, vec![], LIMIT).await;
         let Ok((MasterReply::Status(status), _)) = answer else { return };
-        let own = rpc.leader.state.read().expect("never poisoned").fixed_digest();
+        let own = master.leader.state().fixed_digest();
         if let Some(differs) = differs(own, status.digest) {
-            rpc.leader.observations.on_comparison(id, differs);
+            master.leader.observations.on_comparison(id, differs);
         }
     });
     join_all(asked).await;

@@ -2,11 +2,10 @@
 
 use crate::config::CREDENTIAL;
 use crate::raft::members;
-use crate::rpc::Rpc;
+use crate::server::Master;
 use common::wire::Caller;
 use common::wire::client_master::{MasterChange, MasterReply, MasterRequest};
 use common_net::{CredentialFile, Introduction, Masters, Wait};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -16,21 +15,21 @@ const AGAIN: Duration = Duration::from_secs(1);
 const LIMIT: Duration = Duration::from_secs(10);
 
 /// Runs until this master is a member of a group.
-pub async fn join_group(rpc: Arc<Rpc>, dir: PathBuf) {
-    let text = std::fs::read_to_string(dir.join(CREDENTIAL)).unwrap_or_default();
+pub async fn join_group(master: Arc<Master>) {
+    let text = std::fs::read_to_string(master.dir.join(CREDENTIAL)).unwrap_or_default();
     // The file was read a moment ago.
     let Ok(file) = CredentialFile::parse(&text) else { return };
     let who = Introduction {
-        caller: Caller::Master(rpc.id),
-        cluster: rpc.cluster,
-        credentials: rpc.credentials.clone(),
+        caller: Caller::Master(master.id),
+        cluster: master.cluster,
+        credentials: master.credentials.clone(),
         snapshot: Arc::default(),
     };
     let masters = Masters::new_as(who, file.masters);
-    let change = MasterChange::Add { id: rpc.id, addr: rpc.listen.clone() };
+    let change = MasterChange::Add { id: master.id, addr: master.listen.clone() };
     let request = MasterRequest::ChangeMasters { change, force: false };
     let mut last = String::new();
-    while members(&rpc.leader.raft).is_empty() {
+    while members(&master.leader.raft).is_empty() {
         let why = match masters.ask(&request, Wait::Short, Instant::now() + LIMIT).await {
             Ok(MasterReply::Done) => String::new(),
             Ok(MasterReply::Refused { code, about, .. }) => format!("{about}: {code}"),

@@ -3,7 +3,7 @@
 
 use crate::raft::peers::mismatch;
 use crate::raft::{DIRECTORY_RULES, RaftNode, members};
-use crate::rpc::Rpc;
+use crate::server::Master;
 use common::Code;
 use common::wire::client_master::{MasterIdentity, MasterReply, MasterRequest};
 use common_net::{Conn, NetError};
@@ -30,24 +30,24 @@ struct Logged {
 }
 
 /// Runs forever.
-pub async fn watch(rpc: Arc<Rpc>) {
+pub async fn watch(master: Arc<Master>) {
     let mut conns: BTreeMap<u64, Conn> = BTreeMap::new();
     let (mut logged, mut own_address) = (Logged::default(), OwnAddress::default());
     let mut round = 0u64;
     loop {
         tokio::time::sleep(EVERY).await;
         round += 1;
-        let members = members(&rpc.leader.raft);
+        let members = members(&master.leader.raft);
         for (id, node) in &members {
-            rpc.peers.record(*id, node);
+            master.peers.record(*id, node);
         }
         conns.retain(|id, conn| {
             let is_at = |addr| members.get(id).is_some_and(|node| node.addr == addr);
-            !conn.is_closed() && rpc.peers.may_use(*id, conn) && is_at(conn.addr())
+            !conn.is_closed() && master.peers.may_use(*id, conn) && is_at(conn.addr())
         });
-        let others = members.keys().filter(|id| **id != rpc.id);
+        let others = members.keys().filter(|id| **id != master.id);
         let asked = others.map(|id| {
-            let (conn, peers) = (conns.get(id).cloned(), &rpc.peers);
+            let (conn, peers) = (conns.get(id).cloned(), &master.peers);
             async move {
                 let (conn, found) = match conn {
                     Some(conn) => (conn.clone(), conn.identify(EVERY).await.ok()?),
@@ -57,16 +57,16 @@ pub async fn watch(rpc: Arc<Rpc>) {
             }
         });
         let answers: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
-        compare_own(&rpc, answers.iter().map(|(_, _, found)| found), &mut logged.own);
-        if rpc.leader.leading_term().is_some() {
-            compare_clocks(&rpc, answers.iter().map(|(_, _, found)| found), &mut logged.clocks);
-            find_full_disks(&rpc, answers.iter().map(|(id, conn, _)| (*id, conn.clone()))).await;
-            if complete_change(&rpc).await {
-                record(&rpc, &answers, &mut own_address).await;
-                promote(&rpc).await;
+        compare_own(&master, answers.iter().map(|(_, _, found)| found), &mut logged.own);
+        if master.leader.leading_term().is_some() {
+            compare_clocks(&master, answers.iter().map(|(_, _, found)| found), &mut logged.clocks);
+            find_full_disks(&master, answers.iter().map(|(id, conn, _)| (*id, conn.clone()))).await;
+            if complete_change(&master).await {
+                record(&master, &answers, &mut own_address).await;
+                promote(&master).await;
             }
             if round.is_multiple_of(COMPARE_ROUNDS) {
-                crate::tasks::digests::compare(&rpc, answers.iter().map(|(id, conn, _)| (*id, conn.clone())))
+                super::digests::compare(&master, answers.iter().map(|(id, conn, _)| (*id, conn.clone())))
                     .await;
             }
         }
@@ -75,8 +75,8 @@ pub async fn watch(rpc: Arc<Rpc>) {
 }
 
 /// Logs an error if the other masters know a different master by this one's id.
-fn compare_own<'a>(rpc: &Rpc, others: impl Iterator<Item = &'a MasterIdentity>, logged: &mut bool) {
-    let own = rpc.identity();
+fn compare_own<'a>(master: &Master, others: impl Iterator<Item = &'a MasterIdentity>, logged: &mut bool) {
+    let own = master.identity();
     let refused = others
         // A master that has not caught up may know an earlier master with this id.
         .filter(|other| other.leader.is_none_or(|leader| leader == other.id))
@@ -91,18 +91,18 @@ fn compare_own<'a>(rpc: &Rpc, others: impl Iterator<Item = &'a MasterIdentity>, 
 }
 
 fn compare_clocks<'a>(
-    rpc: &Rpc,
+    master: &Master,
     others: impl Iterator<Item = &'a MasterIdentity>,
     logged: &mut BTreeSet<u64>,
 ) {
     for other in others.filter(|other| other.wall_ns > 0) {
-        let ahead_s = clock_is_off(rpc.identity().wall_ns, other.wall_ns);
-        rpc.leader.observations.on_clock(other.id, ahead_s);
+        let ahead_s = clock_is_off(master.identity().wall_ns, other.wall_ns);
+        master.leader.observations.on_clock(other.id, ahead_s);
         match ahead_s {
             Some(seconds) if logged.insert(other.id) => tracing::warn!(
                 master = other.id,
                 seconds,
-                leader = rpc.id,
+                leader = master.id,
                 "the clock of this master differs from the leader's by this many seconds; file times come from the leader. Set both clocks"
             ),
             Some(_) => {}
@@ -114,21 +114,21 @@ fn compare_clocks<'a>(
 }
 
 /// Asks the other masters whether their disks have space.
-async fn find_full_disks(rpc: &Rpc, others: impl Iterator<Item = (u64, Conn)>) {
+async fn find_full_disks(master: &Master, others: impl Iterator<Item = (u64, Conn)>) {
     let asked = others.map(|(id, conn)| async move {
         let answer = conn.call::<_, MasterReply>(&MasterRequest::HasSpace, 0, vec![], EVERY).await;
         matches!(answer, Ok((MasterReply::Refused { code: Code::MasterFull, .. }, _))).then_some(id)
     });
-    let own = Some(rpc.id).filter(|_| rpc.disk_space.is_short());
+    let own = Some(master.id).filter(|_| master.disk_space.is_short());
     let full = join_all(asked).await.into_iter().flatten().chain(own).collect();
-    rpc.leader.observations.on_full_disks(full);
+    master.leader.observations.on_full_disks(full);
 }
 
 /// Completes a change of the masters whose leader ended between its two steps: until the second one, the earlier
 /// group is needed for each decision, too. Returns whether there is no such change any more.
-async fn complete_change(rpc: &Rpc) -> bool {
-    let Ok(_turn) = rpc.changes.try_lock() else { return false };
-    let raft = &rpc.leader.raft;
+async fn complete_change(master: &Master) -> bool {
+    let Ok(_turn) = master.changes.try_lock() else { return false };
+    let raft = &master.leader.raft;
     let groups = raft.metrics().borrow_watched().membership_config.membership().get_joint_config().len();
     if groups < 2 {
         return true;
@@ -142,15 +142,14 @@ async fn complete_change(rpc: &Rpc) -> bool {
 }
 
 /// Lets masters vote that have joined with a token.
-async fn promote(rpc: &Rpc) {
-    let Ok(_turn) = rpc.changes.try_lock() else { return };
-    let joined =
-        rpc.leader.state.read().expect("never poisoned").access().masters().map(|(id, _)| id).collect();
-    let ready = rpc.leader.members().map(|members| members.to_promote(&joined)).unwrap_or_default();
+async fn promote(master: &Master) {
+    let Ok(_turn) = master.changes.try_lock() else { return };
+    let joined = master.leader.state().access().masters().map(|(id, _)| id).collect();
+    let ready = master.leader.members().map(|members| members.to_promote(&joined)).unwrap_or_default();
     if ready.is_empty() {
         return;
     }
-    let change = rpc.leader.raft.change_membership(ChangeMembers::AddVoterIds(ready.clone()), true);
+    let change = master.leader.raft.change_membership(ChangeMembers::AddVoterIds(ready.clone()), true);
     if let Ok(Ok(_)) = tokio::time::timeout(PROMOTE_LIMIT, change).await {
         tracing::info!(masters = ?ready, "masters that have joined vote from now on");
     }
@@ -158,11 +157,11 @@ async fn promote(rpc: &Rpc) {
 
 /// Writes changes to the log: directories that are not recorded yet, and new addresses at which members
 /// answer.
-async fn record(rpc: &Rpc, answers: &[(u64, Conn, MasterIdentity)], own_address: &mut OwnAddress) {
-    let Ok(_turn) = rpc.changes.try_lock() else { return };
-    let members = members(&rpc.leader.raft);
-    let knows = rpc.leader.state.read().expect("never poisoned").rules() >= DIRECTORY_RULES;
-    let own = rpc.identity();
+async fn record(master: &Master, answers: &[(u64, Conn, MasterIdentity)], own_address: &mut OwnAddress) {
+    let Ok(_turn) = master.changes.try_lock() else { return };
+    let members = members(&master.leader.raft);
+    let knows = master.leader.state().rules() >= DIRECTORY_RULES;
+    let own = master.identity();
     let mut changed = BTreeMap::new();
     let mut compare = |id: u64, addr: &str, directory: Option<u128>| {
         let Some(old) = members.get(&id) else { return };
@@ -178,11 +177,11 @@ async fn record(rpc: &Rpc, answers: &[(u64, Conn, MasterIdentity)], own_address:
             compare(*id, addr, found.directory);
         }
     }
-    if let Some(node) = members.get(&rpc.id) {
+    if let Some(node) = members.get(&master.id) {
         // The recorded address may be another name for the one that this master listens on.
         let reached = match node.addr == own.listen {
             true => Reached::Itself,
-            false => match rpc.peers.identify(&node.addr, EVERY).await {
+            false => match master.peers.identify(&node.addr, EVERY).await {
                 Ok((_, found)) if found.id == own.id && found.directory == own.directory => Reached::Itself,
                 Ok(_) => Reached::Another,
                 Err(NetError::Refused { refusal, .. }) if refusal.code == Code::WrongCluster => {
@@ -192,7 +191,7 @@ async fn record(rpc: &Rpc, answers: &[(u64, Conn, MasterIdentity)], own_address:
             },
         };
         let addr = if own_address.has_moved(reached) { &own.listen } else { &node.addr };
-        compare(rpc.id, addr, own.directory);
+        compare(master.id, addr, own.directory);
     }
     if changed.is_empty() {
         return;
@@ -204,6 +203,6 @@ async fn record(rpc: &Rpc, answers: &[(u64, Conn, MasterIdentity)], own_address:
         }
     }
     // Without a majority nothing is decided, and the next round tries again.
-    let change = rpc.leader.raft.change_membership(ChangeMembers::SetNodes(changed), true);
+    let change = master.leader.raft.change_membership(ChangeMembers::SetNodes(changed), true);
     let _ = tokio::time::timeout(EVERY, change).await;
 }

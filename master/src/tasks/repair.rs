@@ -8,7 +8,7 @@ pub async fn run_round(repairs: &mut Repairs, leader: &Leader, term: u64) {
     // This locks the state, too. A second lock of this thread could wait for ever behind one that writes.
     let clock_ns = leader.stamp_ns();
     // Each of these may take a while, so others can change the state in between.
-    let state = || leader.state.read().expect("never poisoned");
+    let state = || leader.state();
     repairs.find(leader.now(), clock_ns, &state());
     let list = repairs.list(leader.now(), &state());
     if let Some(list) = list {

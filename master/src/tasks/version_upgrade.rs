@@ -1,7 +1,7 @@
 //! Run by the leader: finds the latest state machine version that all masters know, and writes it to the log.
 //! The version applies from that entry on, whichever master applies the log, and whenever.
 
-use crate::rpc::Rpc;
+use crate::server::Master;
 use common::wire::client_master::{MasterReply, MasterRequest};
 use futures::future::join_all;
 use master_core::Command;
@@ -13,35 +13,35 @@ use std::time::Duration;
 const EVERY: Duration = Duration::from_secs(1);
 
 /// Runs until the latest version is in effect that this master may use.
-pub async fn raise(rpc: Arc<Rpc>) {
+pub async fn raise(master: Arc<Master>) {
     let mut told = None;
     loop {
         tokio::time::sleep(EVERY).await;
-        let hold = rpc.leader.state.read().expect("never poisoned").rules();
-        if hold >= rpc.rules {
+        let hold = master.leader.state().rules();
+        if hold >= master.rules {
             return;
         }
-        let Some(term) = rpc.leader.leading_term() else { continue };
-        let masters = rpc.status().await.masters;
-        let others = masters.iter().filter(|(id, _, _)| *id != rpc.id);
-        let asked = others.map(|(id, addr, votes)| async { (*id, *votes, known_to(&rpc, addr).await) });
+        let Some(term) = master.leader.leading_term() else { continue };
+        let masters = master.status().await.masters;
+        let others = masters.iter().filter(|(id, _, _)| *id != master.id);
+        let asked = others.map(|(id, addr, votes)| async { (*id, *votes, known_to(&master, addr).await) });
         // `None` if a voting master does not answer: it may be down for an upgrade.
-        let (least, of) = rules_of_all((rpc.id, rpc.rules), &join_all(asked).await);
-        let number = least.unwrap_or(0).min(rpc.rules);
+        let (least, of) = rules_of_all((master.id, master.rules), &join_all(asked).await);
+        let number = least.unwrap_or(0).min(master.rules);
         if number > hold {
             // Without a majority nothing is decided, and the next round tries again.
-            if rpc.leader.propose(Command::Rules { number }, Some(term)).await.is_ok() {
+            if master.leader.propose(Command::Rules { number }, Some(term)).await.is_ok() {
                 tracing::info!(number, "all masters support this version of the rules: it is in effect now");
             }
         } else if told.replace((least, of)) != Some((least, of)) {
-            tracing::info!(hold, latest = rpc.rules, master = of, knows = ?least, "a master does not support the latest version of the rules yet");
+            tracing::info!(hold, latest = master.rules, master = of, knows = ?least, "a master does not support the latest version of the rules yet");
         }
     }
 }
 
 /// The latest state machine version that another master may use.
-async fn known_to(rpc: &Rpc, addr: &str) -> Option<u16> {
-    let (conn, _) = rpc.peers.identify(addr, EVERY).await.ok()?;
+async fn known_to(master: &Master, addr: &str) -> Option<u16> {
+    let (conn, _) = master.peers.identify(addr, EVERY).await.ok()?;
     match conn.call::<_, MasterReply>(&MasterRequest::Status, 0, vec![], EVERY).await {
         Ok((MasterReply::Status(status), _)) => Some(status.rules.1),
         _ => None,

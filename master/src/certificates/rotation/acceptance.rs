@@ -3,7 +3,7 @@
 //! So at the beginning of a rotation a master would refuse a new certificate, and at the end it would show
 //! one that the new member cannot verify. Members take both as final.
 
-use crate::rpc::Rpc;
+use crate::server::Master;
 use common::wire::Caller;
 use common::{Code, Principal, PublicKey, Refusal};
 use common_net::{Authority, Conn, Credential, Expected, Introduction};
@@ -31,20 +31,20 @@ impl Acceptance {
     ///
     /// # Errors
     /// They do not yet, or this master leads no more.
-    pub async fn wait(&self, rpc: &Rpc) -> Result<(), Refusal> {
+    pub async fn wait(&self, master: &Master) -> Result<(), Refusal> {
         let why = "the masters have not followed the rotation yet; their logs say why";
         let late = |_| Refusal::new(Code::Unavailable, why);
         // One request at a time calls the other masters, and has the whole time for that: otherwise none of
         // a queue of them would last until `ALL_WITHIN`.
         let mut followed = tokio::time::timeout(LIMIT, self.0.lock()).await.map_err(late)?;
-        tokio::time::timeout(LIMIT, Self::until_followed(rpc, &mut followed)).await.map_err(late)?
+        tokio::time::timeout(LIMIT, Self::until_followed(master, &mut followed)).await.map_err(late)?
     }
 
-    async fn until_followed(rpc: &Rpc, followed: &mut Vec<PublicKey>) -> Result<(), Refusal> {
+    async fn until_followed(master: &Master, followed: &mut Vec<PublicKey>) -> Result<(), Refusal> {
         let began = Instant::now();
         loop {
-            let trusted = super::trusted(rpc);
-            let Some(own) = rpc.credentials.get().filter(|_| !trusted.is_empty()) else { return Ok(()) };
+            let trusted = super::trusted(master);
+            let Some(own) = master.credentials.get().filter(|_| !trusted.is_empty()) else { return Ok(()) };
             let has_followed = trusted.iter().all(|key| own.trusts(key))
                 && own.signer().is_some_and(|signer| trusted.contains(&signer));
             // With one authority left, no rotation is in progress, and the last one ended a while ago.
@@ -52,8 +52,8 @@ impl Acceptance {
                 return Ok(());
             }
             if has_followed {
-                let group = rpc.leader.members().ok_or(Code::NotLeader)?;
-                let lacking = lacking_in(&group, &trial_member(rpc)?).await;
+                let group = master.leader.members().ok_or(Code::NotLeader)?;
+                let lacking = lacking_in(&group, &trial_member(master)?).await;
                 if are_enough(&group, &lacking, began.elapsed()) {
                     // The state may have changed meanwhile.
                     *followed = trusted;
@@ -67,15 +67,20 @@ impl Acceptance {
 
 /// A caller that shows and trusts what a new member would. The masters do not know its key, so it can do
 /// nothing that this master could not.
-fn trial_member(rpc: &Rpc) -> Result<Introduction, Refusal> {
+fn trial_member(master: &Master) -> Result<Introduction, Refusal> {
     let unusable = |error: String| Refusal::new(Code::Unavailable, format!("the authority's key: {error}"));
-    let state = rpc.leader.state.read().expect("never poisoned");
+    let state = master.leader.state();
     let latest = state.access().authority().ok_or(Code::Unavailable)?;
     let latest = Authority::from_secret(&latest.private).map_err(unusable)?;
-    let (file, _) = latest.credential(rpc.cluster, &[], Principal::Master(rpc.id));
+    let (file, _) = latest.credential(master.cluster, &[], Principal::Master(master.id));
     let file = file.renewed(super::names(&state.access().trusted()), None);
     let credentials = Credential::of(&file).map_err(unusable)?.into();
-    Ok(Introduction { caller: Caller::Client, cluster: rpc.cluster, credentials, snapshot: Arc::default() })
+    Ok(Introduction {
+        caller: Caller::Client,
+        cluster: master.cluster,
+        credentials,
+        snapshot: Arc::default(),
+    })
 }
 
 /// The followers to which this caller cannot connect.

@@ -1,7 +1,7 @@
 //! Asks the leading master for what the dashboard shows, as any client does. So every master shows the same.
 
 use super::view::{Files, FilesView, Found, HOUR_ANSWERS_MAX, Unknown, View, Work, add_page};
-use crate::rpc::Rpc;
+use crate::server::Master;
 use common::limits::{LAYOUT_PAGE_MAX, LIST_PAGE_MAX};
 use common::wire::Caller;
 use common::wire::client_master::{FileKind, MasterReply, MasterRequest, Status};
@@ -72,20 +72,20 @@ fn unexpected<T>() -> Result<T, String> {
 
 impl Source {
     /// Uses the certificate of this master, and begins with the masters that it knows.
-    pub fn new(rpc: &Rpc) -> Source {
+    pub fn new(master: &Master) -> Source {
         let introduction = Introduction {
             caller: Caller::Client,
-            cluster: rpc.cluster,
-            credentials: rpc.credentials.clone(),
+            cluster: master.cluster,
+            credentials: master.credentials.clone(),
             snapshot: Arc::default(),
         };
-        let mut addrs = rpc.master_addrs();
-        if !addrs.contains(&rpc.listen) {
-            addrs.push(rpc.listen.clone());
+        let mut addrs = master.master_addrs();
+        if !addrs.contains(&master.listen) {
+            addrs.push(master.listen.clone());
         }
         Source {
-            id: rpc.id,
-            cluster: rpc.cluster.to_string(),
+            id: master.id,
+            cluster: master.cluster.to_string(),
             masters: Masters::new_as(introduction, addrs),
             last: Mutex::default(),
         }

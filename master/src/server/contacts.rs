@@ -1,0 +1,64 @@
+//! When a master started and when other masters last called it, and what follows from that.
+
+use common::limits::ELECTION_MS_MAX;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+/// Is added to the longest election timeout before a restarted master votes.
+const VOTE_MARGIN_MS: u64 = 100;
+
+/// These times.
+pub struct Contacts {
+    /// When the process started.
+    started: Instant,
+    /// When another master last called, in milliseconds after that.
+    called_ms: AtomicU64,
+    /// The same for the last call of a leader.
+    led_ms: AtomicU64,
+    /// Whether it has never voted, and so cannot have granted a lease.
+    is_new: bool,
+    time_scale: u64,
+}
+
+impl Contacts {
+    /// For a master that nobody has called yet.
+    pub fn new(started: Instant, is_new: bool, time_scale: u64) -> Contacts {
+        Contacts { started, called_ms: 0.into(), led_ms: 0.into(), is_new, time_scale }
+    }
+
+    /// Another master calls.
+    pub fn on_call(&self, is_leader: bool) {
+        let now_ms = self.started.elapsed().as_millis() as u64;
+        self.called_ms.store(now_ms, Ordering::Relaxed);
+        if is_leader {
+            self.led_ms.store(now_ms, Ordering::Relaxed);
+        }
+    }
+
+    /// A restarted master does not vote within the longest election timeout, because the leader that it
+    /// followed may still rely on it.
+    pub fn votes(&self) -> bool {
+        let quiet = Duration::from_millis((ELECTION_MS_MAX + VOTE_MARGIN_MS) * self.time_scale);
+        self.is_new || self.started.elapsed() >= quiet
+    }
+
+    /// How long leases of caches may still last that this master has granted before it was restarted.
+    pub fn unknown_leases_left(&self) -> Option<Duration> {
+        let quiet = Duration::from_millis(ELECTION_MS_MAX * self.time_scale);
+        quiet.checked_sub(self.started.elapsed()).filter(|_| !self.is_new)
+    }
+
+    /// How long no other master has called.
+    pub fn silence(&self) -> Duration {
+        self.since(&self.called_ms)
+    }
+
+    /// How long no leader has called.
+    pub fn leader_silence(&self) -> Duration {
+        self.since(&self.led_ms)
+    }
+
+    fn since(&self, ms: &AtomicU64) -> Duration {
+        self.started.elapsed().saturating_sub(Duration::from_millis(ms.load(Ordering::Relaxed)))
+    }
+}
