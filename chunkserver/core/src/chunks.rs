@@ -91,7 +91,9 @@ impl Chunks {
         std::mem::take(&mut self.touched).into_iter()
     }
 
-    fn touch(&mut self, handle: ChunkHandle) {
+    /// Something has changed that decides whether the chunk may be read: its state, its confirmation, its completeness
+    /// or its role.
+    pub fn touch(&mut self, handle: ChunkHandle) {
         if self.touched.last() != Some(&handle) {
             self.touched.push(handle);
         }
@@ -102,7 +104,6 @@ impl Chunks {
     }
 
     pub fn get_mut(&mut self, handle: &ChunkHandle) -> Option<&mut Replica> {
-        self.touch(*handle);
         self.map.get_mut(handle).map(|chunk| &mut **chunk)
     }
 
@@ -131,8 +132,8 @@ impl Chunks {
     }
 
     pub fn remove(&mut self, handle: &ChunkHandle) -> Option<Box<Replica>> {
-        self.touch(*handle);
         let chunk = self.map.remove(handle)?;
+        self.touch(*handle);
         if chunk.open_query.is_some() {
             self.unanswered = self.unanswered.wrapping_add(1);
         }

@@ -2,5 +2,6 @@
 
 pub(crate) mod copy_throttle;
 pub(crate) mod staging;
+pub(crate) mod tasks;
 pub(crate) mod timers;
 pub(crate) mod tombstones;

@@ -8,6 +8,7 @@ pub(crate) mod self_fence;
 use crate::chunks::Chunks;
 use crate::context::copy_throttle::{CopyThrottle, LatencyKind};
 use crate::context::staging::{StagedPieces, Upstream, piece_len};
+use crate::context::tasks::Task;
 use crate::context::timers::{Timer, Timers};
 use crate::context::tombstones::Tombstones;
 use crate::copy::receiver::IncomingCopy;
@@ -243,6 +244,7 @@ pub struct Node {
     pub(crate) defrag: Defrag,
     pub(crate) defragmented_bytes: u64,
     pub(crate) timers: Timers,
+    pub(crate) tasks: VecDeque<Task>,
     /// Chunks of which this store is the primary, and which have a write, a takeover or a fork in progress.
     pub(crate) busy: BTreeSet<ChunkHandle>,
     /// Stores that cannot be reached. Primaries report them to the masters without waiting for a timeout.
@@ -314,6 +316,7 @@ impl Node {
             checkpoint: Checkpoint::new(recovered.checkpoint),
             defragmented_bytes: 0,
             timers,
+            tasks: VecDeque::new(),
             busy: BTreeSet::new(),
             unreachable_peers: BTreeSet::new(),
             peer_progress: BTreeMap::new(),
@@ -380,6 +383,7 @@ impl Node {
             Input::Disk(done) => {
                 for event in self.store.done(self.now, done, out) {
                     self.event(event, out);
+                    self.run_tasks(out);
                 }
             }
             Input::Checkpoint { defragments } => self.want_checkpoint(defragments),
@@ -389,8 +393,10 @@ impl Node {
     }
 
     fn settle(&mut self, out: &mut Outbox) {
+        self.run_tasks(out);
         while let Some(timer) = self.timers.due(self.now) {
             self.fire(timer, out);
+            self.run_tasks(out);
         }
         if self.next_staging_check <= self.now {
             self.next_staging_check = self.now + Span::from_ms(STAGING_CHECK_MS);
@@ -400,6 +406,7 @@ impl Node {
         self.send_acks(out);
         self.drive_checkpoint(out);
         self.scrub(out);
+        self.run_tasks(out);
         self.store.settle(self.now, out);
         if let Some(why) = self.store.failed().map(str::to_owned).filter(|_| !self.reported_failure) {
             self.reported_failure = true;
@@ -408,6 +415,23 @@ impl Node {
         }
         for handle in self.chunks.touched() {
             self.validity_tokens.clear(handle, out);
+        }
+    }
+
+    fn run_tasks(&mut self, out: &mut Outbox) {
+        while let Some(task) = self.tasks.pop_front() {
+            match task {
+                Task::Resume(handle) => self.run_waiting(handle, out),
+                Task::AddFork { state, has_unsaved_checksums } => {
+                    self.add_fork(*state, has_unsaved_checksums)
+                }
+                Task::Remove(order) => self.remove(order, OnDurable::None, out),
+                Task::EpochChanged(handle, epoch) => self.copy_overtaken(handle, epoch),
+                Task::Corrupt(handle) => self.found_corrupt(handle, out),
+                Task::Scrubbed => self.scrubbed(),
+                Task::DefragRead(result) => self.on_defrag_read(result, out),
+                Task::PagesLoaded(ask) => self.pages_loaded(*ask, out),
+            }
         }
     }
 
@@ -555,7 +579,7 @@ impl Node {
         }
     }
 
-    /// Keeps a client's request until `run_waiting` or `refuse_waiting`.
+    /// Keeps a client's request until `resume` or `refuse_waiting`.
     pub(crate) fn park(&mut self, handle: ChunkHandle, ask: ClientRequest, out: &mut Outbox) {
         let chunk = self.chunks.get_mut(&handle).expect("the chunk is here");
         if chunk.waiting.len() >= CHUNK_WAITING_MAX {
@@ -564,8 +588,14 @@ impl Node {
         chunk.waiting.push(ask);
     }
 
-    /// Handles the waiting requests of a chunk again, as if they had just arrived.
-    pub(crate) fn run_waiting(&mut self, handle: ChunkHandle, out: &mut Outbox) {
+    /// Has the waiting requests of a chunk handled again when the present handler has returned.
+    pub(crate) fn resume(&mut self, handle: ChunkHandle) {
+        if self.chunks.get(&handle).is_some_and(|chunk| !chunk.waiting.is_empty()) {
+            self.tasks.push_back(Task::Resume(handle));
+        }
+    }
+
+    fn run_waiting(&mut self, handle: ChunkHandle, out: &mut Outbox) {
         let Some(chunk) = self.chunks.get_mut(&handle) else {
             return;
         };
@@ -662,7 +692,7 @@ impl Node {
         if self.is_corrupt(handle) {
             self.note_corrupt(handle);
         }
-        self.copy_overtaken(handle, epoch);
+        self.tasks.push_back(Task::EpochChanged(handle, epoch));
         self.forget_applies(handle);
     }
 
@@ -681,8 +711,9 @@ impl Node {
             Ok(config) if is_late(&config) => Err(Refusal::new(Code::StaleEpoch, handle)),
             answer => answer,
         };
+        let mut has_resumed = false;
         if let Err(refusal) = &mut answer {
-            self.join_refused(handle, refusal.code, out);
+            has_resumed = self.join_refused(handle, refusal.code, out);
             // Waiting clients get the refusal, too. The end of a repair is no reason for them to give up.
             if refusal.code == Code::RepairVoid {
                 refusal.code = Code::Reconfiguring;
@@ -696,12 +727,15 @@ impl Node {
         };
         let requests = self.take_length_requests(handle);
         self.mark_length_confirmed(handle, &requests, &left);
+        let mut stays = true;
         match answer {
-            Err(refusal) => self.master_refused(handle, refusal, out),
+            Err(refusal) => self.master_refused(handle, refusal, has_resumed, out),
             // A response from before the known epoch does not say whether this store is a replica now. In
             // that case `on_config` handles the waiting requests again, and they ask the masters again.
             Ok(config) if Some(config.epoch) >= epoch && !config.members.contains(&self.id) => {
-                self.not_a_member(handle, config.epoch, out)
+                stays = false;
+                let order = ReplicaRemoval { handle, epoch: config.epoch, discard: false };
+                self.tasks.push_back(Task::Remove(order));
             }
             Ok(config) => {
                 self.on_config(config, out);
@@ -709,6 +743,9 @@ impl Node {
             }
         }
         self.answer_length_requests(handle, requests, left, out);
+        if stays {
+            self.query_postponed_length(handle, out);
+        }
     }
 
     fn on_config(&mut self, config: ChunkConfig, out: &mut Outbox) {
@@ -728,7 +765,7 @@ impl Node {
             if begins {
                 chunk.primary_state = Some(Box::new(Primary::fresh(&others, self.now)));
             }
-            return self.run_waiting(handle, out);
+            return self.resume(handle);
         }
         if config.epoch > known && config.primary == self.id {
             return self.begin_takeover(config, out);
@@ -741,9 +778,9 @@ impl Node {
             out.push(Output::Peer { to, msg: Peer::AskCommit { handle, epoch, nonce }, data: vec![] });
             return self.refuse_waiting(handle, &Refusal::new(Code::Reconfiguring, handle), out);
         }
-        let chunk = self.chunks.get_mut(&handle).expect("known");
         if config.epoch == known {
-            chunk.confirmed = session;
+            self.chunks.touch(handle);
+            self.chunks.get_mut(&handle).expect("known").confirmed = session;
             self.fork_refused(handle);
             self.on_fence_wait(handle, config.wait_ms, out);
             let chunk = self.chunks.get_mut(&handle).expect("known");
@@ -754,14 +791,16 @@ impl Node {
                 self.sealed(config, out);
             }
         }
-        self.run_waiting(handle, out);
+        self.resume(handle);
     }
 
-    fn master_refused(&mut self, handle: ChunkHandle, refusal: Refusal, out: &mut Outbox) {
+    fn master_refused(&mut self, handle: ChunkHandle, refusal: Refusal, has_resumed: bool, out: &mut Outbox) {
         if refusal.code == Code::NoSuchChunk {
             self.answer_waiting_truncations(handle, out);
         }
-        self.refuse_waiting(handle, &refusal, out);
+        if !has_resumed {
+            self.refuse_waiting(handle, &refusal, out);
+        }
         let chunk = self.chunks.get_mut(&handle).expect("the caller found it");
         if chunk.config().epoch.number() == 0 {
             self.chunks.remove(&handle);
@@ -772,11 +811,6 @@ impl Node {
             }
             self.ask_later(handle);
         }
-    }
-
-    /// This store is not, or no longer, a replica of the chunk.
-    fn not_a_member(&mut self, handle: ChunkHandle, epoch: Epoch, out: &mut Outbox) {
-        self.remove(ReplicaRemoval { handle, epoch, discard: false }, OnDurable::None, out);
     }
 
     /// Carries out instructions of the masters.
@@ -986,6 +1020,7 @@ impl Node {
     /// Panics if an invariant does not hold.
     pub fn check(&self) {
         self.chunks.check();
+        assert!(self.tasks.is_empty(), "a task has outlived its step");
         for (handle, chunk) in self.chunks.iter() {
             let state = &chunk.state;
             assert_eq!(state.config.handle, *handle);

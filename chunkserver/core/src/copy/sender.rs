@@ -227,7 +227,7 @@ impl Node {
             Some(joining) if joining.asked && !Mutant::GoOnAfterAsked.on() => self.join_again(handle, out),
             Some(joining) if joining.until <= now => {
                 primary.joining = None;
-                self.run_waiting(handle, out);
+                self.resume(handle);
             }
             _ => {}
         }
@@ -309,16 +309,19 @@ impl Node {
     }
 
     /// The masters have refused a request. `RepairVoid` means that this attempt can never succeed, so writes
-    /// continue. After any other refusal the request may still succeed, and the pause goes on.
-    pub(crate) fn join_refused(&mut self, handle: ChunkHandle, code: Code, out: &mut Outbox) {
+    /// continue. After any other refusal the request may still succeed, and the pause goes on. Returns whether writes
+    /// continue.
+    pub(crate) fn join_refused(&mut self, handle: ChunkHandle, code: Code, out: &mut Outbox) -> bool {
         let Some(primary) = self.chunks.get_mut(&handle).and_then(|c| c.primary_state.as_mut()) else {
-            return;
+            return false;
         };
         if code == Code::RepairVoid
             && let Some(joining) = primary.joining.take_if(|j| j.asked)
         {
             self.refuse_copy(joining.replica, joining.copy, code, out);
-            self.run_waiting(handle, out);
+            self.resume(handle);
+            return true;
         }
+        false
     }
 }

@@ -113,7 +113,6 @@ impl Node {
         from: StoreId,
         (handle, nonce): (ChunkHandle, u64),
         last: Option<LogPoint>,
-        out: &mut Outbox,
     ) {
         self.comparisons.silent.remove(&from);
         let Some(question) = self.comparisons.open.get_mut(&handle).filter(|q| q.nonce == nonce) else {
@@ -122,9 +121,9 @@ impl Node {
         question.awaited.retain(|peer| *peer != from);
         question.has_answer = true;
         if last > self.chunks.get(&handle).map(|chunk| chunk.state.last_point()) {
-            self.end_comparison(handle, Completeness::Doubtful, out);
+            self.end_comparison(handle, Completeness::Doubtful);
         } else if !self.comparisons.awaits_answer(handle, &self.unreachable_peers) {
-            self.end_comparison(handle, Completeness::Complete, out);
+            self.end_comparison(handle, Completeness::Complete);
         }
     }
 
@@ -136,28 +135,30 @@ impl Node {
             self.comparisons.silent.extend(question.awaited.iter().map(|peer| (*peer, self.now)));
         }
         if question.has_answer && !self.comparisons.awaits_answer(handle, &self.unreachable_peers) {
-            self.end_comparison(handle, Completeness::Complete, out);
+            self.end_comparison(handle, Completeness::Complete);
         } else if is_over {
-            self.end_comparison(handle, Completeness::Unchecked, out);
+            self.end_comparison(handle, Completeness::Unchecked);
         } else {
             self.ask_last_record(handle, out);
         }
     }
 
-    fn end_comparison(&mut self, handle: ChunkHandle, result: Completeness, out: &mut Outbox) {
+    fn end_comparison(&mut self, handle: ChunkHandle, result: Completeness) {
         self.comparisons.open.remove(&handle);
         if let Some(chunk) =
             self.chunks.get_mut(&handle).filter(|c| c.completeness == Completeness::Unchecked)
         {
             chunk.completeness = result;
+            self.chunks.touch(handle);
         }
-        self.run_waiting(handle, out);
+        self.resume(handle);
     }
 
     /// Another replica has committed a record that this one lacks, although a commit needs all of them.
     pub(crate) fn found_incomplete(&mut self, handle: ChunkHandle) {
         self.chunks.get_mut(&handle).expect("the caller found the chunk").completeness =
             Completeness::Incomplete;
+        self.chunks.touch(handle);
         self.must_be_replaced(handle);
     }
 }

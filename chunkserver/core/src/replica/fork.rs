@@ -7,6 +7,7 @@
 //! A client can also request a fork, to use it as a chunk of another file. The masters have assigned its
 //! handle before, and add it to that file when the client reports its success.
 
+use crate::context::tasks::Task;
 use crate::context::timers::Timer;
 use crate::io::{ConnId, Outbox, Output, QueryKind};
 use crate::node::{ClientRequest, Node, Replica, refuse, reply};
@@ -125,7 +126,7 @@ impl Node {
                 for ask in chunk.waiting.iter_mut().filter(|ask| ask.snapshot <= wanted) {
                     ask.snapshot = 0;
                 }
-                self.run_waiting(handle, out);
+                self.resume(handle);
             }
         }
     }
@@ -181,11 +182,8 @@ impl Node {
         if answer.is_err() && !Mutant::CloneTwice.on() {
             // Delete the fork here, so that a repeated request is refused. Otherwise replicas that have not
             // created it yet could do so with newer data.
-            self.remove(
-                ReplicaRemoval { handle: to, epoch: Epoch::DELETED, discard: true },
-                OnDurable::None,
-                out,
-            );
+            let order = ReplicaRemoval { handle: to, epoch: Epoch::DELETED, discard: true };
+            self.tasks.push_back(Task::Remove(order));
         }
         for (conn, request) in asks {
             let msg = match answer {
@@ -194,7 +192,7 @@ impl Node {
             };
             out.push(Output::Reply { conn, request, msg, data: vec![] });
         }
-        self.run_waiting(handle, out);
+        self.resume(handle);
     }
 
     /// Takes the next step of a fork, or repeats the last one.
@@ -338,8 +336,14 @@ impl Node {
             }
         }
         self.store.record(&Record::Fork { handle, point, config }, ticket);
-        let mut fork = Replica::new(Arc::new(state));
-        fork.has_unsaved_checksums = self.chunks.get(&handle).is_some_and(|of| of.has_unsaved_checksums);
+        let has_unsaved_checksums = self.chunks[&handle].has_unsaved_checksums;
+        self.tasks.push_back(Task::AddFork { state: Box::new(state), has_unsaved_checksums });
+    }
+
+    /// Adds a fork to the chunks, in the place of its placeholder if it has one.
+    pub(crate) fn add_fork(&mut self, state: ChunkState, has_unsaved_checksums: bool) {
+        let to = state.config.handle;
+        let mut fork = Replica { has_unsaved_checksums, ..Replica::new(Arc::new(state)) };
         if let Some(old) = self.chunks.remove(&to) {
             (fork.waiting, fork.open_query) = (old.waiting, old.open_query);
         }

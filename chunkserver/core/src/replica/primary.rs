@@ -426,7 +426,7 @@ impl Node {
             let resolves = chunk.state.committed() < primary.recovered_upto && held >= primary.recovered_upto;
             self.advance(handle, held);
             if resolves {
-                self.run_waiting(handle, out);
+                self.resume(handle);
             }
         }
         let Some(chunk) = self.chunks.get_mut(&handle) else { return };
@@ -690,6 +690,7 @@ impl Node {
         let Some(primary) = self.chunks.get_mut(&handle).and_then(|c| c.primary_state.take()) else {
             return;
         };
+        self.chunks.touch(handle);
         let forking = primary.forking.into_iter().flat_map(|forking| forking.into_asks());
         let sealing = primary.sealing.into_iter().chain(primary.truncations.into_asks());
         for (conn, request) in primary.replies.into_values().flatten().chain(sealing).chain(forking) {

@@ -2,6 +2,7 @@
 //! first asks the primary.
 
 use crate::context::copy_throttle::{LatencyKind, SMALL_READ_BYTES};
+use crate::context::tasks::Task;
 use crate::context::timers::Timer;
 use crate::copy::sender::CopyRequestId;
 use crate::io::{ConnId, Outbox, Output};
@@ -152,6 +153,7 @@ impl Node {
         chunk.reads = wait;
         if chunk.completeness == Completeness::Doubtful && !told.is_empty() {
             chunk.completeness = Completeness::Complete;
+            self.chunks.touch(handle);
         }
         for read in told {
             self.read_now(read.ask, out);
@@ -195,12 +197,12 @@ impl Node {
         let reader = self.reads.remove(&job).expect("a read is done once");
         if matches!(result, Err(Code::Corrupt)) {
             self.corrupt += 1;
-            self.found_corrupt(reader.handle(), out);
+            self.tasks.push_back(Task::Corrupt(reader.handle()));
         }
         match reader {
-            ReadFor::Scrub { .. } => self.scrubbed(),
-            ReadFor::Defrag { .. } => self.on_defrag_read(result, out),
-            ReadFor::Locate(ask) => self.pages_loaded(*ask, out),
+            ReadFor::Scrub { .. } => self.tasks.push_back(Task::Scrubbed),
+            ReadFor::Defrag { .. } => self.tasks.push_back(Task::DefragRead(result)),
+            ReadFor::Locate(ask) => self.tasks.push_back(Task::PagesLoaded(ask)),
             ReadFor::Client { conn, request, handle, began, len } => {
                 if len <= SMALL_READ_BYTES {
                     self.copy_throttle.record_latency(self.now, LatencyKind::Read, self.now.since(began));

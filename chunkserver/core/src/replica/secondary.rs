@@ -85,7 +85,7 @@ impl Node {
             Peer::AskCommit { handle, epoch: ASK_LAST_RECORD, nonce } => {
                 self.tell_last_record(from, handle, nonce, out)
             }
-            Peer::LastRecord { handle, nonce, last } => self.on_last_record(from, (handle, nonce), last, out),
+            Peer::LastRecord { handle, nonce, last } => self.on_last_record(from, (handle, nonce), last),
             Peer::AskCommit { handle, epoch, nonce } => self.on_ask_commit(from, handle, epoch, nonce, out),
             Peer::NewEpoch { config } => self.on_new_epoch(from, config, out),
             Peer::Tail { handle, epoch, committed, tail, last } => {
@@ -149,7 +149,7 @@ impl Node {
     /// All fragments of a write are on disk. The chunk whose `Write` or `Apply` waits for them continues.
     pub(crate) fn pieces_complete(&mut self, request: RequestId, out: &mut Outbox) {
         if let Some(handle) = self.staged.wanted_by(request) {
-            self.run_waiting(handle, out);
+            self.resume(handle);
             self.append_queued(handle, out);
         }
     }

@@ -408,7 +408,7 @@ impl Node {
             self.send_applies(handle, Some(member), acked.next(), out);
         }
         self.try_commit(handle, out);
-        self.run_waiting(handle, out);
+        self.resume(handle);
     }
 
     /// Removes the uncommitted records after `keep` durably. Their blocks become free after that.

@@ -189,7 +189,6 @@ impl Node {
         for (conn, request) in asked.into_iter().flatten() {
             out.push(Output::Reply { conn, request, msg: msg.clone(), data: vec![] });
         }
-        self.query_postponed_length(handle, out);
     }
 
     /// Asks the masters for truncations that came in the meantime, unless another request is in progress.

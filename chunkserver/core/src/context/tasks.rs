@@ -1,0 +1,33 @@
+//! What a handler of one chunk asks the node to do, because it reaches beyond that chunk or would enter the handler again.
+//!
+//! The node carries out tasks in the order of the requests, after the handler has returned and before the next event,
+//! timer or completed disk operation. So only the rest of the handler and earlier tasks come between a request and its
+//! execution, and no task is left when a step ends.
+
+use crate::node::ClientRequest;
+use crate::store::read::ReadResult;
+use crate::store::state::ChunkState;
+use common::wire::chunk_master::ReplicaRemoval;
+use common::{ChunkHandle, Epoch};
+
+/// Work that the node does within the same step.
+#[derive(Clone, Debug)]
+pub(crate) enum Task {
+    /// Handle the waiting requests of this chunk again, as if they had just arrived. A handler must not refuse them after
+    /// it has asked for this.
+    Resume(ChunkHandle),
+    /// Add a fork to the chunks. The log has its record already, and its blocks are counted.
+    AddFork { state: Box<ChunkState>, has_unsaved_checksums: bool },
+    /// Remove a replica from this store.
+    Remove(ReplicaRemoval),
+    /// The chunk has a configuration of this epoch, so a copy to this store for an older one ends.
+    EpochChanged(ChunkHandle, Epoch),
+    /// A read has found that the data of this chunk does not match its checksums.
+    Corrupt(ChunkHandle),
+    /// The scrub's read is complete.
+    Scrubbed,
+    /// The read of data to defragment is complete.
+    DefragRead(ReadResult),
+    /// The checksums for this `Locate` are in memory.
+    PagesLoaded(Box<ClientRequest>),
+}
