@@ -16,10 +16,10 @@ pub mod server;
 pub mod store;
 mod upkeep;
 
-pub use node::position;
 pub use node::{ChunkView, Node, Stats};
 pub use server::health;
 pub use server::master_state;
+pub use server::position;
 pub use server::registration;
 pub use server::renewal;
 pub use store::state;

@@ -2,12 +2,13 @@
 //! are due, and lets the log, the checkpoint and the scrub continue.
 
 pub(crate) mod lease;
-pub mod position;
 pub(crate) mod self_fence;
 
 use crate::chunks::Chunks;
+use crate::context::comparison::{Comparisons, Completeness};
 use crate::context::copy_throttle::{CopyThrottle, LatencyKind};
 use crate::context::staging::{StagedPieces, Upstream, piece_len};
+use crate::context::stragglers::Stragglers;
 use crate::context::tasks::Task;
 use crate::context::timers::{Timer, Timers};
 use crate::context::tombstones::Tombstones;
@@ -15,12 +16,10 @@ use crate::copy::receiver::IncomingCopy;
 use crate::copy::sender::CopyRequest;
 use crate::io::{ConnId, Input, MasterQuery, Outbox, Output, QueryKind};
 use crate::replica::answers::IdleClients;
-use crate::replica::comparison::{Comparisons, Completeness};
 use crate::replica::direct_read::ValidityTokens;
 use crate::replica::primary::Primary;
 use crate::replica::reads::{PendingRead, ReadFor};
 use crate::replica::secondary::IncomingRecords;
-use crate::replica::stragglers::Stragglers;
 use crate::server::renewal::Lease;
 use crate::store::alloc::Blocks;
 use crate::store::format::Record;
@@ -115,8 +114,9 @@ impl Replica {
     /// Whether this store is the primary and knows every acknowledged write. It does not know them before it
     /// has committed the records that it adopted in the takeover.
     pub(crate) fn is_authoritative(&self) -> bool {
-        let serving =
-            |primary: &Primary| matches!(primary.phase, crate::replica::takeover::TakeoverPhase::Serving);
+        let serving = |primary: &Primary| {
+            matches!(primary.phase, crate::replica::primary::takeover::TakeoverPhase::Serving)
+        };
         let resolved = |primary: &Primary| {
             self.state.committed() >= primary.recovered_upto || Mutant::ReadUnresolved.on()
         };

@@ -1,12 +1,7 @@
 //! One replica of a chunk, as its primary or as a secondary.
 
 pub(crate) mod answers;
-pub(crate) mod comparison;
 pub(crate) mod direct_read;
-pub(crate) mod fork;
 pub(crate) mod primary;
 pub(crate) mod reads;
 pub(crate) mod secondary;
-pub(crate) mod stragglers;
-pub(crate) mod takeover;
-pub(crate) mod truncations;

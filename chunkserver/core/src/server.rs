@@ -3,6 +3,7 @@
 
 pub mod health;
 pub mod master_state;
+pub mod position;
 pub mod registration;
 pub mod renewal;
 

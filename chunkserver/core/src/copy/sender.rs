@@ -1,12 +1,12 @@
 //! The primary's side of copying a chunk to a joining replica: sends the committed data, pauses writes for
 //! the last round, and asks the masters to add the replica.
 
+use crate::context::comparison::Completeness;
 use crate::context::timers::Timer;
 use crate::io::{Outbox, Output, QueryKind};
 use crate::node::Node;
-use crate::replica::comparison::Completeness;
+use crate::replica::primary::takeover::TakeoverPhase;
 use crate::replica::reads::ReadFor;
-use crate::replica::takeover::TakeoverPhase;
 use crate::store::read::{ReadResult, one_piece, parts_of};
 use common::limits::{PIECE_BYTES_MAX, WRITE_PAUSE_MS};
 use common::wire::chunk_chunk::{

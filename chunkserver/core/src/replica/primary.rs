@@ -2,14 +2,19 @@
 //! When all of them have it durably, it commits the write and answers the client. It also reports silent
 //! replicas to the masters, and seals the chunk.
 
+pub(crate) mod fork;
+mod survivor;
+pub(crate) mod takeover;
+pub(crate) mod truncations;
+
+use crate::context::stragglers::Slowest;
 use crate::context::timers::Timer;
 use crate::copy::sender::Joining;
 use crate::io::{ConnId, Outbox, Output, QueryKind};
 use crate::node::{ClientRequest, Node, handle_of, refuse, reply};
-use crate::replica::fork::Forking;
-use crate::replica::stragglers::Slowest;
-use crate::replica::takeover::TakeoverPhase;
-use crate::replica::truncations::Truncations;
+use crate::replica::primary::fork::Forking;
+use crate::replica::primary::takeover::TakeoverPhase;
+use crate::replica::primary::truncations::Truncations;
 use crate::store::format::{Inline, Record, RecordPlace};
 use crate::store::{OnDurable, SpaceClass};
 use common::limits::{

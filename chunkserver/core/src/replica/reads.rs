@@ -1,13 +1,13 @@
 //! Reads: any replica with a lease returns committed data. If it has records that may not be committed, it
 //! first asks the primary.
 
+use crate::context::comparison::Completeness;
 use crate::context::copy_throttle::{LatencyKind, SMALL_READ_BYTES};
 use crate::context::tasks::Task;
 use crate::context::timers::Timer;
 use crate::copy::sender::CopyRequestId;
 use crate::io::{ConnId, Outbox, Output};
 use crate::node::{ClientRequest, Node, handle_of, refuse, reply};
-use crate::replica::comparison::Completeness;
 use crate::store::format::RecordPlace;
 use crate::store::index::{Extent, InlineRun, Location};
 use crate::store::read::{Part, ReadResult, one_piece, parts_of};

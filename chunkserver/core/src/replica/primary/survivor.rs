@@ -4,7 +4,7 @@
 
 use crate::io::{Outbox, Output};
 use crate::node::Node;
-use crate::replica::takeover::TakeoverPhase;
+use crate::replica::primary::takeover::TakeoverPhase;
 use common::limits::{APPLY_TIMEOUT_MS, CHUNK_WINDOW};
 use common::wire::chunk_chunk::LogPoint;
 use common::{ChunkHandle, Serial, Span, StoreId, Time};

@@ -11,7 +11,7 @@ use crate::context::tasks::Task;
 use crate::context::timers::Timer;
 use crate::io::{ConnId, Outbox, Output, QueryKind};
 use crate::node::{ClientRequest, Node, Replica, refuse, reply};
-use crate::replica::takeover::TakeoverPhase;
+use crate::replica::primary::takeover::TakeoverPhase;
 use crate::store::OnDurable;
 use crate::store::format::Record;
 use crate::store::state::ChunkState;
