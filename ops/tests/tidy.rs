@@ -109,14 +109,8 @@ const LAYERS: &[Layers] = &[
     },
     Layers {
         krate: "chunkserver/core",
-        order: "node upkeep copy chunks replica context store io server",
-        exceptions: &[
-            ("chunks", "node"),
-            ("copy", "node"),
-            ("replica", "copy"),
-            ("replica", "node"),
-            ("upkeep", "node"),
-        ],
+        order: "node copy upkeep chunks replica context store io server",
+        exceptions: &[],
     },
     Layers {
         krate: "client",

@@ -1,9 +1,201 @@
-//! What all replicas of a store share: staged data, tombstones, timers and the rate of copies.
+//! What all replicas of a store share: the store itself, the clock, the lease, timers, staged data, tombstones, what is
+//! known of other stores, and the outputs of the present step.
+//!
+//! Every handler gets the `Context`. It contains no chunk, so a handler cannot reach another one through it, and asks for
+//! that with a `Task`. This folder imports only `store`, `io` and `server`.
 
-pub(crate) mod comparison;
+mod chain;
+mod comparison;
 pub(crate) mod copy_throttle;
-pub(crate) mod staging;
-pub(crate) mod stragglers;
-pub(crate) mod tasks;
-pub(crate) mod timers;
+mod idle_clients;
+mod queries;
+mod reads;
+mod request;
+mod staging;
+mod stragglers;
+mod tasks;
+mod timers;
 pub(crate) mod tombstones;
+mod validity;
+
+pub(crate) use comparison::Completeness;
+pub(crate) use reads::{CopyRequestId, ReadFor};
+pub(crate) use request::{ClientRequest, ReplyTo, refused};
+pub(crate) use staging::{Upstream, piece_len};
+pub(crate) use tasks::Task;
+pub(crate) use timers::Timer;
+
+use crate::io::{Outbox, Output};
+use crate::server::renewal::Lease;
+use crate::store::Store;
+use crate::store::state::ChunkState;
+use bytes::Bytes;
+use common::wire::chunk_chunk::Peer;
+use common::{ChunkHandle, Code, Epoch, Mutant, Serial, SessionId, Span, StoreId, Time};
+use comparison::Comparisons;
+use copy_throttle::CopyThrottle;
+use idle_clients::IdleClients;
+use queries::QueryNumbers;
+use reads::Reads;
+use staging::StagedPieces;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use stragglers::Stragglers;
+use timers::Timers;
+use tombstones::Tombstones;
+use validity::ValidityTokens;
+
+/// Everything of a store that a handler may use besides its own chunk.
+#[derive(Clone, Debug)]
+pub(crate) struct Context {
+    pub id: StoreId,
+    pub now: Time,
+    pub store: Store,
+    pub lease: Lease,
+    /// Chunks with lower handles may have been here before, even if the store knows nothing of them (`on_registered`).
+    /// `None` means that there are no such chunks.
+    pub first_chunk: Option<ChunkHandle>,
+    /// Number of the latest snapshot that the store knows of.
+    pub snapshot: u64,
+    pub timers: Timers,
+    pub tombstones: Tombstones,
+    pub staged: StagedPieces,
+    pub validity_tokens: ValidityTokens,
+    pub query_numbers: QueryNumbers,
+    pub copy_throttle: CopyThrottle,
+    pub peers: PeerHealth,
+    pub lists: WorkLists,
+    pub counters: Counters,
+    comparisons: Comparisons,
+    idle_clients: IdleClients,
+    reads: Reads,
+    pub tasks: VecDeque<Task>,
+    /// The outputs of the present step. It is empty between steps.
+    pub out: Outbox,
+}
+
+/// What this store has observed of the others.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PeerHealth {
+    /// Stores that cannot be reached. Primaries report them to the masters without waiting for a timeout.
+    pub unreachable: BTreeSet<StoreId>,
+    /// When each store last made progress with any chunk of which this store is the primary: it acknowledged another
+    /// write, or refused one because it had no space at the moment. Such a store is busy, not dead.
+    pub progress: BTreeMap<StoreId, Time>,
+    pub stragglers: Stragglers,
+}
+
+/// The few chunks that need attention, so that no step has to walk over all of them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct WorkLists {
+    /// Chunks of which this store is the primary, and which have a write, a takeover or a fork in progress.
+    pub busy: BTreeSet<ChunkHandle>,
+    /// Chunks for which a record is being fetched from another replica.
+    pub fetching: BTreeSet<ChunkHandle>,
+    /// Chunks whose durable writes this store must acknowledge to their primary.
+    pub acks: BTreeSet<ChunkHandle>,
+    /// Chunks that may have lost data in a truncation. The store must ask the masters for their length.
+    pub unconfirmed_lengths: BTreeSet<ChunkHandle>,
+    /// Chunks whose copy on this store is corrupt.
+    pub corrupt: BTreeSet<ChunkHandle>,
+    /// Those that an earlier process found corrupt. Perhaps only a read had failed, so they are reported only if this
+    /// process finds the same.
+    pub corrupt_before: BTreeSet<ChunkHandle>,
+}
+
+impl WorkLists {
+    /// Whether the copy of a chunk was found corrupt, by this process or an earlier one.
+    pub fn is_corrupt(&self, handle: ChunkHandle) -> bool {
+        self.corrupt.contains(&handle) || self.corrupt_before.contains(&handle)
+    }
+}
+
+/// Totals since the process started, for `Stats`.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Counters {
+    /// Committed writes: as primary, and as secondary.
+    pub writes: [u64; 2],
+    pub written_bytes: u64,
+    pub copied_bytes: u64,
+    pub defragmented_bytes: u64,
+    pub corrupt_reads: u64,
+}
+
+impl Context {
+    pub fn new(id: StoreId, store: Store, tombstones: Tombstones) -> Context {
+        Context {
+            id,
+            now: Time(0),
+            store,
+            lease: Lease::default(),
+            first_chunk: None,
+            snapshot: 0,
+            timers: Timers::default(),
+            tombstones,
+            staged: StagedPieces::default(),
+            validity_tokens: ValidityTokens::default(),
+            query_numbers: QueryNumbers::default(),
+            copy_throttle: CopyThrottle::default(),
+            peers: PeerHealth::default(),
+            lists: WorkLists::default(),
+            counters: Counters::default(),
+            comparisons: Comparisons::default(),
+            idle_clients: IdleClients::default(),
+            reads: Reads::default(),
+            tasks: VecDeque::new(),
+            out: vec![],
+        }
+    }
+
+    /// The lease, if it still holds.
+    pub fn in_session(&self) -> Option<SessionId> {
+        self.lease.held_at(self.now)
+    }
+
+    /// The masters or another store named a snapshot with this number.
+    pub fn snapshot_taken(&mut self, number: u64) {
+        self.snapshot = self.snapshot.max(number);
+    }
+
+    /// Whether the chunk was created before this process registered.
+    pub fn is_older(&self, handle: ChunkHandle) -> bool {
+        self.first_chunk.is_some_and(|first| handle < first)
+    }
+
+    /// Whether a chunk of which this store has neither data nor a tombstone was never here before.
+    pub fn is_new(&self, handle: ChunkHandle) -> bool {
+        !self.is_older(handle) && !self.tombstones.may_be_forgotten(handle) || Mutant::LedAsNew.on()
+    }
+
+    /// Whether a write may still create this chunk, of which the store has nothing yet.
+    pub fn may_be_created(&self, handle: ChunkHandle) -> bool {
+        self.is_new(handle) && !self.tombstones.contains(handle)
+    }
+
+    /// Sets a timer that fires after this many milliseconds.
+    pub fn timer_in(&mut self, ms: u64, timer: Timer) {
+        self.timers.set(self.now + Span::from_ms(ms), timer);
+    }
+
+    /// Asks the node to do this when the present handler has returned.
+    pub fn defer(&mut self, task: Task) {
+        self.tasks.push_back(task);
+    }
+
+    /// Sends a message to another store.
+    pub fn send(&mut self, to: StoreId, msg: Peer) {
+        self.send_data(to, msg, vec![]);
+    }
+
+    /// The same with a payload.
+    pub fn send_data(&mut self, to: StoreId, msg: Peer, data: Vec<Bytes>) {
+        self.out.push(Output::Peer { to, msg, data });
+    }
+
+    /// Refuses a message of a primary. The response names the epoch and the last record of this store. `state` is `None`
+    /// if it does not have the chunk.
+    pub fn refuse_apply(&mut self, to: StoreId, handle: ChunkHandle, state: Option<&ChunkState>, code: Code) {
+        let (known, applied) = state.map_or((Epoch(0), Serial(0)), |s| (s.config.epoch, s.last_point().1));
+        let epoch = known.max(self.tombstones.of(handle));
+        self.send(to, Peer::ApplyRefused { handle, epoch, applied, code });
+    }
+}

@@ -1,5 +1,5 @@
-//! State of a chunkserver that concerns all its stores: the server's identity, and which stores are out of
-//! service.
+//! Decisions of a chunkserver that concern no chunk: its identity, which stores are out of service, and the registration
+//! and lease of each store. This folder imports nothing else of the crate.
 
 pub mod health;
 pub mod master_state;

@@ -1,5 +1,29 @@
-//! Background work on all chunks of a store: checkpoints, defragmentation and the scrub.
+//! Background work on all chunks of a store: checkpoints with their write-back and defragmentation, and the scrub. It may
+//! open any chunk and move its data to other blocks, but never changes what a read returns.
 
-pub(crate) mod checkpoint;
-pub(crate) mod defrag;
-pub(crate) mod scrub;
+mod checkpoint;
+mod defrag;
+mod scrub;
+mod write_back;
+
+pub(crate) use checkpoint::Checkpoint;
+pub(crate) use defrag::Defrag;
+pub(crate) use scrub::Scrub;
+
+/// The state of that work.
+#[derive(Clone, Debug)]
+pub(crate) struct Upkeep {
+    pub checkpoint: Checkpoint,
+    pub defrag: Defrag,
+    pub scrub: Scrub,
+}
+
+impl Upkeep {
+    /// Requests a checkpoint. If it must end soon, this also stops a defragmentation in progress.
+    pub fn request_checkpoint(&mut self, defragments: bool) {
+        self.checkpoint.request(defragments);
+        if !defragments {
+            self.defrag.stop();
+        }
+    }
+}

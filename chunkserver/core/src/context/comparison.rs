@@ -6,13 +6,10 @@
 //!
 //! The comparison changes nothing on any disk. If no other replica answers, the store serves what it has, and goes on asking.
 
-use crate::context::timers::Timer;
-use crate::io::{Outbox, Output};
-use crate::node::{ClientRequest, Node, handle_of, reply};
+use crate::context::{Context, Timer};
 use common::limits::APPLY_TIMEOUT_MS;
-use common::wire::chunk_chunk::{ASK_LAST_RECORD, LogPoint, Peer};
-use common::wire::client_chunk::ClientChunkReply;
-use common::{ChunkHandle, Code, Mutant, Refusal, Span, StoreId, Time};
+use common::wire::chunk_chunk::{ASK_LAST_RECORD, Peer};
+use common::{ChunkHandle, Span, StoreId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The question is repeated this often, since connections to a store that has just started are still being made.
@@ -44,7 +41,7 @@ struct Question {
 
 /// The comparisons that are in progress.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Comparisons {
+pub(super) struct Comparisons {
     open: BTreeMap<ChunkHandle, Question>,
     /// Stores that have not answered their last question, and when that ended: they are down, or of an earlier build.
     /// They are still asked, but reads do not wait for them.
@@ -64,102 +61,61 @@ impl Comparisons {
     }
 }
 
-impl Node {
-    /// Returns the request unless this replica is incomplete, or must be compared first.
-    pub(crate) fn require_compared(&mut self, ask: ClientRequest, out: &mut Outbox) -> Option<ClientRequest> {
-        let handle = handle_of(&ask.msg);
-        let chunk = &self.chunks[&handle];
-        let is_older = self.first_chunk.is_some_and(|first| handle < first) && !Mutant::ReadUncompared.on();
-        match chunk.completeness {
-            Completeness::Incomplete => {
-                let why = format!("{handle} on {} lacks acknowledged writes, and is being replaced", self.id);
-                reply(&ask, ClientChunkReply::Refused(Refusal::new(Code::Reconfiguring, why)), out);
-                return None;
-            }
-            Completeness::Unchecked if is_older && !chunk.is_authoritative() => {}
-            _ => return Some(ask),
-        }
-        let awaited: Vec<_> = chunk.config().members.iter().copied().filter(|m| *m != self.id).collect();
+impl Context {
+    /// Asks these replicas for their last record, unless that is in progress. Returns whether reads must wait for an
+    /// answer.
+    pub fn compare(&mut self, handle: ChunkHandle, awaited: Vec<StoreId>) -> bool {
         if !awaited.is_empty() && !self.comparisons.open.contains_key(&handle) {
             let (nonce, began) = (self.store.next_nonce(), self.now);
             self.comparisons.open.insert(handle, Question { nonce, began, awaited, has_answer: false });
-            self.ask_last_record(handle, out);
+            self.ask_last_record(handle);
         }
-        if !self.comparisons.awaits_answer(handle, &self.unreachable_peers) {
-            return Some(ask);
-        }
-        self.park(handle, ask, out);
-        None
+        self.comparisons.awaits_answer(handle, &self.peers.unreachable)
     }
 
-    fn ask_last_record(&mut self, handle: ChunkHandle, out: &mut Outbox) {
-        let Question { nonce, ref awaited, .. } = self.comparisons.open[&handle];
-        for &to in awaited {
-            let msg = Peer::AskCommit { handle, epoch: ASK_LAST_RECORD, nonce };
-            out.push(Output::Peer { to, msg, data: vec![] });
+    fn ask_last_record(&mut self, handle: ChunkHandle) {
+        let Question { nonce, awaited, .. } = self.comparisons.open[&handle].clone();
+        for to in awaited {
+            self.send(to, Peer::AskCommit { handle, epoch: ASK_LAST_RECORD, nonce });
         }
-        self.timer(self.now + ASK_AGAIN, Timer::Compare(handle));
+        self.timers.set(self.now + ASK_AGAIN, Timer::Compare(handle));
     }
 
-    /// Another replica asks for the last record on this store.
-    pub(crate) fn tell_last_record(&self, to: StoreId, handle: ChunkHandle, nonce: u64, out: &mut Outbox) {
-        let last = self.chunks.get(&handle).map(|chunk| chunk.state.last_point());
-        out.push(Output::Peer { to, msg: Peer::LastRecord { handle, nonce, last }, data: vec![] });
-    }
-
-    /// Another replica has answered.
-    pub(crate) fn on_last_record(
+    /// Another replica has answered, and `is_ahead` if it has a later record than this store. Returns the result if that
+    /// ends the comparison.
+    pub fn on_last_record(
         &mut self,
         from: StoreId,
-        (handle, nonce): (ChunkHandle, u64),
-        last: Option<LogPoint>,
-    ) {
+        handle: ChunkHandle,
+        nonce: u64,
+        is_ahead: bool,
+    ) -> Option<Completeness> {
         self.comparisons.silent.remove(&from);
-        let Some(question) = self.comparisons.open.get_mut(&handle).filter(|q| q.nonce == nonce) else {
-            return;
-        };
+        let question = self.comparisons.open.get_mut(&handle).filter(|q| q.nonce == nonce)?;
         question.awaited.retain(|peer| *peer != from);
         question.has_answer = true;
-        if last > self.chunks.get(&handle).map(|chunk| chunk.state.last_point()) {
-            self.end_comparison(handle, Completeness::Doubtful);
-        } else if !self.comparisons.awaits_answer(handle, &self.unreachable_peers) {
-            self.end_comparison(handle, Completeness::Complete);
+        if !is_ahead && self.comparisons.awaits_answer(handle, &self.peers.unreachable) {
+            return None;
         }
+        self.comparisons.open.remove(&handle);
+        Some(if is_ahead { Completeness::Doubtful } else { Completeness::Complete })
     }
 
-    /// Repeats a question, or ends it without the missing answers.
-    pub(crate) fn on_comparison_timer(&mut self, handle: ChunkHandle, out: &mut Outbox) {
-        let Some(question) = self.comparisons.open.get(&handle) else { return };
+    /// Repeats a question, or ends it without the missing answers and returns the result.
+    pub fn on_comparison_timer(&mut self, handle: ChunkHandle) -> Option<Completeness> {
+        let question = self.comparisons.open.get(&handle)?;
         let is_over = self.now >= question.began + Span::from_ms(APPLY_TIMEOUT_MS);
         if is_over {
             self.comparisons.silent.extend(question.awaited.iter().map(|peer| (*peer, self.now)));
         }
-        if question.has_answer && !self.comparisons.awaits_answer(handle, &self.unreachable_peers) {
-            self.end_comparison(handle, Completeness::Complete);
-        } else if is_over {
-            self.end_comparison(handle, Completeness::Unchecked);
-        } else {
-            self.ask_last_record(handle, out);
+        let is_complete =
+            question.has_answer && !self.comparisons.awaits_answer(handle, &self.peers.unreachable);
+        if !is_complete && !is_over {
+            self.ask_last_record(handle);
+            return None;
         }
-    }
-
-    fn end_comparison(&mut self, handle: ChunkHandle, result: Completeness) {
         self.comparisons.open.remove(&handle);
-        if let Some(chunk) =
-            self.chunks.get_mut(&handle).filter(|c| c.completeness == Completeness::Unchecked)
-        {
-            chunk.completeness = result;
-            self.chunks.touch(handle);
-        }
-        self.resume(handle);
-    }
-
-    /// Another replica has committed a record that this one lacks, although a commit needs all of them.
-    pub(crate) fn found_incomplete(&mut self, handle: ChunkHandle) {
-        self.chunks.get_mut(&handle).expect("the caller found the chunk").completeness =
-            Completeness::Incomplete;
-        self.chunks.touch(handle);
-        self.must_be_replaced(handle);
+        Some(if is_complete { Completeness::Complete } else { Completeness::Unchecked })
     }
 }
 

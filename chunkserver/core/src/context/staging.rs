@@ -1,7 +1,7 @@
 //! Staged data: fragments that clients have pushed, and whose `Write` has not arrived yet. The data is
 //! already in extents, but nothing refers to it, so a crash only frees it.
 
-use crate::io::ConnId;
+use crate::context::ReplyTo;
 use crate::store::alloc::Blocks;
 use crate::store::format::{RecordPlace, Run};
 use common::limits::{PIECE_BYTES_MAX, STAGED_BYTES_MAX, STAGED_MS};
@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Upstream {
     /// A client.
-    Client(ConnId, u64),
+    Client(ReplyTo),
     /// The previous store in the chain.
     Store(StoreId),
 }
@@ -217,20 +217,15 @@ impl StagedPieces {
         let old = |w: &StagedWrite| {
             w.since + Span::from_ms(STAGED_MS) <= now && w.pieces.values().all(|p| p.written)
         };
-        let expired: Vec<RequestId> = self.writes.iter().filter(|(_, w)| old(w)).map(|(r, _)| *r).collect();
-        expired.into_iter().flat_map(|request| self.drop_write(request)).collect()
-    }
-
-    /// Removes a write, all of whose data must be written. Returns its blocks.
-    pub fn drop_write(&mut self, request: RequestId) -> Vec<Blocks> {
-        let Some(write) = self.writes.remove(&request) else {
-            return vec![];
-        };
-        self.bytes -= write.pieces.values().map(|p| p.piece.len as usize).sum::<usize>();
-        match write.together {
-            Some(all) => vec![all],
-            None => write.pieces.into_values().map(|p| p.blocks).collect(),
+        let mut blocks = vec![];
+        for (_, write) in self.writes.extract_if(.., |_, write| old(write)) {
+            self.bytes -= write.pieces.values().map(|p| p.piece.len as usize).sum::<usize>();
+            match write.together {
+                Some(all) => blocks.push(all),
+                None => blocks.extend(write.pieces.into_values().map(|p| p.blocks)),
+            }
         }
+        blocks
     }
 
     /// Number of staged bytes.

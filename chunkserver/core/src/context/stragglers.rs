@@ -4,9 +4,7 @@
 //! long as that goes on. A single second is not enough: a busy link may have lost a packet, and to send it
 //! again takes 0.2 s, or even 1 s.
 
-use crate::io::{Outbox, QueryKind};
-use crate::node::Node;
-use common::{ChunkHandle, Serial, Span, StoreId, Time};
+use common::{Span, StoreId, Time};
 use std::collections::BTreeMap;
 
 /// Length of the period that is judged, in milliseconds.
@@ -15,8 +13,6 @@ const WINDOW_MS: u64 = 1000;
 const SHARE_PERCENT: u64 = 50;
 /// These waits must also take at least this long on average, in milliseconds.
 const MEAN_MS: u64 = 20;
-/// A report is repeated this often, in milliseconds, for each chunk that is written to.
-const AGAIN_MS: u64 = 100;
 
 /// How long writes have waited for one replica alone.
 #[derive(Clone, Copy, Debug, Default)]
@@ -38,7 +34,7 @@ pub(crate) struct Stragglers(BTreeMap<StoreId, StragglerWaits>);
 
 impl Stragglers {
     /// Writes have waited for a replica alone, from `since` until now. Returns whether it is slow.
-    fn record_wait(&mut self, member: StoreId, since: Time, now: Time) -> bool {
+    pub fn record_wait(&mut self, member: StoreId, since: Time, now: Time) -> bool {
         let held = self.0.entry(member).or_insert(StragglerWaits {
             began: since,
             upto: since,
@@ -60,52 +56,6 @@ impl Stragglers {
             (held.held_up, held.began, held.ns, held.times) = (holds_up, now, 0, 0);
         }
         held.slow
-    }
-}
-
-/// The replica of a chunk for which writes wait alone, what it acknowledged last, and since when they wait;
-/// and when a slow one was last reported.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Slowest {
-    member: Option<(StoreId, Serial, Time)>,
-    /// The last replica for which they waited alone, and since when.
-    last: Option<(StoreId, Time)>,
-    reported: Time,
-}
-
-impl Node {
-    /// The replica for which the writes to a chunk have last waited alone, and since when: all others had them by then.
-    /// `None` if this store is not the chunk's primary, or there was none.
-    pub fn last_waited_for(&self, handle: ChunkHandle) -> Option<(StoreId, Time)> {
-        self.chunks.get(&handle)?.primary_state.as_ref()?.slowest.last
-    }
-
-    /// A replica has acknowledged a write. Finds out for which one the chunk's writes wait alone now.
-    pub(crate) fn track_slowest(&mut self, handle: ChunkHandle, out: &mut Outbox) {
-        let now = self.now;
-        let Some(primary) = self.chunks.get_mut(&handle).and_then(|c| c.primary_state.as_mut()) else {
-            return;
-        };
-        let mut acked = primary.acked.iter().map(|(member, serial)| (*serial, *member)).collect::<Vec<_>>();
-        acked.sort_unstable();
-        let behind = match acked[..] {
-            [(least, member), (next, _), ..] if least < next => Some((member, least)),
-            _ => None,
-        };
-        let before = primary.slowest.member;
-        if before.map(|(member, serial, _)| (member, serial)) == behind {
-            return;
-        }
-        primary.slowest.member = behind.map(|(member, serial)| (member, serial, now));
-        let Some((member, _, since)) = before else { return };
-        primary.slowest.last = Some((member, since));
-        let again = now.since(primary.slowest.reported) >= Span::from_ms(AGAIN_MS);
-        if self.stragglers.record_wait(member, since, now) && again {
-            let chunk = self.chunks.get_mut(&handle).expect("found above");
-            let epoch = chunk.config().epoch;
-            chunk.primary_state.as_mut().expect("found above").slowest.reported = now;
-            self.query_masters(handle, QueryKind::Slow { epoch, suspect: member }, out);
-        }
     }
 }
 

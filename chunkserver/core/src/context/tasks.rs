@@ -4,7 +4,7 @@
 //! timer or completed disk operation. So only the rest of the handler and earlier tasks come between a request and its
 //! execution, and no task is left when a step ends.
 
-use crate::node::ClientRequest;
+use crate::context::ClientRequest;
 use crate::store::read::ReadResult;
 use crate::store::state::ChunkState;
 use common::wire::chunk_master::ReplicaRemoval;

@@ -6,21 +6,21 @@
 //! Before that record nothing refers to the copied extents, so a crash only frees them. An old copy on this
 //! store is the start of the new one, and stays until the record replaces it.
 
-use crate::context::timers::Timer;
-use crate::copy::sender::CopyRequestId;
-use crate::io::{Outbox, Output};
-use crate::node::{Node, Replica};
+use crate::chunks::Chunks;
+use crate::context::{Context, CopyRequestId, Timer};
+use crate::replica::Chunk;
 use crate::store::alloc::Blocks;
 use crate::store::format::{Record, RecordPlace, Run};
 use crate::store::state::ChunkState;
 use crate::store::{OnDurable, OnWritten, SpaceClass};
+use crate::upkeep::Upkeep;
 use bytes::Bytes;
 use common::limits::{BLOCK_BYTES, COPIES_TO_STORE_MAX, LOG_BATCH_BYTES_MAX};
+use common::wire::Piece;
 use common::wire::chunk_chunk::{Answers, COPY_ANSWERS_MANY, CopyId, LogPoint, Peer};
 use common::wire::chunk_master::{RepairInstruction, ReplicaRemoval};
-use common::wire::{ChunkConfig, Piece};
-use common::{ChunkHandle, ClientId, Epoch, Mutant, Serial, Span, StoreId, Time};
-use std::sync::Arc;
+use common::{ChunkHandle, Epoch, Mutant, Serial, Span, StoreId, Time};
+use std::collections::BTreeMap;
 
 /// A request without an answer is repeated after this time, in milliseconds, since the primary may not have
 /// been able to answer it. It keeps its number. So a late answer still counts, and the primary does not send
@@ -37,8 +37,7 @@ const BASE_EXTENTS_MAX: usize = 4096;
 
 /// A chunk that is being copied to this store.
 #[derive(Clone, Debug)]
-pub(crate) struct IncomingCopy {
-    config: ChunkConfig,
+struct IncomingCopy {
     id: CopyId,
     /// The copy so far. It starts with the extents of the old copy, if there is one.
     state: ChunkState,
@@ -67,78 +66,165 @@ pub(crate) struct IncomingCopy {
     is_last_round: bool,
     answers: Option<Vec<Answers>>,
     /// Whether the copy's record has been added to the log, and whether it is durable.
-    pub installed: bool,
+    installed: bool,
     durable: bool,
 }
 
 impl IncomingCopy {
-    fn last_client(&self) -> Option<ClientId> {
-        self.answers.as_ref().and_then(|a| a.last()).map(|a| a.client)
+    /// Sends the next request, or repeats the open one.
+    fn request(&mut self, chunks: &Chunks, cx: &mut Context) {
+        let (copy, handle) = (self.id, self.id.handle);
+        if self.writing.is_some() {
+            return;
+        }
+        if self.answers.is_none() && !self.is_last_round {
+            let turn = *self.turn.get_or_insert_with(|| cx.copy_throttle.reserve(cx.now, self.took));
+            if turn > cx.now {
+                self.again_at = turn;
+                return cx.timers.set(turn, Timer::Copy(handle));
+            }
+        }
+        if self.nonce == 0 {
+            self.nonce = cx.store.next_nonce();
+        }
+        let IncomingCopy { nonce, since, from, is_last_round, .. } = *self;
+        let msg = match &self.answers {
+            // Once the copy is installed, the primary may send uncommitted records, too (`survivor.rs`).
+            _ if self.durable => Peer::Copied {
+                copy,
+                point: chunks.get(handle).map_or(self.state.last, |chunk| chunk.durable_point()),
+            },
+            _ if self.installed => return,
+            Some(answers) => Peer::CopyAnswers {
+                copy,
+                nonce,
+                after: Some(answers.last().map_or(COPY_ANSWERS_MANY, |a| a.client)),
+            },
+            None => Peer::Copy { copy, nonce, since, from, is_last_round },
+        };
+        self.again_at =
+            cx.now + Span::from_ms(if is_last_round { ASK_AGAIN_PAUSED_MS } else { ASK_AGAIN_MS });
+        cx.timers.set(self.again_at, Timer::Copy(handle));
+        cx.send(self.state.config.primary, msg);
+    }
+
+    fn end_round(&mut self, point: LogPoint, length: u32) {
+        if self.is_last_round {
+            // Nothing was written during the round, so the copy is complete.
+            self.state.last = point;
+            self.state.length = length;
+            self.answers = Some(vec![]);
+        } else {
+            let began = self.round.take().filter(|_| !Mutant::SinceRoundEnd.on());
+            self.since = began.unwrap_or(point).1;
+            self.rounds += 1;
+            self.is_last_round = self.round_bytes <= LAST_ROUND_BYTES || self.rounds >= ROUNDS_MAX;
+            self.round_bytes = 0;
+            self.from = 0;
+        }
+    }
+
+    /// The copy is complete. One log record replaces the old copy with it. Returns false if the copy has too many extents
+    /// for one record.
+    fn install(&mut self, answers: Vec<Answers>, chunks: &mut Chunks, cx: &mut Context) -> bool {
+        let handle = self.id.handle;
+        forget_applies(handle, chunks, cx);
+        if !Mutant::NoAnswersCopied.on() {
+            self.state.set_answers(answers);
+        }
+        // The copy serves nothing until an epoch names this store as a replica.
+        self.state.removed = true;
+        let record = Record::Install { dump: self.state.dump(), runs: self.runs.clone() };
+        if common::wire::to_vec(&record).len() > LOG_BATCH_BYTES_MAX / 2 {
+            return false;
+        }
+        self.installed = true;
+        cx.lists.corrupt.remove(&handle);
+        let mut held = std::mem::take(&mut self.taken);
+        held.extend(chunks.get(handle).iter().flat_map(|old| old.state.blocks()));
+        let free = cx.store.exchange(held, self.state.blocks());
+        cx.store.record(&record, OnDurable::Installed(self.id, free));
+        chunks.replace(Chunk::new(self.state.clone()), cx).chunk.watch_many_clients(cx);
+        true
     }
 }
 
-impl Node {
+/// The chunks that are being copied to this store.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct IncomingCopies(BTreeMap<ChunkHandle, IncomingCopy>);
+
+impl IncomingCopies {
+    pub fn count(&self) -> usize {
+        self.0.len()
+    }
+
     /// Takes the list of all copies that this store is to make, from the masters. A copy that is no longer in
     /// it has ended.
-    pub(crate) fn repairs(&mut self, orders: Vec<RepairInstruction>, out: &mut Outbox) {
-        let known: Vec<CopyId> = self.incoming_copies.values().map(|l| l.id).collect();
+    pub fn on_repairs(
+        &mut self,
+        orders: Vec<RepairInstruction>,
+        upkeep: &mut Upkeep,
+        chunks: &mut Chunks,
+        cx: &mut Context,
+    ) {
+        let known: Vec<CopyId> = self.0.values().map(|incoming| incoming.id).collect();
         for id in known {
             if !orders.iter().any(|o| o.attempt == id.attempt && o.config.handle == id.handle) {
-                self.end_copy(id.handle);
+                self.end(id.handle, chunks, cx);
             }
         }
-        for RepairInstruction { config, attempt } in orders {
-            self.begin_copy(config, attempt, out);
+        for order in orders {
+            self.begin(order, upkeep, chunks, cx);
         }
     }
 
-    fn begin_copy(&mut self, config: ChunkConfig, attempt: u64, out: &mut Outbox) {
-        let handle = config.handle;
-        let id = CopyId { handle, epoch: config.epoch, attempt };
-        let sound = config.invalid().is_none() && !config.members.contains(&self.id);
-        let tombstone = self.tombstones.of(handle);
-        if !sound || tombstone > config.epoch || self.incoming_copies.get(&handle).is_some_and(|l| l.id == id)
-        {
+    fn begin(
+        &mut self,
+        order: RepairInstruction,
+        upkeep: &mut Upkeep,
+        chunks: &mut Chunks,
+        cx: &mut Context,
+    ) {
+        let RepairInstruction { config, attempt } = order;
+        let (handle, epoch) = (config.handle, config.epoch);
+        let id = CopyId { handle, epoch, attempt };
+        let is_sound = config.invalid().is_none() && !config.members.contains(&cx.id);
+        if !is_sound || cx.tombstones.of(handle) > epoch || self.get_mut(id).is_some() {
             return;
         }
-        self.end_copy(handle);
-        if self.incoming_copies.len() >= COPIES_TO_STORE_MAX {
+        self.end(handle, chunks, cx);
+        if self.0.len() >= COPIES_TO_STORE_MAX {
             return;
         }
-        if self.chunks.get(&handle).is_some_and(|c| c.config().epoch < config.epoch && !c.state.removed) {
+        if chunks.get(handle).is_some_and(|chunk| chunk.epoch() < epoch && !chunk.state.removed) {
             // This store was paused, perhaps as the primary, and has not heard that it was removed from the
             // chunk.
-            let order = ReplicaRemoval { handle, epoch: config.epoch, discard: false };
-            self.remove(order, OnDurable::None, out);
+            chunks.remove_replica(ReplicaRemoval { handle, epoch, discard: false }, OnDurable::None, cx);
         }
-        let mut state = ChunkState::new(config.clone());
-        if let Some(chunk) = self.chunks.get(&handle).filter(|c| c.config().epoch.number() > 0) {
-            if chunk.config().epoch > config.epoch {
+        let mut state = ChunkState::new(config);
+        if let Some(old) = chunks.get(handle).filter(|chunk| !chunk.is_placeholder()) {
+            if old.epoch() > epoch {
                 return;
             }
             // The record of the finished copy contains only the checksums of newly copied data. So a
             // checkpoint must first write back the data that is only in the log, and make the checksums of
             // the old copy durable. The copy starts when the masters repeat the instruction.
-            let is_unsure = chunk.has_unsaved_checksums && !Mutant::CopyOnMoved.on();
-            if chunk.state.extents.has_inline() || is_unsure {
-                return self.want_checkpoint(false);
+            if old.state.extents.has_inline() || old.has_unsaved_checksums && !Mutant::CopyOnMoved.on() {
+                return upkeep.request_checkpoint(false);
             }
-            if !self.checkpoint.is_idle() {
-                return self.defrag.stop();
+            if !upkeep.checkpoint.is_idle() {
+                return upkeep.defrag.stop();
             }
-            if chunk.state.extents.count() <= BASE_EXTENTS_MAX && !self.is_corrupt(handle) {
-                state.extents = chunk.state.extents.clone();
-                state.last = chunk.state.last;
-                self.scrub.read_soon(handle);
+            if old.state.extents.count() <= BASE_EXTENTS_MAX && !cx.lists.is_corrupt(handle) {
+                (state.extents, state.last) = (old.state.extents.clone(), old.state.last);
+                upkeep.scrub.read_soon(handle);
             }
         }
-        let since = if Mutant::CopyFromTail.on() {
-            self.chunks.get(&handle).map_or(Serial(0), |c| c.state.last_point().1)
-        } else {
-            state.committed()
+        let since = match Mutant::CopyFromTail.on() {
+            true => chunks.get(handle).map_or(Serial(0), |old| old.state.last_point().1),
+            false => state.committed(),
         };
         let incoming = IncomingCopy {
-            config,
             id,
             state,
             taken: vec![],
@@ -151,94 +237,77 @@ impl Node {
             turn: None,
             took: BLOCK_BYTES as u64,
             nonce: 0,
-            again_at: self.now,
+            again_at: cx.now,
             from: 0,
             is_last_round: false,
             answers: None,
             installed: false,
             durable: false,
         };
-        self.incoming_copies.insert(handle, incoming);
-        self.continue_copy(handle, out);
+        self.0.entry(handle).or_insert(incoming).request(chunks, cx);
     }
 
     /// Ends a copy, finished or not. Frees the blocks that it allocated, unless its record is in the log.
-    pub(crate) fn end_copy(&mut self, handle: ChunkHandle) {
-        let Some(incoming) = self.incoming_copies.remove(&handle) else { return };
+    pub fn end(&mut self, handle: ChunkHandle, chunks: &mut Chunks, cx: &mut Context) {
+        let Some(incoming) = self.0.remove(&handle) else { return };
         if incoming.installed {
-            return self.forget_applies(handle);
+            return forget_applies(handle, chunks, cx);
         }
-        // Blocks that are being written to are freed when the write has ended (`copy_written`).
+        // Blocks that are being written to are freed when the write has ended (`on_written`).
         let landing = incoming.writing.map(|(_, run, _)| blocks_of(&run));
-        let free = incoming.taken.into_iter().filter(|b| Some(*b) != landing).collect();
-        self.store.free(free);
+        cx.store.free(incoming.taken.into_iter().filter(|b| Some(*b) != landing).collect());
     }
 
-    /// Sends the next request of a copy, or repeats the open one.
-    pub(crate) fn continue_copy(&mut self, handle: ChunkHandle, out: &mut Outbox) {
-        // Once the copy is installed, the primary may send uncommitted records, too (`survivor.rs`).
-        let held = self.chunks.get(&handle).map(|chunk| chunk.durable_point());
-        let Some(incoming) = self.incoming_copies.get_mut(&handle) else { return };
-        if incoming.writing.is_some() {
-            return;
+    /// Ends a copy for an older epoch. Either this store is a replica now, or that attempt can no longer
+    /// succeed.
+    pub fn end_before(&mut self, handle: ChunkHandle, epoch: Epoch, chunks: &mut Chunks, cx: &mut Context) {
+        if self.0.get(&handle).is_some_and(|incoming| incoming.id.epoch < epoch) {
+            self.end(handle, chunks, cx);
         }
-        if incoming.answers.is_none() && !incoming.is_last_round {
-            let turn =
-                *incoming.turn.get_or_insert_with(|| self.copy_throttle.reserve(self.now, incoming.took));
-            if turn > self.now {
-                incoming.again_at = turn;
-                return self.timer(turn, Timer::Copy(handle));
-            }
+    }
+
+    /// The old copy is corrupt, so one that builds on it begins anew.
+    pub fn on_corrupt_base(&mut self, handle: ChunkHandle, chunks: &mut Chunks, cx: &mut Context) {
+        if self.0.get(&handle).is_some_and(|incoming| !incoming.installed) {
+            self.end(handle, chunks, cx);
         }
-        if incoming.nonce == 0 {
-            incoming.nonce = self.store.next_nonce();
+    }
+
+    /// The primary refuses to send this copy, or to go on with it.
+    pub fn on_refused(&mut self, from: StoreId, copy: CopyId, chunks: &mut Chunks, cx: &mut Context) {
+        if self.get_mut(copy).is_some_and(|incoming| incoming.state.config.primary == from) {
+            self.end(copy.handle, chunks, cx);
         }
-        let (copy, to, nonce) = (incoming.id, incoming.config.primary, incoming.nonce);
-        let msg = match &incoming.answers {
-            _ if incoming.durable => Peer::Copied { copy, point: held.unwrap_or(incoming.state.last) },
-            _ if incoming.installed => return,
-            Some(_) => {
-                Peer::CopyAnswers { copy, nonce, after: incoming.last_client().or(Some(COPY_ANSWERS_MANY)) }
-            }
-            None => {
-                let (since, from, halt) = (incoming.since, incoming.from, incoming.is_last_round);
-                Peer::Copy { copy, nonce, since, from, is_last_round: halt }
-            }
-        };
-        let again = if incoming.is_last_round { ASK_AGAIN_PAUSED_MS } else { ASK_AGAIN_MS };
-        incoming.again_at = self.now + Span::from_ms(again);
-        let at = incoming.again_at;
-        self.timer(at, Timer::Copy(handle));
-        out.push(Output::Peer { to, msg, data: vec![] });
     }
 
     /// Repeats a request that has had no answer for too long.
-    pub(crate) fn copy_is_late(&mut self, handle: ChunkHandle, out: &mut Outbox) {
-        if self.incoming_copies.get(&handle).is_some_and(|l| l.again_at <= self.now) {
-            self.continue_copy(handle, out);
+    pub fn on_timer(&mut self, handle: ChunkHandle, chunks: &Chunks, cx: &mut Context) {
+        if let Some(incoming) = self.0.get_mut(&handle).filter(|incoming| incoming.again_at <= cx.now) {
+            incoming.request(chunks, cx);
         }
     }
 
-    fn copy_awaiting(&mut self, (from, copy, nonce): CopyRequestId) -> Option<&mut IncomingCopy> {
-        self.copy_from(from, copy).filter(|l| l.nonce == nonce)
+    fn get_mut(&mut self, copy: CopyId) -> Option<&mut IncomingCopy> {
+        self.0.get_mut(&copy.handle).filter(|incoming| incoming.id == copy)
     }
 
-    fn copy_from(&mut self, from: StoreId, copy: CopyId) -> Option<&mut IncomingCopy> {
-        self.incoming_copies.get_mut(&copy.handle).filter(|l| l.id == copy && l.config.primary == from)
+    /// The copy that waits for the response to this request.
+    fn awaiting(&mut self, (from, copy, nonce): CopyRequestId) -> Option<&mut IncomingCopy> {
+        self.get_mut(copy).filter(|incoming| incoming.state.config.primary == from && incoming.nonce == nonce)
     }
 
-    pub(crate) fn on_copy_data(
+    /// The primary sends data with its offset, or `None` at the end of a round.
+    pub fn on_data(
         &mut self,
         request: CopyRequestId,
-        piece: Option<(u32, Piece)>,
-        committed: LogPoint,
-        length: u32,
-        data: Bytes,
-        out: &mut Outbox,
+        (piece, data): (Option<(u32, Piece)>, Bytes),
+        (committed, length): (LogPoint, u32),
+        chunks: &Chunks,
+        cx: &mut Context,
     ) {
-        let copy = request.1;
-        let asks = |l: &&mut IncomingCopy| l.writing.is_none() && l.answers.is_none();
-        let Some(incoming) = self.copy_awaiting(request).filter(asks) else { return };
+        let wants_data =
+            |incoming: &&mut IncomingCopy| incoming.writing.is_none() && incoming.answers.is_none();
+        let Some(incoming) = self.awaiting(request).filter(wants_data) else { return };
         // The request is answered. A second answer to it is ignored.
         incoming.nonce = 0;
         incoming.turn = None;
@@ -246,136 +315,78 @@ impl Node {
         if incoming.is_last_round && incoming.round.is_some_and(|point| point != committed) {
             // The primary's pause ended, and it accepted writes. Start the last round again.
             (incoming.round, incoming.from) = (None, 0);
-            return self.continue_copy(copy.handle, out);
+            return incoming.request(chunks, cx);
         }
         incoming.round.get_or_insert(committed);
         let Some((at, piece)) = piece else {
-            return self.copy_round_ends(copy.handle, committed, length, out);
+            incoming.end_round(committed, length);
+            return incoming.request(chunks, cx);
         };
-        let Ok(blocks) = self.store.take(piece.len, SpaceClass::Normal) else {
+        let Ok(blocks) = cx.store.take(piece.len, SpaceClass::Normal) else {
             // There is no space now, perhaps because the next segment is still being allocated. The request
             // is repeated. If the disk is full, this goes on until the masters end the attempt and choose
             // another store.
             return;
         };
         let run = Run { segment: blocks.segment, block: blocks.block, len: piece.len, crcs: piece.crcs };
-        let incoming = self.incoming_copies.get_mut(&copy.handle).expect("found above");
         incoming.taken.push(blocks);
         incoming.writing = Some((at, run, committed));
         incoming.round_bytes += piece.len as u64;
-        self.copied_bytes += piece.len as u64;
-        self.store.write_piece(blocks, data, OnWritten::Copied(copy, blocks), out);
+        cx.counters.copied_bytes += piece.len as u64;
+        cx.store.write_piece(blocks, data, OnWritten::Copied(incoming.id, blocks), &mut cx.out);
     }
 
     /// A fragment of the copy has been written to disk.
-    pub(crate) fn copy_written(&mut self, copy: CopyId, blocks: Blocks, out: &mut Outbox) {
+    pub fn on_written(&mut self, copy: CopyId, blocks: Blocks, chunks: &Chunks, cx: &mut Context) {
         // The copy may have ended and started again in the meantime, with the same id. So compare the blocks,
         // too.
-        let incoming = self.incoming_copies.get_mut(&copy.handle).filter(|l| l.id == copy);
-        let landed = |l: &mut IncomingCopy| l.writing.take_if(|(_, run, _)| blocks_of(run) == blocks);
-        let Some((incoming, (at, run, last))) = incoming.and_then(|l| landed(l).map(|w| (l, w))) else {
-            return self.store.free(vec![blocks]);
+        let landed =
+            |incoming: &mut IncomingCopy| incoming.writing.take_if(|(_, run, _)| blocks_of(run) == blocks);
+        let Some(((at, run, last), incoming)) = self.get_mut(copy).and_then(|i| Some((landed(i)?, i))) else {
+            return cx.store.free(vec![blocks]);
         };
-        self.store.crcs.set(run.segment, run.block, &run.crcs);
+        cx.store.crcs.set(run.segment, run.block, &run.crcs);
         // Blocks that this replaces are freed when the copy is installed.
         incoming.state.extents.put(at, &RecordPlace::Runs(vec![run.clone()]), last);
         incoming.from = at + run.len;
         incoming.runs.push(run);
-        self.continue_copy(copy.handle, out);
+        incoming.request(chunks, cx);
     }
 
-    fn copy_round_ends(&mut self, handle: ChunkHandle, point: LogPoint, length: u32, out: &mut Outbox) {
-        let incoming = self.incoming_copies.get_mut(&handle).expect("the caller found it");
-        if incoming.is_last_round {
-            // Nothing was written during the round, so the copy is complete.
-            incoming.state.last = point;
-            incoming.state.length = length;
-            incoming.answers = Some(vec![]);
-        } else {
-            let began = incoming.round.take().filter(|_| !Mutant::SinceRoundEnd.on());
-            incoming.since = began.unwrap_or(point).1;
-            incoming.rounds += 1;
-            incoming.is_last_round =
-                incoming.round_bytes <= LAST_ROUND_BYTES || incoming.rounds >= ROUNDS_MAX;
-            incoming.round_bytes = 0;
-            incoming.from = 0;
-        }
-        self.continue_copy(handle, out);
-    }
-
-    pub(crate) fn on_copied_answers(
+    /// The primary sends remembered answers, the last part of a copy.
+    pub fn on_answers(
         &mut self,
         request: CopyRequestId,
-        more: Vec<Answers>,
-        goes_on: bool,
-        out: &mut Outbox,
+        part: Vec<Answers>,
+        has_more: bool,
+        chunks: &mut Chunks,
+        cx: &mut Context,
     ) {
-        let copy = request.1;
-        let Some(incoming) = self.copy_awaiting(request).filter(|l| !l.installed) else { return };
+        let Some(incoming) = self.awaiting(request).filter(|incoming| !incoming.installed) else { return };
         incoming.nonce = 0;
-        let Some(answers) = &mut incoming.answers else { return };
-        answers.extend(more);
-        match goes_on {
-            true => self.continue_copy(copy.handle, out),
-            false => self.install(copy.handle),
+        let Some(mut answers) = incoming.answers.take() else { return };
+        answers.extend(part);
+        if has_more {
+            incoming.answers = Some(answers);
+            incoming.request(chunks, cx);
+        } else if !incoming.install(answers, chunks, cx) {
+            // It starts again when the masters repeat the instruction.
+            self.end(request.1.handle, chunks, cx);
         }
-    }
-
-    /// The copy is complete. One log record replaces the old copy with it.
-    fn install(&mut self, handle: ChunkHandle) {
-        self.forget_applies(handle);
-        let incoming = self.incoming_copies.get_mut(&handle).expect("the copy is complete");
-        let answers = incoming.answers.take().expect("the copy is complete");
-        if !Mutant::NoAnswersCopied.on() {
-            incoming.state.set_answers(answers);
-        }
-        // The copy serves nothing until an epoch names this store as a replica.
-        incoming.state.removed = true;
-        let dump = incoming.state.dump();
-        let record = Record::Install { dump, runs: incoming.runs.clone() };
-        if common::wire::to_vec(&record).len() > LOG_BATCH_BYTES_MAX / 2 {
-            // The copy has too many extents for one record. It starts again when the masters repeat the
-            // instruction.
-            return self.end_copy(handle);
-        }
-        incoming.installed = true;
-        let (copy, state) = (incoming.id, incoming.state.clone());
-        let mut held = std::mem::take(&mut incoming.taken);
-        let old = self.chunks.remove(&handle);
-        self.corrupt_chunks.remove(&handle);
-        held.extend(old.iter().flat_map(|c| c.state.blocks()));
-        let free = self.store.exchange(held, state.blocks());
-        self.store.record(&record, OnDurable::Installed(copy, free));
-        let mut chunk = Replica::new(Arc::new(state));
-        if let Some(old) = old {
-            (chunk.waiting, chunk.open_query) = (old.waiting, old.open_query);
-        }
-        self.chunks.insert(handle, Box::new(chunk));
-        self.watch_clients(handle);
     }
 
     /// The record of the copy is durable. Now the primary may ask the masters to add this replica.
-    pub(crate) fn installed(&mut self, copy: CopyId, free: Vec<Blocks>, out: &mut Outbox) {
-        self.store.free(free);
-        if let Some(incoming) = self.incoming_copies.get_mut(&copy.handle).filter(|l| l.id == copy) {
+    pub fn on_installed(&mut self, copy: CopyId, chunks: &Chunks, cx: &mut Context) {
+        if let Some(incoming) = self.get_mut(copy) {
             incoming.durable = true;
-            self.continue_copy(copy.handle, out);
+            incoming.request(chunks, cx);
         }
     }
+}
 
-    /// The primary refuses to send this copy, or to go on with it.
-    pub(crate) fn on_copy_refused(&mut self, from: StoreId, copy: CopyId) {
-        if self.copy_from(from, copy).is_some() {
-            self.end_copy(copy.handle);
-        }
-    }
-
-    /// Ends a copy for an older epoch. Either this store is a replica now, or that attempt can no longer
-    /// succeed.
-    pub(crate) fn copy_overtaken(&mut self, handle: ChunkHandle, epoch: Epoch) {
-        if self.incoming_copies.get(&handle).is_some_and(|l| l.id.epoch < epoch) {
-            self.end_copy(handle);
-        }
+fn forget_applies(handle: ChunkHandle, chunks: &mut Chunks, cx: &mut Context) {
+    if let Some(mut replica) = chunks.open(handle) {
+        replica.chunk.forget_applies(cx);
     }
 }
 

@@ -149,9 +149,4 @@ impl CrcTable {
         self.cache.retain(|(of, _), _| *of != segment);
         self.by_use.retain(|(_, (of, _))| *of != segment);
     }
-
-    /// Number of pages in memory with checksums that are not on disk.
-    pub fn dirty_pages(&self) -> usize {
-        self.fresh.len() + self.frozen.len()
-    }
 }

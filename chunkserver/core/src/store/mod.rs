@@ -1,7 +1,8 @@
 //! The chunk store: log, extents, checksums and index of one data directory. It emits disk operations and
-//! never performs one.
+//! never performs one. It knows nothing of replication, and imports only `io`.
 
 pub mod alloc;
+mod answers;
 pub mod checkpoint;
 pub mod crc;
 mod disk_read;

@@ -56,6 +56,16 @@ impl ChunkState {
         }
     }
 
+    /// A new chunk with the same committed data.
+    pub(crate) fn fork(&self, config: ChunkConfig) -> ChunkState {
+        ChunkState {
+            length: self.length,
+            last: self.last,
+            extents: self.extents.clone(),
+            ..ChunkState::new(config)
+        }
+    }
+
     /// All records up to this one are known to be committed.
     pub fn committed(&self) -> Serial {
         self.last.1

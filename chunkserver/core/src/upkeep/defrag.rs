@@ -13,10 +13,7 @@
 //! either.
 
 use crate::chunks::Chunks;
-use crate::context::timers::Timer;
-use crate::io::Outbox;
-use crate::node::Node;
-use crate::replica::reads::ReadFor;
+use crate::context::{Context, ReadFor, Timer};
 use crate::store::alloc::{Alloc, Blocks};
 use crate::store::format::{RecordPlace, Run};
 use crate::store::index::{Extent, Extents, Location};
@@ -100,8 +97,7 @@ impl Defrag {
     pub fn recovered(of_older: Vec<Blocks>, chunks: &Chunks) -> Defrag {
         let now = Time(0);
         let held_since = (!of_older.is_empty()).then_some(now);
-        let fragmented =
-            chunks.iter().filter(|(_, c)| is_fragmented(&c.state)).map(|(handle, _)| *handle).collect();
+        let fragmented = chunks.iter().filter(|c| is_fragmented(&c.state)).map(|c| c.handle()).collect();
         Defrag { fragmented, due: Some(now), of_older, held_since, ..Defrag::default() }
     }
 
@@ -210,117 +206,110 @@ fn is_worth_it(extents: &[Extent], alloc: &Alloc) -> bool {
     stay * 4 <= blocks.len()
 }
 
-impl Node {
+impl Defrag {
     /// Starts to defragment for a checkpoint, with the most fragmented chunks first.
-    pub(crate) fn begin_defrag(&mut self) {
-        self.defrag
-            .fragmented
-            .retain(|handle| self.chunks.get(handle).is_some_and(|c| is_fragmented(&c.state)));
-        let scattered = self.defrag.fragmented.iter();
-        let mut chunks: Vec<_> =
-            scattered.map(|handle| (mean(&self.chunks[handle].state), *handle)).collect();
-        chunks.sort_unstable();
-        self.defrag.chunks = chunks.into_iter().map(|(_, handle)| handle).collect();
-        self.defrag.from = 0;
-        self.defrag.left = BYTES_MAX.min(self.store.alloc.roomy_bytes() / ROOM_PARTS);
-        self.defrag.due = None;
+    pub fn begin(&mut self, chunks: &Chunks, cx: &Context) {
+        let mut order = vec![];
+        self.fragmented.retain(|handle| {
+            let chunk = chunks.get(*handle).filter(|chunk| is_fragmented(&chunk.state));
+            order.extend(chunk.map(|chunk| (mean(&chunk.state), *handle)));
+            chunk.is_some()
+        });
+        order.sort_unstable();
+        self.chunks = order.into_iter().map(|(_, handle)| handle).collect();
+        self.from = 0;
+        self.left = BYTES_MAX.min(cx.store.alloc.roomy_bytes() / ROOM_PARTS);
+        self.due = None;
     }
 
     /// Moves the next data. Returns true if nothing is left, so that the checkpoint can continue.
-    pub(crate) fn continue_defrag(&mut self, out: &mut Outbox) -> bool {
+    pub fn drive(&mut self, chunks: &mut Chunks, cx: &mut Context) -> bool {
         loop {
-            if self.defrag.moving.is_some() {
+            if self.moving.is_some() {
                 return false;
             }
-            let Some(&handle) = self.defrag.chunks.front() else {
+            let Some(&handle) = self.chunks.front() else {
                 // The blocks that were given up become free only with one more checkpoint.
-                if !self.defrag.given_up.is_empty() {
-                    self.defrag.due = Some(self.now);
+                if !self.given_up.is_empty() {
+                    self.due = Some(cx.now);
                 }
                 return true;
             };
-            if self.defrag.next > self.now && self.defrag.left > 0 {
-                self.timer(self.defrag.next, Timer::Defrag);
+            if self.next > cx.now && self.left > 0 {
+                cx.timers.set(self.next, Timer::Defrag);
                 return false;
             }
             // Leave the old copy of a former replica as it is, since a new copy may be built on it.
-            let chunk = self.chunks.get(&handle).filter(|c| !c.state.removed);
-            let next =
-                chunk.and_then(|c| next_fragmented(&c.state.extents, self.defrag.from, &self.store.alloc));
+            let chunk = chunks.get(handle).filter(|c| !c.state.removed);
+            let next = chunk.and_then(|c| next_fragmented(&c.state.extents, self.from, &cx.store.alloc));
             let Some(old) = next else {
-                self.index_defragmented(handle);
-                self.defrag.chunks.pop_front();
-                self.defrag.from = 0;
+                self.update_index(handle, chunks, cx);
+                self.chunks.pop_front();
+                self.from = 0;
                 continue;
             };
             let (from, to) = range(&old);
             let bytes = (to - from).next_multiple_of(BLOCK_BYTES as u32);
             // While clients write, the rest of the log must last until the index is written, or new writes
             // would be refused.
-            let log = &self.store.log;
-            let has_time = self.defrag.left >= bytes as u64 && log.used() <= log.capacity() / 8 * 3;
-            let room = has_time.then(|| self.store.take(bytes, SpaceClass::Normal)).and_then(Result::ok);
+            let log = &cx.store.log;
+            let has_time = self.left >= bytes as u64 && log.used() <= log.capacity() / 8 * 3;
+            let room = has_time.then(|| cx.store.take(bytes, SpaceClass::Normal)).and_then(Result::ok);
             let Some(room) = room else {
-                self.index_defragmented(handle);
-                self.defrag.chunks.clear();
-                self.defrag.due = Some(self.now + AGAIN);
+                self.update_index(handle, chunks, cx);
+                self.chunks.clear();
+                self.due = Some(cx.now + AGAIN);
                 continue;
             };
-            self.defrag.left -= bytes as u64;
-            let least = self.now + Span(bytes as u64 * 1_000_000_000 / BYTES_PER_S);
-            self.defrag.next = self.copy_throttle.reserve(self.now, bytes as u64).max(least);
-            self.defrag.moving = Some(Relocation { old: old.clone(), room, crcs: vec![] });
-            let job = self.store.read(parts_of(old, from, to), out);
-            self.reads.insert(job, ReadFor::Defrag { handle });
-            if let Some(result) = self.store.finish_ready(job) {
-                self.read_done(job, result, out);
-            }
+            self.left -= bytes as u64;
+            let least = cx.now + Span(bytes as u64 * 1_000_000_000 / BYTES_PER_S);
+            self.next = cx.copy_throttle.reserve(cx.now, bytes as u64).max(least);
+            self.moving = Some(Relocation { old: old.clone(), room, crcs: vec![] });
+            cx.read(handle, parts_of(old, from, to), ReadFor::Defrag);
         }
     }
 
     /// The data to move has been read and verified.
-    pub(crate) fn on_defrag_read(&mut self, result: ReadResult, out: &mut Outbox) {
-        let piece = self.defrag.moving.as_mut().expect("data is being moved");
-        self.defrag.from = piece.range().1;
+    pub fn on_read(&mut self, result: ReadResult, cx: &mut Context) {
+        let piece = self.moving.as_mut().expect("data is being moved");
+        self.from = piece.range().1;
         match result.map(one_piece) {
             Ok((read, bytes)) => {
                 piece.crcs = read.crcs;
-                self.store.write_piece(piece.room, bytes, OnWritten::Defragmented, out);
+                cx.store.write_piece(piece.room, bytes, OnWritten::Defragmented, &mut cx.out);
             }
             Err(_) => {
                 let room = piece.room;
-                self.defrag.moving = None;
-                self.store.free(vec![room]);
+                self.moving = None;
+                cx.store.free(vec![room]);
             }
         }
     }
 
     /// The data is in its new place.
-    pub(crate) fn on_defrag_written(&mut self) {
-        let piece = self.defrag.moving.take().expect("data is being moved");
-        self.defrag.written.push(piece);
+    pub fn on_written(&mut self) {
+        let piece = self.moving.take().expect("data is being moved");
+        self.written.push(piece);
     }
 
     /// Makes the index refer to the new places of a chunk's data, except where it was overwritten in the
     /// meantime.
-    fn index_defragmented(&mut self, handle: ChunkHandle) {
-        for piece in std::mem::take(&mut self.defrag.written) {
+    fn update_index(&mut self, handle: ChunkHandle, chunks: &mut Chunks, cx: &mut Context) {
+        for piece in std::mem::take(&mut self.written) {
             let (from, to) = piece.range();
-            let stands =
-                self.chunks.get(&handle).is_some_and(|c| c.state.extents.range(from, to) == piece.old);
-            if !stands {
-                self.store.free(vec![piece.room]);
+            let replica = chunks.open(handle).filter(|r| r.chunk.state.extents.range(from, to) == piece.old);
+            let Some(mut replica) = replica else {
+                cx.store.free(vec![piece.room]);
                 continue;
-            }
+            };
             let Blocks { segment, block, .. } = piece.room;
-            self.store.crcs.set(segment, block, &piece.crcs);
+            cx.store.crcs.set(segment, block, &piece.crcs);
             let last = piece.old.iter().map(|e| e.last).max().expect("at least PLACES_MIN extents are moved");
             let run = Run { segment, block, len: to - from, crcs: piece.crcs };
-            let state = self.chunks.state_mut(&handle).expect("found above");
-            let freed = state.extents.put(from, &RecordPlace::Runs(vec![run]), last);
+            let freed = replica.chunk.state_mut().extents.put(from, &RecordPlace::Runs(vec![run]), last);
             assert!(freed.shared.is_empty(), "whole extents are replaced");
-            self.defrag.given_up.extend(freed.free);
-            self.defragmented_bytes += (to - from) as u64;
+            self.given_up.extend(freed.free);
+            cx.counters.defragmented_bytes += (to - from) as u64;
         }
     }
 }

@@ -1,26 +1,14 @@
 //! The scrub reads and verifies all data of a store once in a period, a fragment at a time. The masters
-//! replace a copy that does not match its checksums. After a restart of the chunkserver, it begins again.
+//! replace a copy that does not match its checksums (`corruption.rs`). After a restart of the chunkserver, it begins again.
 //!
-//! A corrupt copy must never become the start of a new one, not even if the masters remove it for another
-//! reason, and after a restart. So the store keeps on disk which replicas are corrupt: as tombstones with the
-//! epoch of the replica itself. Those of removed replicas are always higher.
-//!
-//! Other old copies are used without being verified before: a server that returns would need hours until its chunks have
-//! all their replicas again. The scrub reads these chunks next.
+//! An old copy that is not known to be corrupt becomes the start of a new one without being verified before: a server that
+//! returns would need hours until its chunks have all their replicas again. The scrub reads these chunks next.
 
 use crate::chunks::Chunks;
-use crate::context::timers::Timer;
-use crate::io::{Outbox, Output, QueryKind};
-use crate::node::Node;
-use crate::replica::reads::ReadFor;
-use crate::store::OnDurable;
-use crate::store::format::Record;
+use crate::context::{Context, ReadFor};
 use crate::store::read::parts_of;
-use crate::store::state::ChunkState;
 use common::limits::PIECE_BYTES_MAX;
-use common::wire::chunk_chunk::Peer;
-use common::wire::chunk_master::ReplicaRemoval;
-use common::{ChunkHandle, Epoch, Mutant, Serial, Span, Time};
+use common::{ChunkHandle, Serial, Span, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Shortest and longest pause between two reads, in milliseconds.
@@ -28,9 +16,6 @@ const PAUSE_MS: (u64, u64) = (2, 1000);
 /// The same while there are chunks to read before others. So it reads at most 12.5 MiB per second, which is
 /// less than copies may always use.
 const PAUSE_URGENT_MS: u64 = 20;
-
-/// A corrupt copy is reported to the masters this often, in milliseconds.
-const ASK_AGAIN_MS: u64 = 500;
 
 /// Progress of the scrub.
 #[derive(Clone, Debug, Default)]
@@ -41,9 +26,6 @@ pub(crate) struct Scrub {
     steps: u64,
     /// Chunks to read before all others, and the next byte of each.
     urgent: BTreeMap<ChunkHandle, u32>,
-    /// Replicas that an earlier process found corrupt. Perhaps only a read had failed, so they are reported
-    /// only if this process finds the same.
-    pub noted: BTreeSet<ChunkHandle>,
     reading: bool,
     /// Size of the read in progress.
     reading_bytes: u32,
@@ -56,9 +38,9 @@ pub(crate) struct Scrub {
 
 impl Scrub {
     /// After the start of a store that has noted these replicas as corrupt.
-    pub fn recovered(noted: BTreeSet<ChunkHandle>) -> Scrub {
+    pub fn recovered(noted: &BTreeSet<ChunkHandle>) -> Scrub {
         let urgent = noted.iter().map(|handle| (*handle, 0)).collect();
-        Scrub { noted, urgent, ..Scrub::default() }
+        Scrub { urgent, ..Scrub::default() }
     }
 
     /// When the next read is due, unless one is in progress.
@@ -88,167 +70,67 @@ impl Scrub {
         self.steps += u64::from(!self.urgent.contains_key(&handle));
         match (self.urgent.get_mut(&handle), upto) {
             (Some(at), Some(upto)) => *at = upto,
-            (Some(_), None) => {
-                self.urgent.remove(&handle);
-                self.noted.remove(&handle);
-            }
+            (Some(_), None) => drop(self.urgent.remove(&handle)),
             (None, Some(upto)) => self.at = (handle, upto),
             (None, None) => self.at = (ChunkHandle(handle.0.saturating_add(1)), 0),
         }
     }
-}
 
-/// Takes the notes of corrupt replicas out of the tombstones that a store has recovered.
-pub(crate) fn take_corrupt(
-    tombstones: &mut BTreeMap<ChunkHandle, Epoch>,
-    chunks: &Chunks,
-) -> BTreeSet<ChunkHandle> {
-    let is_note = |handle: &ChunkHandle, epoch: &mut Epoch| {
-        chunks.get(handle).is_some_and(|c| !c.state.removed && c.config().epoch == *epoch)
-    };
-    tombstones.extract_if(.., is_note).map(|(handle, _)| handle).collect()
-}
-
-impl Node {
     /// Reads the next fragment if it is due.
-    pub(crate) fn scrub(&mut self, out: &mut Outbox) {
-        if self.scrub.reading || self.now < self.scrub.next || self.store.failed().is_some() {
+    pub fn drive(&mut self, chunks: &mut Chunks, cx: &mut Context) {
+        if self.reading || cx.now < self.next || cx.store.failed().is_some() {
             return;
         }
-        let next = self.next_to_scrub();
-        let pause = self.store.config().scrub_period_s.saturating_mul(1000) / self.scrub_steps().max(1);
-        let longest = if self.scrub.urgent.is_empty() { PAUSE_MS.1 } else { PAUSE_URGENT_MS };
-        self.scrub.next = self.now + Span::from_ms(pause.clamp(PAUSE_MS.0, longest));
-        let Some((handle, from)) = next else { return self.scrub.end_pass() };
-        let chunk = &self.chunks[&handle];
-        let state = chunk.state.clone();
-        if from == 0 && chunk.primary_state.is_none() {
-            self.settle_tail(handle, out);
+        let next = self.next_to_read(chunks);
+        let pause = cx.store.config().scrub_period_s.saturating_mul(1000) / steps_of_pass(chunks, cx).max(1);
+        let longest = if self.urgent.is_empty() { PAUSE_MS.1 } else { PAUSE_URGENT_MS };
+        self.next = cx.now + Span::from_ms(pause.clamp(PAUSE_MS.0, longest));
+        let Some((handle, from)) = next else { return self.end_pass() };
+        let mut replica = chunks.open(handle).expect("it was just found");
+        if from == 0 {
+            replica.settle_tail(cx);
         }
-        let extents = &state.extents;
+        let extents = &replica.chunk.state.extents;
         let Some((at, end)) = extents.changed(from, Serial(0), PIECE_BYTES_MAX as u32) else {
-            return self.scrub.advance(handle, None);
+            if self.urgent.contains_key(&handle) {
+                cx.lists.corrupt_before.remove(&handle);
+            }
+            return self.advance(handle, None);
         };
-        let parts = parts_of(extents.range(at, end), at, end);
-        self.scrub.advance(handle, Some(end));
-        self.scrub.reading = true;
-        self.scrub.reading_bytes = end - at;
-        let job = self.store.read(parts, out);
-        self.reads.insert(job, ReadFor::Scrub { handle });
-        if let Some(result) = self.store.finish_ready(job) {
-            self.read_done(job, result, out);
-        }
-    }
-
-    /// About how many steps a pass takes. Each chunk can take two more than it has whole fragments: its last
-    /// fragment may be short, and another step finds its end.
-    fn scrub_steps(&self) -> u64 {
-        self.store.used_bytes() / PIECE_BYTES_MAX as u64 + 2 * self.chunks.len() as u64
+        self.advance(handle, Some(end));
+        (self.reading, self.reading_bytes) = (true, end - at);
+        cx.read(handle, parts_of(extents.range(at, end), at, end), ReadFor::Scrub);
     }
 
     /// How much of the present pass is done, in thousandths.
-    pub(crate) fn scrub_per_mille(&self) -> u16 {
-        self.scrub.per_mille(self.scrub_steps())
+    pub fn progress(&self, chunks: &Chunks, cx: &Context) -> u16 {
+        self.per_mille(steps_of_pass(chunks, cx))
     }
 
     /// The chunk to read, and from which byte on. `None` if all were read.
-    fn next_to_scrub(&mut self) -> Option<(ChunkHandle, u32)> {
-        while let Some((handle, from)) = self.scrub.urgent.first_key_value() {
-            if self.chunks.contains_key(handle) {
-                return Some((*handle, *from));
+    fn next_to_read(&mut self, chunks: &Chunks) -> Option<(ChunkHandle, u32)> {
+        while let Some((&handle, &from)) = self.urgent.first_key_value() {
+            if chunks.contains(handle) {
+                return Some((handle, from));
             }
-            self.scrub.urgent.pop_first();
+            self.urgent.pop_first();
         }
-        let (at, from) = self.scrub.at;
-        let (handle, _) = self.chunks.range(at..).next()?;
-        Some((*handle, if *handle == at { from } else { 0 }))
-    }
-
-    /// Asks the primary which writes are committed. After a restart a store does not know that of its last
-    /// writes, and the primary sends its commit point only after new ones.
-    fn settle_tail(&mut self, handle: ChunkHandle, out: &mut Outbox) {
-        let state = &self.chunks[&handle].state;
-        let (epoch, primary) = (state.config.epoch, state.config.primary);
-        if state.tail.is_empty() || state.removed || epoch.number() == 0 || self.in_session().is_none() {
-            return;
-        }
-        if primary == self.id {
-            return self.query_masters(handle, QueryKind::Takeover { epoch }, out);
-        }
-        let nonce = self.store.next_nonce();
-        out.push(Output::Peer { to: primary, msg: Peer::AskCommit { handle, epoch, nonce }, data: vec![] });
+        let (at, from) = self.at;
+        let handle = chunks.range(at..).next()?.handle();
+        Some((handle, if handle == at { from } else { 0 }))
     }
 
     /// The fragment has been read.
-    pub(crate) fn scrubbed(&mut self) {
-        self.scrub.reading = false;
-        self.scrub.bytes += u64::from(self.scrub.reading_bytes);
+    pub fn on_read(&mut self) {
+        self.reading = false;
+        self.bytes += u64::from(self.reading_bytes);
     }
+}
 
-    /// The copy of a chunk does not match its checksums. A replica is reported until the masters have removed
-    /// it, which they do if enough others are left. Repair then creates a new one.
-    pub(crate) fn found_corrupt(&mut self, handle: ChunkHandle, out: &mut Outbox) {
-        let Some(chunk) = self.chunks.get(&handle).filter(|c| c.config().epoch.number() > 0) else { return };
-        let tombstone = self.tombstones.of(handle);
-        if chunk.state.removed && chunk.config().epoch < tombstone && !Mutant::CorruptBase.on() {
-            // An old copy is only of use as the start of a new one.
-            let removal = ReplicaRemoval { handle, epoch: tombstone, discard: true };
-            return self.remove(removal, OnDurable::None, out);
-        }
-        // A copy that builds on this one begins anew.
-        if self.incoming_copies.get(&handle).is_some_and(|copy| !copy.installed) {
-            self.end_copy(handle);
-        }
-        self.must_be_replaced(handle);
-        self.report_corrupt(handle, out);
-    }
-
-    /// This replica must be replaced. It is reported until the masters have removed it.
-    pub(crate) fn must_be_replaced(&mut self, handle: ChunkHandle) {
-        if self.corrupt_chunks.insert(handle) {
-            self.scrub.noted.remove(&handle);
-            self.note_corrupt(handle);
-            self.timer(self.now + Span::from_ms(ASK_AGAIN_MS), Timer::Corrupt(handle));
-        }
-    }
-
-    /// Whether the copy of a chunk was found corrupt, by this process or an earlier one.
-    pub(crate) fn is_corrupt(&self, handle: ChunkHandle) -> bool {
-        self.corrupt_chunks.contains(&handle) || self.scrub.noted.contains(&handle)
-    }
-
-    /// Notes on disk that a replica is corrupt. The note holds for one epoch.
-    pub(crate) fn note_corrupt(&mut self, handle: ChunkHandle) {
-        let ChunkState { config, removed, .. } = &*self.chunks[&handle].state;
-        if !removed {
-            self.store.record(&Record::Removed { handle, epoch: config.epoch }, OnDurable::None);
-        }
-    }
-
-    /// The notes of all corrupt replicas, for the checkpoint.
-    pub(crate) fn corruption_notes(&self) -> impl Iterator<Item = (ChunkHandle, Epoch)> {
-        let handles = self.corrupt_chunks.iter().chain(&self.scrub.noted);
-        let chunks = handles.filter_map(|handle| self.chunks.get(handle)).filter(|c| !c.state.removed);
-        chunks.map(|c| (c.config().handle, c.config().epoch))
-    }
-
-    fn report_corrupt(&mut self, handle: ChunkHandle, out: &mut Outbox) {
-        let Some(chunk) = self.chunks.get(&handle) else { return };
-        let epoch = chunk.config().epoch;
-        let is_unsettled =
-            (self.busy.contains(&handle) || !chunk.waiting.is_empty()) && !self.is_stuck(handle);
-        if !chunk.state.removed && !is_unsettled && self.in_session().is_some() {
-            self.query_masters(handle, QueryKind::Corrupt { epoch }, out);
-        }
-    }
-
-    /// Reports a corrupt copy again, unless it was removed.
-    pub(crate) fn report_corrupt_again(&mut self, handle: ChunkHandle, out: &mut Outbox) {
-        if self.corrupt_chunks.contains(&handle) {
-            self.timer(self.now + Span::from_ms(ASK_AGAIN_MS), Timer::Corrupt(handle));
-            self.report_corrupt(handle, out);
-        }
-    }
+/// About how many steps a pass takes. Each chunk can take two more than it has whole fragments: its last
+/// fragment may be short, and another step finds its end.
+fn steps_of_pass(chunks: &Chunks, cx: &Context) -> u64 {
+    cx.store.used_bytes() / PIECE_BYTES_MAX as u64 + 2 * chunks.len() as u64
 }
 
 #[cfg(test)]

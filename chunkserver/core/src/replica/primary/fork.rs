@@ -7,22 +7,16 @@
 //! A client can also request a fork, to use it as a chunk of another file. The masters have assigned its
 //! handle before, and add it to that file when the client reports its success.
 
-use crate::context::tasks::Task;
-use crate::context::timers::Timer;
-use crate::io::{ConnId, Outbox, Output, QueryKind};
-use crate::node::{ClientRequest, Node, Replica, refuse, reply};
-use crate::replica::primary::takeover::TakeoverPhase;
-use crate::store::OnDurable;
-use crate::store::format::Record;
-use crate::store::state::ChunkState;
+use crate::context::{ClientRequest, Context, ReplyTo, Task, Timer, refused};
+use crate::io::QueryKind;
+use crate::replica::{Chunk, ChunkMut, ForkTarget, Primary};
 use common::limits::{APPLY_TIMEOUT_MS, CHUNK_WAITING_MAX};
 use common::wire::ChunkConfig;
-use common::wire::chunk_chunk::{LogPoint, Peer};
+use common::wire::chunk_chunk::Peer;
 use common::wire::chunk_master::ReplicaRemoval;
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
-use common::{ChunkHandle, Code, Epoch, Mutant, Refusal, Span, StoreId, Time};
+use common::{ChunkHandle, Code, Epoch, Mutant, Span, StoreId, Time};
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 /// Repeat unanswered requests after this many milliseconds.
 const ASK_AGAIN_MS: u64 = 100;
@@ -31,7 +25,7 @@ const LOOK_AGAIN_MS: u64 = 5;
 
 /// A fork in progress. While there is one, the primary admits no writes.
 #[derive(Clone, Debug)]
-pub(crate) struct Forking {
+pub(super) struct Forking {
     why: ForkReason,
     since: Time,
     step: ForkStep,
@@ -42,7 +36,7 @@ enum ForkReason {
     /// A write waits to learn whether the snapshot with this number needs the chunk.
     Snapshot(u64),
     /// These requests of clients wait for a clone.
-    Clone(Vec<(ConnId, u64)>),
+    Clone(Vec<ReplyTo>),
 }
 
 #[derive(Clone, Debug)]
@@ -57,59 +51,53 @@ enum ForkStep {
     Made(ChunkConfig),
 }
 
-impl Node {
-    /// The masters or another store named a snapshot with this number.
-    pub(crate) fn snapshot_taken(&mut self, number: u64) {
-        self.snapshot = self.snapshot.max(number);
+impl Primary {
+    /// Handle of the fork in progress, once the masters have assigned it.
+    pub fn fork_handle(&self) -> Option<ChunkHandle> {
+        self.pauses.forking.as_ref()?.to()
     }
 
     /// Whether the chunk may be written to although a snapshot with the number `snapshot` exists. If that is
     /// not known, starts to find out.
-    pub(crate) fn is_after_snapshot(&mut self, handle: ChunkHandle, snapshot: u64, out: &mut Outbox) -> bool {
-        let wanted = self.snapshot.max(if Mutant::NoStamp.on() { 0 } else { snapshot });
-        let primary =
-            self.chunks.get_mut(&handle).and_then(|c| c.primary_state.as_mut()).expect("is primary");
-        if Mutant::CloneAdmits.on()
-            && primary.forking.as_ref().is_some_and(|f| matches!(f.why, ForkReason::Clone(_)))
-        {
-            return true;
+    pub(super) fn is_after_snapshot(
+        &mut self,
+        chunk: &mut ChunkMut,
+        snapshot: u64,
+        cx: &mut Context,
+    ) -> bool {
+        let wanted = cx.snapshot.max(if Mutant::NoStamp.on() { 0 } else { snapshot });
+        let is_known = self.snapshot.is_some_and(|known| known >= wanted);
+        match &self.pauses.forking {
+            // Writes to a deleted chunk are refused later, so they need not wait here. A client may still clone
+            // the chunk from a snapshot.
+            _ if self.is_deleted => true,
+            Some(forking) => Mutant::CloneAdmits.on() && !forking.is_for_a_write(),
+            None if is_known || Mutant::NoFork.on() => true,
+            None => {
+                let forking =
+                    Forking { why: ForkReason::Snapshot(wanted), since: cx.now, step: ForkStep::Asking };
+                self.pauses.forking = Some(Box::new(forking));
+                self.continue_fork(chunk, ForkTarget::default(), cx);
+                false
+            }
         }
-        // Writes to a deleted chunk are refused later, so they need not wait here. A client may still clone
-        // the chunk from a snapshot.
-        let is_known = primary.snapshot.is_some_and(|known| known >= wanted);
-        if primary.is_deleted || primary.forking.is_none() && (is_known || Mutant::NoFork.on()) {
-            return true;
-        }
-        if primary.forking.is_none() {
-            let why = ForkReason::Snapshot(wanted);
-            primary.forking = Some(Box::new(Forking { why, since: self.now, step: ForkStep::Asking }));
-            self.continue_fork(handle, out);
-        }
-        false
     }
 
     /// The masters' response to `QueryKind::Fork`: whether the chunk must be forked, under which
     /// configuration, and up to which snapshot the response holds.
-    pub(crate) fn on_fork_reply(
+    pub fn on_fork_reply(
         &mut self,
-        handle: ChunkHandle,
-        epoch: Epoch,
-        to: Option<ChunkConfig>,
-        snapshot: u64,
-        out: &mut Outbox,
+        chunk: &mut ChunkMut,
+        (epoch, snapshot): (Epoch, u64),
+        to: Option<(ChunkConfig, ForkTarget)>,
+        cx: &mut Context,
     ) {
-        self.snapshot_taken(snapshot);
-        let now = self.now;
-        let Some(chunk) = self.chunks.get_mut(&handle) else { return };
-        let same = chunk.config().epoch == epoch;
-        let Some(primary) = chunk.primary_state.as_mut().filter(|_| same) else { return };
-        let asked = |f: &&mut Box<Forking>| matches!(f.step, ForkStep::Asking);
-        let Some(forking) = primary.forking.as_mut().filter(asked) else { return };
+        let is_asking = |f: &&mut Box<Forking>| matches!(f.step, ForkStep::Asking) && chunk.epoch() == epoch;
+        let Some(forking) = self.pauses.forking.as_mut().filter(is_asking) else { return };
         match to {
-            Some(to) if to.invalid().is_none() && to.members == chunk.state.config.members => {
-                forking.step = ForkStep::Resting(to);
-                forking.since = now;
-                self.continue_fork(handle, out);
+            Some((to, target)) if to.invalid().is_none() && to.members == chunk.config().members => {
+                (forking.step, forking.since) = (ForkStep::Resting(to), cx.now);
+                self.continue_fork(chunk, target, cx);
             }
             Some(_) => {}
             None => {
@@ -118,283 +106,146 @@ impl Node {
                 let ForkReason::Snapshot(wanted) = forking.why else {
                     unreachable!("the masters were asked")
                 };
-                if self.snapshot == wanted {
-                    self.snapshot = snapshot;
+                if cx.snapshot == wanted {
+                    cx.snapshot = snapshot;
                 }
-                primary.snapshot = Some(snapshot);
-                primary.forking = None;
-                for ask in chunk.waiting.iter_mut().filter(|ask| ask.snapshot <= wanted) {
-                    ask.snapshot = 0;
+                self.snapshot = Some(snapshot);
+                self.pauses.forking = None;
+                for request in chunk.waiting.iter_mut().filter(|request| request.snapshot <= wanted) {
+                    request.snapshot = 0;
                 }
-                self.resume(handle);
+                chunk.resume(cx);
             }
         }
     }
 
     /// A client requests a fork for a clone.
-    pub(crate) fn client_fork(&mut self, ask: ClientRequest, out: &mut Outbox) {
-        let Some(ask) = self.require_primary(ask, out) else { return };
-        let ClientChunk::Fork { handle, to } = &ask.msg else { unreachable!() };
-        let (handle, to) = (*handle, to.clone());
-        let made = self.chunks.get(&to.handle).filter(|fork| fork.config().epoch.number() > 0);
-        let made = made.map(|fork| fork.state.length as u64);
-        let is_over = self.is_fork_over(to.handle);
-        let chunk = self.chunks.get_mut(&handle).expect("is primary");
-        let ours = chunk.config();
+    pub fn fork_for_client(
+        &mut self,
+        chunk: &mut ChunkMut,
+        request: ClientRequest,
+        target: ForkTarget,
+        cx: &mut Context,
+    ) {
+        let (ClientChunk::Fork { to, .. }, ours) = (&request.msg, chunk.config()) else { unreachable!() };
         // Accept only the epoch for which the masters have named the fork. In that epoch, all replicas that
         // have created it used the same data.
-        let fits = ask.epoch == ours.epoch
+        let fits = request.epoch == ours.epoch
             && to.invalid().is_none()
-            && to.handle != handle
+            && to.handle != ours.handle
             && (to.primary, &to.members) == (ours.primary, &ours.members)
             && (to.epoch.number(), to.sealed) == (1, None);
-        if !fits {
-            return refuse(&ask, Code::BadArgument, out);
-        }
-        if is_over {
-            return refuse(&ask, Code::NoSuchChunk, out);
-        }
-        let primary = chunk.primary_state.as_mut().expect("is primary");
-        match primary.forking.as_mut().map(|forking| (forking.to() == Some(to.handle), &mut forking.why)) {
-            Some((true, ForkReason::Clone(asks))) if asks.len() < CHUNK_WAITING_MAX => {
-                asks.push((ask.conn, ask.request))
+        let forking = self.pauses.forking.as_mut().map(|f| (f.to() == Some(to.handle), &mut f.why));
+        match (forking, target.length) {
+            _ if !fits => cx.refuse(&request, Code::BadArgument),
+            _ if target.is_over => cx.refuse(&request, Code::NoSuchChunk),
+            (Some((true, ForkReason::Clone(clients))), _) if clients.len() < CHUNK_WAITING_MAX => {
+                clients.push(request.reply_to)
             }
-            Some(_) => self.park(handle, ask, out),
-            None => match made {
-                Some(length) => reply(&ask, ClientChunkReply::Forked { length }, out),
-                None => {
-                    let why = ForkReason::Clone(vec![(ask.conn, ask.request)]);
-                    let forking = Forking { why, since: self.now, step: ForkStep::Resting(to) };
-                    primary.forking = Some(Box::new(forking));
-                    self.continue_fork(handle, out);
-                }
-            },
+            (Some(_), _) => chunk.park(request, cx),
+            (None, Some(length)) => cx.reply(request.reply_to, ClientChunkReply::Forked { length }),
+            (None, None) => {
+                let (why, step) = (ForkReason::Clone(vec![request.reply_to]), ForkStep::Resting(to.clone()));
+                self.pauses.forking = Some(Box::new(Forking { why, since: cx.now, step }));
+                self.continue_fork(chunk, target, cx);
+            }
         }
     }
 
-    /// A fork for clients has been created, or cannot be.
-    fn end_client_fork(&mut self, handle: ChunkHandle, answer: Result<u64, Code>, out: &mut Outbox) {
-        let primary = self.chunks.get_mut(&handle).and_then(|c| c.primary_state.as_mut()).expect("forking");
-        let forking = primary.forking.take().expect("forking");
-        let (Some(to), ForkReason::Clone(asks)) = (forking.to(), forking.why) else {
-            unreachable!("for clients")
-        };
-        if answer.is_err() && !Mutant::CloneTwice.on() {
+    /// A fork for clients has been created, or cannot be for this reason.
+    fn end_client_fork(&mut self, chunk: &ChunkMut, failure: Option<Code>, cx: &mut Context) {
+        let forking = self.pauses.forking.take().expect("a fork is in progress");
+        let to = forking.to().expect("the client has named the fork");
+        if failure.is_some() && !Mutant::CloneTwice.on() {
             // Delete the fork here, so that a repeated request is refused. Otherwise replicas that have not
-            // created it yet could do so with newer data.
-            let order = ReplicaRemoval { handle: to, epoch: Epoch::DELETED, discard: true };
-            self.tasks.push_back(Task::Remove(order));
+            // created it yet could do so with newer data. This precedes the waiting requests.
+            cx.defer(Task::Remove(ReplicaRemoval { handle: to, epoch: Epoch::DELETED, discard: true }));
         }
-        for (conn, request) in asks {
-            let msg = match answer {
-                Ok(length) => ClientChunkReply::Forked { length },
-                Err(code) => ClientChunkReply::Refused(Refusal::new(code, to)),
-            };
-            out.push(Output::Reply { conn, request, msg, data: vec![] });
-        }
-        self.resume(handle);
+        let forked = ClientChunkReply::Forked { length: chunk.state.length as u64 };
+        cx.reply_all(forking.into_clients(), failure.map_or(forked, |code| refused(code, to)));
+        chunk.resume(cx);
     }
 
     /// Takes the next step of a fork, or repeats the last one.
-    pub(crate) fn continue_fork(&mut self, handle: ChunkHandle, out: &mut Outbox) {
-        let (me, now) = (self.id, self.now);
-        let forking = self.chunks.get(&handle).and_then(|c| c.primary_state.as_ref()?.forking.as_ref());
-        let is_over = forking.and_then(|f| f.to()).is_some_and(|to| self.is_fork_over(to));
-        let Some(chunk) = self.chunks.get_mut(&handle) else { return };
-        let Some(primary) =
-            chunk.primary_state.as_mut().filter(|l| matches!(l.phase, TakeoverPhase::Serving))
-        else {
-            return;
-        };
-        let Some(forking) = &mut primary.forking else { return };
-        let epoch = chunk.state.config.epoch;
-        let at_rest = chunk.state.tail.is_empty() && primary.joining.is_none() && primary.sealing.is_empty();
-        let mut again = ASK_AGAIN_MS;
-        if matches!(forking.why, ForkReason::Clone(_)) {
-            let late = now.since(forking.since) >= Span::from_ms(APPLY_TIMEOUT_MS);
-            match &forking.step {
-                ForkStep::Made(_) => {
-                    let length = chunk.state.length as u64;
-                    return self.end_client_fork(handle, Ok(length), out);
-                }
-                _ if is_over => return self.end_client_fork(handle, Err(Code::NoSuchChunk), out),
-                // Report no replica to the masters: the client can copy the data instead, and the next write
-                // will show which replica does not answer.
-                _ if late => return self.end_client_fork(handle, Err(Code::Busy), out),
-                _ => {}
-            }
+    pub fn continue_fork(&mut self, chunk: &mut ChunkMut, target: ForkTarget, cx: &mut Context) {
+        let (is_serving, at_rest) =
+            (self.is_serving(), chunk.state.tail.is_empty() && !self.pauses.delays_fork());
+        let Some(forking) = self.pauses.forking.as_mut().filter(|_| is_serving) else { return };
+        let (epoch, length) = (chunk.epoch(), chunk.state.length as u64);
+        let is_late = cx.now.since(forking.since) >= Span::from_ms(APPLY_TIMEOUT_MS);
+        match forking.step {
+            _ if forking.is_for_a_write() => {}
+            ForkStep::Made(_) => return self.end_client_fork(chunk, None, cx),
+            _ if target.is_over => return self.end_client_fork(chunk, Some(Code::NoSuchChunk), cx),
+            // Report no replica to the masters: the client can copy the data instead, and the next write
+            // will show which replica does not answer.
+            _ if is_late => return self.end_client_fork(chunk, Some(Code::Busy), cx),
+            _ => {}
         }
+        let mut again = ASK_AGAIN_MS;
         match forking.step.clone() {
-            ForkStep::Asking => self.query_masters(handle, QueryKind::Fork { epoch }, out),
+            ForkStep::Asking => chunk.query_masters(QueryKind::Fork { epoch }, cx),
             // For a new epoch, the masters name another fork.
-            ForkStep::Resting(_) | ForkStep::Making(..) if is_over => {
-                self.query_masters(handle, QueryKind::Takeover { epoch }, out)
+            ForkStep::Resting(_) | ForkStep::Making(..) if target.is_over => {
+                chunk.query_masters(QueryKind::Takeover { epoch }, cx)
             }
             ForkStep::Resting(to) if at_rest || Mutant::ForkWithTail.on() => {
-                forking.since = now;
-                forking.step =
-                    ForkStep::Making(to.clone(), chunk.state.config.members.iter().copied().collect());
-                let to = ChunkConfig { sealed: Some(chunk.state.length as u64), ..to };
-                self.busy.insert(handle);
-                self.make_fork(handle, to);
-                self.ask_forks(handle, out);
+                let awaiting: BTreeSet<_> = chunk.config().members.iter().copied().collect();
+                cx.lists.busy.insert(chunk.handle());
+                chunk.make_fork(ChunkConfig { sealed: Some(length), ..to.clone() }, target, cx);
+                request_forks(chunk, &to, &awaiting, cx);
+                (forking.step, forking.since) = (ForkStep::Making(to, awaiting), cx.now);
             }
             ForkStep::Resting(_) => again = LOOK_AGAIN_MS,
             ForkStep::Making(to, awaiting) if awaiting.is_empty() => {
                 forking.step = ForkStep::Made(to);
-                return self.continue_fork(handle, out);
+                return self.continue_fork(chunk, target, cx);
             }
-            ForkStep::Making(_, awaiting) => {
-                let late = now.since(forking.since) >= Span::from_ms(APPLY_TIMEOUT_MS);
-                let late = |m: &StoreId| *m != me && (late || self.unreachable_peers.contains(m));
-                if let Some(suspect) = awaiting.into_iter().find(late) {
-                    self.report_suspect(handle, suspect, out);
+            ForkStep::Making(to, awaiting) => {
+                let is_silent = |m: &&StoreId| **m != cx.id && (is_late || cx.peers.unreachable.contains(m));
+                if let Some(&suspect) = awaiting.iter().find(is_silent) {
+                    self.report_suspect(chunk, suspect, cx);
                 }
-                self.ask_forks(handle, out);
+                request_forks(chunk, &to, &awaiting, cx);
             }
-            ForkStep::Made(to) => {
-                let (to, length) = (to.handle, chunk.state.length as u64);
-                self.query_masters(handle, QueryKind::Forked { epoch, to, length }, out);
-            }
+            ForkStep::Made(to) => chunk.query_masters(QueryKind::Forked { epoch, to: to.handle, length }, cx),
         }
-        self.timer(now + Span::from_ms(again), Timer::Fork(handle));
-    }
-
-    /// Sends the request to the replicas that have not confirmed the fork.
-    fn ask_forks(&self, handle: ChunkHandle, out: &mut Outbox) {
-        let state = &self.chunks[&handle].state;
-        let forking = self.chunks[&handle].primary_state.as_ref().and_then(|l| l.forking.as_ref());
-        let Some(Forking { step: ForkStep::Making(to, awaiting), .. }) = forking.map(|f| &**f) else {
-            return;
-        };
-        for to_store in awaiting.iter().copied().filter(|m| *m != self.id) {
-            let config = ChunkConfig { sealed: Some(state.length as u64), ..to.clone() };
-            let msg = Peer::Fork { handle, epoch: state.config.epoch, point: state.last, config };
-            out.push(Output::Peer { to: to_store, msg, data: vec![] });
-        }
-    }
-
-    /// The primary requests a fork of the chunk as of the write `point`.
-    pub(crate) fn on_fork(
-        &mut self,
-        from: StoreId,
-        handle: ChunkHandle,
-        epoch: Epoch,
-        point: LogPoint,
-        config: ChunkConfig,
-        out: &mut Outbox,
-    ) {
-        let Some(chunk) = self.chunks.get(&handle).filter(|c| c.config().epoch.number() > 0) else {
-            // The first write creates a chunk on its replicas, and this chunk has had none. This refusal
-            // makes the primary ask for a new epoch, in which it creates the chunk on all replicas.
-            return self.refuse_apply(from, handle, Code::NoSuchChunk, out);
-        };
-        let ours = chunk.config();
-        let follows = ours.epoch == epoch && ours.primary == from && !chunk.state.removed;
-        if !follows || config.members != ours.members || self.tombstones.contains(config.handle) {
-            return;
-        }
-        if self.is_fork_over(config.handle) {
-            // For a new epoch, the masters name another fork.
-            return self.refuse_apply(from, handle, Code::NoSuchChunk, out);
-        }
-        self.advance(handle, point.1);
-        let state = &self.chunks[&handle].state;
-        let at_rest = state.last == point && state.tail.is_empty() || Mutant::ForkWithTail.on();
-        // If this replica has not committed everything yet, the primary repeats its request.
-        if at_rest && config.sealed == Some(state.length as u64) {
-            let to = config.handle;
-            self.make_fork(handle, config);
-            if Mutant::ForkEarly.on() {
-                self.fork_durable(handle, epoch, to, out);
-            }
-        }
-    }
-
-    /// Whether the fork must not be created any more. This includes forks below the tombstone horizon: their
-    /// tombstones may have been dropped, and the masters cannot be asked, since they do not know a fork
-    /// before all replicas have created it.
-    fn is_fork_over(&self, to: ChunkHandle) -> bool {
-        self.tombstones.contains(to) || self.tombstones.may_be_forgotten(to) && !self.chunks.contains_key(&to)
-    }
-
-    /// Creates a fork of a chunk without uncommitted writes. If it exists already, only confirms it again.
-    fn make_fork(&mut self, handle: ChunkHandle, config: ChunkConfig) {
-        let chunk = self.chunks.get_mut(&handle).expect("forked chunk");
-        let (point, to) = (chunk.state.last, config.handle);
-        let ticket = OnDurable::Forked { of: handle, epoch: chunk.config().epoch, to };
-        // A replay of the log must find the chunk in the same state.
-        chunk.logged_commit = point.1;
-        self.store.record(&Record::Committed { handle, serial: point.1 }, OnDurable::None);
-        if self.chunks.get(&to).is_some_and(|c| c.config().epoch.number() > 0) {
-            return self.store.record(&Record::Committed { handle, serial: point.1 }, ticket);
-        }
-        let state = self.chunks[&handle].state.fork(config.clone());
-        for blocks in state.blocks() {
-            for block in blocks.block..blocks.block + blocks.count {
-                self.store.alloc.share(blocks.segment, block);
-            }
-        }
-        self.store.record(&Record::Fork { handle, point, config }, ticket);
-        let has_unsaved_checksums = self.chunks[&handle].has_unsaved_checksums;
-        self.tasks.push_back(Task::AddFork { state: Box::new(state), has_unsaved_checksums });
-    }
-
-    /// Adds a fork to the chunks, in the place of its placeholder if it has one.
-    pub(crate) fn add_fork(&mut self, state: ChunkState, has_unsaved_checksums: bool) {
-        let to = state.config.handle;
-        let mut fork = Replica { has_unsaved_checksums, ..Replica::new(Arc::new(state)) };
-        if let Some(old) = self.chunks.remove(&to) {
-            (fork.waiting, fork.open_query) = (old.waiting, old.open_query);
-        }
-        self.chunks.insert(to, Box::new(fork));
-    }
-
-    /// The fork is durable on this store.
-    pub(crate) fn fork_durable(
-        &mut self,
-        handle: ChunkHandle,
-        epoch: Epoch,
-        to: ChunkHandle,
-        out: &mut Outbox,
-    ) {
-        let Some(chunk) = self.chunks.get(&handle).filter(|c| c.config().epoch == epoch) else { return };
-        if chunk.primary_state.is_some() {
-            return self.on_forked(self.id, handle, epoch, to, out);
-        }
-        let (msg, primary) = (Peer::Forked { handle, epoch, to }, chunk.config().primary);
-        out.push(Output::Peer { to: primary, msg, data: vec![] });
+        cx.timer_in(again, Timer::Fork(chunk.handle()));
     }
 
     /// A replica has created the fork.
-    pub(crate) fn on_forked(
+    pub fn on_forked(
         &mut self,
-        from: StoreId,
-        handle: ChunkHandle,
-        epoch: Epoch,
-        to: ChunkHandle,
-        out: &mut Outbox,
+        chunk: &mut ChunkMut,
+        (from, epoch): (StoreId, Epoch),
+        (to, target): (ChunkHandle, ForkTarget),
+        cx: &mut Context,
     ) {
-        let Some(chunk) = self.chunks.get_mut(&handle).filter(|c| c.config().epoch == epoch) else { return };
-        let Some(forking) = chunk.primary_state.as_mut().and_then(|l| l.forking.as_mut()) else { return };
-        if let ForkStep::Making(config, awaiting) = &mut forking.step
-            && config.handle == to
+        if let Some(Forking { step: ForkStep::Making(config, awaiting), .. }) =
+            self.pauses.forking.as_deref_mut()
+            && (chunk.epoch(), config.handle) == (epoch, to)
             && awaiting.remove(&from)
             && awaiting.is_empty()
         {
-            self.continue_fork(handle, out);
+            self.continue_fork(chunk, target, cx);
         }
     }
 
     /// The masters responded with the epoch that is already known, so they did not accept the fork. Ask them
     /// again whether one is needed.
-    pub(crate) fn fork_refused(&mut self, handle: ChunkHandle) {
-        let Some(primary) = self.chunks.get_mut(&handle).and_then(|c| c.primary_state.as_mut()) else {
-            return;
-        };
-        if let Some(forking) = primary.forking.as_mut().filter(|f| matches!(f.step, ForkStep::Made(_))) {
+    pub fn on_fork_refused(&mut self) {
+        if let Some(forking) = self.pauses.forking.as_mut().filter(|f| matches!(f.step, ForkStep::Made(_))) {
             forking.step = ForkStep::Asking;
         }
+    }
+}
+
+/// Sends the request to the replicas that have not confirmed the fork.
+fn request_forks(chunk: &Chunk, to: &ChunkConfig, awaiting: &BTreeSet<StoreId>, cx: &mut Context) {
+    let (handle, epoch, point, me) = (chunk.handle(), chunk.epoch(), chunk.state.last, cx.id);
+    for &member in awaiting.iter().filter(|member| **member != me) {
+        let config = ChunkConfig { sealed: Some(chunk.state.length as u64), ..to.clone() };
+        cx.send(member, Peer::Fork { handle, epoch, point, config });
     }
 }
 
@@ -418,22 +269,10 @@ impl Forking {
     }
 
     /// The clients' requests that wait for it.
-    pub(crate) fn into_asks(self) -> Vec<(ConnId, u64)> {
+    pub fn into_clients(self) -> Vec<ReplyTo> {
         match self.why {
             ForkReason::Snapshot(_) => vec![],
-            ForkReason::Clone(asks) => asks,
-        }
-    }
-}
-
-impl ChunkState {
-    /// A new chunk with the same committed data.
-    pub(crate) fn fork(&self, config: ChunkConfig) -> ChunkState {
-        ChunkState {
-            length: self.length,
-            last: self.last,
-            extents: self.extents.clone(),
-            ..ChunkState::new(config)
+            ForkReason::Clone(clients) => clients,
         }
     }
 }

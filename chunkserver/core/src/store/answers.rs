@@ -2,20 +2,12 @@
 //!
 //! A client retries a write for at most `CLIENT_RETRY_MS`. The chunk keeps a client's answers for
 //! `CHUNK_ANSWERS_MS` after its last write, however many other clients write. A primary without space for
-//! more answers refuses new writes before it applies them. Each replica measures this time by its own clock,
-//! from the moment at which it knows that the write is committed. So replicas may forget a client at
-//! different times, but never while it still retries.
+//! more answers refuses new writes before it applies them.
 
-use crate::context::timers::Timer;
-use crate::node::Node;
 use crate::store::state::ChunkState;
 use common::limits::{CHUNK_ANSWERS_KEPT, CHUNK_ANSWERS_MAX, CHUNK_CLIENTS_MAX};
 use common::wire::chunk_chunk::{Answer, Answers, WriteOp};
-use common::{ChunkHandle, ClientId, Mutant, RequestId, Serial, Span, Time};
-
-/// Clients whose last writes are less than this part (one twentieth) of `CHUNK_ANSWERS_MS` apart are
-/// forgotten together.
-const TOGETHER: u64 = 20;
+use common::{ClientId, Mutant, RequestId, Serial};
 
 /// Sequence number of a client's last write.
 fn last_write(of: &Answers) -> Serial {
@@ -84,7 +76,7 @@ impl ChunkState {
 
     /// Forgets clients that have written nothing after the write `until`. The latest clients stay however
     /// long ago they wrote, unless their answers take up half of the space.
-    fn forget(&mut self, until: Serial) {
+    pub(crate) fn forget(&mut self, until: Serial) {
         let mut clients: Vec<(Serial, usize)> =
             self.answers.iter().map(|a| (last_write(a), a.answers.len())).collect();
         clients.sort_unstable_by(|a, b| b.cmp(a));
@@ -96,68 +88,5 @@ impl ChunkState {
         let from = stay.last().map(|(serial, _)| *serial);
         self.answers.retain(|a| last_write(a) > until || from.is_some_and(|from| last_write(a) >= from));
         self.answers.shrink_to_fit();
-    }
-}
-
-/// A set of clients of a chunk that can be forgotten together: those that have written nothing after the
-/// write `until`.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct IdleClients {
-    until: Serial,
-    /// When the first write of this set was seen to be committed.
-    since: Time,
-    /// When none of these clients can retry any more.
-    due: Time,
-}
-
-impl Node {
-    /// Writes were committed, or a copy has arrived. If the chunk remembers many clients, this sets a timer
-    /// to forget the idle ones.
-    pub(crate) fn watch_clients(&mut self, handle: ChunkHandle) {
-        if self.chunks.get(&handle).is_some_and(|chunk| chunk.state.answers.len() > CHUNK_CLIENTS_MAX) {
-            self.watch_all_clients(handle);
-        }
-    }
-
-    /// Does the same for a chunk without space for more answers, even if they belong to few clients.
-    pub(crate) fn watch_all_clients(&mut self, handle: ChunkHandle) {
-        let Some(chunk) = self.chunks.get(&handle) else { return };
-        let (now, until) = (self.now, chunk.state.committed());
-        let answers_ms = self.store.config().answers_ms;
-        let idle = self.idle_clients.entry(handle).or_default();
-        match idle.back_mut() {
-            Some(last) if last.until >= until => {}
-            Some(last) if now.since(last.since) < Span::from_ms(answers_ms / TOGETHER) => {
-                (last.until, last.due) = (until, now + Span::from_ms(answers_ms));
-            }
-            _ => {
-                let due = now + Span::from_ms(answers_ms);
-                idle.push_back(IdleClients { until, since: now, due });
-                self.timer(due, Timer::Forget(handle));
-            }
-        }
-    }
-
-    /// Forgets the clients whose time is over.
-    pub(crate) fn forget_clients(&mut self, handle: ChunkHandle) {
-        let now = self.now;
-        let mut until = None;
-        if let Some(idle) = self.idle_clients.get_mut(&handle) {
-            while let Some(first) = idle.pop_front_if(|first| first.due <= now) {
-                until = Some(first.until);
-            }
-            match idle.front().map(|first| first.due) {
-                Some(due) => self.timer(due, Timer::Forget(handle)),
-                None => {
-                    self.idle_clients.remove(&handle);
-                }
-            }
-        }
-        if let Some(until) = until
-            && let Some(state) = self.chunks.state_mut(&handle)
-        {
-            state.forget(until);
-        }
-        self.watch_clients(handle);
     }
 }

@@ -1,0 +1,54 @@
+//! When a chunk may forget the answers to its clients (`answers.rs`). Each replica measures this time by its own clock,
+//! from the moment at which it knows that a write is committed. So replicas may forget a client at different times, but
+//! never while it still retries.
+
+use crate::context::{Context, Timer};
+use common::{ChunkHandle, Serial, Span, Time};
+use std::collections::{BTreeMap, VecDeque};
+
+/// Clients whose last writes are less than this part (one twentieth) of `CHUNK_ANSWERS_MS` apart are
+/// forgotten together.
+const TOGETHER: u64 = 20;
+
+/// Clients of a chunk that can be forgotten together: those that have written nothing after the write `until`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ClientSet {
+    until: Serial,
+    /// When the first write of this set was seen to be committed.
+    since: Time,
+    /// When none of these clients can retry any more.
+    due: Time,
+}
+
+/// Chunks that remember many clients, with their sets, earliest first.
+pub(super) type IdleClients = BTreeMap<ChunkHandle, VecDeque<ClientSet>>;
+
+impl Context {
+    /// Sets a timer to forget the clients of a chunk that write nothing after the committed write `until`.
+    pub fn watch_clients(&mut self, handle: ChunkHandle, until: Serial) {
+        let (now, answers_ms) = (self.now, self.store.config().answers_ms);
+        let due = now + Span::from_ms(answers_ms);
+        let sets = self.idle_clients.entry(handle).or_default();
+        match sets.back_mut() {
+            Some(last) if last.until >= until => {}
+            Some(last) if now.since(last.since) < Span::from_ms(answers_ms / TOGETHER) => {
+                (last.until, last.due) = (until, due);
+            }
+            _ => {
+                sets.push_back(ClientSet { until, since: now, due });
+                self.timers.set(due, Timer::Forget(handle));
+            }
+        }
+    }
+
+    /// Removes the sets whose time is over. The chunk may forget clients that have written nothing after the result.
+    pub fn take_idle_clients(&mut self, handle: ChunkHandle) -> Option<Serial> {
+        let sets = self.idle_clients.get_mut(&handle)?;
+        let last = std::iter::from_fn(|| sets.pop_front_if(|first| first.due <= self.now)).last();
+        match sets.front() {
+            Some(first) => self.timers.set(first.due, Timer::Forget(handle)),
+            None => drop(self.idle_clients.remove(&handle)),
+        }
+        last.map(|set| set.until)
+    }
+}

@@ -1,0 +1,37 @@
+//! Numbers for requests to the masters, by which a store recognises responses that are too old.
+
+use std::num::NonZeroU32;
+
+/// Assigns the numbers.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct QueryNumbers {
+    /// New requests get a higher number than this. It grows with each lease, and when a chunk is removed before the
+    /// masters have answered a request about it.
+    unanswered: u32,
+    /// Requests with numbers up to this one were made before the present lease.
+    before_lease: u32,
+}
+
+impl QueryNumbers {
+    /// The number for a request about a chunk. If the chunk was removed and created again, it differs from that of any
+    /// earlier request that is still unanswered.
+    pub fn current(&self) -> NonZeroU32 {
+        NonZeroU32::MIN.saturating_add(self.unanswered)
+    }
+
+    /// A chunk is removed while a request about it is in progress.
+    pub fn on_abandoned(&mut self) {
+        self.unanswered = self.unanswered.wrapping_add(1);
+    }
+
+    /// The store has a new lease. Further requests get other numbers than those in progress.
+    pub fn on_new_lease(&mut self) {
+        self.before_lease = self.current().get();
+        self.unanswered = self.before_lease;
+    }
+
+    /// Whether the request with this number was made before the present lease.
+    pub fn is_of_earlier_lease(&self, number: NonZeroU32) -> bool {
+        number.get() <= self.before_lease
+    }
+}

@@ -1,0 +1,88 @@
+//! Reads from the store that are in progress, and where their data goes. That needs no chunk: the store keeps the blocks
+//! until the read is complete.
+
+use crate::context::copy_throttle::{LatencyKind, SMALL_READ_BYTES};
+use crate::context::{ClientRequest, Context, ReplyTo, Task};
+use crate::io::Output;
+use crate::store::crc::PageKey;
+use crate::store::read::{Part, ReadResult, one_piece};
+use common::wire::chunk_chunk::{CopyId, LogPoint, Peer, WriteOp};
+use common::wire::client_chunk::ClientChunkReply;
+use common::{ChunkHandle, Code, Epoch, Refusal, StoreId, Time};
+use std::collections::BTreeMap;
+
+/// The other store of a copy, the copy, and the number of the request.
+pub(crate) type CopyRequestId = (StoreId, CopyId, u64);
+
+/// The purpose of a read. It decides what happens with the data.
+#[derive(Clone, Debug)]
+pub(crate) enum ReadFor {
+    Scrub,
+    Defrag,
+    Client { to: ReplyTo, began: Time, len: u32 },
+    Copy { request: CopyRequestId, at: u32, committed: LogPoint, length: u32 },
+    Fetch { to: StoreId, epoch: Epoch, op: WriteOp, index: u16 },
+    Locate(Box<ClientRequest>),
+}
+
+/// The reads that wait for the disk, by the number of their job.
+pub(super) type Reads = BTreeMap<u64, (ChunkHandle, ReadFor)>;
+
+impl Context {
+    /// Reads these parts of a chunk. If all of them are in memory, the data is sent at once.
+    pub fn read(&mut self, handle: ChunkHandle, parts: Vec<Part>, reader: ReadFor) {
+        let job = self.store.read(parts, &mut self.out);
+        match self.store.finish_ready(job) {
+            Some(result) => self.deliver(handle, reader, result),
+            None => drop(self.reads.insert(job, (handle, reader))),
+        }
+    }
+
+    /// Loads the checksum pages for a direct read. `Task::PagesLoaded` follows.
+    pub fn load_pages(&mut self, pages: Vec<PageKey>, request: ClientRequest) {
+        let job = self.store.load_pages(pages, &mut self.out);
+        self.reads.insert(job, (request.handle(), ReadFor::Locate(Box::new(request))));
+    }
+
+    /// The disk has completed a read.
+    pub fn on_read(&mut self, job: u64, result: ReadResult) {
+        let (handle, reader) = self.reads.remove(&job).expect("a read is done once");
+        self.deliver(handle, reader, result);
+    }
+
+    fn deliver(&mut self, handle: ChunkHandle, reader: ReadFor, result: ReadResult) {
+        if matches!(result, Err(Code::Corrupt)) {
+            self.counters.corrupt_reads += 1;
+            self.defer(Task::Corrupt(handle));
+        }
+        match reader {
+            ReadFor::Scrub => self.defer(Task::Scrubbed),
+            ReadFor::Defrag => self.defer(Task::DefragRead(result)),
+            ReadFor::Locate(request) => self.defer(Task::PagesLoaded(request)),
+            ReadFor::Client { to: ReplyTo(conn, request), began, len } => {
+                if len <= SMALL_READ_BYTES {
+                    self.copy_throttle.record_latency(self.now, LatencyKind::Read, self.now.since(began));
+                }
+                let refusal = |code| Refusal::new(code, format!("{handle} on {}", self.id));
+                let (msg, data) = match result {
+                    Ok((pieces, data)) => (ClientChunkReply::Data { pieces }, data),
+                    Err(code) => (ClientChunkReply::Refused(refusal(code)), vec![]),
+                };
+                self.out.push(Output::Reply { conn, request, msg, data });
+            }
+            ReadFor::Copy { request: (to, copy, nonce), at, committed, length } => {
+                match result.map(one_piece) {
+                    Ok((piece, data)) => {
+                        let msg = Peer::CopyData { copy, nonce, piece: Some((at, piece)), committed, length };
+                        self.send_data(to, msg, vec![data]);
+                    }
+                    Err(code) => self.send(to, Peer::CopyRefused { copy, code }),
+                }
+            }
+            ReadFor::Fetch { to, epoch, op, index } => {
+                let (piece, data) = result.map(one_piece).ok().unzip();
+                self.send_data(to, Peer::Fetched { handle, epoch, op, index, piece }, Vec::from_iter(data));
+            }
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! Passes the masters' responses to their chunks, and creates or removes replicas as the masters decide.
+
+use crate::node::Node;
+use crate::store::OnDurable;
+use common::wire::ChunkConfig;
+use common::wire::chunk_master::ReplicaRemoval;
+use common::{ChunkHandle, Code, Epoch, Mutant, Refusal};
+use std::num::NonZeroU32;
+
+impl Node {
+    pub(super) fn on_master_answer(
+        &mut self,
+        handle: ChunkHandle,
+        number: NonZeroU32,
+        answer: Result<ChunkConfig, Refusal>,
+    ) {
+        let (Some(mut replica), cx) = (self.chunks.open(handle), &mut self.cx) else { return };
+        if !replica.chunk.close_query(number) {
+            return;
+        }
+        let answer = match answer {
+            // Between two leases, the store may have been removed from the chunk without being told. So a
+            // configuration from before counts as no answer.
+            Ok(_) if cx.query_numbers.is_of_earlier_lease(number) => {
+                Err(Refusal::new(Code::Unavailable, handle))
+            }
+            // The response is older than the removal or deletion that set the tombstone.
+            Ok(config) if config.epoch < cx.tombstones.of(handle) && !Mutant::LateAnswer.on() => {
+                Err(Refusal::new(Code::StaleEpoch, handle))
+            }
+            answer => answer,
+        };
+        match answer {
+            Ok(config) if replica.chunk.is_placeholder() && config.members.contains(&cx.id) => {
+                // This store has nothing of the chunk, so it creates an empty one, whatever the epoch. When the
+                // configuration is durable, it reports its records to the primary, which may wait for that in a takeover.
+                let is_first_primary =
+                    config.primary == cx.id && config.epoch.number() == 1 && cx.is_new(handle);
+                let ticket = OnDurable::Config(handle, config.epoch);
+                let mut replica = self.chunks.create(config, ticket, cx);
+                replica.chunk.set_confirmed(cx.in_session());
+                if is_first_primary {
+                    replica.lead_new_chunk(cx.now);
+                }
+                replica.chunk.resume(cx);
+            }
+            Err(_) if replica.chunk.is_placeholder() => {
+                replica.on_master_answer(answer, cx);
+                self.chunks.remove(handle, cx);
+            }
+            _ => replica.on_master_answer(answer, cx),
+        }
+    }
+
+    pub(super) fn on_fork_answer(
+        &mut self,
+        handle: ChunkHandle,
+        number: NonZeroU32,
+        epoch: Epoch,
+        to: Option<ChunkConfig>,
+        snapshot: u64,
+    ) {
+        let cx = &mut self.cx;
+        let target = to.as_ref().map(|to| self.chunks.fork_target(to.handle, cx));
+        let Some(mut replica) = self.chunks.open(handle) else { return };
+        if !replica.chunk.close_query(number) {
+            return;
+        }
+        cx.snapshot_taken(snapshot);
+        if let Some((primary, mut chunk)) = replica.into_primary() {
+            primary.on_fork_reply(&mut chunk, (epoch, snapshot), to.zip(target), cx);
+            primary.continue_seal(&mut chunk, cx);
+            primary.query_postponed_length(&mut chunk, cx);
+        }
+    }
+
+    /// Removes a replica, and ends a copy to this store that cannot succeed any more.
+    pub(super) fn remove(&mut self, order: ReplicaRemoval, ticket: OnDurable) {
+        let Node { chunks, cx, incoming, .. } = self;
+        incoming.end_before(order.handle, order.epoch, chunks, cx);
+        // A copy may build on data that is discarded. If only a placeholder is removed, it goes on: otherwise clients that
+        // take this store for a replica could prevent it from becoming one.
+        if chunks.remove_replica(order, ticket, cx) {
+            incoming.end(order.handle, chunks, cx);
+        }
+    }
+
+    /// The data of a chunk does not match its checksums, so the masters must replace it.
+    pub(super) fn on_corrupt(&mut self, handle: ChunkHandle) {
+        let Some(chunk) = self.chunks.get(handle).filter(|chunk| !chunk.is_placeholder()) else { return };
+        let tombstone = self.cx.tombstones.of(handle);
+        if chunk.state.removed && chunk.epoch() < tombstone && !Mutant::CorruptBase.on() {
+            // An old copy is only of use as the start of a new one.
+            return self.remove(ReplicaRemoval { handle, epoch: tombstone, discard: true }, OnDurable::None);
+        }
+        self.incoming.on_corrupt_base(handle, &mut self.chunks, &mut self.cx);
+        self.with_replica(handle, |replica, cx| replica.found_corrupt(cx));
+    }
+}

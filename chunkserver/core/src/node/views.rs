@@ -1,0 +1,170 @@
+//! What others may learn of a node between its steps: statistics, chunks, and whether its invariants hold.
+
+use crate::node::Node;
+use crate::store::Store;
+use crate::store::alloc::Blocks;
+use crate::store::index::Extent;
+use common::metrics::Histogram;
+use common::wire::ChunkConfig;
+use common::wire::chunk_master::ReportedChunk;
+use common::{ChunkHandle, Serial, StoreId, Time};
+use std::ops::Bound;
+
+/// A chunk as administrators see it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ChunkView {
+    /// Its configuration on this store.
+    pub config: ChunkConfig,
+    /// Length of the committed data in bytes.
+    pub length: u64,
+    /// All writes up to this one are known to be committed.
+    pub committed: Serial,
+    /// All writes up to this one are durable on this store.
+    pub durable: Serial,
+}
+
+/// Statistics of a store.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Stats {
+    /// Number of chunks.
+    pub chunks: u64,
+    /// Bytes used by data in extents.
+    pub used_bytes: u64,
+    /// Free bytes in the existing segments for new writes of any length.
+    pub room_bytes: u64,
+    /// Number of segments that can still be allocated, if the disk has space for them.
+    pub segments_left: u32,
+    /// Bytes of the log since the last checkpoint.
+    pub log_bytes: u64,
+    /// Everything that the store has acknowledged is before this position of its log.
+    pub log_position: u64,
+    /// Bytes of staged data.
+    pub staged_bytes: u64,
+    /// Number of the latest snapshot that the store knows of.
+    pub snapshot: u64,
+    /// Number of chunks that are being copied to this store.
+    pub copies: u64,
+    /// Bytes copied to this store since its process started.
+    pub copied_bytes: u64,
+    /// Current limit for copies to and from this store, in bytes per second. It protects the latency of
+    /// clients. 0 means no limit.
+    pub copy_rate: u64,
+    /// Bytes defragmented since the process started.
+    pub defragmented_bytes: u64,
+    /// Number of complete scrubs since the process started.
+    pub scrubs: u64,
+    /// Bytes that the scrub has read since the process started.
+    pub scrubbed_bytes: u64,
+    /// How much of the scrub's present pass is done, in thousandths.
+    pub scrub_per_mille: u16,
+    /// Checksum mismatches found on reads.
+    pub corrupt: u64,
+    /// Number of tombstones.
+    pub tombstones: u64,
+    /// Writes that were committed since the process started: as primary, and as secondary.
+    pub writes: [u64; 2],
+    /// Bytes of these writes.
+    pub written_bytes: u64,
+    /// Numbers of records in the batches of the log.
+    pub batches: Histogram,
+}
+
+impl Stats {
+    /// The statistics that are known before the store has registered.
+    pub fn of(store: &Store) -> Stats {
+        let (room_bytes, segments_left) = store.room();
+        let (used_bytes, log_bytes, batches) = (store.used_bytes(), store.log.used(), store.log.batches);
+        let log_position = store.log.acknowledged();
+        Stats { used_bytes, room_bytes, segments_left, log_bytes, log_position, batches, ..Stats::default() }
+    }
+}
+
+impl Node {
+    /// A chunk as administrators see it. `None` if the store does not have it.
+    pub fn chunk_view(&self, handle: ChunkHandle) -> Option<ChunkView> {
+        let chunk = self.chunks.get(handle)?;
+        Some(ChunkView {
+            config: chunk.config().clone(),
+            length: chunk.state.length as u64,
+            committed: chunk.state.committed(),
+            durable: chunk.durable,
+        })
+    }
+
+    /// The blocks that contain the committed data of a chunk, for tests that damage it.
+    pub fn blocks_of(&self, handle: ChunkHandle) -> Vec<Blocks> {
+        let extents = self.chunks.get(handle).map(|chunk| &chunk.state.extents);
+        extents.into_iter().flat_map(|extents| extents.iter()).filter_map(Extent::blocks).collect()
+    }
+
+    /// The copies on this store with a handle after `after`, in order. Masters need the list when they are
+    /// recovered.
+    pub fn chunks_after(&self, after: ChunkHandle) -> impl Iterator<Item = ReportedChunk> {
+        let later = self.chunks.range((Bound::Excluded(after), Bound::Unbounded));
+        later.filter(|chunk| !chunk.is_placeholder()).map(|chunk| chunk.state.reported())
+    }
+
+    /// Number of the latest snapshot that the store knows of. Each message to another store carries it.
+    pub fn snapshot(&self) -> u64 {
+        self.cx.snapshot
+    }
+
+    /// The replica for which the writes to a chunk have last waited alone, and since when: all others had them by then.
+    /// `None` if this store is not the chunk's primary, or there was none.
+    pub fn last_waited_for(&self, handle: ChunkHandle) -> Option<(StoreId, Time)> {
+        self.chunks.get(handle)?.primary()?.last_waited_for()
+    }
+
+    /// The current statistics.
+    pub fn stats(&self) -> Stats {
+        let (cx, scrub) = (&self.cx, &self.upkeep.scrub);
+        Stats {
+            chunks: self.chunks.len() as u64,
+            staged_bytes: cx.staged.bytes() as u64,
+            snapshot: cx.snapshot,
+            copies: self.incoming.count() as u64,
+            copied_bytes: cx.counters.copied_bytes,
+            copy_rate: cx.copy_throttle.rate().unwrap_or(0),
+            defragmented_bytes: cx.counters.defragmented_bytes,
+            scrubs: scrub.passes,
+            scrubbed_bytes: scrub.bytes,
+            scrub_per_mille: scrub.progress(&self.chunks, cx),
+            corrupt: cx.counters.corrupt_reads,
+            tombstones: cx.tombstones.all().len() as u64,
+            writes: cx.counters.writes,
+            written_bytes: cx.counters.written_bytes,
+            ..Stats::of(&cx.store)
+        }
+    }
+
+    /// Whether the disk has failed. The store does not use it any more.
+    pub fn has_failed(&self) -> bool {
+        self.cx.store.failed().is_some()
+    }
+
+    /// Whether neither the log nor a checkpoint is being written.
+    pub fn is_idle(&self) -> bool {
+        self.cx.store.log.is_idle() && self.upkeep.checkpoint.is_idle()
+    }
+
+    /// Panics if an invariant does not hold.
+    pub fn check(&self) {
+        let (cx, lists) = (&self.cx, &self.cx.lists);
+        self.chunks.check();
+        assert!(cx.tasks.is_empty(), "a task has outlived its step");
+        for chunk in self.chunks.iter() {
+            let (handle, state) = (chunk.handle(), &chunk.state);
+            assert!(state.committed() <= chunk.durable, "{handle}: a committed record is not durable");
+            assert!(chunk.durable <= state.last_point().1, "{handle}: more records are durable than exist");
+            assert_eq!(
+                chunk.is_fetching(),
+                lists.fetching.contains(&handle),
+                "{handle}: wrong entry in `fetching`"
+            );
+            match chunk.primary() {
+                Some(_) => assert_eq!(state.config.primary, cx.id, "{handle}: not the primary"),
+                None => assert!(!lists.busy.contains(&handle), "{handle}: only a primary can be busy"),
+            }
+        }
+    }
+}

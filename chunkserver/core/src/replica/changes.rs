@@ -1,0 +1,191 @@
+//! Notes of what has changed in the replicas of a store, for the two that must not miss a change. Clients on this host
+//! lose their validity tokens. The next checkpoint writes the new state, and one that is running keeps the old one.
+
+use crate::replica::{Chunk, Replica};
+use crate::store::state::ChunkState;
+use common::{ChunkHandle, Mutant};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
+use std::sync::Arc;
+
+/// The state of a chunk on disk. Anybody may read it, but only `Changes::state_mut` can change it.
+#[derive(Clone, Debug)]
+pub(crate) struct TrackedState(Arc<ChunkState>);
+
+impl From<Arc<ChunkState>> for TrackedState {
+    fn from(state: Arc<ChunkState>) -> TrackedState {
+        TrackedState(state)
+    }
+}
+
+impl Deref for TrackedState {
+    type Target = ChunkState;
+
+    fn deref(&self) -> &ChunkState {
+        &self.0
+    }
+}
+
+pub(crate) type Replicas = BTreeMap<ChunkHandle, Box<Replica>>;
+
+/// The chunks that the current checkpoint has still to write, as of its position in the log.
+#[derive(Clone, Debug)]
+struct FrozenChunks {
+    left: Left,
+    /// The states at that position of chunks that have changed since. `None` if a chunk did not exist then.
+    before: BTreeMap<ChunkHandle, Option<Arc<ChunkState>>>,
+}
+
+#[derive(Clone, Debug)]
+enum Left {
+    /// All chunks from this one on. There may be millions, too many to list in one step.
+    From(ChunkHandle),
+    These(BTreeSet<ChunkHandle>),
+}
+
+impl FrozenChunks {
+    /// A chunk changes, is created or is removed. Keeps its previous state if the checkpoint still needs it.
+    fn keep(&mut self, handle: ChunkHandle, before: Option<&Arc<ChunkState>>) {
+        let is_left = match &self.left {
+            Left::From(from) => handle >= *from,
+            Left::These(handles) => handles.contains(&handle),
+        };
+        if is_left && !Mutant::CutMoves.on() {
+            self.before.entry(handle).or_insert_with(|| before.cloned());
+        }
+    }
+}
+
+/// Whether the next checkpoint must look at the chunk even if it does not change: some of its data found no
+/// space in extents, or some of its writes are not known to be committed.
+fn is_in_motion(state: &ChunkState) -> bool {
+    state.extents.has_inline() || !state.tail.is_empty()
+}
+
+/// The notes for all replicas of a store. `Chunks` owns them, and lends them with each replica that it opens.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Changes {
+    /// Chunks whose validity tokens no longer hold. It can contain duplicates.
+    touched: Vec<ChunkHandle>,
+    /// For each checkpoint file, the chunks whose current state it does not contain, and those that it
+    /// contains although they are gone.
+    unwritten: [BTreeSet<ChunkHandle>; 2],
+    frozen: Option<FrozenChunks>,
+}
+
+impl Changes {
+    /// The notes for the replicas that a store has recovered.
+    pub fn recovered(replicas: &mut Replicas) -> Changes {
+        let mut changes = Changes::default();
+        for (handle, replica) in replicas.iter_mut().filter(|(_, replica)| is_in_motion(&replica.state)) {
+            replica.chunk.is_unwritten = true;
+            changes.add_unwritten(*handle);
+        }
+        changes
+    }
+
+    /// Something has changed that decides whether the chunk may be read: its state, its confirmation, its completeness
+    /// or its role.
+    pub(super) fn touch(&mut self, handle: ChunkHandle) {
+        if self.touched.last() != Some(&handle) {
+            self.touched.push(handle);
+        }
+    }
+
+    /// The chunks that were touched since the last call.
+    pub fn take_touched(&mut self) -> impl Iterator<Item = ChunkHandle> {
+        self.touched.drain(..)
+    }
+
+    /// Neither of the two checkpoint files contains the current state of the chunk.
+    fn add_unwritten(&mut self, handle: ChunkHandle) {
+        for file in &mut self.unwritten {
+            file.insert(handle);
+        }
+    }
+
+    fn before_change(&mut self, handle: ChunkHandle, before: Option<&Arc<ChunkState>>) {
+        self.touch(handle);
+        if let Some(frozen) = &mut self.frozen {
+            frozen.keep(handle, before);
+        }
+    }
+
+    pub(super) fn state_mut<'a>(&mut self, chunk: &'a mut Chunk) -> &'a mut ChunkState {
+        self.before_change(chunk.handle(), Some(&chunk.state.0));
+        if !chunk.is_unwritten && !Mutant::ChangeForgotten.on() {
+            chunk.is_unwritten = true;
+            self.add_unwritten(chunk.handle());
+        }
+        Arc::make_mut(&mut chunk.state.0)
+    }
+
+    pub fn on_added(&mut self, chunk: &mut Chunk) {
+        self.before_change(chunk.handle(), None);
+        chunk.is_unwritten = true;
+        self.add_unwritten(chunk.handle());
+    }
+
+    pub fn on_removed(&mut self, chunk: &Chunk) {
+        self.before_change(chunk.handle(), Some(&chunk.state.0));
+        if !Mutant::GoneForgotten.on() {
+            self.add_unwritten(chunk.handle());
+        }
+    }
+
+    /// Chunks that have changed since one of the last two checkpoints, and those that each checkpoint must
+    /// look at.
+    pub fn unwritten(&self) -> impl Iterator<Item = ChunkHandle> {
+        let [one, other] = &self.unwritten;
+        one.union(other).copied()
+    }
+
+    /// Freezes the chunks for a checkpoint in this file: all of them, or those whose current state the file
+    /// does not contain.
+    pub fn freeze(&mut self, replicas: &mut Replicas, file: usize, is_whole: bool) {
+        let handles = std::mem::take(&mut self.unwritten[file]);
+        for handle in &handles {
+            let Some(chunk) = replicas.get_mut(handle).map(|replica| &mut replica.chunk) else { continue };
+            chunk.is_unwritten = is_in_motion(&chunk.state);
+            chunk.has_unsaved_checksums = false;
+            if chunk.is_unwritten {
+                self.unwritten[file].insert(*handle);
+            }
+        }
+        let left = if is_whole { Left::From(ChunkHandle(0)) } else { Left::These(handles) };
+        self.frozen = Some(FrozenChunks { left, before: BTreeMap::new() });
+    }
+
+    /// The next chunk of the current checkpoint, with its state at the position of the checkpoint; `None` if
+    /// it did not exist then.
+    pub fn next_frozen(&mut self, replicas: &Replicas) -> Option<(ChunkHandle, Option<Arc<ChunkState>>)> {
+        let FrozenChunks { left, before } = self.frozen.as_mut()?;
+        let next = match left {
+            Left::These(handles) => handles.pop_first(),
+            Left::From(from) => {
+                let here = replicas.range(*from..).next().map(|(handle, _)| *handle);
+                let next = here.into_iter().chain(before.first_key_value().map(|(handle, _)| *handle)).min();
+                match next.and_then(|handle| handle.0.checked_add(1)) {
+                    Some(after) => *from = ChunkHandle(after),
+                    // No chunk comes after the highest handle, which only a faulty or hostile server uses.
+                    None => *left = Left::These(BTreeSet::new()),
+                }
+                next
+            }
+        };
+        let Some(handle) = next else {
+            self.frozen = None;
+            return None;
+        };
+        let then = before.remove(&handle);
+        Some((handle, then.unwrap_or_else(|| replicas.get(&handle).map(|replica| replica.state.0.clone()))))
+    }
+
+    /// Panics if the next checkpoint would overlook a chunk.
+    pub fn check(&self, replicas: &Replicas) {
+        for (handle, _) in replicas.iter().filter(|(_, chunk)| is_in_motion(&chunk.state)) {
+            let is_known = self.unwritten.iter().all(|file| file.contains(handle));
+            assert!(is_known || Mutant::ChangeForgotten.on(), "{handle}: missing from the next checkpoint");
+        }
+    }
+}

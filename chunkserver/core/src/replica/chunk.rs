@@ -1,0 +1,250 @@
+//! What a store has of a chunk in either role, and the requests that wait for it.
+
+use crate::context::{ClientRequest, Completeness, Context, Task};
+use crate::io::{MasterQuery, Output, QueryKind};
+use crate::replica::changes::{Changes, TrackedState};
+use crate::replica::fetch::Fetch;
+use crate::replica::reads::PendingRead;
+use crate::replica::secondary::QueuedApply;
+use crate::store::state::ChunkState;
+use common::limits::CHUNK_WAITING_MAX;
+use common::wire::ChunkConfig;
+use common::wire::chunk_chunk::LogPoint;
+use common::wire::client_chunk::ClientChunkReply;
+use common::{ChunkHandle, Code, Epoch, Mutant, Serial, SessionId, StoreId};
+use std::collections::VecDeque;
+use std::num::NonZeroU32;
+use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
+
+/// A chunk on this store. Its private fields and its state decide whether it may be read, so they change only through
+/// methods that tell `Changes`.
+#[derive(Clone, Debug)]
+pub(crate) struct Chunk {
+    pub state: TrackedState,
+    /// `Changes` has noted that neither checkpoint file contains the current state.
+    pub(super) is_unwritten: bool,
+    /// Some data was written back from the log to extents, and no checkpoint contains its checksums yet.
+    pub has_unsaved_checksums: bool,
+    /// The lease under which the masters confirmed the configuration. The store serves reads only if this is
+    /// its current lease.
+    confirmed: Option<SessionId>,
+    /// Whether it has all writes from before this process.
+    completeness: Completeness,
+    /// All records up to this one are durable on this store.
+    pub durable: Serial,
+    /// The highest commit point that is in the log or on its way there.
+    pub(super) logged_commit: Serial,
+    /// Writes from the primary that are not in the log yet.
+    pub(super) queue: VecDeque<QueuedApply>,
+    pub(super) fetch: Option<Box<Fetch>>,
+    /// Number of the request to the masters that is in progress. A chunk has only one at a time.
+    pub(super) open_query: Option<NonZeroU32>,
+    /// Requests of clients that wait, for example for the masters or for the end of a takeover.
+    pub(super) waiting: Vec<ClientRequest>,
+    /// Reads that wait for the primary's commit point.
+    pub(super) reads: Vec<PendingRead>,
+}
+
+impl Chunk {
+    pub fn new(state: impl Into<Arc<ChunkState>>) -> Chunk {
+        let state: Arc<ChunkState> = state.into();
+        Chunk {
+            durable: state.last_point().1,
+            logged_commit: state.committed(),
+            state: state.into(),
+            is_unwritten: false,
+            has_unsaved_checksums: false,
+            confirmed: None,
+            completeness: Completeness::Unchecked,
+            queue: VecDeque::new(),
+            fetch: None,
+            open_query: None,
+            waiting: vec![],
+            reads: vec![],
+        }
+    }
+
+    /// A chunk that exists only in memory, with epoch 0, until the masters send its configuration.
+    pub fn placeholder(handle: ChunkHandle) -> Chunk {
+        let (epoch, primary) = (Epoch(0), StoreId(0));
+        Chunk::new(ChunkState::new(ChunkConfig {
+            handle,
+            epoch,
+            primary,
+            members: vec![],
+            sealed: None,
+            wait_ms: 0,
+        }))
+    }
+
+    /// Takes over the waiting requests and the open query of the chunk that this one replaces.
+    pub fn inherit(&mut self, old: Chunk) {
+        (self.waiting, self.open_query) = (old.waiting, old.open_query);
+    }
+
+    pub fn config(&self) -> &ChunkConfig {
+        &self.state.config
+    }
+
+    pub fn handle(&self) -> ChunkHandle {
+        self.config().handle
+    }
+
+    pub fn epoch(&self) -> Epoch {
+        self.config().epoch
+    }
+
+    /// The replicas other than `me`.
+    pub fn others(&self, me: StoreId) -> impl Iterator<Item = StoreId> {
+        self.config().members.iter().copied().filter(move |member| *member != me)
+    }
+
+    pub fn is_placeholder(&self) -> bool {
+        self.epoch().number() == 0
+    }
+
+    /// Whether `primary` is the chunk's primary in this epoch, and that is the current one.
+    pub fn follows(&self, primary: StoreId, epoch: Epoch) -> bool {
+        self.epoch() == epoch && self.config().primary == primary
+    }
+
+    /// Whether this store is no replica of the chunk in this epoch. In a later epoch than it knows, it may be
+    /// a replica again and not have heard of it yet.
+    pub fn is_removed_at(&self, epoch: Epoch) -> bool {
+        self.state.removed && epoch <= self.epoch()
+    }
+
+    /// Whether a client that names this epoch must get a newer configuration. Epoch 0 stands for any.
+    pub fn is_stale(&self, epoch: Epoch) -> bool {
+        self.is_removed_at(epoch) || (epoch.0 != 0 && epoch < self.epoch())
+    }
+
+    /// Whether the masters have confirmed the configuration under this lease.
+    pub fn is_confirmed(&self, session: SessionId) -> bool {
+        self.confirmed.is_some_and(|confirmed| confirmed == session || Mutant::ConfirmOnce.on())
+    }
+
+    pub fn completeness(&self) -> Completeness {
+        self.completeness
+    }
+
+    pub fn has_open_query(&self) -> bool {
+        self.open_query.is_some()
+    }
+
+    /// Whether a primary waits for this store's disk, or a client for the chunk.
+    pub fn is_awaited(&self) -> bool {
+        self.durable < self.state.last_point().1 || !self.queue.is_empty() || !self.waiting.is_empty()
+    }
+
+    /// The last record that is durable on this store.
+    pub fn durable_point(&self) -> LogPoint {
+        self.state.tail_record(self.durable).map_or(self.state.last, |r| (r.op.origin, r.op.serial))
+    }
+}
+
+/// A chunk that is open for a handler. Opening it is no change, so reads leave validity tokens alone.
+pub(crate) struct ChunkMut<'a> {
+    chunk: &'a mut Chunk,
+    changes: &'a mut Changes,
+}
+
+impl Deref for ChunkMut<'_> {
+    type Target = Chunk;
+
+    fn deref(&self) -> &Chunk {
+        self.chunk
+    }
+}
+
+impl DerefMut for ChunkMut<'_> {
+    fn deref_mut(&mut self) -> &mut Chunk {
+        self.chunk
+    }
+}
+
+impl<'a> ChunkMut<'a> {
+    pub(super) fn new(chunk: &'a mut Chunk, changes: &'a mut Changes) -> ChunkMut<'a> {
+        ChunkMut { chunk, changes }
+    }
+
+    /// The state, to be changed. The next checkpoint will contain the change.
+    pub fn state_mut(&mut self) -> &mut ChunkState {
+        self.changes.state_mut(self.chunk)
+    }
+
+    /// Clears the chunk's validity token at the end of this step.
+    pub(super) fn touch(&mut self) {
+        self.changes.touch(self.chunk.handle());
+    }
+
+    pub fn set_confirmed(&mut self, session: Option<SessionId>) {
+        self.touch();
+        self.chunk.confirmed = session;
+    }
+
+    pub(super) fn set_completeness(&mut self, completeness: Completeness) {
+        self.touch();
+        self.chunk.completeness = completeness;
+    }
+
+    /// Frees the memory of empty queues. A store can have millions of chunks, most of them idle.
+    pub(super) fn rest(&mut self) {
+        if self.waiting.is_empty() {
+            self.waiting = vec![];
+        }
+        if self.reads.is_empty() {
+            self.reads = vec![];
+        }
+        if self.queue.is_empty() {
+            self.queue = VecDeque::new();
+        }
+    }
+
+    /// Keeps a client's request until `resume` or `refuse_waiting`.
+    pub(super) fn park(&mut self, request: ClientRequest, cx: &mut Context) {
+        if self.waiting.len() >= CHUNK_WAITING_MAX {
+            return cx.refuse(&request, Code::Busy);
+        }
+        self.waiting.push(request);
+    }
+
+    /// Keeps a client's request until the masters have answered this query.
+    pub fn park_for(&mut self, query: QueryKind, request: ClientRequest, cx: &mut Context) {
+        self.park(request, cx);
+        self.query_masters(query, cx);
+    }
+
+    /// Has the waiting requests handled again when the present handler has returned.
+    pub fn resume(&self, cx: &mut Context) {
+        if !self.waiting.is_empty() {
+            cx.defer(Task::Resume(self.handle()));
+        }
+    }
+
+    pub fn take_waiting(&mut self) -> Vec<ClientRequest> {
+        std::mem::take(&mut self.waiting)
+    }
+
+    pub fn refuse_waiting(&mut self, refusal: ClientChunkReply, cx: &mut Context) {
+        cx.reply_all(self.take_waiting().iter().map(|request| request.reply_to), refusal);
+    }
+
+    /// Sends a request about the chunk to the masters. Does nothing if another one is in progress, so the
+    /// caller must be able to try again later.
+    pub fn query_masters(&mut self, kind: QueryKind, cx: &mut Context) {
+        if self.open_query.is_none() {
+            let number = cx.query_numbers.current();
+            self.open_query = Some(number);
+            cx.out.push(Output::Master(MasterQuery { handle: self.handle(), number, kind }));
+        }
+    }
+
+    /// Whether this is the response that the chunk waits for. If so, the request is no longer in progress. If
+    /// the chunk was removed and created again, a response to an earlier request is ignored, since this store
+    /// may have been a replica then and not be one now.
+    pub fn close_query(&mut self, number: NonZeroU32) -> bool {
+        self.open_query.take_if(|open| *open == number || Mutant::LateAnswer.on()).is_some()
+    }
+}

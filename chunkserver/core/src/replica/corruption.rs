@@ -1,0 +1,72 @@
+//! A replica that does not match its checksums, or lacks a committed record. It is reported until the masters have removed
+//! it, which they do if enough others are left. Repair then creates a new one.
+//!
+//! A corrupt copy must never become the start of a new one, not even if the masters remove it for another
+//! reason, and after a restart. So the store keeps on disk which replicas are corrupt: as tombstones with the
+//! epoch of the replica itself. Those of removed replicas are always higher.
+
+use crate::context::{Completeness, Context, Timer};
+use crate::io::QueryKind;
+use crate::replica::{Chunk, ChunkMut, ReplicaMut};
+use crate::store::OnDurable;
+use crate::store::format::Record;
+use common::Epoch;
+
+/// A corrupt copy is reported to the masters this often, in milliseconds.
+const REPORT_AGAIN_MS: u64 = 500;
+
+impl Chunk {
+    /// The epoch of the tombstone that says that this replica is corrupt. A removed one has none.
+    pub fn corruption_note(&self) -> Option<Epoch> {
+        (!self.state.removed).then_some(self.epoch())
+    }
+}
+
+impl ChunkMut<'_> {
+    /// Another replica has committed a record that this one lacks, although a commit needs all of them.
+    pub(super) fn found_incomplete(&mut self, cx: &mut Context) {
+        self.set_completeness(Completeness::Incomplete);
+        self.must_be_replaced(cx);
+    }
+
+    fn must_be_replaced(&self, cx: &mut Context) {
+        if cx.lists.corrupt.insert(self.handle()) {
+            cx.lists.corrupt_before.remove(&self.handle());
+            self.note_corrupt(cx);
+            cx.timer_in(REPORT_AGAIN_MS, Timer::Corrupt(self.handle()));
+        }
+    }
+
+    /// Notes on disk that the replica is corrupt. The note holds for one epoch.
+    pub(super) fn note_corrupt(&self, cx: &mut Context) {
+        if let Some(epoch) = self.corruption_note() {
+            cx.store.record(&Record::Removed { handle: self.handle(), epoch }, OnDurable::None);
+        }
+    }
+}
+
+impl ReplicaMut<'_> {
+    /// A read has found a mismatch.
+    pub fn found_corrupt(&mut self, cx: &mut Context) {
+        self.chunk.must_be_replaced(cx);
+        self.report_corrupt(cx);
+    }
+
+    /// Reports a corrupt copy again, unless it was removed.
+    pub fn report_corrupt_again(&mut self, cx: &mut Context) {
+        if cx.lists.corrupt.contains(&self.chunk.handle()) {
+            cx.timer_in(REPORT_AGAIN_MS, Timer::Corrupt(self.chunk.handle()));
+            self.report_corrupt(cx);
+        }
+    }
+
+    fn report_corrupt(&mut self, cx: &mut Context) {
+        let chunk = &mut self.chunk;
+        let is_stuck = self.primary.as_ref().is_some_and(|primary| primary.is_stuck(chunk, cx.now));
+        let is_unsettled =
+            (cx.lists.busy.contains(&chunk.handle()) || !chunk.waiting.is_empty()) && !is_stuck;
+        if !chunk.state.removed && !is_unsettled && cx.in_session().is_some() {
+            chunk.query_masters(QueryKind::Corrupt { epoch: chunk.epoch() }, cx);
+        }
+    }
+}

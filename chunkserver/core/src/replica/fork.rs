@@ -1,0 +1,85 @@
+//! Creates a fork on one replica: a new chunk that refers to the same disk blocks. `primary/fork.rs` decides when.
+
+use crate::context::{Context, Task};
+use crate::replica::{ChunkMut, ReplicaMut};
+use crate::store::OnDurable;
+use crate::store::format::Record;
+use common::wire::ChunkConfig;
+use common::wire::chunk_chunk::{LogPoint, Peer};
+use common::{ChunkHandle, Code, Epoch, Mutant, StoreId};
+
+/// What the store has under the handle of a fork. The node looks that up, since a handler sees no other chunk.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ForkTarget {
+    /// The length of the fork in bytes, if it exists.
+    pub length: Option<u64>,
+    /// It must not be created any more.
+    pub is_over: bool,
+}
+
+impl ChunkMut<'_> {
+    /// Creates a fork of a chunk without uncommitted writes. If it exists already, only confirms it again.
+    pub(super) fn make_fork(&mut self, config: ChunkConfig, target: ForkTarget, cx: &mut Context) {
+        let (handle, point) = (self.handle(), self.state.last);
+        let ticket = OnDurable::Forked { of: handle, epoch: self.epoch(), to: config.handle };
+        // A replay of the log must find the chunk in the same state.
+        self.logged_commit = point.1;
+        cx.store.record(&Record::Committed { handle, serial: point.1 }, OnDurable::None);
+        if target.length.is_some() {
+            return cx.store.record(&Record::Committed { handle, serial: point.1 }, ticket);
+        }
+        let state = Box::new(self.state.fork(config.clone()));
+        for blocks in state.blocks() {
+            for block in blocks.block..blocks.block + blocks.count {
+                cx.store.alloc.share(blocks.segment, block);
+            }
+        }
+        cx.store.record(&Record::Fork { handle, point, config }, ticket);
+        cx.defer(Task::AddFork { state, has_unsaved_checksums: self.has_unsaved_checksums });
+    }
+}
+
+impl ReplicaMut<'_> {
+    /// The primary requests a fork of the chunk as of the write `point`.
+    pub fn on_fork(
+        &mut self,
+        (from, epoch): (StoreId, Epoch),
+        point: LogPoint,
+        (config, target): (ChunkConfig, ForkTarget),
+        cx: &mut Context,
+    ) {
+        let (chunk, to) = (&mut self.chunk, config.handle);
+        let follows = chunk.follows(from, epoch) && !chunk.state.removed;
+        if !follows || config.members != chunk.config().members || cx.tombstones.contains(to) {
+            return;
+        }
+        if target.is_over {
+            // For a new epoch, the masters name another fork.
+            return chunk.refuse_apply(from, Code::NoSuchChunk, cx);
+        }
+        chunk.advance(point.1, cx);
+        let at_rest = chunk.state.last == point && chunk.state.tail.is_empty() || Mutant::ForkWithTail.on();
+        // If this replica has not committed everything yet, the primary repeats its request.
+        if at_rest && config.sealed == Some(chunk.state.length as u64) {
+            chunk.make_fork(config, target, cx);
+            if Mutant::ForkEarly.on() {
+                self.on_fork_durable(epoch, (to, target), cx);
+            }
+        }
+    }
+
+    /// The fork is durable on this store.
+    pub fn on_fork_durable(
+        &mut self,
+        epoch: Epoch,
+        (to, target): (ChunkHandle, ForkTarget),
+        cx: &mut Context,
+    ) {
+        let chunk = &mut self.chunk;
+        match self.primary {
+            _ if chunk.epoch() != epoch => {}
+            Some(primary) => primary.on_forked(chunk, (cx.id, epoch), (to, target), cx),
+            None => cx.send(chunk.config().primary, Peer::Forked { handle: chunk.handle(), epoch, to }),
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! What a primary knows of each replica of its chunk, including its own.
+
+use common::{Serial, StoreId, Time};
+
+/// One replica, as the primary sees it.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Follower {
+    pub store: StoreId,
+    /// It has all records up to this one durably.
+    pub acked: Serial,
+    /// If it fetches the data of writes from this store: the fragment that it requested last, and when. As long as it
+    /// requests new fragments, it is not silent.
+    pub fetched: ((Serial, u16), Time),
+    /// Since when it must give a sign of life because another replica is late (`probe_other_replicas`).
+    pub probed: Option<Time>,
+    /// It had no space for a record, and gets it again after `SEND_AGAIN_MS`.
+    pub had_no_room: bool,
+}
+
+/// All replicas of an epoch.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Followers {
+    /// Sorted by store.
+    all: Box<[Follower]>,
+    /// The replica for which writes wait alone (`stragglers.rs`), what it acknowledged last, and since when they wait.
+    slowest: Option<(StoreId, Serial, Time)>,
+    /// The last replica for which they waited alone, and since when.
+    pub last_slowest: Option<(StoreId, Time)>,
+    /// When a slow one was last reported.
+    pub slow_reported: Time,
+}
+
+impl Followers {
+    pub fn new(members: &[StoreId]) -> Followers {
+        let new = |&store| Follower { store, ..Follower::default() };
+        let mut all: Box<[Follower]> = members.iter().map(new).collect();
+        all.sort_unstable_by_key(|follower| follower.store);
+        Followers { all, ..Followers::default() }
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &Follower> {
+        self.all.iter()
+    }
+
+    pub fn get(&self, store: StoreId) -> Option<&Follower> {
+        self.iter().find(|follower| follower.store == store)
+    }
+
+    pub fn get_mut(&mut self, store: StoreId) -> Option<&mut Follower> {
+        self.all.iter_mut().find(|follower| follower.store == store)
+    }
+
+    pub fn acked(&self, store: StoreId) -> Serial {
+        self.get(store).map_or(Serial(0), |follower| follower.acked)
+    }
+
+    pub fn set_acked(&mut self, store: StoreId, serial: Serial) {
+        if let Some(follower) = self.get_mut(store) {
+            follower.acked = serial;
+        }
+    }
+
+    /// Writes were committed, so all replicas have answered.
+    pub fn on_commit(&mut self) {
+        self.all.iter_mut().for_each(|follower| (follower.fetched, follower.probed) = Default::default());
+    }
+
+    /// The replicas that had no space for a record since the last call.
+    pub fn take_without_room(&mut self) -> Vec<StoreId> {
+        self.all.iter_mut().filter_map(|f| std::mem::take(&mut f.had_no_room).then_some(f.store)).collect()
+    }
+
+    /// A replica has acknowledged a write. If that ends a wait for one replica alone, returns that replica and when the
+    /// wait began.
+    pub fn end_lone_wait(&mut self, now: Time) -> Option<(StoreId, Time)> {
+        let least = self.iter().min_by_key(|follower| follower.acked)?;
+        let is_alone = self.all.len() > 1 && self.iter().filter(|f| f.acked == least.acked).count() == 1;
+        let behind = is_alone.then_some((least.store, least.acked));
+        if self.slowest.map(|(store, acked, _)| (store, acked)) == behind {
+            return None;
+        }
+        let (store, _, since) =
+            std::mem::replace(&mut self.slowest, behind.map(|(store, acked)| (store, acked, now)))?;
+        self.last_slowest = Some((store, since));
+        self.last_slowest
+    }
+}

@@ -1,0 +1,40 @@
+//! The reasons for which a primary admits no writes, and how they wait for each other. Each also waits until the admitted
+//! writes are committed.
+//!
+//! | In progress | A write | A seal | A fork | The last round of a copy |
+//! |---|---|---|---|---|
+//! | Seal | Is refused | Shares it | Waits | Waits, unless the chunk is stuck |
+//! | Fork | Waits | Waits | Waits, or shares it | Waits, unless the chunk is stuck |
+//! | Last round | Waits | Waits | Waits | Replaces it, unless the masters were asked |
+
+use super::fork::Forking;
+use super::joining::Joining;
+use crate::context::ReplyTo;
+
+/// What a primary does instead of admitting writes.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Pauses {
+    /// Clients that wait for the chunk to be sealed.
+    pub sealing: Vec<ReplyTo>,
+    pub forking: Option<Box<Forking>>,
+    /// A replica is about to join.
+    pub joining: Option<Joining>,
+}
+
+impl Pauses {
+    pub fn is_sealing(&self) -> bool {
+        !self.sealing.is_empty()
+    }
+
+    pub fn delays_seal(&self) -> bool {
+        self.joining.is_some() || self.forking.is_some()
+    }
+
+    pub fn delays_fork(&self) -> bool {
+        self.joining.is_some() || self.is_sealing()
+    }
+
+    pub fn delays_last_round(&self) -> bool {
+        self.forking.is_some() || self.is_sealing()
+    }
+}

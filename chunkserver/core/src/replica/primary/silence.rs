@@ -1,0 +1,213 @@
+//! Replicas that do not do their part: they are silent, slow, or refuse. The primary sends them again what they lack, and
+//! reports them to the masters, which decide whether to remove them.
+
+use super::takeover::TakeoverPhase;
+use crate::context::{Context, Timer};
+use crate::io::QueryKind;
+use crate::replica::{Chunk, ChunkMut, Primary, ReplicaMut};
+use common::limits::{APPLY_TIMEOUT_MS, BUSY_TIMEOUT_MS};
+use common::{Code, Epoch, Serial, Span, StoreId, Time};
+
+/// Requests to the masters and messages of a takeover are repeated after this time, in milliseconds.
+const ASK_AGAIN_MS: u64 = 100;
+/// A replica that had no space for a record gets it again after this time, in milliseconds.
+const SEND_AGAIN_MS: u64 = 20;
+/// A slow replica is reported this often, in milliseconds, for each chunk that is written to.
+const SLOW_AGAIN_MS: u64 = 100;
+
+impl Primary {
+    /// Sets the time at which the other replicas must have answered.
+    pub(super) fn await_answers(&self, chunk: &Chunk, cx: &mut Context) {
+        cx.lists.busy.insert(chunk.handle());
+        let one_is_lost = chunk.config().members.iter().any(|m| cx.peers.unreachable.contains(m));
+        let wait = match (one_is_lost, self.is_serving()) {
+            (true, _) => 0,
+            (false, false) => ASK_AGAIN_MS,
+            (false, true) => APPLY_TIMEOUT_MS,
+        };
+        cx.timer_in(wait, Timer::Answers(chunk.handle()));
+    }
+
+    /// When a replica counts as silent unless it answers.
+    fn late_at(&self, member: StoreId, cx: &Context) -> Time {
+        let fetched = self.followers.get(member).map_or(Time(0), |follower| follower.fetched.1);
+        let here = self.progress.max(fetched);
+        let anywhere = cx.peers.progress.get(&member).copied().unwrap_or_default();
+        // A replica that makes progress with other chunks is only busy, and gets more time.
+        let silent_at = here.max(anywhere) + Span::from_ms(APPLY_TIMEOUT_MS);
+        silent_at.min(here + Span::from_ms(BUSY_TIMEOUT_MS))
+    }
+
+    /// Checks which replicas have not answered in time, and reports one of them.
+    pub fn check_answers(&mut self, chunk: &mut ChunkMut, cx: &mut Context) {
+        let (handle, now) = (chunk.handle(), cx.now);
+        if !cx.lists.busy.contains(&handle) {
+            return;
+        }
+        let is_awaited = |member: &StoreId| match &self.phase {
+            TakeoverPhase::Serving => self.followers.acked(*member) < chunk.state.last_point().1,
+            phase => phase.awaits(*member),
+        };
+        let awaited: Vec<StoreId> = chunk.others(cx.id).filter(is_awaited).collect();
+        let is_late = |m: &StoreId| now >= self.late_at(*m, cx) || cx.peers.unreachable.contains(m);
+        let mut late: Vec<StoreId> = awaited.iter().copied().filter(is_late).collect();
+        let mut next = awaited.iter().map(|m| self.late_at(*m, cx)).min().unwrap_or(self.late_at(cx.id, cx));
+        if late.is_empty() && now < next {
+            if !self.is_serving() {
+                // The answer may be lost: the replica was restarted, or sent it to an old address of this
+                // store.
+                awaited.into_iter().for_each(|member| self.takeover_again(chunk, member, cx));
+                next = next.min(now + Span::from_ms(ASK_AGAIN_MS));
+            }
+            return cx.timers.set(next, Timer::Answers(handle));
+        }
+        if !late.is_empty() && self.is_serving() {
+            late.extend(self.probe_other_replicas(chunk, &late, cx));
+        }
+        // Report the late replicas in turn. A replica that hangs must not go unreported because another one
+        // is only behind.
+        let after = |m: &&StoreId| self.last_suspect.is_some_and(|last| **m > last);
+        if let Some(&suspect) = late.iter().filter(after).min().or(late.iter().min()) {
+            self.report_suspect(chunk, suspect, cx);
+        }
+        cx.timer_in(ASK_AGAIN_MS, Timer::Answers(handle));
+    }
+
+    /// Some replicas have not acknowledged a write. The others have nothing to acknowledge, so the primary
+    /// cannot tell whether they are reachable. If its own messages are lost, it would report only the late
+    /// replicas, and the masters would remove healthy ones. So it sends the last write to the others again,
+    /// which they acknowledge again. Returns those that have not done so for too long.
+    fn probe_other_replicas(&mut self, chunk: &Chunk, late: &[StoreId], cx: &mut Context) -> Vec<StoreId> {
+        let mut silent = vec![];
+        for member in chunk.others(cx.id).filter(|member| !late.contains(member)) {
+            let Some(follower) = self.followers.get_mut(member) else { continue };
+            match follower.probed {
+                Some(since) if cx.now >= since + Span::from_ms(APPLY_TIMEOUT_MS) => silent.push(member),
+                Some(_) => {}
+                None => {
+                    follower.probed = Some(cx.now);
+                    self.send_applies(chunk, member, chunk.state.last_point().1, cx);
+                }
+            }
+        }
+        silent
+    }
+
+    /// A replica requests a fragment of a record. That shows that it has the one before. So it may be slow, but it does
+    /// answer, unless it requests the same fragment again.
+    pub fn on_fetch(&mut self, from: StoreId, fragment: (Serial, u16), now: Time) {
+        if let Some(follower) = self.followers.get_mut(from).filter(|_| fragment.1 > 0)
+            && follower.fetched.0 < fragment
+        {
+            follower.fetched = (fragment, now);
+        }
+    }
+
+    /// Reports a replica to the masters. After a refusal of the masters, waits until `ask_again` is due.
+    pub(super) fn report_suspect(&mut self, chunk: &mut ChunkMut, suspect: StoreId, cx: &mut Context) {
+        if !cx.timers.is_set(Timer::AskAgain(chunk.handle())) {
+            self.last_suspect = Some(suspect);
+            chunk.query_masters(QueryKind::Silent { epoch: chunk.epoch(), suspect }, cx);
+        }
+    }
+
+    /// A replica has acknowledged a write. Reports the one for which the writes have waited alone, if it is slow.
+    pub(super) fn report_if_slow(&mut self, chunk: &mut ChunkMut, cx: &mut Context) {
+        let Some((suspect, since)) = self.followers.end_lone_wait(cx.now) else { return };
+        let is_due = cx.now.since(self.followers.slow_reported) >= Span::from_ms(SLOW_AGAIN_MS);
+        if cx.peers.stragglers.record_wait(suspect, since, cx.now) && is_due {
+            self.followers.slow_reported = cx.now;
+            chunk.query_masters(QueryKind::Slow { epoch: chunk.epoch(), suspect }, cx);
+        }
+    }
+
+    /// The last replica for which the writes waited alone, and since when.
+    pub fn last_waited_for(&self) -> Option<(StoreId, Time)> {
+        self.followers.last_slowest
+    }
+
+    /// A store cannot be reached. Reports it at once if the chunk may wait for it.
+    pub fn on_unreachable(&self, chunk: &mut ChunkMut, suspect: StoreId, cx: &mut Context) {
+        if chunk.config().members.contains(&suspect) {
+            chunk.query_masters(QueryKind::Silent { epoch: chunk.epoch(), suspect }, cx);
+            cx.timer_in(ASK_AGAIN_MS, Timer::Answers(chunk.handle()));
+        }
+    }
+
+    /// The masters have refused a request, with `is_deleted` because the chunk does not exist.
+    pub fn on_query_refused(&mut self, chunk: &Chunk, is_deleted: bool, cx: &mut Context) {
+        if is_deleted {
+            self.is_deleted = true;
+            self.pauses.forking.take_if(|forking| forking.is_for_a_write());
+        }
+        cx.timer_in(ASK_AGAIN_MS, Timer::AskAgain(chunk.handle()));
+    }
+
+    /// Some time after a refusal of the masters: requests the seal again, or sends the replicas again what
+    /// they have not acknowledged, and reports those that are still late.
+    pub fn ask_again(&mut self, chunk: &mut ChunkMut, cx: &mut Context) {
+        if self.pauses.is_sealing() && chunk.state.tail.is_empty() {
+            return self.continue_seal(chunk, cx);
+        }
+        // A replica that was reported may be back, and may have missed messages.
+        for member in chunk.config().members.clone() {
+            self.send_again(chunk, member, cx);
+        }
+        self.check_answers(chunk, cx);
+    }
+
+    /// Sends the records again to the replicas that had no space for them.
+    pub fn send_again_to_full(&mut self, chunk: &mut ChunkMut, cx: &mut Context) {
+        for member in self.followers.take_without_room() {
+            self.send_again(chunk, member, cx);
+        }
+    }
+
+    /// Sends a replica again what it has not answered.
+    pub fn send_again(&self, chunk: &mut ChunkMut, member: StoreId, cx: &mut Context) {
+        match self.followers.get(member).filter(|_| member != cx.id) {
+            Some(follower) if self.is_serving() => {
+                self.send_applies(chunk, member, follower.acked.next(), cx)
+            }
+            Some(_) => self.takeover_again(chunk, member, cx),
+            None => {}
+        }
+    }
+}
+
+impl ReplicaMut<'_> {
+    /// A secondary refuses an `Apply`, a `NewEpoch` or an `Adopt`.
+    pub fn on_apply_refused(
+        &mut self,
+        from: StoreId,
+        epoch: Epoch,
+        applied: Serial,
+        code: Code,
+        cx: &mut Context,
+    ) {
+        let (Some(primary), chunk) = (self.primary.as_deref_mut(), &mut self.chunk) else { return };
+        let is_serving = primary.is_serving();
+        let Some(follower) = primary.followers.get_mut(from) else { return };
+        match code {
+            // The replica has lost a committed record. No write can fill this gap, and it reports itself.
+            Code::Gap if applied < chunk.state.committed() => {}
+            Code::Gap => primary.send_applies(chunk, from, applied.next(), cx),
+            Code::StaleEpoch if epoch > chunk.epoch() => {
+                // There is a newer epoch, perhaps with another primary. The clients must ask the masters for
+                // it.
+                chunk.set_confirmed(None);
+                self.step_down(Code::Reconfiguring, cx);
+                self.chunk.query_masters(QueryKind::Confirm, cx);
+            }
+            Code::DiskFull | Code::DiskFailed => primary.report_suspect(chunk, from, cx),
+            Code::Busy if is_serving => {
+                // The replica works, but cannot take the record now. For example, its disk is still
+                // allocating a segment.
+                follower.had_no_room = true;
+                cx.peers.progress.insert(from, cx.now);
+                cx.timer_in(SEND_AGAIN_MS, Timer::SendAgain(chunk.handle()));
+            }
+            _ => chunk.query_masters(QueryKind::Takeover { epoch: chunk.epoch() }, cx),
+        }
+    }
+}

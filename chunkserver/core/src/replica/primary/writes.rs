@@ -1,0 +1,202 @@
+//! The way of a write through the primary: admission, replication and commit.
+
+use super::followers::Follower;
+use crate::context::{ClientRequest, Context, Timer};
+use crate::replica::{Chunk, ChunkMut, Primary};
+use crate::store::format::{Inline, RecordPlace};
+use crate::store::{OnDurable, SpaceClass};
+use common::limits::{CHUNK_BYTES_MAX, CHUNK_WINDOW};
+use common::wire::chunk_chunk::{Answer, Origin, Peer, WriteOp};
+use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
+use common::{Code, Epoch, Mutant, RequestId, Serial, Span, StoreId};
+use std::collections::BTreeMap;
+
+/// If no other message has carried the commit point for this time, in milliseconds, the primary sends it to
+/// the secondaries.
+const IDLE_COMMIT_MS: u64 = 20;
+
+impl Primary {
+    /// Gives a write its sequence number and sends it to all replicas. Answers it at once if it was committed
+    /// before, and refuses or parks it if it cannot be admitted now.
+    pub fn admit(&mut self, chunk: &mut ChunkMut, request: ClientRequest, cx: &mut Context) {
+        let ClientChunk::Write { request: id, lowest, handle, offset, len, ref inline, ref create } =
+            request.msg
+        else {
+            unreachable!()
+        };
+        match remembered_answer(chunk, id).filter(|_| !Mutant::NoAnswers.on()) {
+            Some(Ok(msg)) => return cx.reply(request.reply_to, msg),
+            Some(Err(code)) => return cx.refuse(&request, code),
+            None => {}
+        }
+        if chunk.state.tail.iter().any(|r| r.op.request == id) && !Mutant::NoDedupInTail.on() {
+            // The write is in progress, perhaps since an earlier primary admitted it. The client gets the
+            // answer when it is committed.
+            return self.replies.entry(id).or_default().push(request.reply_to);
+        }
+        if self.pauses.joining.is_some() && !Mutant::AdmitWhileJoining.on()
+            || !self.is_after_snapshot(chunk, request.snapshot, cx)
+            || !self.is_length_confirmed(chunk, cx)
+        {
+            return chunk.park(request, cx);
+        }
+        let length = chunk.state.length_with_tail();
+        let at = offset.unwrap_or(length);
+        let end = at + len as u64;
+        let can_remember = chunk.state.can_remember(id, lowest);
+        let refused = match (chunk.config().sealed, offset) {
+            _ if self.is_deleted && !Mutant::GoneAdmits.on() => Some(Code::NoSuchChunk),
+            _ if self.pauses.is_sealing() => Some(Code::Sealed),
+            (Some(_), None) => Some(Code::Sealed),
+            (Some(sealed), Some(_)) if end > sealed => Some(Code::BeyondEnd),
+            // The writer takes the chunk for open, so it would not report this write, and readers would keep old data.
+            (Some(_), Some(_)) if create.as_ref().is_some_and(|c| c.sealed.is_none()) => Some(Code::Sealed),
+            _ if end > CHUNK_BYTES_MAX => Some(Code::ChunkFull),
+            _ if chunk.state.tail.len() >= CHUNK_WINDOW || cx.store.log.admits_no_more() => Some(Code::Busy),
+            // The chunk has no space to remember the answer, so a later retry would be applied again. An
+            // append can go to the next chunk. A write at an offset must wait until this chunk forgets other
+            // answers.
+            (_, None) if !can_remember => Some(Code::ChunkFull),
+            (_, Some(_)) if !can_remember => Some(Code::Busy),
+            _ => None,
+        };
+        if let Some(code) = refused {
+            if !can_remember {
+                // Forget idle clients, even if there are only few.
+                cx.watch_clients(handle, chunk.state.committed());
+            }
+            return cx.refuse(&request, code);
+        }
+        let class = if length == 0 { SpaceClass::First } else { SpaceClass::Normal };
+        let place = match inline {
+            Some(_) if cx.store.has_room(len, class).is_err() => return cx.refuse(&request, Code::DiskFull),
+            Some(piece) => RecordPlace::Inline { data: Inline(request.data), crcs: piece.crcs.clone() },
+            None if cx.staged.complete(id) == Some(len) => cx.staged.claim(id),
+            None if cx.staged.want(id, len, handle) => return chunk.park(request, cx),
+            None => return cx.refuse(&request, Code::PieceMissing),
+        };
+        let origin = Origin { epoch: chunk.epoch(), incarnation: cx.store.config().incarnation };
+        let serial = chunk.state.last_point().1.next();
+        self.replies.insert(id, vec![request.reply_to]);
+        if chunk.state.tail.is_empty() {
+            self.progress = cx.now;
+            self.await_answers(chunk, cx);
+        }
+        chunk.append(WriteOp { origin, serial, request: id, lowest, offset: at, len }, place, cx);
+        self.sent_commit_point = chunk.state.committed();
+        for to in chunk.others(cx.id) {
+            self.send_applies(chunk, to, serial, cx);
+        }
+    }
+
+    /// Sends the uncommitted records from `first` on to a secondary.
+    pub(super) fn send_applies(&self, chunk: &Chunk, to: StoreId, first: Serial, cx: &mut Context) {
+        for (msg, data) in chunk.state.applies(first, self.creates_replicas.then_some(chunk.config())) {
+            cx.send_data(to, msg, data);
+        }
+    }
+
+    /// A write is durable on this store.
+    pub fn on_write_durable(&mut self, chunk: &mut ChunkMut, cx: &mut Context) {
+        self.followers.set_acked(cx.id, chunk.durable);
+        self.report_if_slow(chunk, cx);
+        self.continue_fetching(chunk, cx);
+        self.try_commit(chunk, cx);
+    }
+
+    /// A secondary has all records up to this one durably.
+    pub fn on_applied(
+        &mut self,
+        chunk: &mut ChunkMut,
+        from: StoreId,
+        epoch: Epoch,
+        serial: Serial,
+        cx: &mut Context,
+    ) {
+        // During a takeover, a replica may report records that it is about to remove.
+        if chunk.epoch() != epoch || !self.is_serving() {
+            return;
+        }
+        let Some(follower) = self.followers.get_mut(from) else { return };
+        let serial = serial.min(chunk.state.last_point().1);
+        follower.probed = None;
+        if serial > follower.acked {
+            follower.acked = serial;
+            cx.peers.progress.insert(from, cx.now);
+        }
+        self.report_if_slow(chunk, cx);
+        self.try_commit(chunk, cx);
+    }
+
+    /// Commits the writes that all replicas of the epoch have durably, and answers their clients.
+    pub(super) fn try_commit(&mut self, chunk: &mut ChunkMut, cx: &mut Context) {
+        if !self.is_serving() || cx.now < self.safe_after {
+            return;
+        }
+        let held = self.followers.iter().map(|&Follower { store, acked, .. }| {
+            if Mutant::SelfAckEarly.on() && store == cx.id { chunk.state.last_point().1 } else { acked }
+        });
+        let held = if Mutant::CommitAtFastest.on() { held.max() } else { held.min() };
+        let held = held.expect("a configuration has members");
+        if held > chunk.state.committed() {
+            let replicas = chunk.config().members.len() as u8;
+            for record in chunk.state.tail.iter().take_while(|r| r.op.serial <= held) {
+                let WriteOp { request, offset, len, serial, .. } = record.op;
+                let clients = self.replies.remove(&request).unwrap_or_default();
+                cx.reply_all(clients, ClientChunkReply::Written { offset, len, serial, replicas });
+            }
+            self.progress = cx.now;
+            self.followers.on_commit();
+            self.creates_replicas = false;
+            let resolves = chunk.state.committed() < self.recovered_upto && held >= self.recovered_upto;
+            chunk.advance(held, cx);
+            if resolves {
+                chunk.resume(cx);
+            }
+        }
+        if chunk.state.tail.is_empty() {
+            let comes_to_rest = self.pauses.forking.is_none() && cx.lists.busy.remove(&chunk.handle());
+            if comes_to_rest && self.sent_commit_point < chunk.state.committed() {
+                cx.timer_in(IDLE_COMMIT_MS, Timer::IdleCommit(chunk.handle()));
+            }
+            self.continue_seal(chunk, cx);
+        }
+    }
+
+    /// Sends the commit point to the secondaries, unless another message has done so.
+    pub fn send_commit_point(&mut self, chunk: &mut ChunkMut, cx: &mut Context) {
+        if self.replies.is_empty() {
+            self.replies = BTreeMap::new();
+        }
+        let (handle, epoch, committed) = (chunk.handle(), chunk.epoch(), chunk.state.committed());
+        if self.sent_commit_point >= committed || !self.is_serving() {
+            return;
+        }
+        let due = self.progress + Span::from_ms(IDLE_COMMIT_MS);
+        if cx.now < due {
+            // More was committed after the timer was set. Wait again, since the next `Apply` may carry the
+            // commit point.
+            return cx.timers.set(due, Timer::IdleCommit(handle));
+        }
+        self.sent_commit_point = committed;
+        for to in chunk.others(cx.id) {
+            cx.send(to, Peer::Commit { handle, epoch, committed, nonce: 0 });
+        }
+        chunk.rest();
+        if chunk.logged_commit < committed {
+            chunk.log_commit(OnDurable::None, cx);
+        }
+    }
+}
+
+/// The answer to a write that was committed before, or `OutsideWindow` if the chunk has dropped it.
+/// `None` if the write is new or still in progress.
+fn remembered_answer(chunk: &Chunk, request: RequestId) -> Option<Result<ClientChunkReply, Code>> {
+    let known = chunk.state.answers_of(request.client)?;
+    let Ok(at) = known.answers.binary_search_by_key(&request.seq, |a| a.seq) else {
+        return (request.seq < known.lowest).then_some(Err(Code::OutsideWindow));
+    };
+    let (Answer { offset, len, serial, .. }, replicas) =
+        (known.answers[at], chunk.config().members.len() as u8);
+    Some(Ok(ClientChunkReply::Written { offset, len, serial, replicas }))
+}

@@ -1,0 +1,192 @@
+//! Writes small writes back from the log to extents. That is the first step of a checkpoint, and also happens between
+//! checkpoints, since their data takes memory until then. A crash loses nothing: the log keeps the data.
+
+use crate::chunks::Chunks;
+use crate::context::Context;
+use crate::replica::ChunkMut;
+use crate::store::alloc::Blocks;
+use crate::store::format::{RecordPlace, Run};
+use crate::store::index::{Extent, Freed, Location};
+use crate::store::{OnWritten, SpaceClass};
+use common::checksum::{first_mismatch, slice_crcs};
+use common::limits::{BLOCK_BYTES, PIECE_BYTES_MAX};
+use common::{ChunkHandle, Mutant, Span, Time};
+use std::collections::{BTreeMap, VecDeque};
+
+/// Maximum number of disk operations of a checkpoint at a time.
+pub(super) const OPS_MAX: usize = 8;
+/// Start to write data back when this many eighths of the log's ring were written since the last time.
+const WRITE_BACK_EIGHTHS: u64 = 1;
+/// Write back this many bytes for every two that are logged. A steady rate avoids large amounts at once, for
+/// which clients would have to wait.
+const WRITE_BACK_FOR_TWO: u64 = 3;
+/// Write back in bursts of this many bytes. Without them, every flush of the log would have to wait for some
+/// of the data.
+const WRITE_BACK_BURST: u64 = 2 * PIECE_BYTES_MAX as u64;
+/// Ignore this rate when this many eighths of the ring are in use. At four eighths new writes are refused.
+const HURRY_EIGHTHS: u64 = 3;
+/// Ignore this rate, too, when it has taken this long, in milliseconds.
+const HURRY_MS: u64 = 5000;
+/// Maximum number of blocks that one operation writes back.
+const WRITE_BACK_BLOCKS_MAX: u32 = (PIECE_BYTES_MAX / BLOCK_BYTES) as u32;
+
+/// Consecutive data of a chunk that is only in memory and in the log, and will become one run on disk.
+#[derive(Clone, Debug)]
+struct Move {
+    handle: ChunkHandle,
+    from: u32,
+    to: u32,
+    /// The extents that it replaces, if they have not changed by then.
+    old: Vec<Extent>,
+}
+
+impl Move {
+    fn blocks(&self) -> u32 {
+        (self.to - self.from).div_ceil(BLOCK_BYTES as u32)
+    }
+
+    /// Appends the data to `bytes`, padded to whole blocks. Returns its checksums.
+    fn append_to(&self, bytes: &mut Vec<u8>) -> Vec<u32> {
+        let start = bytes.len();
+        for extent in &self.old {
+            let Location::Memory(inline) = &extent.location else {
+                unreachable!("only inline extents are moved")
+            };
+            let bad = first_mismatch(&inline.data, &inline.crcs);
+            assert_eq!(bad, None, "{}: data in memory does not match its checksum", self.handle);
+            bytes.extend_from_slice(&inline.data[extent.skip as usize..(extent.skip + extent.len) as usize]);
+        }
+        let crcs = slice_crcs(&bytes[start..]);
+        bytes.resize(start + self.blocks() as usize * BLOCK_BYTES, 0);
+        crcs
+    }
+}
+
+/// The current or last write-back.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct WriteBack {
+    /// The chunks that are still to be done, the first one from byte `from` on.
+    chunks: VecDeque<ChunkHandle>,
+    from: u32,
+    /// The log's head when it began, when that was, and how many bytes it has written since.
+    head: u64,
+    began: Time,
+    bytes: u64,
+    /// Data that is being written, and where to, by the number of the write. Each run begins with a block of its own.
+    writes: BTreeMap<u64, Vec<(Move, Run)>>,
+    last_write: u64,
+}
+
+impl WriteBack {
+    /// Whether enough was logged since the last time.
+    pub fn is_due(&self, cx: &Context) -> bool {
+        let log = &cx.store.log;
+        log.head() - self.head.max(log.tail()) > log.capacity() / 8 * WRITE_BACK_EIGHTHS
+    }
+
+    /// From now on, its rate follows what clients log.
+    pub fn begin(&mut self, cx: &Context) {
+        (self.head, self.began, self.bytes) = (cx.store.log.head(), cx.now, 0);
+    }
+
+    /// These chunks are to be written back.
+    pub fn set_chunks(&mut self, chunks: VecDeque<ChunkHandle>) {
+        (self.chunks, self.from) = (chunks, 0);
+    }
+
+    /// Starts further writes. With `is_paced`, the rate is limited for the sake of clients. Returns true when all is
+    /// written back.
+    pub fn drive(&mut self, is_paced: bool, chunks: &Chunks, cx: &mut Context) -> bool {
+        while self.writes.len() < OPS_MAX && !(is_paced && self.clients_come_first(cx)) {
+            let moves = self.next_moves(chunks);
+            if moves.is_empty() {
+                return self.writes.is_empty();
+            }
+            self.write(moves, cx);
+        }
+        false
+    }
+
+    /// Whether to pause, because enough was written back for what clients have logged, and there is no hurry.
+    fn clients_come_first(&self, cx: &Context) -> bool {
+        let log = &cx.store.log;
+        let logged = log.head() - self.head;
+        self.bytes >= (logged * WRITE_BACK_FOR_TWO / 2) / WRITE_BACK_BURST * WRITE_BACK_BURST
+            && cx.now.since(self.began) < Span::from_ms(HURRY_MS)
+            && log.used() <= log.capacity() / 8 * HURRY_EIGHTHS
+    }
+
+    /// The next data to write back, of one chunk or several. Empty if nothing is left.
+    fn next_moves(&mut self, chunks: &Chunks) -> Vec<Move> {
+        let mut moves: Vec<Move> = vec![];
+        let mut blocks = 0;
+        while let Some(&handle) = self.chunks.front() {
+            let extents = chunks.get(handle).into_iter().flat_map(|c| c.state.extents.iter_from(self.from));
+            for extent in extents.filter(|e| matches!(e.location, Location::Memory(_))) {
+                let (offset, end) = (extent.offset, extent.offset + extent.len);
+                let joined = moves.pop_if(|last| last.handle == handle && last.to == offset);
+                let mut next = joined.unwrap_or(Move { handle, from: offset, to: offset, old: vec![] });
+                let before = next.blocks();
+                next.to = end;
+                let after = blocks - before + next.blocks();
+                if after > WRITE_BACK_BLOCKS_MAX {
+                    next.to = offset;
+                    moves.extend((!next.old.is_empty()).then_some(next));
+                    self.from = offset;
+                    return moves;
+                }
+                blocks = after;
+                next.old.push(extent.clone());
+                moves.push(next);
+            }
+            self.chunks.pop_front();
+            self.from = 0;
+        }
+        moves
+    }
+
+    /// Writes data back, in one piece if there is enough free space in a row.
+    fn write(&mut self, mut moves: Vec<Move>, cx: &mut Context) {
+        let count = moves.iter().map(Move::blocks).sum::<u32>();
+        let Ok(room) = cx.store.take(count * BLOCK_BYTES as u32, SpaceClass::Reserved) else {
+            if moves.len() > 1 {
+                let rest = moves.split_off(moves.len() / 2);
+                self.write(moves, cx);
+                self.write(rest, cx);
+            }
+            // Data without space stays in memory, and becomes part of the checkpoint.
+            return;
+        };
+        let mut bytes = Vec::with_capacity(count as usize * BLOCK_BYTES);
+        let mut placed = vec![];
+        for next in moves {
+            let block = room.block + (bytes.len() / BLOCK_BYTES) as u32;
+            let crcs = next.append_to(&mut bytes);
+            self.bytes += (next.to - next.from) as u64;
+            let run = Run { segment: room.segment, block, len: next.to - next.from, crcs };
+            placed.push((next, run));
+        }
+        self.last_write += 1;
+        self.writes.insert(self.last_write, placed);
+        cx.store.write_piece(room, bytes.into(), OnWritten::WrittenBack(self.last_write), &mut cx.out);
+    }
+
+    /// The data was written back. Updates the index, unless the data was overwritten in the meantime.
+    pub fn on_written(&mut self, number: u64, chunks: &mut Chunks, cx: &mut Context) {
+        let placed = self.writes.remove(&number).expect("each write is completed once");
+        for (Move { handle, from, to, old }, run) in placed {
+            let stands =
+                |chunk: &ChunkMut| chunk.state.extents.range(from, to) == old || Mutant::HomeAnyway.on();
+            let Some(mut chunk) = chunks.open(handle).map(|replica| replica.chunk).filter(stands) else {
+                let blocks = Blocks { segment: run.segment, block: run.block, count: run.blocks() };
+                cx.store.free(vec![blocks]);
+                continue;
+            };
+            cx.store.crcs.set(run.segment, run.block, &run.crcs);
+            let last = old.iter().map(|e| e.last).max().expect("a move has extents");
+            let freed = chunk.state_mut().extents.put(from, &RecordPlace::Runs(vec![run]), last);
+            assert!(freed == Freed::default() || Mutant::HomeAnyway.on(), "data in memory has no blocks");
+            chunk.has_unsaved_checksums = true;
+        }
+    }
+}
