@@ -14,11 +14,13 @@ pub(crate) mod position;
 
 use crate::config::Config;
 use crate::directory::credential::{self, CredentialCopy, OwnCredential};
+use crate::directory::known_files;
 use crate::io::descriptors::Files;
 use crate::now;
 use crate::shard::{FromShard, LeaseNews, ShardHandle, ToShard};
 use anyhow::Context;
 use callers_file::KnownCallers;
+use chunkserver_core::io::Input;
 use chunkserver_core::registration::{Next, Obstacle, Registration};
 use chunkserver_core::server::Reminder;
 use common::wire::chunk_master::{Register, StoreReply, StoreRequest};
@@ -151,7 +153,9 @@ pub async fn store(
     let early = Arc::new(Notify::new());
     let share = shard.share.clone();
     let trust = follow_trust(&server.own, shard.to.clone());
-    let files = crate::directory::known_files::watch(shard.path.clone(), shard.to.clone());
+    let to = shard.to.clone();
+    let fail = move |why| drop(to.send(ToShard::Node(Input::FileLost(why))));
+    let files = known_files::watch(shard.path.clone(), fail);
     let mut newest = MasterStateFile::open(&shard.path, &server.config.masters);
     let mut positions = PositionReports::new(&shard);
     let session = async {

@@ -1,4 +1,5 @@
 //! The data directory of a store: to which server it belongs, which process holds it, and its first content.
+//! This folder owns the small files in it. It knows neither the masters nor a running shard.
 
 pub(crate) mod capacity;
 pub mod credential;
@@ -6,7 +7,6 @@ pub(crate) mod known_files;
 pub(crate) mod last_scrub;
 
 use crate::config::Config;
-use crate::control::position;
 use crate::io::descriptors::Files;
 use crate::io::disk::{allocate, own_file, path_of, space};
 use anyhow::{Context, bail};
@@ -35,6 +35,11 @@ pub(crate) const SUBDIRECTORIES: [&str; 3] = ["log", "extents", "checkpoint"];
 /// File with the uuid of the server to which the directory belongs. It is not in `meta.toml`, since earlier
 /// builds refuse unknown keys there.
 const SERVER: &str = "server";
+/// With this file in its directory, a store registers although it lacks writes. It then deletes the file.
+pub(crate) const ACCEPT_LOSS_FILE: &str = "accept-loss";
+/// With that file, a start counts as this many. So the masters accept an image from many starts ago, and from then on refuse
+/// the directory that it has replaced, whose log may be longer.
+const ACCEPT_LOSS_INCARNATIONS: u64 = 4096;
 /// Names that may exist in a directory in which a store is created: what an interrupted attempt leaves, and
 /// what a new file system contains.
 const OF_A_NEW_STORE: [&str; 14] = [
@@ -177,8 +182,8 @@ pub fn open(
     make_durable(&log).context("flush the disk")?;
     // From now on, earlier builds refuse the directory, since they could not read it.
     meta.format = FORMAT;
-    let accepts_loss = position::accepts_loss(path);
-    meta.incarnation += if accepts_loss { position::ACCEPT_LOSS_INCARNATIONS } else { 1 };
+    let accepts_loss = accepts_loss(path);
+    meta.incarnation += if accepts_loss { ACCEPT_LOSS_INCARNATIONS } else { 1 };
     write_meta(path, &meta)?;
     if let Err(error) = write_server(path, server) {
         // The server's other directories contain the uuid as well.
@@ -217,6 +222,11 @@ pub fn open(
     let stat = std::fs::metadata(path)?;
     let dev_ino = (stat.dev(), stat.ino());
     Ok(DataDir { path: path.into(), meta, recovered, locked: vec![(FileRef::Log(0), log)], lock, dev_ino })
+}
+
+/// Whether an administrator has accepted that the store in this directory lacks writes.
+pub(crate) fn accepts_loss(dir: &Path) -> bool {
+    dir.join(ACCEPT_LOSS_FILE).exists()
 }
 
 /// Waits until all writes of the store's previous process have ended. The kernel keeps a file open until its

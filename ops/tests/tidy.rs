@@ -105,7 +105,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         krate: "chunkserver",
         order: "service parent control shard directory io config",
-        exceptions: &[("directory", "control"), ("directory", "shard")],
+        exceptions: &[],
     },
     Layers {
         krate: "chunkserver/core",

@@ -3,6 +3,7 @@
 
 use crate::control::heartbeat::probe_through;
 use crate::control::{ASK_LIMIT, BEAT_LIMIT, Server, ask};
+use crate::directory::{ACCEPT_LOSS_FILE, accepts_loss};
 use crate::shard::{ShardHandle, ToShard};
 use chunkserver_core::position::{Comparison, POSITION_EVERY_MS, RecordedPosition};
 use common::wire::chunk_master::{Register, StoreReply, StoreRequest};
@@ -10,22 +11,12 @@ use common::wire::client_master::{MasterReply, MasterRequest};
 use common::{Refusal, SessionId, StoreId};
 use common_net::{Masters, Unanswered, Wait};
 use std::convert::Infallible;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
-/// With this file in its directory, a store registers although it lacks writes. It then deletes the file.
-const ACCEPT_LOSS_FILE: &str = "accept-loss";
-/// With that file, a start counts as this many. So the masters accept an image from many starts ago, and from then on refuse
-/// the directory that it has replaced, whose log may be longer.
-pub const ACCEPT_LOSS_INCARNATIONS: u64 = 4096;
 /// A store that stops waits this long for the masters to record its last position.
 const LAST_REPORT_LIMIT: Duration = Duration::from_millis(500);
-
-/// Whether an administrator has accepted that the store in this directory lacks writes.
-pub fn accepts_loss(dir: &Path) -> bool {
-    dir.join(ACCEPT_LOSS_FILE).exists()
-}
 
 /// The reports of one store.
 pub struct PositionReports {

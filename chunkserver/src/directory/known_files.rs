@@ -2,15 +2,12 @@
 //! writes would go on without an error, and all its data would be gone at its next start.
 
 use crate::directory::SUBDIRECTORIES;
-use crate::shard::ToShard;
-use chunkserver_core::io::Input;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use tokio::sync::mpsc;
 
 /// How often the directory is compared with what it had.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
@@ -55,8 +52,8 @@ fn list(dir: &Path, inodes: &mut BTreeMap<PathBuf, u64>) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes the store in this directory fail when one of its files is gone.
-pub async fn watch(dir: PathBuf, to: mpsc::UnboundedSender<ToShard>) -> Infallible {
+/// Calls `on_lost` with the reason when a file of the store in this directory is gone.
+pub async fn watch(dir: PathBuf, on_lost: impl Fn(String)) -> Infallible {
     let mut known = KnownFiles::new(dir);
     // The thread is only cancelled when the process ends.
     while let Ok((missing, looked)) = tokio::task::spawn_blocking(move || (known.missing(), known)).await {
@@ -65,7 +62,7 @@ pub async fn watch(dir: PathBuf, to: mpsc::UnboundedSender<ToShard>) -> Infallib
         if let Ok(Some(path)) = missing {
             let why = format!("{} was deleted, moved or replaced while the store ran", path.display());
             // This is repeated, since a store hears nothing before its first lease.
-            let _ = to.send(ToShard::Node(Input::FileLost(why)));
+            on_lost(why);
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }
