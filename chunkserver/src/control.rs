@@ -1,5 +1,5 @@
-//! The control thread: registers the stores with the masters, and passes on the stores' requests to the
-//! masters and the responses. `heartbeat.rs` renews their leases (sessions). It uses ordinary tokio.
+//! The control thread, which uses ordinary tokio: all that a chunkserver says to the masters, and its metrics. This folder
+//! owns `Server`, which the stores share. It reaches a shard only through its `ShardHandle`.
 
 pub(crate) mod callers_file;
 pub(crate) mod certificate;
@@ -11,48 +11,32 @@ pub(crate) mod master_state_file;
 pub(crate) mod monitor;
 pub(crate) mod moved_disk;
 pub(crate) mod position;
+mod store;
+
+pub use store::{repeat_failure, store};
 
 use crate::config::Config;
 use crate::directory::credential::{self, CredentialCopy, OwnCredential};
-use crate::directory::known_files;
 use crate::io::descriptors::Files;
 use crate::now;
-use crate::shard::{FromShard, LeaseNews, ShardHandle, ToShard};
-use anyhow::Context;
 use callers_file::KnownCallers;
-use chunkserver_core::io::Input;
-use chunkserver_core::registration::{Next, Obstacle, Registration};
 use chunkserver_core::server::Reminder;
-use common::wire::chunk_master::{Register, StoreReply, StoreRequest};
-use common::{ChunkHandle, ClusterId, Code, Refusal, SessionId, Span, StoreId};
+use common::ClusterId;
+use common::wire::chunk_master::{StoreReply, StoreRequest};
 use common_net::{Masters, Unanswered, Wait};
-use heartbeat::{LATE_LOOK, Lease, probe};
-use master_state_file::MasterStateFile;
 use monitor::Monitor;
-use position::PositionReports;
-use std::convert::Infallible;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::sync::Notify;
 
 /// A heartbeat without a response within this time is replaced by the next one.
 pub(crate) const BEAT_LIMIT: Duration = Duration::from_millis(1000);
 /// A store's request to the masters is given up after this time.
 pub(crate) const ASK_LIMIT: Duration = Duration::from_secs(5);
-/// Interval at which a chunkserver repeats to the masters that a store has failed.
-const FAILED_EVERY: Duration = Duration::from_secs(20);
-/// Logged while the masters refuse a chunkserver without a certificate. Their refusal names the remedy for clients.
-const NO_CERTIFICATE: &str = "the masters refuse this chunkserver, because it has no certificate. `cairn admin token` \
-                              makes a token: stop the chunkserver, give the command `cairn chunkserver --config FILE \
-                              --init --join TOKEN`, and start the chunkserver again";
 /// The remedy if the masters refuse the certificate of a chunkserver.
 pub(crate) const JOIN_AGAIN: &str = "To use its disks again, stop it, give the command `cairn chunkserver --config FILE --init \
                                      --join TOKEN`, and start it again; `cairn admin token` makes a token";
-/// Pause before masters that are older than the store are asked again.
-const REFUSED_PAUSE: Duration = Duration::from_secs(1);
-/// Pause before masters that are being recovered are asked for a lease again.
-const RECOVERED_PAUSE: Duration = Duration::from_millis(500);
 
 /// Sends a request to the leading master, and waits for the response at most this long.
 pub(crate) async fn ask(
@@ -138,299 +122,5 @@ impl Server {
             Ok(_) => reminder.reset(),
         }
         answer
-    }
-}
-
-/// Registers a store, renews its lease and passes on its requests, until the server stops or the store fails.
-pub async fn store(
-    server: &Server,
-    mut shard: ShardHandle,
-    mut stopped: watch::Receiver<bool>,
-) -> anyhow::Result<()> {
-    let (to_renew, news) = mpsc::unbounded_channel();
-    let failed = Arc::new(Mutex::new(None::<String>));
-    // Makes the next heartbeat go out at once.
-    let early = Arc::new(Notify::new());
-    let share = shard.share.clone();
-    let trust = follow_trust(&server.own, shard.to.clone());
-    let to = shard.to.clone();
-    let fail = move |why| drop(to.send(ToShard::Node(Input::FileLost(why))));
-    let files = known_files::watch(shard.path.clone(), fail);
-    let mut newest = MasterStateFile::open(&shard.path, &server.config.masters);
-    let mut positions = PositionReports::new(&shard);
-    let session = async {
-        let from = std::mem::replace(&mut shard.from, mpsc::unbounded_channel().1);
-        let current = Arc::new(Mutex::new((StoreId(0), SessionId(0))));
-        let answering = answer_shard(
-            server.masters.clone(),
-            shard.to.clone(),
-            from,
-            to_renew,
-            current.clone(),
-            failed.clone(),
-            early.clone(),
-        );
-        let remembered = (&mut newest, &mut positions);
-        let keeping = keep_session(server, &mut shard, remembered, news, current, failed.clone(), &early);
-        tokio::select! {
-            done = keeping => done,
-            _ = answering => match failed.lock().expect("never poisoned").take() {
-                Some(why) => Err(anyhow::anyhow!("the disk has failed: {why}")),
-                None => Err(anyhow::anyhow!("the store's thread has ended; see the log")),
-            },
-            never = share.watch() => match never {},
-            never = files => match never {},
-            never = trust => match never {},
-        }
-    };
-    let outcome = tokio::select! {
-        done = session => done,
-        _ = stopped.wait_for(|stop| *stop) => Ok(()),
-    };
-    if outcome.is_ok() {
-        positions.close(&server.masters).await;
-    }
-    // If the shard has ended by itself, nobody receives this.
-    let _ = shard.to.send(ToShard::Stop);
-    // A write to a disk that has failed may take for ever.
-    if outcome.is_ok() {
-        newest.close().await;
-    }
-    outcome
-}
-
-/// Repeats to the masters that a store has failed. A new leader only knows that it is down.
-pub async fn repeat_failure(server: &Server, store: usize) -> Infallible {
-    loop {
-        if let Some((store, session)) = server.monitor.last_lease(store) {
-            let _ = ask(&server.masters, &StoreRequest::OutOfService { store, session }, ASK_LIMIT).await;
-        }
-        tokio::time::sleep(FAILED_EVERY).await;
-    }
-}
-
-/// Tells the shard when the server no longer trusts an authority.
-async fn follow_trust(own: &OwnCredential, to: mpsc::UnboundedSender<ToShard>) -> Infallible {
-    let mut ended = own.trust_ended();
-    while ended.changed().await.is_ok() {
-        let _ = to.send(ToShard::TrustEnded);
-    }
-    std::future::pending().await
-}
-
-/// Passes on the shard's requests to the masters, and the responses to the shard.
-async fn answer_shard(
-    masters: Arc<Masters>,
-    to: mpsc::UnboundedSender<ToShard>,
-    mut from: mpsc::UnboundedReceiver<FromShard>,
-    news: mpsc::UnboundedSender<LeaseNews>,
-    current: Arc<Mutex<(StoreId, SessionId)>>,
-    failed: Arc<Mutex<Option<String>>>,
-    early: Arc<Notify>,
-) {
-    while let Some(message) = from.recv().await {
-        match message {
-            FromShard::Query(asked) => {
-                let (masters, to) = (masters.clone(), to.clone());
-                let (store, session) = *current.lock().expect("never poisoned");
-                tokio::spawn(async move {
-                    let request = asked.request(store, session);
-                    let began = Instant::now();
-                    let answer = match ask(&masters, &request, ASK_LIMIT).await {
-                        Ok(reply) => asked.answer(reply, Span(began.elapsed().as_nanos() as u64)),
-                        Err(_) => asked.unanswered(),
-                    };
-                    let _ = to.send(ToShard::Node(answer));
-                });
-            }
-            FromShard::TableStale => early.notify_one(),
-            FromShard::Lease(of_lease) => {
-                let _ = news.send(of_lease);
-            }
-            FromShard::Failed(why) => {
-                tracing::error!(%why, "the disk has failed: the store is out of service; see dmesg. If the disk is broken, replace it (docs/operate.md)");
-                *failed.lock().expect("never poisoned") = Some(why);
-                early.notify_one();
-            }
-        }
-    }
-}
-
-/// Registers the store and sends heartbeats. Registers it again when its lease has ended.
-async fn keep_session(
-    server: &Server,
-    shard: &mut ShardHandle,
-    (newest, positions): (&mut MasterStateFile, &mut PositionReports),
-    mut news: mpsc::UnboundedReceiver<LeaseNews>,
-    current: Arc<Mutex<(StoreId, SessionId)>>,
-    failed: Arc<Mutex<Option<String>>>,
-    early: &Notify,
-) -> anyhow::Result<()> {
-    let boot_id = boot_id();
-    let (config, masters) = (&server.config, &server.sessions);
-    let mut local = tokio::task::JoinSet::new();
-    let mut registration = Registration::default();
-    server.monitor.on_opened(shard.index, shard.scrubbed);
-    loop {
-        // A store that took itself out of service registers again only when its disk works.
-        let stats = loop {
-            match probe(shard).await {
-                Some(report) if !report.health.is_disk_late() => break report.stats,
-                _ => tokio::time::sleep(LATE_LOOK).await,
-            }
-        };
-        let register = Register {
-            store: (shard.meta.store != 0).then_some(StoreId(shard.meta.store)),
-            uuid: u128::from_str_radix(&shard.meta.uuid, 16)?,
-            server_uuid: server.uuid,
-            incarnation: shard.meta.incarnation,
-            boot_id,
-            dev_ino: shard.dev_ino,
-            rack: config.rack.clone(),
-            addr: shard.addr,
-            capacity: shard.share.capacity(&stats),
-            used: stats.used_bytes,
-        };
-        let answer = positions.compare_and_register(server, stats.log_position, register).await?;
-        registration.has_certificate = server.own.copy().is_some();
-        registration.generation = shard.meta.generation;
-        let (store, session, next_chunk) = match registration.on_answer(now(), answer) {
-            Next::Begin(store, session, next_chunk) => (store, session, next_chunk),
-            Next::ReportChunks(after) => {
-                report_chunks(server, shard, after).await?;
-                tokio::time::sleep(RECOVERED_PAUSE).await;
-                continue;
-            }
-            Next::Again(obstacle, pause) => {
-                log_obstacle(&obstacle, shard, registration.has_certificate);
-                if matches!(obstacle, Obstacle::OldConnection(_)) {
-                    masters.reconnect();
-                }
-                tokio::time::sleep(Duration::from_nanos(pause.0)).await;
-                continue;
-            }
-            Next::TakeOver(refusal) => {
-                if moved_disk::take_over(server, shard).await? {
-                    continue;
-                }
-                anyhow::bail!("the masters refuse this store: {refusal}");
-            }
-            Next::GiveUp(refusal) if refusal.code == Code::CredentialRemoved => {
-                anyhow::bail!("this chunkserver was removed from the cluster. {JOIN_AGAIN}")
-            }
-            Next::GiveUp(refusal) => anyhow::bail!("the masters refuse this store: {refusal}"),
-        };
-        let generation = session.generation();
-        if !newest.accept_lease(masters, store, (session, next_chunk)).await {
-            // End the lease that these masters have just given, so that they do not rely on the store.
-            let _ = ask(masters, &StoreRequest::OutOfService { store, session }, BEAT_LIMIT).await;
-            tokio::time::sleep(REFUSED_PAUSE).await;
-            continue;
-        }
-        if shard.meta.store != store.0 || shard.meta.cluster.is_empty() || shard.meta.generation != generation
-        {
-            shard.meta.generation = generation;
-            shard.meta.store = store.0;
-            shard.meta.cluster = masters.cluster().to_string();
-            crate::directory::write_meta(&shard.path, &shard.meta)?;
-        }
-        tracing::info!(%store, %session, addr = %shard.addr, "in session");
-        server.monitor.on_registered(shard.index, store, session);
-        *current.lock().expect("never poisoned") = (store, session);
-        let _ = shard.to.send(ToShard::Begin(store, masters.cluster(), session, next_chunk));
-        if local.is_empty() {
-            let (dir, board) = (shard.path.clone(), shard.validity_table.clone());
-            let (asked, meta, path) = (server.masters.clone(), shard.meta.clone(), shard.path.clone());
-            local.spawn(async move { crate::control::details::tell(&asked, &meta, &path).await });
-            let (access, conns_max) =
-                ((shard.ticket, server.own.to_others.clone()), server.files.local_conns);
-            local.spawn(crate::shard::direct_read::serve(
-                masters.cluster(),
-                store,
-                dir,
-                board,
-                access,
-                conns_max,
-            ));
-        }
-        let reports = load::report(server, shard.index, (store, session));
-        let lease = Lease { server, shard, store, session, newest, news: &mut news, failed: &failed, early };
-        tokio::select! {
-            ended = lease.renew() => ended?,
-            never = reports => match never {},
-            never = positions.follow(&server.masters, (store, session)) => match never {},
-        }
-        server.monitor.on_lapsed(shard.index);
-        tracing::warn!(%store, %session, "the lease has expired; registering again");
-    }
-}
-
-/// Logs why a store has no lease yet.
-fn log_obstacle(obstacle: &Obstacle, shard: &ShardHandle, has_certificate: bool) {
-    match obstacle {
-        // Logged for all stores together.
-        Obstacle::NoAnswer | Obstacle::InUse { is_new: false, .. } => {}
-        Obstacle::InUse { refusal, .. } => {
-            tracing::warn!(%refusal, "the masters refuse this store for now: waiting for the end of its last lease")
-        }
-        Obstacle::NoCertificate => tracing::warn!("{NO_CERTIFICATE}"),
-        Obstacle::OldConnection(refusal) => tracing::warn!(%refusal, "connecting to the masters again"),
-        Obstacle::WrongMasters(refusal) => {
-            let remedy = remedy(refusal, has_certificate);
-            tracing::warn!(%refusal, "the masters refuse this server; {remedy}")
-        }
-        Obstacle::OldMasters(generation) => {
-            let (known, path) = (shard.meta.generation, shard.path.display());
-            tracing::error!(generation, known, %path, "these masters are older than the last recovery: stop them for good")
-        }
-    }
-}
-
-/// The remedy for the log if the masters refuse a chunkserver.
-fn remedy(refusal: &Refusal, has_certificate: bool) -> String {
-    match refusal.code {
-        Code::CredentialRemoved => format!("it was removed from the cluster. {JOIN_AGAIN}"),
-        Code::WrongCluster if has_certificate => format!(
-            "check its addresses. If they are right, all certificates were replaced while it was down. {JOIN_AGAIN}"
-        ),
-        _ => "check its addresses".into(),
-    }
-}
-
-/// Tells masters that are being recovered which chunks the store holds, from the handle for which they ask.
-async fn report_chunks(
-    server: &Server,
-    shard: &ShardHandle,
-    mut after: Option<ChunkHandle>,
-) -> anyhow::Result<()> {
-    let uuid = u128::from_str_radix(&shard.meta.uuid, 16)?;
-    if after == Some(ChunkHandle::HOLE) {
-        callers_file::report(server, uuid).await;
-    }
-    while let Some(from) = after {
-        let (answer, told) = oneshot::channel();
-        let _ = shard.to.send(ToShard::ListChunks(from, answer));
-        let (chunks, last) = told.await.context("the shard has ended")?;
-        after = match ask(&server.sessions, &StoreRequest::ReportChunks { uuid, chunks, last }, BEAT_LIMIT)
-            .await
-        {
-            Ok(StoreReply::RequestChunks { after }) => after,
-            // The store registers again, and the masters then say where to continue.
-            _ => None,
-        };
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_chunkserver_with_a_refused_certificate_names_the_remedy() {
-        let joins =
-            |code: Code, has_certificate| remedy(&code.into(), has_certificate).contains("--join TOKEN");
-        assert!(joins(Code::CredentialRemoved, true) && joins(Code::WrongCluster, true));
-        assert!(!joins(Code::WrongCluster, false) && !joins(Code::UnknownVersion, true));
     }
 }

@@ -1,8 +1,10 @@
-//! Disks, sockets, buffers and descriptors, on io_uring or without it. Nothing here knows of chunks.
+//! Disks, sockets, buffers and descriptors, on io_uring or without it. Nothing here knows of chunks, and only
+//! `config` is imported.
 
 pub(crate) mod buffers;
 pub(crate) mod descriptors;
 pub(crate) mod disk;
+pub(crate) mod engine;
 pub(crate) mod ring;
 pub(crate) mod socket;
 pub(crate) mod tls;

@@ -12,8 +12,8 @@ mod shard;
 
 pub use directory as dir;
 pub use directory::credential;
+pub use io::engine::check_ring;
 pub use service::run;
-pub use shard::check_ring;
 
 /// Time since the host was started, in nanoseconds. This clock also runs while the host is suspended.
 pub fn now() -> common::Time {

@@ -1,19 +1,23 @@
 //! A shard: one store with a thread and an io_uring of its own. It passes events to the node, and carries out
 //! what the node requests. The tasks on this thread share their state without locks, and none of them may block it.
+//!
+//! This folder owns the node and the store's connections. It reaches the masters only through messages to `control`.
 
 pub(crate) mod callers;
 pub(crate) mod counters;
 pub(crate) mod direct_read;
 pub(crate) mod incoming;
 pub(crate) mod outgoing;
+mod queue;
+pub(crate) mod reader;
 pub(crate) mod slow;
 
-use crate::config::{Config, EngineChoice};
+use crate::config::Config;
 use crate::directory::capacity::DiskShare;
 use crate::directory::{DataDir, Meta};
-use crate::io::descriptors::{self, Files};
+use crate::io::descriptors::Files;
 use crate::io::disk::{Disk, Engine};
-use crate::io::socket::{Listener, Sock};
+use crate::io::engine::ring;
 use crate::now;
 use anyhow::Context;
 use callers::ServedCallers;
@@ -30,15 +34,15 @@ use common::wire::local::FileTicket;
 use common::wire::slow::SLOW_MS;
 use common::wire::{self, Message, StoreInfo};
 use common::{ChunkHandle, ClusterId, PeerIdentity, PublicKey, ServerId, SessionId, Span, StoreId, Time};
-use common_net::{Credentials, Newcomers, local_socket};
+use common_net::{Credentials, Newcomers};
 use counters::Counters;
 use direct_read::ValidityTable;
-use incoming::{Queue, UntakenReplies};
 use outgoing::LinkClass;
+use queue::{Queue, UntakenReplies};
 use slow::{Began, Slow};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::ops::Bound;
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -246,56 +250,6 @@ pub fn start(
     Ok(handle)
 }
 
-/// Creates a ring for this thread. `None` if threads are configured, or if io_uring is unavailable.
-fn ring(choice: EngineChoice) -> anyhow::Result<Option<tokio_uring::Runtime>> {
-    if choice == EngineChoice::Threads {
-        return Ok(None);
-    }
-    let error = match as_the_kernel_can(new_ring) {
-        Ok(ring) => return Ok(Some(ring)),
-        Err(error) => error,
-    };
-    let remedy = match error.kind() {
-        std::io::ErrorKind::OutOfMemory => {
-            "it takes 128 KiB of locked memory for each store (`ulimit -l`, LimitMEMLOCK)"
-        }
-        _ => "the kernel, or a container's filter of system calls, forbids it",
-    };
-    if choice == EngineChoice::Uring {
-        anyhow::bail!("io_uring is not to be had ({error}): {remedy}; or set engine = \"threads\"");
-    }
-    tracing::warn!(%error, remedy, "io_uring is unavailable; using threads, which is slower");
-    Ok(None)
-}
-
-fn new_ring(has_single_issuer: bool) -> std::io::Result<tokio_uring::Runtime> {
-    let mut ring = tokio_uring::uring_builder();
-    ring.setup_cqsize(4096).setup_coop_taskrun();
-    if has_single_issuer {
-        ring.setup_single_issuer();
-    }
-    tokio_uring::Runtime::new(tokio_uring::builder().entries(256).uring_builder(&ring))
-}
-
-/// Creates a ring like that of a store, and removes it again.
-///
-/// # Errors
-/// Why chunkservers cannot use io_uring here.
-pub fn check_ring() -> std::io::Result<()> {
-    // The caller may be in a runtime, where no other one can end.
-    let made = std::thread::spawn(|| as_the_kernel_can(new_ring).map(drop));
-    made.join().unwrap_or_else(|_| Err(std::io::Error::other("the thread that tried it has panicked")))
-}
-
-/// Before Linux 6.0, the kernel refuses `IORING_SETUP_SINGLE_ISSUER`, which it does not know. A ring without
-/// it costs little more.
-fn as_the_kernel_can<T>(new: impl Fn(bool) -> std::io::Result<T>) -> std::io::Result<T> {
-    match new(true) {
-        Err(error) if error.kind() == std::io::ErrorKind::InvalidInput => new(false),
-        done => done,
-    }
-}
-
 async fn run(
     dir: DataDir,
     listener: std::net::TcpListener,
@@ -367,7 +321,7 @@ async fn run(
         deadline_moved: Notify::new(),
     });
     tokio::task::spawn_local(timer(shard.clone()));
-    tokio::task::spawn_local(accept(shard.clone(), listener));
+    tokio::task::spawn_local(incoming::accept(shard.clone(), listener));
     shard.feed(Input::Registered { session, next_chunk });
     while let Some(message) = inbox.recv().await {
         match message {
@@ -593,60 +547,5 @@ async fn timer(shard: Rc<Shard>) {
                 }
             }
         }
-    }
-}
-
-/// Accepts connections. Those from this host come over a unix socket.
-async fn accept(shard: Rc<Shard>, listener: std::net::TcpListener) {
-    let here = listener.local_addr().ok().and_then(local_socket::Listener::new);
-    let listener = Listener::new(listener, shard.engine).expect("a bound listener can be used");
-    // Until then, the kernel keeps the callers.
-    if shard.credentials.get().is_some() {
-        shard.has_list.notified().await;
-    }
-    let far = async {
-        loop {
-            admit(&shard, listener.accept().await).await;
-        }
-    };
-    let near = async {
-        loop {
-            admit(&shard, local_socket::accept(&here).await).await;
-        }
-    };
-    tokio::join!(far, near);
-}
-
-async fn admit(shard: &Rc<Shard>, accepted: std::io::Result<TcpStream>) {
-    let accepted = accepted.and_then(|stream| Sock::new(stream, shard.engine));
-    // Other errors concern only this caller, for example if it has closed the connection already.
-    let is_deaf = accepted.as_ref().is_err_and(descriptors::are_none_left);
-    shard.not_accepting_since.set(is_deaf.then(|| shard.not_accepting_since.get().unwrap_or_else(now)));
-    match accepted {
-        Ok(sock) => {
-            let place = shard.newcomers.place().await;
-            tokio::task::spawn_local(incoming::serve(shard.clone(), sock, place));
-        }
-        Err(error) => {
-            tracing::debug!(%error, "accept failed");
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::io::{Error, ErrorKind};
-
-    #[test]
-    fn an_older_kernel_gets_a_ring_without_single_issuer() {
-        let linux_5_19 = |single| match single {
-            true => Err(Error::from_raw_os_error(libc::EINVAL)),
-            false => Ok("a ring"),
-        };
-        assert_eq!(as_the_kernel_can(linux_5_19).unwrap(), "a ring");
-        let forbidden = as_the_kernel_can(|_| Err::<(), _>(Error::from_raw_os_error(libc::EPERM)));
-        assert_eq!(forbidden.unwrap_err().kind(), ErrorKind::PermissionDenied);
     }
 }

@@ -1,7 +1,7 @@
 //! Counts the requests and disk operations of a store since it was opened. The store's own thread increments plain
 //! numbers, and copies them into each `Report`, so the data path has no lock or atomic.
 
-use crate::shard::incoming::READ_MAX;
+use crate::shard::queue::READ_MAX;
 use crate::shard::slow::SlowRequests;
 use chunkserver_core::io::{DiskKind, QueryKind};
 use common::metrics::{Histogram, Refusals};

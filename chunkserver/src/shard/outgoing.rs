@@ -5,7 +5,8 @@
 use crate::io::disk::Engine;
 use crate::io::socket::Sock;
 use crate::shard::Shard;
-use crate::shard::incoming::{Queue, Reader};
+use crate::shard::queue::Queue;
+use crate::shard::reader::Reader;
 use bytes::Bytes;
 use chunkserver_core::io::Input;
 use common::wire::chunk_chunk::Peer;

@@ -1,4 +1,4 @@
-//! Simulates what `chunkserver/src/control.rs` does for a store: it sends heartbeats, hands the answers to the
+//! Simulates what `chunkserver/src/control/` does for a store: it sends heartbeats, hands the answers to the
 //! node, and tells the masters when the node has ended its lease. The node decides everything else.
 
 use super::{Event, World};

@@ -3,7 +3,7 @@
 use crate::io::buffers::AlignedBuf;
 use crate::io::disk::Engine;
 use crate::io::socket::{Listener, Sock};
-use crate::shard::incoming::Reader;
+use crate::shard::reader::Reader;
 use bytes::Bytes;
 use common::limits::PIECE_BYTES_MAX;
 use common::wire::client_chunk::ClientChunk;

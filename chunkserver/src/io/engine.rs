@@ -1,0 +1,70 @@
+//! Creates the io_uring of a store's thread, if the kernel allows it.
+
+use crate::config::EngineChoice;
+
+/// Creates a ring for this thread. `None` if threads are configured, or if io_uring is unavailable.
+pub fn ring(choice: EngineChoice) -> anyhow::Result<Option<tokio_uring::Runtime>> {
+    if choice == EngineChoice::Threads {
+        return Ok(None);
+    }
+    let error = match as_the_kernel_can(new_ring) {
+        Ok(ring) => return Ok(Some(ring)),
+        Err(error) => error,
+    };
+    let remedy = match error.kind() {
+        std::io::ErrorKind::OutOfMemory => {
+            "it takes 128 KiB of locked memory for each store (`ulimit -l`, LimitMEMLOCK)"
+        }
+        _ => "the kernel, or a container's filter of system calls, forbids it",
+    };
+    if choice == EngineChoice::Uring {
+        anyhow::bail!("io_uring is not to be had ({error}): {remedy}; or set engine = \"threads\"");
+    }
+    tracing::warn!(%error, remedy, "io_uring is unavailable; using threads, which is slower");
+    Ok(None)
+}
+
+fn new_ring(has_single_issuer: bool) -> std::io::Result<tokio_uring::Runtime> {
+    let mut ring = tokio_uring::uring_builder();
+    ring.setup_cqsize(4096).setup_coop_taskrun();
+    if has_single_issuer {
+        ring.setup_single_issuer();
+    }
+    tokio_uring::Runtime::new(tokio_uring::builder().entries(256).uring_builder(&ring))
+}
+
+/// Creates a ring like that of a store, and removes it again.
+///
+/// # Errors
+/// Why chunkservers cannot use io_uring here.
+pub fn check_ring() -> std::io::Result<()> {
+    // The caller may be in a runtime, where no other one can end.
+    let made = std::thread::spawn(|| as_the_kernel_can(new_ring).map(drop));
+    made.join().unwrap_or_else(|_| Err(std::io::Error::other("the thread that tried it has panicked")))
+}
+
+/// Before Linux 6.0, the kernel refuses `IORING_SETUP_SINGLE_ISSUER`, which it does not know. A ring without
+/// it costs little more.
+fn as_the_kernel_can<T>(new: impl Fn(bool) -> std::io::Result<T>) -> std::io::Result<T> {
+    match new(true) {
+        Err(error) if error.kind() == std::io::ErrorKind::InvalidInput => new(false),
+        done => done,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::{Error, ErrorKind};
+
+    #[test]
+    fn an_older_kernel_gets_a_ring_without_single_issuer() {
+        let linux_5_19 = |single| match single {
+            true => Err(Error::from_raw_os_error(libc::EINVAL)),
+            false => Ok("a ring"),
+        };
+        assert_eq!(as_the_kernel_can(linux_5_19).unwrap(), "a ring");
+        let forbidden = as_the_kernel_can(|_| Err::<(), _>(Error::from_raw_os_error(libc::EPERM)));
+        assert_eq!(forbidden.unwrap_err().kind(), ErrorKind::PermissionDenied);
+    }
+}

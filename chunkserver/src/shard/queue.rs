@@ -1,0 +1,274 @@
+//! The frames that wait to be sent on a connection, and the limits on responses that clients have not taken yet.
+
+use crate::io::socket::Sock;
+use crate::shard::slow::Began;
+use bytes::Bytes;
+use common::limits::{ANSWERS_BYTES_MAX, ANSWERS_WAIT_MS, CONN_ANSWERS_BYTES_MAX, CONN_QUEUE_BYTES_MAX};
+use common::{ChunkHandle, PeerIdentity, PublicKey};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+use tokio::sync::Notify;
+
+/// A read that takes longer no longer counts against its client, which has given up by then.
+pub(crate) const READ_MAX: Duration = Duration::from_secs(10);
+/// The responses for a client that has taken nothing for this long no longer make others wait.
+const IDLE_MAX: Duration = Duration::from_secs(2);
+/// Maximum number of bytes that are given to a socket at once, except for a single larger part.
+const SEND_BYTES: usize = 1024 * 1024;
+
+/// Size of the responses that the clients of a shard have not taken yet, including those that are still being
+/// read from disk.
+#[derive(Default)]
+pub struct UntakenReplies {
+    bytes: Cell<usize>,
+    fewer: Notify,
+}
+
+impl UntakenReplies {
+    /// Waits until there is space for a response of this size, but not longer than `ANSWERS_WAIT_MS`. Returns
+    /// whether there is space.
+    pub async fn room(&self, len: usize) -> bool {
+        let until = tokio::time::Instant::now() + Duration::from_millis(ANSWERS_WAIT_MS);
+        while self.bytes.get() > 0 && self.bytes.get() + len > ANSWERS_BYTES_MAX {
+            if tokio::time::timeout_at(until, self.fewer.notified()).await.is_err() {
+                return false;
+            }
+        }
+        // There may be space for the next one that waits, too.
+        self.fewer.notify_one();
+        true
+    }
+}
+
+/// What a single connection adds to it.
+#[derive(Default)]
+struct UntakenByConn {
+    all: Rc<UntakenReplies>,
+    bytes: Cell<usize>,
+}
+
+impl UntakenByConn {
+    fn set(&self, bytes: usize) {
+        let before = self.bytes.replace(bytes);
+        self.all.bytes.set(self.all.bytes.get() + bytes - before);
+        if bytes < before {
+            self.all.fewer.notify_one();
+        }
+    }
+}
+
+impl Drop for UntakenByConn {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+/// Frames that wait to be sent on a connection.
+#[derive(Default)]
+pub struct Queue {
+    /// The caller of an incoming connection, by its certificate.
+    pub identity: Cell<Option<PeerIdentity>>,
+    /// The authority that has signed its certificate.
+    pub authority: Cell<Option<PublicKey>>,
+    share: UntakenByConn,
+    /// When the receiver last took data, or had none to take.
+    took: Cell<Option<Instant>>,
+    parts: RefCell<Vec<Bytes>>,
+    bytes: Cell<usize>,
+    /// Reads in progress: the size of their responses, and when they began.
+    reads: RefCell<BTreeMap<u64, (usize, Began)>>,
+    /// Sum of these sizes.
+    reading: Cell<usize>,
+    /// Writes in progress, and when they began.
+    pub writes: RefCell<BTreeMap<u64, Began>>,
+    wake: Notify,
+    fewer: Notify,
+    closed: Cell<bool>,
+    /// Notified when the connection must end without sending the rest of the queue.
+    cut: Notify,
+}
+
+impl Queue {
+    /// The queue of a client's connection.
+    pub fn of(owed: &Rc<UntakenReplies>) -> Queue {
+        Queue { share: UntakenByConn { all: owed.clone(), bytes: Cell::new(0) }, ..Queue::default() }
+    }
+
+    /// Sets one of the two counters, `bytes` or `reading`, and with it this connection's part of the total.
+    fn count(&self, kind: &Cell<usize>, bytes: usize) {
+        let before = kind.replace(bytes);
+        self.share.set(self.bytes.get() + self.reading.get());
+        if bytes < before {
+            self.fewer.notify_one();
+        }
+    }
+
+    /// Queues a frame. If the receiver takes too little, the connection is closed and the rest is not sent.
+    /// It would only delay the responses on the receiver's next connection.
+    pub fn push(&self, head: Vec<u8>, payload: Vec<Bytes>) {
+        if self.closed.get() {
+            return;
+        }
+        let mut parts = self.parts.borrow_mut();
+        if self.bytes.get() == 0 {
+            self.took.set(Some(Instant::now()));
+        }
+        self.count(
+            &self.bytes,
+            self.bytes.get() + head.len() + payload.iter().map(|p| p.len()).sum::<usize>(),
+        );
+        parts.push(head.into());
+        parts.extend(payload);
+        drop(parts);
+        if self.bytes.get() > CONN_QUEUE_BYTES_MAX {
+            self.end();
+        }
+        self.wake.notify_one();
+    }
+
+    /// Accepts no further frames.
+    pub fn close(&self) {
+        self.closed.set(true);
+        self.wake.notify_one();
+        self.fewer.notify_one();
+    }
+
+    /// Ends the connection at once, without sending the rest of the queue.
+    pub fn end(&self) {
+        self.cut.notify_one();
+        self.close();
+    }
+
+    /// A request will read this many bytes of a chunk.
+    pub fn reads(&self, request: u64, bytes: usize, handle: ChunkHandle) {
+        let began = Began { at: Instant::now(), handle, request: None };
+        let before = self.reads.borrow_mut().insert(request, (bytes, began));
+        self.count(&self.reading, self.reading.get() + bytes - before.map_or(0, |(bytes, _)| bytes));
+    }
+
+    /// A request has been answered. Returns it if it was a read or a write.
+    pub fn answered(&self, request: u64) -> Option<Began> {
+        let read = self.reads.borrow_mut().remove(&request);
+        if let Some((bytes, began)) = read {
+            self.count(&self.reading, self.reading.get() - bytes);
+            return Some(began);
+        }
+        self.writes.borrow_mut().remove(&request)
+    }
+
+    /// Stops counting reads that have taken so long that no client waits for them.
+    fn forget_late_reads(&self) {
+        self.reads.borrow_mut().retain(|_, (_, began)| began.at.elapsed() < READ_MAX);
+        self.count(&self.reading, self.reads.borrow().values().map(|(bytes, _)| bytes).sum());
+    }
+
+    /// Called when other clients wait for space. If this client takes nothing, its responses no longer count,
+    /// until it takes data again.
+    pub fn make_room(&self) {
+        self.forget_late_reads();
+        if self.bytes.get() > 0 && self.took.get().is_some_and(|took| took.elapsed() > IDLE_MAX) {
+            self.share.set(0);
+        }
+    }
+
+    /// Waits until this client has taken most of its responses, including those that are still being read.
+    pub async fn taken(&self) {
+        while self.bytes.get() + self.reading.get() > CONN_ANSWERS_BYTES_MAX && !self.closed.get() {
+            if tokio::time::timeout(READ_MAX, self.fewer.notified()).await.is_err() {
+                self.forget_late_reads();
+            }
+        }
+    }
+
+    /// Whether the connection has ended.
+    pub fn is_closed(&self) -> bool {
+        self.closed.get()
+    }
+
+    /// Removes and returns the parts to send next.
+    fn next_parts(&self) -> Vec<Bytes> {
+        let mut parts = self.parts.borrow_mut();
+        let (mut bytes, mut n) = (0, 0);
+        while n < parts.len() && (n == 0 || bytes + parts[n].len() <= SEND_BYTES) {
+            bytes += parts[n].len();
+            n += 1;
+        }
+        parts.drain(..n).collect()
+    }
+
+    /// Sends the queue until it is closed or the connection breaks.
+    pub async fn write_to(&self, sock: &Sock) {
+        loop {
+            let parts = self.next_parts();
+            if parts.is_empty() {
+                if self.closed.get() {
+                    break;
+                }
+                self.wake.notified().await;
+                continue;
+            }
+            let bytes: usize = parts.iter().map(|p| p.len()).sum();
+            let mut sending = std::pin::pin!(sock.send_all(gather(parts)));
+            let done = tokio::select! {
+                done = &mut sending => done,
+                _ = self.cut.notified() => {
+                    sock.close();
+                    // This ends the send. Its future must not be dropped before that, since the kernel uses
+                    // the buffers.
+                    sending.await
+                }
+            };
+            self.took.set(Some(Instant::now()));
+            self.count(&self.bytes, self.bytes.get() - bytes);
+            if done.is_err() {
+                break;
+            }
+        }
+        self.close();
+        sock.close();
+    }
+}
+
+/// Joins small parts that follow one another, which saves the kernel work.
+fn gather(parts: Vec<Bytes>) -> Vec<Bytes> {
+    const SMALL: usize = 4096;
+    let mut out: Vec<Bytes> = vec![];
+    let mut joined: Vec<u8> = vec![];
+    for part in parts {
+        if part.len() <= SMALL {
+            joined.extend_from_slice(&part);
+        } else {
+            if !joined.is_empty() {
+                out.push(std::mem::take(&mut joined).into());
+            }
+            out.push(part);
+        }
+    }
+    if !joined.is_empty() {
+        out.push(joined.into());
+    }
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn reads_wait_until_others_have_taken_their_responses_but_not_for_long() {
+        let owed = Rc::new(UntakenReplies::default());
+        assert!(owed.room(2 * ANSWERS_BYTES_MAX).await, "there are no responses to take");
+        let slow = Queue::of(&owed);
+        slow.push(vec![0; ANSWERS_BYTES_MAX / 2], vec![]);
+        slow.reads(7, ANSWERS_BYTES_MAX / 2, ChunkHandle(1));
+        let began = Instant::now();
+        assert!(!owed.room(1).await && began.elapsed() >= Duration::from_millis(ANSWERS_WAIT_MS));
+        let (waited, ()) = tokio::join!(owed.room(1), async { _ = slow.answered(7) });
+        assert!(waited, "one read less");
+        slow.reads(8, ANSWERS_BYTES_MAX / 2, ChunkHandle(1));
+        let (waited, ()) = tokio::join!(owed.room(1), async { drop(slow) });
+        assert!(waited && owed.bytes.get() == 0, "the connection has ended");
+    }
+}

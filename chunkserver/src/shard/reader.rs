@@ -1,0 +1,154 @@
+//! Receives the frames of a connection.
+
+use crate::io::buffers::AlignedBuf;
+use crate::io::socket::Sock;
+use bytes::Bytes;
+use common::Code;
+use common::wire::frame::{HEADER_BYTES, Header};
+
+/// Number of bytes to receive at once where small messages are expected.
+const SMALL_READ: usize = 28 * 1024;
+/// The same where a large payload probably follows the header. It is small, since payload that arrives with
+/// the header must be copied.
+const LARGE_READ: usize = 4096;
+/// Size of a connection's receive buffer in bytes: at first, and once more has arrived than fits. There can
+/// be thousands of connections, and most are idle.
+const BUFFER: (usize, usize) = (2 * LARGE_READ, SMALL_READ + LARGE_READ);
+/// Payloads with more bytes than this are received into a buffer of their own.
+const LARGE_PAYLOAD: usize = 16 * 1024;
+const _: () = assert!(LARGE_PAYLOAD <= SMALL_READ);
+
+/// A received frame. Its header and body are verified, its payload is not.
+pub struct IncomingFrame {
+    pub header: Header,
+    pub body: Vec<u8>,
+    pub payload: Bytes,
+}
+
+/// Receives frames from a socket.
+pub struct Reader {
+    sock: Sock,
+    /// `buf[from..to]` was received and not yet consumed.
+    buf: AlignedBuf,
+    from: usize,
+    to: usize,
+    read: usize,
+    /// Whether the last data filled the buffer.
+    filled: bool,
+}
+
+impl Reader {
+    pub fn new(sock: Sock) -> Reader {
+        Reader { sock, buf: AlignedBuf::new(BUFFER.0), from: 0, to: 0, read: LARGE_READ, filled: false }
+    }
+
+    /// The next frame, or `Ok(None)` if the connection has ended.
+    pub async fn frame(&mut self) -> Result<Option<IncomingFrame>, Code> {
+        self.allowed_frame(|_| Ok(())).await
+    }
+
+    /// The same. `judge` can refuse the frame before there is memory for its content.
+    pub async fn allowed_frame(
+        &mut self,
+        judge: impl FnOnce(&Header) -> Result<(), Code>,
+    ) -> Result<Option<IncomingFrame>, Code> {
+        if !self.fill(HEADER_BYTES).await {
+            return Ok(None);
+        }
+        let head: &[u8; HEADER_BYTES] =
+            self.buf[self.from..self.from + HEADER_BYTES].try_into().expect("64 bytes");
+        let header = Header::decode(head)?;
+        judge(&header)?;
+        self.from += HEADER_BYTES;
+        let Some(body) = self.take(header.body_len as usize).await else {
+            return Ok(None);
+        };
+        header.check_body(&body)?;
+        let len = header.payload_len as usize;
+        let Some(payload) = self.payload(len).await else {
+            return Ok(None);
+        };
+        self.read = if len > LARGE_PAYLOAD { LARGE_READ } else { SMALL_READ };
+        Ok(Some(IncomingFrame { header, body, payload }))
+    }
+
+    /// Whether everything that was received is consumed.
+    pub fn is_empty(&self) -> bool {
+        self.from == self.to
+    }
+
+    /// Receives until the buffer contains at least `n` bytes, which must fit into it. Returns false if the
+    /// connection has ended.
+    async fn fill(&mut self, n: usize) -> bool {
+        while self.to - self.from < n {
+            if self.is_empty() && self.sock.is_sealed() {
+                // TLS has a buffer of its own. Idle connections need only one.
+                std::mem::replace(&mut self.buf, AlignedBuf::none()).recycle();
+                (self.from, self.to) = (0, 0);
+                self.sock.wait().await;
+            }
+            let more = if self.filled || n > BUFFER.0 { BUFFER.1 } else { BUFFER.0 };
+            if more > self.buf.len() {
+                let old = std::mem::replace(&mut self.buf, AlignedBuf::new(more));
+                self.buf[..self.to - self.from].copy_from_slice(&old[self.from..self.to]);
+            } else {
+                self.buf.copy_within(self.from..self.to, 0);
+            }
+            (self.from, self.to) = (0, self.to - self.from);
+            let end = (self.to + self.read.max(n)).min(self.buf.len());
+            let buf = std::mem::replace(&mut self.buf, AlignedBuf::none());
+            let (got, buf) = self.sock.recv(buf, (self.to, end), false).await;
+            self.buf = buf;
+            match got {
+                Ok(n) if n > 0 => {
+                    self.to += n;
+                    self.filled |= self.to == self.buf.len();
+                }
+                _ => return false,
+            }
+        }
+        true
+    }
+
+    async fn take(&mut self, n: usize) -> Option<Vec<u8>> {
+        if n > SMALL_READ {
+            return Some(self.payload(n).await?.to_vec());
+        }
+        self.few(n).await
+    }
+
+    /// Takes `n` bytes, which must fit into the buffer.
+    async fn few(&mut self, n: usize) -> Option<Vec<u8>> {
+        if !self.fill(n).await {
+            return None;
+        }
+        let bytes = self.buf[self.from..self.from + n].to_vec();
+        self.from += n;
+        Some(bytes)
+    }
+
+    /// Receives a payload. A large one gets a buffer of its own, aligned for the disk. A small one may stay
+    /// in memory until the next checkpoint, so it gets only the memory that it needs.
+    async fn payload(&mut self, len: usize) -> Option<Bytes> {
+        if len == 0 {
+            return Some(Bytes::new());
+        }
+        if len <= LARGE_PAYLOAD {
+            return self.few(len).await.map(Bytes::from);
+        }
+        let mut payload = AlignedBuf::new(len);
+        let here = (self.to - self.from).min(len);
+        payload[..here].copy_from_slice(&self.buf[self.from..self.from + here]);
+        self.from += here;
+        let mut at = here;
+        while at < len {
+            let got;
+            (got, payload) = self.sock.recv(payload, (at, len), true).await;
+            match got {
+                Ok(n) if n > 0 => at += n,
+                _ => return None,
+            }
+        }
+        Some(payload.freeze(len))
+    }
+}
