@@ -347,7 +347,7 @@ mod tests {
     #[test]
     fn an_operation_waits_until_its_file_can_be_opened() {
         if std::env::var_os(FEW_FILES).is_none() {
-            let name = "disk::tests::an_operation_waits_until_its_file_can_be_opened";
+            let name = "io::disk::tests::an_operation_waits_until_its_file_can_be_opened";
             let mut command = Command::new("sh");
             command.args(["-c", "ulimit -n 64; exec \"$0\" --exact \"$1\""]);
             command.arg(std::env::current_exe().unwrap()).arg(name).env(FEW_FILES, "1");
