@@ -127,8 +127,10 @@ fn serve<'a>(
                 "what is to be mounted is no directory",
             ));
         }
-        let identity = Identity::new(&client, root.file, &options.root);
-        let mount = Arc::new(Mount::start(client, root, &options, kernel::name(point)).await?);
+        let root_id = root.file;
+        let mount = Arc::new(Mount::start(client.clone(), root, &options, kernel::name(point)).await?);
+        // By now the client has found its credential file.
+        let identity = Identity::new(&client, root_id, &options.root);
         let holding = tokio::spawn(mount.clone().keep_orphans());
         let watching =
             (options.cache == Cache::Strict).then(|| tokio::spawn(mount.clone().watch_paged_files()));
