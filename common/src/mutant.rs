@@ -193,6 +193,8 @@ mutants! {
     LengthBeforeDrop,
     /// A write past the kernel's pages is answered before the kernel has dropped its last page.
     WriteBeforeDrop,
+    /// A buffered write is answered although a read may have filled its page with zeros again.
+    ReadOvertakesWrite,
     /// A program opens a changed file, and the kernel keeps its pages.
     OldPagesKept,
     /// A program opens a file that has grown, and the kernel gets the length only in answers.

@@ -17,7 +17,7 @@ use crate::operations::writes::WriteRequest;
 use crate::view::KernelView;
 use crate::view::replies::EntryRequest;
 use call::{Call, Reply};
-use client::file_view::{Age, FileView, WritePath};
+use client::file_view::{Age, WritePath};
 use client::{Changes, FileKind, Owner, SetTime, boot_time};
 use common::LockRange;
 use common::wire::client_master::ACL_XATTRS;
@@ -338,7 +338,7 @@ impl Filesystem for Dispatcher {
         }
         // The kernel names a lock owner only if the data goes straight to a program.
         if lock_owner.is_none() {
-            self.view.inodes().view(id, FileView::begin_fill);
+            self.view.inodes().view(id, |view| view.begin_fill(offset.saturating_add(size.into())));
         }
         self.reads.answer(ReadRequest { id, offset, size, caller: call.caller }, (reply, call.timing));
     }

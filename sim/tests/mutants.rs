@@ -122,6 +122,7 @@ fn is_about_lengths(mutant: Mutant) -> bool {
         Mutant::OlderLengthTold
             | Mutant::LengthBeforeDrop
             | Mutant::WriteBeforeDrop
+            | Mutant::ReadOvertakesWrite
             | Mutant::OldPagesKept
             | Mutant::EndNotStored
             | Mutant::StoreOverWrite

@@ -13,9 +13,11 @@
 //! - With such an answer it ignores the mode and owner, and checks the old ones. So new rights go before a new length.
 //! - It copies a stored byte over what programs have written there. So while programs can write, only a byte behind the
 //!   kernel's end is stored.
+//! - It copies a buffered write into its page, and unlocks that before it sends the write. If the page is dropped and read
+//!   again in between, it has zeros in place of the write. So after a read at the end, the next write there has it dropped.
 //!
 //! Nothing here waits. Notifications wait for the locks of pages, which reads, buffered writes and truncations hold or
-//! block until they are answered. So these three never notify.
+//! block until they are answered. So reads and truncations never notify, and buffered writes wait only for a limited time.
 
 mod overwrites;
 mod pages;
@@ -34,6 +36,9 @@ use std::ops::Range;
 
 /// A length from a cache of the mount is at most this old.
 pub const RECENT: Span = Span::from_ms(550);
+
+/// See `StalePages::wait_max`.
+const BUFFERED_DROP_WAIT: Span = Span::from_ms(50);
 
 /// When a length was measured. The times are those at which the mount began to ask.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,8 +85,11 @@ pub enum WritePath {
 /// Pages that the kernel has to drop before it gets the answer to a write. Call `FileView::dropped` afterwards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StalePages {
-    /// From the old end of the file to the new one.
+    /// It begins at the old end of the file.
     pub range: Range<u64>,
+    /// How long the answer waits at most. A buffered write keeps its page locked if that was not in the cache, which the mount
+    /// cannot know. Such a page has no wrong bytes, and its drop ends only after the answer.
+    pub wait_max: Option<Span>,
     mark: u64,
 }
 
@@ -241,6 +249,7 @@ impl FileView {
         if length == 0 && self.least > 0 {
             self.pages.dropped(self.pages.mark());
         }
+        self.pages.forget_overtaking_read();
         self.cuts += 1;
         (self.length, self.visible, self.least) = (length, length, length);
         (self.measured, self.cached) = (began..now, Cached::Nothing);
@@ -271,9 +280,12 @@ impl FileView {
 
     // --- reads and writes --------------------------------------------------------------------------
 
-    /// The kernel reads data into its pages.
-    pub fn begin_fill(&mut self) {
+    /// The kernel reads data into its pages, up to this offset.
+    pub fn begin_fill(&mut self, end: u64) {
         self.pages.fill();
+        if end > self.length && self.writers > 0 && !Mutant::ReadOvertakesWrite.on() {
+            self.pages.note_overtaking_read();
+        }
     }
 
     /// A read has ended before `length`, although the servers were asked anew at this time. They had this length then.
@@ -296,9 +308,16 @@ impl FileView {
         if end > self.length {
             (self.length, self.extended) = (end, now);
         }
-        let is_padded = path == WritePath::Direct && end > self.visible && self.pages.may_have_last();
-        let stale = StalePages { range: self.visible..end, mark: self.pages.mark() };
-        (is_padded && !Mutant::WriteBeforeDrop.on()).then_some(stale)
+        let (is_padded, range, wait_max) = match path {
+            WritePath::Direct => (self.pages.may_have_last(), self.visible..end, None),
+            WritePath::Buffered => (
+                self.pages.may_have_overtaking_read(),
+                self.visible..self.visible + 1,
+                Some(BUFFERED_DROP_WAIT),
+            ),
+        };
+        let stale = StalePages { range, wait_max, mark: self.pages.mark() };
+        (is_padded && end > self.visible && !Mutant::WriteBeforeDrop.on()).then_some(stale)
     }
 
     /// The kernel has dropped the pages at the old end.

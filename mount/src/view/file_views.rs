@@ -10,6 +10,7 @@ use client::{Attr, FileKind, boot_time};
 use common::{FileId, Time};
 use std::borrow::Cow;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::Semaphore;
 
 /// The writes whose answers wait until the kernel has dropped a page. Asynchronous ones count among its background requests,
@@ -43,17 +44,17 @@ impl Writing {
         self.is_written = true;
         let (kernel, id, stale) = (self.kernel.clone(), self.id, stale?);
         let (start, len) = (stale.range.start as i64, (stale.range.end - stale.range.start) as i64);
-        let dropped = async move {
-            kernel.drop_pages(id, start, len).await;
-            kernel.inodes.view(id, |view| view.dropped(&stale));
-        };
-        let Ok(permit) = WAITING_WRITES.try_acquire() else {
-            tokio::spawn(dropped);
-            return None;
-        };
+        let wait_max = stale.wait_max.map_or(Duration::MAX, |span| Duration::from_nanos(span.0));
         Some(async move {
-            dropped.await;
-            drop((self, permit));
+            let dropped = tokio::spawn(async move {
+                kernel.drop_pages(id, start, len).await;
+                kernel.inodes.view(id, |view| view.dropped(&stale));
+            });
+            if let Ok(_permit) = WAITING_WRITES.try_acquire() {
+                // The drop goes on if the time is over.
+                let _ = tokio::time::timeout(wait_max, dropped).await;
+            }
+            drop(self);
         })
     }
 

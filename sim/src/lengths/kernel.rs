@@ -1,6 +1,6 @@
 //! A model of what Linux keeps of a FUSE file, and of its part in the calls of programs.
 
-use super::World;
+use super::{APPENDED, World};
 use client_core::file_view::Answer;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -168,6 +168,31 @@ impl World {
         let page = pages.get_mut(&index).expect("it was just read");
         page.bytes[within] = byte;
         page.dirty.insert(within);
+    }
+
+    /// Writes a byte at the end through the pages. A page that was not in the cache stays locked until the answer, and is
+    /// of no use afterwards.
+    pub async fn write_buffered(&self) {
+        let kernel = &self.kernel;
+        self.until(|| !kernel.is_locked()).await;
+        kernel.is_locked.set(true);
+        let offset = kernel.length();
+        let (index, within) = place(offset);
+        self.until(|| kernel.is_free(index)).await;
+        let has_page_locked = {
+            let mut pages = kernel.pages.borrow_mut();
+            let page = pages.entry(index).or_insert(Page { is_locked: true, ..Page::default() });
+            page.bytes[within] = APPENDED;
+            page.is_locked
+        };
+        self.delay().await;
+        self.on_buffered_write(offset, has_page_locked).await;
+        self.delay().await;
+        if has_page_locked {
+            kernel.pages.borrow_mut().remove(&index);
+        }
+        kernel.raise(offset + 1);
+        kernel.is_locked.set(false);
     }
 
     /// The kernel takes its own length for the place of the record.

@@ -135,7 +135,7 @@ impl World {
     }
 
     pub async fn on_read(&self, start: u64) -> Vec<u8> {
-        self.view().begin_fill();
+        self.view().begin_fill(start + PAGE as u64);
         let read = async || {
             let end = self.mount.layout.get().clamp(start, start + PAGE as u64);
             self.delay().await;
@@ -148,6 +148,22 @@ impl World {
         let length = self.measure().await.0.length;
         self.mount.layout.set(length.max(self.mount.layout.get()));
         read().await
+    }
+
+    /// `has_page_locked` stands for a drop that does not end in time, because it waits for this write.
+    pub async fn on_buffered_write(&self, offset: u64, has_page_locked: bool) {
+        let end = offset + 1;
+        self.view().begin_write(end, WritePath::Buffered);
+        self.delay().await;
+        self.change(|data| data.resize(data.len().max(end as usize), APPENDED));
+        self.mount.layout.set(self.mount.layout.get().max(end));
+        let stale = self.view().written(self.now(), end, WritePath::Buffered);
+        if let Some(stale) = stale.filter(|_| !has_page_locked) {
+            self.delay().await;
+            self.notify(stale.range.start).await;
+            self.view().dropped(&stale);
+        }
+        self.view().end_write(Some(end));
     }
 
     pub async fn on_append(&self, range: Range<u64>) {

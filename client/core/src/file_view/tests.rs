@@ -30,7 +30,7 @@ fn read_file(length: u64) -> FileView {
     view.add_handle();
     assert_eq!(catch_up(&mut view, 0, length), []);
     view.add_writer();
-    view.begin_fill();
+    view.begin_fill(4096);
     view
 }
 
@@ -152,9 +152,32 @@ fn a_direct_write_drops_pages_only_if_some_were_read() {
     let mut view = FileView::new(8);
     let mut write = view.begin_overwrite(0, &"abcd".into()).unwrap();
     assert!(!view.has_pages_from(0) && !view.must_drop_for(&mut write));
-    view.begin_fill();
+    view.begin_fill(4096);
     assert!(view.has_pages_from(0) && !view.has_pages_from(8));
     assert_eq!([view.must_drop_for(&mut write), view.must_drop_for(&mut write)], [true, false]);
     let mut next = view.begin_overwrite(4, &"efgh".into()).unwrap();
     assert!(view.must_drop_for(&mut next), "only the range of the first write was dropped");
+}
+
+#[test]
+fn a_buffered_write_has_the_last_page_dropped_only_if_a_read_can_have_overtaken_it() {
+    let mut view = FileView::new(10_000);
+    let write = |view: &mut FileView| {
+        let end = view.length() + 50;
+        view.begin_write(end, WritePath::Buffered);
+        let stale = view.written(Time(1), end, WritePath::Buffered).inspect(|stale| view.dropped(stale));
+        view.end_write(Some(end));
+        stale.map(|stale| (stale.range, stale.wait_max))
+    };
+    view.add_handle();
+    view.begin_fill(12_288);
+    view.add_writer();
+    view.begin_fill(4096);
+    assert_eq!(write(&mut view), None, "one read came before the writer, and the other is far from the end");
+    view.begin_fill(12_288);
+    assert_eq!(write(&mut view), Some((10_050..10_051, Some(BUFFERED_DROP_WAIT))));
+    assert_eq!(write(&mut view), None, "the page is gone, so the write keeps a new one locked");
+    view.begin_fill(12_288);
+    view.truncated(Time(3), Time(2), 100);
+    assert_eq!(write(&mut view), None, "a truncation drops the page, too");
 }
