@@ -1,5 +1,5 @@
 //! A master's data directory: which master it belongs to, the random number by which other masters recognize
-//! it, its credential, and how it is made anew in a recovery. It needs no running master.
+//! it, its credential, and how a recovery rebuilds it. It needs no running master.
 
 pub mod backup;
 pub mod credential;

@@ -63,7 +63,7 @@ pub struct Master {
     pub cluster: ClusterId,
     /// The certificate of this master. Without one, the cluster is open.
     pub credentials: Credentials,
-    /// Who is connected without a certificate.
+    /// The callers that are connected without a certificate.
     pub callers: Arc<Callers>,
     /// The last connection of each member.
     pub last_uses: LastUses,

@@ -18,7 +18,7 @@ pub fn ring(choice: EngineChoice) -> anyhow::Result<Option<tokio_uring::Runtime>
         _ => "the kernel, or a container's filter of system calls, forbids it",
     };
     if choice == EngineChoice::Uring {
-        anyhow::bail!("io_uring is not to be had ({error}): {remedy}; or set engine = \"threads\"");
+        anyhow::bail!("io_uring is not available ({error}): {remedy}; or set engine = \"threads\"");
     }
     tracing::warn!(%error, remedy, "io_uring is unavailable; using threads, which is slower");
     Ok(None)

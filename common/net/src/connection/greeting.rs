@@ -14,10 +14,10 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 /// Maximum number of other clusters whose callers are logged.
 const FOREIGN_LOGGED: usize = 16;
 
-/// Who has connected.
+/// The caller at the other end of a connection.
 #[derive(Clone, Debug)]
 pub struct Peer {
-    /// Who its certificate says; `Open` without TLS.
+    /// The identity in its certificate, or `Open` without TLS.
     pub identity: PeerIdentity,
     /// The authority that has signed its certificate.
     pub authority: Option<PublicKey>,

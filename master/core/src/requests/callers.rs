@@ -1,5 +1,5 @@
-//! Who sends a request: what it needs for that, to which directory it is limited, and whose delegations are
-//! in its way.
+//! The caller of a request: the rights that it needs, the directory to which it is limited, and the delegations
+//! that conflict with its request.
 
 use common::wire::access::Rights;
 use common::{ClientId, ClientNumber, FileId, Refusal};
@@ -76,7 +76,7 @@ impl Replaced {
     }
 }
 
-/// Who sends a request.
+/// The caller of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Asker {
     /// A client without delegations, or one whose id is unknown.
