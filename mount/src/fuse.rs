@@ -151,12 +151,15 @@ impl Filesystem for Dispatcher {
         self.view.inodes().forget(self.view.id(ino), nlookup);
     }
 
-    fn getattr(&self, req: &Request, ino: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
+    fn getattr(&self, req: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
         let (call, id) = (self.call(req, Op::Getattr), self.view.id(ino));
         if let Some(stat) = self.mount.known_attr(id, req.pid()) {
             return self.view.reply_attr(reply, &stat);
         }
-        let found = call.run(async move |mount| mount.stat_for_kernel(id).await);
+        // The kernel names a handle if it needs the end of the file to read, write or seek.
+        let caller = call.caller;
+        let wants_length = async move { fh.is_some() || caller.calls_stat().await };
+        let found = call.run(async move |mount| mount.stat_for_kernel(id, wants_length).await);
         call.spawn(async move |mount| {
             let found = match ino {
                 INodeNo::ROOT => timeout(ROOT_WAIT, found).await.unwrap_or(Err(Errno::EIO)),

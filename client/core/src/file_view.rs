@@ -10,7 +10,8 @@
 //!   pages first, and the length follows.
 //! - It ignores an answer if anything else has happened to the file since it asked. So a program that must find the end
 //!   gets it by a *store* of the last byte, which the kernel never ignores.
-//! - With such an answer it ignores the mode and owner, and checks the old ones. So new rights go before a new length.
+//! - With such an answer it ignores the mode and owner, and checks the old ones. So a check of permissions gets new
+//!   rights before a new length.
 //! - It copies a stored byte over what programs have written there. So while programs can write, only a byte behind the
 //!   kernel's end is stored.
 //! - It copies a buffered write into its page, and unlocks that before it sends the write. If the page is dropped and read
@@ -31,7 +32,7 @@ use pages::Pages;
 pub use pages::Version;
 pub use rights::Rights;
 use rights::ToldRights;
-pub use showing::{Action, Showing};
+pub use showing::{Action, Showing, ShowingNeed};
 use std::ops::Range;
 
 /// A length from a cache of the mount is at most this old.
@@ -191,7 +192,8 @@ impl FileView {
     /// The length for an answer that the kernel gets now. Call `learn` and carry out a `Showing` before, unless the
     /// kernel can ask again.
     pub fn answer(&mut self, now: Time, found: &Measured) -> Answer {
-        self.rights.on_answer(found.rights);
+        let asked = if let Age::Recent(at) | Age::Fresh(at) = found.age { at } else { now };
+        self.rights.on_answer(found.rights, asked);
         let order = self.order(now, found.length, found.age);
         let is_told = order == Order::Overtaken || order == Order::Unknown && Mutant::OlderLengthTold.on();
         let length = if is_told { found.length } else { self.visible };
@@ -208,10 +210,13 @@ impl FileView {
         self.visible < self.length || self.is_storing
     }
 
-    /// Whether a showing has to precede this answer to `stat`. If the kernel may lack its rights, it gets these first, with
-    /// the old length, and asks again.
-    pub fn needs_showing(&self, found: &Measured) -> bool {
-        self.is_behind() && self.rights.are_known(found.rights)
+    /// Whether a showing has to precede this answer to a request for attributes.
+    pub fn needs_showing(&self, found: &Measured) -> ShowingNeed {
+        match (self.is_behind(), self.rights.are_known(found.rights)) {
+            (false, _) => ShowingNeed::No,
+            (true, true) => ShowingNeed::Yes,
+            (true, false) => ShowingNeed::IfLengthIsWanted,
+        }
     }
 
     fn order(&mut self, now: Time, length: u64, age: Age) -> Order {

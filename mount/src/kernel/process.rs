@@ -110,6 +110,18 @@ impl CallingProcess {
         Some(is_first || [libc::SYS_renameat, libc::SYS_renameat2].contains(&call))
     }
 
+    /// Whether it asks for the attributes of a file, as far as that can be seen.
+    pub async fn calls_stat(self) -> bool {
+        let Ok(Some(call)) = tokio::task::spawn_blocking(move || self.system_call()).await else {
+            return false;
+        };
+        #[cfg(target_arch = "x86_64")]
+        if [libc::SYS_stat, libc::SYS_lstat].contains(&call) {
+            return true;
+        }
+        [libc::SYS_fstat, libc::SYS_newfstatat, libc::SYS_statx].contains(&call)
+    }
+
     /// Whether this is one of its supplementary groups, as far as that can be seen.
     pub async fn is_in(self, group: u32) -> bool {
         let status =

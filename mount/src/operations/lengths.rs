@@ -5,7 +5,7 @@ use crate::kernel::Outcome;
 use crate::kernel::attr::KernelAttr;
 use crate::operations::Mount;
 use crate::view::file_views::measured;
-use client::file_view::{Action, Age, FileView, Showing, Version};
+use client::file_view::{Action, Age, FileView, Showing, ShowingNeed, Version};
 use client::{ExactStat, boot_time};
 use common::{FileId, Time};
 use futures::future::join_all;
@@ -30,10 +30,12 @@ impl Mount {
         Ok((seen, asked))
     }
 
-    /// Has the kernel know the latest length of a file, before `stat` is answered.
-    pub(super) async fn show_length(&self, stat: &KernelAttr) {
+    /// Has the kernel know the latest length of a file, before it gets these attributes.
+    pub(super) async fn show_length(&self, stat: &KernelAttr, wants_length: impl Future<Output = bool>) {
         let (file, found) = (stat.attr.file, measured(&stat.attr, stat.age));
-        if self.view.inodes().view(file, |view| view.needs_showing(&found)) == Some(true) {
+        let need = self.view.inodes().view(file, |view| view.needs_showing(&found));
+        if need == Some(ShowingNeed::Yes) || need == Some(ShowingNeed::IfLengthIsWanted) && wants_length.await
+        {
             self.show(file, Showing::of_length(), false).await;
         }
     }
@@ -50,7 +52,9 @@ impl Mount {
         let Some(turn) = self.view.inodes().turn(file) else { return };
         let _turn = turn.lock().await;
         let mut byte = 0;
-        while let Some(action) = self.view.inodes().view(file, |view| view.advance(&mut showing)).flatten() {
+        while let Some(action) =
+            self.view.inodes().view(file, |view| view.advance(boot_time(), &mut showing)).flatten()
+        {
             match action {
                 Action::DropPages => self.view.drop_pages(file, 0, 0).await,
                 Action::ReadByte(offset) => match self.byte_at(file, offset).await {

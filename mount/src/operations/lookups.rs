@@ -28,14 +28,19 @@ impl Mount {
         Ok(self.stat_with_layout(id).await?.attr)
     }
 
-    /// The same for the kernel, which may get a length that is up to a second old.
-    pub async fn stat_for_kernel(&self, id: FileId) -> Outcome<KernelAttr> {
+    /// The same for the kernel, which may get a length that is up to a second old. `wants_length` tells whether it asks for a
+    /// program that uses the length, and not to check permissions.
+    pub async fn stat_for_kernel(
+        &self,
+        id: FileId,
+        wants_length: impl Future<Output = bool>,
+    ) -> Outcome<KernelAttr> {
         let began = boot_time();
         let mut stat = self.measure(id, self.cache != Cache::Strict).await?;
         while !self.view.learn(began, &stat.attr, stat.age) {
             stat = self.measure(id, false).await?;
         }
-        self.show_length(&stat).await;
+        self.show_length(&stat, wants_length).await;
         Ok(stat)
     }
 

@@ -3,7 +3,7 @@
 use super::kernel::PAGE;
 use super::{APPENDED, World};
 use client_core::file_view::{
-    Action, Age, Answer, FileView, Measured, RECENT, Rights, Showing, Version, WritePath,
+    Action, Age, Answer, FileView, Measured, RECENT, Rights, Showing, ShowingNeed, Version, WritePath,
 };
 use common::{Serial, Span, Time};
 use std::cell::{Cell, RefCell, RefMut};
@@ -74,7 +74,7 @@ impl World {
         self.mount.is_showing.set(true);
         let mut byte = 0;
         loop {
-            let Some(action) = self.view().advance(&mut showing) else { break };
+            let Some(action) = self.view().advance(self.now(), &mut showing) else { break };
             self.delay().await;
             match action {
                 Action::DropPages => self.notify(0).await,
@@ -115,7 +115,7 @@ impl World {
         while !self.view().learn(self.now(), began, &found) {
             found = self.measure().await.0;
         }
-        if self.view().needs_showing(&found) {
+        if self.view().needs_showing(&found) != ShowingNeed::No {
             self.show(Showing::of_length()).await;
         }
         self.view().answer(self.now(), &found)

@@ -202,6 +202,40 @@ fn a_mode_that_changes_together_with_the_length_of_an_open_file_holds_at_once() 
 }
 
 #[test]
+fn a_length_that_changes_together_with_the_mode_of_an_open_file_is_found_at_once() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let m = MountedDirectory::new(&[]);
+    for (name, options) in [("default", &[][..]), ("strict", &["--strict"])] {
+        let other = m.again(name, options);
+        fs::write(m.at("log"), "public\n").unwrap();
+        let mut follower = open(&other.point.join("log"));
+        let grow = |length, mode| {
+            let writer = open(&m.at("log"));
+            writer.set_len(length).unwrap();
+            writer.set_permissions(fs::Permissions::from_mode(mode)).unwrap();
+        };
+        for round in 1..4 {
+            follower.read_exact_at(&mut [0], 0).unwrap();
+            grow(round * 5000, 0o755);
+            assert_eq!(length(&follower), round * 5000, "{name}: fstat");
+            grow(round * 5000 + 1, 0o700);
+            assert_eq!(follower.seek(SeekFrom::End(0)).unwrap(), round * 5000 + 1, "{name}: lseek");
+            grow(round * 5000 + 2, 0o644);
+            assert_eq!(length(&follower), round * 5000 + 2, "{name}: fstat");
+            // The kernel has ignored these modes, and gets the last one for its check.
+            grow(round * 5000 + 3, 0o644);
+            let by_descriptor = format!("/proc/self/fd/{}", follower.as_raw_fd());
+            assert_eq!(rustix::fs::access(by_descriptor, Access::EXEC_OK), Err(rustix::io::Errno::ACCESS));
+            assert_eq!(length(&follower), round * 5000 + 3, "{name}: fstat");
+            grow(round * 5000 + 3, 0o711);
+            assert_eq!(length(&follower), round * 5000 + 3, "{name}: fstat");
+        }
+    }
+}
+
+#[test]
 fn with_strict_sendfile_sends_what_others_have_synced() {
     if !require(&[Need::Fuse]) {
         return;

@@ -1,6 +1,8 @@
 //! Whether the kernel has the mode and owner of a file. It checks permissions with those that it has, also if it has just
 //! ignored newer ones.
 
+use common::Time;
+
 /// Mode, user and group.
 pub type Rights = (u32, u32, u32);
 
@@ -19,13 +21,16 @@ enum Delivery {
 pub(super) struct ToldRights {
     rights: Option<Rights>,
     delivery: Delivery,
+    /// When a notification last began or ended.
+    notified: Time,
 }
 
 impl ToldRights {
-    pub fn on_answer(&mut self, rights: Rights) {
+    /// The kernel gets an answer for which it asked before this time.
+    pub fn on_answer(&mut self, rights: Rights, asked: Time) {
         if self.rights.replace(rights).is_some_and(|last| last != rights) || self.delivery == Delivery::Voided
         {
-            self.delivery = Delivery::OnItsWay;
+            self.delivery = if asked > self.notified { Delivery::OnItsWay } else { Delivery::Voided };
         }
     }
 
@@ -35,7 +40,8 @@ impl ToldRights {
         }
     }
 
-    pub fn on_notification(&mut self) {
+    pub fn on_notification(&mut self, now: Time) {
+        self.notified = now;
         if self.delivery == Delivery::OnItsWay {
             self.delivery = Delivery::Voided;
         }

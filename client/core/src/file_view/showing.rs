@@ -2,7 +2,19 @@
 //! grows, then outdated attributes go.
 
 use super::{Cached, FileView, Measured, Version};
-use common::Mutant;
+use common::{Mutant, Time};
+
+/// Whether the kernel has to be notified before it gets attributes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ShowingNeed {
+    /// It can take the latest length as it is.
+    No,
+    /// It would get an old length otherwise.
+    Yes,
+    /// The same, but it may also lack the mode or owner, and does not keep them if it was notified. So it is notified only for a
+    /// program that asks for the length. A check of permissions gets the new rights with the old length.
+    IfLengthIsWanted,
+}
 
 /// What the mount has to do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,8 +71,13 @@ impl Showing {
 
 impl FileView {
     /// The next action of a showing, after the last one was carried out.
-    pub fn advance(&mut self, showing: &mut Showing) -> Option<Action> {
-        self.next_action(showing).inspect(|_| self.rights.on_notification())
+    pub fn advance(&mut self, now: Time, showing: &mut Showing) -> Option<Action> {
+        let has_acted = !matches!(showing.stage, Stage::New);
+        let action = self.next_action(showing);
+        if has_acted || action.is_some() {
+            self.rights.on_notification(now);
+        }
+        action
     }
 
     fn next_action(&mut self, showing: &mut Showing) -> Option<Action> {

@@ -14,7 +14,7 @@ fn version(length: u64) -> Option<Version> {
 }
 
 fn actions(view: &mut FileView, mut showing: Showing) -> Vec<Action> {
-    std::iter::from_fn(|| view.advance(&mut showing)).collect()
+    std::iter::from_fn(|| view.advance(at(1), &mut showing)).collect()
 }
 
 /// A program opens or locks the file, and has measured this length within a millisecond from this time on.
@@ -93,10 +93,10 @@ fn no_byte_is_stored_that_a_program_here_may_have_written() {
 fn no_byte_is_stored_after_a_truncation() {
     let (mut view, mut showing) = (read_file(100), Showing::of_length());
     view.answer(at(11), &found(150, Age::Fresh(at(10))));
-    assert_eq!(view.advance(&mut showing), Some(Action::DropPages));
-    assert_eq!(view.advance(&mut showing), Some(Action::ReadByte(149)));
+    assert_eq!(view.advance(at(1), &mut showing), Some(Action::DropPages));
+    assert_eq!(view.advance(at(1), &mut showing), Some(Action::ReadByte(149)));
     view.truncated(at(13), at(12), 20);
-    assert_eq!(view.advance(&mut showing), None);
+    assert_eq!(view.advance(at(1), &mut showing), None);
     assert_eq!(view.answer(at(14), &found(150, Age::Fresh(at(10)))).length, 20);
 }
 
@@ -115,13 +115,28 @@ fn a_direct_write_drops_the_page_at_the_old_end() {
 }
 
 #[test]
-fn new_rights_are_told_before_a_new_length() {
+fn a_check_of_permissions_gets_new_rights_before_a_new_length() {
     let mut view = read_file(100);
     view.answer(at(5), &found(100, Age::Fresh(at(4))));
     let secret = Measured { rights: (0, 0, 0), ..found(150, Age::Fresh(at(10))) };
-    assert!(view.learn(at(11), at(10), &secret) && !view.needs_showing(&secret));
+    assert!(view.learn(at(11), at(10), &secret));
+    assert_eq!(view.needs_showing(&secret), ShowingNeed::IfLengthIsWanted);
     assert_eq!(view.answer(at(11), &secret), Answer { length: 100, may_keep: false });
-    assert!(view.learn(at(12), at(10), &secret) && view.needs_showing(&secret));
+    assert!(view.learn(at(12), at(10), &secret));
+    assert_eq!(view.needs_showing(&secret), ShowingNeed::Yes);
+}
+
+#[test]
+fn rights_that_follow_a_notification_do_not_count_as_told() {
+    let mut view = read_file(100);
+    view.answer(at(5), &found(100, Age::Fresh(at(4))));
+    let secret = |length, ms| Measured { rights: (0, 0, 0), ..found(length, Age::Fresh(at(ms))) };
+    assert!(view.learn(at(11), at(10), &secret(150, 10)));
+    let mut showing = Showing::of_length();
+    while view.advance(at(12), &mut showing).is_some() {}
+    assert_eq!(view.answer(at(13), &secret(150, 10)).length, 150);
+    assert!(view.learn(at(21), at(20), &secret(200, 20)));
+    assert_eq!(view.needs_showing(&secret(200, 20)), ShowingNeed::IfLengthIsWanted);
 }
 
 #[test]
