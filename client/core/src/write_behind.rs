@@ -2,11 +2,13 @@
 //! later, many in one log entry.
 //!
 //! - `tables.rs` has the names and attributes from which the mount answers its programs.
+//! - `changes.rs` makes the changes of programs in these tables, by the rules of the masters.
 //! - `queue.rs` has the changes that the masters do not know yet, in the order in which programs made them.
 //!
 //! The caller makes a change at the masters itself if the answer here is `Local::NotHere`. Before that, it waits until
 //! nothing is pending for the inodes that the change concerns (`pending`).
 
+mod changes;
 mod queue;
 mod tables;
 
@@ -17,9 +19,9 @@ pub use common::wire::delegation::{
 pub use queue::Named;
 pub use tables::{EARLY_ENTRIES_MAX, Page};
 
-use common::limits::{DELEGATION_RETURN_MS, DRIFT_PERCENT, LOCK_WAIT_MS, PATH_BYTES_MAX};
-use common::wire::client_master::{Attr, FileKind, Owner, Policy, SetTime};
-use common::wire::delegation::{DELEGATION_MS, owner_in};
+use common::limits::{DELEGATION_RETURN_MS, DRIFT_PERCENT, LOCK_WAIT_MS};
+use common::wire::client_master::{Attr, FileKind, Policy, SetTime};
+use common::wire::delegation::DELEGATION_MS;
 use common::{Code, FileId, Mutant, Span, Time};
 use queue::{Bytes, Queue};
 use std::collections::VecDeque;
@@ -28,9 +30,6 @@ use tables::{Node, Tables};
 /// A directory that another client needs must be returned within this time. The masters count from a little
 /// earlier.
 const RETURNED_WITHIN: Span = Span::from_ms(DELEGATION_RETURN_MS * (100 - DRIFT_PERCENT) / 100);
-
-/// The mode bit of a directory that gives its group to new entries.
-const SET_GROUP_ID: u32 = 0o2000;
 
 /// The result of an operation in directories that are delegated to this mount.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -318,240 +317,6 @@ impl WriteBehind {
         })
     }
 
-    // --- changes -----------------------------------------------------------------------------------
-
-    /// The time of a change: not before earlier ones, whatever other machines' clocks say.
-    fn time(&self, now_ns: i64, inodes: &[FileId]) -> i64 {
-        let known = inodes.iter().filter_map(|inode| self.tables.node(*inode));
-        known.map(|node| node.attr.ctime_ns).fold(now_ns, i64::max)
-    }
-
-    /// Creates a directory, a symlink or an empty file.
-    pub fn make(
-        &mut self,
-        place: Place,
-        node: NewNode,
-        (mode, owner): (u32, Owner),
-        now: Time,
-        now_ns: i64,
-    ) -> Local<Attr> {
-        if let Some(refused) = self.cannot_create(&place, now) {
-            return refused;
-        }
-        if let NewNode::Symlink { target } = &node
-            && (target.is_empty() || target.len() > PATH_BYTES_MAX || target.contains(&0))
-        {
-            return Local::NotHere;
-        }
-        let Some(inode) = self.take_number() else { return Local::NotHere };
-        let time_ns = self.time(now_ns, &[place.directory]);
-        let is_directory = node == NewNode::Directory;
-        let parent = self.tables.node(place.directory).expect("it is delegated");
-        let (owner, mode) = owner_in(parent.attr.mode, parent.attr.gid, owner, mode & 0o7777, is_directory);
-        let (kind, target) = match &node {
-            NewNode::Directory => (FileKind::Directory, vec![]),
-            NewNode::File => (FileKind::File, vec![]),
-            NewNode::Symlink { target } => (FileKind::Symlink, target.clone()),
-        };
-        let links = if is_directory { 2 } else { 1 };
-        let length = target.len() as u64;
-        let attr = Attr {
-            kind,
-            links,
-            length,
-            target,
-            ..new_attr(inode, (mode, owner), time_ns, common::limits::CHUNK_BYTES_MAX)
-        };
-        self.tables.add_entry(&place, attr.clone(), time_ns);
-        if is_directory {
-            self.tables.add_child_directory(place.directory, inode, now);
-        }
-        let kind = ChangeKind::Make { inode, place: place.clone(), node, mode, owner };
-        self.queue.push(Change { time_ns, kind }, &[place.directory, inode], now);
-        self.queue.set_created(inode, None, false);
-        Local::Done(attr)
-    }
-
-    /// Creates a file with a chunk, to which programs can write at once.
-    pub fn make_file(
-        &mut self,
-        place: Place,
-        reserved: ReservedFile,
-        (mode, owner): (u32, Owner),
-        now: Time,
-        now_ns: i64,
-    ) -> Local<Attr> {
-        if let Some(refused) = self.cannot_create(&place, now) {
-            return refused;
-        }
-        let time_ns = self.time(now_ns, &[place.directory]);
-        let parent = self.tables.node(place.directory).expect("it is delegated");
-        let gets_group = parent.attr.mode & SET_GROUP_ID != 0;
-        let (owner, mode) = owner_in(parent.attr.mode, parent.attr.gid, owner, mode & 0o7777, false);
-        let attr = new_attr(reserved.file, (mode, owner), time_ns, reserved.chunk_bytes);
-        self.tables.add_entry(&place, attr.clone(), time_ns);
-        let file = reserved.file;
-        let kind = ChangeKind::Name {
-            file,
-            place: place.clone(),
-            length: 0,
-            mode,
-            owner,
-            atime_ns: time_ns,
-            mtime_ns: time_ns,
-            ctime_ns: time_ns,
-        };
-        self.queue.push(Change { time_ns, kind }, &[place.directory, file], now);
-        self.queue.set_created(file, Some(Bytes::Open), gets_group);
-        Local::Done(attr)
-    }
-
-    fn cannot_create(&mut self, place: &Place, now: Time) -> Option<Local<Attr>> {
-        if !self.holds(place.directory, now) {
-            return Some(Local::NotHere);
-        }
-        match self.tables.entry(place.directory, &place.name) {
-            tables::Entry::Unknown => Some(Local::NotHere),
-            tables::Entry::Leads(_) => Some(Local::Refused(Code::Exists)),
-            tables::Entry::Absent => None,
-        }
-    }
-
-    /// Changes attributes. `known` are those that the caller has just got from the masters, if this mount does not
-    /// know them better.
-    pub fn set_attr(
-        &mut self,
-        inode: FileId,
-        change: AttrChange,
-        known: Option<Attr>,
-        now: Time,
-        now_ns: i64,
-    ) -> Local<Attr> {
-        let Some(node) = self.tables.node(inode) else { return Local::NotHere };
-        let is_directory = node.attr.kind == FileKind::Directory;
-        let directory = if is_directory { inode } else { node.directory };
-        let has_attr = node.is_exact || known.is_some();
-        let is_linked = |attr: &Attr| !is_directory && attr.links != 1;
-        if is_linked(&node.attr)
-            || known.as_ref().is_some_and(is_linked)
-            || !has_attr
-            || !self.holds(directory, now)
-        {
-            return Local::NotHere;
-        }
-        let time_ns = self.time(now_ns, &[inode]);
-        let at = |time| if time == SetTime::Now { SetTime::At(time_ns) } else { time };
-        let change = AttrChange { atime: at(change.atime), mtime: at(change.mtime), ..change };
-        let node = self.tables.node_mut(inode).expect("just seen");
-        if let Some(known) = known.filter(|_| !node.is_exact) {
-            node.attr = known;
-        }
-        apply(&mut node.attr, &change, time_ns);
-        let attr = node.attr.clone();
-        if let Some(AttrChange { mode, uid, gid, atime, mtime }) = self.queue.merge(inode, change, time_ns) {
-            let mode = mode.map(|mode| mode & 0o7777);
-            let kind = ChangeKind::SetAttr { inode, mode, uid, gid, atime, mtime };
-            // The masters take the change only while the directory is delegated.
-            let concerned = [inode, if Mutant::AttrNotConcerned.on() { inode } else { directory }];
-            self.queue.push(Change { time_ns, kind }, &concerned, now);
-        }
-        Local::Done(attr)
-    }
-
-    /// Removes a name: that of an empty directory if `is_directory`, else that of anything else. Returns the inode.
-    pub fn unlink(&mut self, place: Place, is_directory: bool, now: Time, now_ns: i64) -> Local<FileId> {
-        if !self.holds(place.directory, now) {
-            return Local::NotHere;
-        }
-        let inode = match self.tables.entry(place.directory, &place.name) {
-            tables::Entry::Unknown => return Local::NotHere,
-            tables::Entry::Absent => return Local::Refused(Code::NotFound),
-            tables::Entry::Leads(inode) => inode,
-        };
-        if let Some(refused) = self.cannot_remove(inode, is_directory, now) {
-            return refused;
-        }
-        let time_ns = self.time(now_ns, &[place.directory, inode]);
-        self.tables.remove_entry(&place, time_ns);
-        self.tables.remove_node(inode);
-        let directory = place.directory;
-        self.queue.push(Change { time_ns, kind: ChangeKind::Unlink { place } }, &[directory, inode], now);
-        self.queue.set_removed(inode);
-        Local::Done(inode)
-    }
-
-    /// Gives back a reserved file that no program needs.
-    pub fn discard(&mut self, file: FileId, now: Time) {
-        self.queue.push(Change { time_ns: 0, kind: ChangeKind::Discard { file } }, &[], now);
-    }
-
-    /// Why an inode cannot be removed here, if so.
-    fn cannot_remove<T>(&mut self, inode: FileId, is_directory: bool, now: Time) -> Option<Local<T>> {
-        let Some(node) = self.tables.node(inode) else { return Some(Local::NotHere) };
-        let (kind, links) = (node.attr.kind, node.attr.links);
-        match (kind == FileKind::Directory, is_directory) {
-            (true, false) => Some(Local::Refused(Code::IsADirectory)),
-            (false, true) => Some(Local::Refused(Code::NotADirectory)),
-            (false, false) => (links != 1).then_some(Local::NotHere),
-            (true, true) if !self.holds(inode, now) => Some(Local::NotHere),
-            (true, true) => match self.tables.is_empty(inode) {
-                Some(true) => None,
-                Some(false) => Some(Local::Refused(Code::NotEmpty)),
-                None => Some(Local::NotHere),
-            },
-        }
-    }
-
-    /// Renames. With `replace`, an existing file or empty directory is replaced. Returns the new attributes, and what
-    /// was replaced.
-    pub fn rename(
-        &mut self,
-        from: Place,
-        to: Place,
-        replace: bool,
-        now: Time,
-        now_ns: i64,
-    ) -> Local<(Attr, Option<FileId>)> {
-        if !self.holds(from.directory, now) || !self.holds(to.directory, now) {
-            return Local::NotHere;
-        }
-        let inode = match self.tables.entry(from.directory, &from.name) {
-            tables::Entry::Unknown => return Local::NotHere,
-            tables::Entry::Absent => return Local::Refused(Code::NotFound),
-            tables::Entry::Leads(inode) => inode,
-        };
-        let Some(node) = self.tables.node(inode) else { return Local::NotHere };
-        let is_directory = node.attr.kind == FileKind::Directory;
-        // The masters check that no directory is moved into itself.
-        let moves_tree = is_directory && from.directory != to.directory;
-        if moves_tree || !is_directory && node.attr.links != 1 {
-            return Local::NotHere;
-        }
-        let replaced = match self.tables.entry(to.directory, &to.name) {
-            tables::Entry::Unknown => return Local::NotHere,
-            tables::Entry::Absent => None,
-            tables::Entry::Leads(_) if !replace => return Local::Refused(Code::Exists),
-            tables::Entry::Leads(old) => Some(old),
-        };
-        if replaced == Some(inode) {
-            return Local::NotHere;
-        }
-        if let Some(refused) = replaced.and_then(|old| self.cannot_remove(old, is_directory, now)) {
-            return refused;
-        }
-        let time_ns = self.time(now_ns, &[from.directory, to.directory, inode]);
-        if let Some(old) = replaced {
-            self.tables.remove_entry(&to, time_ns);
-            self.tables.remove_node(old);
-        }
-        let attr = self.tables.move_entry(&from, &to, time_ns);
-        let mut concerned = vec![from.directory, to.directory, inode];
-        concerned.extend(replaced);
-        self.queue.push(Change { time_ns, kind: ChangeKind::Rename { from, to } }, &concerned, now);
-        replaced.into_iter().for_each(|old| self.queue.set_removed(old));
-        Local::Done((attr, replaced))
-    }
-
     // --- changes that the masters have carried out --------------------------------------------------
 
     /// A name will be changed at the masters by this mount, or was: from now on only they can look it up or change it.
@@ -691,40 +456,6 @@ impl WriteBehind {
             self.tables.forget_attr(file.file);
         }
         named
-    }
-}
-
-fn new_attr(file: FileId, (mode, owner): (u32, Owner), time_ns: i64, chunk_bytes: u64) -> Attr {
-    Attr {
-        file,
-        kind: FileKind::File,
-        mode,
-        uid: owner.uid,
-        gid: owner.gid,
-        mtime_ns: time_ns,
-        length: 0,
-        count: 0,
-        open: None,
-        target: vec![],
-        chunk_bytes,
-        atime_ns: time_ns,
-        ctime_ns: time_ns,
-        links: 1,
-        device: 0,
-    }
-}
-
-/// Changes attributes as the masters do.
-fn apply(attr: &mut Attr, change: &AttrChange, time_ns: i64) {
-    attr.mode = change.mode.map_or(attr.mode, |mode| mode & 0o7777);
-    (attr.uid, attr.gid) = (change.uid.unwrap_or(attr.uid), change.gid.unwrap_or(attr.gid));
-    attr.ctime_ns = time_ns;
-    for (time, ns) in [(change.atime, &mut attr.atime_ns), (change.mtime, &mut attr.mtime_ns)] {
-        match time {
-            SetTime::At(at) => *ns = at,
-            SetTime::Now => *ns = time_ns,
-            SetTime::Keep => {}
-        }
     }
 }
 

@@ -1,3 +1,4 @@
+use super::changes::new_attr;
 use super::*;
 use common::wire::client_master::Owner;
 use common::wire::delegation::BATCH_CHANGES_MAX;
