@@ -9,7 +9,7 @@ use anyhow::{Context, bail};
 use client::{Client, Config};
 use common::limits::WRITE_BYTES_MAX;
 use futures::future::LocalBoxFuture;
-use ops::cluster::{Cluster, Security, Spec};
+use ops::cluster::{Cluster, KilledOnDrop, Security, Spec};
 use ops::net::{Links, Net};
 use rand::RngExt;
 use serde_json::{Value, json};
@@ -199,14 +199,14 @@ impl Experiment {
 
 /// A client process on a host of its own.
 struct Host {
-    child: Child,
+    child: KilledOnDrop,
     says: BufReader<std::process::ChildStdout>,
 }
 
 impl Host {
     fn new(mut child: Child) -> Host {
         let says = BufReader::new(child.stdout.take().expect("it is piped"));
-        Host { child, says }
+        Host { child: KilledOnDrop(child), says }
     }
 
     fn line(&mut self) -> anyhow::Result<String> {
@@ -218,15 +218,7 @@ impl Host {
     }
 
     fn go(&mut self) -> anyhow::Result<()> {
-        Ok(self.child.stdin.as_mut().expect("it is piped").write_all(b"go\n")?)
-    }
-}
-
-impl Drop for Host {
-    fn drop(&mut self) {
-        // The process has ended, or its result is not needed any more.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        Ok(self.child.0.stdin.as_mut().expect("it is piped").write_all(b"go\n")?)
     }
 }
 

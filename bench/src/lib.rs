@@ -23,6 +23,8 @@ use anyhow::Context;
 use client::Config;
 use futures::future::LocalBoxFuture;
 pub use load::LoadPlan;
+pub use memory::memory;
+pub use repair::repair;
 pub use s3::S3Job;
 use std::fs::File;
 use std::io::IsTerminal;
@@ -82,16 +84,6 @@ pub struct OutputOptions {
     pub report: Option<PathBuf>,
     /// Directory for measuring the limits of the disk.
     pub scratch: PathBuf,
-}
-
-/// Measures how long a master needs to know the chunks of a dead store. It needs no cluster.
-pub fn repair(chunks: u64, json: bool) -> anyhow::Result<()> {
-    repair::run(chunks, json)
-}
-
-/// Measures the memory of the masters' state. It needs no cluster.
-pub fn memory(files: u64, json: bool) -> anyhow::Result<()> {
-    memory::run(files, json)
 }
 
 /// The jobs of `Job::All`.

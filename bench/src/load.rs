@@ -102,12 +102,8 @@ impl Row {
 
 /// CPU time so far of all processes that run this binary, in seconds.
 fn cpu_seconds() -> f64 {
-    let Ok(me) = std::fs::read_link("/proc/self/exe") else {
-        return 0.0;
-    };
-    let Ok(all) = std::fs::read_dir("/proc") else {
-        return 0.0;
-    };
+    let Ok(me) = std::fs::read_link("/proc/self/exe") else { return 0.0 };
+    let Ok(all) = std::fs::read_dir("/proc") else { return 0.0 };
     let ticks = all.flatten().filter_map(|p| {
         // "self" and "thread-self" are other names of this process, which is also listed by its number.
         p.file_name().to_str()?.parse::<u32>().ok()?;

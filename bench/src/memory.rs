@@ -87,7 +87,8 @@ impl Masters {
 }
 
 /// Measures with `files` files without chunks, and then with as many that have one chunk each.
-pub(crate) fn run(files: u64, json: bool) -> anyhow::Result<()> {
+/// It needs no cluster.
+pub fn memory(files: u64, json: bool) -> anyhow::Result<()> {
     let mut masters = Masters::new();
     let (file, rate) = masters.fill("empty", files, false)?;
     let (both, _) = masters.fill("full", files, true)?;

@@ -39,8 +39,8 @@ impl Masters {
     }
 }
 
-/// Measures with this many chunks.
-pub(crate) fn run(chunks: u64, json: bool) -> anyhow::Result<()> {
+/// Measures with this many chunks. It needs no cluster.
+pub fn repair(chunks: u64, json: bool) -> anyhow::Result<()> {
     let mut masters = Masters::new();
     let began = Instant::now();
     for file in 0..chunks.div_ceil(CHUNKS_PER_FILE) {

@@ -78,9 +78,7 @@ impl JobContext<'_> {
     }
 
     fn path(&self, client: usize, n: u64) -> Vec<u8> {
-        let mut path = self.dir.to_vec();
-        path.extend_from_slice(format!("/{client}-{n}").as_bytes());
-        path
+        [self.dir, format!("/{client}-{n}").as_bytes()].concat()
     }
 
     /// Each client writes one file. `mib` is their total size.
@@ -183,12 +181,8 @@ impl JobContext<'_> {
     /// Creates small files durably, reads them, and removes them.
     async fn small(&self, bytes: u32) -> anyhow::Result<Vec<Row>> {
         let name = format!("small files of {bytes} B, {} clients", self.plan.clients);
-        self.names(
-            &name,
-            &[("make, durable", FileOp::Make), ("read", FileOp::Read), ("remove", FileOp::Remove)],
-            bytes,
-        )
-        .await
+        let deeds = [("make, durable", FileOp::Make), ("read", FileOp::Read), ("remove", FileOp::Remove)];
+        self.names(&name, &deeds, bytes).await
     }
 
     async fn meta(&self) -> anyhow::Result<Vec<Row>> {
@@ -280,10 +274,8 @@ struct Get {
 
 impl Worker for Get {
     async fn step(&mut self) -> anyhow::Result<Option<FinishedOp>> {
-        match self.parts.next().await {
-            Some(part) => Ok(Some(FinishedOp { kind: 0, bytes: part?.len() as u64 })),
-            None => Ok(None),
-        }
+        let part = self.parts.next().await.transpose()?;
+        Ok(part.map(|part| FinishedOp { kind: 0, bytes: part.len() as u64 }))
     }
 }
 
@@ -335,13 +327,6 @@ enum FileOp {
     Remove,
 }
 
-impl FileOp {
-    /// Whether the operation can be done only once with each file.
-    fn uses_up(self) -> bool {
-        matches!(self, FileOp::Rename | FileOp::Remove)
-    }
-}
-
 /// Carries out one kind of operation on one file after another.
 struct Names {
     client: Client,
@@ -358,16 +343,15 @@ struct Names {
 
 impl Names {
     fn path(&self, n: u64, renamed: bool) -> Vec<u8> {
-        let mut path = self.dir.clone();
-        path.extend_from_slice(format!("/{n}{}", if renamed { "r" } else { "" }).as_bytes());
-        path
+        [&self.dir, format!("/{n}{}", if renamed { "r" } else { "" }).as_bytes()].concat()
     }
 }
 
 impl Worker for Names {
     async fn step(&mut self) -> anyhow::Result<Option<FinishedOp>> {
         let n = self.done.fetch_add(1, Ordering::Relaxed);
-        if self.files == 0 && self.deed != FileOp::Make || n >= self.files && self.deed.uses_up() {
+        let is_once_per_file = matches!(self.deed, FileOp::Rename | FileOp::Remove);
+        if self.files == 0 && self.deed != FileOp::Make || n >= self.files && is_once_per_file {
             self.done.fetch_sub(1, Ordering::Relaxed);
             return Ok(None);
         }

@@ -165,7 +165,10 @@ impl Cluster {
 
     /// Records that the new cluster has got its first settings.
     pub fn record_setup_done(&self) -> std::io::Result<()> {
-        layout::record_setup_done(&self.dir)
+        match std::fs::remove_file(self.dir.join(layout::UNSETTLED)) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+            done => done,
+        }
     }
 
     /// Its directory.
@@ -395,14 +398,8 @@ impl Cluster {
             }
             let quick = Config { deadline: Duration::from_secs(2), ..config.clone() };
             if let Ok(client) = Client::connect(quick).await {
-                let up: BTreeSet<StoreId> = client
-                    .stores()
-                    .await
-                    .unwrap_or_default()
-                    .iter()
-                    .filter(|s| s.up)
-                    .map(|s| s.store)
-                    .collect();
+                let stores = client.stores().await.unwrap_or_default();
+                let up: BTreeSet<StoreId> = stores.iter().filter(|s| s.up).map(|s| s.store).collect();
                 let mut chunkservers = self.chunkservers()?;
                 chunkservers.retain(|name| self.pid(name).is_some());
                 if began.elapsed() > REGISTERED_WITHIN && !is_new(&self.dir) {
@@ -410,13 +407,11 @@ impl Cluster {
                     for name in chunkservers.extract_if(.., is_lost) {
                         let directory = self.dir.join(&name);
                         if unknown.insert(name.clone()) {
-                            on_end(
-                                &name,
-                                anyhow!(
-                                    "the masters do not know {name}: if its data is lost for good, end the cluster, delete {}, and add a chunkserver with `cairn up --chunkservers N`",
-                                    directory.display()
-                                ),
-                            )?;
+                            let error = anyhow!(
+                                "the masters do not know {name}: if its data is lost for good, end the cluster, delete {}, and add a chunkserver with `cairn up --chunkservers N`",
+                                directory.display()
+                            );
+                            on_end(&name, error)?;
                         }
                     }
                 }
@@ -453,12 +448,8 @@ impl Cluster {
 
     /// Kills a server, including a chunkserver's worker, and waits for its end.
     pub fn kill(&mut self, name: &str) -> anyhow::Result<()> {
-        let at = self
-            .processes
-            .iter()
-            .position(|p| p.name == name)
-            .with_context(|| format!("{name} does not run"))?;
-        let mut process = self.processes.remove(at);
+        let at = self.processes.iter().position(|p| p.name == name);
+        let mut process = self.processes.remove(at.with_context(|| format!("{name} does not run"))?);
         let worker = child_of(process.child.id());
         process.child.kill()?;
         process.child.wait()?;
@@ -544,6 +535,17 @@ impl Drop for Cluster {
             let _ = p.child.kill();
             let _ = p.child.wait();
         }
+    }
+}
+
+/// A child process that is killed when this is dropped.
+pub struct KilledOnDrop(pub Child);
+
+impl Drop for KilledOnDrop {
+    fn drop(&mut self) {
+        // The process may already have ended.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
     }
 }
 

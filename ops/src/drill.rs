@@ -22,6 +22,7 @@ mod storm;
 use crate::cluster::{Cluster, Spec};
 use crate::net::{Links, Net};
 use anyhow::{Context, bail};
+use client::Client;
 use common::StoreId;
 pub use disk::{FileSystem, LoopDisk};
 use faults::{DrillKind, FaultContext, wait_until_repaired};
@@ -42,8 +43,8 @@ pub struct Drill {
     kind: DrillKind,
 }
 
-const fn drill(name: &'static str, hit: DrillKind, what: &'static str) -> Drill {
-    Drill { name, description: what, kind: hit }
+const fn drill(name: &'static str, kind: DrillKind, description: &'static str) -> Drill {
+    Drill { name, description, kind }
 }
 
 /// All drills. Those with a network of their own (`needs_network`) need root or user namespaces, `unshare`, `nsenter` and
@@ -171,15 +172,10 @@ impl Drill {
         !matches!(self.kind, DrillKind::Many | DrillKind::Crowd)
     }
 
-    /// Whether its load contains files of 1 GiB.
-    fn long_puts(&self) -> bool {
-        matches!(self.kind, DrillKind::Worker | DrillKind::Server)
-    }
-
     fn puts(&self) -> Puts {
         match self.kind {
             DrillKind::Grow => Puts::SLOW,
-            _ if self.long_puts() => Puts::LONG,
+            DrillKind::Worker | DrillKind::Server => Puts::LONG,
             _ => Puts::USUAL,
         }
     }
@@ -262,18 +258,19 @@ pub fn run<'a>(
         let home = dir.join(format!("cairn-drill-{}-{:08x}", drill.name, rand::random::<u32>()));
         let course = async {
             let mut outcome = Outcome::new(drill, repeats);
+            let setup = Setup { home: &home, binary, repeats, disks };
             match drill.kind {
-                DrillKind::FullDisk => full_disk::run(&home, binary, repeats, disks, &mut outcome).await,
-                DrillKind::Away => away::run(&home, binary, repeats, &mut outcome).await,
-                DrillKind::Snapshots => snapshots::run(&home, binary, repeats, &mut outcome).await,
-                DrillKind::Files => files::run(&home, binary, repeats, &mut outcome).await,
-                DrillKind::Close => close::run(&home, binary, repeats, &mut outcome).await,
-                DrillKind::Mounted => mounted::run(&home, binary, repeats, &mut outcome).await,
-                DrillKind::Many => many::run(&home, binary, repeats, &mut outcome).await,
-                DrillKind::Crowd => crowd::run(&home, binary, repeats, &mut outcome).await,
-                DrillKind::Clients => clients::run(&home, binary, repeats, &mut outcome).await,
-                DrillKind::Storm => storm::run(&home, binary, repeats, &mut outcome).await,
-                _ => under_load(drill, &home, binary, repeats, disks, &mut outcome).await,
+                DrillKind::FullDisk => full_disk::run(setup, &mut outcome).await,
+                DrillKind::Away => away::run(setup, &mut outcome).await,
+                DrillKind::Snapshots => snapshots::run(setup, &mut outcome).await,
+                DrillKind::Files => files::run(setup, &mut outcome).await,
+                DrillKind::Close => close::run(setup, &mut outcome).await,
+                DrillKind::Mounted => mounted::run(setup, &mut outcome).await,
+                DrillKind::Many => many::run(setup, &mut outcome).await,
+                DrillKind::Crowd => crowd::run(setup, &mut outcome).await,
+                DrillKind::Clients => clients::run(setup, &mut outcome).await,
+                DrillKind::Storm => storm::run(setup, &mut outcome).await,
+                _ => under_load(drill, setup, &mut outcome).await,
             }
             .with_context(|| format!("{}; its cluster is left in {}", drill.name, home.display()))?;
             std::fs::remove_dir_all(&home).with_context(|| format!("remove {}", home.display()))?;
@@ -302,15 +299,28 @@ pub fn run<'a>(
     })
 }
 
-/// Runs a drill with the common load.
-async fn under_load(
-    drill: &'static Drill,
-    home: &Path,
-    binary: &Path,
+/// Where and how often a drill runs.
+#[derive(Clone, Copy)]
+struct Setup<'a> {
+    home: &'a Path,
+    binary: &'a Path,
     repeats: u32,
-    file_system: FileSystem,
-    outcome: &mut Outcome,
-) -> anyhow::Result<()> {
+    disks: FileSystem,
+}
+
+impl Setup<'_> {
+    /// Starts a new cluster, and waits until it is healthy.
+    async fn start(self, dir: &Path, spec: &Spec) -> anyhow::Result<(Cluster, Client)> {
+        let mut cluster = Cluster::open(dir, spec, self.binary)?;
+        cluster.start_all()?;
+        let client = cluster.wait_until_healthy().await?;
+        Ok((cluster, client))
+    }
+}
+
+/// Runs a drill with the common load.
+async fn under_load(drill: &Drill, setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
+    let Setup { home, binary, repeats, disks: file_system } = setup;
     let spec = drill.spec();
     let net = match drill.kind {
         DrillKind::Busy => Some(Net::shaped(spec.names(), vec![], BUSY_LINKS)?),
@@ -370,34 +380,22 @@ async fn one(
         load.mark();
     }
     let struck = Instant::now();
-    let down = match (drill.kind, disks.first()) {
-        (DrillKind::Grow, _) => {
-            outcome.notes.push(grow::run(cluster, spec, &client, round).await?);
-            vec![]
-        }
-        (DrillKind::Hang, Some(disk)) => {
-            disk_faults::hang(cluster, disk, &client).await?;
-            vec![]
-        }
+    let mut down = vec![];
+    match (drill.kind, disks.first()) {
+        (DrillKind::Grow, _) => outcome.notes.push(grow::run(cluster, spec, &client, round).await?),
+        (DrillKind::Hang, Some(disk)) => disk_faults::hang(cluster, disk, &client).await?,
         (DrillKind::LeaderHang, _) => {
-            let leader = FaultContext { cluster, client: &client, load: &load }.leader().await?;
-            let its = disks
-                .iter()
-                .find(|disk| disk.has_data_of(&leader))
-                .context("the leader has a disk of its own")?;
+            let leader = leader(&client).await?;
+            let its = disks.iter().find(|disk| disk.has_data_of(&leader));
+            let its = its.context("the leader has a disk of its own")?;
             outcome.notes.push(disk_faults::hang_leader(its, &client).await?);
-            vec![]
         }
-        (DrillKind::SlowDisk, Some(disk)) => {
-            disk_faults::slow(cluster, disk, &client, &load).await?;
-            vec![]
-        }
+        (DrillKind::SlowDisk, Some(disk)) => disk_faults::slow(cluster, disk, &client, &load).await?,
         (DrillKind::Pulled, Some(disk)) => {
-            outcome.notes.push(disk_faults::run(cluster, disk, &client).await?);
-            vec![]
+            outcome.notes.push(disk_faults::run(cluster, disk, &client).await?)
         }
-        (hit, _) => FaultContext { cluster, client: &client, load: &load }.inject(hit).await?,
-    };
+        (hit, _) => down = FaultContext { cluster, client: &client, load: &load }.inject(hit).await?,
+    }
     if drill.takes_a_server_away() {
         load.mark_end_of_fault();
     }
@@ -423,11 +421,7 @@ async fn one(
     };
     wait_until_repaired(&client).await?;
     outcome.repair_times.push(struck.elapsed());
-    for (kind, [before, after]) in sides {
-        outcome.add_wait_before_fault(kind, before.longest);
-        outcome.add_wait_after_fault(kind, after.longest);
-        outcome.rates(kind, before.per_s(), after.per_s());
-    }
+    outcome.add_sides(sides);
     during_fault.into_iter().for_each(|(kind, percent)| outcome.add_load_during_fault(kind, percent));
     outcome.count("operations acknowledged", acked.len() as u64);
     outcome.count("operations verified", load::verify(&client, round, puts.blocks, &acked).await?);
@@ -437,9 +431,26 @@ async fn one(
     load::remove(&client, round).await
 }
 
-async fn report_exit(config: &Path) -> anyhow::Result<()> {
-    let config = chunkserver::config::Config::read(config).map_err(anyhow::Error::msg)?;
+/// Kills a chunkserver and tells the masters, like `cairn up` when it sees the end of a chunkserver's parent.
+async fn kill_and_report(cluster: &mut Cluster, name: &str) -> anyhow::Result<()> {
+    cluster.kill(name)?;
+    let config = cluster.chunkserver_config(name)?;
     tokio::task::spawn_blocking(move || chunkserver::parent::report_exit(&config)).await?
+}
+
+/// The name of the leading master.
+async fn leader(client: &Client) -> anyhow::Result<String> {
+    Ok(format!("m{}", client.status().await?.leader.context("no master leads")?))
+}
+
+/// The chunkserver with a store.
+fn server_of(cluster: &Cluster, store: StoreId) -> anyhow::Result<String> {
+    for name in cluster.chunkservers()? {
+        if store_of(cluster, &name)? == store {
+            return Ok(name);
+        }
+    }
+    bail!("nobody serves {store}")
 }
 
 /// The store of a chunkserver.

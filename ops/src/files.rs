@@ -17,7 +17,7 @@ const PRIVATE: u32 = 0o600;
 pub fn replace(path: &Path, text: &str) -> anyhow::Result<()> {
     let write = || {
         let place = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-        let new = write_temporary(&place, text)?;
+        let new = write_temporary(NEW, &place, text)?;
         if let Ok(old) = place.metadata() {
             new.as_file().set_permissions(old.permissions())?;
         }
@@ -32,14 +32,14 @@ pub fn replace(path: &Path, text: &str) -> anyhow::Result<()> {
 /// # Errors
 /// A file with this name exists. It is not changed.
 pub fn create_new(path: &Path, text: &str) -> anyhow::Result<()> {
-    let make = || std::io::Result::Ok(write_temporary(path, text)?.persist_noclobber(path)?);
+    let make = || std::io::Result::Ok(write_temporary(NEW, path, text)?.persist_noclobber(path)?);
     make().map(drop).with_context(|| format!("make {}", path.display()))
 }
 
 /// Replaces or creates a file with a secret. At no time can other users read it.
 pub fn write_private(path: &Path, text: &str) -> anyhow::Result<()> {
     let write = || {
-        let new = write_temporary_with(PRIVATE, path, text)?;
+        let new = write_temporary(PRIVATE, path, text)?;
         new.as_file().sync_all()?;
         new.persist(path)?;
         sync_directory_of(path)
@@ -67,7 +67,7 @@ impl NewPrivateFile {
     pub fn begin(path: &Path) -> anyhow::Result<NewPrivateFile> {
         let make = || match path.symlink_metadata() {
             Ok(_) => Err(std::io::ErrorKind::AlreadyExists.into()),
-            Err(_) => write_temporary_with(PRIVATE, path, ""),
+            Err(_) => write_temporary(PRIVATE, path, ""),
         };
         let file = make().with_context(|| format!("make {}", path.display()))?;
         Ok(NewPrivateFile { path: path.into(), file })
@@ -86,11 +86,7 @@ impl NewPrivateFile {
 }
 
 /// Writes a temporary file in the same directory.
-fn write_temporary(path: &Path, text: &str) -> std::io::Result<NamedTempFile> {
-    write_temporary_with(NEW, path, text)
-}
-
-fn write_temporary_with(mode: u32, path: &Path, text: &str) -> std::io::Result<NamedTempFile> {
+fn write_temporary(mode: u32, path: &Path, text: &str) -> std::io::Result<NamedTempFile> {
     let mut new = tempfile::Builder::new();
     let new = new.prefix(".cairn-").permissions(Permissions::from_mode(mode));
     let mut new = new.tempfile_in(path.parent().unwrap_or(Path::new("")))?;

@@ -35,8 +35,7 @@ pub fn enter_namespace() -> anyhow::Result<()> {
 }
 
 fn is_root() -> bool {
-    use std::os::unix::fs::MetadataExt;
-    std::fs::metadata("/proc/self").is_ok_and(|meta| meta.uid() == 0)
+    rustix::process::geteuid().is_root()
 }
 
 /// Runs a tool and waits for its end.
@@ -179,9 +178,8 @@ impl Drop for Net {
     fn drop(&mut self) {
         let delete = |args: &[&str]| tool("ip", args).err();
         let hosts = self.hosts.iter().filter_map(|host| delete(&["netns", "del", host]));
-        let failed: Vec<_> = hosts.collect();
         let bridges = self.bridges.iter().filter_map(|bridge| delete(&["link", "del", bridge]));
-        for error in failed.into_iter().chain(bridges) {
+        for error in hosts.chain(bridges) {
             tracing::warn!(%error, "a part of the drill's network stays until this process ends");
         }
     }

@@ -108,14 +108,6 @@ pub fn is_new(dir: &Path) -> bool {
     dir.join(UNSETTLED).exists() || !dir.join(CLIENT_FILE).exists()
 }
 
-/// Records that a cluster has got its first settings.
-pub(super) fn record_setup_done(dir: &Path) -> std::io::Result<()> {
-    match std::fs::remove_file(dir.join(UNSETTLED)) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
-        done => done,
-    }
-}
-
 /// Creates the data directory of a new master. `home` contains its configuration.
 pub fn init_master(binary: &Path, home: &Path) -> anyhow::Result<()> {
     let mut init = Command::new(binary);
@@ -205,12 +197,8 @@ fn http_line(dir: &Path, spec: &Spec, name: &str, net: Option<&Net>) -> anyhow::
 }
 
 fn master_config(spec: &Spec, client: &ClientFile, id: u32) -> String {
-    let members: Vec<String> = client
-        .masters
-        .iter()
-        .zip(1..)
-        .map(|(addr, id)| format!("{{ id = {id}, addr = \"{addr}\" }}"))
-        .collect();
+    let member = |(addr, id): (&String, u32)| format!("{{ id = {id}, addr = \"{addr}\" }}");
+    let members: Vec<String> = client.masters.iter().zip(1..).map(member).collect();
     format!(
         "id = {id}\ncluster = \"{}\"\nlisten = \"{}\"\ndir = \"data\"\ntime_scale = {}\ninitial = [{}]\n",
         client.cluster,

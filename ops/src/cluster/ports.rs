@@ -61,10 +61,7 @@ impl Ports {
         for _ in 0..masters {
             held.push(self.free(bind, MASTERS, &[])?);
         }
-        Ok(held
-            .iter()
-            .map(|port| port.local_addr().map(|addr| addr.to_string()))
-            .collect::<Result<_, _>>()?)
+        held.iter().map(|port| Ok(port.local_addr()?.to_string())).collect()
     }
 
     /// The port of a new chunkserver; 0 if it takes any. `used` are those of chunkservers that may not run now.

@@ -2,12 +2,11 @@
 //! what it missed, and the writes that were in flight when it was killed, but no more.
 
 use super::faults::wait_until_repaired;
-use super::load::block;
+use super::load::{block, put_blocks};
 use super::outcome::Outcome;
+use super::{Setup, kill_and_report};
 use crate::cluster::{Cluster, Spec};
 use anyhow::{Context, bail};
-use client::Client;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// The chunkserver, and how long it is down: longer than its chunks wait for it.
@@ -30,18 +29,6 @@ fn path(n: u64) -> Vec<u8> {
     format!("/away-{n}").into_bytes()
 }
 
-async fn put(client: &Client, n: u64) -> anyhow::Result<u64> {
-    let mut file = client.put(&path(n));
-    let mut bytes = 0;
-    for i in 0..BLOCKS {
-        let data = block(n * BLOCKS + i);
-        bytes += data.len() as u64;
-        file.write_block(data.into()).await?;
-    }
-    file.finish(0o644, 0, false).await?;
-    Ok(bytes)
-}
-
 /// Number of bytes that the chunkserver has copied as a joining replica, according to its log from position
 /// `since` on.
 fn copied(cluster: &Cluster, since: usize) -> anyhow::Result<u64> {
@@ -53,16 +40,9 @@ fn copied(cluster: &Cluster, since: usize) -> anyhow::Result<u64> {
 
 /// Runs all repeats on one cluster. It has only three servers, so that no other one can replace the missing
 /// one.
-pub(super) async fn run(
-    home: &Path,
-    binary: &Path,
-    repeats: u32,
-    outcome: &mut Outcome,
-) -> anyhow::Result<()> {
-    let mut cluster = Cluster::open(home, &Spec::small(3, 3), binary)?;
-    cluster.start_all()?;
-    cluster.wait_until_healthy().await?;
-    for round in 0..repeats as u64 {
+pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
+    let (mut cluster, _) = setup.start(setup.home, &Spec::small(3, 3)).await?;
+    for round in 0..setup.repeats as u64 {
         one(&mut cluster, round, outcome).await.with_context(|| format!("round {round}"))?;
     }
     cluster.stop_all()
@@ -74,12 +54,11 @@ async fn one(cluster: &mut Cluster, round: u64, outcome: &mut Outcome) -> anyhow
     let (first, last) = (round * (FILES + 1), round * (FILES + 1) + FILES);
     let mut held = 0;
     for n in first..last {
-        held += put(&client, n).await?;
+        held += put_blocks(&client, &path(n), n, BLOCKS).await?;
     }
-    cluster.kill(VICTIM)?;
-    super::report_exit(&cluster.config_of(VICTIM)).await?;
+    kill_and_report(cluster, VICTIM).await?;
     let gone = Instant::now();
-    let mut missed = put(&client, last).await?;
+    let mut missed = put_blocks(&client, &path(last), last, BLOCKS).await?;
     let other = |i: u64| block(1_000_000 + i);
     for n in first..last {
         for i in (0..BLOCKS).step_by(EVERY as usize) {
@@ -116,8 +95,7 @@ async fn one(cluster: &mut Cluster, round: u64, outcome: &mut Outcome) -> anyhow
     }
     // Read everything from this chunkserver while the others are down.
     for name in ["cs1", "cs3"] {
-        cluster.kill(name)?;
-        super::report_exit(&cluster.config_of(name)).await?;
+        kill_and_report(cluster, name).await?;
         for n in first..=last {
             let file = client.open(&path(n)).await?;
             for i in 0..BLOCKS {

@@ -2,9 +2,10 @@
 //! unacknowledged record may exist, each file must be complete or absent, and no other client may have to
 //! wait for the dead ones.
 
+use super::Setup;
 use super::load::block;
 use super::outcome::Outcome;
-use crate::cluster::{Cluster, Spec};
+use crate::cluster::{KilledOnDrop, Spec};
 use anyhow::{Context, bail};
 use client::{Client, Config};
 use common::Code;
@@ -12,7 +13,7 @@ use rand::RngExt;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -46,19 +47,13 @@ fn content(seed: u64) -> Vec<u8> {
 }
 
 /// Runs all repeats.
-pub(super) async fn run(
-    home: &Path,
-    binary: &Path,
-    repeats: u32,
-    outcome: &mut Outcome,
-) -> anyhow::Result<()> {
-    let mut cluster = Cluster::open(&home.join("cluster"), &Spec::small(3, 6), binary)?;
-    cluster.start_all()?;
-    let client = cluster.wait_until_healthy().await?;
+pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
+    let (mut cluster, client) = setup.start(&setup.home.join("cluster"), &Spec::small(3, 6)).await?;
     client.mkdir(b"/clients", true, 0o755).await?;
     let mut file = client.put(OLD.as_bytes());
     file.write(&content(0)).await?;
     file.finish(0o644, 0, false).await?;
+    let Setup { home, binary, .. } = setup;
     let inputs = [home.join("1"), home.join("2")];
     for (seed, file) in (1..).zip(&inputs) {
         std::fs::write(file, content(seed))?;
@@ -66,7 +61,7 @@ pub(super) async fn run(
     tokio::time::sleep(Duration::from_secs(3)).await;
     let config = cluster.client_config()?;
     let mut clients = Clients { home, binary, cluster: cluster.dir().to_owned(), inputs, started: BYSTANDER };
-    for round in 0..repeats {
+    for round in 0..setup.repeats {
         let log = format!("/clients/log-{round}");
         let stop = Arc::new(AtomicBool::new(false));
         let one = tokio::spawn(bystander(config.clone(), log.clone(), stop.clone()));
@@ -110,22 +105,11 @@ struct Clients<'a> {
     started: u64,
 }
 
-/// A client process, which is killed when this is dropped.
-struct Process(Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // The process may already have ended.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 impl Clients<'_> {
-    fn start(&self, args: &[&str], from: Stdio, to: Stdio) -> anyhow::Result<Process> {
+    fn start(&self, args: &[&str], from: Stdio, to: Stdio) -> anyhow::Result<KilledOnDrop> {
         let mut command = Command::new(self.binary);
         command.arg("--json").args(args).env("CAIRN_CLUSTER", &self.cluster).stdin(from).stdout(to);
-        Ok(Process(command.stderr(Stdio::null()).spawn().context("start a client")?))
+        Ok(KilledOnDrop(command.stderr(Stdio::null()).spawn().context("start a client")?))
     }
 
     /// Starts clients, kills them, and checks the files that they wrote.
@@ -173,27 +157,25 @@ impl Clients<'_> {
         let whole = match client.lookup(new.as_bytes()).await {
             Err(error) if error.code() == Some(Code::NotFound) => 0,
             Err(error) => return Err(error.into()),
-            Ok(_) => u64::from(self.is_one_of(client, &new, &[1]).await?),
+            Ok(_) => check_content(client, &new, &[1]).await.map(|()| 1)?,
         };
         outcome.count("files that were there whole before their client was killed", whole);
-        self.is_one_of(client, OLD, &[0, 2]).await?;
-        Ok(())
+        check_content(client, OLD, &[0, 2]).await
     }
 
     /// The file with the output of a client.
     fn output_path(&self, client: u64) -> PathBuf {
         self.home.join(format!("out-{client}"))
     }
+}
 
-    /// Checks that a file has exactly one of these contents.
-    async fn is_one_of(&self, client: &Client, path: &str, seeds: &[u64]) -> anyhow::Result<bool> {
-        let file = client.open(path.as_bytes()).await?;
-        let bytes = file.read_at(0, file.len()).await?;
-        match seeds.iter().any(|seed| bytes == content(*seed)) {
-            true => Ok(true),
-            false => bail!("{path} is none of what was put there: {} bytes", bytes.len()),
-        }
-    }
+/// Checks that a file has exactly one of these contents.
+async fn check_content(client: &Client, path: &str, seeds: &[u64]) -> anyhow::Result<()> {
+    let file = client.open(path.as_bytes()).await?;
+    let bytes = file.read_at(0, file.len()).await?;
+    let is_one = seeds.iter().any(|seed| bytes == content(*seed));
+    anyhow::ensure!(is_one, "{path} is none of what was put there: {} bytes", bytes.len());
+    Ok(())
 }
 
 /// Reads the log. Each record must be complete and exist once. Acknowledged ones must be at the reported

@@ -1,11 +1,12 @@
 //! An open cluster gets certificates, is closed to everybody without one, and replaces its authority, all while
 //! clients work that began before. The leading master is killed after each step. No operation may fail.
 
+use super::Setup;
 use super::faults::{DrillKind, FaultContext};
 use super::load::{self, Load, Puts, Report};
 use super::mounted::DrillMount;
 use super::outcome::Outcome;
-use crate::cluster::{CLIENT_FILE, Cluster, Security, Spec};
+use crate::cluster::{CLIENT_FILE, Security, Spec};
 use crate::files;
 use anyhow::{Context, bail};
 use std::fs::File;
@@ -25,29 +26,21 @@ const BLOCK: usize = 64 * 1024;
 const BLOCKS: u64 = 64;
 
 /// Runs each repeat on a cluster of its own.
-pub(super) async fn run(
-    home: &Path,
-    binary: &Path,
-    repeats: u32,
-    outcome: &mut Outcome,
-) -> anyhow::Result<()> {
-    for round in 0..repeats {
-        let home = home.join(round.to_string());
-        std::fs::create_dir_all(&home)?;
-        one(&home, binary, round, outcome).await.with_context(|| format!("round {round}"))?;
+pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
+    for round in 0..setup.repeats {
+        let home = setup.home.join(round.to_string());
+        one(&home, setup, round, outcome).await.with_context(|| format!("round {round}"))?;
     }
     Ok(())
 }
 
-async fn one(home: &Path, binary: &Path, round: u32, outcome: &mut Outcome) -> anyhow::Result<()> {
+async fn one(home: &Path, setup: Setup<'_>, round: u32, outcome: &mut Outcome) -> anyhow::Result<()> {
     let spec = Spec { security: Security::Open, ..Spec::small(3, 6) };
-    let mut cluster = Cluster::open(&home.join("cluster"), &spec, binary)?;
-    cluster.start_all()?;
-    cluster.wait_until_healthy().await?;
+    let (mut cluster, _) = setup.start(&home.join("cluster"), &spec).await?;
     // For 3 s after its start, a leader does not remove replicas of stores that have not registered yet.
     tokio::time::sleep(Duration::from_secs(3)).await;
     let load = Load::start(cluster.client_config()?, round, Puts::USUAL, true).await?;
-    let mount = DrillMount::new(home, "mnt", &cluster, binary)?;
+    let mount = DrillMount::new(home, "mnt", &cluster, setup.binary, &[])?;
     let (path, stop) = (mount.point().join("written"), Arc::new(AtomicBool::new(false)));
     let stops = stop.clone();
     let writer = tokio::task::spawn_blocking(move || write(&path, &stops));
@@ -55,7 +48,7 @@ async fn one(home: &Path, binary: &Path, round: u32, outcome: &mut Outcome) -> a
     load.mark();
 
     let admin = |words: &[&str]| {
-        let mut command = Command::new(binary);
+        let mut command = Command::new(setup.binary);
         command.arg("--cluster").arg(cluster.dir()).arg("admin").args(words);
         // The links to credential files of this user are none of the drill's business.
         command.env("XDG_CONFIG_HOME", home.join("config"));
@@ -82,11 +75,7 @@ async fn one(home: &Path, binary: &Path, round: u32, outcome: &mut Outcome) -> a
     mount.end()?;
     let Report { sides, acked, registers, .. } = load.stop().await?;
     outcome.count("operations on registers linearizable", registers.check(cluster.dir())?);
-    for (kind, [before, after]) in sides {
-        outcome.add_wait_before_fault(kind, before.longest);
-        outcome.add_wait_after_fault(kind, after.longest);
-        outcome.rates(kind, before.per_s(), after.per_s());
-    }
+    outcome.add_sides(sides);
     let client = cluster.wait_until_healthy().await?;
     outcome.count("operations acknowledged", acked.len() as u64);
     outcome.count("operations verified", load::verify(&client, round, Puts::USUAL.blocks, &acked).await?);
@@ -97,11 +86,7 @@ async fn one(home: &Path, binary: &Path, round: u32, outcome: &mut Outcome) -> a
 async fn repeat(mut command: Command) -> anyhow::Result<()> {
     let began = Instant::now();
     loop {
-        let (back, done) = tokio::task::spawn_blocking(move || {
-            let done = command.output();
-            (command, done)
-        })
-        .await?;
+        let (done, back) = tokio::task::spawn_blocking(move || (command.output(), command)).await?;
         command = back;
         let done = done?;
         if done.status.success() {
@@ -117,13 +102,10 @@ async fn repeat(mut command: Command) -> anyhow::Result<()> {
 
 /// Writes and syncs until the end. Returns the number of writes.
 fn write(path: &Path, stop: &AtomicBool) -> anyhow::Result<u64> {
-    let mut file = File::options();
-    let file = file.read(true).write(true).create_new(true).open(path)?;
+    let file = File::options().read(true).write(true).create_new(true).open(path)?;
     let mut written = 0;
-    let mut bytes = vec![];
     while !stop.load(Ordering::Relaxed) {
-        bytes.clear();
-        load::fill(&mut bytes, written, BLOCK);
+        let bytes = load::noise(written, BLOCK);
         file.write_all_at(&bytes, written % BLOCKS * BLOCK as u64).context("write through the mount")?;
         file.sync_data().context("sync through the mount")?;
         written += 1;
@@ -131,9 +113,7 @@ fn write(path: &Path, stop: &AtomicBool) -> anyhow::Result<u64> {
     for n in written.saturating_sub(BLOCKS)..written {
         let mut found = vec![0; BLOCK];
         file.read_exact_at(&mut found, n % BLOCKS * BLOCK as u64)?;
-        bytes.clear();
-        load::fill(&mut bytes, n, BLOCK);
-        if found != bytes {
+        if found != load::noise(n, BLOCK) {
             bail!("{}: write {n} is lost", path.display());
         }
     }

@@ -1,7 +1,8 @@
 //! A cluster with very many chunks, clients with their own connections, and open files on a mount. The memory
 //! of the servers and of the mount must stay within bounds.
 
-use super::load::fill;
+use super::Setup;
+use super::load::noise;
 use super::many::make_files;
 use super::mounted::DrillMount;
 use super::outcome::Outcome;
@@ -84,9 +85,7 @@ async fn directories(client: &Client, kind: &str, files: u64) -> anyhow::Result<
 }
 
 fn small_file(n: u64) -> (Vec<u8>, Vec<u8>) {
-    let mut bytes = vec![];
-    fill(&mut bytes, n, SMALL_BYTES);
-    (path("chunk", n).into_bytes(), bytes)
+    (path("chunk", n).into_bytes(), noise(n, SMALL_BYTES))
 }
 
 /// Appends as one client until it is stopped, and reads back its records. Returns their number.
@@ -94,24 +93,20 @@ async fn append(config: Config, n: u64, stop: Arc<AtomicBool>) -> anyhow::Result
     let client = Client::connect(config).await?;
     let path = path("appended", n);
     let mut appender = client.appender(path.as_bytes()).await?;
-    let (mut records, mut bytes) = (0, vec![]);
+    let mut records = 0;
     // The clients begin at different times.
     tokio::time::sleep(EVERY * n as u32 / CLIENTS as u32).await;
     let mut turns = tokio::time::interval(EVERY);
     turns.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     while !stop.load(Ordering::Relaxed) {
         turns.tick().await;
-        bytes.clear();
-        fill(&mut bytes, n << 32 | records, RECORD_BYTES);
-        appender.append(&bytes).await?;
+        appender.append(&noise(n << 32 | records, RECORD_BYTES)).await?;
         records += 1;
     }
     appender.close().await?;
     let all = client.open(path.as_bytes()).await?.read_at(0, u64::MAX).await?;
     for (found, record) in all.chunks(RECORD_BYTES).zip(0..) {
-        bytes.clear();
-        fill(&mut bytes, n << 32 | record, RECORD_BYTES);
-        if found != bytes {
+        if found != noise(n << 32 | record, RECORD_BYTES) {
             bail!("{path}: record {record} is not what was appended");
         }
     }
@@ -129,19 +124,14 @@ fn open_many(point: &Path) -> anyhow::Result<u64> {
         options.read(true).write(true).create_new(true).open(at(n)).with_context(|| format!("open file {n}"))
     };
     let files = (0..OPEN_FILES).map(new).collect::<anyhow::Result<Vec<File>>>()?;
-    let mut bytes = vec![];
     for (file, n) in files.iter().zip(0..) {
-        bytes.clear();
-        fill(&mut bytes, n, RECORD_BYTES);
-        file.write_all_at(&bytes, 0)?;
+        file.write_all_at(&noise(n, RECORD_BYTES), 0)?;
     }
     let mut found = vec![0; RECORD_BYTES];
     for (file, n) in files.iter().zip(0..) {
         file.sync_data()?;
         file.read_exact_at(&mut found, 0)?;
-        bytes.clear();
-        fill(&mut bytes, n, RECORD_BYTES);
-        if found != bytes {
+        if found != noise(n, RECORD_BYTES) {
             bail!("open file {n} has not what was written to it");
         }
     }
@@ -149,25 +139,17 @@ fn open_many(point: &Path) -> anyhow::Result<u64> {
 }
 
 /// Runs all repeats on one cluster.
-pub(super) async fn run(
-    home: &Path,
-    binary: &Path,
-    repeats: u32,
-    outcome: &mut Outcome,
-) -> anyhow::Result<()> {
-    std::fs::create_dir_all(home)?;
+pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
     let spec = Spec { chunkserver_extra: "segment_bytes = 268435456\n".into(), ..Spec::small(3, 3) };
-    let mut cluster = Cluster::open(&home.join("cluster"), &spec, binary)?;
-    cluster.start_all()?;
-    let client = cluster.wait_until_healthy().await?;
+    let (mut cluster, client) = setup.start(&setup.home.join("cluster"), &spec).await?;
     let config = cluster.client_config()?;
     directories(&client, "chunk", CHUNKS).await?;
     make_files(&config, CHUNKS, small_file).await?;
     outcome.count("chunks made, with three replicas each", CHUNKS);
-    for _ in 0..repeats {
+    for _ in 0..setup.repeats {
         directories(&client, "appended", CLIENTS).await?;
         directories(&client, "open", OPEN_FILES).await?;
-        one(&cluster, home, binary, outcome).await?;
+        one(&cluster, setup, outcome).await?;
         for kind in ["appended", "open"] {
             for n in (0..OPEN_FILES.max(CLIENTS)).step_by(DIRECTORY as usize) {
                 // There are fewer files of some kinds, so some directories do not exist.
@@ -178,9 +160,9 @@ pub(super) async fn run(
     cluster.stop_all()
 }
 
-async fn one(cluster: &Cluster, home: &Path, binary: &Path, outcome: &mut Outcome) -> anyhow::Result<()> {
+async fn one(cluster: &Cluster, setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
     let config = cluster.client_config()?;
-    let mount = DrillMount::new(home, "mnt", cluster, binary)?;
+    let mount = DrillMount::new(setup.home, "mnt", cluster, setup.binary, &[])?;
     let mut watched = servers(cluster)?;
     watched.push(("mount".into(), mount.pid()));
     let (stop_watching, stop_appending) =

@@ -183,14 +183,9 @@ impl LoopDisk {
         self.leave_other_mounts()?;
         let other = self.image.with_extension("other");
         std::fs::File::create(&other)?.set_len(4096)?;
-        let taken = Command::new("losetup")
-            .args(["--find", "--show"])
-            .arg(&other)
-            .output()
-            .context("start losetup")?;
-        anyhow::ensure!(taken.status.success(), "losetup: {}", String::from_utf8_lossy(&taken.stderr).trim());
+        let taken = losetup(&["--find", "--show"], &other)?;
         let mounted = self.mount();
-        tool("losetup", &["--detach", String::from_utf8_lossy(&taken.stdout).trim()])?;
+        tool("losetup", &["--detach", taken.trim()])?;
         mounted
     }
 
@@ -198,7 +193,7 @@ impl LoopDisk {
     /// Until it ends, the kernel would mount the failed file system again. So the image is replaced by a copy.
     fn leave_other_mounts(&self) -> anyhow::Result<()> {
         let began = Instant::now();
-        while self.is_attached()? {
+        while !losetup(&["--associated"], &self.image)?.is_empty() {
             if began.elapsed() > DETACHED_WITHIN {
                 let copy = self.image.with_extension("copy");
                 tool("cp", &["--sparse=always", &self.image.to_string_lossy(), &copy.to_string_lossy()])?;
@@ -207,13 +202,6 @@ impl LoopDisk {
             std::thread::sleep(Duration::from_millis(20));
         }
         Ok(())
-    }
-
-    fn is_attached(&self) -> anyhow::Result<bool> {
-        let found =
-            Command::new("losetup").arg("--associated").arg(&self.image).output().context("start losetup")?;
-        anyhow::ensure!(found.status.success(), "losetup: {}", String::from_utf8_lossy(&found.stderr).trim());
-        Ok(!found.stdout.is_empty())
     }
 
     fn mount(&self) -> anyhow::Result<()> {
@@ -232,6 +220,13 @@ impl LoopDisk {
             }
         }
     }
+}
+
+/// What `losetup` prints about an image.
+fn losetup(options: &[&str], image: &Path) -> anyhow::Result<String> {
+    let done = Command::new("losetup").args(options).arg(image).output().context("start losetup")?;
+    anyhow::ensure!(done.status.success(), "losetup: {}", String::from_utf8_lossy(&done.stderr).trim());
+    Ok(String::from_utf8_lossy(&done.stdout).into_owned())
 }
 
 impl Drop for LoopDisk {

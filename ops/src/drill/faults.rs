@@ -1,7 +1,7 @@
 //! Injects the faults of the drills.
 
 use super::load::Load;
-use super::{WHOLE_WITHIN, report_exit, store_of};
+use super::{WHOLE_WITHIN, kill_and_report, leader, store_of};
 use crate::cluster::{Cluster, signal};
 use crate::net::Net;
 use anyhow::{Context, bail};
@@ -72,12 +72,12 @@ impl FaultContext<'_> {
     pub async fn inject(&mut self, hit: DrillKind) -> anyhow::Result<Vec<String>> {
         match hit {
             DrillKind::Leader => {
-                let name = self.leader().await?;
+                let name = leader(self.client).await?;
                 self.cluster.kill(&name)?;
                 return Ok(vec![name]);
             }
             DrillKind::LeaderPause => {
-                let name = self.leader().await?;
+                let name = leader(self.client).await?;
                 pause(self.cluster.pid(&name).context("the leader does not run")?).await?;
             }
             DrillKind::TwoMasters => self.two_masters().await?,
@@ -96,15 +96,10 @@ impl FaultContext<'_> {
             }
             DrillKind::Server | DrillKind::Lost | DrillKind::Busy => {
                 let name = self.victim().await?;
-                self.cluster.kill(&name)?;
-                // Like `cairn up` when it sees the end of a chunkserver's parent.
-                report_exit(&self.cluster.config_of(&name)).await?;
+                kill_and_report(self.cluster, &name).await?;
                 return Ok(vec![name]);
             }
-            DrillKind::Pause => {
-                let name = self.victim().await?;
-                pause(self.worker(&name)?).await?;
-            }
+            DrillKind::Pause => pause(self.worker(&self.victim().await?)?).await?,
             DrillKind::Slow => {
                 let name = self.victim().await?;
                 let pid = self.worker(&name)?;
@@ -113,17 +108,11 @@ impl FaultContext<'_> {
                 self.load.mark();
                 slow(pid, AWAY).await?;
             }
-            DrillKind::Cut => {
-                let name = self.victim().await?;
-                self.disconnect(&[name]).await?;
-            }
-            DrillKind::CutLeader => {
-                let name = self.leader().await?;
-                self.disconnect(&[name]).await?;
-            }
+            DrillKind::Cut => self.disconnect(&[self.victim().await?]).await?,
+            DrillKind::CutLeader => self.disconnect(&[leader(self.client).await?]).await?,
             DrillKind::CutRack => {
-                let leader = self.leader().await?;
-                let (victim, servers) = (self.victim().await?, self.servers()?);
+                let leader = leader(self.client).await?;
+                let (victim, servers) = (self.victim().await?, self.cluster.chunkservers()?);
                 let at = servers.iter().position(|n| *n == victim).context("the victim is a chunkserver")?;
                 // The racks are assigned to chunkservers in turn.
                 let rack = |i: usize| i % 3 == at % 3;
@@ -139,7 +128,8 @@ impl FaultContext<'_> {
             }
             DrillKind::CutPrimary => {
                 let (primary, _) = self.members().await?;
-                let others: Vec<String> = self.servers()?.into_iter().filter(|n| *n != primary).collect();
+                let others: Vec<String> =
+                    self.cluster.chunkservers()?.into_iter().filter(|n| *n != primary).collect();
                 self.block(&primary, &others).await?;
             }
             DrillKind::CutMasters => {
@@ -160,31 +150,9 @@ impl FaultContext<'_> {
                     self.cluster.kill(&name)?;
                 }
             }
-            DrillKind::Grow
-            | DrillKind::Pulled
-            | DrillKind::Hang
-            | DrillKind::LeaderHang
-            | DrillKind::SlowDisk
-            | DrillKind::FullDisk
-            | DrillKind::Storm
-            | DrillKind::Many
-            | DrillKind::Crowd
-            | DrillKind::Close
-            | DrillKind::Mounted
-            | DrillKind::Files
-            | DrillKind::Snapshots
-            | DrillKind::Away
-            | DrillKind::Clients => {
-                unreachable!("{hit:?} has a course of its own")
-            }
+            _ => unreachable!("{hit:?} has a course of its own"),
         }
         Ok(vec![])
-    }
-
-    /// The name of the leading master.
-    pub async fn leader(&self) -> anyhow::Result<String> {
-        let leader = self.client.status().await?.leader.context("no master leads")?;
-        Ok(format!("m{leader}"))
     }
 
     fn worker(&self, name: &str) -> anyhow::Result<u32> {
@@ -193,10 +161,6 @@ impl FaultContext<'_> {
 
     fn net(&self) -> &Net {
         self.cluster.net.as_ref().expect("a drill that disconnects hosts has a network")
-    }
-
-    fn servers(&self) -> anyhow::Result<Vec<String>> {
-        Ok(self.cluster.names()?.into_iter().filter(|n| n.starts_with("cs")).collect())
     }
 
     async fn two_masters(&mut self) -> anyhow::Result<()> {
@@ -254,7 +218,7 @@ impl FaultContext<'_> {
         let layout = self.client.layout(attr.file).await?;
         let config = &layout.chunks().last().context("the log has no chunk yet")?.config;
         let (mut primary, mut others) = (None, vec![]);
-        for name in self.servers()? {
+        for name in self.cluster.chunkservers()? {
             let store = store_of(self.cluster, &name)?;
             if store == config.primary {
                 primary = Some(name);

@@ -7,7 +7,7 @@ mod program;
 use super::faults::wait_until_repaired;
 use super::mounted::DrillMount;
 use super::outcome::Outcome;
-use super::report_exit;
+use super::{Setup, kill_and_report, leader};
 use crate::cluster::{Cluster, Spec};
 use anyhow::Context;
 use client::{Client, Policy};
@@ -39,30 +39,23 @@ fn number(name: &str, default: impl FnOnce() -> u64) -> anyhow::Result<u64> {
 
 /// Runs all repeats on one cluster. The environment variable `SEED` sets the seed of the first program, and
 /// the others use the next ones. `STRICT` sets the number of programs with strict mounts.
-pub(super) async fn run(
-    home: &Path,
-    binary: &Path,
-    repeats: u32,
-    outcome: &mut Outcome,
-) -> anyhow::Result<()> {
+pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
     let seed = number("SEED", || rand::random::<u32>().into())?;
     let strict = number("STRICT", || STRICT_PROGRAMS)?;
     outcome.notes.push(format!("seed {seed}"));
-    std::fs::create_dir_all(home)?;
-    let mut cluster = Cluster::open(&home.join("cluster"), &Spec::small(3, 4), binary)?;
-    cluster.start_all()?;
-    let client = cluster.wait_until_healthy().await?;
+    let (mut cluster, client) = setup.start(&setup.home.join("cluster"), &Spec::small(3, 4)).await?;
     client.mkdir(b"/files", true, 0o755).await?;
     let policy = Policy { chunk_bytes: Some(CHUNK_BYTES), ..Policy::default() };
     client.set_policy(b"/files", policy).await?;
     let two = |names: [&str; 2], options: &[&str]| {
-        let [first, second] = names.map(|name| DrillMount::with(home, name, &cluster, binary, options));
+        let [first, second] =
+            names.map(|name| DrillMount::new(setup.home, name, &cluster, setup.binary, options));
         anyhow::Ok([first?, second?])
     };
     let mounts = [two(["mnt", "second"], &[])?, two(["strict", "second-strict"], &["--strict"])?];
-    for round in 0..u64::from(repeats) {
+    for round in 0..u64::from(setup.repeats) {
         let seed = seed + round * (PROGRAMS + strict);
-        let done = one(home, &mut cluster, &mounts, seed, strict, outcome).await;
+        let done = one(setup.home, &mut cluster, &mounts, seed, strict, outcome).await;
         done.with_context(|| format!("SEED={seed}"))?;
     }
     mounts.into_iter().flatten().try_for_each(DrillMount::end)?;
@@ -96,14 +89,12 @@ async fn one(
         tokio::time::sleep(BETWEEN).await;
         let victim = match n % 2 {
             0 => format!("cs{}", seed as usize % 4 + 1),
-            _ => format!(
-                "m{}",
-                cluster.wait_until_healthy().await?.status().await?.leader.context("no master leads")?
-            ),
+            _ => leader(&cluster.wait_until_healthy().await?).await?,
         };
-        cluster.kill(&victim)?;
         if n % 2 == 0 {
-            report_exit(&cluster.config_of(&victim)).await?;
+            kill_and_report(cluster, &victim).await?
+        } else {
+            cluster.kill(&victim)?
         }
         tokio::time::sleep(AWAY).await;
         cluster.start(&victim)?;

@@ -2,9 +2,10 @@
 //! Acknowledged data must stay, writes must be refused quickly, and they must work again when other programs
 //! free space or when files are deleted. At the end, the masters have no space left either.
 
-use super::disk::{FileSystem, LoopDisk};
+use super::Setup;
+use super::disk::LoopDisk;
 use super::faults::wait_for_problem;
-use super::load::block;
+use super::load::{block, put_blocks};
 use super::outcome::Outcome;
 use crate::cluster::{Cluster, Spec};
 use anyhow::{Context, bail};
@@ -37,11 +38,7 @@ fn path(n: u64) -> Vec<u8> {
 }
 
 async fn put(client: &Client, n: u64) -> client::Result<()> {
-    let mut file = client.put(&path(n));
-    for i in 0..BLOCKS {
-        file.write_block(block(n * BLOCKS + i).into()).await?;
-    }
-    file.finish(0o644, 0, false).await.map(drop)
+    put_blocks(client, &path(n), n, BLOCKS).await.map(drop)
 }
 
 async fn verify(client: &Client, n: u64) -> anyhow::Result<()> {
@@ -90,27 +87,19 @@ async fn put_again(client: &Client, acked: &mut u64) -> anyhow::Result<Duration>
 }
 
 /// Runs all repeats.
-pub(super) async fn run(
-    home: &Path,
-    binary: &Path,
-    repeats: u32,
-    disks: FileSystem,
-    outcome: &mut Outcome,
-) -> anyhow::Result<()> {
-    for round in 0..repeats {
-        let home = home.join(round.to_string());
-        one(&home, binary, disks, outcome).await.with_context(|| format!("round {round}"))?;
+pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
+    for round in 0..setup.repeats {
+        let home = setup.home.join(round.to_string());
+        one(&home, setup, outcome).await.with_context(|| format!("round {round}"))?;
     }
     Ok(())
 }
 
-async fn one(home: &Path, binary: &Path, disks: FileSystem, outcome: &mut Outcome) -> anyhow::Result<()> {
-    let disk = LoopDisk::new(home, DISK_BYTES, disks)?;
+async fn one(home: &Path, setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
+    let disk = LoopDisk::new(home, DISK_BYTES, setup.disks)?;
     let others = disk.path().join("others");
     rustix::fs::fallocate(std::fs::File::create(&others)?, FallocateFlags::empty(), 0, OTHERS_BYTES)?;
-    let mut cluster = Cluster::open(&disk.path().join("cluster"), &Spec::small(3, 3), binary)?;
-    cluster.start_all()?;
-    let client = cluster.wait_until_healthy().await?;
+    let (mut cluster, client) = setup.start(&disk.path().join("cluster"), &Spec::small(3, 3)).await?;
     let mut acked = 0;
     let mut refused_after = fill(&client, &mut acked).await?;
     std::fs::remove_file(&others)?;
@@ -204,14 +193,12 @@ async fn masters_without_room(
     }
     // Changes that make the state smaller are accepted.
     client.unlink(&name(0), true).await.context("delete while masters have no room")?;
-    for server in cluster.names()?.iter().filter(|name| name.starts_with("cs")) {
+    for server in &cluster.chunkservers()? {
         cluster.kill(server)?;
         cluster.start(server)?;
     }
-    cluster
-        .wait_until_healthy()
-        .await
-        .context("chunkservers that were started on a disk that is full to the last block")?;
+    let healthy = cluster.wait_until_healthy().await;
+    healthy.context("chunkservers that were started on a disk that is full to the last block")?;
     std::fs::remove_file(&others)?;
     let began = Instant::now();
     while let Err(error) = make(made).await {

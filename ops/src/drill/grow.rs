@@ -1,7 +1,7 @@
 //! An empty chunkserver joins full ones, and the masters move chunks to it.
 
 use super::WHOLE_WITHIN;
-use super::load::block;
+use super::load::put_blocks;
 use crate::cluster::{Cluster, Spec};
 use anyhow::bail;
 use std::time::{Duration, Instant};
@@ -23,11 +23,7 @@ pub(super) async fn run(
 ) -> anyhow::Result<String> {
     let path = |n| format!("/drill-{round}/grow-{n}").into_bytes();
     for n in 0..FILES {
-        let mut file = client.put(&path(n));
-        for i in 0..BLOCKS {
-            file.write_block(block(n * BLOCKS + i).into()).await?;
-        }
-        file.finish(0o644, 0, false).await?;
+        put_blocks(client, &path(n), n, BLOCKS).await?;
     }
     cluster.add_chunkserver(spec, client).await?;
     cluster.wait_until_healthy().await?;

@@ -6,7 +6,7 @@ use anyhow::{Context, bail};
 use client::{Client, Config};
 use common::limits::WRITE_BYTES_MAX;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
@@ -171,11 +171,27 @@ pub fn fill(bytes: &mut Vec<u8>, seed: u64, len: usize) {
     bytes.truncate(len);
 }
 
+/// The pseudo-random bytes of a seed.
+pub fn noise(seed: u64, len: usize) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(len);
+    fill(&mut bytes, seed, len);
+    bytes
+}
+
 /// The data of a write with this number.
 pub fn block(seed: u64) -> Vec<u8> {
-    let mut bytes = vec![];
-    fill(&mut bytes, seed, WRITE_BYTES_MAX);
-    bytes
+    noise(seed, WRITE_BYTES_MAX)
+}
+
+/// Writes file number `n` of a series in which each has this many blocks, and no block is like another.
+/// Returns its length.
+pub async fn put_blocks(client: &Client, path: &[u8], n: u64, blocks: u64) -> client::Result<u64> {
+    let mut file = client.put(path);
+    for i in 0..blocks {
+        file.write_block(block(n * blocks + i).into()).await?;
+    }
+    file.finish(0o644, 0, false).await?;
+    Ok(blocks * WRITE_BYTES_MAX as u64)
 }
 
 impl Load {
@@ -271,9 +287,7 @@ fn check_error(state: &LoadState, what: &str, error: client::Error) -> anyhow::R
 async fn append(client: Client, state: Arc<LoadState>, round: u32, me: u64) -> anyhow::Result<()> {
     let path = below(round, "log");
     let mut appender = client.appender(&path).await?;
-    let mut n = 0;
-    while !state.stopped() {
-        n += 1;
+    for n in (1..).take_while(|_| !state.stopped()) {
         let began = Instant::now();
         match appender.append(&record(me, n)).await {
             Ok(offset) => state.done("appends", began, Some(AckedOp::Record(me, n, offset))),
@@ -284,9 +298,7 @@ async fn append(client: Client, state: Arc<LoadState>, round: u32, me: u64) -> a
 }
 
 async fn put_stream(client: Client, state: Arc<LoadState>, round: u32) -> anyhow::Result<()> {
-    let mut n = 0;
-    while !state.stopped() {
-        n += 1;
+    for n in (1..).take_while(|_| !state.stopped()) {
         match put(&client, &state, round, n).await {
             Ok(()) => state.acked.lock().expect("never poisoned").push(AckedOp::Put(n)),
             Err(error) => check_error(&state, "put", error)?,
@@ -311,9 +323,7 @@ async fn put(client: &Client, state: &LoadState, round: u32, n: u64) -> client::
 }
 
 async fn small(client: Client, state: Arc<LoadState>, round: u32) -> anyhow::Result<()> {
-    let next = AtomicU64::new(0);
-    while !state.stopped() {
-        let n = next.fetch_add(1, Ordering::Relaxed);
+    for n in (0..).take_while(|_| !state.stopped()) {
         let began = Instant::now();
         let path = below(round, &format!("small-{n}"));
         match client.create_with(&path, &record(99, n)[..1024]).await {
@@ -327,9 +337,7 @@ async fn small(client: Client, state: Arc<LoadState>, round: u32) -> anyhow::Res
 async fn reads(client: Client, state: Arc<LoadState>, round: u32) -> anyhow::Result<()> {
     let path = below(round, "read");
     let mut file = None;
-    let mut n = 0u64;
-    while !state.stopped() {
-        n += 1;
+    for n in (1u64..).take_while(|_| !state.stopped()) {
         let began = Instant::now();
         let at = n * 65536 % (READ_BYTES as u64 - 65536);
         let read = async {
@@ -359,9 +367,7 @@ async fn reads(client: Client, state: Arc<LoadState>, round: u32) -> anyhow::Res
 async fn registers(client: Client, state: Arc<LoadState>, round: u32, me: u64) -> anyhow::Result<()> {
     let path = below(round, "registers");
     let mut file = None;
-    let mut n = me;
-    while !state.stopped() {
-        n += 1;
+    for n in (me + 1..).take_while(|_| !state.stopped()) {
         let register = n % REGISTERS;
         if me.is_multiple_of(3) {
             let done = state.registers.write(&client, &path, register).await;

@@ -4,10 +4,10 @@
 use super::crowd::{resident, servers};
 use super::faults::wait_until_repaired;
 use super::outcome::Outcome;
+use super::{Setup, kill_and_report, leader};
 use crate::cluster::{Cluster, Spec};
 use anyhow::{Context, bail};
 use client::{Client, Config};
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -27,9 +27,7 @@ fn path(n: u64) -> Vec<u8> {
 }
 
 fn bytes(n: u64) -> Vec<u8> {
-    let mut bytes = vec![];
-    super::load::fill(&mut bytes, n, FILE_BYTES);
-    bytes
+    super::load::noise(n, FILE_BYTES)
 }
 
 /// Runs `work` for the number of each file, with several clients.
@@ -75,11 +73,9 @@ pub(super) async fn make_files(
 }
 
 /// Creates files one after another until it is stopped. Returns the longest wait.
-async fn creates(client: Client, stop: Arc<AtomicBool>, name: &'static str) -> anyhow::Result<Duration> {
+pub(super) async fn creates(client: Client, stop: Arc<AtomicBool>, name: &str) -> anyhow::Result<Duration> {
     let mut longest = Duration::ZERO;
-    let mut n = 0;
-    while !stop.load(Ordering::Relaxed) {
-        n += 1;
+    for n in (1..).take_while(|_| !stop.load(Ordering::Relaxed)) {
         let began = Instant::now();
         client.create(&format!("/{name}/{n}").into_bytes(), true).await?;
         longest = longest.max(began.elapsed());
@@ -88,16 +84,9 @@ async fn creates(client: Client, stop: Arc<AtomicBool>, name: &'static str) -> a
 }
 
 /// Runs all repeats on one cluster.
-pub(super) async fn run(
-    home: &Path,
-    binary: &Path,
-    repeats: u32,
-    outcome: &mut Outcome,
-) -> anyhow::Result<()> {
+pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
     let spec = Spec { chunkserver_extra: "segment_bytes = 268435456\n".into(), ..Spec::small(3, 3) };
-    let mut cluster = Cluster::open(home, &spec, binary)?;
-    cluster.start_all()?;
-    let client = cluster.wait_until_healthy().await?;
+    let (mut cluster, client) = setup.start(setup.home, &spec).await?;
     client.mkdir(b"/many", true, 0o755).await?;
     for n in 0..FILES.div_ceil(DIRECTORY) {
         client.mkdir(&format!("/many/{n}").into_bytes(), true, 0o755).await?;
@@ -112,7 +101,7 @@ pub(super) async fn run(
         let each = after.saturating_sub(before) / FILES;
         outcome.notes.push(format!("{name}: {} MiB resident, {each} bytes a chunk", after >> 20));
     }
-    for round in 0..repeats {
+    for round in 0..setup.repeats {
         one(&mut cluster, round, outcome).await?;
     }
     cluster.stop_all()
@@ -126,8 +115,7 @@ fn memory_of(cluster: &Cluster) -> anyhow::Result<Vec<(String, u64)>> {
 /// killed.
 async fn one(cluster: &mut Cluster, round: u32, outcome: &mut Outcome) -> anyhow::Result<()> {
     let client = cluster.wait_until_healthy().await?;
-    for name in ["calm", "server", "leader"] {
-        let dir: &'static str = name;
+    for dir in ["calm", "server", "leader"] {
         client.mkdir(&format!("/{dir}").into_bytes(), true, 0o755).await?;
         let stop = Arc::new(AtomicBool::new(false));
         let loader = Client::connect(cluster.client_config()?).await?;
@@ -137,17 +125,16 @@ async fn one(cluster: &mut Cluster, round: u32, outcome: &mut Outcome) -> anyhow
             "server" => {
                 let began = Instant::now();
                 let name = format!("cs{}", round % 3 + 1);
-                cluster.kill(&name)?;
-                super::report_exit(&cluster.config_of(&name)).await?;
+                kill_and_report(cluster, &name).await?;
                 cluster.start(&name)?;
                 wait_until_repaired(&cluster.wait_until_healthy().await?).await?;
                 outcome.repair_times.push(began.elapsed());
             }
             "leader" => {
-                let leader = client.status().await?.leader.context("no master leads")?;
-                cluster.kill(&format!("m{leader}"))?;
+                let leader = leader(&client).await?;
+                cluster.kill(&leader)?;
                 tokio::time::sleep(SETTLE).await;
-                cluster.start(&format!("m{leader}"))?;
+                cluster.start(&leader)?;
                 cluster.wait_until_healthy().await?;
             }
             _ => {}

@@ -3,9 +3,9 @@
 //! on this host. They must see everything that was synced or closed before they opened the file.
 
 use super::faults::wait_until_repaired;
-use super::load::fill;
+use super::load::{fill, noise};
 use super::outcome::Outcome;
-use super::{report_exit, store_of};
+use super::{Setup, kill_and_report, leader, server_of};
 use crate::cluster::{Cluster, Spec, signal};
 use anyhow::{Context, bail};
 use client::Client;
@@ -74,17 +74,8 @@ pub(super) struct DrillMount {
 }
 
 impl DrillMount {
+    /// Mounts at `home/name`, with additional options.
     pub(super) fn new(
-        home: &Path,
-        name: &str,
-        cluster: &Cluster,
-        binary: &Path,
-    ) -> anyhow::Result<DrillMount> {
-        DrillMount::with(home, name, cluster, binary, &[])
-    }
-
-    /// Mounts with additional options.
-    pub(super) fn with(
         home: &Path,
         name: &str,
         cluster: &Cluster,
@@ -94,14 +85,8 @@ impl DrillMount {
         let point = home.join(name);
         std::fs::create_dir(&point)?;
         let mut command = Command::new(binary);
-        command
-            .arg("--cluster")
-            .arg(cluster.dir())
-            .arg("mount")
-            .args(options)
-            .arg(&point)
-            .stdout(Stdio::null());
-        command.arg("--die-with-parent").arg(std::process::id().to_string());
+        command.arg("--cluster").arg(cluster.dir()).arg("mount").args(options).arg(&point);
+        command.arg("--die-with-parent").arg(std::process::id().to_string()).stdout(Stdio::null());
         let mut mount = DrillMount { process: command.spawn().context("start the mount")?, point };
         let began = Instant::now();
         while !mount.stands()? {
@@ -239,8 +224,7 @@ async fn verify(client: &Client, path: &[u8], program: &WritePattern, written: u
     let slots = written.min(program.blocks);
     for slot in 0..slots {
         let last = slot + (written - 1 - slot) / program.blocks * program.blocks;
-        let mut bytes = vec![];
-        fill(&mut bytes, last, program.block);
+        let bytes = noise(last, program.block);
         if file.read_at(slot * program.block as u64, program.block as u64).await? != bytes {
             bail!("{}: block {slot}: it is not what was written last", String::from_utf8_lossy(path));
         }
@@ -249,22 +233,14 @@ async fn verify(client: &Client, path: &[u8], program: &WritePattern, written: u
 }
 
 /// Runs all repeats on one cluster.
-pub(super) async fn run(
-    home: &Path,
-    binary: &Path,
-    repeats: u32,
-    outcome: &mut Outcome,
-) -> anyhow::Result<()> {
-    std::fs::create_dir_all(home)?;
-    let mut cluster = Cluster::open(&home.join("cluster"), &Spec::small(3, 4), binary)?;
-    cluster.start_all()?;
-    cluster.wait_until_healthy().await?;
+pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
+    let (mut cluster, _) = setup.start(&setup.home.join("cluster"), &Spec::small(3, 4)).await?;
     // For 3 s after its start, a leader does not remove replicas of stores that have not registered yet.
     tokio::time::sleep(Duration::from_secs(3)).await;
-    for round in 0..repeats {
+    for round in 0..setup.repeats {
         for (blow, kinds) in FAULTS {
-            let mount = DrillMount::new(home, "mnt", &cluster, binary)?;
-            let second = DrillMount::new(home, "second", &cluster, binary)?;
+            let mount = DrillMount::new(setup.home, "mnt", &cluster, setup.binary, &[])?;
+            let second = DrillMount::new(setup.home, "second", &cluster, setup.binary, &[])?;
             let points = (&*mount.point, &*second.point);
             let done = one(&mut cluster, points, round, blow, kinds, outcome).await;
             done.with_context(|| format!("round {round}: {blow}"))?;
@@ -300,14 +276,14 @@ async fn one(
     tokio::time::sleep(SETTLE).await;
     let client = cluster.wait_until_healthy().await?;
     let victim = match blow {
-        "leader" => format!("m{}", client.status().await?.leader.context("no master leads")?),
+        "leader" => leader(&client).await?,
         _ => primary_of(cluster, &client, format!("/{}", name(&PROGRAMS[0])).as_bytes()).await?,
     };
     phase.store(STRUCK, Ordering::Relaxed);
-    cluster.kill(&victim)?;
     if blow == "server" {
-        // Like `cairn up` when it sees the end of a chunkserver's parent.
-        report_exit(&cluster.config_of(&victim)).await?;
+        kill_and_report(cluster, &victim).await?
+    } else {
+        cluster.kill(&victim)?
     }
     tokio::time::sleep(AFTER).await;
     phase.store(OVER, Ordering::Relaxed);
@@ -330,11 +306,5 @@ async fn one(
 /// The chunkserver with the primary of a file's first chunk.
 async fn primary_of(cluster: &Cluster, client: &Client, path: &[u8]) -> anyhow::Result<String> {
     let layout = client.layout(client.lookup(path).await?.file).await?;
-    let primary = layout.chunks().first().context("the file has no chunk yet")?.config.primary;
-    for name in cluster.names()?.into_iter().filter(|name| name.starts_with("cs")) {
-        if store_of(cluster, &name)? == primary {
-            return Ok(name);
-        }
-    }
-    bail!("nobody serves {primary}")
+    server_of(cluster, layout.chunks().first().context("the file has no chunk yet")?.config.primary)
 }

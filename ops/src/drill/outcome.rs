@@ -1,5 +1,6 @@
 //! The results of a drill, and their output as text, JSON, or a row of a table.
 
+use super::load::OpStats;
 use super::{DRILLS, Drill};
 use anyhow::Context;
 use serde_json::json;
@@ -75,10 +76,13 @@ impl Outcome {
         *known = longest.max(*known);
     }
 
-    /// Adds the rates of one repeat: operations per second before the fault, and after it without the longest
-    /// wait.
-    pub(super) fn rates(&mut self, kind: &'static str, before: f64, after: f64) {
-        self.gaps.entry(kind).or_default().rates.push([before, after]);
+    /// Adds the longest waits and the rates of one repeat, before the fault and after it.
+    pub(super) fn add_sides(&mut self, sides: BTreeMap<&'static str, [OpStats; 2]>) {
+        for (kind, [before, after]) in sides {
+            self.add_wait_before_fault(kind, before.longest);
+            self.add_wait_after_fault(kind, after.longest);
+            self.gaps.entry(kind).or_default().rates.push([before.per_s(), after.per_s()]);
+        }
     }
 
     /// Adds how much was done during the fault of one repeat, in percent of the same time before it.
@@ -120,26 +124,21 @@ impl Outcome {
         }
         self.notes.iter().for_each(|note| line(note.clone()));
         let facts: Vec<String> = self.facts.iter().map(|(what, n)| format!("{n} {what}")).collect();
-        line(format!("{}; lost 0, duplicated 0, corrupt 0, {}", facts.join(", "), self.errors()));
+        let errors = if self.drill.errors_allowed() { "errors allowed" } else { "errors 0" };
+        line(format!("{}; lost 0, duplicated 0, corrupt 0, {errors}", facts.join(", ")));
         text
     }
 
     /// The results as one line of JSON.
     pub fn json(&self) -> String {
-        let gaps: BTreeMap<&str, _> = self
-            .gaps
-            .iter()
-            .map(|(kind, gaps)| {
-                let (p50, p99, max) = spread(&gaps.after);
-                let [most_before, least_after] = gaps.rates().map_or([None; 2], |rates| rates.map(Some));
-                (
-                    *kind,
-                    json!({"p50": p50, "p99": p99, "max": max, "before": gaps.before.as_millis() as u64,
+        let of_kind = |gaps: &Gaps| {
+            let (p50, p99, max) = spread(&gaps.after);
+            let [most_before, least_after] = gaps.rates().map_or([None; 2], |rates| rates.map(Some));
+            json!({"p50": p50, "p99": p99, "max": max, "before": gaps.before.as_millis() as u64,
                     "per_s_before_most": most_before, "per_s_after_least": least_after,
-                    "load_during_fault_percent": gaps.percent_during_fault()}),
-                )
-            })
-            .collect();
+                    "load_during_fault_percent": gaps.percent_during_fault()})
+        };
+        let gaps: BTreeMap<_, _> = self.gaps.iter().map(|(kind, gaps)| (*kind, of_kind(gaps))).collect();
         let spread_of = |times: &[Duration]| {
             let (p50, p99, max) = spread(times);
             (!times.is_empty()).then(|| json!({"p50": p50, "p99": p99, "max": max}))
@@ -173,10 +172,6 @@ impl Outcome {
             COLUMNS.iter().filter_map(during).map(|percent| percent.to_string()).collect();
         let drill = vec![self.drill.name.into(), self.drill.description.into(), self.repeats.to_string()];
         Some([drill, columns, vec![whole, others.join("; "), during.join(" / ")]].concat())
-    }
-
-    fn errors(&self) -> &'static str {
-        if self.drill.errors_allowed() { "errors allowed" } else { "errors 0" }
     }
 }
 

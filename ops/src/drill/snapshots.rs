@@ -5,12 +5,12 @@
 //! created and deleted.
 
 use super::faults::wait_until_repaired;
-use super::many::with_each;
+use super::many::{creates, with_each};
 use super::outcome::Outcome;
+use super::{Setup, kill_and_report, leader};
 use crate::cluster::{Cluster, Spec};
 use anyhow::{Context, bail};
 use client::{Client, Config};
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -33,9 +33,7 @@ fn path(tree: &str, n: u64) -> Vec<u8> {
 }
 
 fn bytes(n: u64) -> Vec<u8> {
-    let mut bytes = vec![];
-    super::load::fill(&mut bytes, n, FILE_BYTES);
-    bytes
+    super::load::noise(n, FILE_BYTES)
 }
 
 /// What happens to a file after the snapshot. Each change affects one in ten files.
@@ -109,19 +107,6 @@ async fn verify(client: Client, n: u64) -> anyhow::Result<()> {
     }
 }
 
-/// Creates files one after another until it is stopped. Returns the longest wait.
-async fn creates(client: Client, stop: Arc<AtomicBool>) -> anyhow::Result<Duration> {
-    let mut longest = Duration::ZERO;
-    let mut n = 0;
-    while !stop.load(Ordering::Relaxed) {
-        n += 1;
-        let began = Instant::now();
-        client.create(&format!("/creates/{n}").into_bytes(), true).await?;
-        longest = longest.max(began.elapsed());
-    }
-    Ok(longest)
-}
-
 /// Overwrites or recreates small files until it is stopped, and checks that they contain what was written
 /// last. Returns the longest wait.
 async fn rewrites(client: Client, stop: Arc<AtomicBool>) -> anyhow::Result<Duration> {
@@ -168,16 +153,9 @@ async fn gone(client: &Client, limit: u64) -> anyhow::Result<Duration> {
 const MIB: u64 = 1 << 20;
 
 /// Runs all repeats on one cluster.
-pub(super) async fn run(
-    home: &Path,
-    binary: &Path,
-    repeats: u32,
-    outcome: &mut Outcome,
-) -> anyhow::Result<()> {
-    let mut cluster = Cluster::open(home, &Spec::small(3, 4), binary)?;
-    cluster.start_all()?;
-    cluster.wait_until_healthy().await?;
-    for round in 0..repeats {
+pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
+    let (mut cluster, _) = setup.start(setup.home, &Spec::small(3, 4)).await?;
+    for round in 0..setup.repeats {
         one(&mut cluster, outcome).await.with_context(|| format!("round {round}"))?;
     }
     cluster.stop_all()
@@ -194,7 +172,7 @@ async fn one(cluster: &mut Cluster, outcome: &mut Outcome) -> anyhow::Result<()>
     let full = used(&client).await?;
 
     let stop = Arc::new(AtomicBool::new(false));
-    let load = tokio::spawn(creates(Client::connect(config.clone()).await?, stop.clone()));
+    let load = tokio::spawn(creates(Client::connect(config.clone()).await?, stop.clone(), "creates"));
     tokio::time::sleep(Duration::from_millis(500)).await;
     let began = Instant::now();
     client.take_snapshot(b"/tree", b"before").await?;
@@ -220,12 +198,11 @@ async fn one(cluster: &mut Cluster, outcome: &mut Outcome) -> anyhow::Result<()>
         async move { with_each(&config, (FILES, WORKERS), change).await }
     });
     tokio::time::sleep(Duration::from_millis(1500)).await;
-    cluster.kill("cs2")?;
-    super::report_exit(&cluster.config_of("cs2")).await?;
+    kill_and_report(cluster, "cs2").await?;
     cluster.start("cs2")?;
-    let leader = client.status().await?.leader.context("no master leads")?;
-    cluster.kill(&format!("m{leader}"))?;
-    cluster.start(&format!("m{leader}"))?;
+    let leader = leader(&client).await?;
+    cluster.kill(&leader)?;
+    cluster.start(&leader)?;
     changing.await?.context("change the tree")?;
     wait_until_repaired(&client).await?;
     let changed = used(&client).await?;

@@ -3,13 +3,12 @@
 
 use super::load::record_of;
 use super::outcome::Outcome;
-use super::{report_exit, store_of};
+use super::{Setup, kill_and_report, server_of};
 use crate::cluster::{Cluster, Spec, signal};
 use anyhow::{Context, bail};
 use client::{Client, Config};
 use common::limits::PIECE_BYTES_MAX;
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -46,19 +45,12 @@ async fn append(config: Config, me: u64, left: Arc<AtomicU64>) -> anyhow::Result
 }
 
 /// Runs all repeats in one go.
-pub(super) async fn run(
-    home: &Path,
-    binary: &Path,
-    repeats: u32,
-    outcome: &mut Outcome,
-) -> anyhow::Result<()> {
-    let mut cluster = Cluster::open(home, &Spec::small(3, 6), binary)?;
-    cluster.start_all()?;
-    let client = cluster.wait_until_healthy().await?;
+pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
+    let (mut cluster, client) = setup.start(setup.home, &Spec::small(3, 6)).await?;
     client.appender(LOG).await?;
     tokio::time::sleep(Duration::from_secs(3)).await;
     let config = cluster.client_config()?;
-    let left = Arc::new(AtomicU64::new(RECORDS * repeats as u64));
+    let left = Arc::new(AtomicU64::new(RECORDS * setup.repeats as u64));
     let began = Instant::now();
     let tasks: Vec<JoinHandle<_>> =
         (0..APPENDERS).map(|n| tokio::spawn(append(config.clone(), n, left.clone()))).collect();
@@ -103,21 +95,14 @@ async fn kill_leader(cluster: &mut Cluster, client: &Client) -> anyhow::Result<(
 async fn kill_primary(cluster: &mut Cluster, client: &Client) -> anyhow::Result<()> {
     let layout = client.layout(client.lookup(LOG).await?.file).await?;
     let Some(chunk) = layout.chunks().last() else { return Ok(()) };
-    for name in cluster.names()?.into_iter().filter(|n| n.starts_with("cs")) {
-        if store_of(cluster, &name)? != chunk.config.primary {
-            continue;
-        }
-        if let Some(pid) = cluster.worker_pid(&name) {
-            signal(pid, "KILL")?;
-        } else {
-            cluster.kill(&name)?;
-            report_exit(&cluster.config_of(&name)).await?;
-        }
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        // The kill has ended the parent, too.
-        return cluster.start(&name);
+    let name = server_of(cluster, chunk.config.primary)?;
+    match cluster.worker_pid(&name) {
+        Some(pid) => signal(pid, "KILL")?,
+        None => kill_and_report(cluster, &name).await?,
     }
-    bail!("nobody serves {}", chunk.config.primary)
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    // The kill has ended the parent, too.
+    cluster.start(&name)
 }
 
 /// Reads the whole file, and checks that each record exists once, at the offset that its client was told.

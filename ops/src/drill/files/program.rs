@@ -377,8 +377,8 @@ impl Program {
         // The kernel copies only up to the length that it knows.
         let found = source.metadata()?.len();
         ensure!(found == bytes.len() as u64, "{from} has {found} bytes, and should have {}", bytes.len());
-        let mut options = OpenOptions::new();
-        let target = options.write(true).create(true).truncate(true).open(self.path(mount, &to))?;
+        let target =
+            OpenOptions::new().write(true).create(true).truncate(true).open(self.path(mount, &to))?;
         let (mut left, mut offset, mut into) = (len, start as u64, at as u64);
         while left > 0 {
             let done = copy_file_range(&source, Some(&mut offset), &target, Some(&mut into), left)?;
@@ -445,7 +445,7 @@ impl Program {
             self.open.len()
         ))?;
         let mut options = OpenOptions::new();
-        let options = options.read(true).write(!appends).append(appends);
+        options.read(true).write(!appends).append(appends);
         let flags = if syncs { libc::O_SYNC } else { 0 };
         let file = options.custom_flags(flags).open(self.path(mount, &name))?;
         self.open.push(Open { file, id, mount, appends });
