@@ -23,7 +23,7 @@
 //! ```
 
 use crate::disk::MemDisk;
-use crate::world::{empty_disk, open, small_store};
+use crate::world::{empty_disk, open, register, small_store};
 use bytes::Bytes;
 use chunkserver_core::Node;
 use chunkserver_core::io::{Input, Output};
@@ -33,13 +33,13 @@ use common::wire::chunk_chunk::Peer;
 use common::wire::chunk_master::{Register, StoreReply};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::wire::client_master::{MasterReply, Mutation, Owner};
-use common::wire::{ChunkConfig, Piece};
+use common::wire::{ChunkConfig, Piece, decode, encode};
 use common::{ChunkHandle, ClientId, Code, Epoch, Refusal, RequestId, SessionId, StoreId, Time};
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use master_core::{Command, LogCommand, Metadata, Reply};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, VecDeque};
-use std::io::{BufRead, Write};
+use std::io::{BufRead, Read, Write};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
@@ -100,23 +100,15 @@ struct JsonNode<W> {
 }
 
 /// Handles input lines until the input ends.
-pub fn run(input: impl BufRead + Send, output: impl Write) -> anyhow::Result<()> {
+pub fn run(mut input: impl BufRead + Send, output: impl Write) -> anyhow::Result<()> {
     let (send, lines) = mpsc::channel::<String>();
     std::thread::scope(|scope| {
         scope.spawn(move || {
-            let mut input = input;
             let mut line = vec![];
-            loop {
+            while input.by_ref().take(LINE_BYTES_MAX as u64).read_until(b'\n', &mut line).is_ok_and(|n| n > 0)
+                && send.send(String::from_utf8_lossy(&line).into_owned()).is_ok()
+            {
                 line.clear();
-                let mut limited = std::io::Read::take(&mut input, LINE_BYTES_MAX as u64);
-                match limited.read_until(b'\n', &mut line) {
-                    Ok(n) if n > 0 => {
-                        if send.send(String::from_utf8_lossy(&line).into_owned()).is_err() {
-                            return;
-                        }
-                    }
-                    _ => return,
-                }
             }
         });
         let mut node = JsonNode::new(output);
@@ -188,9 +180,9 @@ impl<W: Write> JsonNode<W> {
 
     fn init(&mut self, src: &str, body: &Value, msg_id: &Value) -> anyhow::Result<()> {
         let name = body["node_id"].as_str().map(str::to_owned);
-        let names: Option<Vec<String>> = body["node_ids"]
-            .as_array()
-            .map(|ids| ids.iter().filter_map(|i| i.as_str().map(str::to_owned)).collect());
+        let ids = body["node_ids"].as_array();
+        let names: Option<Vec<String>> =
+            ids.map(|ids| ids.iter().filter_map(|i| i.as_str().map(str::to_owned)).collect());
         let (Some(name), Some(names)) = (name, names) else {
             return self.error(src, msg_id, MALFORMED, "init needs node_id and node_ids");
         };
@@ -203,18 +195,8 @@ impl<W: Write> JsonNode<W> {
         self.node = Some(Node::new(id, open(config, &mut self.disk)?));
         (self.name, self.names) = (name, names);
         for n in 0..self.names.len() {
-            let register = Register {
-                store: None,
-                uuid: n as u128 + 1,
-                server_uuid: n as u128 + 1,
-                incarnation: 1,
-                boot_id: 1,
-                dev_ino: (1, n as u64),
-                rack: self.names[n].clone(),
-                addr: ([127, 0, 0, 1], 1).into(),
-                capacity: 1 << 40,
-                used: 0,
-            };
+            let (uuid, rack, addr) = (n as u128 + 1, self.names[n].clone(), ([127, 0, 0, 1], 1).into());
+            let register = Register { uuid, server_uuid: uuid, rack, addr, ..register(n, None, 1) };
             let registered = self.apply(Command::Register(register));
             assert!(
                 matches!(registered, Reply::Store(StoreReply::Registered { .. })),
@@ -256,7 +238,9 @@ impl<W: Write> JsonNode<W> {
         // Each chunk is a file of its own in the metadata, because clients of this protocol may request any
         // index first.
         self.next_write += 1;
-        let request = RequestId { client: ClientId(1), seq: self.next_write };
+        // The first request registers the client.
+        let seq = if self.next_write == 2 { 1 } else { self.next_write };
+        let request = RequestId { client: ClientId(1), seq };
         let path = format!("/{:016x}/{index}", hash(file.as_bytes())).into_bytes();
         let mutation = Mutation::Create {
             path,
@@ -267,14 +251,7 @@ impl<W: Write> JsonNode<W> {
             chunk: true,
             near: self.name.clone(),
         };
-        let lowest = self.next_write;
-        let reply = match self.next_write {
-            // The first request registers the client.
-            2 => {
-                self.apply(Command::Mutate { request: RequestId { seq: 1, ..request }, lowest: 1, mutation })
-            }
-            _ => self.apply(Command::Mutate { request, lowest, mutation }),
-        };
+        let reply = self.apply(Command::Mutate { request, lowest: seq, mutation });
         let Reply::Client(MasterReply::AttrAndChunk { chunk: Some(chunk), .. }) = reply else {
             return json!({"error": format!("{reply:?}")});
         };
@@ -299,10 +276,7 @@ impl<W: Write> JsonNode<W> {
     // --- chunk_write: this node is the client ------------------------------------------------------
 
     fn chunk_write(&mut self, src: &str, body: &Value, msg_id: &Value) -> anyhow::Result<()> {
-        let store = |n: &Value| {
-            let at = self.names.iter().position(|name| n.as_str() == Some(name));
-            at.map(|at| StoreId(at as u32 + 1))
-        };
+        let store = |name: &Value| self.store_named(name.as_str()?);
         let parsed = (|| {
             let handle = handle_of(body["chunk_handle"].as_str()?);
             let (offset, data) = (body["offset"].as_u64()?, body["data"].as_str()?.as_bytes().to_vec());
@@ -327,7 +301,7 @@ impl<W: Write> JsonNode<W> {
         let lowest = seq.saturating_sub(CHUNK_CLIENT_WINDOW).max(1);
         let conn = self.next_write;
         self.next_write += 1;
-        let me = StoreId(self.names.iter().position(|n| *n == self.name).expect("init checked") as u32 + 1);
+        let me = self.store_named(&self.name).expect("init checked");
         // If this node has a replica, it is the first in the chain.
         let mut chain = config.members.clone();
         chain.sort_by_key(|m| *m != me);
@@ -344,10 +318,9 @@ impl<W: Write> JsonNode<W> {
         };
         let pieces_left = data.len().div_ceil(PIECE_BYTES_MAX);
         let until = Instant::now() + ANSWER;
-        self.writes.insert(
-            conn,
-            Pushing { src: src.into(), msg_id: msg_id.clone(), primary, msg, pieces_left, members, until },
-        );
+        let write =
+            Pushing { src: src.into(), msg_id: msg_id.clone(), primary, msg, pieces_left, members, until };
+        self.writes.insert(conn, write);
         for index in 0..pieces_left {
             let at = index * PIECE_BYTES_MAX;
             let part = data.slice(at..(at + PIECE_BYTES_MAX).min(data.len()));
@@ -361,13 +334,18 @@ impl<W: Write> JsonNode<W> {
     fn send_to_store(&mut self, to: StoreId, conn: u64, msg: ClientChunk, data: Bytes) -> anyhow::Result<()> {
         let name = self.names[to.0 as usize - 1].clone();
         if name == self.name {
-            let epoch = Epoch::first(0);
-            return self.step(Input::Client { conn, request: 0, epoch, snapshot: 0, msg, data });
+            return self.on_request(conn, msg, data);
         }
-        self.link_send(
-            &name,
-            json!({"client": conn, "msg": HEXLOWER.encode(&common::wire::encode(&msg)), "data": HEXLOWER.encode(&data)}),
-        )
+        let (msg, data) = (HEXLOWER.encode(&encode(&msg)), HEXLOWER.encode(&data));
+        self.link_send(&name, json!({"client": conn, "msg": msg, "data": data}))
+    }
+
+    fn on_request(&mut self, conn: u64, msg: ClientChunk, data: Bytes) -> anyhow::Result<()> {
+        self.step(Input::Client { conn, request: 0, epoch: Epoch::first(0), snapshot: 0, msg, data })
+    }
+
+    fn store_named(&self, name: &str) -> Option<StoreId> {
+        self.names.iter().position(|n| n == name).map(|at| StoreId(at as u32 + 1))
     }
 
     fn write_progress(&mut self, conn: u64, reply: ClientChunkReply) -> anyhow::Result<()> {
@@ -412,7 +390,7 @@ impl<W: Write> JsonNode<W> {
                     Output::Disk(op) => inputs.push_back(Input::Disk(self.disk.perform(op))),
                     Output::Peer { to, msg, data } => {
                         let name = self.names[to.0 as usize - 1].clone();
-                        let line = json!({"peer": HEXLOWER.encode(&common::wire::encode(&msg)), "data": HEXLOWER.encode(&data.concat())});
+                        let line = json!({"peer": HEXLOWER.encode(&encode(&msg)), "data": HEXLOWER.encode(&data.concat())});
                         self.link_send(&name, line)?;
                     }
                     // The upper half of a connection number is the node that asks; 0 stands for this one.
@@ -420,7 +398,8 @@ impl<W: Write> JsonNode<W> {
                         0 => self.write_progress(conn, msg)?,
                         asker => {
                             let name = self.names[asker as usize - 1].clone();
-                            let line = json!({"reply": conn & 0xffff_ffff, "msg": HEXLOWER.encode(&common::wire::encode(&msg))});
+                            let line =
+                                json!({"reply": conn & 0xffff_ffff, "msg": HEXLOWER.encode(&encode(&msg))});
                             self.link_send(&name, line)?;
                         }
                     },
@@ -440,15 +419,9 @@ impl<W: Write> JsonNode<W> {
 
     fn tick(&mut self) -> anyhow::Result<()> {
         let now = Instant::now();
-        let late: Vec<u64> = self.writes.iter().filter(|(_, w)| w.until <= now).map(|(c, _)| *c).collect();
-        for conn in late {
-            let write = self.writes.remove(&conn).expect("just seen");
-            self.error(
-                &write.src,
-                &write.msg_id,
-                TIMEOUT,
-                "a replica does not answer; whether it was written is not known",
-            )?;
+        for (_, write) in self.writes.extract_if(.., |_, write| write.until <= now).collect::<Vec<_>>() {
+            let text = "a replica does not answer; whether it was written is not known";
+            self.error(&write.src, &write.msg_id, TIMEOUT, text)?;
         }
         let mut again = vec![];
         let mut lost = vec![];
@@ -470,8 +443,8 @@ impl<W: Write> JsonNode<W> {
             self.say(&name, body)?;
         }
         for name in lost {
-            if let Some(at) = self.names.iter().position(|n| *n == name) {
-                self.step(Input::PeerUnreachable { peer: StoreId(at as u32 + 1) })?;
+            if let Some(peer) = self.store_named(&name) {
+                self.step(Input::PeerUnreachable { peer })?;
             }
         }
         let due = self.node.as_ref().and_then(|n| n.deadline());
@@ -503,7 +476,7 @@ impl<W: Write> JsonNode<W> {
     }
 
     fn link_line(&mut self, src: &str, body: &Value) -> anyhow::Result<()> {
-        let Some(from) = self.names.iter().position(|n| n == src) else {
+        let Some(from) = self.store_named(src) else {
             return Ok(());
         };
         let link = self.links.entry(src.into()).or_default();
@@ -521,7 +494,7 @@ impl<W: Write> JsonNode<W> {
         let upto = link.received;
         self.say(src, json!({"type": "cairn_ack", "upto": upto}))?;
         for line in ready {
-            self.peer_line(src, StoreId(from as u32 + 1), &line)?;
+            self.peer_line(src, from, &line)?;
         }
         Ok(())
     }
@@ -530,27 +503,19 @@ impl<W: Write> JsonNode<W> {
         let bytes = |key: &str| line[key].as_str().and_then(unhex).unwrap_or_default();
         let data = Bytes::from(bytes("data"));
         if line.get("peer").is_some() {
-            let Ok(msg) = common::wire::decode::<Peer>(&bytes("peer")) else {
+            let Ok(msg) = decode::<Peer>(&bytes("peer")) else {
                 return Ok(());
             };
             return self.step(Input::Peer { from, snapshot: 0, msg, data });
         }
         if let Some(conn) = line["client"].as_u64() {
-            let Ok(msg) = common::wire::decode::<ClientChunk>(&bytes("msg")) else {
+            let Ok(msg) = decode::<ClientChunk>(&bytes("msg")) else {
                 return Ok(());
             };
-            let conn = (from.0 as u64) << 32 | (conn & 0xffff_ffff);
-            return self.step(Input::Client {
-                conn,
-                request: 0,
-                epoch: Epoch::first(0),
-                snapshot: 0,
-                msg,
-                data,
-            });
+            return self.on_request((from.0 as u64) << 32 | (conn & 0xffff_ffff), msg, data);
         }
         if let Some(conn) = line["reply"].as_u64() {
-            let Ok(msg) = common::wire::decode::<ClientChunkReply>(&bytes("msg")) else {
+            let Ok(msg) = decode::<ClientChunkReply>(&bytes("msg")) else {
                 return Ok(());
             };
             return self.write_progress(conn, msg);

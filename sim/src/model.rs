@@ -10,7 +10,7 @@
 
 use crate::disk::MemDisk;
 use crate::run::quietly;
-use crate::world::{empty_disk, open, register, small_store};
+use crate::world::{create, empty_disk, open, register, small_store};
 use bytes::Bytes;
 use chunkserver_core::Node;
 use chunkserver_core::io::{DiskOp, Input, MasterQuery, Output, QueryKind};
@@ -19,7 +19,7 @@ use chunkserver_core::store::StoreConfig;
 use common::limits::REMOVALS_MAX;
 use common::wire::chunk_master::StoreReply;
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
-use common::wire::client_master::{MasterReply, Mutation, Owner};
+use common::wire::client_master::{MasterReply, Mutation};
 use common::wire::{ChunkConfig, Piece};
 use common::{ChunkHandle, ClientId, Code, Refusal, RequestId, SessionId, Span, StoreId, Time};
 use foldhash::quality::FixedState;
@@ -89,7 +89,7 @@ const CHECKER: u64 = u64::MAX;
 const KNOWN_MAX: usize = 50_000;
 const MASTER_CLIENT: ClientId = ClientId(0xface);
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 struct Server {
     config: StoreConfig,
     node: Option<Node>,
@@ -124,13 +124,8 @@ impl Server {
     }
 
     fn rehash(&mut self) {
-        self.hash = hash_of(&(
-            &self.node,
-            FixedState::default().hash_one(&self.disk),
-            self.life,
-            self.session,
-            &self.ops,
-        ));
+        let disk = FixedState::default().hash_one(&self.disk);
+        self.hash = hash_of(&(&self.node, disk, self.life, self.session, &self.ops));
     }
 }
 
@@ -194,7 +189,7 @@ impl<T> Debug for Hashed<T> {
     }
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct Writer {
     seq: u64,
     waits: bool,
@@ -212,7 +207,7 @@ struct AckedAppend {
     seq: u64,
 }
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 struct State {
     now: Time,
     servers: Vec<Arc<Server>>,
@@ -314,20 +309,10 @@ impl State {
     fn new(bounds: &Bounds) -> State {
         let mut state = State {
             now: BEGINNING,
-            servers: vec![],
             masters: Arc::new(Metadata::new()),
-            masters_hash: 0,
-            requests: 0,
-            wires: BTreeMap::new(),
-            asks: BTreeMap::new(),
-            replies: BTreeMap::new(),
-            answers: BTreeMap::new(),
-            writers: vec![],
-            acked: vec![],
             crashes: bounds.crashes,
             answers_lost: bounds.answers_lost,
-            fires: 0,
-            known: Rc::default(),
+            ..State::default()
         };
         for n in 0..STORES {
             // One large segment is enough. With several, there would be more states that differ only in their
@@ -336,40 +321,16 @@ impl State {
             let small = small_store(1000 + n as u64, 0);
             let config = StoreConfig { scrub_period_s: 1 << 40, extent_segment_bytes, ..small };
             let disk = empty_disk(&config);
-            let server = Server {
-                config,
-                node: None,
-                disk,
-                life: 0,
-                session: SessionId(0),
-                ops: VecDeque::new(),
-                hash: 0,
-            };
-            state.servers.push(Arc::new(server));
+            state.servers.push(Arc::new(Server { config, disk, ..Server::default() }));
         }
         for n in 0..STORES as usize {
             state.restart(n);
             state.act(Action::Answer(n), bounds);
         }
-        let create = Mutation::Create {
-            path: b"/f".to_vec(),
-            mode: 0o644,
-            owner: Owner::default(),
-            exclusive: true,
-            parents: false,
-            chunk: true,
-            near: String::new(),
-        };
-        let made = state.mutate(create);
+        let made = state.mutate(create("/f".into(), true));
         assert!(matches!(made, MasterReply::AttrAndChunk { chunk: Some(_), .. }), "no chunk");
         for writer in 0..bounds.writers {
-            state.writers.push(Writer {
-                seq: 0,
-                waits: false,
-                asked: (0, 0),
-                gets_no_reply: false,
-                refused_at: None,
-            });
+            state.writers.push(Writer::default());
             state.begin_write(writer);
         }
         state
@@ -611,21 +572,17 @@ impl State {
 
     /// Retries an append without an answer. If the primary is down, the masters choose another one.
     fn retry(&mut self, w: u8) {
-        let config = self.config();
-        if !self.is_up(config.primary) {
+        let ChunkConfig { handle, epoch, primary, .. } = self.config();
+        if !self.is_up(primary) {
             // If too few replicas are left, the masters refuse, and the client waits until one has restarted.
-            let _ = self.config_of(Command::Reconfigure {
-                handle: config.handle,
-                epoch: config.epoch,
-                remove: vec![config.primary],
-                primary: None,
-            });
+            let _ =
+                self.config_of(Command::Reconfigure { handle, epoch, remove: vec![primary], primary: None });
         }
         self.send_write(w);
         if !self.is_up(self.config().primary) {
             // The next retry comes only after something else has happened.
-            (self.writers[w as usize].gets_no_reply, self.writers[w as usize].refused_at) =
-                (false, Some(self.now.0));
+            let writer = &mut self.writers[w as usize];
+            (writer.gets_no_reply, writer.refused_at) = (false, Some(self.now.0));
         }
     }
 

@@ -86,7 +86,7 @@ pub(crate) fn quietly<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     QUIET.set(true);
     let outcome = catch_unwind(AssertUnwindSafe(work));
     QUIET.set(false);
-    outcome.map_err(|_| SAID.with(|said| std::mem::take(&mut *said.borrow_mut())))
+    outcome.map_err(|_| SAID.take())
 }
 
 /// Runs a plan to its end, checks the guarantees, restarts all stores, and checks them again.
@@ -104,7 +104,7 @@ pub fn run_with(plan: &Plan, fingerprint: bool) -> Result<RunStats, Failure> {
         world.check_promises();
         world.check_snapshots();
         world.check_clones();
-        let lost = world.chunks_lost;
+        let lost = world.stats.lost;
         let gathered = world.defragmented_bytes();
         world.kill_all();
         world.check_promises();
@@ -114,16 +114,11 @@ pub fn run_with(plan: &Plan, fingerprint: bool) -> Result<RunStats, Failure> {
         world.write_to_clones();
         RunStats {
             acked: world.acked.len() as u64,
-            reads: world.reads_done,
-            direct_reads: world.direct_reads,
-            repairs: world.repairs_begun,
             lost,
             defragmented_bytes: gathered,
-            clones: world.clones_made,
-            uploads: world.uploads_completed,
-            refused: world.stores_refused,
             ms: world.ms(),
             fingerprint: world.fingerprint.as_ref().map_or(0, Fingerprint::value),
+            ..world.stats
         }
     });
     outcome.map_err(|what| Failure { what, trace: world.map(|w| w.trace).unwrap_or_default() })

@@ -23,6 +23,7 @@ mod uploads;
 
 use crate::disk::MemDisk;
 use crate::fingerprint::Fingerprint;
+use crate::run::RunStats;
 use bytes::Bytes;
 use chunkserver_core::Node;
 use chunkserver_core::io::{DiskKind, DiskOp, FileRef, Input, MasterQuery, Output};
@@ -40,13 +41,13 @@ use common::wire::client_master::{MasterReply, Mutation, Owner, Policy};
 use common::wire::frame::Kind;
 use common::{ChunkHandle, ClientId, Code, RequestId, SessionId, Span, StoreId, Time};
 use direct_reads::DataLocation;
-use master_core::Command;
+use master_core::{Command, LogCommand};
 use masters::Masters;
 use plan::{FaultKind, Plan};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use snapshots::SnapshotRecord;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use truncations::{Purpose, TRUNCATORS};
 
@@ -69,9 +70,8 @@ pub fn small_store(tag: u64, incarnation: u64) -> StoreConfig {
 
 /// A disk with an empty store.
 pub fn empty_disk(config: &StoreConfig) -> MemDisk {
-    let mut disk = MemDisk::default();
     let checkpoint = first_checkpoint(config);
-    disk = disk.with_file(FileRef::Checkpoint(1), &checkpoint, checkpoint.len() as u64);
+    let mut disk = MemDisk::default().with_file(FileRef::Checkpoint(1), &checkpoint, checkpoint.len() as u64);
     for slot in 0..config.log_segments as u32 {
         disk = disk.with_file(FileRef::Log(slot), &[], config.log_segment_bytes);
     }
@@ -104,7 +104,7 @@ pub fn open(config: StoreConfig, disk: &mut MemDisk) -> Result<Recovered, Recove
 }
 
 /// Creates a file, or opens an existing one.
-fn create(path: String, chunk: bool) -> Mutation {
+pub(crate) fn create(path: String, chunk: bool) -> Mutation {
     Mutation::Create {
         path: path.into_bytes(),
         mode: 0o644,
@@ -116,49 +116,31 @@ fn create(path: String, chunk: bool) -> Mutation {
     }
 }
 
+/// Something that happens at a point in virtual time. `life` is the start of the store's process.
 enum Event {
     /// A fault, by its number in the plan.
-    Fault {
-        number: usize,
-    },
-    Step {
-        store: usize,
-        life: u64,
-        input: Box<Input>,
-    },
-    Disk {
-        store: usize,
-        life: u64,
-        op: DiskOp,
-    },
-    Wake {
-        store: usize,
-        life: u64,
-    },
-    Restart {
-        store: usize,
-    },
-    Client {
-        client: usize,
-    },
+    Fault { number: usize },
+    /// A store gets an input.
+    Step { store: usize, life: u64, input: Box<Input> },
+    /// A disk carries out an operation.
+    Disk { store: usize, life: u64, op: DiskOp },
+    /// The deadline of a store has come.
+    Wake { store: usize, life: u64 },
+    /// A killed store is started again.
+    Restart { store: usize },
+    /// A writer begins its next write, or repeats the last one.
+    Client { client: usize },
+    /// A reader asks for acknowledged data.
     Read,
+    /// A reader asks where data is on a store's disk.
     Locate,
     /// A client that knows where data is on a store's disk reads it directly.
-    DirectRead {
-        store: usize,
-        life: u64,
-        told: Box<DataLocation>,
-    },
-    // Events between stores and masters.
-    Register {
-        store: usize,
-        life: u64,
-    },
-    SendHeartbeat {
-        store: usize,
-        life: u64,
-        session: SessionId,
-    },
+    DirectRead { store: usize, life: u64, told: Box<DataLocation> },
+    /// A store requests a lease.
+    Register { store: usize, life: u64 },
+    /// The next heartbeat of a store is due.
+    SendHeartbeat { store: usize, life: u64, session: SessionId },
+    /// A heartbeat arrives at the masters.
     Heartbeat {
         store: usize,
         life: u64,
@@ -167,49 +149,26 @@ enum Event {
         confirmed: Vec<ReplicaRemoval>,
         snapshot: u64,
     },
-    HeartbeatAnswer {
-        store: usize,
-        life: u64,
-        answer: Box<HeartbeatAnswer>,
-    },
-    Lapsed {
-        store: usize,
-        life: u64,
-        session: SessionId,
-    },
+    /// The answer arrives at the store.
+    HeartbeatAnswer { store: usize, life: u64, answer: Box<HeartbeatAnswer> },
+    /// The store learns that its lease has ended.
+    Lapsed { store: usize, life: u64, session: SessionId },
     /// A request to the masters, sent under this lease.
-    Ask {
-        store: usize,
-        life: u64,
-        session: SessionId,
-        ask: MasterQuery,
-        since: Time,
-    },
+    Ask { store: usize, life: u64, session: SessionId, ask: MasterQuery, since: Time },
     /// The client that wanted a clone waits no longer.
-    CloneOver {
-        number: u64,
-    },
+    CloneOver { number: u64 },
     /// The client that truncates a file has waited for an answer.
-    Truncator {
-        number: usize,
-    },
+    Truncator { number: usize },
+    /// The leader runs its background tasks.
     Tend,
     /// The store's disk has been hanging for so long that it goes out of service.
-    SelfFence {
-        store: usize,
-        life: u64,
-    },
-    Undrain {
-        store: usize,
-    },
-    GiveUp {
-        store: usize,
-    },
+    SelfFence { store: usize, life: u64 },
+    /// The drain of a server ends.
+    Undrain { store: usize },
+    /// A store is declared lost.
+    GiveUp { store: usize },
     /// The image replaces the store's disk.
-    SetBack {
-        store: usize,
-        image: Box<images::DiskImage>,
-    },
+    SetBack { store: usize, image: Box<images::DiskImage> },
     /// Another master continues, because all are lost.
     Recover,
 }
@@ -233,30 +192,7 @@ impl Event {
     }
 }
 
-struct Queued {
-    at: Time,
-    order: u64,
-    event: Event,
-}
-
-impl PartialEq for Queued {
-    fn eq(&self, other: &Self) -> bool {
-        (self.at, self.order) == (other.at, other.order)
-    }
-}
-impl Eq for Queued {}
-impl PartialOrd for Queued {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-impl Ord for Queued {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        // `BinaryHeap` returns the greatest element, which must be the earliest event.
-        (other.at, other.order).cmp(&(self.at, self.order))
-    }
-}
-
+#[derive(Default)]
 struct Server {
     id: StoreId,
     config: StoreConfig,
@@ -333,6 +269,19 @@ pub struct AckedWrite {
     pub stamp: u64,
 }
 
+impl AckedWrite {
+    /// The byte of the chunk after its last one.
+    fn end(&self) -> u64 {
+        self.offset + self.data.len() as u64
+    }
+
+    /// Writes its data into a model of the chunk.
+    fn apply_to(&self, model: &mut Vec<u8>) {
+        model.resize(model.len().max(self.end() as usize), 0);
+        model[self.offset as usize..self.end() as usize].copy_from_slice(&self.data);
+    }
+}
+
 #[derive(Clone)]
 struct Writer {
     config: ChunkConfig,
@@ -352,7 +301,8 @@ pub struct World {
     rng: StdRng,
     now: Time,
     order: u64,
-    queue: BinaryHeap<Queued>,
+    /// Events by their time, and then by the order in which they were added.
+    queue: BTreeMap<(Time, u64), Event>,
     servers: Vec<Server>,
     masters: Masters,
     handles: Vec<ChunkHandle>,
@@ -373,20 +323,8 @@ pub struct World {
     remembered: Vec<ChunkConfig>,
     /// The answer to the checker.
     caught: Option<Result<Vec<u8>, Code>>,
-    /// Reads that returned the right data.
-    pub reads_done: u64,
-    /// Number of these that read the disk of a store directly.
-    pub direct_reads: u64,
-    /// Attempts to add a replica.
-    pub repairs_begun: u64,
-    /// Lost chunks that the masters report as lost.
-    pub chunks_lost: u64,
-    /// Chunks that were created as clones of others.
-    pub clones_made: u64,
-    /// Uploads whose chunks were moved to another file.
-    pub uploads_completed: u64,
-    /// Stores that were refused because they were set back.
-    pub stores_refused: u64,
+    /// What is counted during the run.
+    pub stats: RunStats,
     /// When the last message on each connection arrives (sender, receiver, class). Connections deliver in
     /// order.
     last_arrival: BTreeMap<(usize, usize, bool), Time>,
@@ -436,9 +374,9 @@ impl World {
             rng: StdRng::seed_from_u64(plan.seed),
             now: BEGINNING,
             order: 0,
-            queue: BinaryHeap::new(),
+            queue: BTreeMap::new(),
             servers: vec![],
-            masters: Masters::default(),
+            masters: Masters::new(),
             handles: vec![],
             writers: vec![],
             cuts: vec![],
@@ -452,13 +390,7 @@ impl World {
             locating: BTreeMap::new(),
             remembered: vec![],
             caught: None,
-            reads_done: 0,
-            direct_reads: 0,
-            repairs_begun: 0,
-            chunks_lost: 0,
-            clones_made: 0,
-            uploads_completed: 0,
-            stores_refused: 0,
+            stats: RunStats::default(),
             last_arrival: BTreeMap::new(),
             unknown: vec![],
             acked: vec![],
@@ -476,38 +408,14 @@ impl World {
             }
             let disk = empty_disk(&config);
             let drift_ppm = world.rng.random_range(-DRIFT_PPM..=DRIFT_PPM);
-            let server = Server {
-                id: StoreId(n + 1),
-                config,
-                disk,
-                node: None,
-                life: 0,
-                session: SessionId(0),
-                drift_ppm,
-                paused: None,
-                lost: false,
-                deaf_until: Time(0),
-                hung_until: Time(0),
-                woken_at: None,
-                done: vec![],
-                validity_table: direct_reads::ValidityTable::default(),
-                heard: TruncationCursor::default(),
-                recorded: RecordedPosition::default(),
-                is_set_back: false,
-            };
-            world.servers.push(server);
+            world.servers.push(Server { id: StoreId(n + 1), config, disk, drift_ppm, ..Server::default() });
             world.restart(n as usize);
         }
         // Saved plans repeat their runs only if a random number is drawn here with just these options.
         let is_drawn = options.losses_unsaid || options.damages > 0 || options.uploads > 0;
         let salt = if is_drawn { world.rng.random() } else { 0 };
         let command = Command::Rules { number: world.plan.rules.unwrap_or(master_core::RULES) };
-        world.masters.state.apply(&master_core::LogCommand {
-            stamp_ns: world.now.0,
-            wall_ns: 0,
-            salt,
-            command,
-        });
+        world.masters.state.apply(&LogCommand { stamp_ns: world.now.0, wall_ns: 0, salt, command });
         let policy = Policy { replication: Some(options.replicas), ..Default::default() };
         world.mutate(Mutation::SetPolicy { path: b"/".to_vec(), policy });
         let mut configs = vec![];
@@ -572,7 +480,7 @@ impl World {
 
     fn at(&mut self, at: Time, event: Event) {
         self.order += 1;
-        self.queue.push(Queued { at, order: self.order, event });
+        self.queue.insert((at, self.order), event);
     }
 
     fn index(&self, id: StoreId) -> usize {
@@ -632,16 +540,9 @@ impl World {
         self.at(at, Event::Step { store: to, life, input: Box::new(input) });
     }
 
-    /// Restores a broken connection.
-    fn mend(&mut self, from: usize, to: usize) {
-        let heard = self.servers[to].id;
-        self.tell(from, Input::PeerReset { peer: heard });
-    }
-
-    /// Gives a process an input that no other process sends.
+    /// Gives a process an input that no other store sends.
     fn tell(&mut self, n: usize, input: Input) {
-        let life = self.servers[n].life;
-        self.later(Event::Step { store: n, life, input: Box::new(input) });
+        self.later(Event::Step { store: n, life: self.life(n), input: Box::new(input) });
     }
 
     // --- processes -------------------------------------------------------------------------
@@ -754,7 +655,7 @@ impl World {
         let now = self.now;
         let over: Vec<ConnectionFault> = self.cuts.extract_if(.., |c| c.until <= now).collect();
         for cut in over.into_iter().filter(|c| c.breaks) {
-            self.mend(cut.from, cut.to);
+            self.tell(cut.from, Input::PeerReset { peer: self.servers[cut.to].id });
         }
         for n in 0..self.servers.len() {
             self.servers[n].paused.take_if(|until| *until <= now);
@@ -951,8 +852,8 @@ impl World {
 
     /// Handles the next event.
     fn next(&mut self) {
-        let Queued { at, event, .. } =
-            self.queue.pop().expect("the masters' background tasks always add events");
+        let ((at, _), event) =
+            self.queue.pop_first().expect("the masters' background tasks always add events");
         self.now = self.now.max(at);
         self.mend_what_is_over();
         if let Some((n, life)) = event.process() {

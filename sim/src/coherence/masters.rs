@@ -254,11 +254,8 @@ impl World {
     }
 
     fn apply_next(&self) {
-        let Some(Entry { request, command, change, answer, asks }) =
-            self.masters.borrow_mut().log.pop_front()
-        else {
-            return;
-        };
+        let next = self.masters.borrow_mut().log.pop_front();
+        let Some(Entry { request, command, change, answer, asks }) = next else { return };
         let (reply, position) = self.apply(request, command);
         {
             let masters = &mut *self.masters.borrow_mut();

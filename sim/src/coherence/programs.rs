@@ -132,13 +132,8 @@ impl Commands {
         let Some(directory) = inode(path) else { return };
         let request = |request| Mutation::Delegation(request);
         self.change(request(DelegationRequest::Delegate { holder: HOLDER, directory })).await;
-        let reserve = DelegationRequest::Reserve {
-            holder: HOLDER,
-            numbers: 1,
-            files: 0,
-            like: directory,
-            near: String::new(),
-        };
+        let (like, near) = (directory, String::new());
+        let reserve = DelegationRequest::Reserve { holder: HOLDER, numbers: 1, files: 0, like, near };
         let reserved = self.change(request(reserve)).await;
         world.tasks.sleep_ms(world.tasks.random(0..200)).await;
         let place = Place { directory, name: name.to_vec() };
@@ -212,23 +207,14 @@ impl Program {
                 let (target, parents) = (b"t".to_vec(), false);
                 self.make(place, Mutation::Symlink { path, target, parents, owner }).await;
             }
-            27..29 => {
-                let mutation = mkdir(entry_path(place.0, &place.1));
-                self.make(place, mutation).await;
-            }
+            27..29 => self.make(place.clone(), mkdir(entry_path(place.0, &place.1))).await,
             29..33 => {
                 let mutation =
                     Mutation::Unlink { path: entry_path(place.0, &place.1), recursive: false, only };
                 self.remove(place, mutation).await;
             }
-            33..37 => {
-                let to = self.place();
-                self.rename(place, to).await;
-            }
-            37 => {
-                let to = self.place();
-                self.link(place, to).await;
-            }
+            33..37 => self.rename(place, self.place()).await,
+            37 => self.link(place, self.place()).await,
             _ => self.set_mode(place).await,
         }
     }

@@ -116,7 +116,7 @@ impl World {
         assert!(lost >= least, "{handle} is lost with {lost} stores");
         let said = self.masters.state.remaining_without(members[0]).expect("it is known").loss.items;
         assert!(said.iter().any(|i| i.handle == handle), "the masters do not report {handle} as lost");
-        self.chunks_lost += 1;
+        self.stats.lost += 1;
     }
 
     /// The data that all replicas of a chunk serve, up to the end of the file. A replica that lags behind may
@@ -189,13 +189,7 @@ impl World {
             assert_eq!(first.len() as u64, at, "an unacknowledged record lies at the end");
         } else {
             let mut model: Vec<u8> = vec![];
-            for a in &acked {
-                let end = a.offset as usize + a.data.len();
-                if model.len() < end {
-                    model.resize(end, 0);
-                }
-                model[a.offset as usize..end].copy_from_slice(&a.data);
-            }
+            acked.iter().for_each(|a| a.apply_to(&mut model));
             model.truncate(left as usize);
             assert!(model == first, "the bytes are not those of the acknowledged writes");
         }

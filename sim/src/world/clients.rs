@@ -245,7 +245,7 @@ impl World {
     /// The end of everything that was acknowledged in a chunk before `then`.
     fn end_of_acked(&self, handle: ChunkHandle, then: Time) -> usize {
         let before = self.acked.iter().filter(|a| a.handle == handle && a.acked_at < then);
-        before.map(|a| a.offset as usize + a.data.len()).max().unwrap_or(0)
+        before.map(|a| a.end() as usize).max().unwrap_or(0)
     }
 
     /// Reads the last byte of an acknowledged record at a random replica. P2: the answer must not be older
@@ -257,11 +257,8 @@ impl World {
             return;
         }
         let acked = &self.acked[self.rng.random_range(0..self.acked.len())];
-        let (handle, at, byte) = (
-            acked.handle,
-            acked.offset + acked.data.len() as u64 - 1,
-            *acked.data.last().expect("not empty"),
-        );
+        let (handle, at) = (acked.handle, acked.end() - 1);
+        let byte = *acked.data.last().expect("not empty");
         let n = self.handles.iter().position(|h| *h == handle).expect("it is one of them");
         if self.rng.random_bool(READERS_ASK) && !self.is_deleted(handle) {
             self.remembered[n] = self.config(handle);
@@ -270,12 +267,11 @@ impl World {
         let member = config.members[self.rng.random_range(0..config.members.len())];
         self.next_read += 1;
         self.reads.insert(self.next_read, (at, byte, handle, member));
-        let n = self.index(member);
-        let (life, conn) = (self.life(n), self.next_read);
+        let conn = self.next_read;
         let msg = ClientChunk::Read { handle, offset: at, len: 1, stale: false };
         let input =
             Input::Client { conn, request: 0, epoch: config.epoch, snapshot: 0, msg, data: Bytes::new() };
-        self.later(Event::Step { store: n, life, input: Box::new(input) });
+        self.tell(self.index(member), input);
     }
 
     pub(super) fn on_read_reply(&mut self, conn: u64, msg: ClientChunkReply, data: Vec<Bytes>) {
@@ -290,7 +286,7 @@ impl World {
                 [byte],
                 "a read of {handle} at {at} from {member} is from before the acknowledgement"
             );
-            self.reads_done += 1;
+            self.stats.reads += 1;
         }
     }
 }

@@ -159,7 +159,7 @@ impl World {
                     assert!(a.serial > upto.0, "{what}: it was begun after the answer, and is included");
                 }
             }
-            self.clones_made = self.clones_made.max(self.cloned().len() as u64);
+            self.stats.clones = self.stats.clones.max(self.cloned().len() as u64);
         }
     }
 

@@ -72,8 +72,7 @@ impl World {
         let msg = ClientChunk::Locate { handle, offset, len: LOCATED_BYTES_MAX };
         let epoch = config.epoch;
         let input = Input::Client { conn, request: 0, epoch, snapshot: 0, msg, data: Bytes::new() };
-        let life = self.life(store);
-        self.later(Event::Step { store, life, input: Box::new(input) });
+        self.tell(store, input);
     }
 
     pub(super) fn on_located(&mut self, store: usize, life: u64, conn: u64, msg: ClientChunkReply) {
@@ -138,8 +137,8 @@ impl World {
             server.id,
             newest.serial
         );
-        self.reads_done += 1;
-        self.direct_reads += 1;
+        self.stats.reads += 1;
+        self.stats.direct_reads += 1;
     }
 
     /// The compared bytes from a store's disk, if they match their checksums.

@@ -76,7 +76,7 @@ impl World {
             return true;
         }
         assert!(server.is_set_back, "{} is refused with its own disk: {position}, {comparison:?}", server.id);
-        self.stores_refused += 1;
+        self.stats.refused += 1;
         self.lose(n, false, Span(0));
         false
     }

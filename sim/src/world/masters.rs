@@ -36,6 +36,7 @@ const REPAIR_AGAIN: Span = Span::from_ms(5);
 const MASTER_CLIENT: ClientId = ClientId(0xface);
 
 /// State of the leading master. There is no leader before `away_until`.
+#[derive(Default)]
 pub(super) struct Masters {
     pub state: Metadata,
     requests: u64,
@@ -48,20 +49,12 @@ pub(super) struct Masters {
     pub kept: Kept,
 }
 
-impl Default for Masters {
+impl Masters {
     /// The first leader began long before the simulation.
-    fn default() -> Self {
+    pub fn new() -> Masters {
         let mut leader = Leadership::default();
         leader.begin_if_new(1, Time(0), 0);
-        Masters {
-            state: Metadata::default(),
-            requests: 0,
-            away_until: Time(0),
-            leader,
-            repairs: Repairs::default(),
-            corrupt: CorruptCopies::default(),
-            kept: vec![],
-        }
+        Masters { leader, ..Masters::default() }
     }
 }
 
@@ -367,7 +360,7 @@ impl World {
                     self.trace.push(format!("{} repair {command:?}", self.now.0));
                     let is_attempt = matches!(command, Command::BeginRepair { .. });
                     let reply = self.apply(command);
-                    self.repairs_begun += u64::from(is_attempt && reply == Reply::Store(StoreReply::Done));
+                    self.stats.repairs += u64::from(is_attempt && reply == Reply::Store(StoreReply::Done));
                     self.masters.repairs.on_reply(self.now, chunk, &reply);
                 }
             }

@@ -18,7 +18,7 @@ const DOUBLED_MAX: u32 = 8;
 const SPANS_HALVED: u32 = 6;
 
 /// Size of the cluster, and number of faults of each kind.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Options {
     /// Number of stores.
@@ -286,38 +286,10 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
         writers: 3,
         writes: 20,
         append: true,
-        small: false,
         span_ms: 200,
-        kills: 0,
-        power: false,
-        pauses: 0,
-        cuts: 0,
-        deafs: 0,
-        islands: 0,
-        elections: 0,
-        drains: 0,
         checkpoints: 2,
-        snapshots: 0,
-        deletions: 0,
-        clones: 0,
-        truncations: 0,
-        emptyings: 0,
-        late_answers: false,
-        late_writes: false,
-        hangs: 0,
-        busy: false,
-        damages: 0,
         rough_disks: true,
-        losses: 0,
-        losses_unsaid: false,
-        slow_disks: 0,
-        slow_links: 0,
-        varied: false,
-        recoveries: 0,
-        recovery_losses: 0,
-        uploads: 0,
-        set_backs: 0,
-        positions_unreported: false,
+        ..Options::default()
     };
     let repair = Options { stores: 5, writes: 40, span_ms: 800, kills: 8, checkpoints: 8, ..calm.clone() };
     let net = Options {
@@ -370,11 +342,8 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
                 slow_disks: 4,
                 slow_links: 3,
                 varied: true,
-                recoveries: 0,
-                recovery_losses: 0,
-                uploads: 0,
                 set_backs: 1,
-                positions_unreported: false,
+                ..Options::default()
             },
         ),
         ("appends", calm.clone()),
@@ -720,7 +689,7 @@ impl Plan {
         // the others.
         let mut rng = StdRng::seed_from_u64(seed ^ 0x5eed_fa17);
         let mut faults = vec![];
-        let stores = options.stores as usize;
+        let (stores, chunks) = (options.stores as usize, options.chunks as usize);
         let mut add = |count: u32, what: &dyn Fn(&mut StdRng) -> FaultKind| {
             for _ in 0..count {
                 let at_us = rng.random_range(1000..options.span_ms * 1000);
@@ -779,24 +748,16 @@ impl Plan {
         });
         add(options.snapshots, &|_| FaultKind::Snapshot);
         add(options.deletions, &|_| FaultKind::DeleteSnapshot);
-        add(options.clones, &|rng| FaultKind::Clone { chunk: rng.random_range(0..options.chunks as usize) });
-        add(options.truncations, &|rng| FaultKind::Truncate {
-            chunk: rng.random_range(0..options.chunks as usize),
-        });
+        add(options.clones, &|rng| FaultKind::Clone { chunk: rng.random_range(0..chunks) });
+        add(options.truncations, &|rng| FaultKind::Truncate { chunk: rng.random_range(0..chunks) });
         add(options.checkpoints, &|rng| FaultKind::Checkpoint { store: rng.random_range(0..stores) });
-        add(options.emptyings, &|rng| FaultKind::Empty {
-            chunk: rng.random_range(0..options.chunks as usize),
-        });
+        add(options.emptyings, &|rng| FaultKind::Empty { chunk: rng.random_range(0..chunks) });
         add(options.hangs, &|rng| FaultKind::Hang {
             store: rng.random_range(0..stores),
             ms: rng.random_range(100..2500),
         });
-        add(options.damages, &|rng| FaultKind::Damage {
-            chunk: rng.random_range(0..options.chunks as usize),
-        });
-        add(options.uploads, &|rng| FaultKind::Complete {
-            chunk: rng.random_range(0..options.chunks as usize),
-        });
+        add(options.damages, &|rng| FaultKind::Damage { chunk: rng.random_range(0..chunks) });
+        add(options.uploads, &|rng| FaultKind::Complete { chunk: rng.random_range(0..chunks) });
         // Some files are truncated by two clients at the same time.
         for n in 0..faults.len() {
             let FaultKind::Truncate { chunk } = faults[n].what else { continue };

@@ -109,11 +109,7 @@ impl World {
         let mut model: Vec<u8> = vec![];
         let mut found = is_so(&model).then_some((0, 0));
         for a in self.acked_in(handle) {
-            let end = a.offset as usize + a.data.len();
-            if model.len() < end {
-                model.resize(end, 0);
-            }
-            model[a.offset as usize..end].copy_from_slice(&a.data);
+            a.apply_to(&mut model);
             if is_so(&model) {
                 found = Some((found.map_or(a.serial, |(first, _)| first), a.serial));
             }

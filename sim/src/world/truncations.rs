@@ -65,18 +65,13 @@ impl World {
         let config = if is_outdated { remembered.clone() } else { current };
         let file = self.masters.state.chunk(handle).expect("it has a file").file;
         let number = self.truncations.len();
-        self.truncations.push(Truncation {
-            handle,
-            file,
-            purpose,
-            config: config.clone(),
-            cut: None,
-            primary_knew_at: None,
-            over: false,
-        });
+        let is_sealed = config.sealed.is_some();
+        let truncation =
+            Truncation { handle, file, purpose, config, cut: None, primary_knew_at: None, over: false };
+        self.truncations.push(truncation);
         if purpose == Purpose::Empty {
             // Punching a sealed chunk looks the same to its primary.
-            let punches = number % 2 == 1 && config.sealed.is_some();
+            let punches = number % 2 == 1 && is_sealed;
             let mutation = match punches {
                 true => Mutation::Punch { file, chunks: vec![handle] },
                 false => Mutation::Empty { file, only: Some(handle), chunk: false, near: String::new() },
@@ -129,10 +124,8 @@ impl World {
             }
         };
         let (conn, request) = (TRUNCATORS + number as u64, cut.is_some() as u64);
-        let n = self.index(primary);
-        let life = self.life(n);
         let input = Input::Client { conn, request, epoch, snapshot, msg, data: Bytes::new() };
-        self.later(Event::Step { store: n, life, input: Box::new(input) });
+        self.tell(self.index(primary), input);
         self.at(self.now + PATIENCE, Event::Truncator { number });
     }
 

@@ -41,7 +41,7 @@ impl World {
         self.trace.push(format!("{} the upload of {handle}: {reply:?}", self.now.0));
         match reply {
             MasterReply::Object(ObjectReply::Put(info)) => {
-                self.uploads_completed += 1;
+                self.stats.uploads += 1;
                 Some(info.version.file)
             }
             MasterReply::Refused { code: Code::PartsShared, .. } => None,
