@@ -76,10 +76,8 @@ fn master(c: &mut Criterion) {
     c.bench_function("place 3 of 200", |b| {
         b.iter(|| {
             salt += 1;
-            black_box(place(
-                &large,
-                &PlacementRequest { replicas: 3, chunk_bytes: 1 << 26, label: "", near: "r1", salt },
-            ))
+            let request = PlacementRequest { replicas: 3, chunk_bytes: 1 << 26, label: "", near: "r1", salt };
+            black_box(place(&large, &request))
         })
     });
 }
@@ -130,25 +128,22 @@ impl One {
     fn new() -> One {
         let config = StoreConfig { extent_segment_bytes: 1 << 26, ..StoreConfig::default() };
         let first = first_checkpoint(&config);
-        let recovered = recover(
-            config,
-            &mut |file, offset, len| {
-                let mut out = vec![0; len as usize];
-                if file == chunkserver_core::io::FileRef::Checkpoint(1) && offset == 0 {
-                    out[..first.len()].copy_from_slice(&first);
-                }
-                Ok(out.into())
-            },
-            &|_| true,
-        );
-        let mut one = One {
-            node: Node::new(StoreId(1), recovered.expect("an empty store")),
-            files: BTreeMap::new(),
-            seq: 0,
+        let mut read = |file, offset, len| {
+            let mut out = vec![0; len as usize];
+            if file == chunkserver_core::io::FileRef::Checkpoint(1) && offset == 0 {
+                out[..first.len()].copy_from_slice(&first);
+            }
+            Ok(out.into())
         };
+        let recovered = recover(config, &mut read, &|_| true).expect("an empty store");
+        let mut one = One { node: Node::new(StoreId(1), recovered), files: BTreeMap::new(), seq: 0 };
         let lease = HeartbeatAnswer::extending(SessionId(1), Time(0), u64::MAX, ChunkHandle(0));
         one.step(Input::HeartbeatAnswered(lease));
         one
+    }
+
+    fn ask(&mut self, request: u64, msg: ClientChunk, data: Bytes) {
+        self.step(Input::Client { conn: 1, request, epoch: Epoch::first(0), snapshot: 0, msg, data });
     }
 
     fn step(&mut self, input: Input) {
@@ -216,27 +211,13 @@ fn store(c: &mut Criterion) {
                 inline: Some(Piece::of(&data)),
                 create: Some(chunk()),
             };
-            one.step(Input::Client {
-                snapshot: 0,
-                conn: 1,
-                request: seq,
-                epoch: Epoch::first(0),
-                msg,
-                data: data.clone(),
-            });
+            one.ask(seq, msg, data.clone());
         })
     });
     c.bench_function("store: read of 256 KiB", |b| {
         b.iter(|| {
             let msg = ClientChunk::Read { handle: ChunkHandle(1), offset: 0, len: 256 * 1024, stale: false };
-            one.step(Input::Client {
-                conn: 1,
-                request: 1,
-                epoch: Epoch::first(0),
-                snapshot: 0,
-                msg,
-                data: Bytes::new(),
-            });
+            one.ask(1, msg, Bytes::new());
         })
     });
 }

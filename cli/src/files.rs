@@ -8,7 +8,7 @@ pub(crate) mod undelete;
 use crate::args::Fs;
 use crate::support::failures::{Failures, code_of};
 use crate::support::output::{
-    attr_json, format_bytes, format_time, mode, not_text, plural, print, printable, with_seconds,
+    attr_json, format_bytes, format_time, mode, not_text, plural, print, print_as, printable, with_seconds,
 };
 use crate::support::paths::{
     FollowLinks, Target, existing, follow, in_directory, join, name, parent, path, resolve, telling_of_made,
@@ -281,14 +281,10 @@ async fn rm(client: &Client, recursive: bool, force: bool, typed: &OsStr) -> any
 
 async fn du(client: &Client, root: &[u8], json: bool) -> anyhow::Result<()> {
     let usage = client.usage(root).await?;
-    match json {
-        true => print(&json!({"path": printable(root), "bytes": usage.bytes, "entries": usage.entries,
-            "quota": {"bytes": usage.quota.bytes, "entries": usage.quota.entries}})),
-        false => {
-            let entries = plural(usage.entries, "entry", "entries");
-            println!("{} in {entries}  {}", format_bytes(usage.bytes), printable(root));
-        }
-    }
+    let (path, entries) = (printable(root), plural(usage.entries, "entry", "entries"));
+    let quota = json!({"bytes": usage.quota.bytes, "entries": usage.quota.entries});
+    let all = json!({"path": path, "bytes": usage.bytes, "entries": usage.entries, "quota": quota});
+    print_as(json, &all, format!("{} in {entries}  {path}", format_bytes(usage.bytes)));
     Ok(())
 }
 

@@ -9,7 +9,7 @@ use crate::args::Mount;
 use crate::support::background;
 use crate::support::find_cluster;
 use crate::support::output::{eprint_line, print_line};
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use client::{Client, RepeatedRequests};
 use common::metrics::{CLIENT_HEDGED_READS, CLIENT_RETRIES, Page};
 use common_net::http::{self, Routes};
@@ -212,16 +212,12 @@ fn clean(point: &Path) -> anyhow::Result<PathBuf> {
         Ok(_) => bail!("{} is not a directory", point.display()),
         Err(e) if e.raw_os_error() == Some(libc::ENOTCONN) => {
             if !mount::mounts()?.iter().any(|(mounted, _)| *mounted == point) {
-                bail!(
-                    "{} belongs to another mount, whose process has ended: unmount that first",
-                    point.display()
-                );
+                let point = point.display();
+                bail!("{point} belongs to another mount, whose process has ended: unmount that first");
             }
             let status = Command::new("umount").arg("-l").arg(&point).status().context("run umount")?;
-            match status.success() {
-                true => Ok(point),
-                false => bail!("cannot unmount a dead mount at {} ({status})", point.display()),
-            }
+            ensure!(status.success(), "cannot unmount a dead mount at {} ({status})", point.display());
+            Ok(point)
         }
         Err(e) => Err(e).with_context(|| format!("look at {}", point.display())),
     }
@@ -250,12 +246,8 @@ fn detach(args: &Mount, point: &Path) -> anyhow::Result<()> {
         }
     };
     background::start(log, &log_path, MOUNTED_WITHIN, || Ok(mount::is_mounted(point)?))?;
-    println!(
-        "mounted on {}; `umount {}` unmounts it; errors are logged to {}",
-        point.display(),
-        ops::shell::word(point),
-        log_path.display()
-    );
+    let (shown, word) = (point.display(), ops::shell::word(point));
+    println!("mounted on {shown}; `umount {word}` unmounts it; errors are logged to {}", log_path.display());
     Ok(())
 }
 

@@ -185,8 +185,7 @@ impl Event {
             | Event::SendHeartbeat { store, life, .. }
             | Event::HeartbeatAnswer { store, life, .. }
             | Event::Lapsed { store, life, .. } => Some((*store, *life)),
-            // These events happen at the masters.
-            Event::Heartbeat { .. } | Event::Ask { .. } => None,
+            // `Heartbeat` and `Ask` name a process, but happen at the masters.
             _ => None,
         }
     }
@@ -622,9 +621,7 @@ impl World {
                     self.tell(from, Input::PeerUnreachable { peer: heard });
                 }
             }
-            FaultKind::Deaf { store, ms } => {
-                self.servers[store].deaf_until = self.now + Span::from_ms(ms);
-            }
+            FaultKind::Deaf { store, ms } => self.servers[store].deaf_until = self.now + Span::from_ms(ms),
             FaultKind::Island { store, ms, breaks } => {
                 self.servers[store].deaf_until = self.now + Span::from_ms(ms);
                 for other in (0..self.servers.len()).filter(|n| *n != store) {

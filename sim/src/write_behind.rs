@@ -108,11 +108,8 @@ impl World {
         deadline: Time,
     ) -> Option<MasterReply> {
         while self.tasks.awake() < deadline && attempts.begin(self.tasks.now()) {
-            let sent = Rc::new(Request {
-                reply: RefCell::default(),
-                asks: self.tasks.current(),
-                process: self.tasks.process(),
-            });
+            let (asks, process) = (self.tasks.current(), self.tasks.process());
+            let sent = Rc::new(Request { reply: RefCell::default(), asks, process });
             let copies = if self.tasks.chance(0.02) { 2 } else { 1 };
             for _ in 0..copies {
                 self.tasks.spawn(0, self.clone().deliver(by, request.clone(), sent.clone()));

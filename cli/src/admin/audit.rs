@@ -1,7 +1,7 @@
 //! `cairn admin audit`: compares the replicas of chunks with each other.
 
 use crate::admin::replicas;
-use crate::support::output::{format_bytes, plural, print, printable};
+use crate::support::output::{format_bytes, plural, print, print_as, printable};
 use crate::support::paths::join;
 use anyhow::{Context, bail};
 use client::{Client, Error, FileKind};
@@ -16,7 +16,7 @@ use indicatif::ProgressBar;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{IsTerminal, Write};
+use std::io::{IsTerminal, Write, stderr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::sync::Mutex;
@@ -132,10 +132,7 @@ pub async fn run(client: &Client, root: &[u8], options: Options) -> anyhow::Resu
     if root.split(|b| *b == b'/').any(|name| name == SNAPSHOT_DIR) {
         bail!("{}: snapshots cannot be audited; audit the directory itself", printable(root));
     }
-    let bar = match std::io::stderr().is_terminal() {
-        true => ProgressBar::new_spinner(),
-        false => ProgressBar::hidden(),
-    };
+    let bar = if stderr().is_terminal() { ProgressBar::new_spinner() } else { ProgressBar::hidden() };
     let mut found = AuditCounts::default();
     let mut at = root.to_vec();
     let done = tokio::select! {
@@ -237,10 +234,8 @@ async fn walk(
                             if let Some(dir) = &options.save {
                                 save(client, dir, difference).await?;
                             }
-                            let repaired = match options.repair {
-                                true => repair(client, difference).await?,
-                                false => None,
-                            };
+                            let repaired =
+                                if options.repair { repair(client, difference).await? } else { None };
                             tell_difference(&path, difference, &places, repaired, options.json);
                         }
                     }
@@ -362,10 +357,8 @@ async fn repair(client: &Client, difference: &Difference) -> Result<Option<Store
 }
 
 fn tell_unread(path: &[u8], handle: ChunkHandle, why: &str, json: bool) {
-    match json {
-        true => print(&json!({"path": printable(path), "handle": handle.to_string(), "unread": why})),
-        false => println!("{}: {handle} could not be compared: {why}", printable(path)),
-    }
+    let text = format!("{}: {handle} could not be compared: {why}", printable(path));
+    print_as(json, &json!({"path": printable(path), "handle": handle.to_string(), "unread": why}), text);
 }
 
 fn tell_damage(path: &[u8], found: &Compared, places: &Places, json: bool) {

@@ -3,7 +3,7 @@
 use crate::admin::s3_keys;
 use crate::args::{CertsCommand, ClientCommand, DAY_MS, NewClient};
 use crate::support::failures::code_of;
-use crate::support::output::{eprint_line, print, printable};
+use crate::support::output::{eprint_line, print, print_as, printable};
 use crate::support::paths::follow;
 use anyhow::{Context, anyhow, bail};
 use client::{Client, ClientFile, FileKind, Security};
@@ -61,23 +61,16 @@ pub async fn certificates(client: &Client, command: Option<CertsCommand>, json: 
         }
         Some(CertsCommand::Rotate { finish: false, .. }) => {
             client.rotate_authority().await?;
-            match json {
-                true => print(&json!({"rotation": "begun"})),
-                false => println!(
-                    "servers and clients get new certificates, clients within an hour. `cairn admin certs` shows who has \
-                     an old one; `cairn admin certs rotate --finish` ends its use"
-                ),
-            }
+            let text = "servers and clients get new certificates, clients within an hour. `cairn admin certs` shows who has \
+                     an old one; `cairn admin certs rotate --finish` ends its use";
+            print_as(json, &json!({"rotation": "begun"}), text);
             Ok(())
         }
         Some(CertsCommand::Rotate { finish: true, force }) => {
             // Otherwise the administrator could be the first who loses the access.
             client.renew_now().await.map_err(anyhow::Error::msg)?;
             client.finish_rotation(force).await?;
-            match json {
-                true => print(&json!({"rotation": "finished"})),
-                false => println!("old certificates are not valid any more"),
-            }
+            print_as(json, &json!({"rotation": "finished"}), "old certificates are not valid any more");
             Ok(())
         }
     }
@@ -96,10 +89,7 @@ async fn directory(client: &Client, typed: &OsStr) -> anyhow::Result<(FileId, St
 
 pub async fn token(client: &Client, masters: bool, json: bool) -> anyhow::Result<()> {
     let token = client.make_join_token(masters).await?;
-    match json {
-        true => print(&json!({"token": token})),
-        false => println!("{token}"),
-    }
+    print_as(json, &json!({"token": token}), &token);
     Ok(())
 }
 

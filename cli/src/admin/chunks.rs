@@ -1,9 +1,11 @@
 //! `cairn admin chunks` and `cairn admin locate`: where the data of a file is.
 
+use crate::admin::replicas::view_json;
 use crate::files::regular;
-use crate::support::output::{eprint_line, print};
+use crate::support::output::{eprint_line, print, print_as};
 use client::Client;
-use common::wire::StoreInfo;
+use common::wire::client_master::ChunkInfo;
+use common::wire::{ChunkConfig, StoreInfo};
 use common::{ChunkHandle, StoreId};
 use serde_json::json;
 use std::time::Duration;
@@ -28,16 +30,10 @@ pub async fn list(client: &Client, file: &[u8], json: bool) -> anyhow::Result<()
         }
     };
     let stores = client.stores().await?;
-    for chunk in layout.chunks() {
-        let config = &chunk.config;
+    for ChunkInfo { index, start, length, config, .. } in layout.chunks() {
         if config.handle == ChunkHandle::HOLE {
-            if json {
-                print(
-                    &json!({"index": chunk.index, "hole": true, "start": chunk.start, "length": chunk.length}),
-                );
-            } else {
-                println!("{:>5} hole at {} length {}", chunk.index, chunk.start, chunk.length);
-            }
+            let hole = json!({"index": index, "hole": true, "start": start, "length": length});
+            print_as(json, &hole, format_args!("{index:>5} hole at {start} length {length}"));
             continue;
         }
         let mut replicas = vec![];
@@ -45,28 +41,20 @@ pub async fn list(client: &Client, file: &[u8], json: bool) -> anyhow::Result<()
             replicas.push((*store, client.replica(config, *store).await));
         }
         if json {
-            let list: Vec<_> = replicas
-                .iter()
-                .map(|(store, view)| match view {
-                    Ok(v) => json!({"store": store.0, "rack": rack(&stores, *store), "epoch": v.epoch.0,
-                        "length": v.length, "committed": v.committed.0, "applied": v.applied.0}),
-                    Err(e) => {
-                        json!({"store": store.0, "rack": rack(&stores, *store), "error": e.to_string()})
-                    }
-                })
-                .collect();
-            print(
-                &json!({"index": chunk.index, "handle": config.handle.to_string(), "epoch": config.epoch.0,
-                "start": chunk.start, "length": chunk.length, "sealed": config.sealed.is_some(),
-                "primary": config.primary.0, "replicas": list}),
-            );
+            let with_rack = |(store, view): &(StoreId, _)| {
+                let mut replica = view_json(*store, view);
+                replica["rack"] = rack(&stores, *store).into();
+                replica
+            };
+            let list: Vec<_> = replicas.iter().map(with_rack).collect();
+            print(&json!({"index": index, "handle": config.handle.to_string(), "epoch": config.epoch.0,
+                "start": start, "length": length, "sealed": config.sealed.is_some(),
+                "primary": config.primary.0, "replicas": list}));
             continue;
         }
         let state = if config.sealed.is_some() { "sealed" } else { "open" };
-        println!(
-            "{:>5} {} {} start {} length {} {state} primary {}",
-            chunk.index, config.handle, config.epoch, chunk.start, chunk.length, config.primary
-        );
+        let ChunkConfig { handle, epoch, primary, .. } = config;
+        println!("{index:>5} {handle} {epoch} start {start} length {length} {state} primary {primary}");
         for (store, view) in replicas {
             let place = format!("{store} on rack {}", rack(&stores, store));
             match view {

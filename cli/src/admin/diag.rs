@@ -73,12 +73,11 @@ pub async fn run(
     eprint_line(format_args!("cairn: collecting; this takes half a minute if the masters do not answer"));
     let configs = configs(cluster);
     let mut parts = collect(cluster, &configs).await;
-    let cleaner = match names {
-        true => None,
-        false => {
-            Some(NameCleaner { local: local_directories(cluster, &configs), ids: ids(cluster, &parts).await })
-        }
-    };
+    let mut cleaner = None;
+    if !names {
+        let local = local_directories(cluster, &configs);
+        cleaner = Some(NameCleaner { local, ids: ids(cluster, &parts).await });
+    }
     for part in &mut parts {
         part.text = without_secrets(&part.text);
         if let Some(cleaner) = cleaner.as_ref().filter(|_| part.has_names) {

@@ -266,11 +266,8 @@ async fn examine_network(named: &Named, config: Config, tell: &mut dyn FnMut(Fin
     }
     is_any_reachable |=
         named.masters.iter().any(|addr| named.own.contains(addr) && find_cluster::accepts(addr));
-    let client = match is_any_reachable {
-        true => Client::new(Config { deadline: CONNECT_LIMIT, ..config }).ok(),
-        false => None,
-    };
-    let Some(client) = client else {
+    let client = is_any_reachable.then(|| Client::new(Config { deadline: CONNECT_LIMIT, ..config }));
+    let Some(Ok(client)) = client else {
         let remedy = "check that an NTP client runs: `timedatectl`";
         return tell(Finding::warning("clock", "not compared, because no master answers yet", remedy));
     };
@@ -279,10 +276,8 @@ async fn examine_network(named: &Named, config: Config, tell: &mut dyn FnMut(Fin
         let before = now_ns();
         if let Some(master) = client.identity_of(addr).await {
             is_compared = true;
-            tell(
-                judge::clock((before, now_ns()), master.wall_ns)
-                    .about(format!("of master {} at {addr}", master.id)),
-            );
+            let finding = judge::clock((before, now_ns()), master.wall_ns);
+            tell(finding.about(format!("of master {} at {addr}", master.id)));
         }
     }
     if !is_compared {

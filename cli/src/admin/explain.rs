@@ -1,6 +1,6 @@
 //! `cairn admin explain`: describes the state of a chunk in sentences.
 
-use crate::admin::replicas::names;
+use crate::admin::replicas::{names, view_json};
 use crate::support::failures::refusal;
 use crate::support::output::{format_bytes, print, printable};
 use client::{ChunkReport, Client};
@@ -23,21 +23,14 @@ pub async fn run(client: &Client, handle: ChunkHandle, json: bool) -> anyhow::Re
     for store in &story.config.members {
         views.push((*store, client.replica(&story.config, *store).await));
     }
-    let config = &story.config;
+    let (config, live) = (&story.config, views.iter().filter(|(_, view)| view.is_ok()).count());
     if json {
         let ids = |list: &[StoreId]| list.iter().map(|s| s.0).collect::<Vec<_>>();
-        let replicas: Vec<_> = views
-            .iter()
-            .map(|(store, view)| match view {
-                Ok(v) => json!({"store": store.0, "epoch": v.epoch.0, "length": v.length,
-                    "committed": v.committed.0, "applied": v.applied.0}),
-                Err(e) => json!({"store": store.0, "error": e.to_string()}),
-            })
-            .collect();
+        let replicas: Vec<_> = views.iter().map(|(store, view)| view_json(*store, view)).collect();
         let forks: Vec<_> =
             story.forks.iter().map(|(h, n)| json!({"handle": h.to_string(), "upto": n})).collect();
         print(&json!({"handle": handle.to_string(), "epoch": config.epoch.0, "primary": config.primary.0,
-            "want": story.want, "live": views.iter().filter(|(_, view)| view.is_ok()).count(), "length": story.length, "sealed": config.sealed.is_some(), "file": story.file.0,
+            "want": story.want, "live": live, "length": story.length, "sealed": config.sealed.is_some(), "file": story.file.0,
             "path": story.path.as_ref().map(|p| printable(p)), "kept_for": story.kept,
             "fork_of": story.fork_of.map(|(h, n)| json!({"handle": h.to_string(), "upto": n})), "forks": forks,
             "leaving": ids(&story.leaving), "target": story.target.map(|s| s.0), "old_copies": ids(&story.old),
@@ -51,7 +44,6 @@ pub async fn run(client: &Client, handle: ChunkHandle, json: bool) -> anyhow::Re
         Some(length) => format!("sealed at {} ({length} bytes)", format_bytes(length)),
         None => format!("open, {} as last reported", format_bytes(story.length)),
     };
-    let live = views.iter().filter(|(_, view)| view.is_ok()).count();
     println!("It is {state}, at {}; {live} of {} replicas are live.", config.epoch, story.want);
     for (store, view) in &views {
         let role = if *store == config.primary { "primary" } else { "secondary" };
@@ -64,9 +56,7 @@ pub async fn run(client: &Client, handle: ChunkHandle, json: bool) -> anyhow::Re
             Err(e) => println!("  {store} ({role}) {place}: {e}"),
         }
     }
-    for line in doings(&story, &stores) {
-        println!("{line}");
-    }
+    println!("{}", doings(&story, &stores).join("\n"));
     Ok(())
 }
 
@@ -104,10 +94,8 @@ fn doings(story: &ChunkReport, stores: &[StoreInfo]) -> Vec<String> {
         lines.push(format!("{fork} is its copy for snapshots up to number {number}."));
     }
     if !story.leaving.is_empty() {
-        lines.push(format!(
-            "{} will be removed from it when there are enough other replicas.",
-            names(&story.leaving)
-        ));
+        let leaving = names(&story.leaving);
+        lines.push(format!("{leaving} will be removed from it when there are enough other replicas."));
     }
     if let Some(target) = story.target {
         lines.push(format!("It is being copied to {target} {}.", place(stores, target)));

@@ -1,7 +1,7 @@
 //! `cairn admin health`: one line for each problem of the cluster, with what to do about it.
 
 use crate::support::failures::AlreadyPrinted;
-use crate::support::output::{format_age, format_bytes, print, printable};
+use crate::support::output::{format_age, format_bytes, print, print_as, printable};
 use client::{Client, Config, HealthReport, Problem};
 use common::limits::REPLICATION_DEFAULT;
 use serde_json::{Value, json};
@@ -65,12 +65,7 @@ pub async fn run(config: Config, lasting: u64, json: bool) -> anyhow::Result<()>
         |problem: &Problem| problem.ms / 60_000 >= lasting || problem.code == common::no_leader::CODE;
     let before = report.problems.len();
     report.problems.retain(has_lasted);
-    for problem in &report.problems {
-        match json {
-            true => print(&object(problem)),
-            false => println!("{}", line(problem)),
-        }
-    }
+    report.problems.iter().for_each(|problem| print_as(json, &object(problem), line(problem)));
     if !report.problems.is_empty() {
         return Err(AlreadyPrinted.into());
     }

@@ -29,10 +29,7 @@ pub async fn change(client: &Client, command: MasterCommand, json: bool) -> anyh
         }
     };
     let waits = matches!(change, MasterChange::Add { .. });
-    let removed = match change {
-        MasterChange::Remove { id } => Some(id),
-        _ => None,
-    };
+    let removed = if let MasterChange::Remove { id } = change { Some(id) } else { None };
     let mut changed = std::pin::pin!(client.change_masters(change, force));
     match tokio::time::timeout(SOON, &mut changed).await {
         Ok(changed) => changed?,
@@ -116,9 +113,8 @@ pub async fn compare(client: &Client, masters: &[(u64, String, bool, Option<Stat
     }
     // Masters that were started with only themselves in `initial` have each founded a cluster of their own.
     let others = client.masters().iter().filter(|addr| masters.iter().all(|master| master.1 != **addr));
-    let others =
-        futures::future::join_all(others.map(|addr| async move { (addr, client.identity_of(addr).await) }))
-            .await;
+    let asked = others.map(|addr| async move { (addr, client.identity_of(addr).await) });
+    let others = futures::future::join_all(asked).await;
     for (addr, other) in others.iter().filter_map(|(addr, other)| Some((addr, other.as_ref()?))) {
         if group.is_some_and(|group| other.leader == Some(other.id) && group.leader != other.leader) {
             notes.push(format!(

@@ -212,10 +212,8 @@ pub async fn maintenance(
     if let (Some(server), Maintenance::End) = (server, what) {
         client.maintain(server, Duration::ZERO).await?;
         if !json {
-            println!(
-                "{server} {}",
-                if was_away { "is out of maintenance" } else { "was not in maintenance" }
-            );
+            let done = if was_away { "is out of maintenance" } else { "was not in maintenance" };
+            println!("{server} {done}");
         }
         return Ok(());
     }
@@ -227,13 +225,11 @@ pub async fn maintenance(
     let mut items = client.maintained().await?;
     items.retain(is_meant);
     let stores = client.stores().await?;
-    let mut unsafe_ones = vec![];
+    let mut is_unsafe = false;
     for i in &items {
         let safe = i.at_risk == 0;
         let is_up = stores.iter().any(|s| s.server == i.server && s.up);
-        if !safe && is_up {
-            unsafe_ones.push(i.server.to_string());
-        }
+        is_unsafe |= !safe && is_up;
         let left = i.left_ms.div_ceil(60_000);
         match (json, safe) {
             (false, false) if forced => println!(
@@ -262,7 +258,7 @@ pub async fn maintenance(
         println!("no server is in maintenance");
     }
     // Without a server in the arguments, the command only lists them.
-    let Some(server) = server.filter(|_| !unsafe_ones.is_empty() && !forced) else { return Ok(()) };
+    let Some(server) = server.filter(|_| is_unsafe && !forced) else { return Ok(()) };
     if was_away {
         anyhow::bail!("it is not safe to stop {server}");
     }
@@ -316,14 +312,11 @@ pub async fn accept_loss(client: &Client, store: StoreId, yes: bool, json: bool)
         unless_drained(client, store, done).await?;
     }
     if json {
-        let items: Vec<_> = loss
-            .items
-            .iter()
-            .map(|i| {
-                json!({"handle": i.handle.to_string(),
-            "path": i.path.as_ref().map(|p| printable(p)), "length": i.length})
-            })
-            .collect();
+        let mut items = vec![];
+        for i in &loss.items {
+            let path = i.path.as_ref().map(|p| printable(p));
+            items.push(json!({"handle": i.handle.to_string(), "path": path, "length": i.length}));
+        }
         print(&json!({"store": store.0, "up": loss.up, "chunks": loss.chunks, "single": loss.single,
             "lost": loss.lost, "given_up": yes, "lost_chunks": items, "unreadable": unreadable,
             "down": down.iter().map(|s| s.0).collect::<Vec<_>>()}));

@@ -1,6 +1,6 @@
 //! Describes the state of replicas, as text or JSON.
 
-use client::Health;
+use client::{Health, ReplicaView};
 use common::StoreId;
 use serde_json::{Value, json};
 
@@ -19,6 +19,15 @@ pub fn names(stores: &[StoreId]) -> String {
     stores.iter().map(StoreId::to_string).collect::<Vec<_>>().join(", ")
 }
 
+/// What a store says of its replica, as JSON.
+pub fn view_json(store: StoreId, view: &client::Result<ReplicaView>) -> Value {
+    match view {
+        Ok(v) => json!({"store": store.0, "epoch": v.epoch.0, "length": v.length, "committed": v.committed.0,
+                        "applied": v.applied.0}),
+        Err(e) => json!({"store": store.0, "error": e.to_string()}),
+    }
+}
+
 /// The number of all chunks.
 pub fn total(health: &Health) -> u64 {
     health.replicas.iter().map(|c| c.chunks).sum()
@@ -26,17 +35,15 @@ pub fn total(health: &Health) -> u64 {
 
 /// One line for each number of live replicas that is too low, and the known reasons.
 pub fn lines(health: &Health) -> Vec<String> {
-    let too_few = health.replicas.iter().filter(|c| c.live < c.want);
-    let mut lines: Vec<String> = too_few
-        .map(|c| {
-            let have = chunks_have(c.chunks);
-            match c.live {
-                0 => format!("{have} no live replica (of {}): their bytes cannot be read", c.want),
-                1 => format!("{have} 1 live replica of {}", c.want),
-                live => format!("{have} {live} live replicas of {}", c.want),
-            }
-        })
-        .collect();
+    let mut lines = vec![];
+    for c in health.replicas.iter().filter(|c| c.live < c.want) {
+        let have = chunks_have(c.chunks);
+        lines.push(match c.live {
+            0 => format!("{have} no live replica (of {}): their bytes cannot be read", c.want),
+            1 => format!("{have} 1 live replica of {}", c.want),
+            live => format!("{have} {live} live replicas of {}", c.want),
+        });
+    }
     if health.lost > 0 {
         lines.push(format!("{} no store left: the data is lost", chunks_have(health.lost)));
     }

@@ -3,11 +3,11 @@
 
 use crate::args::SecurityCommand;
 use crate::support::find_cluster::{self, DEFAULT_DIR, accepts, cluster_dir, read_file};
-use crate::support::output::{eprint_line, print, waiting};
+use crate::support::output::{eprint_line, print, print_as, waiting};
 use crate::support::own_clusters::{self, ADMINISTRATOR_FILE};
 use anyhow::{Context, bail, ensure};
 use client::{Client, ClientFile, Config, Security};
-use common::wire::access::ACCESS_RULES;
+use common::wire::access::{ACCESS_RULES, PlainCaller};
 use common::{ClientNumber, Code, Principal, ServerId};
 use master::credential::CREDENTIAL;
 use master::founding::{FOUNDING, Founding};
@@ -132,10 +132,7 @@ async fn permissive(cluster: &Option<String>, config: Option<&Path>, json: bool)
     let client = Client::connect_telling(reached, tell).await?;
     let Some(place) = place.filter(|_| !client.has_certificate()) else {
         client.require_certificates(false).await?;
-        match json {
-            true => print(&json!({"security": "permissive"})),
-            false => println!("{}", advice(Security::Permissive).unwrap_or_default()),
-        }
+        print_as(json, &json!({"security": "permissive"}), advice(Security::Permissive).unwrap_or_default());
         return Ok(());
     };
 
@@ -274,25 +271,14 @@ async fn required(cluster: &Option<String>, cut_off: bool, json: bool) -> anyhow
          permissive`; it makes one"
     );
     let callers = client.callers_without_certificate().await?;
-    for caller in &callers {
-        match json {
-            true => print(
-                &json!({"addr": caller.addr, "kind": format!("{:?}", caller.caller), "idle_ms": caller.idle_ms}),
-            ),
-            false => println!(
-                "{:<22} {:?}, last request {} s ago",
-                caller.addr,
-                caller.caller,
-                caller.idle_ms / 1000
-            ),
-        }
+    for PlainCaller { addr, caller, idle_ms, .. } in &callers {
+        let text = format!("{addr:<22} {caller:?}, last request {} s ago", idle_ms / 1000);
+        print_as(json, &json!({"addr": addr, "kind": format!("{caller:?}"), "idle_ms": idle_ms}), text);
     }
     let away = chunkservers_without_certificate(&client).await?;
-    for server in &away {
-        match json {
-            true => print(&json!({"server": server.to_string(), "kind": "Server"})),
-            false => println!("{:<22} Server, does not run", server.to_string()),
-        }
+    for server in away.iter().map(ServerId::to_string) {
+        let text = format!("{server:<22} Server, does not run");
+        print_as(json, &json!({"server": server, "kind": "Server"}), text);
     }
     if !callers.is_empty() && !cut_off {
         bail!(
@@ -315,10 +301,8 @@ async fn required(cluster: &Option<String>, cut_off: bool, json: bool) -> anyhow
             own_clusters::link(&dir.join(CLIENT_FILE), &file)?;
         }
     }
-    match json {
-        true => print(&json!({"security": "required"})),
-        false => println!("the cluster is closed: it serves only members with a certificate"),
-    }
+    let text = "the cluster is closed: it serves only members with a certificate";
+    print_as(json, &json!({"security": "required"}), text);
     Ok(())
 }
 

@@ -1,6 +1,6 @@
 //! `cairn admin slow`: requests that took long, with the time of each step.
 
-use crate::support::output::{print, printable};
+use crate::support::output::{print, print_as, printable};
 use anyhow::{bail, ensure};
 use client::{Client, Config};
 use common::wire::slow::{SLOW_MS, SlowRequest};
@@ -15,11 +15,7 @@ pub async fn run(config: Config, number: Option<&str>, json: bool) -> anyhow::Re
     // This also has to work without a leader.
     let (found, silent) = collect(&Client::new(config)?).await?;
     let shown = select(&found, number);
-    if json {
-        shown.iter().for_each(|found| print(&as_json(found)));
-    } else {
-        shown.iter().for_each(|found| println!("{}", line(found)));
-    }
+    shown.iter().for_each(|found| print_as(json, &as_json(found), line(found)));
     ensure!(silent.is_empty(), "no answer from {}: is it running, and of this build?", silent.join(", "));
     match number {
         Some(number) => {
@@ -57,9 +53,8 @@ async fn collect(client: &Client) -> anyhow::Result<(Vec<Found>, Vec<String>)> {
 }
 
 fn select<'a>(found: &'a [Found], number: Option<&str>) -> Vec<&'a Found> {
-    let is_wanted = |(_, request): &&Found| match number {
-        Some(number) => request.request.is_some_and(|request| request.to_string() == number),
-        None => true,
+    let is_wanted = |(_, request): &&Found| {
+        number.is_none_or(|number| request.request.is_some_and(|request| request.to_string() == number))
     };
     found.iter().filter(is_wanted).collect()
 }

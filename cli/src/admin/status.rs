@@ -162,10 +162,9 @@ impl MasterAnswers {
             (Some(health), _) => problems.extend(replicas::problem(health)),
             (None, Some(status)) if has_leader => {
                 problems.extend(problem_of_earlier(status));
-                notes.push(
-                    "how many replicas are live is not known: the leading master is of an earlier version"
-                        .into(),
-                );
+                let note =
+                    "how many replicas are live is not known: the leading master is of an earlier version";
+                notes.push(note.into());
             }
             (None, _) => {}
         }
@@ -187,15 +186,13 @@ pub async fn run(config: Config, json: bool) -> anyhow::Result<()> {
     let leader = latest.and_then(|s| s.leader).filter(|_| headless.is_none());
     let (problems, notes) = seen.find_problems(headless.clone());
     if json {
-        let list: Vec<_> = rows
-            .iter()
-            .map(|(id, addr, votes, s)| {
-                json!({"id": id, "addr": addr, "votes": votes, "answers": s.is_some(),
+        let master = |(id, addr, votes, s): &Row| {
+            json!({"id": id, "addr": addr, "votes": votes, "answers": s.is_some(),
                        "applied": s.map(|s| s.applied), "last_log": s.map(|s| s.last_log),
                        "snapshot": s.map(|s| s.snapshot), "rules": s.map(|s| s.rules.1),
                        "version": s.and_then(|s| seen.versions.get(&s.id))})
-            })
-            .collect();
+        };
+        let list: Vec<_> = rows.iter().map(master).collect();
         let all_problems: Vec<String> = problems.iter().chain(&notes).cloned().collect();
         let mut all = json!({"leader": leader, "term": latest.map(|s| s.term), "masters": list,
             "files": latest.map(|s| s.files), "chunks": latest.map(|s| s.chunks),

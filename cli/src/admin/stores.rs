@@ -17,10 +17,10 @@ pub async fn run(client: &Client, json: bool) -> anyhow::Result<()> {
     let details: BTreeMap<_, _> = client.store_details().await?.into_iter().collect();
     let scrubs: BTreeMap<_, _> =
         client.scrubs().await?.into_iter().map(|scrub| (scrub.store, scrub)).collect();
-    let rows: Vec<Row> = stores
-        .iter()
-        .map(|s| (s, details.get(&s.store), drained.contains(&s.server), scrubs.get(&s.store)))
-        .collect();
+    let mut rows: Vec<Row> = vec![];
+    for s in &stores {
+        rows.push((s, details.get(&s.store), drained.contains(&s.server), scrubs.get(&s.store)));
+    }
     if json {
         rows.iter().for_each(|row| print(&as_json(row)));
         return Ok(());

@@ -2,7 +2,7 @@
 
 use crate::args::Snapshot;
 use crate::support::failures::refusal;
-use crate::support::output::{format_bytes, format_time, now_ns, print, printable, with_seconds};
+use crate::support::output::{format_bytes, format_time, now_ns, print, print_as, printable, with_seconds};
 use crate::support::paths::follow;
 use anyhow::bail;
 use client::{Client, FileKind, SnapshotInfo};
@@ -25,10 +25,11 @@ pub async fn run(client: Client, command: Snapshot, json: bool) -> anyhow::Resul
             let taken = client.take_snapshot(&dir, &name).await;
             let taken = taken.map_err(|error| about_snapshot(error, &dir, &name))?;
             let ms = began.elapsed().as_millis() as u64;
-            match json {
-                true => print(&info_json(&taken, Some(ms))),
-                false => println!("{} ({ms} ms)", printable(&seen_as(&taken))),
-            }
+            print_as(
+                json,
+                &info_json(&taken, Some(ms)),
+                format!("{} ({ms} ms)", printable(&seen_as(&taken))),
+            );
             Ok(())
         }
         Snapshot::List { dir } => {
@@ -43,13 +44,8 @@ pub async fn run(client: Client, command: Snapshot, json: bool) -> anyhow::Resul
             }
             println!("{:<20} {:>10} {:>8}  seen as", "taken", "kept", "chunks");
             for s in &all {
-                println!(
-                    "{:<20} {:>10} {:>8}  {}",
-                    format_time(s.taken_ns),
-                    format_bytes(s.bytes),
-                    s.chunks,
-                    printable(&seen_as(s))
-                );
+                let (taken, kept) = (format_time(s.taken_ns), format_bytes(s.bytes));
+                println!("{taken:<20} {kept:>10} {:>8}  {}", s.chunks, printable(&seen_as(s)));
             }
             Ok(())
         }
@@ -59,10 +55,8 @@ pub async fn run(client: Client, command: Snapshot, json: bool) -> anyhow::Resul
         Snapshot::Delete { dir, names } => {
             let (dir, _) = follow(&client, &dir).await?;
             if names.is_empty() {
-                bail!(
-                    "name the snapshots of {} to delete; `cairn snapshot list` lists them",
-                    printable(&dir)
-                );
+                let dir = printable(&dir);
+                bail!("name the snapshots of {dir} to delete; `cairn snapshot list` lists them");
             }
             for name in names {
                 let deleted = client.delete_snapshot(&dir, name.as_bytes()).await;

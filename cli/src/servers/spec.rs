@@ -95,11 +95,8 @@ pub fn refuse_other_masters(cluster: &Cluster, wanted: Option<u32>) -> anyhow::R
 
 /// Options for new servers that differ from what the existing servers have.
 pub fn ignored_options(args: &Up, cluster: &Cluster) -> anyhow::Result<Vec<&'static str>> {
-    let configs = cluster
-        .chunkservers()?
-        .into_iter()
-        .map(|name| chunkserver::config::Config::read(&cluster.config_of(&name)));
-    let configs = configs.collect::<Result<Vec<_>, _>>().map_err(anyhow::Error::msg)?;
+    let configs = cluster.chunkservers()?.into_iter().map(|name| cluster.chunkserver_config(&name));
+    let configs = configs.collect::<anyhow::Result<Vec<_>>>()?;
     let master = cluster.names()?.into_iter().find(|name| name.starts_with('m'));
     let master = master.map(|name| cluster.master_config(&name)).transpose()?;
     let racks: BTreeSet<&str> = configs.iter().map(|c| c.rack.as_str()).collect();

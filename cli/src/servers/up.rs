@@ -117,11 +117,8 @@ async fn run(args: &Up, spec: &Spec) -> anyhow::Result<()> {
     };
     record_ready(cluster.dir(), true)?;
     if is_up {
-        print_line(format_args!(
-            "cluster is up after {:.1} s in {}",
-            began.elapsed().as_secs_f64(),
-            cluster.dir().display()
-        ));
+        let seconds = began.elapsed().as_secs_f64();
+        print_line(format_args!("cluster is up after {seconds:.1} s in {}", cluster.dir().display()));
     }
     warn_of_few_replicas(few, is_new && is_for_several_hosts(args));
     match &client {

@@ -146,9 +146,8 @@ pub struct Log(Lines);
 impl Log {
     /// Starts the log to standard error, at the level in `CAIRN_LOG`, or else at this one.
     pub fn start(otherwise: &str, bound: Bound) -> io::Result<Log> {
-        let filter = std::env::var("CAIRN_LOG")
-            .ok()
-            .and_then(|text| EnvFilter::try_new(with_present_names(&text)).ok());
+        let given = std::env::var("CAIRN_LOG").ok();
+        let filter = given.and_then(|text| EnvFilter::try_new(with_present_names(&text)).ok());
         let filter = filter.unwrap_or_else(|| EnvFilter::new(otherwise));
         let lines = Lines::start(file::StandardError::new(bound))?;
         let stream = std::env::var_os("JOURNAL_STREAM");

@@ -145,6 +145,11 @@ pub fn with_seconds(mut value: Value) -> Value {
     value
 }
 
+/// Prints a result in the form that the user has chosen: as a line of JSON, or as text.
+pub fn print_as(json: bool, value: &Value, text: impl std::fmt::Display) {
+    if json { print(value) } else { println!("{text}") }
+}
+
 /// Prints a value as one line of JSON.
 pub fn print(value: &Value) {
     println!("{value}");

@@ -23,26 +23,14 @@ pub fn path(typed: &OsStr) -> Vec<u8> {
             name => names.push(name),
         }
     }
-    let mut path = vec![];
-    for name in names {
-        path.push(b'/');
-        path.extend_from_slice(name);
-    }
-    match () {
-        _ if path.is_empty() => vec![b'/'],
-        _ if !typed.as_bytes().starts_with(b"/") && Route::of(&path[1..]).is_ok() => path.split_off(1),
-        _ => path,
-    }
+    let names = names.join(&b'/');
+    let is_of_inode = !names.is_empty() && !typed.as_bytes().starts_with(b"/") && Route::of(&names).is_ok();
+    if is_of_inode { names } else { join(b"/", &names) }
 }
 
 /// Appends a name to a path.
 pub fn join(dir: &[u8], name: &[u8]) -> Vec<u8> {
-    let mut path = dir.to_vec();
-    if path.last() != Some(&b'/') {
-        path.push(b'/');
-    }
-    path.extend_from_slice(name);
-    path
+    [dir.strip_suffix(b"/").unwrap_or(dir), b"/", name].concat()
 }
 
 /// The last name of a path; empty for the root.
@@ -162,10 +150,8 @@ pub async fn follow_link(
         if attr.kind != FileKind::Symlink {
             return Ok((at, attr));
         }
-        at = match attr.target.starts_with(b"/") {
-            true => path(OsStr::from_bytes(&attr.target)),
-            false => path(OsStr::from_bytes(&join(parent(&at), &attr.target))),
-        };
+        let dir: &[u8] = if attr.target.starts_with(b"/") { b"/" } else { parent(&at) };
+        at = path(OsStr::from_bytes(&join(dir, &attr.target)));
         attr = client.lookup(&at).await.with_context(|| {
             format!("{} is a symbolic link to {}", printable(&first), printable(&attr.target))
         })?;

@@ -34,14 +34,8 @@ impl Mount {
         };
         let text = |field| unescape(field).to_string_lossy().into_owned();
         let (bound, point) = (unescape(bound).into(), unescape(point).into());
-        Some(Mount {
-            id: text(id),
-            parent: text(parent),
-            bound,
-            point,
-            kind: text(kind),
-            source: text(source),
-        })
+        let [id, parent, kind, source] = [id, parent, kind, source].map(text);
+        Some(Mount { id, parent, bound, point, kind, source })
     }
 
     fn is_cluster(&self) -> bool {

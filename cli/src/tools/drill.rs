@@ -2,7 +2,7 @@
 
 use crate::args;
 use crate::support::connect::runtime;
-use crate::support::output::print;
+use crate::support::output::{print, print_as};
 use ops::drill::{DRILLS, Drill};
 
 pub fn run(args: args::Drill, json: bool) -> anyhow::Result<()> {
@@ -10,10 +10,12 @@ pub fn run(args: args::Drill, json: bool) -> anyhow::Result<()> {
     let chosen: Vec<&'static Drill> = match args.name.as_str() {
         "list" => {
             for drill in DRILLS {
-                match json {
-                    true => print(&serde_json::json!({"name": drill.name, "what": drill.description})),
-                    false => println!("{:<16} {}", drill.name, drill.description),
-                }
+                let (name, what) = (drill.name, drill.description);
+                print_as(
+                    json,
+                    &serde_json::json!({"name": name, "what": what}),
+                    format!("{name:<16} {what}"),
+                );
             }
             return Ok(());
         }
@@ -38,8 +40,5 @@ pub fn run(args: args::Drill, json: bool) -> anyhow::Result<()> {
         }
         outcomes.push(outcome);
     }
-    match args.table {
-        Some(path) => ops::drill::write_table(&path, &outcomes),
-        None => Ok(()),
-    }
+    args.table.map_or(Ok(()), |path| ops::drill::write_table(&path, &outcomes))
 }

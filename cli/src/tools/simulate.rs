@@ -1,7 +1,7 @@
 //! `cairn sim`: runs seeds on several threads, prints a table, and saves a short plan of each failure.
 
 use crate::args::Sim;
-use crate::support::output::print;
+use crate::support::output::{print, print_as};
 use anyhow::{Context, bail};
 use serde_json::json;
 use sim::run::{Failure, RunStats, run as run_plan, run_with, shrink};
@@ -23,10 +23,8 @@ pub fn run(options: Sim, json: bool) -> anyhow::Result<()> {
     let all = scenarios();
     if options.scenario == "list" {
         for (name, options) in &all {
-            match json {
-                true => print(&json!({"name": name, "what": describe(options)})),
-                false => println!("{name:<18} {}", describe(options)),
-            }
+            let what = describe(options);
+            print_as(json, &json!({"name": name, "what": what}), format!("{name:<18} {what}"));
         }
         return Ok(());
     }
@@ -176,10 +174,8 @@ fn replay(path: &Path, json: bool) -> anyhow::Result<()> {
     plan.check().map_err(anyhow::Error::msg).with_context(|| format!("read {}", path.display()))?;
     match run_plan(&plan) {
         Ok(done) => {
-            match json {
-                true => print(&json!({"failed": false, "acknowledged": done.acked})),
-                false => println!("no guarantee was broken; {} writes acknowledged", done.acked),
-            }
+            let text = format!("no guarantee was broken; {} writes acknowledged", done.acked);
+            print_as(json, &json!({"failed": false, "acknowledged": done.acked}), text);
             Ok(())
         }
         Err(failure) => {

@@ -203,9 +203,8 @@ async fn get_tree(
     // This comes last, since each file fetched into a directory changes the directory's times.
     for (dir, attr) in made.into_iter().rev() {
         let done = File::open(&dir).and_then(|open| keep_attributes(&open, &attr));
-        total.failures.ok_or_print(
-            done.with_context(|| format!("set the mode and time of {}", printable_path(&dir))),
-        )?;
+        let about = || format!("set the mode and time of {}", printable_path(&dir));
+        total.failures.ok_or_print(done.with_context(about))?;
     }
     Ok(())
 }

@@ -74,9 +74,7 @@ async fn put_source(
             bail!("{}: it is a directory; standard input needs a file's name", printable(&to.path));
         }
         let (target, bar) = (to.of(b"stdin", false)?, total.bar.clone());
-        let read = |send: Blocks| {
-            read_blocks(&mut std::io::stdin(), u64::MAX, &send);
-        };
+        let read = |send: Blocks| _ = read_blocks(&mut std::io::stdin(), u64::MAX, &send);
         let bytes = put_blocks(client, read, &target, (STREAM_MODE, now_ns()), bar).await;
         return total.count(bytes.context("store standard input"));
     }
@@ -131,10 +129,8 @@ async fn put_tree(
             let meta = entry.metadata().with_context(|| format!("read {}", printable_path(&local)));
             let Some(meta) = total.failures.ok_or_print(meta)? else { continue };
             if meta.is_dir() && self_copy::is_running_cluster(&local) {
-                notice(format_args!(
-                    "{}: left out, because it contains the data of a running cluster",
-                    printable_path(&local)
-                ));
+                let why = "left out, because it contains the data of a running cluster";
+                notice(format_args!("{}: {why}", printable_path(&local)));
                 continue;
             }
             if meta.is_dir() {
@@ -210,24 +206,17 @@ async fn put_file(client: &Client, local: &Path, to: &[u8], bar: ProgressBar) ->
     let file = File::open(local).with_context(about)?;
     let meta = file.metadata().with_context(about)?;
     if !meta.is_file() {
-        let mut file = file;
-        let read = move |send: Blocks| {
-            read_blocks(&mut file, u64::MAX, &send);
-        };
+        let read = move |send: Blocks| _ = read_blocks(&mut &file, u64::MAX, &send);
         return put_blocks(client, read, to, (STREAM_MODE, now_ns()), bar).await.with_context(about);
     }
     let again = file.try_clone().with_context(about)?;
     let (len, kept) = (meta.len(), (mode_for(client, &meta), mtime_ns(&meta)));
-    let bytes = put_blocks(client, move |send| read_file(file, len, &send), to, kept, bar)
-        .await
-        .with_context(about)?;
+    let read = move |send| read_file(file, len, &send);
+    let bytes = put_blocks(client, read, to, kept, bar).await.with_context(about)?;
     let after = again.metadata().with_context(about)?;
     if (after.len(), mtime_ns(&after)) != (meta.len(), mtime_ns(&meta)) {
-        let copy = printable(to);
-        bail!(
-            "{}: changed while it was read, so {copy} may lack a part of it; store it again",
-            printable_path(local)
-        );
+        let (local, copy) = (printable_path(local), printable(to));
+        bail!("{local}: changed while it was read, so {copy} may lack a part of it; store it again");
     }
     Ok(bytes)
 }

@@ -16,19 +16,13 @@ pub fn is_running_cluster(dir: &Path) -> bool {
 /// Refuses to store a local directory at a path that lies within the same directory, and that of a running cluster.
 pub async fn refuse_put(client: &Client, from: &Path, to: &[u8]) -> anyhow::Result<()> {
     if is_running_cluster(from) {
-        bail!(
-            "{}: contains the data of a running cluster, which changes while it is copied",
-            printable_path(from)
-        );
+        let from = printable_path(from);
+        bail!("{from}: contains the data of a running cluster, which changes while it is copied");
     }
     for at in std::iter::successors(Some(to), |at| (*at != b"/").then(|| parent(at))) {
         if is_same(client, from, at).await? {
-            bail!(
-                "{}: is inside {}, which is a mount of {}",
-                printable(to),
-                printable_path(from),
-                printable(at)
-            );
+            let (to, from, at) = (printable(to), printable_path(from), printable(at));
+            bail!("{to}: is inside {from}, which is a mount of {at}");
         }
     }
     Ok(())

@@ -98,7 +98,7 @@ struct Own {
 }
 
 /// The cache of a mount.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Names {
     mount: ClientId,
     attempt: u64,
@@ -136,29 +136,7 @@ pub struct Names {
 impl Names {
     /// An empty cache. The mount must not send changes under this id: the masters leave out what a client has changed itself.
     pub fn new(mount: ClientId) -> Names {
-        Names {
-            mount,
-            attempt: 0,
-            lease: None,
-            until: Time(0),
-            is_given_up: false,
-            refused_until: Time(0),
-            used: Time(0),
-            known_ns: 0,
-            directories_max: DIRECTORIES_MAX,
-            tables: Tables::default(),
-            kept: vec![],
-            returned: BTreeMap::new(),
-            left: BTreeMap::new(),
-            left_last: 0,
-            left_all: 0,
-            polls: 0,
-            received: 0,
-            unfinished: BTreeSet::new(),
-            own: BTreeMap::new(),
-            own_last: 0,
-            told: Told::default(),
-        }
+        Names { mount, directories_max: DIRECTORIES_MAX, ..Names::default() }
     }
 
     /// Whether a program has used the cache lately.

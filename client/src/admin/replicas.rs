@@ -35,10 +35,8 @@ impl Client {
     /// The state of a chunk at one of its replicas.
     pub async fn replica(&self, config: &ChunkConfig, store: StoreId) -> Result<ReplicaView> {
         let view = self.inner.io.stat_replica(config, store).await;
-        view.map_err(|failure| Error::Unreadable {
-            what: format!("{} on {store}", config.handle),
-            last: failure.last,
-        })
+        let what = || format!("{} on {store}", config.handle);
+        view.map_err(|failure| Error::Unreadable { what: what(), last: failure.last })
     }
 
     /// Reads a range of a chunk from one of its replicas: at most `PIECE_BYTES_MAX`, or less if the chunk

@@ -140,15 +140,11 @@ impl ChunkIo {
         let (handle, mut backoff) = (config.handle, Backoff::until(deadline));
         let told = async {
             loop {
-                let failure = match self
-                    .seal_or_confirm(&config, ClientChunk::Truncated { handle, within })
-                    .await
-                {
-                    Err(failure) if failure.refusal.as_ref().is_none_or(|r| r.code != Code::NoSuchChunk) => {
-                        failure
-                    }
-                    _ => return Ok(()),
-                };
+                let answer = self.seal_or_confirm(&config, ClientChunk::Truncated { handle, within }).await;
+                let Err(failure) = answer else { return Ok(()) };
+                if failure.refusal.as_ref().is_some_and(|r| r.code == Code::NoSuchChunk) {
+                    return Ok(());
+                }
                 if backoff.is_over() {
                     return Err(backoff.unknown(format!("tell of a cut of {handle}"), failure.last));
                 }

@@ -69,12 +69,8 @@ impl ChunkIo {
 
     /// The order for direct reads on this host. It stays the same within a range that a store locates.
     pub(super) fn local_order(&self, config: &ChunkConfig, offset: u64, tries: usize) -> Vec<StoreId> {
-        self.own_rack_first(in_turn(
-            (config.handle, &config.members),
-            offset,
-            LOCATED_BYTES_MAX.into(),
-            tries,
-        ))
+        let order = in_turn((config.handle, &config.members), offset, LOCATED_BYTES_MAX.into(), tries);
+        self.own_rack_first(order)
     }
 
     /// Whether the client knows where a range is on the disk of a store on this host. If there is such a
@@ -153,22 +149,18 @@ impl ChunkIo {
             let len = LOCATED_BYTES_MAX - from % LOCATED_BYTES_MAX;
             let msg = ClientChunk::Locate { handle, offset: from.into(), len };
             let (reply, frame) = conn.call(&msg, config.epoch.0, vec![], STAT_LIMIT).await.ok()?;
-            match reply {
-                ClientChunkReply::Located { session, token: stamp, len, places } => {
-                    let store = match store {
-                        Some(store) => store,
-                        None => {
-                            let ticket = FileTicket::new(frame.payload[..].try_into().ok()?);
-                            let local = self.local.clone();
-                            let connect = move || local.store(cluster, id, Some(ticket));
-                            tokio::task::spawn_blocking(connect).await.ok()??
-                        }
-                    };
-                    let window = LocatedRange { store, handle, session, token: stamp, from, len, places };
-                    window.is_sound().then_some(window)
+            let ClientChunkReply::Located { session, token, len, places } = reply else { return None };
+            let store = match store {
+                Some(store) => store,
+                None => {
+                    let ticket = FileTicket::new(frame.payload[..].try_into().ok()?);
+                    let local = self.local.clone();
+                    let connect = move || local.store(cluster, id, Some(ticket));
+                    tokio::task::spawn_blocking(connect).await.ok()??
                 }
-                _ => None,
-            }
+            };
+            let window = LocatedRange { store, handle, session, token, from, len, places };
+            window.is_sound().then_some(window)
         };
         match told.await {
             Some(window) => self.local.add(window),

@@ -123,10 +123,8 @@ impl<'a> Listing<'a> {
                 }
             });
         }
-        items
-            .iter()
-            .filter(|item| item.info.is_none())
-            .for_each(|group| query.add_group(&mut xml, &group.key));
+        let groups = items.iter().filter(|item| item.info.is_none());
+        groups.for_each(|group| query.add_group(&mut xml, &group.key));
         Answer::xml(xml)
     }
 }

@@ -138,11 +138,9 @@ pub(super) async fn abort(call: Call) -> Result<Answer> {
 pub(super) fn all(bucket: &Bucket) -> impl Stream<Item = client::Result<(String, i64)>> + Send + use<> {
     bucket.below(UPLOADS.as_bytes()).list(b"", b"", true).filter_map(|entry| {
         ready(match entry {
-            Ok(entry) => entry
-                .key
-                .strip_suffix('/')
-                .filter(|id| is_id(id))
-                .map(|id| Ok((id.into(), entry.info.mtime_ns))),
+            Ok(Listed { key, info, .. }) => {
+                key.strip_suffix('/').filter(|id| is_id(id)).map(|id| Ok((id.into(), info.mtime_ns)))
+            }
             Err(error) if error.code() == Some(Code::NoBucket) => None,
             Err(error) => Some(Err(error)),
         })

@@ -160,9 +160,7 @@ impl Model {
                 self.parent(from)?.entries.remove(&from.name);
                 self.parent(to)?.entries.insert(to.name.clone(), inode);
             }
-            Op::SetMode { inode, mode } => {
-                self.nodes.get_mut(inode).ok_or(Code::NotFound)?.mode = *mode;
-            }
+            Op::SetMode { inode, mode } => self.nodes.get_mut(inode).ok_or(Code::NotFound)?.mode = *mode,
         }
         Ok(())
     }

@@ -268,11 +268,8 @@ impl Mount {
             self.must_hold();
             let model = self.world.model.borrow();
             let found: BTreeMap<_, _> = entries.into_iter().map(|(name, attr)| (name, attr.file)).collect();
-            assert_eq!(
-                found,
-                model.directory(directory).expect("it is held").entries,
-                "{directory} is listed here"
-            );
+            let expected = &model.directory(directory).expect("it is held").entries;
+            assert_eq!(&found, expected, "{directory} is listed here");
             return Ok(());
         }
         self.settle(&[directory]).await?;

@@ -39,11 +39,9 @@ pub fn tell_of_dashboard(dir: &Path) {
 
 /// Says what to do if the directory of this host's master was deleted, but the cluster still counts on that master.
 pub async fn tell_of_lost_master(dir: &Path) {
-    let (Some(credential), Some(config)) = (host::chunkserver_credential(dir), chunkserver_config(dir))
-    else {
-        return;
-    };
-    if let Some(advice) = host::lost_master(&credential, config.bind, None).await {
+    if let (Some(credential), Some(config)) = (host::chunkserver_credential(dir), chunkserver_config(dir))
+        && let Some(advice) = host::lost_master(&credential, config.bind, None).await
+    {
         eprint_line(format_args!("cairn: {advice}"));
     }
 }

@@ -173,10 +173,8 @@ async fn prepare(dir: &Path, mut addr: SocketAddr, client: &Client) -> anyhow::R
             let pair = Pair::random();
             client.add_s3_key(unlimited(unique_name("s3"), &pair)).await?;
             if earlier.is_some() {
-                eprint_line(format_args!(
-                    "cairn: {} has a new S3 key, since its last one is gone",
-                    env.display()
-                ));
+                let env = env.display();
+                eprint_line(format_args!("cairn: {env} has a new S3 key, since its last one is gone"));
             }
             pair
         }

@@ -22,18 +22,13 @@ impl<'a> FormClaim<'a> {
         }
         let kind = Kind::InvalidArgument;
         let field = |name: &str| {
-            fields
-                .get(name)
-                .ok_or_else(|| kind.because(format!("the form lacks the field {name} before its file")))
+            let lacking = || kind.because(format!("the form lacks the field {name} before its file"));
+            fields.get(name).ok_or_else(lacking)
         };
         let policy = field("policy")?;
         if let Some(key_id) = fields.get("awsaccesskeyid") {
-            return Ok(FormClaim {
-                key_id: key_id.into(),
-                scope: None,
-                policy,
-                signature: field("signature")?,
-            });
+            let signature = field("signature")?;
+            return Ok(FormClaim { key_id: key_id.into(), scope: None, policy, signature });
         }
         if field("x-amz-algorithm")? != ALGORITHM {
             return Err(kind.because(format!("x-amz-algorithm must be {ALGORITHM}")));
