@@ -5,7 +5,7 @@
 
 use crate::load::Cores;
 use crate::report::{TAKEN_COUNTS, steal_warning};
-use anyhow::{Context, bail};
+use anyhow::{Context, ensure};
 use client::{Client, Config};
 use common::limits::WRITE_BYTES_MAX;
 use futures::future::LocalBoxFuture;
@@ -211,9 +211,7 @@ impl Host {
 
     fn line(&mut self) -> anyhow::Result<String> {
         let mut line = String::new();
-        if self.says.read_line(&mut line)? == 0 {
-            bail!("a client ended without a word");
-        }
+        ensure!(self.says.read_line(&mut line)? != 0, "a client ended without a word");
         Ok(line)
     }
 

@@ -15,7 +15,7 @@ use crate::support::paths::{
 };
 use crate::transfer::copy::{self, Keep};
 use crate::transfer::{CopyOptions, get, put};
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use client::{Attr, Client, Entry, FileKind};
 use common::Code;
 use futures::StreamExt;
@@ -270,9 +270,7 @@ async fn rm(client: &Client, recursive: bool, force: bool, typed: &OsStr) -> any
         Err(e) if force && code_of(&e) == Some(Code::NotFound) => return Ok(()),
         found => found?,
     };
-    if full == b"/" {
-        bail!("/: the root directory cannot be deleted");
-    }
+    ensure!(full != b"/", "/: the root directory cannot be deleted");
     if attr.kind == FileKind::Directory && !recursive {
         bail!("{}: is a directory; -r deletes directories", printable(&full));
     }

@@ -16,7 +16,7 @@ pub use unfinished::check_directory;
 use crate::files;
 use crate::net::Net;
 use crate::shell::word;
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, anyhow, bail, ensure};
 use client::{Client, Config};
 use common::wire::access;
 use common::{Principal, StoreId};
@@ -386,9 +386,7 @@ impl Cluster {
             while let Some((name, error)) = self.ended() {
                 on_end(&name, error)?;
             }
-            if self.processes.is_empty() {
-                bail!("no server runs");
-            }
+            ensure!(!self.processes.is_empty(), "no server runs");
             if began.elapsed() > HEALTHY_WITHIN {
                 bail!(
                     "the cluster is not healthy after {} s; see {}/*/log.txt",

@@ -349,9 +349,7 @@ impl<W: Write> JsonNode<W> {
     }
 
     fn write_progress(&mut self, conn: u64, reply: ClientChunkReply) -> anyhow::Result<()> {
-        let Some(write) = self.writes.get_mut(&conn) else {
-            return Ok(());
-        };
+        let Some(write) = self.writes.get_mut(&conn) else { return Ok(()) };
         match reply {
             ClientChunkReply::Staged => {
                 write.pieces_left -= 1;
@@ -426,9 +424,7 @@ impl<W: Write> JsonNode<W> {
         let mut again = vec![];
         let mut lost = vec![];
         for (name, link) in &mut self.links {
-            let Some((number, line)) = link.unacked.front() else {
-                continue;
-            };
+            let Some((number, line)) = link.unacked.front() else { continue };
             let heard = *link.heard.get_or_insert(now);
             if now.duration_since(heard) > LOST && !link.lost {
                 link.lost = true;
@@ -476,9 +472,7 @@ impl<W: Write> JsonNode<W> {
     }
 
     fn link_line(&mut self, src: &str, body: &Value) -> anyhow::Result<()> {
-        let Some(from) = self.store_named(src) else {
-            return Ok(());
-        };
+        let Some(from) = self.store_named(src) else { return Ok(()) };
         let link = self.links.entry(src.into()).or_default();
         let number = body["number"].as_u64().unwrap_or(0);
         /// How far ahead of its turn a line may arrive.
@@ -503,21 +497,15 @@ impl<W: Write> JsonNode<W> {
         let bytes = |key: &str| line[key].as_str().and_then(unhex).unwrap_or_default();
         let data = Bytes::from(bytes("data"));
         if line.get("peer").is_some() {
-            let Ok(msg) = decode::<Peer>(&bytes("peer")) else {
-                return Ok(());
-            };
+            let Ok(msg) = decode::<Peer>(&bytes("peer")) else { return Ok(()) };
             return self.step(Input::Peer { from, snapshot: 0, msg, data });
         }
         if let Some(conn) = line["client"].as_u64() {
-            let Ok(msg) = decode::<ClientChunk>(&bytes("msg")) else {
-                return Ok(());
-            };
+            let Ok(msg) = decode::<ClientChunk>(&bytes("msg")) else { return Ok(()) };
             return self.on_request((from.0 as u64) << 32 | (conn & 0xffff_ffff), msg, data);
         }
         if let Some(conn) = line["reply"].as_u64() {
-            let Ok(msg) = decode::<ClientChunkReply>(&bytes("msg")) else {
-                return Ok(());
-            };
+            let Ok(msg) = decode::<ClientChunkReply>(&bytes("msg")) else { return Ok(()) };
             return self.write_progress(conn, msg);
         }
         if line.get("allocate").is_some() {

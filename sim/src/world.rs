@@ -665,9 +665,7 @@ impl World {
             let said = answer.as_ref().map(|c| (c.epoch, c.primary, &c.members, c.sealed));
             self.trace.push(format!("{} masters->s{} {handle} {said:?}", self.now.0, n + 1));
         }
-        let Some(node) = &mut self.servers[n].node else {
-            return;
-        };
+        let Some(node) = &mut self.servers[n].node else { return };
         let mut out = vec![];
         node.step(now, input, &mut out);
         node.check();

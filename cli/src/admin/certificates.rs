@@ -5,7 +5,7 @@ use crate::args::{CertsCommand, ClientCommand, DAY_MS, NewClient};
 use crate::support::failures::code_of;
 use crate::support::output::{eprint_line, print, print_as, printable};
 use crate::support::paths::follow;
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, anyhow, bail, ensure};
 use client::{Client, ClientFile, FileKind, Security};
 use common::wire::access::{MemberItem, Rights, Role};
 use common::wire::path::inode_path;
@@ -79,9 +79,7 @@ pub async fn certificates(client: &Client, command: Option<CertsCommand>, json: 
 /// The directory to which a client shall be limited: its id, and its path for the credential file.
 async fn directory(client: &Client, typed: &OsStr) -> anyhow::Result<(FileId, String)> {
     let (path, attr) = follow(client, typed).await?;
-    if attr.kind != FileKind::Directory {
-        bail!("--path {}: not a directory", printable(&path));
-    }
+    ensure!(attr.kind == FileKind::Directory, "--path {}: not a directory", printable(&path));
     // A credential file is text, and a path need not be. Its id leads to the same directory.
     let id = || String::from_utf8_lossy(&inode_path(attr.file)).into_owned();
     Ok((attr.file, String::from_utf8(path).unwrap_or_else(|_| id())))

@@ -1,6 +1,6 @@
 //! `cairn admin slow`: requests that took long, with the time of each step.
 
-use crate::support::output::{print, print_as, printable};
+use crate::support::output::{print_as, printable};
 use anyhow::{bail, ensure};
 use client::{Client, Config};
 use common::wire::slow::{SLOW_MS, SlowRequest};

@@ -257,9 +257,7 @@ pub fn chunkserver(Chunkserver { server, init }: Chunkserver) -> anyhow::Result<
     worker.arg("chunkserver").arg("--config").arg(&server.config).arg("--worker");
     worker.arg("--die-with-parent").arg(std::process::id().to_string());
     let status = parent::run(&config, worker)?;
-    if !status.success() {
-        bail!("the worker has ended: {status}");
-    }
+    ensure!(status.success(), "the worker has ended: {status}");
     Ok(())
 }
 

@@ -2,7 +2,7 @@
 
 use crate::args::Up;
 use crate::servers::host::chunkserver_config;
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use ops::cluster::{Cluster, Ports, Security, Spec};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -48,9 +48,7 @@ fn spec_with(
     (masters, chunkservers, racks): (u32, u32, u32),
 ) -> anyhow::Result<Spec> {
     let racks = args.racks.unwrap_or(racks);
-    if racks > chunkservers {
-        bail!("--racks {racks}: more racks than chunkservers ({chunkservers})");
-    }
+    ensure!(racks <= chunkservers, "--racks {racks}: more racks than chunkservers ({chunkservers})");
     let mut extra = String::new();
     if let Some(bytes) = args.segment_bytes {
         extra += &format!("segment_bytes = {bytes}\n");

@@ -2,7 +2,7 @@
 
 use crate::args;
 use crate::support::connect::runtime;
-use crate::support::output::{print, print_as};
+use crate::support::output::print_as;
 use ops::drill::{DRILLS, Drill};
 
 pub fn run(args: args::Drill, json: bool) -> anyhow::Result<()> {

@@ -2,7 +2,7 @@
 
 use crate::args::Sim;
 use crate::support::output::{print, print_as};
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use serde_json::json;
 use sim::run::{Failure, RunStats, run as run_plan, run_with, shrink};
 use sim::world::plan::{Options, Plan, scenarios};
@@ -41,9 +41,7 @@ pub fn run(options: Sim, json: bool) -> anyhow::Result<()> {
     for (name, scenario) in chosen {
         failed += one(name, &scenario, &options, jobs, json)?;
     }
-    if failed > 0 {
-        bail!("{failed} seeds failed; `cairn sim --replay FILE` runs one again");
-    }
+    ensure!(failed == 0, "{failed} seeds failed; `cairn sim --replay FILE` runs one again");
     Ok(())
 }
 

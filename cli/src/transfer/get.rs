@@ -10,7 +10,7 @@ use crate::transfer::self_copy;
 use crate::transfer::{
     CopyOptions, TransferProgress, copied_mode, list_source, refuse_grown, until_interrupted,
 };
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use client::{Attr, Client, FileKind, FileReader};
 use common::Code;
@@ -283,9 +283,7 @@ async fn get_file(client: &Client, attr: Attr, place: Destination, bar: Progress
 }
 
 async fn open(client: &Client, attr: Attr) -> anyhow::Result<FileReader> {
-    if attr.kind != FileKind::File {
-        bail!("skipped, because it is a special file");
-    }
+    ensure!(attr.kind == FileKind::File, "skipped, because it is a special file");
     Ok(client.open_file(attr).await?)
 }
 
@@ -325,9 +323,7 @@ async fn copy_range<W: Write + 'static>(
     }
     drop(send);
     writing.await??;
-    if bytes != len {
-        bail!("only {bytes} of {len} bytes were received");
-    }
+    ensure!(bytes == len, "only {bytes} of {len} bytes were received");
     Ok(bytes)
 }
 

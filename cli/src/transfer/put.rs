@@ -9,7 +9,7 @@ use crate::transfer::sparse::data_ranges;
 use crate::transfer::{
     CopyOptions, Present, TransferProgress, copied_mode, make_directory, until_interrupted,
 };
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use bytes::{Bytes, BytesMut};
 use client::Client;
 use common::limits::WRITE_BYTES_MAX;
@@ -82,9 +82,7 @@ async fn put_source(
     let meta = std::fs::metadata(local).with_context(|| format!("read {}", printable_path(local)))?;
     let target = to.of(&name_of(source), meta.is_dir())?;
     if meta.is_dir() {
-        if !options.recursive {
-            bail!("{}: is a directory; -r stores directories", printable_path(local));
-        }
+        ensure!(options.recursive, "{}: is a directory; -r stores directories", printable_path(local));
         self_copy::refuse_put(client, local, &target).await?;
     }
     free_space::check(client, &target, &printable_path(local), size.unwrap_or_default()).await?;

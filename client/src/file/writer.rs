@@ -153,9 +153,7 @@ impl FileWriter {
     }
 
     async fn next_chunk(&mut self) -> Result<()> {
-        let Some(file) = self.file else {
-            return self.file(true).await.map(drop);
-        };
+        let Some(file) = self.file else { return self.file(true).await.map(drop) };
         let index = self.chunk.as_ref().map_or(0, |c| c.index + 1);
         let declare = (index > 0).then_some(self.in_chunk);
         self.chunk = Some(self.client.inner.layouts.add_chunk(file, index, declare, false).await?);

@@ -6,7 +6,7 @@ use super::Setup;
 use super::load::block;
 use super::outcome::Outcome;
 use crate::cluster::{KilledOnDrop, Spec};
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use client::{Client, Config};
 use common::Code;
 use rand::RngExt;
@@ -174,7 +174,7 @@ async fn check_content(client: &Client, path: &str, seeds: &[u64]) -> anyhow::Re
     let file = client.open(path.as_bytes()).await?;
     let bytes = file.read_at(0, file.len()).await?;
     let is_one = seeds.iter().any(|seed| bytes == content(*seed));
-    anyhow::ensure!(is_one, "{path} is none of what was put there: {} bytes", bytes.len());
+    ensure!(is_one, "{path} is none of what was put there: {} bytes", bytes.len());
     Ok(())
 }
 
@@ -195,9 +195,7 @@ async fn verify(
         let mut words = text.split(' ').map_while(|w| w.parse::<u64>().ok());
         let key =
             words.next().zip(words.next()).with_context(|| format!("a torn record at {offset}: {text}"))?;
-        if text != record(key.0, key.1) {
-            bail!("a torn record at {offset}: {text}");
-        }
+        ensure!(text == record(key.0, key.1), "a torn record at {offset}: {text}");
         if let Some(first) = found.insert(key, offset) {
             bail!("record {key:?} lies at {first} and at {offset}");
         }

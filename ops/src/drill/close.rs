@@ -8,7 +8,7 @@ use super::mounted::DrillMount;
 use super::outcome::Outcome;
 use crate::cluster::{CLIENT_FILE, Security, Spec};
 use crate::files;
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -113,9 +113,7 @@ fn write(path: &Path, stop: &AtomicBool) -> anyhow::Result<u64> {
     for n in written.saturating_sub(BLOCKS)..written {
         let mut found = vec![0; BLOCK];
         file.read_exact_at(&mut found, n % BLOCKS * BLOCK as u64)?;
-        if found != load::noise(n, BLOCK) {
-            bail!("{}: write {n} is lost", path.display());
-        }
+        ensure!(found == load::noise(n, BLOCK), "{}: write {n} is lost", path.display());
     }
     Ok(written)
 }

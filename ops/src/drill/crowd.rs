@@ -7,7 +7,7 @@ use super::many::make_files;
 use super::mounted::DrillMount;
 use super::outcome::Outcome;
 use crate::cluster::{Cluster, Spec};
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use client::{Client, Config};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -131,9 +131,7 @@ fn open_many(point: &Path) -> anyhow::Result<u64> {
     for (file, n) in files.iter().zip(0..) {
         file.sync_data()?;
         file.read_exact_at(&mut found, 0)?;
-        if found != noise(n, RECORD_BYTES) {
-            bail!("open file {n} has not what was written to it");
-        }
+        ensure!(found == noise(n, RECORD_BYTES), "open file {n} has not what was written to it");
     }
     Ok(OPEN_FILES)
 }
@@ -191,9 +189,7 @@ async fn one(cluster: &Cluster, setup: Setup<'_>, outcome: &mut Outcome) -> anyh
             name if name.starts_with("cs") => CHUNKSERVER_MAX,
             _ => u64::MAX,
         };
-        if bytes > most {
-            bail!("{name} took {} MiB of memory, more than {}", bytes >> 20, most >> 20);
-        }
+        ensure!(bytes <= most, "{name} took {} MiB of memory, more than {}", bytes >> 20, most >> 20);
     }
     Ok(())
 }

@@ -8,7 +8,7 @@ use super::faults::{SLOW_UNNOTICED, wait_until_repaired};
 use super::load::Load;
 use super::{WHOLE_WITHIN, store_of};
 use crate::cluster::Cluster;
-use anyhow::{Context, bail};
+use anyhow::{Context, ensure};
 use client::Client;
 use std::time::{Duration, Instant};
 
@@ -33,9 +33,7 @@ async fn used_again(cluster: &Cluster, client: &Client) -> anyhow::Result<()> {
     let store = store_of(cluster, VICTIM)?;
     let began = Instant::now();
     while client.stores().await?.iter().any(|s| s.store == store && s.doubted) {
-        if began.elapsed() > WHOLE_WITHIN {
-            bail!("{store} is still doubted");
-        }
+        ensure!(began.elapsed() <= WHOLE_WITHIN, "{store} is still doubted");
         tokio::time::sleep(USED_AGAIN).await;
     }
     Ok(())
@@ -82,7 +80,7 @@ pub(super) async fn slow(
         is_suspected |= client.stores().await?.iter().any(|s| s.store == store && s.doubted);
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    anyhow::ensure!(is_suspected, "the masters do not suspect {store}, whose disk is slow");
+    ensure!(is_suspected, "the masters do not suspect {store}, whose disk is slow");
     Ok(())
 }
 
@@ -91,16 +89,12 @@ pub(super) async fn run(cluster: &mut Cluster, disk: &LoopDisk, client: &Client)
     let began = Instant::now();
     disk.pull()?;
     while client.stores().await?.iter().any(|s| s.store == store && s.up) {
-        if began.elapsed() > WHOLE_WITHIN {
-            bail!("{store} is still in service");
-        }
+        ensure!(began.elapsed() <= WHOLE_WITHIN, "{store} is still in service");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     let out = began.elapsed();
     while cluster.exited().is_none_or(|name| name != VICTIM) {
-        if began.elapsed() > WHOLE_WITHIN {
-            bail!("{VICTIM} does not end without its disk");
-        }
+        ensure!(began.elapsed() <= WHOLE_WITHIN, "{VICTIM} does not end without its disk");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     wait_until_repaired(client).await?;

@@ -8,7 +8,7 @@ use super::faults::wait_for_problem;
 use super::load::{block, put_blocks};
 use super::outcome::Outcome;
 use crate::cluster::{Cluster, Spec};
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use client::{Client, Error};
 use common::Code;
 use common::limits::CHUNK_BYTES_MAX;
@@ -67,9 +67,7 @@ async fn fill(client: &Client, acked: &mut u64) -> anyhow::Result<Duration> {
             }
             Err(error) => return Err(error).context("a full disk is answered with another error"),
         }
-        if *acked > FILES_MAX {
-            bail!("{acked} files fit on a disk of {DISK_BYTES} bytes");
-        }
+        ensure!(*acked <= FILES_MAX, "{acked} files fit on a disk of {DISK_BYTES} bytes");
     }
 }
 
@@ -106,9 +104,7 @@ async fn one(home: &Path, setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Re
     let given_after = put_again(&client, &mut acked).await?;
     refused_after = refused_after.max(fill(&client, &mut acked).await?);
     wait_for_problem(&client, "SPACE_FULL", true).await?;
-    if refused_after > WITHIN {
-        bail!("the refusal took {} s", refused_after.as_secs());
-    }
+    ensure!(refused_after <= WITHIN, "the refusal took {} s", refused_after.as_secs());
     for n in 0..acked {
         verify(&client, n).await?;
     }
@@ -184,9 +180,7 @@ async fn masters_without_room(
             Err(Error::Refused(r)) if r.code == Code::MasterFull => break,
             Err(error) => return Err(error).context("masters without room answer with another error"),
         }
-        if made > NAMES_MAX {
-            bail!("{made} names were made without room");
-        }
+        ensure!(made <= NAMES_MAX, "{made} names were made without room");
     }
     for n in 0..made {
         client.stat(&name(n)).await.with_context(|| format!("name {n} is lost"))?;

@@ -3,7 +3,7 @@
 use super::WHOLE_WITHIN;
 use super::load::put_blocks;
 use crate::cluster::{Cluster, Spec};
-use anyhow::bail;
+use anyhow::ensure;
 use std::time::{Duration, Instant};
 
 /// Capacity of each chunkserver in bytes. The files below, of 64 MiB each, fill the cluster.
@@ -47,9 +47,7 @@ pub(super) async fn run(
                 began.elapsed().as_secs_f64()
             ));
         }
-        if began.elapsed() > WHOLE_WITHIN {
-            bail!("it does not converge: {used:?}");
-        }
+        ensure!(began.elapsed() <= WHOLE_WITHIN, "it does not converge: {used:?}");
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }

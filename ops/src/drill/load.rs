@@ -2,7 +2,7 @@
 //! what was acknowledged, and checks it at the end.
 
 use super::registers::{REGISTERS, REST, Registers};
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use client::{Client, Config};
 use common::limits::WRITE_BYTES_MAX;
 use std::collections::BTreeMap;
@@ -352,9 +352,7 @@ async fn reads(client: Client, state: Arc<LoadState>, round: u32) -> anyhow::Res
                     .flat_map(block)
                     .collect();
                 let from = (at % WRITE_BYTES_MAX as u64) as usize;
-                if bytes != expected[from..from + 65536] {
-                    bail!("a read at {at} gave wrong bytes");
-                }
+                ensure!(bytes == expected[from..from + 65536], "a read at {at} gave wrong bytes");
                 state.done("reads", began, None);
             }
             Err(error) => check_error(&state, "read", error)?,
@@ -394,16 +392,12 @@ async fn registers(client: Client, state: Arc<LoadState>, round: u32, me: u64) -
 pub async fn verify(client: &Client, round: u32, put_blocks: u64, acked: &[AckedOp]) -> anyhow::Result<u64> {
     let log = client.open(&below(round, "log")).await?;
     let bytes = log.read_at(0, log.len()).await?;
-    if !bytes.len().is_multiple_of(RECORD_BYTES) {
-        bail!("the log has {} bytes: a record is torn", bytes.len());
-    }
+    ensure!(bytes.len().is_multiple_of(RECORD_BYTES), "the log has {} bytes: a record is torn", bytes.len());
     let mut found: BTreeMap<(u64, u64), u64> = BTreeMap::new();
     for (i, bytes) in bytes.chunks(RECORD_BYTES).enumerate() {
         let word = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("8 bytes"));
         let key = (word(0), word(8));
-        if bytes != record(key.0, key.1) {
-            bail!("record {i} of the log is corrupt");
-        }
+        ensure!(bytes == record(key.0, key.1), "record {i} of the log is corrupt");
         if found.insert(key, (i * RECORD_BYTES) as u64).is_some() {
             bail!("record {key:?} is in the log twice");
         }
@@ -420,9 +414,7 @@ pub async fn verify(client: &Client, round: u32, put_blocks: u64, acked: &[Acked
                 for i in 0..put_blocks {
                     let at = i * WRITE_BYTES_MAX as u64;
                     let bytes = file.read_at(at, WRITE_BYTES_MAX as u64).await?;
-                    if bytes != block(n * put_blocks + i) {
-                        bail!("put-{n} is corrupt at {at}");
-                    }
+                    ensure!(bytes == block(n * put_blocks + i), "put-{n} is corrupt at {at}");
                 }
             }
             AckedOp::Small(n) => {

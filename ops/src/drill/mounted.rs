@@ -7,7 +7,7 @@ use super::load::{fill, noise};
 use super::outcome::Outcome;
 use super::{Setup, kill_and_report, leader, server_of};
 use crate::cluster::{Cluster, Spec, signal};
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use client::Client;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -93,9 +93,7 @@ impl DrillMount {
             if let Some(status) = mount.process.try_wait()? {
                 bail!("the mount ended: {status}");
             }
-            if began.elapsed() > MOUNTED_WITHIN {
-                bail!("the mount does not come to stand");
-            }
+            ensure!(began.elapsed() <= MOUNTED_WITHIN, "the mount does not come to stand");
             std::thread::sleep(Duration::from_millis(10));
         }
         Ok(mount)
@@ -117,9 +115,7 @@ impl DrillMount {
     pub(super) fn end(mut self) -> anyhow::Result<()> {
         signal(self.process.id(), "TERM")?;
         let status = self.process.wait()?;
-        if !status.success() {
-            bail!("the mount ended: {status}");
-        }
+        ensure!(status.success(), "the mount ended: {status}");
         Ok(std::fs::remove_dir(&self.point)?)
     }
 }

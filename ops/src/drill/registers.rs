@@ -3,7 +3,7 @@
 
 use super::load::fill;
 use crate::linear::{RegisterAccess, RegisterOp, is_linearizable};
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use client::Client;
 use common::limits::BLOCK_BYTES;
 use std::path::Path;
@@ -65,9 +65,7 @@ impl Registers {
         let bytes = file.read_at(register * BLOCK_BYTES as u64, BLOCK_BYTES as u64).await?;
         let value = bytes.first_chunk().map(|b| u64::from_le_bytes(*b)).context("a short read")?;
         let whole = if value == 0 { bytes.iter().all(|b| *b == 0) } else { bytes == block(value) };
-        if !whole {
-            bail!("register {register} is torn: it begins like write {value}");
-        }
+        ensure!(whole, "register {register} is torn: it begins like write {value}");
         self.record(register, RegisterOp { call, end: Some(self.now()), did: RegisterAccess::Read(value) });
         Ok(())
     }

@@ -9,7 +9,7 @@ use super::many::{creates, with_each};
 use super::outcome::Outcome;
 use super::{Setup, kill_and_report, leader};
 use crate::cluster::{Cluster, Spec};
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use client::{Client, Config};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -143,9 +143,7 @@ async fn gone(client: &Client, limit: u64) -> anyhow::Result<Duration> {
         if now <= limit {
             return Ok(began.elapsed());
         }
-        if began.elapsed() > GONE_WITHIN {
-            bail!("{now} bytes stay on the disks; at first there were {limit}");
-        }
+        ensure!(began.elapsed() <= GONE_WITHIN, "{now} bytes stay on the disks; at first there were {limit}");
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }

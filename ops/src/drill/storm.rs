@@ -5,7 +5,7 @@ use super::load::record_of;
 use super::outcome::Outcome;
 use super::{Setup, kill_and_report, server_of};
 use crate::cluster::{Cluster, Spec, signal};
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use client::{Client, Config};
 use common::limits::PIECE_BYTES_MAX;
 use std::collections::BTreeMap;
@@ -119,9 +119,7 @@ async fn verify(client: &Client, told: &[ClientResult]) -> anyhow::Result<u64> {
         for (i, bytes) in bytes.chunks(RECORD_BYTES).enumerate() {
             let word = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("8 bytes"));
             let (key, offset) = ((word(0), word(8)), at + (i * RECORD_BYTES) as u64);
-            if bytes != record(key.0, key.1) {
-                bail!("the record at {offset} is corrupt");
-            }
+            ensure!(bytes == record(key.0, key.1), "the record at {offset} is corrupt");
             if let Some(first) = found.insert(key, offset) {
                 bail!("record {key:?} lies at {first} and at {offset}");
             }

@@ -104,9 +104,7 @@ pub fn kernel(release: &str) -> Finding {
 
 /// `refused` is the error with which the kernel refused a ring.
 pub fn io_uring(refused: Option<&std::io::Error>) -> Finding {
-    let Some(error) = refused else {
-        return Finding::ok("io_uring", "allowed");
-    };
+    let Some(error) = refused else { return Finding::ok("io_uring", "allowed") };
     let remedy = match error.kind() {
         ErrorKind::OutOfMemory => {
             "set LimitMEMLOCK=infinity in the unit of the chunkserver, or raise `ulimit -l`"

@@ -4,7 +4,7 @@ use super::started::has_majority;
 use super::{STATUS_WITHIN, tell_of_mounts};
 use crate::servers::host;
 use crate::support::output::eprint_line;
-use anyhow::bail;
+use anyhow::ensure;
 use client::Status;
 use common::StoreId;
 use common::limits::MIN_REPLICAS;
@@ -38,9 +38,7 @@ pub fn down(dir: &Path) -> anyhow::Result<()> {
     cluster::signal(pid, "TERM")?;
     let began = Instant::now();
     while cluster::running_pid(dir)?.is_some() {
-        if began.elapsed() > STOPPED_WITHIN {
-            bail!("process {pid} does not stop");
-        }
+        ensure!(began.elapsed() <= STOPPED_WITHIN, "process {pid} does not stop");
         std::thread::sleep(Duration::from_millis(10));
     }
     println!("stopped after {:.1} s", began.elapsed().as_secs_f64());

@@ -3,7 +3,7 @@
 use crate::servers::host::{self, is_reachable};
 use crate::support::find_cluster::accepts;
 use crate::support::output::eprint_line;
-use anyhow::{anyhow, bail};
+use anyhow::{anyhow, bail, ensure};
 use client::{Client, Status};
 use common::no_leader::latest;
 use ops::cluster::{self, Cluster};
@@ -143,9 +143,7 @@ impl Newcomers {
             while let Some((_, error)) = cluster.ended() {
                 tell_of(&error);
             }
-            if cluster.processes.is_empty() {
-                bail!("no server runs");
-            }
+            ensure!(!cluster.processes.is_empty(), "no server runs");
             let status = match client.as_ref().filter(|_| self.0.iter().any(|name| name.starts_with('m'))) {
                 Some(client) => latest(&client.statuses().await).cloned(),
                 None => None,
