@@ -4,6 +4,7 @@
 use crate::limits::Limits;
 use crate::load::{Row, SLOT};
 use crate::report::{QUANTILES, cpu_of_gib, machine, megabytes, share};
+use anyhow::anyhow;
 use plotters::coord::ranged1d::{KeyPointHint, Ranged};
 use plotters::prelude::*;
 use std::fmt::Write;
@@ -29,8 +30,8 @@ pub(crate) fn render(rows: &[Row], limits: &Limits) -> anyhow::Result<String> {
     for group in rows.chunk_by(|a, b| a.group == b.group) {
         write!(page, "<h2>{}</h2>", escape(&group[0].group))?;
         table(&mut page, group, limits)?;
-        page.push_str(&latencies(group)?);
-        page.push_str(&progress(group)?);
+        page.push_str(&plot("latency, us, by percentile", |builder| latencies(builder, group))?);
+        page.push_str(&plot("operations a second, by seconds", |builder| progress(builder, group))?);
     }
     page.push_str("</html>\n");
     Ok(page)
@@ -87,61 +88,47 @@ impl plotters::coord::ranged1d::ValueFormatter<f64> for Nines {
     }
 }
 
-fn failed(error: impl std::fmt::Display) -> anyhow::Error {
-    anyhow::anyhow!("draw a plot: {error}")
+type Drawn = Result<(), DrawingAreaErrorKind<std::io::Error>>;
+
+/// The SVG of a plot with this caption.
+fn plot(caption: &str, draw: impl FnOnce(&mut ChartBuilder<SVGBackend>) -> Drawn) -> anyhow::Result<String> {
+    let mut svg = String::new();
+    {
+        let area = SVGBackend::with_string(&mut svg, PLOT).into_drawing_area();
+        let mut builder = ChartBuilder::on(&area);
+        builder.caption(caption, ("sans-serif", 15)).margin(10).x_label_area_size(30).y_label_area_size(65);
+        draw(&mut builder).and_then(|()| area.present()).map_err(|error| anyhow!("draw a plot: {error}"))?;
+    }
+    Ok(svg)
 }
 
 /// Plots latencies by percentile.
-fn latencies(rows: &[Row]) -> anyhow::Result<String> {
-    let mut svg = String::new();
-    {
-        let area = SVGBackend::with_string(&mut svg, PLOT).into_drawing_area();
-        let highest = rows.iter().map(|r| r.at(1.0)).fold(10.0, f64::max);
-        let mut chart = ChartBuilder::on(&area)
-            .caption("latency, us, by percentile", ("sans-serif", 15))
-            .margin(10)
-            .x_label_area_size(30)
-            .y_label_area_size(65)
-            .build_cartesian_2d(Nines, (1.0..highest * 1.2).log_scale())
-            .map_err(failed)?;
-        chart.configure_mesh().light_line_style(TRANSPARENT).draw().map_err(failed)?;
-        for (n, row) in rows.iter().enumerate() {
-            let color = Palette99::pick(n).to_rgba();
-            let steps = (0..=100).map(|i| f64::from(i) * NINES / 100.0);
-            let points = steps.map(|nines| (nines, row.at(1.0 - 10f64.powf(-nines)).max(1.0)));
-            let line = chart.draw_series(LineSeries::new(points, color.stroke_width(2))).map_err(failed)?;
-            line.label(&row.name).legend(move |(x, y)| PathElement::new([(x, y), (x + 15, y)], color));
-        }
-        let mut labels = chart.configure_series_labels();
-        labels.position(SeriesLabelPosition::UpperLeft).border_style(BLACK).draw().map_err(failed)?;
-        area.present().map_err(failed)?;
+fn latencies(builder: &mut ChartBuilder<SVGBackend>, rows: &[Row]) -> Drawn {
+    let highest = rows.iter().map(|r| r.at(1.0)).fold(10.0, f64::max);
+    let mut chart = builder.build_cartesian_2d(Nines, (1.0..highest * 1.2).log_scale())?;
+    chart.configure_mesh().light_line_style(TRANSPARENT).draw()?;
+    for (n, row) in rows.iter().enumerate() {
+        let color = Palette99::pick(n).to_rgba();
+        let steps = (0..=100).map(|i| f64::from(i) * NINES / 100.0);
+        let points = steps.map(|nines| (nines, row.at(1.0 - 10f64.powf(-nines)).max(1.0)));
+        let line = chart.draw_series(LineSeries::new(points, color.stroke_width(2)))?;
+        line.label(&row.name).legend(move |(x, y)| PathElement::new([(x, y), (x + 15, y)], color));
     }
-    Ok(svg)
+    chart.configure_series_labels().position(SeriesLabelPosition::UpperLeft).border_style(BLACK).draw()
 }
 
 /// Plots operations per second over time, where a stall shows as a gap.
-fn progress(rows: &[Row]) -> anyhow::Result<String> {
-    let mut svg = String::new();
-    {
-        let area = SVGBackend::with_string(&mut svg, PLOT).into_drawing_area();
-        let rate = |n: u32| f64::from(n) / SLOT.as_secs_f64();
-        let time = |slot: usize| slot as f64 * SLOT.as_secs_f64();
-        let most = rows.iter().flat_map(|r| &r.slots).copied().max().unwrap_or(1);
-        let last = rows.iter().map(|r| r.slots.len()).max().unwrap_or(1);
-        let mut chart = ChartBuilder::on(&area)
-            .caption("operations a second, by seconds", ("sans-serif", 15))
-            .margin(10)
-            .x_label_area_size(30)
-            .y_label_area_size(65)
-            .build_cartesian_2d(0.0..time(last.max(1)), 0.0..rate(most) * 1.1)
-            .map_err(failed)?;
-        chart.configure_mesh().light_line_style(TRANSPARENT).draw().map_err(failed)?;
-        for (n, row) in rows.iter().enumerate() {
-            let color = Palette99::pick(n).to_rgba();
-            let points = row.slots.iter().enumerate().map(|(slot, n)| (time(slot), rate(*n)));
-            chart.draw_series(LineSeries::new(points, color.stroke_width(2))).map_err(failed)?;
-        }
-        area.present().map_err(failed)?;
+fn progress(builder: &mut ChartBuilder<SVGBackend>, rows: &[Row]) -> Drawn {
+    let rate = |n: u32| f64::from(n) / SLOT.as_secs_f64();
+    let time = |slot: usize| slot as f64 * SLOT.as_secs_f64();
+    let most = rows.iter().flat_map(|r| &r.slots).copied().max().unwrap_or(1);
+    let last = rows.iter().map(|r| r.slots.len()).max().unwrap_or(1);
+    let mut chart = builder.build_cartesian_2d(0.0..time(last.max(1)), 0.0..rate(most) * 1.1)?;
+    chart.configure_mesh().light_line_style(TRANSPARENT).draw()?;
+    for (n, row) in rows.iter().enumerate() {
+        let color = Palette99::pick(n).to_rgba();
+        let points = row.slots.iter().enumerate().map(|(slot, n)| (time(slot), rate(*n)));
+        chart.draw_series(LineSeries::new(points, color.stroke_width(2)))?;
     }
-    Ok(svg)
+    Ok(())
 }

@@ -36,14 +36,8 @@ pub(crate) fn print(rows: &[Row], limits: &Limits, json: bool) {
             );
         }
         let times = QUANTILES.map(|(_, q)| format!("{:>9.0}", r.at(q))).join(" ");
-        println!(
-            "  {:<22} {:>9} {:>9.0} {times} {:>10} {:>9.1}",
-            r.name,
-            megabytes(r),
-            r.ops(),
-            cpu_of_gib(r),
-            r.cpu_per_op()
-        );
+        let (name, mbs, ops, cpu) = (&r.name, megabytes(r), r.ops(), cpu_of_gib(r));
+        println!("  {name:<22} {mbs:>9} {ops:>9.0} {times} {cpu:>10} {:>9.1}", r.cpu_per_op());
         if let Some((share, of)) = share(r, limits) {
             println!("  {:<22} {share:.2} x {of}", "");
         }

@@ -163,8 +163,12 @@ impl Drill {
 
     /// Whether it needs a network namespace of its own.
     pub fn needs_network(&self) -> bool {
+        self.cuts_off() || matches!(self.kind, DrillKind::Busy | DrillKind::BadCable)
+    }
+
+    fn cuts_off(&self) -> bool {
         use DrillKind::*;
-        matches!(self.kind, Cut | CutLeader | CutRack | CutOneWay | CutPrimary | CutMasters | Busy | BadCable)
+        matches!(self.kind, Cut | CutLeader | CutRack | CutOneWay | CutPrimary | CutMasters)
     }
 
     /// Whether `cairn drill all` includes it.
@@ -188,19 +192,7 @@ impl Drill {
     /// Whether a server is cut off, paused or waits for its disk for a while, and others go on.
     fn takes_a_server_away(&self) -> bool {
         use DrillKind::*;
-        matches!(
-            self.kind,
-            LeaderPause
-                | Pause
-                | Cut
-                | CutLeader
-                | CutRack
-                | CutOneWay
-                | CutPrimary
-                | CutMasters
-                | Hang
-                | LeaderHang
-        )
+        self.cuts_off() || matches!(self.kind, LeaderPause | Pause | Hang | LeaderHang)
     }
 
     /// How long the load continues after the fault.

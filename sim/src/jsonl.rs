@@ -242,15 +242,9 @@ impl<W: Write> JsonNode<W> {
         let seq = if self.next_write == 2 { 1 } else { self.next_write };
         let request = RequestId { client: ClientId(1), seq };
         let path = format!("/{:016x}/{index}", hash(file.as_bytes())).into_bytes();
-        let mutation = Mutation::Create {
-            path,
-            mode: 0o644,
-            owner: Owner::default(),
-            exclusive: true,
-            parents: true,
-            chunk: true,
-            near: self.name.clone(),
-        };
+        let (mode, owner, near) = (0o644, Owner::default(), self.name.clone());
+        let mutation =
+            Mutation::Create { path, mode, owner, exclusive: true, parents: true, chunk: true, near };
         let reply = self.apply(Command::Mutate { request, lowest: seq, mutation });
         let Reply::Client(MasterReply::AttrAndChunk { chunk: Some(chunk), .. }) = reply else {
             return json!({"error": format!("{reply:?}")});

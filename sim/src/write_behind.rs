@@ -203,10 +203,7 @@ impl World {
 
     /// A client has found a file by its name: it has all bytes that it had when it was closed.
     fn check_bytes(&self, attr: &Attr) {
-        self.check_length(attr.file, attr.length.max(self.durable(attr)));
-    }
-
-    fn check_length(&self, file: FileId, length: u64) {
+        let (file, length) = (attr.file, attr.length.max(self.durable(attr)));
         let Some(Data { closed, .. }) = self.files.borrow().get(&file).copied() else { return };
         assert!(length >= closed, "{file} has {length} bytes, but {closed} when it was closed");
     }

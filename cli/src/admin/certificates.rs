@@ -62,7 +62,7 @@ pub async fn certificates(client: &Client, command: Option<CertsCommand>, json: 
         Some(CertsCommand::Rotate { finish: false, .. }) => {
             client.rotate_authority().await?;
             let text = "servers and clients get new certificates, clients within an hour. `cairn admin certs` shows who has \
-                     an old one; `cairn admin certs rotate --finish` ends its use";
+                        an old one; `cairn admin certs rotate --finish` ends its use";
             print_as(json, &json!({"rotation": "begun"}), text);
             Ok(())
         }

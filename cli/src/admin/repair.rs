@@ -226,31 +226,27 @@ pub async fn maintenance(
     items.retain(is_meant);
     let stores = client.stores().await?;
     let mut is_unsafe = false;
-    for i in &items {
-        let safe = i.at_risk == 0;
-        let is_up = stores.iter().any(|s| s.server == i.server && s.up);
+    for &MaintenanceItem { server, left_ms, chunks, at_risk, .. } in &items {
+        let safe = at_risk == 0;
+        let is_up = stores.iter().any(|s| s.server == server && s.up);
         is_unsafe |= !safe && is_up;
-        let left = i.left_ms.div_ceil(60_000);
+        let (left, some) = (left_ms.div_ceil(60_000), format!("{at_risk} of its {chunks} chunks"));
         match (json, safe) {
             (false, false) if forced => println!(
-                "{}: {left} min of maintenance left. While it is down, {} of its {} chunks have too few live replicas: \
-                 some files may not be writable or readable",
-                i.server, i.at_risk, i.chunks
+                "{server}: {left} min of maintenance left. While it is down, {some} have too few live replicas: \
+                 some files may not be writable or readable"
             ),
-            (true, _) => print(&json!({"server": i.server.0, "left_ms": i.left_ms, "chunks": i.chunks,
-                "at_risk": i.at_risk, "safe": safe, "up": is_up})),
+            (true, _) => print(&json!({"server": server.0, "left_ms": left_ms, "chunks": chunks,
+                "at_risk": at_risk, "safe": safe, "up": is_up})),
             (false, true) => println!(
-                "{}: {left} min of maintenance left. Safe to stop: its {} enough other live replicas",
-                i.server,
-                replicas::chunks_have(i.chunks)
+                "{server}: {left} min of maintenance left. Safe to stop: its {} enough other live replicas",
+                replicas::chunks_have(chunks)
             ),
             (false, false) if is_up => println!(
-                "{}: do NOT stop it: {} of its {} chunks would have too few live replicas (other servers in maintenance count as stopped)",
-                i.server, i.at_risk, i.chunks
+                "{server}: do NOT stop it: {some} would have too few live replicas (other servers in maintenance count as stopped)"
             ),
             (false, false) => println!(
-                "{}: is down, {left} min of maintenance left. Start it: {} of its {} chunks have too few live replicas",
-                i.server, i.at_risk, i.chunks
+                "{server}: is down, {left} min of maintenance left. Start it: {some} have too few live replicas"
             ),
         }
     }

@@ -46,25 +46,15 @@ pub fn run(options: Sim, json: bool) -> anyhow::Result<()> {
 }
 
 fn describe(o: &Options) -> String {
+    let Options { stores, chunks, replicas, writers, writes, span_ms, .. } = o;
+    let Options { kills, pauses, cuts, deafs, islands, elections, drains, checkpoints, .. } = o;
+    let up_to = if o.varied { "up to " } else { "" };
+    let kind = if o.append { "appends" } else { "overwrites" };
+    let power = if o.power { " (power)" } else { "" };
     format!(
-        "{}{} stores, {} chunks x {}, {} writers x {} {}, {} ms; {} kills{}, {} pauses, {} cuts, {} deaf, {} islands, {} elections, {} drains, {} checkpoints",
-        if o.varied { "up to " } else { "" },
-        o.stores,
-        o.chunks,
-        o.replicas,
-        o.writers,
-        o.writes,
-        if o.append { "appends" } else { "overwrites" },
-        o.span_ms,
-        o.kills,
-        if o.power { " (power)" } else { "" },
-        o.pauses,
-        o.cuts,
-        o.deafs,
-        o.islands,
-        o.elections,
-        o.drains,
-        o.checkpoints
+        "{up_to}{stores} stores, {chunks} chunks x {replicas}, {writers} writers x {writes} {kind}, {span_ms} ms; \
+         {kills} kills{power}, {pauses} pauses, {cuts} cuts, {deafs} deaf, {islands} islands, \
+         {elections} elections, {drains} drains, {checkpoints} checkpoints"
     )
 }
 

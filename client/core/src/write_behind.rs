@@ -81,6 +81,20 @@ pub struct AttrChange {
     pub mtime: SetTime,
 }
 
+impl AttrChange {
+    /// Whether nothing changes.
+    pub fn is_nothing(&self) -> bool {
+        let AttrChange { mode, uid, gid, atime, mtime } = self;
+        mode.is_none() && uid.is_none() && gid.is_none() && (*atime, *mtime) == (SetTime::Keep, SetTime::Keep)
+    }
+}
+
+impl Default for AttrChange {
+    fn default() -> AttrChange {
+        AttrChange { mode: None, uid: None, gid: None, atime: SetTime::Keep, mtime: SetTime::Keep }
+    }
+}
+
 /// A file that the masters have reserved, with a first chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReservedFile {

@@ -77,12 +77,11 @@ impl Client {
 
     /// For administrators: the clients that cannot destroy snapshots or the trash.
     pub async fn history_keepers(&self) -> Result<Vec<ClientNumber>> {
-        match self.ask(MasterRequest::Access(AccessRequest::HistoryKeepers)).await {
-            Ok(MasterReply::Access(AccessReply::HistoryKeepers(clients))) => Ok(clients),
-            Ok(_) => Err(Error::Unexpected("list clients that keep history")),
+        match if_supported(self.ask(MasterRequest::Access(AccessRequest::HistoryKeepers)).await)? {
+            Some(MasterReply::Access(AccessReply::HistoryKeepers(clients))) => Ok(clients),
+            Some(_) => Err(Error::Unexpected("list clients that keep history")),
             // Masters of an earlier build have none.
-            Err(error) if error.code() == Some(Code::BadBody) => Ok(vec![]),
-            Err(error) => Err(error),
+            None => Ok(vec![]),
         }
     }
 

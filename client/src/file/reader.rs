@@ -84,17 +84,13 @@ impl Client {
     /// Opens a file for reading. The reader sees everything that was acknowledged before.
     pub async fn open(&self, path: &[u8]) -> Result<FileReader> {
         let attr = self.lookup(path).await?;
-        match attr.kind {
-            FileKind::File => {}
-            FileKind::Directory => {
-                return Err(Refusal::new(Code::IsADirectory, String::from_utf8_lossy(path)).into());
-            }
-            FileKind::Symlink => {
-                return Err(Refusal::new(Code::BadArgument, "it is a symlink").into());
-            }
-            _ => return Err(Refusal::new(Code::BadArgument, "it is a special file").into()),
-        }
-        self.open_file(attr).await
+        let refusal = match attr.kind {
+            FileKind::File => return self.open_file(attr).await,
+            FileKind::Directory => Refusal::new(Code::IsADirectory, String::from_utf8_lossy(path)),
+            FileKind::Symlink => Refusal::new(Code::BadArgument, "it is a symlink"),
+            _ => Refusal::new(Code::BadArgument, "it is a special file"),
+        };
+        Err(refusal.into())
     }
 
     /// Opens a file whose attributes were just read.

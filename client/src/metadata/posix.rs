@@ -4,38 +4,11 @@ use crate::masters::unpack;
 use crate::{Attr, CachedStat, Client, Error, ExactStat, Result};
 use common::limits::XATTR_VALUE_BYTES_MAX;
 use common::wire::client_master::{
-    ExpectedKind, FileKind, MasterReply, MasterRequest, Mutation, NameChange, ORPHANS_MAX, Owner, SetTime,
+    ExpectedKind, FileKind, MasterReply, MasterRequest, Mutation, NameChange, ORPHANS_MAX, Owner,
 };
 use common::{Code, FileId, Refusal};
 
-/// A change of an inode's attributes.
-#[derive(Clone, Copy, Debug)]
-pub struct Changes {
-    /// Permission bits.
-    pub mode: Option<u32>,
-    /// Owner.
-    pub uid: Option<u32>,
-    /// Group.
-    pub gid: Option<u32>,
-    /// Time of the last access.
-    pub atime: SetTime,
-    /// Time of the last modification.
-    pub mtime: SetTime,
-}
-
-impl Changes {
-    /// Whether nothing changes.
-    pub fn is_nothing(&self) -> bool {
-        let Changes { mode, uid, gid, atime, mtime } = self;
-        mode.is_none() && uid.is_none() && gid.is_none() && (*atime, *mtime) == (SetTime::Keep, SetTime::Keep)
-    }
-}
-
-impl Default for Changes {
-    fn default() -> Changes {
-        Changes { mode: None, uid: None, gid: None, atime: SetTime::Keep, mtime: SetTime::Keep }
-    }
-}
+pub use client_core::write_behind::AttrChange as Changes;
 
 /// A change of names on behalf of `user`. `None` stands for a privileged user, who may also replace or remove
 /// files of others.

@@ -34,6 +34,7 @@ pub(super) fn check(spec: &Spec) -> anyhow::Result<()> {
 /// Creates the directories of all servers. If an earlier call was interrupted, this one completes its work.
 pub(super) fn make(dir: &Path, spec: &Spec, binary: &Path, net: Option<&Net>) -> anyhow::Result<()> {
     let Unfinished { client: begun, configs } = unfinished::find(dir)?;
+    let all_free = |addrs: &[String]| !addrs.iter().any(|addr| ports::is_taken(addr));
     let client = match begun {
         // No master has run yet, so their ports can be changed if other programs use them now.
         Some(client) if client.masters.len() == spec.masters as usize && all_free(&client.masters) => {
@@ -230,10 +231,6 @@ fn master_addrs(spec: &Spec, net: Option<&Net>) -> anyhow::Result<Vec<String>> {
         return Ok((1..=spec.masters).map(addr).collect());
     }
     spec.ports.of_masters(spec.bind, spec.masters)
-}
-
-fn all_free(addrs: &[String]) -> bool {
-    !addrs.iter().any(|addr| ports::is_taken(addr))
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use client::{Client, Error};
 use common::Code;
 use common::limits::CHUNK_BYTES_MAX;
 use rustix::fs::FallocateFlags;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -41,12 +42,14 @@ async fn put(client: &Client, n: u64) -> client::Result<()> {
     put_blocks(client, &path(n), n, BLOCKS).await.map(drop)
 }
 
-async fn verify(client: &Client, n: u64) -> anyhow::Result<()> {
-    let file = client.open(&path(n)).await?;
-    for i in 0..BLOCKS {
-        let wanted = block(n * BLOCKS + i);
-        if file.read_at(i * wanted.len() as u64, wanted.len() as u64).await? != wanted {
-            bail!("file {n} is corrupt in block {i}");
+async fn verify(client: &Client, files: Range<u64>) -> anyhow::Result<()> {
+    for n in files {
+        let file = client.open(&path(n)).await?;
+        for i in 0..BLOCKS {
+            let wanted = block(n * BLOCKS + i);
+            if file.read_at(i * wanted.len() as u64, wanted.len() as u64).await? != wanted {
+                bail!("file {n} is corrupt in block {i}");
+            }
         }
     }
     Ok(())
@@ -71,17 +74,15 @@ async fn fill(client: &Client, acked: &mut u64) -> anyhow::Result<Duration> {
     }
 }
 
-/// Writes another file as soon as other programs have freed space for it. Returns how long that took.
-async fn put_again(client: &Client, acked: &mut u64) -> anyhow::Result<Duration> {
+/// Repeats a change until there is space for it. Returns how long that took.
+async fn until_done(change: impl AsyncFn() -> client::Result<()>) -> client::Result<Duration> {
     let began = Instant::now();
-    while let Err(error) = put(client, *acked).await {
-        if began.elapsed() > WITHIN {
-            return Err(error).context("nothing can be written after others have given room back");
+    loop {
+        match change().await {
+            Err(_) if began.elapsed() <= WITHIN => tokio::time::sleep(AGAIN).await,
+            done => return done.map(|()| began.elapsed()),
         }
-        tokio::time::sleep(AGAIN).await;
     }
-    *acked += 1;
-    Ok(began.elapsed())
 }
 
 /// Runs all repeats.
@@ -101,21 +102,19 @@ async fn one(home: &Path, setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Re
     let mut acked = 0;
     let mut refused_after = fill(&client, &mut acked).await?;
     std::fs::remove_file(&others)?;
-    let given_after = put_again(&client, &mut acked).await?;
+    let again = until_done(async || put(&client, acked).await).await;
+    let given_after = again.context("nothing can be written after others have given room back")?;
+    acked += 1;
     refused_after = refused_after.max(fill(&client, &mut acked).await?);
     wait_for_problem(&client, "SPACE_FULL", true).await?;
     ensure!(refused_after <= WITHIN, "the refusal took {} s", refused_after.as_secs());
-    for n in 0..acked {
-        verify(&client, n).await?;
-    }
+    verify(&client, 0..acked).await?;
     for name in cluster.names()? {
         cluster.kill(&name)?;
     }
     cluster.start_all()?;
     let client = cluster.wait_until_healthy().await.context("after a restart on the full disk")?;
-    for n in 0..acked {
-        verify(&client, n).await.context("after a restart on the full disk")?;
-    }
+    verify(&client, 0..acked).await.context("after a restart on the full disk")?;
     let deleted = acked / 2;
     for n in 0..deleted {
         client.unlink(&path(n), false).await?;
@@ -129,13 +128,9 @@ async fn one(home: &Path, setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Re
     }
     let writable_after = began.elapsed();
     wait_for_problem(&client, "SPACE_FULL", false).await?;
-    for n in deleted..acked {
-        verify(&client, n).await?;
-    }
+    verify(&client, deleted..acked).await?;
     let (made, names_after) = masters_without_room(&client, &mut cluster, disk.path()).await?;
-    for n in deleted..acked {
-        verify(&client, n).await.context("after the masters had no room")?;
-    }
+    verify(&client, deleted..acked).await.context("after the masters had no room")?;
     cluster.stop_all()?;
     outcome.count("files verified, before and after a restart on the full disk", acked);
     outcome.add_wait_after_fault("refusals", refused_after);
@@ -194,12 +189,6 @@ async fn masters_without_room(
     let healthy = cluster.wait_until_healthy().await;
     healthy.context("chunkservers that were started on a disk that is full to the last block")?;
     std::fs::remove_file(&others)?;
-    let began = Instant::now();
-    while let Err(error) = make(made).await {
-        if began.elapsed() > WITHIN {
-            return Err(error).context("no name can be made though there is room for the masters");
-        }
-        tokio::time::sleep(AGAIN).await;
-    }
-    Ok((made, began.elapsed()))
+    let again = until_done(async || make(made).await.map(drop)).await;
+    Ok((made, again.context("no name can be made though there is room for the masters")?))
 }

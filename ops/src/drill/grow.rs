@@ -37,13 +37,10 @@ pub(super) async fn run(
         let known = first.get_or_insert((least, most));
         *known = (least.min(known.0), most.max(known.1));
         if most - least < SPREAD && began.elapsed() > Duration::from_secs(4) {
-            let mib = |bytes: u64| bytes >> 20;
+            let [least_before, most_before, least, most] = [known.0, known.1, least, most].map(|b| b >> 20);
             return Ok(format!(
-                "used by the emptiest and the fullest store: {} and {} MiB at first, {} and {} MiB after {:.0} s",
-                mib(known.0),
-                mib(known.1),
-                mib(least),
-                mib(most),
+                "used by the emptiest and the fullest store: {least_before} and {most_before} MiB at first, \
+                 {least} and {most} MiB after {:.0} s",
                 began.elapsed().as_secs_f64()
             ));
         }

@@ -159,6 +159,12 @@ fn record(client: u64, n: u64) -> Vec<u8> {
     record_of(client, n, RECORD_BYTES)
 }
 
+/// The client and the number of a record that `record_of` has made; `None` if it is corrupt.
+pub fn key_of(record: &[u8]) -> Option<(u64, u64)> {
+    let word = |at: usize| u64::from_le_bytes(record[at..at + 8].try_into().expect("8 bytes"));
+    (record == record_of(word(0), word(8), record.len())).then(|| (word(0), word(8)))
+}
+
 /// Fills a buffer with pseudo-random bytes.
 pub fn fill(bytes: &mut Vec<u8>, seed: u64, len: usize) {
     let mut x = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
@@ -277,11 +283,7 @@ impl Load {
 
 /// Returns the error if the load is strict. Otherwise the outcome of the operation counts as unknown.
 fn check_error(state: &LoadState, what: &str, error: client::Error) -> anyhow::Result<()> {
-    if state.strict {
-        Err(anyhow::Error::from(error).context(format!("a client saw an error: {what}")))
-    } else {
-        Ok(())
-    }
+    if state.strict { Err(error).context(format!("a client saw an error: {what}")) } else { Ok(()) }
 }
 
 async fn append(client: Client, state: Arc<LoadState>, round: u32, me: u64) -> anyhow::Result<()> {
@@ -348,9 +350,8 @@ async fn reads(client: Client, state: Arc<LoadState>, round: u32) -> anyhow::Res
         };
         match read.await {
             Ok(bytes) => {
-                let expected: Vec<u8> = (at / WRITE_BYTES_MAX as u64..=(at + 65535) / WRITE_BYTES_MAX as u64)
-                    .flat_map(block)
-                    .collect();
+                let blocks = at / WRITE_BYTES_MAX as u64..=(at + 65535) / WRITE_BYTES_MAX as u64;
+                let expected: Vec<u8> = blocks.flat_map(block).collect();
                 let from = (at % WRITE_BYTES_MAX as u64) as usize;
                 ensure!(bytes == expected[from..from + 65536], "a read at {at} gave wrong bytes");
                 state.done("reads", began, None);
@@ -395,12 +396,9 @@ pub async fn verify(client: &Client, round: u32, put_blocks: u64, acked: &[Acked
     ensure!(bytes.len().is_multiple_of(RECORD_BYTES), "the log has {} bytes: a record is torn", bytes.len());
     let mut found: BTreeMap<(u64, u64), u64> = BTreeMap::new();
     for (i, bytes) in bytes.chunks(RECORD_BYTES).enumerate() {
-        let word = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("8 bytes"));
-        let key = (word(0), word(8));
-        ensure!(bytes == record(key.0, key.1), "record {i} of the log is corrupt");
-        if found.insert(key, (i * RECORD_BYTES) as u64).is_some() {
-            bail!("record {key:?} is in the log twice");
-        }
+        let key = key_of(bytes).with_context(|| format!("record {i} of the log is corrupt"))?;
+        let earlier = found.insert(key, (i * RECORD_BYTES) as u64);
+        ensure!(earlier.is_none(), "record {key:?} is in the log twice");
     }
     for one in acked {
         match one {
@@ -419,9 +417,7 @@ pub async fn verify(client: &Client, round: u32, put_blocks: u64, acked: &[Acked
             }
             AckedOp::Small(n) => {
                 let file = client.open(&below(round, &format!("small-{n}"))).await?;
-                if file.read_at(0, 1 << 20).await? != record(99, *n)[..1024] {
-                    bail!("small-{n} is corrupt");
-                }
+                ensure!(file.read_at(0, 1 << 20).await? == record(99, *n)[..1024], "small-{n} is corrupt");
             }
         }
     }

@@ -6,7 +6,7 @@ use super::faults::wait_until_repaired;
 use super::outcome::Outcome;
 use super::{Setup, kill_and_report, leader};
 use crate::cluster::{Cluster, Spec};
-use anyhow::{Context, bail};
+use anyhow::{Context, ensure};
 use client::{Client, Config};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -152,9 +152,7 @@ async fn one(cluster: &mut Cluster, round: u32, outcome: &mut Outcome) -> anyhow
     // Check one file in a thousand.
     for n in (0..FILES).step_by(1000) {
         let file = client.open(&path(n)).await?;
-        if file.read_at(0, FILE_BYTES as u64).await? != bytes(n) {
-            bail!("file {n} is corrupt");
-        }
+        ensure!(file.read_at(0, FILE_BYTES as u64).await? == bytes(n), "file {n} is corrupt");
         outcome.count("files verified", 1);
     }
     Ok(())

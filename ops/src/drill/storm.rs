@@ -1,11 +1,11 @@
 //! Many clients append to one file while its primary and the leading master are killed repeatedly. Every
 //! acknowledged record must exist exactly once, and every other one at most once.
 
-use super::load::record_of;
+use super::load::{key_of, record_of};
 use super::outcome::Outcome;
 use super::{Setup, kill_and_report, server_of};
 use crate::cluster::{Cluster, Spec, signal};
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, bail};
 use client::{Client, Config};
 use common::limits::PIECE_BYTES_MAX;
 use std::collections::BTreeMap;
@@ -24,10 +24,6 @@ const RECORD_BYTES: usize = 64;
 const FAULT_INTERVAL: Duration = Duration::from_secs(3);
 const LOG: &[u8] = b"/storm";
 
-fn record(client: u64, n: u64) -> Vec<u8> {
-    record_of(client, n, RECORD_BYTES)
-}
-
 /// The result of one client: the offsets of its records in order, and its longest wait.
 type ClientResult = (Vec<u64>, Duration);
 
@@ -37,7 +33,7 @@ async fn append(config: Config, me: u64, left: Arc<AtomicU64>) -> anyhow::Result
     let (mut offsets, mut longest) = (vec![], Duration::ZERO);
     while left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok() {
         let began = Instant::now();
-        let offset = appender.append(&record(me, offsets.len() as u64)).await;
+        let offset = appender.append(&record_of(me, offsets.len() as u64, RECORD_BYTES)).await;
         offsets.push(offset.context("a client saw an error: append")?);
         longest = longest.max(began.elapsed());
     }
@@ -57,15 +53,12 @@ pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Resu
     let (mut primaries_killed, mut leaders_killed) = (0, 0);
     while left.load(Ordering::Relaxed) > 0 && !tasks.iter().any(|t| t.is_finished()) {
         tokio::time::sleep(FAULT_INTERVAL).await;
-        match (primaries_killed + leaders_killed) % 3 {
-            2 => {
-                kill_leader(&mut cluster, &client).await?;
-                leaders_killed += 1;
-            }
-            _ => {
-                kill_primary(&mut cluster, &client).await?;
-                primaries_killed += 1;
-            }
+        if (primaries_killed + leaders_killed) % 3 == 2 {
+            kill_leader(&mut cluster, &client).await?;
+            leaders_killed += 1;
+        } else {
+            kill_primary(&mut cluster, &client).await?;
+            primaries_killed += 1;
         }
     }
     let mut told = vec![];
@@ -117,9 +110,8 @@ async fn verify(client: &Client, told: &[ClientResult]) -> anyhow::Result<u64> {
             bail!("{} bytes at {at}: a record is torn", bytes.len());
         }
         for (i, bytes) in bytes.chunks(RECORD_BYTES).enumerate() {
-            let word = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("8 bytes"));
-            let (key, offset) = ((word(0), word(8)), at + (i * RECORD_BYTES) as u64);
-            ensure!(bytes == record(key.0, key.1), "the record at {offset} is corrupt");
+            let offset = at + (i * RECORD_BYTES) as u64;
+            let key = key_of(bytes).with_context(|| format!("the record at {offset} is corrupt"))?;
             if let Some(first) = found.insert(key, offset) {
                 bail!("record {key:?} lies at {first} and at {offset}");
             }

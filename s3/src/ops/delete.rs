@@ -50,9 +50,8 @@ pub async fn many(call: Call, body: &mut RawBody) -> Result<Answer> {
     // A damaged list would delete other objects. A signed body is protected as well as by a checksum.
     let is_signed = matches!(call.payload, Payload::Digest(_) | Payload::Chunks { signer: Some(_), .. });
     if expected.md5.is_none() && expected.algorithm.is_none() && !is_signed {
-        return Err(
-            Kind::InvalidRequest.because("DeleteObjects needs Content-MD5 or an x-amz-checksum header")
-        );
+        let message = "DeleteObjects needs Content-MD5 or an x-amz-checksum header";
+        return Err(Kind::InvalidRequest.because(message));
     }
     let (body, _memory) = call.document(body, expected).await?;
     let document = Document::parse(&body, "Delete", ("Object", KEYS_MAX))?;

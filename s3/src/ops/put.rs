@@ -96,18 +96,16 @@ pub fn content(staged: &Option<Staged>) -> Content<'_> {
 
 pub fn check_size(length: u64) -> Result<()> {
     if length > BODY_BYTES_MAX {
-        return Err(
-            Kind::EntityTooLarge.because("one request can store 5 GiB at most; upload in smaller parts")
-        );
+        let message = "one request can store 5 GiB at most; upload in smaller parts";
+        return Err(Kind::EntityTooLarge.because(message));
     }
     Ok(())
 }
 
 pub fn check_directory(key: &str, length: u64) -> Result<()> {
     if key.ends_with('/') && length > 0 {
-        return Err(
-            Kind::InvalidArgument.because("a key that ends with `/` is a directory, and cannot have data")
-        );
+        let message = "a key that ends with `/` is a directory, and cannot have data";
+        return Err(Kind::InvalidArgument.because(message));
     }
     Ok(())
 }

@@ -193,8 +193,7 @@ impl Mount {
             }
         };
         self.check()?;
-        let change =
-            AttrChange { mode: Some(mode), uid: None, gid: None, atime: SetTime::Keep, mtime: SetTime::Keep };
+        let change = AttrChange { mode: Some(mode), ..AttrChange::default() };
         let (now, ns) = (self.now(), self.now_ns());
         let before = self.core.borrow().last_change();
         let changed = self.core.borrow_mut().set_attr(inode, change, known, now, ns);
@@ -240,7 +239,7 @@ impl Mount {
                 let is_own =
                     self.open.borrow().contains_key(&attr.file) || self.pinned.borrow().contains(&attr.file);
                 if attr.kind == FileKind::File && !is_own {
-                    self.world.check_length(attr.file, attr.length.max(self.world.durable(&attr)));
+                    self.world.check_bytes(&attr);
                 }
                 Ok(Some(attr.file))
             }
