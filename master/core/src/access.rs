@@ -108,10 +108,8 @@ fn refuse<T>(code: Code, about: impl std::fmt::Display) -> Answer<T> {
 }
 
 fn check_name(name: &str) -> Answer<()> {
-    match name.len() > NAME_BYTES_MAX || name.chars().any(char::is_control) {
-        true => refuse(Code::BadName, format!("{name:?}")),
-        false => Ok(()),
-    }
+    let is_name = name.len() <= NAME_BYTES_MAX && !name.chars().any(char::is_control);
+    require(is_name, Code::BadName, format_args!("{name:?}"))
 }
 
 impl Access {
@@ -213,13 +211,10 @@ impl Access {
 
     /// The member with this public key.
     pub fn member_with(&self, key: &PublicKey) -> Option<Principal> {
-        let master =
-            self.masters().find(|(_, record)| record.key == *key).map(|(id, _)| Principal::Master(id));
-        let server =
-            || self.servers().find(|(_, record)| record.key == *key).map(|(id, _)| Principal::Server(id));
-        let client =
-            || self.clients().find(|(_, record)| record.key == *key).map(|(id, _)| Principal::Client(id));
-        master.or_else(server).or_else(client)
+        let masters = self.masters().map(|(id, record)| (Principal::Master(id), record.key));
+        let servers = self.servers().map(|(id, record)| (Principal::Server(id), record.key));
+        let clients = self.clients().map(|(id, record)| (Principal::Client(id), record.key));
+        masters.chain(servers).chain(clients).find(|(_, known)| known == key).map(|(who, _)| who)
     }
 
     /// All members after this one: masters, then chunkservers, then clients. `now_ns` is the log's time.
@@ -332,9 +327,7 @@ impl Access {
             }
             PeerIdentity::Member { who, key } => (*who, key),
         };
-        if !self.has_key(who, key) {
-            return refuse(Code::CredentialRemoved, who);
-        }
+        require(self.has_key(who, key), Code::CredentialRemoved, who)?;
         if let Principal::Client(id) = who
             && self.clients[&id].until_ns.is_some_and(|until| until <= now_ns)
         {
@@ -354,10 +347,7 @@ impl Access {
         self.recognizes(caller, now_ns)?;
         let PeerIdentity::Member { who, .. } = caller else {
             // Otherwise, a stranger could let itself in for good while the cluster is permissive.
-            return match need == Need::Control && self.is_founded() {
-                true => refuse(Code::UnknownVersion, NEEDS_FILE),
-                false => Ok(()),
-            };
+            return require(need != Need::Control || !self.is_founded(), Code::UnknownVersion, NEEDS_FILE);
         };
         let may = match (need, who) {
             (Need::Certificate | Need::Member, _) => true,
@@ -411,21 +401,15 @@ impl Metadata {
 
     pub(crate) fn change_access(&mut self, command: &AccessCommand) -> Answer<MasterReply> {
         require_rules(self.rules, ACCESS_RULES, "certificates")?;
-        if let AccessCommand::Found { authority, members } = command {
-            return self.found(authority, members);
-        }
-        if let AccessCommand::SetPermissive { on } = command {
-            self.access.is_permissive = *on;
-            self.access.version += 1;
-            return Ok(MasterReply::Done);
-        }
-        if !self.access.is_founded() {
-            return refuse(Code::Unexpected, "this cluster has no certificates");
-        }
         let before = self.access.member_count();
         let done = match command {
-            AccessCommand::Found { .. } | AccessCommand::SetPermissive { .. } => {
-                unreachable!("handled above")
+            AccessCommand::Found { authority, members } => return self.found(authority, members),
+            AccessCommand::SetPermissive { on } => {
+                self.access.is_permissive = *on;
+                MasterReply::Done
+            }
+            _ if !self.access.is_founded() => {
+                return refuse(Code::Unexpected, "this cluster has no certificates");
             }
             AccessCommand::Admit { applicant, token } => {
                 let who = self.admit(applicant, token.as_ref())?;
@@ -453,9 +437,7 @@ impl Metadata {
                 return self.access.make_token(*hash, *masters, self.clock_ns);
             }
             AccessCommand::HandOver { store, from, to } => {
-                if !self.access.servers.contains_key(to) {
-                    return refuse(Code::NoSuchStore, to);
-                }
+                require(self.access.servers.contains_key(to), Code::NoSuchStore, to)?;
                 self.stores.may_hand_over(*store, Some(*from), *to)?;
                 self.stores.hand_over(*store, *to);
                 return Ok(MasterReply::Done);
@@ -471,9 +453,7 @@ impl Metadata {
                 MasterReply::Done
             }
             // A repeated request finds the rotation that it has begun.
-            AccessCommand::Rotate { .. } if self.access.authorities.len() > 1 => {
-                return Ok(MasterReply::Done);
-            }
+            AccessCommand::Rotate { .. } if self.access.is_rotating() => return Ok(MasterReply::Done),
             AccessCommand::Rotate { authority } => {
                 self.access.authorities.insert(0, authority.clone());
                 // Whoever has read the authority's key has read these, too.
@@ -512,10 +492,8 @@ impl Metadata {
     fn found(&mut self, authority: &AuthorityKey, members: &[Founder]) -> Answer<MasterReply> {
         if let Some(known) = self.access.authority() {
             // Each new leader repeats this until it has seen the authority.
-            return match known.public == authority.public {
-                true => Ok(MasterReply::Done),
-                false => refuse(Code::Exists, "the cluster has an authority"),
-            };
+            require(known.public == authority.public, Code::Exists, "the cluster has an authority")?;
+            return Ok(MasterReply::Done);
         }
         self.access.authorities = vec![authority.clone()];
         self.access.next_client = self.access.next_client.max(1);

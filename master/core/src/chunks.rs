@@ -8,7 +8,7 @@ pub mod placement;
 pub(crate) mod removals;
 pub(crate) mod table;
 
-use crate::{Answer, Chunk, Metadata};
+use crate::{Answer, Chunk, Metadata, require};
 use common::limits::{CHUNK_BYTES_MAX, MIN_REPLICAS};
 use common::wire::ChunkConfig;
 use common::wire::chunk_master::{Register, StoreReply};
@@ -75,10 +75,8 @@ impl Metadata {
             salt,
         };
         let members = place(self, &wish);
-        if members.len() < MIN_REPLICAS.min(want as usize) {
-            let about = format!("{} of {want} replicas could be placed", members.len());
-            return Err(Refusal::new(Code::NoServers, about));
-        }
+        let about = format_args!("{} of {want} replicas could be placed", members.len());
+        require(members.len() >= MIN_REPLICAS.min(want as usize), Code::NoServers, about)?;
         members.iter().for_each(|id| self.stores.on_placed(*id, self.clock_ns));
         let handle = self.chunks.take_handle();
         let primary = members[0];
@@ -99,11 +97,8 @@ impl Metadata {
         let members = self.chunks.members(chunk.set);
         let live = members.iter().filter(|m| !remove.contains(m) && self.stores.is_up(**m)).count();
         let too_few = live < self.live_replicas_min(chunk) && !self.must_leave_first(chunk, remove);
-        if members.iter().any(|m| remove.contains(m)) && too_few {
-            let about = format!("{handle}: {live} of {} members are alive", members.len());
-            return Err(Refusal::new(Code::Frozen, about));
-        }
-        Ok(())
+        let about = format_args!("{handle}: {live} of {} members are alive", members.len());
+        require(!too_few || !members.iter().any(|m| remove.contains(m)), Code::Frozen, about)
     }
 
     /// Starts a new epoch: replicas leave, the primary changes, or the same primary starts over. If fewer
@@ -146,12 +141,8 @@ impl Metadata {
     pub(crate) fn seal(&mut self, handle: ChunkHandle, epoch: Epoch, length: u64) -> Answer<StoreReply> {
         let chunk = self.chunks.find(handle)?;
         if !chunk.sealed {
-            if chunk.epoch != epoch {
-                return Err(Refusal::new(Code::StaleEpoch, handle));
-            }
-            if length > CHUNK_BYTES_MAX {
-                return Err(Refusal::new(Code::BadArgument, "a chunk has at most 64 MiB"));
-            }
+            require(chunk.epoch == epoch, Code::StaleEpoch, handle)?;
+            require(length <= CHUNK_BYTES_MAX, Code::BadArgument, "a chunk has at most 64 MiB")?;
             self.set_length(handle, length, true);
         }
         Ok(StoreReply::Config(self.config(handle)?))

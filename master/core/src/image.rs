@@ -191,11 +191,8 @@ impl Metadata {
         }))?;
         out(Part::Rules(self.rules))?;
         parts(self.tree.inodes.iter(), Part::Inodes, &mut out)?;
-        let entries = self
-            .tree
-            .dentries
-            .iter()
-            .map(|((parent, name), child)| ((*parent, name.bytes().to_vec()), child));
+        let entries = self.tree.dentries.iter();
+        let entries = entries.map(|((parent, name), child)| ((*parent, name.bytes().to_vec()), child));
         parts(entries, Part::Dentries, &mut out)?;
         parts(all(&self.tree.policies), Part::Policies, &mut out)?;
         parts(all(&self.tree.totals), Part::Totals, &mut out)?;
@@ -280,8 +277,7 @@ impl Metadata {
         parts(all(&access.gateways), Part::Gateways, &mut out)?;
         parts(all(access.history_keepers.all()), Part::HistoryKeepers, &mut out)?;
         parts(all(&stores.positions), Part::StorePositions, &mut out)?;
-        stores.accepted_size.map(Part::AcceptedSize).map_or(Ok(()), &mut out)?;
-        Ok(())
+        stores.accepted_size.map(Part::AcceptedSize).map_or(Ok(()), &mut out)
     }
 
     /// Decodes the parts that `encode` has made.

@@ -385,7 +385,7 @@ impl Metadata {
 }
 
 /// Refuses unless `holds`.
-fn require(holds: bool, code: Code, about: impl std::fmt::Display) -> Answer<()> {
+pub fn require(holds: bool, code: Code, about: impl std::fmt::Display) -> Answer<()> {
     if holds { Ok(()) } else { Err(Refusal::new(code, about)) }
 }
 

@@ -12,15 +12,15 @@ pub(crate) mod trash;
 pub(crate) mod unnamed;
 
 use crate::requests::{UsedPath, describe_mutation};
-use crate::tree::inode::{Body, Inode};
+use crate::tree::inode::{Body, Inode, is_symlink_target};
 use crate::tree::totals::Totals;
-use crate::tree::{refuse, route};
-use crate::{Answer, Limits, LogCommand, Metadata, ROOT};
-use common::limits::{LINKS_MAX, PATH_BYTES_MAX};
+use crate::tree::{or_not_found, refuse, require_at, route};
+use crate::{Answer, Limits, LogCommand, Metadata, require};
+use common::limits::LINKS_MAX;
 use common::wire::client_master::{ExpectedKind, FileKind, MasterReply, Mutation, NameChange, Owner};
 use common::wire::objects::ObjectReply;
 use common::wire::path::{Route, entry_path};
-use common::{Code, FileId, Refusal};
+use common::{Code, FileId};
 use trash::NAMES_RULES;
 
 /// Since this version, a refused change leaves the state as it was.
@@ -134,9 +134,7 @@ impl Metadata {
             Mutation::MakeSpecial { path, kind, device, mode, owner } => {
                 let special = matches!(kind, FileKind::Fifo | FileKind::Socket)
                     || matches!(kind, FileKind::CharacterDevice | FileKind::BlockDevice);
-                if !special {
-                    return Err(Refusal::new(Code::BadArgument, "it is no special file"));
-                }
+                require(special, Code::BadArgument, "it is no special file")?;
                 let inode = Inode::special(permissions(*mode), now, *kind, *device);
                 self.make(None, path, inode, *owner, now)
             }
@@ -211,16 +209,10 @@ impl Metadata {
     /// The directory of the last name in a path, and that name. With `make`, missing directories are created.
     pub(crate) fn parent_of(&mut self, path: &[u8], make: bool, now: i64) -> Answer<(FileId, Vec<u8>)> {
         let Route { from, names } = route(path)?;
-        let Some((last, dirs)) = names.split_last() else {
-            return refuse(Code::BadName, path);
-        };
+        let Some((last, dirs)) = names.split_last() else { return refuse(Code::BadName, path) };
         let mut at = self.tree.walk(from, &[], path)?;
-        if !self.tree.is_directory(at) {
-            return refuse(Code::NotADirectory, path);
-        }
-        if !self.tree.is_live(at) {
-            return refuse(Code::NotFound, path);
-        }
+        require_at(self.tree.is_directory(at), Code::NotADirectory, path)?;
+        require_at(self.tree.is_live(at), Code::NotFound, path)?;
         let mut missing = dirs.len();
         for (i, name) in dirs.iter().enumerate() {
             match self.tree.child(at, name) {
@@ -263,9 +255,7 @@ impl Metadata {
         now: i64,
     ) -> Answer<MasterReply> {
         let (parent, name) = self.parent_of(path, false, now)?;
-        if self.tree.child(parent, &name).is_some() {
-            return refuse(Code::Exists, path);
-        }
+        require_at(self.tree.child(parent, &name).is_none(), Code::Exists, path)?;
         self.within_quotas(parent, Totals::NOTHING, Totals::of_entries(1), |_| false)?;
         let inode = inode.owned(owner, &self.tree.inodes[&parent]);
         let id = match id {
@@ -311,15 +301,11 @@ impl Metadata {
         now: i64,
     ) -> Answer<MasterReply> {
         let (from_parent, from_name) = self.parent_of(from, false, now)?;
-        let Some(id) = self.tree.child(from_parent, &from_name) else {
-            return refuse(Code::NotFound, from);
-        };
+        let id = or_not_found(self.tree.child(from_parent, &from_name), from)?;
         let (to_parent, to_name) = self.parent_of(to, false, now)?;
         self.tree.refuse_into_itself(id, to_parent, to)?;
         let old = self.tree.child(to_parent, &to_name);
-        if old.is_some() && replaced.is_none() {
-            return refuse(Code::Exists, to);
-        }
+        require_at(old.is_none() || replaced.is_some(), Code::Exists, to)?;
         if old == Some(id) {
             // Two names of the same file: POSIX requires that both stay.
             return Ok(MasterReply::Attr(self.attr(id)));
@@ -353,13 +339,10 @@ impl Metadata {
     }
 
     fn exchange(&mut self, user: Option<u32>, a: &[u8], b: &[u8], now: i64) -> Answer<MasterReply> {
-        let places = [self.parent_of(a, false, now)?, self.parent_of(b, false, now)?];
-        let mut ids = [ROOT; 2];
-        for ((id, (parent, name)), path) in ids.iter_mut().zip(&places).zip([a, b]) {
-            *id = self.tree.child(*parent, name).map_or_else(|| refuse(Code::NotFound, path), Ok)?;
-        }
-        let [one, other] = ids;
-        let [(one_parent, one_name), (other_parent, other_name)] = places;
+        let (one_parent, one_name) = self.parent_of(a, false, now)?;
+        let (other_parent, other_name) = self.parent_of(b, false, now)?;
+        let one = or_not_found(self.tree.child(one_parent, &one_name), a)?;
+        let other = or_not_found(self.tree.child(other_parent, &other_name), b)?;
         if one == other {
             return Ok(MasterReply::Done);
         }
@@ -367,7 +350,7 @@ impl Metadata {
         self.tree.refuse_others(user, other_parent, other, b)?;
         self.tree.refuse_into_itself(one, other_parent, b)?;
         self.tree.refuse_into_itself(other, one_parent, a)?;
-        let weights = ids.map(|id| self.tree.weight(id));
+        let weights = [one, other].map(|id| self.tree.weight(id));
         let both = |at: FileId| self.tree.upwards(at).collect::<Vec<_>>();
         let (above_one, above_other) = (both(one_parent), both(other_parent));
         self.within_quotas(other_parent, weights[1], weights[0], |dir| above_one.contains(&dir))?;
@@ -381,13 +364,9 @@ impl Metadata {
 
     fn link(&mut self, from: &[u8], to: &[u8], now: i64) -> Answer<MasterReply> {
         let id = self.tree.resolve(from)?;
-        if self.tree.is_directory(id) {
-            return refuse(Code::IsADirectory, from);
-        }
+        require_at(!self.tree.is_directory(id), Code::IsADirectory, from)?;
         let (parent, name) = self.parent_of(to, false, now)?;
-        if self.tree.child(parent, &name).is_some() {
-            return refuse(Code::Exists, to);
-        }
+        require_at(self.tree.child(parent, &name).is_none(), Code::Exists, to)?;
         match self.tree.names(id) {
             0 if !self.unnamed.can_be_named(id) => return refuse(Code::NotFound, from),
             0 => self.within_quotas(parent, Totals::NOTHING, self.tree.weight(id), |_| false)?,
@@ -426,13 +405,9 @@ impl Metadata {
         only: ExpectedKind,
         now: i64,
     ) -> Answer<MasterReply> {
-        if route(path)?.names.is_empty() {
-            return refuse(Code::BadArgument, path);
-        }
+        require_at(!route(path)?.names.is_empty(), Code::BadArgument, path)?;
         let (parent, name) = self.parent_of(path, false, now)?;
-        let Some(id) = self.tree.child(parent, &name) else {
-            return refuse(Code::NotFound, path);
-        };
+        let id = or_not_found(self.tree.child(parent, &name), path)?;
         self.tree.refuse_others(user, parent, id, path)?;
         match (&self.tree.inodes[&id].body, only) {
             (Body::Directory { .. }, ExpectedKind::NoDirectory) => return refuse(Code::IsADirectory, path),
@@ -471,14 +446,10 @@ impl Metadata {
         owner: Owner,
         now: i64,
     ) -> Answer<MasterReply> {
-        if target.is_empty() || target.len() > PATH_BYTES_MAX || target.contains(&0) {
-            return refuse(Code::BadName, path);
-        }
+        require_at(is_symlink_target(target), Code::BadName, path)?;
         let (parent, name) = self.parent_of(path, parents, now)?;
         let old = self.tree.child(parent, &name);
-        if old.is_some_and(|old| !parents || self.tree.is_directory(old)) {
-            return refuse(Code::Exists, path);
-        }
+        require_at(old.is_none_or(|old| parents && !self.tree.is_directory(old)), Code::Exists, path)?;
         let minus = old.map_or(Totals::NOTHING, |old| self.tree.weight(old));
         self.within_quotas(parent, minus, Totals::of_entries(1), |_| false)?;
         if old.is_some() {

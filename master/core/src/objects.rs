@@ -20,8 +20,8 @@ mod put;
 mod uploads;
 
 use crate::tree::inode::{Body, Inode, Origin};
-use crate::tree::refuse;
 use crate::tree::uploads::UploadIndex;
+use crate::tree::{or_not_found, refuse};
 use crate::{Answer, Limits, Metadata};
 use common::wire::objects::{Condition, Object, ObjectInfo, StatObject, Version};
 use common::{Code, FileId};
@@ -42,7 +42,7 @@ impl Metadata {
             }
             (key, to_write) => {
                 let place = self.place(&bucket, key, if to_write { Intent::Write } else { Intent::Read })?;
-                self.object_at(&place).map_or_else(|| refuse(Code::NotFound, key), Ok)?
+                or_not_found(self.object_at(&place), key)?
             }
         };
         let (attr, extra) = match self.view(id) {

@@ -141,9 +141,6 @@ pub(crate) enum FileUse {
     Writes,
 }
 
-/// Judges a request of a limited client, and may change it so that it concerns only what lies within.
-pub(crate) type Judge<R> = fn(&Metadata, &Limits, &mut R, &mut Replaced) -> Answer<()>;
-
 /// Whether a client that is limited to a directory may send a request.
 #[derive(Clone, Copy)]
 pub(crate) enum Limited {
@@ -151,10 +148,10 @@ pub(crate) enum Limited {
     Refused,
     /// If all paths, files and chunks of the description lie within its directory.
     Within,
-    /// This code decides instead.
-    Request(Judge<MasterRequest>),
+    /// This code decides instead, and may change the request so that it concerns only what lies within.
+    Request(fn(&Metadata, &Limits, &mut MasterRequest) -> Answer<()>),
     /// The same for a change.
-    Mutation(Judge<Mutation>),
+    Mutation(fn(&Metadata, &Limits, &mut Mutation, &mut Replaced) -> Answer<()>),
 }
 
 type MoreConflicts<'a> = dyn Fn(&Metadata, Asker) -> Option<DelegationConflict> + Send + Sync + 'a;

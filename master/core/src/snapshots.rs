@@ -12,7 +12,7 @@
 pub(crate) mod table;
 
 use crate::tree::inode::{Body, FilePart, Inode};
-use crate::tree::{Tree, refuse, route};
+use crate::tree::{Tree, or_not_found, refuse, require_at, route};
 use crate::{Answer, Chunk, Limits, Metadata, page};
 use common::limits::NAME_BYTES_MAX;
 use common::wire::ChunkConfig;
@@ -41,13 +41,9 @@ impl Metadata {
             || name.contains(&b'/')
             || name.contains(&0)
             || [&b"."[..], b"..", SNAPSHOT_DIR].contains(&name);
-        if bad {
-            return refuse(Code::BadName, name);
-        }
+        require_at(!bad, Code::BadName, name)?;
         let root = self.tree.directory_at(path)?;
-        if !self.tree.is_live(root) {
-            return refuse(Code::NotFound, path);
-        }
+        require_at(self.tree.is_live(root), Code::NotFound, path)?;
         let next_chunk = self.chunks.tables().next_chunk;
         let head = SnapshotHead { root, name: name.to_vec(), taken_ns: now, next_chunk, kept: (0, 0) };
         let number = self.snapshots.add(Snapshot { head, tree: self.tree.clone() })?;
@@ -57,15 +53,13 @@ impl Metadata {
     /// Deletes a snapshot. The chunks that only it needed are deleted later, in bounded steps.
     pub(crate) fn delete_snapshot(&mut self, path: &[u8], name: &[u8]) -> Answer<MasterReply> {
         let root = self.tree.resolve(path)?;
-        let number = self.snapshots.find(root, name).map_or_else(|| refuse(Code::NotFound, name), Ok)?;
+        let number = or_not_found(self.snapshots.find(root, name), name)?;
         self.snapshots.remove(number);
         if self.rules >= ABANDONED_FORKS_RULES {
             // A primary that has restarted or was replaced does not return to its fork before the next write.
             let forking = self.snapshots.tables().forking.keys().copied();
-            for handle in forking
-                .filter(|handle| self.snapshots.needed_by(*handle, &self.chunks).is_none())
-                .collect::<Vec<_>>()
-            {
+            let unneeded = forking.filter(|handle| self.snapshots.needed_by(*handle, &self.chunks).is_none());
+            for handle in unneeded.collect::<Vec<_>>() {
                 self.snapshots.abandon_fork(handle, &mut self.removals);
             }
         }
@@ -177,11 +171,6 @@ impl Metadata {
         self.chunks.get(&part.handle).is_some_and(|chunk| chunk.sealed && part.length < chunk.length)
     }
 
-    /// Whether no file has a chunk any more, but at most snapshots.
-    fn is_dropped(&self, handle: ChunkHandle) -> bool {
-        self.part_of(handle).is_none()
-    }
-
     /// The part of a file that a chunk is. Search from the end, where files grow.
     pub(crate) fn part_of(&self, handle: ChunkHandle) -> Option<&FilePart> {
         let file = self.tree.file(self.chunks.get(&handle)?.file)?;
@@ -228,7 +217,7 @@ impl Metadata {
     /// Refuses writes to a chunk that no file has any more. The writer has not heard that its file was
     /// truncated. Snapshots since then contain the file without this chunk.
     fn refuse_write_if_dropped(&mut self, handle: ChunkHandle) -> Answer<()> {
-        if !self.is_dropped(handle) {
+        if self.part_of(handle).is_some() {
             return Ok(());
         }
         self.snapshots.abandon_fork(handle, &mut self.removals);

@@ -180,22 +180,15 @@ impl Stores {
         let claimed = register.store;
         let id = match (&known, claimed) {
             (Some((id, old)), claimed) if claimed.is_none_or(|c| c == *id) => {
-                if by.is_some_and(|by| by != old.server) {
-                    let about = format!("{id} belongs to {}, which must pass it on", old.server);
-                    return Err(Refusal::new(Code::WrongStore, about));
-                }
+                let about = format_args!("{id} belongs to {}, which must pass it on", old.server);
+                require(by.is_none_or(|by| by == old.server), Code::WrongStore, about)?;
                 let moved =
                     old.register.dev_ino != register.dev_ino || old.register.boot_id != register.boot_id;
-                if moved && old.session().is_some() {
-                    let about = format!("{id} is in service elsewhere; is this directory a copy?");
-                    return Err(Refusal::new(Code::StoreInUse, about));
-                }
-                if register.incarnation < old.register.incarnation {
-                    return Err(Refusal::new(Code::StoreInUse, format!("{id}: an older incarnation")));
-                }
-                if self.is_declared_lost(*id) {
-                    return Err(Refusal::new(Code::GivenUp, id));
-                }
+                let about = format_args!("{id} is in service elsewhere; is this directory a copy?");
+                require(!moved || old.session().is_none(), Code::StoreInUse, about)?;
+                let about = format_args!("{id}: an older incarnation");
+                require(register.incarnation >= old.register.incarnation, Code::StoreInUse, about)?;
+                require(!self.is_declared_lost(*id), Code::GivenUp, id)?;
                 *id
             }
             (None, None) if self.len() < STORES_MAX => {
@@ -205,10 +198,8 @@ impl Stores {
             }
             (None, None) => return Err(Refusal::new(Code::Busy, "the cluster has its most stores")),
             _ => {
-                return Err(Refusal::new(
-                    Code::WrongStore,
-                    "the masters do not know this directory under its id",
-                ));
+                let why = "the masters do not know this directory under its id";
+                return Err(Refusal::new(Code::WrongStore, why));
             }
         };
         let server = by.unwrap_or_else(|| self.server_of(register.server_uuid));
@@ -267,9 +258,8 @@ impl Stores {
         if store.server == to {
             return Ok(());
         }
-        if from.is_some_and(|from| from != store.server) {
-            return Err(Refusal::new(Code::WrongStore, format!("{id} belongs to {}", store.server)));
-        }
+        let about = format_args!("{id} belongs to {}", store.server);
+        require(from.is_none_or(|from| from == store.server), Code::WrongStore, about)?;
         let about = format_args!("{id} is in service elsewhere; is this directory a copy?");
         require(store.session().is_none(), Code::StoreInUse, about)
     }

@@ -61,6 +61,16 @@ pub(crate) fn refuse<T>(code: Code, path: &[u8]) -> Answer<T> {
     Err(Refusal::new(code, String::from_utf8_lossy(path)))
 }
 
+/// Refuses a request about a path or name unless `holds`.
+pub(crate) fn require_at(holds: bool, code: Code, path: &[u8]) -> Answer<()> {
+    if holds { Ok(()) } else { refuse(code, path) }
+}
+
+/// `found`, or a refusal about a path or name that does not exist.
+pub(crate) fn or_not_found<T>(found: Option<T>, path: &[u8]) -> Answer<T> {
+    found.map_or_else(|| refuse(Code::NotFound, path), Ok)
+}
+
 /// Splits a path into its names, or refuses it.
 pub(crate) fn route(path: &[u8]) -> Answer<Route<'_>> {
     Route::of(path).or_else(|code| refuse(code, path))
@@ -101,18 +111,11 @@ impl Tree {
 
     /// The inode that these names lead to from `from`. `path` is for the refusal.
     pub fn walk(&self, from: FileId, names: &[&[u8]], path: &[u8]) -> Answer<FileId> {
-        if !self.inodes.contains_key(&from) {
-            return refuse(Code::NoSuchFileId, path);
-        }
+        require_at(self.inodes.contains_key(&from), Code::NoSuchFileId, path)?;
         let mut at = from;
         for name in names {
-            if !self.is_directory(at) {
-                return refuse(Code::NotADirectory, path);
-            }
-            match self.child(at, name) {
-                Some(child) => at = child,
-                None => return refuse(Code::NotFound, path),
-            }
+            require_at(self.is_directory(at), Code::NotADirectory, path)?;
+            at = or_not_found(self.child(at, name), path)?;
         }
         Ok(at)
     }
@@ -128,17 +131,13 @@ impl Tree {
     pub fn refuse_others(&self, user: Option<u32>, dir: FileId, id: FileId, path: &[u8]) -> Answer<()> {
         let (of_dir, of_it) = (&self.inodes[&dir], &self.inodes[&id]);
         let is_sticky = of_dir.mode() & STICKY != 0;
-        match user {
-            Some(user) if is_sticky && of_dir.uid != user && of_it.uid != user => {
-                refuse(Code::NotYours, path)
-            }
-            _ => Ok(()),
-        }
+        let may_remove = user.is_none_or(|user| !is_sticky || of_dir.uid == user || of_it.uid == user);
+        require_at(may_remove, Code::NotYours, path)
     }
 
     /// Refuses to move a directory into itself.
     pub fn refuse_into_itself(&self, id: FileId, parent: FileId, path: &[u8]) -> Answer<()> {
-        if self.encloses(id, parent) { refuse(Code::BadArgument, path) } else { Ok(()) }
+        require_at(!self.encloses(id, parent), Code::BadArgument, path)
     }
 
     pub fn is_directory(&self, id: FileId) -> bool {
@@ -448,11 +447,7 @@ impl Tree {
 
     /// The policy in effect for an inode. Each field comes from the nearest directory that sets it.
     pub fn policy_of(&self, id: FileId) -> Policy {
-        let mut policy = Policy::default();
         let own = self.upwards(id).filter_map(|at| self.policies.get(&at));
-        for own in own.chain([&default_policy()]) {
-            policy = policy.or(own);
-        }
-        policy
+        own.chain([&default_policy()]).fold(Policy::default(), Policy::or)
     }
 }

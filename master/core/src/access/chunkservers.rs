@@ -2,7 +2,7 @@
 //! how a chunkserver that runs without a certificate gets one.
 
 use super::{MemberRecord, check_name, refuse};
-use crate::{Answer, Metadata};
+use crate::{Answer, Metadata, require, require_rules};
 use common::wire::access::ACCESS_RULES;
 use common::wire::chunk_master::Register;
 use common::{Code, Principal, PublicKey, ServerId, StoreId};
@@ -13,11 +13,10 @@ impl Metadata {
         match by {
             None if self.access.is_closed() => refuse(Code::NoRight, "a chunkserver needs a credential file"),
             None => self.may_register_plain(register),
-            Some(_) if self.rules < ACCESS_RULES => {
-                refuse(Code::UnknownVersion, "not all masters know it yet")
+            Some(by) => {
+                require_rules(self.rules, ACCESS_RULES, "it")?;
+                require(self.access.servers.contains_key(&by), Code::CredentialRemoved, by)
             }
-            Some(by) if !self.access.servers.contains_key(&by) => refuse(Code::CredentialRemoved, by),
-            Some(_) => Ok(()),
         }
     }
 
@@ -44,9 +43,7 @@ impl Metadata {
         let Some(id) = self.stores.tables().servers.get(&server_uuid).copied() else {
             return refuse(Code::NotFound, "a chunkserver with this id");
         };
-        if self.access.removed_servers.contains_key(&id) {
-            return refuse(Code::CredentialRemoved, id);
-        }
+        require(!self.access.removed_servers.contains_key(&id), Code::CredentialRemoved, id)?;
         match self.access.member_with(&key) {
             Some(known) if known == Principal::Server(id) => return Ok(id),
             Some(known) => return refuse(Code::Exists, format!("{known} has this key")),

@@ -87,10 +87,8 @@ impl Metadata {
             return Ok(());
         }
         let cannot = |what: &str, remedy: &str| {
-            refuse(
-                Code::NoRight,
-                format!("{} was added with --keep-history, so it cannot {what}; {remedy}", by.client),
-            )
+            let why = format!("{} was added with --keep-history, so it cannot {what}; {remedy}", by.client);
+            refuse(Code::NoRight, why)
         };
         let others = "use the credential file of an administrator";
         let moves = |from: Option<Exposure>, to: &[u8]| match from.zip(self.exposure(by, to)) {
@@ -133,13 +131,9 @@ impl Metadata {
             Mutation::Exchange { a, b } | Mutation::ByUser { change: NameChange::Exchange { a, b }, .. } => {
                 renames(a, b).and_then(|()| renames(b, a))
             }
-            Mutation::Undelete { to, .. } => match moves(Some(Exposure::DELETED), to) {
-                Ok(()) => Ok(()),
-                Err(_) => cannot(
-                    "restore anything to where deletes are final",
-                    "name a directory whose trash is on",
-                ),
-            },
+            Mutation::Undelete { to, .. } if moves(Some(Exposure::DELETED), to).is_err() => {
+                cannot("restore anything to where deletes are final", "name a directory whose trash is on")
+            }
             Mutation::PutObject(put) => {
                 let Source::Moved { from } = &put.source else { return Ok(()) };
                 let [from, to] = [from, &put.key].map(|key| [&put.bucket.path[..], key].join(&b'/'));

@@ -73,9 +73,7 @@ impl Access {
     /// Refuses a name that no client can have, or that a client or an S3 key has already.
     pub(super) fn may_name_client(&self, name: &str) -> Answer<()> {
         check_name(name)?;
-        if name.is_empty() || name.contains('/') {
-            return refuse(Code::BadName, format!("{name:?}"));
-        }
+        require(!name.is_empty() && !name.contains('/'), Code::BadName, format_args!("{name:?}"))?;
         let is_taken = self.clients().any(|(_, client)| client.name == name)
             || self.s3_keys.values().any(|key| key.name == name);
         require(!is_taken, Code::Exists, format_args!("client {name}"))

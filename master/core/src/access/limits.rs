@@ -13,8 +13,10 @@
 //!
 //! A client that must keep history (`history.rs`) is limited in the same way, and its root can be `/`.
 
+use super::refuse;
 use crate::requests::{FileUse, Limited, Replaced, Use};
 use crate::tree::inode::NOWHERE;
+use crate::tree::require_at;
 use crate::{Answer, Description, Limits, LogCommand, Metadata, describe, describe_mutation, require};
 use common::wire::access::{ACCESS_RULES, Rights};
 use common::wire::client_master::{MasterReply, MasterRequest, Mutation, NameChange};
@@ -59,7 +61,7 @@ fn mutation_paths(mutation: &mut Mutation) -> Vec<&mut PathBytes> {
 }
 
 fn no_right<T>(about: impl std::fmt::Display) -> Answer<T> {
-    Err(Refusal::new(Code::NoRight, about))
+    refuse(Code::NoRight, about)
 }
 
 fn text(path: &[u8]) -> String {
@@ -74,9 +76,8 @@ impl Metadata {
         let known = self.access.clients.get(client).filter(|known| known.key == *key);
         // A client that was removed since then sees nothing.
         let Some(known) = known else { return Some(Limits { client: *client, root: NOWHERE }) };
-        self.access
-            .is_limited(*client, &known.rights)
-            .then_some(Limits { client: *client, root: known.rights.root })
+        let is_limited = self.access.is_limited(*client, &known.rights);
+        is_limited.then_some(Limits { client: *client, root: known.rights.root })
     }
 
     /// Refuses a client that is limited to something else than a directory, or not only limited to it.
@@ -85,24 +86,16 @@ impl Metadata {
             return Ok(());
         }
         // Stores check the requests of such a client by capabilities, which the masters make from these.
-        if self.access.secrets.is_empty() {
-            let why = "clients cannot be limited to a directory";
-            return Err(Refusal::new(Code::BadArgument, why));
-        }
-        if rights.admin {
-            let why = "an administrator cannot be limited to a directory";
-            return Err(Refusal::new(Code::BadArgument, why));
-        }
+        let has_secrets = !self.access.secrets.is_empty();
+        require(has_secrets, Code::BadArgument, "clients cannot be limited to a directory")?;
+        require(!rights.admin, Code::BadArgument, "an administrator cannot be limited to a directory")?;
         self.may_be_root(rights.root)
     }
 
     /// Refuses anything but a directory of the live tree.
     pub(super) fn may_be_root(&self, root: FileId) -> Answer<()> {
-        require(
-            self.tree.inodes.contains_key(&root) && self.tree.is_directory(root) && self.tree.is_live(root),
-            Code::NotADirectory,
-            root,
-        )
+        let is_directory = self.tree.inodes.contains_key(&root) && self.tree.is_directory(root);
+        require(is_directory && self.tree.is_live(root), Code::NotADirectory, root)
     }
 
     /// Changes a request so that it can only concern what lies within the root, or refuses it. The answers to
@@ -126,7 +119,7 @@ impl Metadata {
         let description = describe(request);
         if let Limited::Request(judge) = description.limited {
             drop(description);
-            return judge(self, by, request, replaced);
+            return judge(self, by, request);
         }
         let paths = self.judge_described(by, description, replaced)?;
         request_paths(request).into_iter().zip(paths).for_each(|(field, path)| *field = path);
@@ -179,10 +172,7 @@ impl Metadata {
     ) -> Answer<()> {
         let Route { from, names } = crate::tree::route(path)?;
         if from != FileId::ROOT {
-            return match self.is_within(by.root, from) {
-                true => Ok(()),
-                false => Err(Refusal::new(Code::NoSuchFileId, text(path))),
-            };
+            return require_at(self.is_within(by.root, from), Code::NoSuchFileId, path);
         }
         if by.root == FileId::ROOT {
             return Ok(());
@@ -191,10 +181,8 @@ impl Metadata {
         let mut below = names.iter();
         while at != by.root {
             let child = below.next().and_then(|name| self.tree.child(at, name));
-            match child {
-                Some(child) => at = child,
-                None => return no_right(text(path)),
-            }
+            let Some(child) = child else { return no_right(text(path)) };
+            at = child;
         }
         let below = below.as_slice();
         // The root's own name belongs to the directory above.
@@ -265,12 +253,7 @@ impl Metadata {
         Ok(())
     }
 
-    pub(crate) fn limit_orphans(
-        &self,
-        by: &Limits,
-        request: &mut MasterRequest,
-        _: &mut Replaced,
-    ) -> Answer<()> {
+    pub(crate) fn limit_orphans(&self, by: &Limits, request: &mut MasterRequest) -> Answer<()> {
         let MasterRequest::Orphans { files } = request else { return no_right(by.client) };
         files.retain(|file| self.is_within(by.root, *file));
         Ok(())
@@ -278,19 +261,11 @@ impl Metadata {
 
     /// The request names no snapshot, although the client may read the chunk for one. Then the chunk itself must
     /// serve that snapshot. If a fork does, the chunk may belong to anybody by now.
-    pub(crate) fn limit_silent(
-        &self,
-        by: &Limits,
-        request: &mut MasterRequest,
-        _: &mut Replaced,
-    ) -> Answer<()> {
+    pub(crate) fn limit_silent(&self, by: &Limits, request: &mut MasterRequest) -> Answer<()> {
         let MasterRequest::PrimarySilent { handle, .. } = *request else { return no_right(by.client) };
         let serves =
             |snapshot: &u64| self.as_of(*snapshot, handle) == handle && self.has_chunk(by, handle, *snapshot);
-        match self.snapshots.keys().any(serves) {
-            true => Ok(()),
-            false => self.limit_chunk(by, handle, 0),
-        }
+        if self.snapshots.keys().any(serves) { Ok(()) } else { self.limit_chunk(by, handle, 0) }
     }
 
     /// A client can always return what it has claimed. Otherwise, the locks of a file that was moved out would
@@ -341,10 +316,8 @@ impl Metadata {
                 return true;
             }
             let top = self.tree.above(at).last().unwrap_or(at);
-            match self.homes.get(&top) {
-                Some(home) => at = *home,
-                None => return false,
-            }
+            let Some(home) = self.homes.get(&top) else { return false };
+            at = *home;
         }
         false
     }

@@ -1,8 +1,8 @@
 //! What a chunkserver may ask for its stores.
 
-use crate::{Answer, Metadata};
-use common::wire::chunk_master::{StoreHeartbeat, StoreRequest};
-use common::{ChunkHandle, Code, Epoch, Refusal, ServerId, StoreId};
+use crate::{Answer, Metadata, require};
+use common::wire::chunk_master::StoreRequest;
+use common::{ChunkHandle, Code, Epoch, ServerId, StoreId};
 
 impl Metadata {
     /// Whether a chunkserver may send this request: only for its own stores.
@@ -29,8 +29,7 @@ impl Metadata {
             StoreRequest::Heartbeat(beat)
             | StoreRequest::HeartbeatSince { beat, heard: _ }
             | StoreRequest::HeartbeatAccess { beat, heard: _, access: _, knows: _ } => {
-                let StoreHeartbeat { store, .. } = beat;
-                self.stores.require_own(server, *store)
+                self.stores.require_own(server, beat.store)
             }
             StoreRequest::OutOfService { store, .. }
             | StoreRequest::Confirm { store, .. }
@@ -55,11 +54,7 @@ impl Metadata {
 
     /// In another epoch the log entry refuses: only its refusal is final (`decisions.rs`).
     fn is_its_primary(&self, store: StoreId, handle: ChunkHandle, epoch: Epoch) -> Answer<()> {
-        match self.chunk(handle) {
-            Some(chunk) if chunk.epoch == epoch && chunk.primary != store => {
-                Err(Refusal::new(Code::NotPrimary, handle))
-            }
-            _ => Ok(()),
-        }
+        let chunk = self.chunk(handle).filter(|chunk| chunk.epoch == epoch);
+        require(chunk.is_none_or(|chunk| chunk.primary == store), Code::NotPrimary, handle)
     }
 }

@@ -3,7 +3,7 @@
 //! key on a master's disk has that master's own one, too.
 
 use super::{Access, MemberRecord, refuse};
-use crate::{Answer, require_rules};
+use crate::{Answer, require, require_rules};
 use common::wire::access::LIMITS_RULES;
 use common::wire::client_master::MasterReply;
 use common::{Code, Principal, PublicKey};
@@ -78,9 +78,7 @@ impl Access {
         if record.key == key {
             return Ok(MasterReply::Done);
         }
-        if !self.is_rotating() {
-            return refuse(Code::Unexpected, "no rotation is in progress");
-        }
+        require(self.is_rotating(), Code::Unexpected, "no rotation is in progress")?;
         if !self.is_outdated(who) {
             let why = format!(
                 "another host has given master {master} a new key: remove this master, and add one with a new id"

@@ -144,9 +144,8 @@ impl Metadata {
         let NewS3Key { name, id, secret, ms, .. } = new.clone();
         let client = ClientNumber(self.access.next_client);
         self.access.next_client = client.0.saturating_add(1);
-        self.access
-            .s3_keys
-            .insert(client, S3KeyRecord { name, id, secret, rights, until_ns: self.after_ms(ms) });
+        let until_ns = self.after_ms(ms);
+        self.access.s3_keys.insert(client, S3KeyRecord { name, id, secret, rights, until_ns });
         self.access.count_roots();
         added(client)
     }

@@ -1,12 +1,12 @@
 //! Answers to the requests that only read the state.
 
 use crate::requests::Replaced;
-use crate::{Answer, Limits, Metadata};
+use crate::{Answer, Limits, Metadata, require};
 use common::limits::LIST_PAGE_MAX;
 use common::wire::ChunkConfig;
 use common::wire::client_master::{MasterReply, MasterRequest, ORPHANS_MAX};
 use common::wire::objects::ObjectReply;
-use common::{ChunkHandle, Code, Refusal};
+use common::{ChunkHandle, Code};
 
 impl Metadata {
     /// Answers a request that only reads the state. `by` is the client if it is limited to a directory: this
@@ -38,10 +38,10 @@ impl Metadata {
             MasterRequest::Policy { path } => self.tree.policy_at(&path).map(MasterReply::Policy),
             MasterRequest::Usage { path } => self.usage_of(&path).map(MasterReply::Usage),
             MasterRequest::Space { path } => self.space_at(&path).map(MasterReply::Space),
-            MasterRequest::Orphans { files } if files.len() > ORPHANS_MAX => {
-                Err(Refusal::new(Code::BadArgument, "at most 1000 files"))
+            MasterRequest::Orphans { files } => {
+                require(files.len() <= ORPHANS_MAX, Code::BadArgument, "at most 1000 files")?;
+                Ok(MasterReply::Orphans(self.orphans_among(&files)))
             }
-            MasterRequest::Orphans { files } => Ok(MasterReply::Orphans(self.orphans_among(&files))),
             MasterRequest::Stores => {
                 Ok(MasterReply::Stores { version: self.table_version(), stores: self.store_table() })
             }
@@ -84,9 +84,7 @@ impl Metadata {
     /// # Errors
     /// The chunk does not exist, or is lost.
     pub fn not_lost(&self, handle: ChunkHandle) -> Answer<ChunkConfig> {
-        match self.is_lost(handle) {
-            true => Err(Refusal::new(Code::Lost, handle)),
-            false => self.config(handle),
-        }
+        require(!self.is_lost(handle), Code::Lost, handle)?;
+        self.config(handle)
     }
 }

@@ -1,9 +1,9 @@
 //! Replicas that have left their chunks: what their stores have to confirm or delete, and where old copies
 //! may be.
 
-use crate::{Answer, Metadata, Stores};
+use crate::{Answer, Metadata, Stores, require};
 use common::wire::chunk_master::{ReplicaRemoval, StoreReply};
-use common::{ChunkHandle, Code, Epoch, Refusal, SessionId, StoreId};
+use common::{ChunkHandle, Code, Epoch, SessionId, StoreId};
 use imbl::OrdMap;
 use std::ops::RangeInclusive;
 
@@ -71,9 +71,8 @@ impl Removals {
         (id, session): (StoreId, SessionId),
         removals: &[ReplicaRemoval],
     ) -> Answer<StoreReply> {
-        if stores.get(&id).ok_or(Code::NoSuchStore)?.session() != Some(session) {
-            return Err(Refusal::new(Code::NotInSession, id));
-        }
+        let store = stores.get(&id).ok_or(Code::NoSuchStore)?;
+        require(store.session() == Some(session), Code::NotInSession, id)?;
         for ReplicaRemoval { handle, epoch, discard } in removals {
             if *discard && self.deletion(id, *handle).is_some_and(|since| since <= *epoch) {
                 self.cancel_deletion(id, *handle);

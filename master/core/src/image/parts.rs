@@ -36,10 +36,7 @@ pub(super) fn owned_parts<R: Encode, E>(
         list.push(row);
         bytes += len;
     }
-    match list.is_empty() {
-        true => Ok(()),
-        false => out(part(list)),
-    }
+    if list.is_empty() { Ok(()) } else { out(part(list)) }
 }
 
 /// An encoded part as parts of at most `PART_BYTES_MAX` bytes: itself, or its fragments. Earlier builds have saved

@@ -1,9 +1,9 @@
 //! Decides requests of stores, as far as the masters' state is sufficient.
 
-use crate::{Answer, Command, Metadata};
+use crate::{Answer, Command, Metadata, require};
 use common::wire::ChunkConfig;
 use common::wire::chunk_master::{StoreReply, StoreRequest};
-use common::{ChunkHandle, Code, Epoch, Refusal, StoreId};
+use common::{ChunkHandle, Code, Epoch, StoreId};
 
 /// How a request is decided.
 #[derive(Clone, Debug, PartialEq)]
@@ -21,10 +21,8 @@ impl Metadata {
     pub fn decide(&self, request: &StoreRequest) -> Answer<Decision> {
         match *request {
             StoreRequest::Confirm { store, session, handle } => {
-                match self.stores.session_of(store) == Some(session) {
-                    true => self.config(handle).map(answer),
-                    false => Err(Refusal::new(Code::NotInSession, store)),
-                }
+                require(self.stores.session_of(store) == Some(session), Code::NotInSession, store)?;
+                self.config(handle).map(answer)
             }
             // A primary that was restarted, or has lost track of the other replicas, starts over in a new
             // epoch.
@@ -36,20 +34,15 @@ impl Metadata {
             StoreRequest::Fork { store, handle, epoch } => {
                 self.of_its_primary(store, handle, epoch, || match self.is_fork_due(handle) {
                     true => Decision::Propose(Command::Fork { handle, epoch }),
-                    false => {
-                        let snapshot = self.last_snapshot();
-                        Decision::Answer(StoreReply::Fork { to: None, snapshot })
-                    }
+                    false => Decision::Answer(StoreReply::Fork { to: None, snapshot: self.last_snapshot() }),
                 })
             }
             StoreRequest::Forked { handle, epoch, to, length, .. } => {
                 Ok(Decision::Propose(Command::Forked { handle, epoch, to, length }))
             }
             StoreRequest::Seal { store, handle, epoch, length, .. } => {
-                match self.config(handle)?.primary == store {
-                    true => Ok(Decision::Propose(Command::Seal { handle, epoch, length })),
-                    false => Err(Refusal::new(Code::NotPrimary, handle)),
-                }
+                require(self.config(handle)?.primary == store, Code::NotPrimary, handle)?;
+                Ok(Decision::Propose(Command::Seal { handle, epoch, length }))
             }
             // Only the log entry decides this, so that a refusal is final.
             StoreRequest::Join { handle, epoch, replica, attempt, .. } => {
@@ -75,10 +68,7 @@ impl Metadata {
         then: impl FnOnce() -> Decision,
     ) -> Answer<Decision> {
         let config = self.config(handle)?;
-        match (config.primary, config.epoch) == (store, epoch) {
-            true => Ok(then()),
-            false => Ok(answer(config)),
-        }
+        Ok(if (config.primary, config.epoch) == (store, epoch) { then() } else { answer(config) })
     }
 }
 

@@ -432,24 +432,18 @@ impl HealthCheck<'_> {
 
     /// Corrupt copies that are not replaced, because no other replica is live, or no store could take a new one.
     fn lasting_corruption(&self, view: &LeaderView) -> Option<Problem> {
-        let is_replica = |(store, handle): &(StoreId, ChunkHandle)| {
-            self.chunks.get(handle).is_some_and(|chunk| self.chunks.members(chunk.set).contains(store))
-        };
+        let members =
+            |handle| self.chunks.get(&handle).map_or(&[][..], |chunk| self.chunks.members(chunk.set));
         // Few chunks are moved at a time, so the others wait.
-        let is_replacing = view
-            .still_corrupt
-            .keys()
-            .any(|(store, handle)| self.repairs.tables().moves.get(handle) == Some(store));
+        let moves = &self.repairs.tables().moves;
+        let is_replacing = view.still_corrupt.keys().any(|(store, handle)| moves.get(handle) == Some(store));
         let is_sound = |copy: (StoreId, ChunkHandle)| {
             self.stores.is_up(copy.0) && !view.still_corrupt.contains_key(&copy)
         };
-        let can_be_copied = |handle: ChunkHandle| {
-            self.chunks
-                .get(&handle)
-                .is_some_and(|chunk| self.chunks.members(chunk.set).iter().any(|m| is_sound((*m, handle))))
+        let can_be_copied = |handle| members(handle).iter().any(|m| is_sound((*m, handle)));
+        let stays = |(store, handle): &(StoreId, ChunkHandle)| {
+            members(*handle).contains(store) && !(is_replacing && can_be_copied(*handle))
         };
-        let stays =
-            |copy: &(StoreId, ChunkHandle)| is_replica(copy) && !(is_replacing && can_be_copied(copy.1));
         let lasting = view.still_corrupt.iter().filter(|(copy, ms)| **ms >= LASTING_MS && stays(copy));
         let (copies, ages): (Vec<_>, Vec<u64>) = lasting.map(|(copy, ms)| (*copy, *ms)).unzip();
         let name = |(store, handle): &(StoreId, ChunkHandle)| {

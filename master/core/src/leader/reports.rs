@@ -2,7 +2,7 @@
 //! and the leading master compares that with what it has heard itself.
 
 use super::Leadership;
-use crate::{Answer, Command, Decision, FailureReport, Metadata, StoreLiveness};
+use crate::{Answer, Command, Decision, FailureReport, Metadata, StoreLiveness, require};
 use common::limits::MIN_REPLICAS;
 use common::wire::chunk_master::StoreReply;
 use common::{ChunkHandle, Code, Epoch, Refusal, StoreId, Time};
@@ -71,13 +71,15 @@ impl Leadership {
     ) -> Answer<Decision> {
         let config = state.not_lost(handle)?;
         let is_gone = self.leases.liveness(now, state, config.primary) == StoreLiveness::Unreachable;
-        Ok(match config.epoch == epoch && is_gone {
-            true => {
-                let remove = vec![config.primary];
-                Decision::Propose(Command::Reconfigure { handle, epoch, remove, primary: None })
-            }
-            false => Decision::Answer(StoreReply::Config(config)),
-        })
+        if config.epoch != epoch || !is_gone {
+            return Ok(Decision::Answer(StoreReply::Config(config)));
+        }
+        Ok(Decision::Propose(Command::Reconfigure {
+            handle,
+            epoch,
+            remove: vec![config.primary],
+            primary: None,
+        }))
     }
 
     /// A replica is corrupt: its own store reports it (`by_itself`), or somebody has compared it with the others. It is
@@ -106,12 +108,8 @@ impl Leadership {
         let sound: Vec<StoreId> = live.iter().copied().filter(|id| !corrupt.contains(id)).collect();
         let want = state.chunk(handle).map_or(0, |chunk| chunk.want as usize);
         let is_enough = live.len() >= MIN_REPLICAS.min(want);
-        if sound.is_empty() || !is_enough && !by_itself {
-            return Err(Refusal::new(Code::Frozen, handle));
-        }
-        if by_itself && !self.suspicions.is_corruption_confirmed(now, store) {
-            return Err(Refusal::new(Code::Busy, handle));
-        }
+        require(!sound.is_empty() && (is_enough || by_itself), Code::Frozen, handle)?;
+        require(!by_itself || self.suspicions.is_corruption_confirmed(now, store), Code::Busy, handle)?;
         if is_enough {
             return Ok(Decision::Propose(Command::Condemn { handle, epoch, store }));
         }

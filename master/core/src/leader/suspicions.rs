@@ -2,8 +2,8 @@
 //! the [`FailureDetector`].
 
 use super::ReplicaReport;
-use crate::{Answer, FailureDetector, Metadata, StoreLiveness, Verdict};
-use common::{Code, Refusal, SessionId, Span, StoreId, Time};
+use crate::{Answer, FailureDetector, Metadata, StoreLiveness, Verdict, require};
+use common::{Code, SessionId, Span, StoreId, Time};
 use std::collections::BTreeMap;
 
 /// If an entry of the log takes longer, no majority of the masters is there to write it.
@@ -49,9 +49,7 @@ impl Suspicions {
         (store, session): (StoreId, SessionId),
         late: Span,
     ) -> Answer<bool> {
-        if state.store(store).and_then(|s| s.session()) != Some(session) {
-            return Err(Refusal::new(Code::NotInSession, store));
-        }
+        require(state.stores.session_of(store) == Some(session), Code::NotInSession, store)?;
         let used = || state.all_stores().filter(|(id, _)| !state.is_declared_lost(*id));
         let down = used().filter(|(_, s)| s.session().is_none()).count();
         Ok(self.detector.should_self_fence(now, store, late, used().count(), down))

@@ -27,9 +27,8 @@ impl Metadata {
         if self.rules < ACL_RULES || !ACL_XATTRS.contains(&name) {
             return Ok(true);
         }
-        let Some(acl) = Acl::parse(value) else {
-            return Err(Refusal::new(Code::BadArgument, "it is no access control list"));
-        };
+        let acl = Acl::parse(value)
+            .ok_or_else(|| Refusal::new(Code::BadArgument, "it is no access control list"))?;
         if name == DEFAULT {
             return Ok(true);
         }

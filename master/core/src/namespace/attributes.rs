@@ -1,6 +1,6 @@
 //! Changes of attributes: times, extended attributes and policies.
 
-use crate::tree::refuse;
+use crate::tree::{refuse, require_at};
 use crate::{Answer, Metadata};
 use common::limits::{NAME_BYTES_MAX, XATTR_BYTES_MAX};
 use common::wire::client_master::{MasterReply, Policy, SetTime};
@@ -38,9 +38,8 @@ impl Metadata {
         there: Option<bool>,
         now: i64,
     ) -> Answer<MasterReply> {
-        if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(&0) {
-            return refuse(Code::BadName, name);
-        }
+        let is_name = !name.is_empty() && name.len() <= NAME_BYTES_MAX && !name.contains(&0);
+        require_at(is_name, Code::BadName, name)?;
         let id = self.tree.resolve(path)?;
         let known = self.tree.extras.get(&id).map(|e| &e.xattrs[..]).unwrap_or_default();
         let at = known.iter().position(|(known, _)| known == name);
@@ -53,9 +52,7 @@ impl Metadata {
         let bytes = self.tree.extras.get(&id).map_or(0, |e| e.xattr_bytes());
         let freed = at.map_or(0, |at| name.len() + known[at].1.len());
         let taken = value.map_or(0, |value| name.len() + value.len());
-        if taken > freed && bytes - freed + taken > XATTR_BYTES_MAX {
-            return refuse(Code::AttributesTooBig, name);
-        }
+        require_at(taken <= freed || bytes - freed + taken <= XATTR_BYTES_MAX, Code::AttributesTooBig, name)?;
         let value = match value {
             Some(value) if !self.on_xattr(id, name, value)? => None,
             value => value,

@@ -7,7 +7,7 @@
 //! of them must be live. Otherwise the clone is refused, and the client copies the data.
 
 use crate::tree::totals::Totals;
-use crate::{Answer, Metadata};
+use crate::{Answer, Metadata, require};
 use bincode::{Decode, Encode};
 use common::limits::{CHUNK_BYTES_MAX, CLONE_MS, CLONES_MAX};
 use common::wire::client_master::MasterReply;
@@ -46,12 +46,10 @@ impl Metadata {
         let policy = &self.file_policies[&self.tree.inodes[&file].policy];
         let label = policy.label.as_deref().unwrap_or("");
         let suits = |id| self.stores.get(id).is_some_and(|store| store.register.rack.starts_with(label));
-        if policy.replication != Some(chunk.want) || !members.iter().all(suits) {
-            return Err(Refusal::new(Code::BadArgument, "the file's chunks must lie elsewhere"));
-        }
-        if self.clones.len() >= CLONES_MAX || !members.iter().all(|id| self.stores.is_up(*id)) {
-            return Err(Refusal::new(Code::Busy, of));
-        }
+        let fits_policy = policy.replication == Some(chunk.want) && members.iter().all(suits);
+        require(fits_policy, Code::BadArgument, "the file's chunks must lie elsewhere")?;
+        let are_up = members.iter().all(|id| self.stores.is_up(*id));
+        require(self.clones.len() < CLONES_MAX && are_up, Code::Busy, of)?;
         let to = self.chunks.take_handle();
         let (snapshot, begun_ns) = (self.last_snapshot(), self.clock_ns);
         self.clones.insert(to, Cloning { of, epoch, file, at, snapshot, begun_ns });
@@ -97,13 +95,9 @@ impl Metadata {
     /// Checks that the fork of a clone may be added to its file.
     fn is_made(&self, clone: &Cloning, length: u64) -> Answer<()> {
         let Cloning { of, epoch, file, at, snapshot, .. } = clone;
-        if self.chunks.get(of).is_none_or(|chunk| chunk.epoch != *epoch) || *snapshot != self.last_snapshot()
-        {
-            return Err(Refusal::new(Code::StaleEpoch, of));
-        }
-        if length == 0 || length > CHUNK_BYTES_MAX {
-            return Err(Refusal::new(Code::BadArgument, "a chunk has 1 byte to 64 MiB"));
-        }
+        let has_same_epoch = self.chunks.get(of).is_some_and(|chunk| chunk.epoch == *epoch);
+        require(has_same_epoch && *snapshot == self.last_snapshot(), Code::StaleEpoch, of)?;
+        require(length != 0 && length <= CHUNK_BYTES_MAX, Code::BadArgument, "a chunk has 1 byte to 64 MiB")?;
         self.takes_clone(*file, *at, length)
     }
 

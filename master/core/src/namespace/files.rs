@@ -3,9 +3,9 @@
 use crate::namespace::UNTRACED_RULES;
 use crate::namespace::unnamed::UnnamedReason;
 use crate::tree::inode::{Body, FilePart, Inode, NOWHERE};
-use crate::tree::refuse;
 use crate::tree::totals::Totals;
-use crate::{Answer, Metadata};
+use crate::tree::{refuse, require_at};
+use crate::{Answer, Metadata, require};
 use common::limits::CHUNK_BYTES_MAX;
 use common::wire::client_master::{KEEP_ATTRIBUTES, MasterReply, Owner, Policy, REPLACE_RULES, WriteReport};
 use common::{ChunkHandle, ClientId, Code, FileId, Refusal};
@@ -16,6 +16,10 @@ const KEEP_ATTRIBUTES_RULES: u16 = 8;
 
 /// Since this version, each write raises the change time, and replaces a modification time that is far ahead.
 const WRITE_TIMES_RULES: u16 = 10;
+
+fn require_sealed(is_sealed: bool) -> Answer<()> {
+    require(is_sealed, Code::WrongChunkIndex, "the last chunk is not sealed")
+}
 
 impl Metadata {
     pub(crate) fn create(
@@ -79,13 +83,8 @@ impl Metadata {
 
     /// Gives a file its first chunk if one is wanted and it has none.
     fn first_chunk(&mut self, id: FileId, chunk: Option<(&str, u64)>) -> Answer<()> {
-        let Some(chunk) = chunk else {
-            return Ok(());
-        };
-        let inode = &self.tree.inodes[&id];
-        let Body::File(file) = &inode.body else {
-            return Err(Code::BadArgument.into());
-        };
+        let Some(chunk) = chunk else { return Ok(()) };
+        let Body::File(file) = &self.tree.inodes[&id].body else { return Err(Code::BadArgument.into()) };
         if !file.parts().is_empty() {
             return Ok(());
         }
@@ -126,11 +125,8 @@ impl Metadata {
     }
 
     fn opened(&self, id: FileId) -> Answer<MasterReply> {
-        let count = self.tree.file(id).map_or(0, |f| f.parts().len());
-        let chunk = match count {
-            0 => None,
-            n => Some(self.chunk_info(id, n - 1)?),
-        };
+        let last = self.tree.file(id).and_then(|file| file.parts().len().checked_sub(1));
+        let chunk = last.map(|index| self.chunk_info(id, index)).transpose()?;
         Ok(MasterReply::AttrAndChunk { attr: self.attr(id), chunk })
     }
 
@@ -145,17 +141,12 @@ impl Metadata {
         parents: bool,
         now: i64,
     ) -> Answer<MasterReply> {
-        if self.tree.file(file).is_none() || !self.unnamed.can_be_named(file) {
-            return refuse(Code::NoSuchFileId, path);
-        }
-        if !self.may_have_length(file, length) {
-            return refuse(Code::BadArgument, path);
-        }
+        let can_be_named = self.tree.file(file).is_some() && self.unnamed.can_be_named(file);
+        require_at(can_be_named, Code::NoSuchFileId, path)?;
+        require_at(self.may_have_length(file, length), Code::BadArgument, path)?;
         let (parent, name) = self.parent_of(path, parents, now)?;
         let old = self.tree.child(parent, &name);
-        if old.is_some_and(|old| self.tree.is_directory(old)) {
-            return refuse(Code::IsADirectory, path);
-        }
+        require_at(old.is_none_or(|old| !self.tree.is_directory(old)), Code::IsADirectory, path)?;
         let minus = old.map_or(Totals::NOTHING, |old| self.tree.weight(old));
         let plus = Totals { entries: 1, bytes: length.into() };
         let keeps = self.rules >= KEEP_ATTRIBUTES_RULES && mode & KEEP_ATTRIBUTES != 0;
@@ -244,12 +235,8 @@ impl Metadata {
         if (index as usize) < count {
             return Ok(MasterReply::Chunk(self.chunk_info(id, index as usize)?));
         }
-        if index as usize != count {
-            return Err(Refusal::new(
-                Code::WrongChunkIndex,
-                format!("the file has {count} chunks, not {index}"),
-            ));
-        }
+        let about = format_args!("the file has {count} chunks, not {index}");
+        require(index as usize == count, Code::WrongChunkIndex, about)?;
         let (mut minus, mut plus) = (Totals::NOTHING, Totals::CHUNK);
         let mut declared = None;
         if let Some(last) = file.parts().last().copied().filter(|p| p.handle != ChunkHandle::HOLE) {
@@ -263,10 +250,7 @@ impl Metadata {
                         (minus, plus) = (Totals::of_bytes(last.length), Totals::of_bytes(length + 1));
                     }
                 }
-                _ if chunk.sealed => {}
-                _ => {
-                    return Err(Refusal::new(Code::WrongChunkIndex, "the last chunk is not sealed"));
-                }
+                _ => require_sealed(chunk.sealed)?,
             }
         }
         let handle = self.next_chunk_of(id, (minus, plus), (near, salt))?;
@@ -342,12 +326,9 @@ impl Metadata {
 
     pub(crate) fn truncate(&mut self, id: FileId, length: u64, now: i64) -> Answer<MasterReply> {
         let file = self.tree.file(id).ok_or(Code::NoSuchFileId)?;
-        if length > i64::MAX as u64 {
-            return Err(Refusal::new(Code::BadArgument, "a file has at most 2^63 - 1 bytes"));
-        }
-        if file.parts().last().is_some_and(|p| self.chunks.get(&p.handle).is_some_and(|c| !c.sealed)) {
-            return Err(Refusal::new(Code::WrongChunkIndex, "the last chunk is not sealed"));
-        }
+        require(length <= i64::MAX as u64, Code::BadArgument, "a file has at most 2^63 - 1 bytes")?;
+        let last_chunk = file.parts().last().and_then(|part| self.chunks.get(&part.handle));
+        require_sealed(last_chunk.is_none_or(|chunk| chunk.sealed))?;
         let more = length.saturating_sub(file.length());
         self.may_grow(id, Totals::of_bytes(more))?;
         let file = self.tree.file(id).expect("just seen");
@@ -405,15 +386,12 @@ impl Metadata {
     /// Adds a hole at the end of a file that is shorter than `length`.
     pub(crate) fn extend(&mut self, id: FileId, length: u64, now: i64) -> Answer<MasterReply> {
         let file = self.tree.file(id).ok_or(Code::NoSuchFileId)?;
-        if length == 0 || length > i64::MAX as u64 {
-            return Err(Refusal::new(Code::BadArgument, "a file is extended to 1 to 2^63 - 1 bytes"));
-        }
+        let is_valid = (1..=i64::MAX as u64).contains(&length);
+        require(is_valid, Code::BadArgument, "a file is extended to 1 to 2^63 - 1 bytes")?;
         let missing = length.saturating_sub(file.length());
         if missing > 0 {
             // Only the primary knows how long an open chunk is.
-            if self.tree.inodes[&id].open {
-                return Err(Refusal::new(Code::WrongChunkIndex, "the last chunk is not sealed"));
-            }
+            require_sealed(!self.tree.inodes[&id].open)?;
             self.may_grow(id, Totals::of_bytes(missing))?;
             self.push_part(id, ChunkHandle::HOLE, missing);
             self.tree.touch(id, now, now);
@@ -437,13 +415,9 @@ impl Metadata {
         }
         let length = file.length();
         let gone = only.filter(|handle| *handle != ChunkHandle::HOLE);
-        if gone.is_some_and(|handle| !self.chunks[&handle].sealed && self.is_needed(handle)) {
-            return Err(Refusal::new(Code::WrongChunkIndex, "the last chunk is not sealed"));
-        }
-        let new = match chunk {
-            Some(chunk) => Some(self.next_chunk_of(id, (Totals::of_bytes(length), Totals::CHUNK), chunk)?),
-            None => None,
-        };
+        require_sealed(gone.is_none_or(|handle| self.chunks[&handle].sealed || !self.is_needed(handle)))?;
+        let totals = (Totals::of_bytes(length), Totals::CHUNK);
+        let new = chunk.map(|chunk| self.next_chunk_of(id, totals, chunk)).transpose()?;
         let mut inode = self.tree.inodes[&id].clone();
         inode.file_mut().keep(0, None);
         inode.open = false;

@@ -5,7 +5,7 @@
 
 use crate::tree::inode::FilePart;
 use crate::tree::totals::Totals;
-use crate::{Answer, Metadata};
+use crate::{Answer, Metadata, require};
 use common::limits::CHUNK_BYTES_MAX;
 use common::wire::client_master::MasterReply;
 use common::{ChunkHandle, Code, FileId, Refusal};
@@ -17,12 +17,8 @@ impl Metadata {
         let count = file.parts().len();
         let last_open =
             file.parts().last().is_some_and(|p| self.chunks.get(&p.handle).is_some_and(|c| !c.sealed));
-        if index as usize != count || last_open || length > i64::MAX as u64 - file.length() {
-            return Err(Refusal::new(
-                Code::WrongChunkIndex,
-                format!("the file has {count} chunks, not {index}"),
-            ));
-        }
+        let fits = index as usize == count && !last_open && length <= i64::MAX as u64 - file.length();
+        require(fits, Code::WrongChunkIndex, format_args!("the file has {count} chunks, not {index}"))?;
         self.may_grow(id, Totals::of_bytes(length))?;
         self.push_part(id, ChunkHandle::HOLE, length);
         Ok(MasterReply::Chunk(self.chunk_info(id, count)?))

@@ -4,7 +4,7 @@ use crate::namespace::acl;
 use crate::snapshots::PathTarget;
 use crate::tree::inode::{Body, FilePart, NOWHERE};
 use crate::tree::name::Name;
-use crate::tree::refuse;
+use crate::tree::require_at;
 use crate::{Answer, Metadata, ROOT};
 use common::limits::{CHUNK_BYTES_MAX, LAYOUT_PAGE_MAX, LIST_PAGE_MAX, PAGE_BYTES_MAX};
 use common::wire::ChunkConfig;
@@ -23,10 +23,7 @@ const REMOVED_LINKS_RULES: u16 = 10;
 impl Metadata {
     /// The extended attributes of the inode at a path.
     pub fn xattrs(&self, path: &[u8]) -> Answer<Vec<(Vec<u8>, Vec<u8>)>> {
-        let id = match self.find(path)? {
-            PathTarget::Inode(id) => id,
-            PathTarget::Snapshots(_) => return Ok(vec![]),
-        };
+        let PathTarget::Inode(id) = self.find(path)? else { return Ok(vec![]) };
         let (tree, inner) = self.view(id).expect("just found");
         Ok(tree.extras.get(&inner).map_or(vec![], |e| e.xattrs.clone()))
     }
@@ -148,9 +145,7 @@ impl Metadata {
             }
         };
         let (tree, inner) = self.view(id).expect("just found");
-        if !tree.is_directory(inner) {
-            return refuse(Code::NotADirectory, path);
-        }
+        require_at(tree.is_directory(inner), Code::NotADirectory, path)?;
         let rest = tree.dentries.range((inner, Name::new(after))..);
         let rest = rest.take_while(|((parent, _), _)| *parent == inner);
         let mut rest = rest.filter(|((_, name), _)| after.is_empty() || name.bytes() != after);

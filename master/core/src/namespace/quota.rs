@@ -4,6 +4,7 @@ mod links;
 
 use crate::snapshots::PathTarget;
 use crate::tree::inode::{FileBody, NOWHERE};
+use crate::tree::refuse;
 use crate::tree::totals::Totals;
 use crate::{Answer, Limits, Metadata, page};
 use common::limits::CHUNK_BYTES_UNIT;
@@ -94,10 +95,7 @@ impl Metadata {
 
     /// The totals of the inode at a path, and its quota.
     pub fn usage_of(&self, path: &[u8]) -> Answer<Usage> {
-        let id = match self.find(path)? {
-            PathTarget::Inode(id) => id,
-            PathTarget::Snapshots(_) => return crate::tree::refuse(Code::ReadOnly, path),
-        };
+        let PathTarget::Inode(id) = self.find(path)? else { return refuse(Code::ReadOnly, path) };
         Ok(self.usage_of_inode(id))
     }
 

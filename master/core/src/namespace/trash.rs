@@ -1,16 +1,16 @@
 //! The trash, and the end of all that has expired. It is deleted in bounded steps.
 
 use crate::namespace::unnamed::UnnamedReason;
-use crate::tree::Tree;
 use crate::tree::inode::{Body, NOWHERE};
 use crate::tree::totals::Totals;
+use crate::tree::{Tree, refuse, require_at};
 use crate::{Answer, ExpiredBefore, Limits, Metadata, ROOT, page};
 use bincode::{Decode, Encode};
 use common::limits::LINKS_MAX;
 use common::wire::access::LIMITS_RULES;
 use common::wire::client_master::TrashEntry;
 use common::wire::path::Route;
-use common::{ChunkHandle, Code, FileId, Refusal};
+use common::{ChunkHandle, Code, FileId};
 use imbl::OrdMap;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -215,10 +215,8 @@ impl Metadata {
         known: &mut BTreeMap<(FileId, bool), Option<Vec<u8>>>,
     ) -> Vec<u8> {
         let mut path_for = |by: Option<&Limits>, from| {
-            known
-                .entry((from, by.is_some()))
-                .or_insert_with(|| self.path_within(by, from, DELETIONS_MAX))
-                .clone()
+            let path = known.entry((from, by.is_some()));
+            path.or_insert_with(|| self.path_within(by, from, DELETIONS_MAX)).clone()
         };
         // The path of an object begins at its bucket, of which the client may see only a part.
         if let Some(limits) = by.filter(|_| self.rules >= PATH_FROM_ABOVE_RULES)
@@ -248,11 +246,8 @@ impl Metadata {
             (ROOT, path) => Some(path),
             (top, path) => {
                 let deletions = deletions.checked_sub(1)?;
-                let deleted = self
-                    .trash
-                    .entries
-                    .get(&(self.trash.last_trashed(top)?, top))
-                    .filter(|t| !t.path.is_empty())?;
+                let key = (self.trash.last_trashed(top)?, top);
+                let deleted = self.trash.entries.get(&key).filter(|t| !t.path.is_empty())?;
                 Some([deleted.path_before(|from| self.path_within(by, from, deletions)), path].concat())
             }
         }
@@ -270,10 +265,7 @@ impl Metadata {
         };
         let mut newest_first = self.trash.visible((0, FileId(0))).rev();
         let newest = newest_first.find(|(key, t)| same(t) && self.may_see_trashed(by, **key, t));
-        match newest {
-            Some((key, _)) => Ok(*key),
-            None => Err(Refusal::new(Code::NotInTrash, String::from_utf8_lossy(path))),
-        }
+        newest.map_or_else(|| refuse(Code::NotInTrash, path), |(key, _)| Ok(*key))
     }
 
     /// Restores the newest entry of the trash that had this path. `by` is the client if it is limited to a
@@ -287,12 +279,10 @@ impl Metadata {
     ) -> Answer<FileId> {
         let key = self.newest_trashed(by, path)?;
         let (parent, name) = self.parent_of(to, true, now)?;
-        if self.tree.child(parent, &name).is_some() {
-            return Err(Refusal::new(Code::Exists, String::from_utf8_lossy(to)));
-        }
+        require_at(self.tree.child(parent, &name).is_none(), Code::Exists, to)?;
         match self.tree.names(key.1) {
             0 => self.within_quotas(parent, Totals::NOTHING, self.tree.weight(key.1), |_| false)?,
-            LINKS_MAX.. => return Err(Refusal::new(Code::TooManyLinks, String::from_utf8_lossy(path))),
+            LINKS_MAX.. => return refuse(Code::TooManyLinks, path),
             _ => {}
         }
         self.trash.take(key);
@@ -311,9 +301,7 @@ impl Metadata {
         self.removals.drop_deletions_of_lost_stores(&self.stores, budget);
         self.expire_clones(budget);
         for _ in 0..budget {
-            let Some(file) = self.unnamed.expired(before) else {
-                break;
-            };
+            let Some(file) = self.unnamed.expired(before) else { break };
             if self.unnamed.remove(file) != Some(UnnamedReason::Trashed) {
                 self.trash.mark_for_deletion(file);
             }
@@ -362,19 +350,14 @@ impl Metadata {
 
     /// Deletes one inode of the trash. The entries of a directory are marked for deletion one by one first.
     fn delete_trashed(&mut self, at: u64, file: FileId, now: i64) {
-        let Some(inode) = self.tree.inodes.get(&file).cloned() else {
-            self.trash.take((at, file));
-            return;
-        };
+        let Some(inode) = self.tree.inodes.get(&file).cloned() else { return self.trash.take((at, file)) };
         if self.rules >= NAMES_RULES && self.is_spare_name((at, file)) {
             return self.trash.take((at, file));
         }
         if self.unnamed.contains(file) {
             // A client has it open. It is deleted when none has.
-            let seen = self.clock_ns;
             self.trash.take((at, file));
-            self.unnamed.put(file, seen, UnnamedReason::Open);
-            return;
+            return self.unnamed.put(file, self.clock_ns, UnnamedReason::Open);
         }
         if let Body::Directory { entries: 1.., .. } = inode.body {
             let (child, name) =

@@ -19,12 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 impl Metadata {
     /// Refuses a question of a limited client about what lies outside its directory.
-    pub(crate) fn limit_object_request(
-        &self,
-        by: &Limits,
-        request: &mut MasterRequest,
-        _: &mut Replaced,
-    ) -> Answer<()> {
+    pub(crate) fn limit_object_request(&self, by: &Limits, request: &mut MasterRequest) -> Answer<()> {
         match &*request {
             MasterRequest::ListObjects(list) | MasterRequest::ListObjectsPlus(list) => {
                 self.limit_keys(by, &list.bucket, [(split_prefix(&list.prefix).0, Use::Enters)])
@@ -139,12 +134,8 @@ impl Places<'_> {
         let Route { from, names } = Route::of(path).ok()?;
         names.into_iter().try_fold(from, |directory, name| {
             let inode = self.state.tree.child(directory, name);
-            self.list.push(CachedPlace {
-                directory,
-                name: Some(name.to_vec()),
-                inode,
-                kind: PlaceKind::Passed,
-            });
+            let (name, kind) = (Some(name.to_vec()), PlaceKind::Passed);
+            self.list.push(CachedPlace { directory, name, inode, kind });
             inode
         })
     }

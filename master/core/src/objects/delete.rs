@@ -2,8 +2,8 @@
 
 use super::place::{Bucket, Intent, Place};
 use crate::tree::inode::Origin;
-use crate::tree::refuse;
 use crate::tree::uploads::is_uploads;
+use crate::tree::{or_not_found, require_at};
 use crate::{Answer, Limits, Metadata, require_rules};
 use common::wire::objects::{Condition, DeleteObjects, Deletion, OBJECT_RULES, UPLOADS};
 use common::wire::path::entry_path;
@@ -88,14 +88,10 @@ impl Metadata {
         let place = self.place(bucket, name, Intent::Write)?;
         // The name belongs to the directory above, so nobody removes the directory to which it is limited.
         self.reach(bucket, &place.names[..place.names.len() - 1], name)?;
-        let Some(directory) = place.found().filter(|id| self.tree.is_directory(*id)) else {
-            return refuse(Code::NotFound, name);
-        };
+        let directory = or_not_found(place.found().filter(|id| self.tree.is_directory(*id)), name)?;
         let uploads = self.tree.child(directory, UPLOADS.as_bytes());
         let ignored = uploads.filter(|uploads| self.entries_in(*uploads) == Some(0));
-        if self.entries_in(directory) != Some(ignored.is_some().into()) {
-            return refuse(Code::NotEmpty, name);
-        }
+        require_at(self.entries_in(directory) == Some(ignored.is_some().into()), Code::NotEmpty, name)?;
         self.refuse_with_snapshots(directory, name)?;
         // The paths of its objects in the trash begin at this directory, so they need its own path.
         self.remove_key(bucket, &place, trash, now);

@@ -7,10 +7,10 @@
 use super::place::{Bucket, Place};
 use crate::requests::keys::names_of_upload;
 use crate::tree::inode::{Body, Origin};
-use crate::tree::refuse;
-use crate::{Answer, Metadata};
+use crate::tree::{refuse, require_at};
+use crate::{Answer, Metadata, require};
 use common::wire::objects::{LEFT_OUT_MAX, Version, is_key_name};
-use common::{ChunkHandle, Code, FileId, Mutant, Refusal};
+use common::{ChunkHandle, Code, FileId, Mutant};
 use std::collections::BTreeSet;
 
 /// The parts and chunks that one entry moves at most, so that it takes less time than lies between two
@@ -50,17 +50,14 @@ impl Metadata {
     /// chunks can leave them.
     pub(super) fn movable_parts(&self, upload: &Place, digest: u128, left_out: &[FileId]) -> Answer<Parts> {
         let directory = upload.found().expect("`upload` found it");
-        let shared = |why: &str| Err(Refusal::new(Code::PartsShared, why));
-        if self.entries_in(directory) > Some(PARTS_MAX + LEFT_OUT_MAX as u64) {
-            return shared("too many parts");
-        }
+        let can_move = |holds: bool, why_not: &str| require(holds, Code::PartsShared, why_not);
+        can_move(self.entries_in(directory) <= Some(PARTS_MAX + LEFT_OUT_MAX as u64), "too many parts")?;
         let left_out: BTreeSet<&FileId> = left_out.iter().collect();
         let used =
             self.tree.entries(directory).filter(|(id, name)| is_key_name(name) && !left_out.contains(id));
         let files: Vec<FileId> = used.map(|(id, _)| id).filter(|id| self.is_file(*id)).collect();
-        if Version::digest(files.iter().map(|id| self.object_info(*id).version)) != digest {
-            return refuse(Code::PartsChanged, upload.key);
-        }
+        let versions = files.iter().map(|id| self.object_info(*id).version);
+        require_at(Version::digest(versions) == digest, Code::PartsChanged, upload.key)?;
         // A part with `Origin::Put` has been in this directory alone, from its put until now. So if any
         // snapshot holds it, the latest one of the directory does, and one search is enough for all parts.
         let snapshot = self.snapshots.values().rev().find(|snapshot| snapshot.contains(directory));
@@ -68,25 +65,17 @@ impl Metadata {
         for id in &files {
             let inode = &self.tree.inodes[id];
             let Body::File(file) = &inode.body else { unreachable!("only files are used") };
-            if inode.origin() != Origin::Put || inode.open || self.is_overwriting(*id) {
-                return shared("a part was changed through a mount");
-            }
+            let is_as_put = inode.origin() == Origin::Put && !inode.open && !self.is_overwriting(*id);
+            can_move(is_as_put, "a part was changed through a mount")?;
             chunks += file.parts().len();
             length = length.saturating_add(file.length());
-            if chunks > CHUNKS_MAX || length > i64::MAX as u64 {
-                return shared("too many chunks");
-            }
+            can_move(chunks <= CHUNKS_MAX && length <= i64::MAX as u64, "too many chunks")?;
             let is_needed = snapshot.is_some_and(|snapshot| snapshot.holds_file(*id))
                 || file.parts().iter().any(|part| self.snapshots.is_forking(part.handle));
-            if is_needed && !Mutant::NeededPartsMoved.on() {
-                return shared("a snapshot holds a part");
-            }
-            if file.parts().iter().any(|part| part.length == 0) {
-                return shared("a part has an empty chunk");
-            }
-            if file.length() > 0 && *policy.get_or_insert(inode.policy) != inode.policy {
-                return shared("the parts have different policies");
-            }
+            can_move(!is_needed || Mutant::NeededPartsMoved.on(), "a snapshot holds a part")?;
+            can_move(file.parts().iter().all(|part| part.length > 0), "a part has an empty chunk")?;
+            let has_same_policy = file.length() == 0 || *policy.get_or_insert(inode.policy) == inode.policy;
+            can_move(has_same_policy, "the parts have different policies")?;
         }
         Ok(Parts { files, length, policy })
     }

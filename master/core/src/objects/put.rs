@@ -4,10 +4,10 @@ use super::ATTRIBUTE_PREFIX;
 use super::parts::Parts;
 use super::place::{Bucket, Intent, Place};
 use crate::tree::inode::{Inode, Origin};
-use crate::tree::refuse;
 use crate::tree::totals::Totals;
 use crate::tree::uploads::is_uploads;
-use crate::{Answer, Limits, Metadata, require_rules};
+use crate::tree::{or_not_found, refuse, require_at};
+use crate::{Answer, Limits, Metadata, require, require_rules};
 use common::limits::{NAME_BYTES_MAX, XATTR_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
 use common::wire::client_master::Owner;
 use common::wire::objects::{Attributes, Condition, ContentTag, OBJECT_RULES, ObjectInfo, PutObject, Source};
@@ -63,7 +63,7 @@ impl Metadata {
     }
 
     fn put_attributes(&mut self, place: &Place, put: &PutObject, now: i64) -> Answer<FileId> {
-        let id = self.object_at(place).map_or_else(|| refuse(Code::NotFound, place.key), Ok)?;
+        let id = or_not_found(self.object_at(place), place.key)?;
         self.meets(put.condition, Some(id), place.key)?;
         let attributes = self.attributes_after(Some(id), &put.attributes)?;
         self.describe_anew(id, attributes, self.tree.tags.get(id), now);
@@ -116,9 +116,7 @@ impl Metadata {
             return refuse(Code::IsADirectory, &[place.key, b"/"].concat());
         }
         // A symlink or special file is no object, but this caller wants to replace nothing.
-        if old.is_some() && put.condition == Condition::Absent {
-            return refuse(Code::Exists, place.key);
-        }
+        require_at(old.is_none() || put.condition != Condition::Absent, Code::Exists, place.key)?;
         let attributes = self.attributes_after(None, &put.attributes)?;
         if let Data::Moved(file, from) = &data
             && from.key == place.key
@@ -167,23 +165,16 @@ impl Metadata {
         match source {
             Source::Empty | Source::Present => Ok(Data::Empty),
             Source::File { file, length } | Source::CopiedParts { file, length, upload: _ } => {
-                if !self.is_own_upload(by, *file) {
-                    return Err(Refusal::new(Code::NoSuchFileId, file));
-                }
-                match self.may_have_length(*file, *length) {
-                    true => Ok(Data::File(*file, *length)),
-                    false => {
-                        Err(Refusal::new(Code::BadArgument, format!("{file} cannot have {length} bytes")))
-                    }
-                }
+                require(self.is_own_upload(by, *file), Code::NoSuchFileId, file)?;
+                let about = format_args!("{file} cannot have {length} bytes");
+                require(self.may_have_length(*file, *length), Code::BadArgument, about)?;
+                Ok(Data::File(*file, *length))
             }
             Source::Moved { from } => {
                 let from = self.place(bucket, from, Intent::Write)?;
-                match self.object_at(&from) {
-                    None => refuse(Code::NotFound, from.key),
-                    Some(_) if from.is_of_directory => refuse(Code::IsADirectory, from.key),
-                    Some(file) => Ok(Data::Moved(file, from)),
-                }
+                let file = or_not_found(self.object_at(&from), from.key)?;
+                require_at(!from.is_of_directory, Code::IsADirectory, from.key)?;
+                Ok(Data::Moved(file, from))
             }
             Source::Parts { digest, left_out, upload: _ } => {
                 self.movable_parts(upload.expect("the caller found it"), *digest, left_out).map(Data::Parts)
@@ -287,19 +278,15 @@ impl Metadata {
     /// Validates the attributes of a put, and sorts them. `of` is the inode that gets them, if it exists.
     fn attributes_after(&self, of: Option<FileId>, attributes: &Attributes) -> Answer<Attributes> {
         for (name, value) in attributes {
-            if !name.starts_with(ATTRIBUTE_PREFIX) || name.len() > NAME_BYTES_MAX || name.contains(&0) {
-                return refuse(Code::BadName, name);
-            }
-            if value.len() > XATTR_VALUE_BYTES_MAX {
-                return refuse(Code::AttributesTooBig, name);
-            }
+            let is_name =
+                name.starts_with(ATTRIBUTE_PREFIX) && name.len() <= NAME_BYTES_MAX && !name.contains(&0);
+            require_at(is_name, Code::BadName, name)?;
+            require_at(value.len() <= XATTR_VALUE_BYTES_MAX, Code::AttributesTooBig, name)?;
         }
         let known = of.and_then(|id| self.tree.extras.get(&id)).into_iter().flat_map(|extra| &extra.xattrs);
         let others = known.filter(|(name, _)| !name.starts_with(ATTRIBUTE_PREFIX));
         let bytes: usize = others.chain(attributes).map(|(name, value)| name.len() + value.len()).sum();
-        if bytes > XATTR_BYTES_MAX {
-            return Err(Refusal::new(Code::AttributesTooBig, format!("{bytes} bytes")));
-        }
+        require(bytes <= XATTR_BYTES_MAX, Code::AttributesTooBig, format_args!("{bytes} bytes"))?;
         Ok(BTreeMap::from_iter(attributes.iter().cloned()).into_iter().collect())
     }
 

@@ -3,10 +3,10 @@
 //! racks.
 
 use crate::chunks::placement::{PlacementRequest, place_one};
-use crate::{Answer, Chunk, Command, Metadata, StoreRecord};
+use crate::{Answer, Chunk, Command, Metadata, StoreRecord, require};
 use common::limits::CHUNK_BYTES_MAX;
 use common::wire::chunk_master::StoreReply;
-use common::{ChunkHandle, Code, Epoch, Refusal, StoreId};
+use common::{ChunkHandle, Code, Epoch, StoreId};
 use std::collections::BTreeSet;
 
 /// A chunk moves only between stores whose use differs by at least this, in thousandths of their capacity.
@@ -85,9 +85,7 @@ impl Metadata {
         from: StoreId,
     ) -> Answer<StoreReply> {
         let chunk = self.chunks.find(handle)?;
-        if chunk.epoch != epoch || !self.may_move_from(handle, chunk, from) {
-            return Err(Refusal::new(Code::RepairVoid, handle));
-        }
+        require(chunk.epoch == epoch && self.may_move_from(handle, chunk, from), Code::RepairVoid, handle)?;
         self.repairs.begin_move(handle, from);
         Ok(StoreReply::Done)
     }

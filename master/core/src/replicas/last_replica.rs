@@ -2,7 +2,7 @@
 //! is copied first. With the new replica enough are live, and the dead ones are removed as usual.
 
 use crate::chunks::placement::{PlacementRequest, place_one};
-use crate::{Answer, Chunk, Command, Metadata};
+use crate::{Answer, Chunk, Command, Metadata, require};
 use common::limits::REPLICATION_MAX;
 use common::{ChunkHandle, Code, Refusal, StoreId};
 use std::collections::BTreeSet;
@@ -49,9 +49,7 @@ impl Metadata {
     ) -> Answer<Command> {
         let chunk = self.chunks.find(handle)?;
         let (epoch, members) = (chunk.epoch, self.chunks.members(chunk.set));
-        if self.rules < FROZEN_RULES || sound.is_empty() {
-            return Err(Refusal::new(Code::Frozen, handle));
-        }
+        require(self.rules >= FROZEN_RULES && !sound.is_empty(), Code::Frozen, handle)?;
         if chunk.primary == corrupt {
             let primary = sound.first().copied();
             return Ok(Command::Reconfigure { handle, epoch, remove: vec![], primary });
@@ -62,10 +60,9 @@ impl Metadata {
         let wish =
             PlacementRequest { replicas: 1, chunk_bytes: chunk.length, label: "", near: "", salt: handle.0 };
         let has_target = || place_one(self, &wish, members, sound, &[], &BTreeSet::new()).is_some();
-        match can_be_copied && self.may_move_from(handle, chunk, corrupt) && has_target() {
-            true => Ok(Command::Move { handle, epoch, from: corrupt }),
-            false => Err(Refusal::new(Code::Frozen, handle)),
-        }
+        let can_move = can_be_copied && self.may_move_from(handle, chunk, corrupt) && has_target();
+        require(can_move, Code::Frozen, handle)?;
+        Ok(Command::Move { handle, epoch, from: corrupt })
     }
 
     /// Whether these are a single dead replica of a frozen chunk that has the maximum number of replicas: it

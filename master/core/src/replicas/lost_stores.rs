@@ -2,7 +2,7 @@
 //! has to say so. Its chunks then continue with their remaining replicas, even with a single one, because
 //! each replica of an epoch has every acknowledged write. A chunk without any remaining replica is lost.
 
-use crate::{Answer, Chunk, Metadata};
+use crate::{Answer, Chunk, Metadata, require};
 use common::limits::MIN_REPLICAS;
 use common::wire::client_master::{LOSS_ITEMS_MAX, Loss, LossItem, Remaining};
 use common::{ChunkHandle, Code, Mutant, Refusal, StoreId};
@@ -14,13 +14,8 @@ impl Metadata {
     /// # Errors
     /// The store is unknown, has a lease, or is a replica of a chunk.
     pub fn may_forget(&self, store: StoreId) -> Answer<()> {
-        let known = self.stores.find(store)?;
-        if known.session().is_some() {
-            return Err(Refusal::new(
-                Code::StoreInUse,
-                format!("{store} is in service; drain its server instead"),
-            ));
-        }
+        let about = format_args!("{store} is in service; drain its server instead");
+        require(self.stores.find(store)?.session().is_none(), Code::StoreInUse, about)?;
         // Count by replica set: the leader answers this between heartbeats, and may have millions of chunks.
         let (mut chunks, mut lost) = (0, 0);
         for (members, _, count) in self.chunks.sets().filter(|(members, ..)| members.contains(&store)) {
@@ -42,9 +37,8 @@ impl Metadata {
 
     /// Whether all replicas of a chunk are on stores that are declared lost.
     pub fn is_lost(&self, handle: ChunkHandle) -> bool {
-        self.chunks
-            .get(&handle)
-            .is_some_and(|c| self.chunks.members(c.set).iter().all(|m| self.is_declared_lost(*m)))
+        let members = self.chunks.get(&handle).map(|chunk| self.chunks.members(chunk.set));
+        members.is_some_and(|members| members.iter().all(|m| self.is_declared_lost(*m)))
     }
 
     /// The minimum number of live replicas that must remain when others leave a chunk. It is below the usual

@@ -5,7 +5,7 @@
 
 use crate::chunks::index::SetAndWant;
 use crate::chunks::placement::{PlacementRequest, place_one};
-use crate::{Answer, Chunk, Metadata};
+use crate::{Answer, Chunk, Metadata, require};
 use common::limits::{COPIES_FROM_STORE_MAX, MIN_REPLICAS, REPLICATION_MAX};
 use common::wire::chunk_master::{RepairInstruction, StoreReply};
 use common::{ChunkHandle, Code, Epoch, Refusal, StoreId};
@@ -138,14 +138,10 @@ impl Metadata {
         }
         let room = members.len() < REPLICATION_MAX as usize;
         let due = chunk.epoch == epoch && staying.len() < chunk.want as usize && room;
-        if !due || self.repair(handle).is_some() {
-            return Err(Refusal::new(Code::RepairVoid, handle));
-        }
+        require(due && self.repair(handle).is_none(), Code::RepairVoid, handle)?;
         let has_same_source =
             |(h, _): &(ChunkHandle, _)| self.chunks.get(h).is_some_and(|c| c.primary == chunk.primary);
-        if self.repairs().filter(has_same_source).count() >= COPIES_FROM_STORE_MAX {
-            return Err(Refusal::new(Code::Busy, handle));
-        }
+        require(self.repairs().filter(has_same_source).count() < COPIES_FROM_STORE_MAX, Code::Busy, handle)?;
         let label = if self.rules >= LABEL_RULES { self.label_of(handle, chunk) } else { "" };
         let old_copies: Vec<StoreId> = self.removals.old_copies_of(handle);
         let busy = self.repairs.busy_targets();
@@ -211,9 +207,7 @@ impl Metadata {
             && self.stores.is_up(replica)
             && !members.contains(&replica)
             && !self.removals.is_unconfirmed(replica, handle);
-        if !good {
-            return Err(Refusal::new(Code::RepairVoid, handle));
-        }
+        require(good, Code::RepairVoid, handle)?;
         members.push(replica);
         chunk.epoch = epoch.next();
         chunk.set = self.chunks.intern(members);

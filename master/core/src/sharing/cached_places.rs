@@ -210,10 +210,8 @@ impl Metadata {
         for (file, _) in change.files.iter().filter(|(_, how)| *how == FileUse::Writes) {
             places.attr(Some(*file), false);
         }
-        places.attr(
-            change.chunk.and_then(|(handle, _)| self.chunks.get(&handle)).map(|chunk| chunk.file),
-            false,
-        );
+        let chunk = change.chunk.and_then(|(handle, _)| self.chunks.get(&handle));
+        places.attr(chunk.map(|chunk| chunk.file), false);
         if let Some(add) = &change.more_places {
             add(&mut places);
         }

@@ -14,7 +14,7 @@ mod conflicts;
 mod tests;
 
 use crate::tree::Tree;
-use crate::{Answer, Asker, Limits, LogCommand, Metadata, require_rules};
+use crate::{Answer, Asker, Limits, LogCommand, Metadata, require, require_rules};
 use bincode::{Decode, Encode};
 use common::limits::NAME_BYTES_MAX;
 use common::wire::client_master::MasterReply;
@@ -111,18 +111,12 @@ impl Delegations {
     }
 
     fn begin(&mut self, holder: ClientId, client: ClientId, name: &str) -> Answer<MasterReply> {
-        if name.len() > NAME_BYTES_MAX {
-            return Err(Refusal::new(Code::BadArgument, "name: at most 255 bytes"));
-        }
+        require(name.len() <= NAME_BYTES_MAX, Code::BadArgument, "name: at most 255 bytes")?;
         if self.holders.contains_key(&holder) {
             return Err(Refusal::new(Code::Exists, format!("holder {holder} of directories")));
         }
-        if self.holders.len() >= HOLDERS_MAX {
-            return Err(Refusal::new(
-                Code::TooManyLocks,
-                format!("{HOLDERS_MAX} clients delay their changes"),
-            ));
-        }
+        let about = format_args!("{HOLDERS_MAX} clients delay their changes");
+        require(self.holders.len() < HOLDERS_MAX, Code::TooManyLocks, about)?;
         let known = DelegationHolder { name: name.into(), client, batch: 0, numbers: vec![], directories: 0 };
         self.holders.insert(holder, known);
         Ok(MasterReply::Done)
@@ -207,10 +201,6 @@ fn ended<T>(holder: ClientId) -> Answer<T> {
     Err(Refusal::new(Code::ClientEnded, format!("holder {holder} of directories")))
 }
 
-fn delegated(reply: DelegationReply) -> MasterReply {
-    MasterReply::Delegation(reply)
-}
-
 impl Metadata {
     /// Whether a client may have delegations of directories.
     pub fn is_delegation_holder(&self, holder: ClientId) -> bool {
@@ -270,38 +260,31 @@ impl Metadata {
 
     fn delegate(&mut self, holder: ClientId, directory: FileId) -> Answer<MasterReply> {
         let path = inode_path(directory);
-        if !self.tree.inodes.contains_key(&directory) || !self.tree.is_live(directory) {
-            return Err(Refusal::new(Code::NoSuchFileId, directory));
-        }
-        if !self.tree.is_directory(directory) {
-            return Err(Refusal::new(Code::NotADirectory, directory));
-        }
+        let is_live = self.tree.inodes.contains_key(&directory) && self.tree.is_live(directory);
+        require(is_live, Code::NoSuchFileId, directory)?;
+        require(self.tree.is_directory(directory), Code::NotADirectory, directory)?;
         let attr = self.attr(directory);
         match self.delegated_to(directory) {
-            Some(other) if other != holder => return Err(Refusal::new(Code::Delegated, directory)),
-            Some(_) => {}
+            Some(other) => require(other == holder, Code::Delegated, directory)?,
             None => {
                 let contended = self.delegations.contended.get(&directory);
-                if contended.is_some_and(|at| self.clock_ns < at.saturating_add(CONTENDED_NS)) {
-                    return Err(Refusal::new(Code::Locked, directory));
-                }
+                let is_calm = contended.is_none_or(|at| self.clock_ns >= at.saturating_add(CONTENDED_NS));
+                require(is_calm, Code::Locked, directory)?;
                 let has_quota = self.tree.upwards(directory).any(|at| self.quotas.contains_key(&at));
                 let known = &self.delegations.holders[&holder];
-                if attr.mode & STICKY != 0
-                    || attr.device != 0
-                    || attr.count > DELEGATED_ENTRIES_MAX
-                    || has_quota
-                    || self.stores.excess_bytes() > 0
-                    || self.refuse_with_snapshots(directory, &path).is_err()
-                    || known.directories >= DIRECTORIES_MAX
-                {
-                    return Err(Refusal::new(Code::Locked, directory));
-                }
+                let can_be_delegated = attr.mode & STICKY == 0
+                    && attr.device == 0
+                    && attr.count <= DELEGATED_ENTRIES_MAX
+                    && !has_quota
+                    && self.stores.excess_bytes() == 0
+                    && self.refuse_with_snapshots(directory, &path).is_ok()
+                    && known.directories < DIRECTORIES_MAX;
+                require(can_be_delegated, Code::Locked, directory)?;
                 self.delegations.put(directory, holder);
             }
         }
         let policy = self.tree.policy_of(directory);
-        Ok(delegated(DelegationReply::Delegated { attr, policy }))
+        Ok(MasterReply::Delegation(DelegationReply::Delegated { attr, policy }))
     }
 
     fn reserve(
@@ -340,6 +323,10 @@ impl Metadata {
             let known = self.delegations.holders.get_mut(&holder).expect("the caller found it");
             known.numbers.push((from, self.next_file));
         }
-        Ok(delegated(DelegationReply::Reserved { first: FileId(from), files: made, chunk_bytes }))
+        Ok(MasterReply::Delegation(DelegationReply::Reserved {
+            first: FileId(from),
+            files: made,
+            chunk_bytes,
+        }))
     }
 }

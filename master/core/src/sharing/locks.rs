@@ -3,8 +3,8 @@
 //! of which nobody else has claimed anything gets the whole file, so that its further locks need no master.
 //! When another client needs a part, the first one returns what it does not use.
 
-use crate::Answer;
 use crate::tree::Tree;
+use crate::{Answer, require};
 use bincode::{Decode, Encode};
 use common::limits::{CLAIM_RANGES_MAX, HOLDER_CLAIMS_MAX, HOLDERS_MAX};
 use common::wire::client_master::{LockItem, MasterReply};
@@ -49,10 +49,6 @@ pub struct LockConflict {
     pub wide: bool,
 }
 
-fn no_holder(holder: ClientId) -> Refusal {
-    Refusal::new(Code::ClientEnded, format!("holder {holder} of locks"))
-}
-
 /// What an image contains of the locks.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LockTables {
@@ -81,12 +77,10 @@ impl Locks {
 
     /// The first claim of another client that conflicts with this range.
     pub fn conflict(&self, of: Lockable, holder: ClientId, range: &LockRange) -> Option<LockConflict> {
-        let others = self.claims_of(of).filter(|(other, _)| *other != holder);
-        let mut conflicts = others.filter_map(|(holder, claim)| {
+        self.claims_of(of).filter(|(other, _)| *other != holder).find_map(|(holder, claim)| {
             let range = claim.ranges.conflict(range)?;
             Some(LockConflict { holder, range, wide: claim.wide })
-        });
-        conflicts.next()
+        })
     }
 
     /// Whether a client may have claims.
@@ -102,6 +96,11 @@ impl Locks {
     /// The files of which a client has claimed something.
     pub fn claimed_by(&self, holder: ClientId) -> Vec<Lockable> {
         self.claimed.range(of_holder(holder)).map(|((_, of), ())| *of).collect()
+    }
+
+    fn holder(&self, holder: ClientId) -> Answer<&Holder> {
+        let ended = || Refusal::new(Code::ClientEnded, format!("holder {holder} of locks"));
+        self.tables.holders.get(&holder).ok_or_else(ended)
     }
 
     fn claims_of(&self, of: Lockable) -> impl Iterator<Item = (ClientId, &Claim)> {
@@ -135,9 +134,7 @@ impl Locks {
     }
 
     pub(crate) fn begin(&mut self, holder: ClientId, name: &str) -> Answer<MasterReply> {
-        if self.tables.holders.contains_key(&holder) {
-            return Err(Refusal::new(Code::Exists, format!("holder {holder} of locks")));
-        }
+        require(!self.is_holder(holder), Code::Exists, format_args!("holder {holder} of locks"))?;
         if self.tables.holders.len() >= HOLDERS_MAX {
             return Err(Refusal::new(Code::TooManyLocks, format!("{HOLDERS_MAX} hold some")));
         }
@@ -152,11 +149,9 @@ impl Locks {
         range: LockRange,
         clock_ns: u64,
     ) -> Answer<MasterReply> {
-        let Some(Holder { claims, .. }) = self.tables.holders.get(&holder) else {
-            return Err(no_holder(holder));
-        };
+        let Holder { claims, .. } = self.holder(holder)?;
         if let Some(other) = self.conflict(of, holder, &range) {
-            return Err(Code::from(other).into());
+            return Err(if other.wide { Code::Recalled } else { Code::Locked }.into());
         }
         let alone = self.claims_of(of).all(|(other, _)| other == holder);
         let contended =
@@ -187,14 +182,10 @@ impl Locks {
         keep: &LockRanges,
         recalled_ns: Option<u64>,
     ) -> Answer<MasterReply> {
-        if !self.tables.holders.contains_key(&holder) {
-            return Err(no_holder(holder));
-        }
+        self.holder(holder)?;
         let none = LockRanges::default();
         let claimed = self.tables.claims.get(&(of, holder)).map_or(&none, |claim| &claim.ranges);
-        if !claimed.cover(keep) {
-            return Err(Refusal::new(Code::BadArgument, "it keeps what it has not claimed"));
-        }
+        require(claimed.cover(keep), Code::BadArgument, "it keeps what it has not claimed")?;
         let kept = (!keep.is_empty()).then(|| Claim { ranges: keep.clone(), wide: false });
         self.put_claim(of, holder, kept);
         if let Some(clock_ns) = recalled_ns {
@@ -256,10 +247,4 @@ impl Locks {
 fn of_holder(holder: ClientId) -> std::ops::RangeInclusive<(ClientId, Lockable)> {
     let of = |file, flock| Lockable { file: common::FileId(file), flock };
     (holder, of(0, false))..=(holder, of(u64::MAX, true))
-}
-
-impl From<LockConflict> for Code {
-    fn from(other: LockConflict) -> Code {
-        if other.wide { Code::Recalled } else { Code::Locked }
-    }
 }

@@ -3,11 +3,11 @@
 use crate::chunks::removals::of_chunk;
 use crate::chunks::table::Chunks;
 use crate::tree::inode::{Body, FileBody};
-use crate::tree::{Tree, refuse};
-use crate::{Answer, Metadata, Removals};
+use crate::tree::{Tree, require_at};
+use crate::{Answer, Metadata, Removals, require};
 use bincode::{Decode, Encode};
 use common::limits::SNAPSHOTS_MAX;
-use common::{ChunkHandle, Code, Epoch, FileId, Refusal, StoreId};
+use common::{ChunkHandle, Code, Epoch, FileId, StoreId};
 use imbl::OrdMap;
 use std::collections::BTreeSet;
 
@@ -108,12 +108,10 @@ impl Snapshots {
     /// Adds a snapshot, and returns its number.
     pub fn add(&mut self, snapshot: Snapshot) -> Answer<u64> {
         let number = self.tables.next_snapshot;
-        if self.find(snapshot.head.root, &snapshot.head.name).is_some() {
-            return refuse(Code::Exists, &snapshot.head.name);
-        }
-        if self.len() >= SNAPSHOTS_MAX || number >= FileId::SNAPSHOT_MAX {
-            return Err(Refusal::new(Code::TooManySnapshots, SNAPSHOTS_MAX));
-        }
+        let SnapshotHead { root, name, .. } = &snapshot.head;
+        require_at(self.find(*root, name).is_none(), Code::Exists, name)?;
+        let has_room = self.len() < SNAPSHOTS_MAX && number < FileId::SNAPSHOT_MAX;
+        require(has_room, Code::TooManySnapshots, SNAPSHOTS_MAX)?;
         self.tables.next_snapshot += 1;
         self.tables.snapshots.insert(number, snapshot);
         Ok(number)

@@ -23,9 +23,7 @@ impl Stores {
     /// replaced. 0 ends the maintenance.
     pub(crate) fn maintain(&mut self, server: ServerId, ms: u64, clock_ns: u64) -> Answer<MasterReply> {
         require(self.has_stores(server), Code::NoSuchStore, server)?;
-        if ms > MAINTENANCE_MS_MAX {
-            return Err(Refusal::new(Code::BadArgument, "maintenance takes at most a week"));
-        }
+        require(ms <= MAINTENANCE_MS_MAX, Code::BadArgument, "maintenance takes at most a week")?;
         match ms {
             0 => self.tables.maintained.remove(&server),
             ms => self.tables.maintained.insert(server, clock_ns + ms * 1_000_000),
@@ -85,13 +83,9 @@ impl Stores {
     /// Removes a store that never comes back from the list. The caller has asked `may_forget` before. This
     /// still holds, because a store without a lease cannot become a replica.
     pub(crate) fn forget(&mut self, rules: u16, store: StoreId) -> Answer<MasterReply> {
-        if rules < DETAILS_RULES {
-            return Err(Code::UnknownVersion.into());
-        }
+        require(rules >= DETAILS_RULES, Code::UnknownVersion, "")?;
         let known = self.find(store)?;
-        if known.session().is_some() {
-            return Err(Refusal::new(Code::StoreInUse, store));
-        }
+        require(known.session().is_none(), Code::StoreInUse, store)?;
         let server = known.server;
         self.tables.records.remove(&store);
         self.tables.details.remove(&store);

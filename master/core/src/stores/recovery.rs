@@ -1,9 +1,9 @@
 //! The stores in a recovery from an old state (`image/recovery.rs`).
 
 use super::{StoreRecord, StoreState, Stores};
-use crate::Answer;
+use crate::{Answer, require};
 use common::wire::chunk_master::Register;
-use common::{Code, Refusal, ServerId, SessionId, StoreId};
+use common::{Code, ServerId, SessionId, StoreId};
 
 impl Stores {
     /// Ends all leases, and skips this many numbers of chunkservers and versions of the store table.
@@ -25,13 +25,10 @@ impl Stores {
         let known = self.by_uuid(register.uuid);
         let claimed = register.store.filter(|id| !self.contains_key(id));
         let Some(id) = known.map(|(id, _)| id).or(claimed) else { return Ok(None) };
-        if lost.contains(&id) || self.is_declared_lost(id) {
-            return Err(Refusal::new(Code::GivenUp, id));
-        }
-        match known.is_some_and(|(_, store)| register.incarnation < store.register.incarnation) {
-            true => Err(Refusal::new(Code::StoreInUse, format!("{id}: an older incarnation"))),
-            false => Ok(Some(id)),
-        }
+        require(!lost.contains(&id) && !self.is_declared_lost(id), Code::GivenUp, id)?;
+        let is_latest = known.is_none_or(|(_, store)| register.incarnation >= store.register.incarnation);
+        require(is_latest, Code::StoreInUse, format_args!("{id}: an older incarnation"))?;
+        Ok(Some(id))
     }
 
     /// Adds a store, which may be newer than this state.

@@ -17,9 +17,7 @@ impl Stores {
         store: StoreId,
         details: &StoreDetails,
     ) -> Answer<StoreReply> {
-        if rules < DETAILS_RULES {
-            return Err(Code::UnknownVersion.into());
-        }
+        require(rules >= DETAILS_RULES, Code::UnknownVersion, "")?;
         self.find(store)?;
         self.tables.details.insert(store, details.clone());
         Ok(StoreReply::Done)

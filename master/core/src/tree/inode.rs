@@ -1,6 +1,7 @@
 //! Inodes: files with their chunks, directories, symlinks and special files.
 
 use bincode::{Decode, Encode};
+use common::limits::PATH_BYTES_MAX;
 use common::wire::client_master::{FileKind, Owner};
 use common::{ChunkHandle, FileId};
 use std::collections::BTreeSet;
@@ -249,6 +250,11 @@ impl FileBody {
         assert_eq!(self.length(), self.parts().iter().map(|p| p.length).sum::<u64>());
         assert!(!matches!(&self.parts, Parts::Many(many) if many.parts.len() < 2));
     }
+}
+
+/// Whether a symlink can point to this path.
+pub(crate) fn is_symlink_target(target: &[u8]) -> bool {
+    !target.is_empty() && target.len() <= PATH_BYTES_MAX && !target.contains(&0)
 }
 
 impl Inode {

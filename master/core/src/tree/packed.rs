@@ -30,6 +30,11 @@ impl<V> PackedBlock<V> {
         let bit = 1 << (key % KEYS);
         ((self.bits & (bit - 1)).count_ones() as usize, self.bits & bit != 0)
     }
+
+    fn get(&self, key: u64) -> Option<&V> {
+        let (at, there) = self.place(key);
+        there.then(|| &self.values[at])
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -49,10 +54,7 @@ impl<K: Number, V: Clone> Packed<K, V> {
     }
 
     pub fn get(&self, key: &K) -> Option<&V> {
-        let key = key.number();
-        let block = self.blocks.get(&(key / KEYS))?;
-        let (at, there) = block.place(key);
-        there.then(|| &block.values[at])
+        self.blocks.get(&(key.number() / KEYS))?.get(key.number())
     }
 
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
@@ -120,11 +122,7 @@ impl<K: Number, V: Clone> Packed<K, V> {
             DiffItem::Remove(number, old) => (*number, Some(old), None),
         });
         blocks.flat_map(|(number, old, new)| {
-            let of = |block: Option<&'a Arc<PackedBlock<V>>>, bit| {
-                let block = block?;
-                let (at, there) = block.place(bit);
-                there.then(|| &block.values[at])
-            };
+            let of = |block: Option<&'a Arc<PackedBlock<V>>>, bit| block?.get(bit);
             let both = (0..KEYS).map(move |bit| (bit, of(old, bit), of(new, bit)));
             let unlike = both.filter(|(_, old, new)| old != new);
             unlike.map(move |(bit, _, new)| (K::of(number * KEYS + bit), new))

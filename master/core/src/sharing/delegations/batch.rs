@@ -2,10 +2,9 @@
 
 use super::ended;
 use crate::namespace::ReplacedFile;
-use crate::tree::inode::{Inode, NOWHERE};
-use crate::tree::{refuse, route};
+use crate::tree::inode::{Inode, NOWHERE, is_symlink_target};
+use crate::tree::{require_at, route};
 use crate::{Answer, Metadata, require};
-use common::limits::PATH_BYTES_MAX;
 use common::wire::client_master::{ExpectedKind, MasterReply, Owner, SNAPSHOT_DIR, SetTime};
 use common::wire::delegation::{BATCH_CHANGES_MAX, Change, ChangeKind, NewNode, Place};
 use common::wire::path::entry_path;
@@ -15,14 +14,11 @@ impl Metadata {
     /// Carries out a batch, once. A batch that cannot be carried out ends the client's delegations: its programs have
     /// already seen these changes.
     pub(super) fn batch(&mut self, holder: ClientId, number: u64, changes: &[Change]) -> Answer<MasterReply> {
-        let last = match self.delegations.holders.get(&holder) {
-            Some(known) => known.batch,
-            None => return ended(holder),
+        let Some(last) = self.delegations.holders.get(&holder).map(|known| known.batch) else {
+            return ended(holder);
         };
-        if number < last {
-            // An attempt arrives that the client has given up long ago.
-            return Err(Refusal::new(Code::OutsideWindow, format!("batch {number} after {last}")));
-        }
+        // An attempt can arrive that the client has given up long ago.
+        require(number >= last, Code::OutsideWindow, format_args!("batch {number} after {last}"))?;
         if number == last && !Mutant::BatchTwice.on() {
             // Its answer was lost.
             return Ok(MasterReply::Done);
@@ -56,9 +52,7 @@ impl Metadata {
                         Inode::file(mode, now, policy)
                     }
                     NewNode::Symlink { target } => {
-                        if target.is_empty() || target.len() > PATH_BYTES_MAX || target.contains(&0) {
-                            return refuse(Code::BadName, &path);
-                        }
+                        require_at(is_symlink_target(target), Code::BadName, &path)?;
                         Inode::symlink(target, now)
                     }
                 };
@@ -100,30 +94,25 @@ impl Metadata {
     /// The path of a name in a directory that is delegated to this client.
     fn path_delegated_to(&self, holder: ClientId, place: &Place) -> Answer<Vec<u8>> {
         let path = entry_path(place.directory, &place.name);
-        if route(&path)?.names != [&place.name[..]] || place.name == SNAPSHOT_DIR {
-            return refuse(Code::BadName, &path);
-        }
-        match self.delegated_to(place.directory) == Some(holder) {
-            true => Ok(path),
-            false => refuse(Code::Delegated, &path),
-        }
+        let is_name = route(&path)?.names == [&place.name[..]] && place.name != SNAPSHOT_DIR;
+        require_at(is_name, Code::BadName, &path)?;
+        require_at(self.delegated_to(place.directory) == Some(holder), Code::Delegated, &path)?;
+        Ok(path)
     }
 
     /// Refuses to remove or replace a directory in which other clients may work.
     fn must_hold_directory_at(&self, holder: ClientId, place: &Place) -> Answer<()> {
-        match self.tree.child(place.directory, &place.name) {
-            Some(child) if self.tree.is_directory(child) && self.delegated_to(child) != Some(holder) => {
-                Err(Refusal::new(Code::Delegated, child))
-            }
-            _ => Ok(()),
-        }
+        let Some(child) = self.tree.child(place.directory, &place.name) else { return Ok(()) };
+        require(
+            !self.tree.is_directory(child) || self.delegated_to(child) == Some(holder),
+            Code::Delegated,
+            child,
+        )
     }
 
     /// Refuses to change an inode of which other clients may see the attributes.
     fn must_hold_inode(&self, holder: ClientId, inode: FileId) -> Answer<()> {
-        if !self.tree.inodes.contains_key(&inode) {
-            return Err(Refusal::new(Code::NoSuchFileId, inode));
-        }
+        require(self.tree.inodes.contains_key(&inode), Code::NoSuchFileId, inode)?;
         let directories = if self.tree.is_directory(inode) { vec![inode] } else { self.tree.parents(inode) };
         require(directories.iter().all(|at| self.delegated_to(*at) == Some(holder)), Code::Delegated, inode)
     }
@@ -137,12 +126,8 @@ impl Metadata {
         (mode, owner): (u32, Owner),
         now: i64,
     ) -> Answer<()> {
-        if !self.unnamed.is_upload(file) || self.tree.file(file).is_none() {
-            return Err(Refusal::new(Code::NoSuchFileId, file));
-        }
-        if self.tree.child(place.directory, &place.name).is_some() {
-            return refuse(Code::Exists, path);
-        }
+        require(self.unnamed.is_upload(file) && self.tree.file(file).is_some(), Code::NoSuchFileId, file)?;
+        require_at(self.tree.child(place.directory, &place.name).is_none(), Code::Exists, path)?;
         let parts = self.tree.file(file).expect("just seen").parts();
         let before: u64 = parts.iter().rev().skip(1).map(|part| part.length).sum();
         let last = parts.last().filter(|part| part.handle != ChunkHandle::HOLE).map(|part| part.handle);

@@ -29,10 +29,9 @@ impl Metadata {
             return None;
         }
         let conflict = |directory: FileId| {
-            let holder = self
-                .delegated_to(directory)
-                .filter(|holder| !self.delegations.has_delegation_of(by, *holder))?;
-            Some(DelegationConflict { holder, directory, all: false })
+            let holder = self.delegated_to(directory)?;
+            let is_own = self.delegations.has_delegation_of(by, holder);
+            (!is_own).then_some(DelegationConflict { holder, directory, all: false })
         };
         let Route { from, names } = Route::of(path).ok()?;
         let mut at = from;
@@ -72,10 +71,6 @@ impl Metadata {
     fn conflict_below(&self, root: FileId) -> Option<DelegationConflict> {
         let is_below = |at: FileId| root == ROOT || self.tree.encloses(root, at);
         let mut found = self.delegations.directories.iter().filter(|(directory, _)| is_below(**directory));
-        found.next().map(|(directory, holder)| DelegationConflict {
-            holder: *holder,
-            directory: *directory,
-            all: true,
-        })
+        found.next().map(|(&directory, &holder)| DelegationConflict { holder, directory, all: true })
     }
 }
