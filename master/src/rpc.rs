@@ -11,6 +11,7 @@ mod chunkserver;
 mod client;
 mod client_ids;
 mod delegations;
+mod denied;
 mod locks;
 mod members;
 mod s3_keys;
@@ -119,6 +120,7 @@ impl Handler for RequestHandler {
             Kind::Raft => {
                 rpc.master.contacts.on_call(network::is_append(&frame));
                 network::handle(&rpc.leader.raft, rpc.master.contacts.votes(), &mut state.inbound, frame)
+                    .unwrap_or_else(refused)
             }
             Kind::MasterRequest => match common::wire::decode::<MasterRequest>(&frame.body) {
                 Ok(request) => Box::pin(async move {

@@ -47,8 +47,6 @@ impl DelegationRecaller {
         let is_there = || self.leader.state().delegated_to(conflict.directory) == Some(conflict.holder);
         loop {
             let returned = self.returned.notified();
-            tokio::pin!(returned);
-            returned.as_mut().enable();
             if !is_there() {
                 return true;
             }
@@ -136,8 +134,6 @@ impl DelegationRecaller {
         }
         loop {
             let wanted = self.wanted.notified();
-            tokio::pin!(wanted);
-            wanted.as_mut().enable();
             let recalls = self.leases().recalls(holder, self.leader.time_of(Instant::now()));
             if !recalls.is_empty() || tokio::time::timeout_at(until, wanted).await.is_err() {
                 return MasterReply::Delegation(DelegationReply::Recalls(recalls));

@@ -9,6 +9,7 @@ use std::hash::Hash;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
+use tokio::sync::futures::Notified;
 
 /// With more signals than this, those that nobody waits for are removed.
 const SIGNALS: usize = 1024;
@@ -115,10 +116,8 @@ impl LockQueues {
     /// The files of which a client has to return something, as soon as there are any; none after `limit`.
     pub async fn recalls(&self, holder: ClientId, limit: Duration) -> Vec<Lockable> {
         let recalled = self.state.lock().expect("never poisoned").recalled.get(holder);
-        let told = recalled.notified();
-        tokio::pin!(told);
         // From here on, new recalls wake this up. Earlier ones are already in the list.
-        told.as_mut().enable();
+        let told = recalled.notified();
         let take = || self.state.lock().expect("never poisoned").queues.recalls.take(holder);
         let mut of = take();
         if of.is_empty() {
@@ -132,8 +131,8 @@ impl LockQueues {
 impl QueuePlace {
     /// Signals that something was returned that this client waits for. Get this before checking whether the
     /// range is free.
-    pub fn changed(&self) -> Arc<Notify> {
-        self.returned.clone()
+    pub fn changed(&self) -> Notified<'_> {
+        self.returned.notified()
     }
 }
 

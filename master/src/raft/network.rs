@@ -5,9 +5,10 @@ use super::image::{Image, Images, Incoming};
 use super::peers::Peers;
 use super::{Raft, RaftNode, Snapshot, SnapshotMeta, TypeConfig, Vote, from_bytes, to_bytes};
 use bincode::{Decode, Encode};
+use common::Code;
 use common::wire::Message;
 use common::wire::frame::Kind;
-use common_net::{Conn, Frame, NetError, Reply};
+use common_net::{Conn, Frame, NetError, Reply, ReplyFuture};
 use futures::stream::{BoxStream, StreamExt};
 use futures::{FutureExt, Stream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -191,16 +192,9 @@ impl RaftClient {
                 if let Some(failed) = self.failed {
                     tokio::time::sleep_until(failed + REDIAL).await;
                 }
-                match self.peers.dial(self.target, limit).await {
-                    Ok((conn, _)) => {
-                        self.conn = Some(conn.clone());
-                        Ok(conn)
-                    }
-                    Err(error) => {
-                        self.failed = Some(tokio::time::Instant::now());
-                        Err(error)
-                    }
-                }
+                let dialled = self.peers.dial(self.target, limit).await;
+                let (conn, _) = dialled.inspect_err(|_| self.failed = Some(tokio::time::Instant::now()))?;
+                Ok(self.conn.insert(conn).clone())
             }
         }
     }
@@ -459,120 +453,81 @@ pub fn is_append(frame: &Frame) -> bool {
 }
 
 /// Answers a call. Raft gets appends in the order of their frames, because they are started in that order.
-pub fn handle(raft: &Raft, votes: bool, state: &mut Inbound, frame: Frame) -> common_net::ReplyFuture {
-    use common::Code;
-    let Ok(call) = common::wire::decode::<RaftCall>(&frame.body) else {
-        return ready(Code::BadBody.into());
-    };
-    let payload = frame.payload;
-    match call {
+pub fn handle(raft: &Raft, votes: bool, state: &mut Inbound, frame: Frame) -> Result<ReplyFuture, Code> {
+    let call = common::wire::decode::<RaftCall>(&frame.body).map_err(|_| Code::BadBody)?;
+    let raft = raft.clone();
+    Ok(match call {
         RaftCall::Append => {
-            let Some(request) = from_bytes::<AppendEntriesRequest<TypeConfig>>(&payload) else {
-                return ready(Code::BadBody.into());
-            };
+            let request: AppendEntriesRequest<TypeConfig> = arguments(&frame)?;
             state.leader.get_or_insert_with(|| (raft.clone(), request.vote)).1 = request.vote;
-            let raft = raft.clone();
-            Box::pin(async move {
-                raft.append_entries(request).await.map_or(Code::Unavailable.into(), |r| answer(&r))
-            })
+            answer(async move { raft.append_entries(request).await.or(Err(Code::Unavailable)) })
         }
         // A master that has just started does not vote yet, because it may have granted a lease before.
-        RaftCall::Vote | RaftCall::PreVote if !votes => ready(Code::Unavailable.into()),
-        RaftCall::Vote | RaftCall::PreVote => {
-            let Some(request) = from_bytes::<VoteRequest<TypeConfig>>(&payload) else {
-                return ready(Code::BadBody.into());
-            };
-            let raft = raft.clone();
-            Box::pin(async move {
-                let answered = if call == RaftCall::Vote {
-                    raft.vote(request).await
-                } else {
-                    raft.pre_vote(request).await
-                };
-                answered.map_or(Code::Unavailable.into(), |r| answer(&r))
-            })
+        RaftCall::Vote | RaftCall::PreVote if !votes => return Err(Code::Unavailable),
+        RaftCall::Vote => {
+            let request = arguments(&frame)?;
+            answer(async move { raft.vote(request).await.or(Err(Code::Unavailable)) })
+        }
+        RaftCall::PreVote => {
+            let request = arguments(&frame)?;
+            answer(async move { raft.pre_vote(request).await.or(Err(Code::Unavailable)) })
         }
         RaftCall::Transfer => {
-            let Some(request) = from_bytes::<TransferLeaderRequest<TypeConfig>>(&payload) else {
-                return ready(Code::BadBody.into());
-            };
-            let raft = raft.clone();
-            Box::pin(async move {
-                raft.handle_transfer_leader(request).await.map_or(Code::Unavailable.into(), |r| answer(&r))
-            })
+            let request = arguments(&frame)?;
+            answer(async move { raft.handle_transfer_leader(request).await.or(Err(Code::Unavailable)) })
         }
         RaftCall::SnapshotBegin => {
-            let Some((vote, meta)) = from_bytes::<(Vote, SnapshotMeta)>(&payload) else {
-                return ready(Code::BadBody.into());
-            };
+            let (vote, meta): (Vote, SnapshotMeta) = arguments(&frame)?;
             let (slot, images) = (state.snapshot.clone(), state.images.clone());
-            Box::pin(async move {
+            answer(async move {
                 let mut slot = slot.lock().await;
                 let header = meta.clone();
-                match on_disk(move || images.receive(&header)).await {
-                    Ok(image) => *slot = Some(Coming { vote, meta, image }),
-                    Err(code) => return code.into(),
-                }
-                answer(&())
+                let image = on_disk(move || images.receive(&header)).await?;
+                *slot = Some(Coming { vote, meta, image });
+                Ok(())
             })
         }
         RaftCall::SnapshotPart => {
-            let Some(parts) = from_bytes::<Vec<serde_bytes::ByteBuf>>(&payload) else {
-                return ready(Code::BadBody.into());
-            };
+            let parts: Vec<serde_bytes::ByteBuf> = arguments(&frame)?;
             let slot = state.snapshot.clone();
-            Box::pin(async move {
+            answer(async move {
                 let mut slot = slot.lock().await;
-                let Some(Coming { vote, meta, mut image }) = slot.take() else {
-                    return Code::Unexpected.into();
-                };
-                let pushed = on_disk(move || {
-                    parts.iter().try_for_each(|part| image.push(part))?;
-                    Ok(image)
-                });
-                match pushed.await {
-                    Ok(image) => *slot = Some(Coming { vote, meta, image }),
-                    Err(code) => return code.into(),
-                }
-                answer(&())
+                let mut coming = slot.take().ok_or(Code::Unexpected)?;
+                let push = move || parts.iter().try_for_each(|part| coming.image.push(part)).map(|()| coming);
+                *slot = Some(on_disk(push).await?);
+                Ok(())
             })
         }
         RaftCall::SnapshotEnd => {
-            let (slot, raft) = (state.snapshot.clone(), raft.clone());
-            Box::pin(async move {
-                let Some(Coming { vote, meta, image }) = slot.lock().await.take() else {
-                    return Code::Unexpected.into();
-                };
-                let image = match on_disk(move || image.end()).await {
-                    Ok(image) => Arc::new(image),
-                    Err(code) => return code.into(),
-                };
-                raft.install_full_snapshot(vote, Snapshot { meta, snapshot: image })
-                    .await
-                    .map_or(Code::Unavailable.into(), |r| answer(&r))
+            let slot = state.snapshot.clone();
+            answer(async move {
+                let Coming { vote, meta, image } = slot.lock().await.take().ok_or(Code::Unexpected)?;
+                let snapshot = Arc::new(on_disk(move || image.end()).await?);
+                raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await.or(Err(Code::Unavailable))
             })
         }
-    }
+    })
+}
+
+fn arguments<T: DeserializeOwned>(frame: &Frame) -> Result<T, Code> {
+    from_bytes(&frame.payload).ok_or(Code::BadBody)
 }
 
 /// Runs work that waits for the disk. If it fails, the received parts are dropped, and the sender starts
 /// over.
 async fn on_disk<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> Result<T, common::Code> {
+) -> Result<T, Code> {
     let done = tokio::task::spawn_blocking(work).await.map_err(io::Error::other).flatten();
     done.map_err(|error| {
         tracing::warn!(%error, "cannot write the Raft snapshot that another master sends");
-        common::Code::Unavailable
+        Code::Unavailable
     })
 }
 
-fn answer<T: Serialize>(value: &T) -> Reply {
-    Reply::new(RaftReply, vec![to_bytes(value).into()])
-}
-
-fn ready(reply: Reply) -> common_net::ReplyFuture {
-    Box::pin(std::future::ready(reply))
+fn answer<T: Serialize>(work: impl Future<Output = Result<T, Code>> + Send + 'static) -> ReplyFuture {
+    let encode = |value: T| Reply::new(RaftReply, vec![to_bytes(&value).into()]);
+    work.map(move |done| done.map_or_else(Reply::from, encode)).boxed()
 }
 
 #[cfg(test)]

@@ -2,10 +2,9 @@
 
 use super::caches::{self, ForCache};
 use super::capabilities::with_capabilities;
-use super::client::{not_serving, refusal};
+use super::denied::{Denied, Served, deny, refusal};
 use super::{Rpc, audit};
 use crate::certificates::enable;
-use crate::leader::NotServing;
 use crate::raft::members;
 use crate::rpc::slow::Steps;
 use common::limits::{LIST_PAGE_MAX, SESSION_MS};
@@ -18,6 +17,7 @@ use common::{Code, FileId, PeerIdentity, Principal, PublicKey, Refusal, ServerId
 use common_net::Authority;
 use master_core::{
     AccessCommand, Answerer, Asker, AuthorityKey, Command, Description, Limits, Need, Reply, describe,
+    require,
 };
 use std::time::{Duration, Instant};
 
@@ -25,27 +25,6 @@ use std::time::{Duration, Instant};
 const LOOK_AGAIN: Duration = Duration::from_millis(10);
 /// Most members that a refusal names.
 const NAMED_MAX: usize = 5;
-
-/// Why a request is not served: the caller may not make it, or another master judges.
-pub(super) enum Denied {
-    Refused(Refusal),
-    Elsewhere(NotServing),
-}
-
-impl From<Refusal> for Denied {
-    fn from(refusal: Refusal) -> Denied {
-        Denied::Refused(refusal)
-    }
-}
-
-impl From<Denied> for MasterReply {
-    fn from(denied: Denied) -> MasterReply {
-        match denied {
-            Denied::Refused(why) => refusal(why),
-            Denied::Elsewhere(elsewhere) => not_serving(elsewhere),
-        }
-    }
-}
 
 /// Whether a master asks for itself.
 fn is_itself(caller: &PeerIdentity, id: u64) -> bool {
@@ -73,16 +52,11 @@ impl Rpc {
     /// Checks that a caller may do what it asks for. Only the leading master can judge that: the others may
     /// not have heard of a new member, or of a removal. Returns the limits of a client that is limited to a
     /// directory.
-    pub(super) async fn authorize(
-        &self,
-        caller: &PeerIdentity,
-        need: Need,
-    ) -> Result<Option<Limits>, Denied> {
-        let no_right = |why: &str| Err(Refusal::new(Code::NoRight, why).into());
+    pub(super) async fn authorize(&self, caller: &PeerIdentity, need: Need) -> Served<Option<Limits>> {
         match caller {
             // Clients that know no certificates cannot decode `NoRight`.
             PeerIdentity::Open if !self.master.credentials.accept_plain() => {
-                return Err(Refusal::new(Code::UnknownVersion, "this cluster needs a credential file").into());
+                return deny(Code::UnknownVersion, "this cluster needs a credential file");
             }
             // In the state of an open cluster there is no authority. Any master says who it is.
             PeerIdentity::Open if self.master.credentials.get().is_none() || need == Need::Certificate => {
@@ -90,18 +64,17 @@ impl Rpc {
                 return Ok(None);
             }
             PeerIdentity::Stranger if need != Need::Join => {
-                return no_right("this cluster needs a credential file: `cairn admin client add` makes one");
+                let why = "this cluster needs a credential file: `cairn admin client add` makes one";
+                return deny(Code::NoRight, why);
             }
             PeerIdentity::Member { .. } if need == Need::Certificate => {
                 let state = self.leader.state();
-                return match state.is_removed(caller) {
-                    true => Err(Refusal::from(Code::CredentialRemoved).into()),
-                    false => Ok(state.limits(caller)),
-                };
+                require(!state.is_removed(caller), Code::CredentialRemoved, "")?;
+                return Ok(state.limits(caller));
             }
             PeerIdentity::Open | PeerIdentity::Stranger | PeerIdentity::Member { .. } => {}
         }
-        self.leader.ensure_linearizable().await.map_err(Denied::Elsewhere)?;
+        self.leader.ensure_linearizable().await?;
         // This locks the state, too. A second lock of this thread could wait for ever behind one that writes.
         let now = self.leader.stamp_ns();
         let state = self.leader.state();
@@ -139,13 +112,8 @@ impl Rpc {
             _ => None,
         };
         let may_use = |id| self.client_ids.may_use(*who, id, |id| self.leader.state().remembers(id));
-        match std::iter::once(request.client).chain(holder).all(may_use) {
-            true => Ok(()),
-            false => Err(Refusal::new(
-                Code::Busy,
-                format!("{who} has changed files under too many ids within an hour"),
-            )),
-        }
+        let may = std::iter::once(request.client).chain(holder).all(may_use);
+        require(may, Code::Busy, format_args!("{who} has changed files under too many ids within an hour"))
     }
 
     /// Answers a client, if it may ask for this.
@@ -195,9 +163,9 @@ impl Rpc {
         steps.permitted();
         // `mutate` looks for flaws first.
         if answerer != Answerer::Log
-            && let Some(refused) = self.before_known(rules).await
+            && let Err(denied) = self.before_known(rules).await
         {
-            return refused;
+            return denied.into();
         }
         let change = audit::change(&caller, &request);
         // The answer to a repeated change is old, and after `PrimarySilent` the masters may wait until they
@@ -213,6 +181,7 @@ impl Rpc {
             MasterRequest::Cache(request) => self.cache(by.as_ref(), request).await,
             request => self.client(&caller, by, (asker, cache.as_mut()), (request, answerer)).await,
         };
+        let reply = reply.unwrap_or_else(MasterReply::from);
         if let Some(change) = change {
             audit::done(&caller, &change, &reply);
         }
@@ -236,54 +205,46 @@ impl Rpc {
             MasterRequest::Mutate { request, .. } => state.is_answered(*request),
             _ => false,
         };
-        match is_answered {
-            true => Ok(()),
-            false => state.limit_request(by, &mut request.clone()),
-        }
+        if is_answered { Ok(()) } else { state.limit_request(by, &mut request.clone()) }
     }
 
-    async fn access(&self, caller: &PeerIdentity, request: AccessRequest) -> MasterReply {
+    async fn access(&self, caller: &PeerIdentity, request: AccessRequest) -> Served {
         let PeerIdentity::Member { who, .. } = caller else {
             return match request {
                 AccessRequest::Join { secret, applicant } => {
                     let token = common_net::hash_of(&secret);
                     // A wrong secret must not fill the log.
                     let now = self.leader.stamp_ns();
-                    let known = self.leader.state().access().may_join(&token, &applicant, now);
+                    let known = self.leader.state().access().may_join(&token, &applicant, now)?;
                     match known {
-                        Err(why) => refusal(why),
                         // It repeats its request, because it has not received the answer.
-                        Ok(Some(who)) => self.certificate(who).await,
-                        Ok(None) => self.admit(applicant, Some(token)).await,
+                        Some(who) => self.certificate(who).await,
+                        None => self.admit(applicant, Some(token)).await,
                     }
                 }
                 AccessRequest::Enroll { server_uuid, key, name } => {
                     self.certify(AccessCommand::Enroll { server_uuid, key, name }).await
                 }
                 _ if self.leader.state().access().is_founded() => {
-                    MasterReply::refused(Code::UnknownVersion, "this cluster needs a credential file")
+                    deny(Code::UnknownVersion, "this cluster needs a credential file")
                 }
-                _ => MasterReply::refused(Code::Unexpected, "this cluster has no certificates"),
+                _ => deny(Code::Unexpected, "this cluster has no certificates"),
             };
         };
         match request {
             // While an open cluster gets certificates, some masters have one already.
-            AccessRequest::Join { .. } => {
-                MasterReply::refused(Code::Unexpected, format!("{who} has a certificate already"))
-            }
+            AccessRequest::Join { .. } => deny(Code::Unexpected, format!("{who} has a certificate already")),
             AccessRequest::Admit { applicant } => {
                 let (rules, keeps_history) = match applicant.role {
                     Role::Master { .. } | Role::Server { .. } | Role::Client { .. } => (0, false),
                     Role::Gateway { .. } => (OBJECT_RULES, false),
                     Role::HistoryKeeper { .. } => (HISTORY_RULES, true),
                 };
-                if let Err(refused) = self.wait_for_rules(rules).await {
-                    return refusal(refused);
-                }
+                self.wait_for_rules(rules).await?;
                 let is_limited = keeps_history
                     || applicant.role.rights().is_some_and(|rights| rights.root != FileId::ROOT);
-                if is_limited && let Err(refused) = self.prepare_limits().await {
-                    return refused;
+                if is_limited {
+                    self.prepare_limits().await?;
                 }
                 self.admit(applicant, None).await
             }
@@ -295,108 +256,102 @@ impl Rpc {
                 Principal::Server(from) => {
                     self.change_access(AccessCommand::HandOver { store, from: *from, to }).await
                 }
-                _ => MasterReply::refused(Code::NoRight, format!("{who} is no chunkserver")),
+                _ => deny(Code::NoRight, format!("{who} is no chunkserver")),
             },
             AccessRequest::ReplaceKey { key } => match who {
                 Principal::Master(master) => {
                     self.change_access(AccessCommand::ReplaceKey { master: *master, key }).await
                 }
-                _ => MasterReply::refused(Code::NoRight, format!("{who} is no master")),
+                _ => deny(Code::NoRight, format!("{who} is no master")),
             },
-            AccessRequest::Members { after } => self.members_after(after),
+            AccessRequest::Members { after } => Ok(self.members_after(after)),
             AccessRequest::Remove { who } => self.remove(who).await,
             AccessRequest::Rotate => self.rotate().await,
             AccessRequest::FinishRotation => self.finish_rotation(false).await,
             AccessRequest::FinishRotationAnyway => self.finish_rotation(true).await,
             AccessRequest::SetSecurity { required } => {
-                match self.change_access(AccessCommand::SetPermissive { on: !required }).await {
-                    MasterReply::Done => self.wait_until_stores_know_access().await,
-                    refused => refused,
-                }
+                self.change_access_of_stores(AccessCommand::SetPermissive { on: !required }).await
             }
             AccessRequest::PlainCallers => {
-                MasterReply::Access(AccessReply::PlainCallers(self.master.callers.list()))
+                Ok(MasterReply::Access(AccessReply::PlainCallers(self.master.callers.list())))
             }
             AccessRequest::Enroll { .. } => {
-                MasterReply::refused(Code::Unexpected, "this chunkserver has a certificate already")
+                deny(Code::Unexpected, "this chunkserver has a certificate already")
             }
             AccessRequest::AddS3Key(key) => self.add_s3_key(key).await,
             AccessRequest::S3Keys { after } => self.s3_keys(caller, after),
-            AccessRequest::S3KeyItems { known_to, after } => self.s3_key_items(known_to, after),
-            AccessRequest::Gateways => {
-                MasterReply::Access(AccessReply::Gateways(self.leader.state().access().gateways().collect()))
-            }
-            AccessRequest::HistoryKeepers => MasterReply::Access(AccessReply::HistoryKeepers(
+            AccessRequest::S3KeyItems { known_to, after } => Ok(self.s3_key_items(known_to, after)),
+            AccessRequest::Gateways => Ok(MasterReply::Access(AccessReply::Gateways(
+                self.leader.state().access().gateways().collect(),
+            ))),
+            AccessRequest::HistoryKeepers => Ok(MasterReply::Access(AccessReply::HistoryKeepers(
                 self.leader.state().access().history_keepers().collect(),
-            )),
+            ))),
             AccessRequest::Close { .. } => unreachable!("`certificates/enable.rs` answers it"),
         }
     }
 
-    pub(super) async fn change_access(&self, command: AccessCommand) -> MasterReply {
-        match self.leader.propose(Command::Access(command), None).await {
-            Ok(Reply::Client(reply)) => reply,
-            Ok(Reply::Store(_)) => unreachable!("it has a client's answer"),
-            Err(elsewhere) => not_serving(elsewhere),
+    pub(super) async fn change_access(&self, command: AccessCommand) -> Served {
+        match self.leader.propose(Command::Access(command), None).await? {
+            Reply::Client(reply) => Ok(reply),
+            Reply::Store(_) => unreachable!("it has a client's answer"),
         }
     }
 
-    async fn admit(&self, applicant: Applicant, token: Option<[u8; 32]>) -> MasterReply {
+    /// The same for a change that is complete only when all stores know it.
+    async fn change_access_of_stores(&self, command: AccessCommand) -> Served {
+        match self.change_access(command).await? {
+            MasterReply::Done => self.wait_until_stores_know_access().await,
+            refused => Ok(refused),
+        }
+    }
+
+    async fn admit(&self, applicant: Applicant, token: Option<[u8; 32]>) -> Served {
         self.certify(AccessCommand::Admit { applicant, token }).await
     }
 
     /// Gives a member its number and signs its certificate.
-    async fn certify(&self, command: AccessCommand) -> MasterReply {
+    async fn certify(&self, command: AccessCommand) -> Served {
         // Also before the change: a member that gets no certificate would occupy its name.
-        if let Err(refused) = self.acceptance.wait(&self.master).await {
-            return refusal(refused);
-        }
-        match self.change_access(command).await {
+        self.acceptance.wait(&self.master).await?;
+        match self.change_access(command).await? {
             MasterReply::Access(AccessReply::Certificate { who, .. }) => self.certificate(who).await,
-            refused => refused,
+            refused => Ok(refused),
         }
     }
 
     /// Removes a member, and waits until no store serves it any more.
-    async fn remove(&self, who: Principal) -> MasterReply {
+    async fn remove(&self, who: Principal) -> Served {
         if let Principal::Master(id) = who
             && members(&self.leader.raft).contains_key(&id)
         {
             let why = format!("master {id} belongs to the group: use `cairn admin master remove {id}`");
-            return MasterReply::refused(Code::MastersUnchanged, why);
+            return deny(Code::MastersUnchanged, why);
         }
-        match self.change_access(AccessCommand::Remove { who }).await {
-            MasterReply::Done => self.wait_until_stores_know_access().await,
-            refused => refused,
-        }
+        self.change_access_of_stores(AccessCommand::Remove { who }).await
     }
 
     /// Waits until all stores with a lease serve callers by the present list. A store that does not answer
     /// loses its lease, and serves nobody until it has the list.
-    pub(super) async fn wait_until_stores_know_access(&self) -> MasterReply {
+    pub(super) async fn wait_until_stores_know_access(&self) -> Served {
         let version = self.leader.state().access().version();
         let began = Instant::now();
         loop {
-            if let Err(elsewhere) = self.leader.ensure_linearizable().await {
-                return not_serving(elsewhere);
-            }
+            self.leader.ensure_linearizable().await?;
             let lacking =
                 self.leader.decide(|leadership, state, _| leadership.leases.lack_access(state, version));
             if lacking.is_empty() {
-                return MasterReply::Done;
+                return Ok(MasterReply::Done);
             }
             if let Some((store, _)) = lacking.iter().find(|(_, is_earlier_build)| *is_earlier_build) {
                 let why = format!(
                     "the masters have done it, but {store} goes on as before until its chunkserver is upgraded"
                 );
-                return MasterReply::refused(Code::UnknownVersion, why);
+                return deny(Code::UnknownVersion, why);
             }
             if began.elapsed() > Duration::from_millis(2 * SESSION_MS) {
                 // The client repeats the request, and continues to wait.
-                return MasterReply::refused(
-                    Code::Unavailable,
-                    format!("{} does not know it yet", lacking[0].0),
-                );
+                return deny(Code::Unavailable, format!("{} does not know it yet", lacking[0].0));
             }
             tokio::time::sleep(LOOK_AGAIN).await;
         }
@@ -404,28 +359,25 @@ impl Rpc {
 
     /// Signs a certificate for the key that the masters know for a member. It is of the latest authority,
     /// also for a new master: the rotation may end before that one has the state and can sign for itself.
-    async fn certificate(&self, who: Principal) -> MasterReply {
-        if let Err(refused) = self.acceptance.wait(&self.master).await {
-            return refusal(refused);
-        }
+    async fn certificate(&self, who: Principal) -> Served {
+        self.acceptance.wait(&self.master).await?;
         let state = self.leader.state();
         let access = state.access();
         let (Some(authority), Some(key)) = (access.authority(), access.key_of(who)) else {
-            return MasterReply::refused(Code::CredentialRemoved, who);
+            return deny(Code::CredentialRemoved, who);
         };
         if access.authority_for(who).is_some_and(|needed| needed.private.0.is_empty()) {
             let why = "the masters were recovered from a backup, which has no private key of the earlier authority: end \
                        the rotation first (`cairn admin certs rotate --finish`)";
-            return MasterReply::refused(Code::MastersUnchanged, why);
+            return deny(Code::MastersUnchanged, why);
         }
-        match Authority::from_secret(&authority.private) {
-            Ok(authority) => MasterReply::Access(AccessReply::Certificate {
-                who,
-                der: authority.sign(self.master.cluster, who, &key),
-                authorities: access.trusted(),
-            }),
-            Err(error) => MasterReply::refused(Code::Unavailable, format!("the authority's key: {error}")),
-        }
+        let unusable = |error| Refusal::new(Code::Unavailable, format!("the authority's key: {error}"));
+        let der = Authority::from_secret(&authority.private).map_err(unusable)?.sign(
+            self.master.cluster,
+            who,
+            &key,
+        );
+        Ok(MasterReply::Access(AccessReply::Certificate { who, der, authorities: access.trusted() }))
     }
 
     /// Waits until a state machine version is in effect. New masters agree on the latest one within a moment.
@@ -442,10 +394,8 @@ impl Rpc {
     }
 
     /// Makes a new authority. All members get certificates of it, before the rotation is finished.
-    async fn rotate(&self) -> MasterReply {
-        if let Err(refused) = self.wait_for_rules(LIMITS_RULES).await {
-            return refusal(refused);
-        }
+    async fn rotate(&self) -> Served {
+        self.wait_for_rules(LIMITS_RULES).await?;
         let new = Authority::new();
         let authority = AuthorityKey { public: new.public(), private: new.secret() };
         self.change_access(AccessCommand::Rotate { authority }).await
@@ -454,13 +404,11 @@ impl Rpc {
     /// Ends trust in the earlier authority. A master that has not heard of the latest one could not verify the
     /// others afterwards, one without a new key would leave the cluster to whoever has the old one, and chunkservers
     /// and clients without a certificate of the latest authority lose their access.
-    async fn finish_rotation(&self, anyway: bool) -> MasterReply {
-        let Some(group) = self.leader.members() else {
-            return MasterReply::refused(Code::NotLeader, "");
-        };
+    async fn finish_rotation(&self, anyway: bool) -> Served {
+        let Some(group) = self.leader.members() else { return deny(Code::NotLeader, "") };
         if let Some((id, _)) = group.all.iter().find(|(_, member)| !member.has_caught_up()) {
             let why = format!("master {id} does not answer: start it first, or remove it from the group");
-            return MasterReply::refused(Code::MastersUnchanged, why);
+            return deny(Code::MastersUnchanged, why);
         }
         let began = Instant::now();
         loop {
@@ -469,7 +417,7 @@ impl Rpc {
             // They replace their keys within a few seconds.
             if began.elapsed() > Duration::from_millis(2 * SESSION_MS) {
                 let why = format!("master {id} has not replaced its private key yet; its log says why");
-                return MasterReply::refused(Code::MastersUnchanged, why);
+                return deny(Code::MastersUnchanged, why);
             }
             tokio::time::sleep(LOOK_AGAIN).await;
         }
@@ -489,7 +437,7 @@ impl Rpc {
             let why = format!(
                 "{named}{others} would lose access: no new certificate yet. Start them, or remove them (`cairn admin certs`)"
             );
-            return MasterReply::refused(Code::NotForProduction, why);
+            return deny(Code::NotForProduction, why);
         }
         self.change_access(AccessCommand::FinishRotation).await
     }
@@ -504,7 +452,7 @@ impl Rpc {
     }
 
     /// The chunkserver that sends a request, if it may send it; `None` in an open cluster.
-    pub(super) async fn chunkserver(&self, caller: &PeerIdentity) -> Result<Option<ServerId>, Denied> {
+    pub(super) async fn chunkserver(&self, caller: &PeerIdentity) -> Served<Option<ServerId>> {
         self.authorize(caller, Need::Server).await?;
         Ok(match caller {
             PeerIdentity::Member { who: Principal::Server(server), .. } => Some(*server),

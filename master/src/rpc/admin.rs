@@ -1,73 +1,59 @@
 //! Questions of administrators: health, drains, maintenance, and details of chunks and stores.
 
 use super::Rpc;
-use super::client::{not_serving, refusal};
-use common::wire::client_master::{DrainItem, Health, MaintenanceItem, MasterReply};
-use common::{ChunkHandle, Code, ServerId, StoreId};
+use super::denied::Served;
+use common::wire::client_master::{DrainItem, Health, MaintenanceItem, MasterReply, Remaining};
+use common::{ChunkHandle, Code, Refusal, ServerId, StoreId};
 use master_core::{Answer, Metadata};
 
 impl Rpc {
     /// Asks a question that takes long, because it examines all replica sets or searches whole directories
     /// for paths. So another thread answers it by a clone of the state, which takes no time to make. It also
     /// gets the log's time.
-    pub(super) async fn query_clone(
+    pub(super) async fn query_clone<T: Send + 'static>(
         &self,
-        ask: impl FnOnce(&Metadata, u64) -> Answer<MasterReply> + Send + 'static,
-    ) -> MasterReply {
-        if let Err(elsewhere) = self.leader.ensure_linearizable().await {
-            return not_serving(elsewhere);
-        }
+        ask: impl FnOnce(&Metadata, u64) -> Answer<T> + Send + 'static,
+    ) -> Served<T> {
+        self.leader.ensure_linearizable().await?;
         let (now_ns, state) = (self.leader.stamp_ns(), self.leader.state().clone());
-        match tokio::task::spawn_blocking(move || ask(&state, now_ns)).await {
-            Ok(answer) => answer.unwrap_or_else(refusal),
-            Err(error) => MasterReply::refused(Code::Unavailable, error),
-        }
+        let answer = tokio::task::spawn_blocking(move || ask(&state, now_ns)).await;
+        Ok(answer.map_err(|error| Refusal::new(Code::Unavailable, error))??)
     }
 
     /// Everything that is known about a chunk.
-    pub(super) async fn explain(&self, handle: ChunkHandle) -> MasterReply {
-        let mut reply =
-            self.query_clone(move |state, _| state.explain(handle).map(MasterReply::Explained)).await;
-        if let MasterReply::Explained(report) = &mut reply {
-            report.config.wait_ms = self.wait_ms(handle);
-            let (items, _) = &*self.leader.repairs.lock().expect("never poisoned");
-            report.lacking = items.iter().find(|i| i.handle == handle).map(|i| (i.ms, i.why.clone()));
-        }
-        reply
+    pub(super) async fn explain(&self, handle: ChunkHandle) -> Served {
+        let mut report = self.query_clone(move |state, _| state.explain(handle)).await?;
+        report.config.wait_ms = self.wait_ms(handle);
+        let (items, _) = &*self.leader.repairs.lock().expect("never poisoned");
+        report.lacking = items.iter().find(|i| i.handle == handle).map(|i| (i.ms, i.why.clone()));
+        Ok(MasterReply::Explained(report))
     }
 
     /// The consequences of declaring a store lost.
-    pub(super) async fn remaining(&self, store: StoreId) -> MasterReply {
-        self.query_clone(move |state, _| state.remaining_without(store).map(MasterReply::Remaining)).await
+    pub(super) async fn remaining(&self, store: StoreId) -> Served<Remaining> {
+        self.query_clone(move |state, _| state.remaining_without(store)).await
     }
 
     /// Counts chunks by their live replicas.
-    pub(super) async fn health(&self) -> MasterReply {
-        let (state, live) = match self.master.live_stores().await {
-            Ok(found) => found,
-            Err(e) => return not_serving(e),
-        };
+    pub(super) async fn health(&self) -> Served {
+        let (state, live) = self.master.live_stores().await?;
         let expected = state.all_stores().map(|(id, _)| id).filter(|id| !state.is_declared_lost(*id));
-        MasterReply::Health(Health {
+        Ok(MasterReply::Health(Health {
             replicas: state.replica_counts(|id| live.contains(&id)),
             lost: state.health().lost_chunks(),
             down: expected.filter(|id| !live.contains(id)).collect(),
             crowded: state.chunks_sharing_a_rack(),
-        })
+        }))
     }
 
     /// The problems of the cluster. A client that is limited to a directory does not learn the names of files
     /// elsewhere.
-    pub(super) async fn limited_health_report(&self, is_limited: bool) -> MasterReply {
-        match self.master.health_report().await {
-            Ok(mut report) => {
-                if is_limited {
-                    report.problems.iter_mut().for_each(|problem| problem.items.clear());
-                }
-                MasterReply::HealthReport(report)
-            }
-            Err(e) => not_serving(e),
+    pub(super) async fn limited_health_report(&self, is_limited: bool) -> Served {
+        let mut report = self.master.health_report().await?;
+        if is_limited {
+            report.problems.iter_mut().for_each(|problem| problem.items.clear());
         }
+        Ok(MasterReply::HealthReport(report))
     }
 }
 

@@ -3,7 +3,8 @@
 //! pieces.
 
 use super::Rpc;
-use super::client::not_serving;
+use super::denied::Served;
+use crate::leader::wall_ns;
 use common::Code;
 use common::wire::client_master::MasterReply;
 use master_core::Metadata;
@@ -11,7 +12,7 @@ use master_core::backup::Description;
 use openraft::async_runtime::watch::WatchReceiver;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
 /// Minimum length of a piece in bytes, except for the last one. None is twice as long.
@@ -116,23 +117,20 @@ fn begin((description, state): (Description, Metadata)) -> std::io::Result<Arc<t
 
 impl Rpc {
     /// A piece of a backup, which contains the state as of the request for its first piece.
-    pub(super) async fn backup(&self, id: u64, from: u64) -> MasterReply {
-        if from == 0
-            && let Err(elsewhere) = self.leader.ensure_linearizable().await
-        {
-            return not_serving(elsewhere);
+    pub(super) async fn backup(&self, id: u64, from: u64) -> Served {
+        if from == 0 {
+            self.leader.ensure_linearizable().await?;
         }
-        self.backups.piece(id, from, || self.copy()).await
+        Ok(self.backups.piece(id, from, || self.copy()).await)
     }
 
     fn copy(&self) -> (Description, Metadata) {
         let metrics = self.leader.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let masters = metrics.membership_config.membership().nodes();
         let description = Description {
             cluster: self.master.cluster,
-            wall_ns: now.as_nanos() as i64,
+            wall_ns: wall_ns(),
             term: metrics.current_term,
             index: metrics.last_applied.map_or(0, |id| id.index),
             masters: masters.map(|(id, node)| (*id, node.addr.clone())).collect(),

@@ -2,7 +2,7 @@
 //! `master_core::leader::CacheLeases` decides.
 
 use super::Rpc;
-use super::client::not_serving;
+use super::denied::Served;
 use crate::leader::NotServing;
 use crate::leader::cache_waits::CacheMark;
 use common::wire::cache::{
@@ -82,11 +82,9 @@ pub(super) struct Dropped {
 
 impl Rpc {
     /// Answers a message about the cache of a mount.
-    pub(super) async fn cache(&self, by: Option<&Limits>, request: CacheRequest) -> MasterReply {
+    pub(super) async fn cache(&self, by: Option<&Limits>, request: CacheRequest) -> Served {
         let arrived = self.leader.now();
-        if let Err(elsewhere) = self.leader.ensure_linearizable().await {
-            return not_serving(elsewhere);
-        }
+        self.leader.ensure_linearizable().await?;
         let root = by.map(|by| by.root);
         let reply = match request {
             CacheRequest::Begin(begin) => self.leader.acknowledged().map(|acked| {
@@ -95,7 +93,7 @@ impl Rpc {
             }),
             CacheRequest::Poll(poll) => self.poll_cache(arrived, poll).await,
         };
-        reply.map_or_else(|| not_serving(self.leader.elsewhere()), MasterReply::Cache)
+        reply.map(MasterReply::Cache).ok_or_else(|| self.leader.elsewhere().into())
     }
 
     /// Waits until there is something to drop. `None` if this master does not lead any more.
@@ -108,8 +106,6 @@ impl Rpc {
         let mut is_last = false;
         let reply = loop {
             let dropped = notify.notified();
-            tokio::pin!(dropped);
-            dropped.as_mut().enable();
             let Some(acked) = self.leader.acknowledged() else { break None };
             let reply = self.leader.decide(|leadership, state, now| {
                 leadership.caches.answer((arrived, now, acked), state, &poll, is_last)
@@ -142,8 +138,6 @@ impl Rpc {
         let mark = CacheMark::new(&self.leader, term, number);
         loop {
             let ended = self.leader.cache_wakes.change();
-            tokio::pin!(ended);
-            ended.as_mut().enable();
             let (woken, wait, places) = self.leader.decide(|leadership, state, now| {
                 if leadership.term() != term {
                     return (Default::default(), Err(()), None);

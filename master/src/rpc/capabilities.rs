@@ -2,7 +2,7 @@
 //! chunks that it names to them, and each store hears the keys by which it checks them.
 
 use super::Rpc;
-use super::client::not_serving;
+use super::denied::{Served, deny};
 use common::limits::SESSION_MS;
 use common::wire::ChunkConfig;
 use common::wire::access::{AccessList, CAPABILITY_FORM, LIMITS_RULES};
@@ -138,21 +138,21 @@ impl Rpc {
     ///
     /// # Errors
     /// A master or chunkserver has to be upgraded first.
-    pub(super) async fn prepare_limits(&self) -> Result<(), MasterReply> {
+    pub(super) async fn prepare_limits(&self) -> Served<()> {
         let began = Instant::now();
         loop {
-            self.leader.ensure_linearizable().await.map_err(not_serving)?;
+            self.leader.ensure_linearizable().await?;
             match self.why_no_limits() {
                 None => break,
                 // New masters, and stores that have just registered, need a moment.
                 Some(_) if began.elapsed() < Duration::from_millis(2 * SESSION_MS) => {}
-                Some(why) => return Err(MasterReply::refused(Code::UnknownVersion, why)),
+                Some(why) => return deny(Code::UnknownVersion, why),
             }
             tokio::time::sleep(LOOK_AGAIN).await;
         }
         let has_secrets = !self.leader.state().access().secrets().is_empty();
         if !has_secrets {
-            self.leader.add_secret(None).await.map_err(not_serving)?;
+            self.leader.add_secret(None).await?;
         }
         Ok(())
     }

@@ -1,8 +1,8 @@
 //! Requests of chunkservers: leases, reports, and requests of primaries.
 
 use super::Rpc;
-use super::access::Denied;
 use super::capabilities::list_for;
+use super::denied::Denied;
 use crate::leader::NotServing;
 use common::wire::chunk_master::{
     DETAILS_RULES, LogEntry, StoreDetails, StoreHeartbeat, StoreReply, StoreRequest, TruncationCursor,

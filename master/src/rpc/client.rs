@@ -2,8 +2,9 @@
 
 use super::caches::ForCache;
 use super::delegations::returns_directories;
+use super::denied::{Served, deny};
 use super::{Rpc, admin};
-use crate::leader::{NotServing, wall_ns};
+use crate::leader::wall_ns;
 use common::limits::SESSION_MS;
 use common::wire::chunk_master::{DETAILS_RULES, StoreReply};
 use common::wire::client_master::{
@@ -12,17 +13,15 @@ use common::wire::client_master::{
 use common::{ChunkHandle, Code, Epoch, PeerIdentity, Refusal, RequestId};
 use master_core::leader::WantedRange;
 use master_core::{
-    Answerer, Asker, Command, Decision, Description, Limits, Metadata, Reply, describe_mutation,
+    Answerer, Asker, Command, Decision, Description, Limits, Metadata, Reply, describe_mutation, require,
 };
 use std::time::{Duration, Instant};
 
 /// How often to check whether all stores know of a snapshot.
 const LOOK_AGAIN: Duration = Duration::from_millis(10);
 
-pub(super) fn not_serving(not_here: NotServing) -> MasterReply {
-    MasterReply::Refused { code: not_here.code, about: String::new(), leader: not_here.leader }
-}
-
+/// Why a request is refused that needs a later state machine version.
+const NOT_KNOWN: &str = "not all masters know it yet";
 /// Space in a full log that is not for clients, in bytes.
 const LOG_KEPT_BYTES: u64 = 2 * 1024 * 1024;
 /// A proposed change is carried out within this time, or never.
@@ -41,34 +40,24 @@ fn for_client(reply: StoreReply) -> MasterReply {
     }
 }
 
-pub(super) fn refusal(refusal: Refusal) -> MasterReply {
-    MasterReply::Refused { code: refusal.code, about: refusal.about, leader: None }
-}
-
 impl Rpc {
     /// With a full disk, only changes that do not make the state larger are carried out, as long as the log
     /// has space for them. Others are refused, unless they were carried out before. The last part of the log
     /// is for the cluster itself: leases, and replicas of chunks.
-    async fn refuse_if_disk_is_full(&self, request: RequestId, grows: bool) -> Option<MasterReply> {
+    async fn refuse_if_disk_is_full(&self, request: RequestId, grows: bool) -> Served<()> {
         // A follower does not refuse here, but names the leader later.
-        self.leader.leading_term()?;
-        let short_for = self.master.disk_space.short_for()?;
+        let short_for = self.leader.leading_term().and_then(|_| self.master.disk_space.short_for());
+        let Some(short_for) = short_for else { return Ok(()) };
         if !grows && self.master.disk_space.log_left() >= LOG_KEPT_BYTES {
-            return None;
+            return Ok(());
         }
         // An earlier attempt of this client may still be carried out. Then it must not hear that the change
         // was refused.
-        if short_for.min(self.leader.led_for()) < SETTLED {
-            return Some(MasterReply::refused(
-                Code::Unavailable,
-                "the disk is full; another master may lead",
-            ));
-        }
-        if let Err(elsewhere) = self.leader.ensure_linearizable().await {
-            return Some(not_serving(elsewhere));
-        }
+        let is_settled = short_for.min(self.leader.led_for()) >= SETTLED;
+        require(is_settled, Code::Unavailable, "the disk is full; another master may lead")?;
+        self.leader.ensure_linearizable().await?;
         let is_answered = self.leader.state().is_answered(request);
-        (!is_answered).then(|| MasterReply::refused(Code::MasterFull, format!("master {}", self.master.id)))
+        Ok(require(is_answered, Code::MasterFull, format_args!("master {}", self.master.id))?)
     }
 
     /// Answers a client. `by` is set if it is limited to a directory, `asker` tells which delegations are its own, and `cache`
@@ -79,7 +68,7 @@ impl Rpc {
         by: Option<Limits>,
         (asker, cache): (Asker, Option<&mut ForCache>),
         (request, answerer): (MasterRequest, Answerer),
-    ) -> MasterReply {
+    ) -> Served {
         match request {
             MasterRequest::Mutate { request, lowest, mutation } => {
                 self.mutate(caller, (by, cache), request, lowest, mutation).await
@@ -93,18 +82,16 @@ impl Rpc {
                 *self.leader.space_requested.lock().expect("never poisoned") = Some(Instant::now());
                 let took = *self.leader.reclaimable_space_seen.lock().expect("never poisoned");
                 let comes = took.is_some_and(|took| took.elapsed() < ROOM_TOLD);
-                self.query(|s| match comes || s.has_reclaimable_space() {
-                    true => Ok(MasterReply::Done),
-                    false => Err(Code::DiskFull.into()),
-                })
-                .await
+                let check =
+                    |state: &Metadata| require(comes || state.has_reclaimable_space(), Code::DiskFull, "");
+                self.query(check).await.map(|()| MasterReply::Done)
             }
             MasterRequest::Time => {
-                self.query(|state| match state.rules() >= CONDITION_RULES {
-                    true => Ok(MasterReply::Time(wall_ns())),
-                    false => Err(Refusal::new(Code::UnknownVersion, "not all masters know it yet")),
+                self.query(|state| {
+                    require(state.rules() >= CONDITION_RULES, Code::UnknownVersion, NOT_KNOWN)
                 })
-                .await
+                .await?;
+                Ok(MasterReply::Time(wall_ns()))
             }
             MasterRequest::Health => self.health().await,
             MasterRequest::HealthReport => self.limited_health_report(by.is_some()).await,
@@ -131,31 +118,29 @@ impl Rpc {
             MasterRequest::Drains => self.query_clone(admin::drains).await,
             MasterRequest::Maintenance => self.query_clone(admin::maintenance).await,
             MasterRequest::Explain { handle } => self.explain(handle).await,
-            MasterRequest::Condemn { handle, epoch, store } => {
-                for_client(self.condemn((store, handle), epoch, false).await.unwrap_or_else(|reply| reply))
-            }
-            MasterRequest::Remaining { store } => self.remaining(store).await,
+            MasterRequest::Condemn { handle, epoch, store } => Ok(for_client(
+                self.condemn((store, handle), epoch, false).await.unwrap_or_else(|reply| reply),
+            )),
+            MasterRequest::Remaining { store } => self.remaining(store).await.map(MasterReply::Remaining),
             // Clients of earlier versions know only this reply.
-            MasterRequest::Loss { store } => match self.remaining(store).await {
-                MasterReply::Remaining(Remaining { mut loss, unreadable, .. }) => {
-                    loss.single += unreadable;
-                    MasterReply::Lost(loss)
-                }
-                refused => refused,
-            },
+            MasterRequest::Loss { store } => {
+                let Remaining { mut loss, unreadable, .. } = self.remaining(store).await?;
+                loss.single += unreadable;
+                Ok(MasterReply::Lost(loss))
+            }
             MasterRequest::Recalls { holder } => self.recalls(holder).await,
             MasterRequest::DelegationRecalls { holder } => self.delegation_recalls(holder).await,
             MasterRequest::As { .. } | MasterRequest::Cached(_) => {
-                MasterReply::refused(Code::Unexpected, "a request within a request")
+                deny(Code::Unexpected, "a request within a request")
             }
             MasterRequest::LockConflict { range, .. } if range.first > range.last => {
-                MasterReply::refused(Code::BadArgument, "a range ends before it begins")
+                deny(Code::BadArgument, "a range ends before it begins")
             }
             MasterRequest::LockConflict { holder, of, range, patient } => {
                 self.wait_for_range(of, WantedRange { holder, range, patient }).await
             }
             MasterRequest::Backup { id, from } => self.backup(id, from).await,
-            MasterRequest::Status => MasterReply::Status(self.master.status().await),
+            MasterRequest::Status => Ok(MasterReply::Status(self.master.status().await)),
             MasterRequest::AddMaster { id, addr } => {
                 self.change_masters_as_released(MasterChange::Add { id, addr }).await
             }
@@ -165,15 +150,15 @@ impl Rpc {
             MasterRequest::TransferLeader { id } => {
                 self.change_masters_as_released(MasterChange::Lead { id }).await
             }
-            MasterRequest::Identify => MasterReply::Identity(self.master.identity()),
-            MasterRequest::Version => MasterReply::Version(common::VERSION.into()),
-            MasterRequest::SlowRequests => MasterReply::SlowRequests(self.slow.list()),
+            MasterRequest::Identify => Ok(MasterReply::Identity(self.master.identity())),
+            MasterRequest::Version => Ok(MasterReply::Version(common::VERSION.into())),
+            MasterRequest::SlowRequests => Ok(MasterReply::SlowRequests(self.slow.list())),
             MasterRequest::HasSpace => match self.master.disk_space.is_short() {
-                false => MasterReply::Done,
-                true => MasterReply::refused(Code::MasterFull, format!("master {}", self.master.id)),
+                false => Ok(MasterReply::Done),
+                true => deny(Code::MasterFull, format!("master {}", self.master.id)),
             },
             MasterRequest::ChangeMasters { change, force } => self.change_masters(change, force).await,
-            _ => MasterReply::refused(Code::Unexpected, "this master has no code for the request"),
+            _ => deny(Code::Unexpected, "this master has no code for the request"),
         }
     }
 
@@ -186,98 +171,69 @@ impl Rpc {
         request: RequestId,
         lowest: u64,
         mutation: Mutation,
-    ) -> MasterReply {
+    ) -> Served {
         let Description { flaw, rules, grows, .. } = describe_mutation(&mutation);
-        if let Some(flaw) = flaw {
-            return refusal(flaw);
-        }
-        if let Some(refused) = self.before_known(rules).await {
-            return refused;
-        }
-        if let Some(refused) = self.before_forgetting(request, &mutation).await {
-            return refused;
-        }
-        if let Some(refused) = self.before_lock(&mutation).await {
-            return refused;
-        }
-        if let Some(refused) = self.refuse_if_disk_is_full(request, grows).await {
-            return refused;
-        }
+        flaw.map_or(Ok(()), Err)?;
+        self.before_known(rules).await?;
+        self.before_forgetting(request, &mutation).await?;
+        self.before_lock(&mutation).await?;
+        self.refuse_if_disk_is_full(request, grows).await?;
         let lock = self.lock_in(&mutation);
         let holder = returns_directories(&mutation);
         let command = |mutation| match by {
             None => Command::Mutate { request, lowest, mutation },
             Some(Limits { client, .. }) => Command::MutateFor { client, request, lowest, mutation },
         };
-        match self.propose_without_conflict(caller, cache, request, mutation, command).await {
-            Ok(Reply::Client(MasterReply::Snapshots(taken))) => {
-                self.wait_until_snapshot_is_known(taken).await
-            }
-            Ok(Reply::Client(reply)) => {
+        match self.propose_without_conflict(caller, cache, request, mutation, command).await? {
+            Reply::Client(MasterReply::Snapshots(taken)) => self.wait_until_snapshot_is_known(taken).await,
+            Reply::Client(reply) => {
                 self.after_lock(lock, &reply);
                 holder.into_iter().for_each(|holder| self.delegations.on_returned(holder));
-                reply
+                Ok(reply)
             }
-            Ok(Reply::Store(_)) => unreachable!("a mutation has a client's answer"),
-            Err(e) => not_serving(e),
+            Reply::Store(_) => unreachable!("a mutation has a client's answer"),
         }
     }
 
     /// Refuses a change that not all masters can read in their log. Only the leader knows that: a new master
     /// has an empty state, and the client would take its refusal for final while the leader carries out the
     /// change.
-    pub(super) async fn before_known(&self, rules: u16) -> Option<MasterReply> {
-        let is_known = || self.leader.state().rules() >= rules;
-        if is_known() {
-            return None;
+    pub(super) async fn before_known(&self, rules: u16) -> Served<()> {
+        if self.leader.state().rules() >= rules {
+            return Ok(());
         }
-        if let Err(elsewhere) = self.leader.ensure_linearizable().await {
-            return Some(not_serving(elsewhere));
-        }
-        (!is_known()).then(|| MasterReply::refused(Code::UnknownVersion, "not all masters know it yet"))
+        self.query(|state| require(state.rules() >= rules, Code::UnknownVersion, NOT_KNOWN)).await
     }
 
     /// Refuses to remove a store from the list that is still needed, unless this request has already done it.
-    async fn before_forgetting(&self, request: RequestId, mutation: &Mutation) -> Option<MasterReply> {
-        let Mutation::Forget { store } = mutation else { return None };
-        let may = self.query(|state| {
-            if state.rules() < DETAILS_RULES {
-                return Err(Refusal::new(Code::UnknownVersion, "not all masters know it yet"));
-            }
-            if !state.is_answered(request) {
-                state.may_forget(*store)?;
-            }
-            Ok(MasterReply::Done)
-        });
-        Some(may.await).filter(|reply| *reply != MasterReply::Done)
+    async fn before_forgetting(&self, request: RequestId, mutation: &Mutation) -> Served<()> {
+        let Mutation::Forget { store } = mutation else { return Ok(()) };
+        let check = |state: &Metadata| {
+            require(state.rules() >= DETAILS_RULES, Code::UnknownVersion, NOT_KNOWN)?;
+            if state.is_answered(request) { Ok(()) } else { state.may_forget(*store) }
+        };
+        self.query(check).await
     }
 
     /// Reads the state, linearizably.
-    pub(super) async fn query(
-        &self,
-        read: impl FnOnce(&Metadata) -> Result<MasterReply, Refusal>,
-    ) -> MasterReply {
-        match self.leader.ensure_linearizable().await {
-            Ok(()) => read(&self.leader.state()).unwrap_or_else(refusal),
-            Err(e) => not_serving(e),
-        }
+    pub(super) async fn query<T>(&self, read: impl FnOnce(&Metadata) -> Result<T, Refusal>) -> Served<T> {
+        self.leader.ensure_linearizable().await?;
+        Ok(read(&self.leader.state())?)
     }
 
     /// A snapshot is complete when every store knows of it: writes that a primary accepts from then on come
     /// after it. A store that does not answer loses its lease, and learns of the snapshot with the next one.
-    async fn wait_until_snapshot_is_known(&self, taken: Vec<SnapshotInfo>) -> MasterReply {
+    async fn wait_until_snapshot_is_known(&self, taken: Vec<SnapshotInfo>) -> Served {
         let number = taken.iter().map(|s| s.number).max().unwrap_or(0);
         let began = Instant::now();
         loop {
-            if let Err(e) = self.leader.ensure_linearizable().await {
-                return not_serving(e);
-            }
+            self.leader.ensure_linearizable().await?;
             if self.leader.decide(|leadership, state, _| leadership.leases.all_know_snapshot(state, number)) {
-                return MasterReply::Snapshots(taken);
+                return Ok(MasterReply::Snapshots(taken));
             }
             if began.elapsed() > Duration::from_millis(2 * SESSION_MS) {
                 // The client repeats the request, and continues to wait.
-                return MasterReply::refused(Code::Unavailable, "not all stores know of the snapshot yet");
+                return deny(Code::Unavailable, "not all stores know of the snapshot yet");
             }
             tokio::time::sleep(LOOK_AGAIN).await;
         }
@@ -285,25 +241,21 @@ impl Rpc {
 
     /// A client cannot reach a primary. If that is dead or has been silent, another replica becomes the
     /// primary.
-    async fn primary_silent(&self, handle: ChunkHandle, epoch: Epoch) -> MasterReply {
+    async fn primary_silent(&self, handle: ChunkHandle, epoch: Epoch) -> Served {
         let term = self.leader.begin_if_new();
-        if let Err(e) = self.leader.ensure_linearizable().await {
-            return not_serving(e);
-        }
+        self.leader.ensure_linearizable().await?;
         let decided = self
             .leader
             .decide(|leadership, state, now| leadership.on_silent_primary(now, state, handle, epoch));
-        let command = match decided {
-            Ok(Decision::Propose(command)) => command,
-            Ok(Decision::Answer(reply)) => return for_client(reply),
-            Ok(Decision::Count) => unreachable!("this leader has just decided it"),
-            Err(refused) => return refusal(refused),
+        let command = match decided? {
+            Decision::Propose(command) => command,
+            Decision::Answer(reply) => return Ok(for_client(reply)),
+            Decision::Count => unreachable!("this leader has just decided it"),
         };
         tracing::debug!(%handle, %epoch, "a client cannot reach a primary, which is silent here too");
-        match self.leader.propose(command, term).await {
-            Ok(Reply::Store(reply)) => for_client(reply),
-            Ok(other) => unreachable!("a reconfiguration has a store's reply, not {other:?}"),
-            Err(e) => not_serving(e),
+        match self.leader.propose(command, term).await? {
+            Reply::Store(reply) => Ok(for_client(reply)),
+            other => unreachable!("a reconfiguration has a store's reply, not {other:?}"),
         }
     }
 }

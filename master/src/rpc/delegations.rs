@@ -2,12 +2,12 @@
 
 use super::Rpc;
 use super::caches::{Dropped, ForCache};
-use super::client::{not_serving, refusal};
+use super::denied::{Served, deny, refusal};
 use crate::leader::NotServing;
 use common::limits::LOCK_WAIT_MS;
 use common::wire::client_master::{MasterReply, MasterRequest, Mutation};
 use common::wire::delegation::DelegationRequest;
-use common::{ClientId, Code, PeerIdentity, Refusal, RequestId};
+use common::{ClientId, Code, PeerIdentity, RequestId};
 use master_core::{Asker, Command, DelegationConflict, Metadata, Reply, describe, describe_mutation};
 use std::time::{Duration, Instant};
 
@@ -23,13 +23,11 @@ impl Rpc {
         by: Option<master_core::Limits>,
         (asker, mut cache): (Asker, Option<&mut ForCache>),
         request: MasterRequest,
-    ) -> MasterReply {
+    ) -> Served {
         let until = Instant::now() + RETURN_WAIT;
         let need = describe(&request).need;
         loop {
-            if let Err(elsewhere) = self.leader.ensure_linearizable().await {
-                return not_serving(elsewhere);
-            }
+            self.leader.ensure_linearizable().await?;
             let read = |state: &Metadata| match state.delegation_conflict(asker, &request) {
                 Some(conflict) => Err(conflict),
                 None => Ok(state.answer(by.as_ref(), request.clone()).unwrap_or_else(refusal)),
@@ -41,13 +39,11 @@ impl Rpc {
                 None => read(&self.leader.state()),
             };
             match answer {
-                Ok(reply) => return reply,
+                Ok(reply) => return Ok(reply),
                 Err(conflict) if self.delegations.wait_for_return(conflict, until).await => {
-                    if let Err(why) = self.permits_still(caller, need) {
-                        return refusal(why);
-                    }
+                    self.permits_still(caller, need)?;
                 }
-                Err(conflict) => return still_delegated(&conflict),
+                Err(conflict) => return Ok(still_delegated(&conflict)),
             }
         }
     }
@@ -108,16 +104,14 @@ impl Rpc {
     }
 
     /// What a client has to return. This request also shows that the client is alive.
-    pub(super) async fn delegation_recalls(&self, holder: ClientId) -> MasterReply {
+    pub(super) async fn delegation_recalls(&self, holder: ClientId) -> Served {
         let heard = Instant::now();
         let until = tokio::time::Instant::now() + Duration::from_millis(LOCK_WAIT_MS);
-        if let Err(elsewhere) = self.leader.ensure_linearizable().await {
-            return not_serving(elsewhere);
-        }
+        self.leader.ensure_linearizable().await?;
         if !self.leader.state().is_delegation_holder(holder) {
-            return refusal(Refusal::new(Code::ClientEnded, format!("holder {holder} of directories")));
+            return deny(Code::ClientEnded, format!("holder {holder} of directories"));
         }
-        self.delegations.poll(holder, heard, until).await
+        Ok(self.delegations.poll(holder, heard, until).await)
     }
 }
 

@@ -2,11 +2,12 @@
 //! wait here, and other clients are told here what they have to return.
 
 use super::Rpc;
-use super::client::{not_serving, refusal};
+use super::denied::{Served, deny};
 use common::limits::LOCK_WAIT_MS;
 use common::wire::client_master::{MasterReply, Mutation};
-use common::{ClientId, Code, LockRange, Lockable, Refusal};
+use common::{ClientId, Code, LockRange, Lockable};
 use master_core::leader::{RangeState, WantedRange};
+use master_core::{Answer, Metadata, require};
 use std::time::{Duration, Instant};
 
 /// Longest time that a request waits for something to report.
@@ -20,21 +21,19 @@ pub(super) enum LockChange {
     Ends(ClientId, Vec<Lockable>),
 }
 
-fn no_holder(holder: ClientId) -> MasterReply {
-    refusal(Refusal::new(Code::ClientEnded, format!("holder {holder} of locks")))
+fn require_holder(state: &Metadata, holder: ClientId) -> Answer<()> {
+    require(state.locks().is_holder(holder), Code::ClientEnded, format_args!("holder {holder} of locks"))
 }
 
 impl Rpc {
     /// Refuses a claim that cannot succeed, so that it takes no space in the log.
-    pub(super) async fn before_lock(&self, mutation: &Mutation) -> Option<MasterReply> {
-        let Mutation::Claim { holder, of, range, patient } = *mutation else { return None };
-        let code = match self.look(of, &WantedRange { holder, range, patient }).await {
-            Ok(RangeState::Free) => return None,
-            Ok(RangeState::Recalled(_)) => Code::Recalled,
-            Ok(RangeState::Locked(_) | RangeState::Queued) => Code::Locked,
-            Err(refused) => return Some(refused),
-        };
-        Some(refusal(code.into()))
+    pub(super) async fn before_lock(&self, mutation: &Mutation) -> Served<()> {
+        let Mutation::Claim { holder, of, range, patient } = *mutation else { return Ok(()) };
+        match self.look(of, &WantedRange { holder, range, patient }).await? {
+            RangeState::Free => Ok(()),
+            RangeState::Recalled(_) => deny(Code::Recalled, ""),
+            RangeState::Locked(_) | RangeState::Queued => deny(Code::Locked, ""),
+        }
     }
 
     /// What a mutation that is about to be carried out changes about claims.
@@ -53,11 +52,9 @@ impl Rpc {
 
     /// The mutation was carried out: wakes up the clients that wait for it.
     pub(super) fn after_lock(&self, change: Option<LockChange>, reply: &MasterReply) {
-        let refused = matches!(reply, MasterReply::Refused { .. });
         let locks = &self.leader.locks;
-        match change {
+        match change.filter(|_| !matches!(reply, MasterReply::Refused { .. })) {
             None => {}
-            Some(_) if refused => {}
             Some(LockChange::Begins(holder)) => self.leader.on_holder_heard(holder, Instant::now()),
             Some(LockChange::Claims(holder, of, range)) => locks.claimed(of, holder, range),
             Some(LockChange::GivesBack(of)) => locks.changed(of),
@@ -67,48 +64,37 @@ impl Rpc {
 
     /// Determines whether a client can claim a range now. If another one has it without need, that one is asked to
     /// return it.
-    async fn look(&self, of: Lockable, wanted: &WantedRange) -> Result<RangeState, MasterReply> {
-        self.leader.ensure_linearizable().await.map_err(not_serving)?;
+    async fn look(&self, of: Lockable, wanted: &WantedRange) -> Served<RangeState> {
+        self.leader.ensure_linearizable().await?;
         let state = self.leader.state();
-        if !state.locks().is_holder(wanted.holder) {
-            return Err(no_holder(wanted.holder));
-        }
+        require_holder(&state, wanted.holder)?;
         Ok(self.leader.locks.look(&state, of, wanted))
     }
 
     /// Waits until a client can probably claim a range, or certainly cannot.
-    pub(super) async fn wait_for_range(&self, of: Lockable, wanted: WantedRange) -> MasterReply {
+    pub(super) async fn wait_for_range(&self, of: Lockable, wanted: WantedRange) -> Served {
         let end = tokio::time::Instant::now() + WAIT;
         let place = self.leader.locks.wait(of, wanted);
         loop {
-            let changed = place.changed();
-            let change = changed.notified();
-            tokio::pin!(change);
-            change.as_mut().enable();
-            match self.look(of, &wanted).await {
-                Err(refused) => return refused,
-                Ok(RangeState::Free) => return MasterReply::LockConflict(None),
-                Ok(RangeState::Locked(range)) if !wanted.patient => {
-                    return MasterReply::LockConflict(Some(range));
+            let change = place.changed();
+            match self.look(of, &wanted).await? {
+                RangeState::Free => return Ok(MasterReply::LockConflict(None)),
+                RangeState::Locked(range) if !wanted.patient => {
+                    return Ok(MasterReply::LockConflict(Some(range)));
                 }
-                Ok(_) => {}
+                _ => {}
             }
             if tokio::time::timeout_at(end, change).await.is_err() {
-                return refusal(Code::Recalled.into());
+                return deny(Code::Recalled, "");
             }
         }
     }
 
     /// The files of which a client has to return something. This request also shows that the client is alive.
-    pub(super) async fn recalls(&self, holder: ClientId) -> MasterReply {
+    pub(super) async fn recalls(&self, holder: ClientId) -> Served {
         let heard = Instant::now();
-        if let Err(e) = self.leader.ensure_linearizable().await {
-            return not_serving(e);
-        }
-        if !self.leader.state().locks().is_holder(holder) {
-            return no_holder(holder);
-        }
+        self.query(|state| require_holder(state, holder)).await?;
         self.leader.on_holder_heard(holder, heard);
-        MasterReply::Recalls(self.leader.locks.recalls(holder, WAIT).await)
+        Ok(MasterReply::Recalls(self.leader.locks.recalls(holder, WAIT).await))
     }
 }

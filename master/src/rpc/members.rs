@@ -1,6 +1,7 @@
 //! Changes the group of masters. Each change is checked first, and undone if it fails.
 
 use super::Rpc;
+use super::denied::{Denied, Served, deny};
 use crate::leader::NotOffered;
 use crate::raft::peers::mismatch;
 use crate::raft::{DIRECTORY_RULES, RaftNode, TypeConfig, members};
@@ -8,7 +9,7 @@ use common::limits::RAFT_HEARTBEAT_MS;
 use common::wire::client_master::{MasterChange, MasterIdentity, MasterReply, MasterRequest};
 use common::{Code, Principal, Refusal};
 use master_core::members::Members;
-use master_core::{AccessCommand, Command};
+use master_core::{AccessCommand, Command, require};
 use openraft::ChangeMembers;
 use openraft::errors::{ClientWriteError, RaftError};
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,32 +36,30 @@ fn refused(why: impl std::fmt::Display) -> Refusal {
 
 impl Rpc {
     /// Changes the group.
-    pub(super) async fn change_masters(&self, change: MasterChange, force: bool) -> MasterReply {
-        if let Err(e) = self.leader.ensure_linearizable().await {
-            return super::client::not_serving(e);
-        }
+    pub(super) async fn change_masters(&self, change: MasterChange, force: bool) -> Served {
+        self.leader.ensure_linearizable().await?;
         // Each change is checked against the group as the one before has left it. The leader itself also
         // records directories and addresses, which takes a moment.
         let Ok(_turn) = tokio::time::timeout(TURN_WITHIN, self.master.changes.lock()).await else {
             let why = "another change of the masters is under way; `cairn admin status` shows it";
-            return MasterReply::refused(Code::MastersUnchanged, why);
+            return deny(Code::MastersUnchanged, why);
         };
-        let done = match change {
+        match change {
             MasterChange::Add { id, addr } => self.add_master(id, addr, force).await,
             MasterChange::Remove { id } => self.remove_master(id, force).await,
             MasterChange::Move { id, addr } => self.move_master(id, addr, force).await,
             MasterChange::Lead { id } => self.transfer_leader(id).await,
-        };
-        done.map_or_else(super::client::refusal, |()| MasterReply::Done)
+        }?;
+        Ok(MasterReply::Done)
     }
 
     /// Like `change_masters`, for clients that do not know its refusal.
-    pub(super) async fn change_masters_as_released(&self, change: MasterChange) -> MasterReply {
+    pub(super) async fn change_masters_as_released(&self, change: MasterChange) -> Served {
         match self.change_masters(change, false).await {
-            MasterReply::Refused { code: Code::MastersUnchanged, about, leader } => {
-                MasterReply::Refused { code: Code::BadArgument, about, leader }
+            Err(Denied::Refused(Refusal { code: Code::MastersUnchanged, about })) => {
+                deny(Code::BadArgument, about)
             }
-            reply => reply,
+            served => served,
         }
     }
 
@@ -70,9 +69,7 @@ impl Rpc {
         let (began, limit) =
             (Instant::now(), Duration::from_millis(HEARTBEATS * RAFT_HEARTBEAT_MS * self.master.time_scale));
         loop {
-            let Some(members) = self.leader.members_heard(began.elapsed()) else {
-                return Err(Code::NotLeader.into());
-            };
+            let members = self.leader.members_heard(began.elapsed()).ok_or(Code::NotLeader)?;
             match check(&members) {
                 Ok(()) => return Ok(()),
                 Err(why) if members.are_live() || began.elapsed() > limit => return Err(refused(why)),
@@ -83,14 +80,9 @@ impl Rpc {
 
     /// Checks that the expected master answers at an address.
     async fn proves(&self, id: u64, addr: &str, directory: Option<u128>) -> Result<MasterIdentity, Refusal> {
-        let found = match self.master.peers.identify(addr, IDENTIFY_LIMIT).await {
-            Ok((_, found)) => found,
-            Err(error) => {
-                return Err(refused(format!(
-                    "no master of this cluster answers at {addr} ({error}); start it first"
-                )));
-            }
-        };
+        let silent =
+            |error| refused(format!("no master of this cluster answers at {addr} ({error}); start it first"));
+        let (_, found) = self.master.peers.identify(addr, IDENTIFY_LIMIT).await.map_err(silent)?;
         match found.id == id {
             true => mismatch(id, directory, &found).map_or(Ok(found), |why| Err(refused(why))),
             false => Err(refused(format!("the master at {addr} is {}, not {id}", found.id))),
@@ -129,29 +121,22 @@ impl Rpc {
 
     /// Adds a master that has joined with a token, and asks for itself. It does not vote yet:
     /// `Members::to_promote` decides when it does.
-    pub(super) async fn add_joined(&self, id: u64, addr: String) -> MasterReply {
-        if let Err(e) = self.leader.ensure_linearizable().await {
-            return super::client::not_serving(e);
-        }
+    pub(super) async fn add_joined(&self, id: u64, addr: String) -> Served {
+        self.leader.ensure_linearizable().await?;
         let Ok(_turn) = tokio::time::timeout(TURN_WITHIN, self.master.changes.lock()).await else {
-            return MasterReply::refused(Code::MastersUnchanged, "another change is under way; try again");
+            return deny(Code::MastersUnchanged, "another change is under way; try again");
         };
-        let added = async {
-            // It may have been removed while it waited.
-            let is_admitted = self.leader.state().access().masters().any(|(m, _)| m == id);
-            if !is_admitted {
-                return Err(Refusal::new(Code::CredentialRemoved, format!("master {id}")));
-            }
-            // Without a vote it changes no majority.
-            self.allowed(|members| members.can_add(id, &addr, true)).await?;
-            if members(&self.leader.raft).contains_key(&id) {
-                return Ok(());
-            }
-            let found = self.proves(id, &addr, None).await?;
-            let node = RaftNode { addr: addr.clone(), directory: found.directory };
-            self.change(ChangeMembers::AddNodes(BTreeMap::from([(id, node)])), true).await
-        };
-        added.await.map_or_else(super::client::refusal, |()| MasterReply::Done)
+        // It may have been removed while it waited.
+        let is_admitted = self.leader.state().access().masters().any(|(m, _)| m == id);
+        require(is_admitted, Code::CredentialRemoved, format_args!("master {id}"))?;
+        // Without a vote it changes no majority.
+        self.allowed(|members| members.can_add(id, &addr, true)).await?;
+        if !members(&self.leader.raft).contains_key(&id) {
+            let directory = self.proves(id, &addr, None).await?.directory;
+            let node = RaftNode { addr, directory };
+            self.change(ChangeMembers::AddNodes(BTreeMap::from([(id, node)])), true).await?;
+        }
+        Ok(MasterReply::Done)
     }
 
     /// Whether the master at an address has applied the log up to this entry. A master with an earlier build
@@ -168,12 +153,9 @@ impl Rpc {
         let (began, mut heard) = (Instant::now(), Instant::now());
         let there = self.master.status().await.applied;
         loop {
-            let Some(members) = self.leader.members() else {
-                return Err(Code::NotLeader.into());
-            };
-            let Ok(member) = members.get(id) else {
-                return Err(refused(format!("master {id} was removed meanwhile")));
-            };
+            let members = self.leader.members().ok_or(Code::NotLeader)?;
+            let member =
+                members.get(id).map_err(|_| refused(format!("master {id} was removed meanwhile")))?;
             if member.has_caught_up() && self.has_applied(addr, there).await {
                 return Ok(());
             }
@@ -206,9 +188,10 @@ impl Rpc {
                 Refusal::new(why.code, "the master has left the group, but keeps its certificate")
             })?;
             // A store that does not answer loses its lease.
-            if let MasterReply::Refused { code, about, .. } = self.wait_until_stores_know_access().await {
-                return Err(Refusal::new(code, about));
-            }
+            self.wait_until_stores_know_access().await.map_err(|denied| match denied {
+                Denied::Refused(refusal) => refusal,
+                Denied::Elsewhere(elsewhere) => elsewhere.code.into(),
+            })?;
         }
         Ok(())
     }

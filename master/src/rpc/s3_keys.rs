@@ -1,7 +1,7 @@
 //! Answers the requests about S3 keys.
 
 use super::Rpc;
-use super::client::refusal;
+use super::denied::Served;
 use common::wire::access::AccessReply;
 use common::wire::client_master::MasterReply;
 use common::wire::objects::OBJECT_RULES;
@@ -15,20 +15,16 @@ fn page<T>(mut all: impl Iterator<Item = T>) -> (Vec<T>, bool) {
 }
 
 impl Rpc {
-    pub(super) async fn add_s3_key(&self, key: NewS3Key) -> MasterReply {
-        match self.wait_for_rules(OBJECT_RULES).await {
-            Ok(()) => self.change_access(AccessCommand::AddS3Key(key)).await,
-            Err(refused) => refusal(refused),
-        }
+    pub(super) async fn add_s3_key(&self, key: NewS3Key) -> Served {
+        self.wait_for_rules(OBJECT_RULES).await?;
+        self.change_access(AccessCommand::AddS3Key(key)).await
     }
 
-    pub(super) fn s3_keys(&self, caller: &PeerIdentity, after: Option<ClientNumber>) -> MasterReply {
+    pub(super) fn s3_keys(&self, caller: &PeerIdentity, after: Option<ClientNumber>) -> Served {
         // This locks the state, too, so it comes first.
         let now = self.leader.stamp_ns();
-        match self.leader.state().s3_keys_for(caller, after, now).map(page) {
-            Ok((items, more)) => MasterReply::Access(AccessReply::S3Keys { items, more }),
-            Err(refused) => refusal(refused),
-        }
+        let (items, more) = page(self.leader.state().s3_keys_for(caller, after, now)?);
+        Ok(MasterReply::Access(AccessReply::S3Keys { items, more }))
     }
 
     pub(super) fn s3_key_items(
