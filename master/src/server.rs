@@ -15,11 +15,12 @@ use crate::raft::log::LogStore;
 use crate::raft::peers::Peers;
 use crate::raft::{RaftNode, members};
 use callers::Callers;
+use common::wire::Caller;
 use common::wire::access::MemberItem;
 use common::wire::client_master::{KnownMaster, MasterIdentity, Status};
 use common::wire::health::HealthReport;
 use common::{ClusterId, Code, PublicKey, StoreId};
-use common_net::Credentials;
+use common_net::{Credentials, Introduction};
 use contacts::Contacts;
 use last_use::LastUses;
 use load_history::Histories;
@@ -81,6 +82,12 @@ impl Master {
     /// The addresses of all masters.
     pub fn master_addrs(&self) -> Vec<String> {
         members(&self.leader.raft).into_values().map(|node| node.addr).collect()
+    }
+
+    /// How this master introduces itself when it calls as this kind of program.
+    pub fn introduction(&self, caller: Caller) -> Introduction {
+        let credentials = self.credentials.clone();
+        Introduction { caller, cluster: self.cluster, credentials, snapshot: Arc::default() }
     }
 
     /// The answer to `cairn admin status`.

@@ -115,22 +115,20 @@ impl Closing {
         }
     }
 
+    fn key_of(&self, id: u64) -> Option<PublicKey> {
+        self.signs.lock().expect("never poisoned").as_ref()?.keys.get(&id).copied()
+    }
+
     /// Checks that a master has the certificate that was made for it first.
     fn check(&self, id: u64, key: PublicKey) -> anyhow::Result<()> {
-        let signs = self.signs.lock().expect("never poisoned");
-        let known = signs.as_ref().and_then(|signing| signing.keys.get(&id));
-        ensure!(known.is_none_or(|known| *known == key), "{}", taken(id));
+        ensure!(self.key_of(id).is_none_or(|known| known == key), "{}", taken(id));
         Ok(())
     }
 
     /// Notes the key of a master before it gets a certificate. `false` if another key was first.
     async fn note(&self, id: u64, key: PublicKey) -> anyhow::Result<bool> {
         let _writing = self.writing.lock().await;
-        let known = {
-            let signs = self.signs.lock().expect("never poisoned");
-            signs.as_ref().and_then(|signing| signing.keys.get(&id)).copied()
-        };
-        if let Some(known) = known {
+        if let Some(known) = self.key_of(id) {
             return Ok(known == key);
         }
         let dir = self.dir.clone();
@@ -138,7 +136,7 @@ impl Closing {
             let Some(AccessCommand::Found { authority, mut members }) = founding::read(&dir)? else {
                 bail!("the command was withdrawn");
             };
-            members.push(Founder { who: Principal::Master(id), key, name: String::new() });
+            members.push(founder(id, key));
             founding::save(&dir, &AccessCommand::Found { authority, members })
         })
         .await??;
@@ -169,6 +167,10 @@ impl Closing {
             authorities: vec![authority.public()],
         }))
     }
+}
+
+fn founder(id: u64, key: PublicKey) -> Founder {
+    Founder { who: Principal::Master(id), key, name: String::new() }
 }
 
 fn taken(id: u64) -> String {
@@ -299,11 +301,7 @@ async fn close(
     tracing::info!("the masters call each other by TLS only");
 
     founders.retain(|founder| !matches!(founder.who, Principal::Master(_)));
-    founders.extend(keys.into_iter().map(|(id, key)| Founder {
-        who: Principal::Master(id),
-        key,
-        name: String::new(),
-    }));
+    founders.extend(keys.into_iter().map(|(id, key)| founder(id, key)));
     for command in
         [AccessCommand::SetPermissive { on: true }, AccessCommand::Found { authority, members: founders }]
     {

@@ -182,12 +182,7 @@ async fn renew(master: &Master, ended: &mut Ended) -> anyhow::Result<()> {
         let authority = if is_alone { access.authority() } else { access.authority_for(who) };
         // Without a key, the masters have removed this one, or it has just joined and does not know it yet.
         let (Some(authority), Some(key)) = (authority.cloned(), access.key_of(who)) else { return Ok(()) };
-        (
-            access.trusted(),
-            authority,
-            key,
-            shown.is_some_and(|shown| state.access().recognizes(&shown, 0).is_ok()),
-        )
+        (access.trusted(), authority, key, shown.is_some_and(|shown| access.recognizes(&shown, 0).is_ok()))
     };
     // After a restore from a backup, the private key of the earlier authority is lost until the rotation ends.
     let is_signed = authority.private.0.is_empty()

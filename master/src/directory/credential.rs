@@ -34,9 +34,11 @@ pub fn save(dir: &Path, file: &CredentialFile) -> anyhow::Result<()> {
 
 /// The same under another name.
 pub(crate) fn save_as(dir: &Path, name: &str, file: &CredentialFile) -> anyhow::Result<()> {
-    let path = dir.join(name);
-    write_private(&path, toml::to_string(file)?.as_bytes())
-        .with_context(|| format!("write {}", path.display()))
+    write(&dir.join(name), &toml::to_string(file)?)
+}
+
+fn write(path: &Path, text: &str) -> anyhow::Result<()> {
+    write_private(path, text.as_bytes()).with_context(|| format!("write {}", path.display()))
 }
 
 /// Writes down what this master does without TLS from its next start on.
@@ -55,8 +57,7 @@ pub(crate) fn save_plain(dir: &Path, plain: Plain) -> anyhow::Result<()> {
 
 /// Writes down that this master has the certificate of another one, which is lost.
 pub(crate) fn save_shown_as(dir: &Path, lost: u64) -> anyhow::Result<()> {
-    let path = dir.join(SHOWN_AS);
-    write_private(&path, lost.to_string().as_bytes()).with_context(|| format!("write {}", path.display()))
+    write(&dir.join(SHOWN_AS), &lost.to_string())
 }
 
 /// Whether this master has the certificate of another one.
@@ -103,7 +104,7 @@ pub(crate) fn load(config: &Config) -> anyhow::Result<Credentials> {
         bail!("rules: a cluster with certificates needs {ACCESS_RULES} or later");
     }
     if !closed.try_exists().with_context(|| format!("read {}", closed.display()))? {
-        write_private(&closed, b"").with_context(|| format!("write {}", closed.display()))?;
+        write(&closed, "")?;
     }
     let credentials = Credentials::from(Some(credential));
     credentials.set_plain(load_plain(&config.dir)?);

@@ -81,12 +81,8 @@ pub fn recover(
     std::fs::create_dir_all(&config.dir).with_context(|| format!("make {}", config.dir.display()))?;
     ensure!(!super::is_its_own(config)?, "{} has a master already: start it", config.dir.display());
     // Existing files may belong to anybody: a chunkserver's directory has a `log`, too.
-    let is_empty = std::fs::read_dir(&config.dir)?.next().is_none();
-    ensure!(
-        is_empty,
-        "{} is not empty: a recovered master begins in a directory of its own",
-        config.dir.display()
-    );
+    let (is_empty, dir) = (std::fs::read_dir(&config.dir)?.next().is_none(), config.dir.display());
+    ensure!(is_empty, "{dir} is not empty: a recovered master begins in a directory of its own");
     // The lock is held until the new directory is complete.
     let (mut left, _lock) = match from.is_file() {
         true => (read_backup(config, from)?, None),
@@ -139,12 +135,8 @@ fn take(config: &Config, from: &Path) -> anyhow::Result<File> {
 /// The state in a backup.
 fn read_backup(config: &Config, from: &Path) -> anyhow::Result<OldGroupState> {
     let (made, state) = crate::directory::backup::read(from)?;
-    ensure!(
-        made.cluster == config.cluster_id(),
-        "{} is of another cluster: {}",
-        from.display(),
-        made.cluster
-    );
+    let cluster = made.cluster;
+    ensure!(cluster == config.cluster_id(), "{} is of another cluster: {cluster}", from.display());
     let is_new = made.masters.iter().all(|(id, _)| *id != config.id);
     ensure!(is_new, "id: one that no master of this cluster had");
     let leader = LeaderId::new(made.term, config.id).to_committed();
@@ -192,12 +184,8 @@ async fn survey(
     let listener = listener.with_context(|| format!("bind {}; is the port in use?", config.listen))?;
     let is_awaited = |id: &StoreId| !lost.contains(id) && !state.is_declared_lost(*id);
     let known: BTreeSet<StoreId> = state.all_stores().map(|(id, _)| id).filter(is_awaited).collect();
-    let server = Arc::new(SurveyServer {
-        state: state.clone(),
-        lost: lost.to_vec(),
-        joining,
-        listings: Mutex::default(),
-    });
+    let (state, lost, listings) = (state.clone(), lost.to_vec(), Mutex::default());
+    let server = Arc::new(SurveyServer { state, lost, joining, listings });
     let serving =
         tokio::spawn(common_net::serve_as(listener, config.cluster_id(), credentials, server.clone()));
     let mut before = None;
@@ -275,10 +263,8 @@ impl Joining {
             return MasterReply::refused(Code::NoRight, "the join token is of another recovery");
         }
         let Role::Server { .. } = applicant.role else {
-            return MasterReply::refused(
-                Code::NoRight,
-                "until the recovery has ended, only chunkservers can join",
-            );
+            let why = "until the recovery has ended, only chunkservers can join";
+            return MasterReply::refused(Code::NoRight, why);
         };
         let mut keys = self.keys.lock().expect("never poisoned");
         let known = keys.iter().position(|key| *key == applicant.key);

@@ -18,7 +18,7 @@ const IMAGE_BYTES_MIN: u64 = 16 * 1024 * 1024;
 const GROWTH_PARTS: u64 = 2;
 
 /// The space that the log and the images have. The log, the images and the leader share this.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct DiskSpace {
     /// Directory of the images.
     dir: PathBuf,
@@ -39,16 +39,7 @@ impl DiskSpace {
     /// For images in this directory, which is created if necessary.
     pub fn open(dir: &Path) -> io::Result<Arc<DiskSpace>> {
         std::fs::create_dir_all(dir)?;
-        let room = DiskSpace {
-            dir: dir.into(),
-            log_is_short: AtomicBool::new(false),
-            log_left: AtomicU64::new(u64::MAX),
-            image_is_short: AtomicBool::new(false),
-            last_bytes: AtomicU64::new(0),
-            next_bytes: AtomicU64::new(0),
-            since: Mutex::new(None),
-            writing: Mutex::new(()),
-        };
+        let room = DiskSpace { dir: dir.into(), log_left: u64::MAX.into(), ..DiskSpace::default() };
         room.reserve_for_next_image(std::fs::metadata(room.image_path()).map_or(0, |file| file.len()));
         Ok(Arc::new(room))
     }

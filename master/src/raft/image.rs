@@ -70,13 +70,7 @@ impl Image {
         let meta = parts.next().transpose()?.ok_or_else(|| bad("it is empty"))?;
         let meta = from_bytes(&meta).ok_or_else(|| bad("its description cannot be decoded"))?;
         let mut failed = None;
-        let whole = std::iter::from_fn(|| match parts.next()? {
-            Ok(part) => Some(part),
-            Err(error) => {
-                failed = Some(error);
-                None
-            }
-        });
+        let whole = parts.map_while(|part| part.map_err(|error| failed = Some(error)).ok());
         let state = Metadata::decode(whole);
         match failed {
             Some(error) => Err(error),

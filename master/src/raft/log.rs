@@ -120,10 +120,10 @@ impl LogStore {
             // Entries before the last segments are not committed yet, so they have to be in memory as well.
             _ => replay_all(&found, Keep::Needed)?,
         };
-        let last = found
-            .last()
-            .map(|(sequence, path)| open_segment(path).map(|file| Segment { sequence: *sequence, file }));
-        let segment = last.transpose()?;
+        let open = |(sequence, path): &(u64, PathBuf)| {
+            open_segment(path).map(|file| Segment { sequence: *sequence, file })
+        };
+        let segment = found.last().map(open).transpose()?;
         let purged = mirror.purged.map_or(0, |id| id.index);
         let committed = mirror.committed;
         let end = mirror.state().last_log_id.map_or(0, |id| id.index);

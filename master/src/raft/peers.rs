@@ -5,12 +5,20 @@ use common::wire::Caller;
 use common::wire::client_master::MasterIdentity;
 use common::{ClusterId, Code, PeerIdentity, Principal, Refusal};
 use common_net::{Conn, Credentials, Expected, Introduction, NetError};
+use futures::future::{Either, select_ok};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// The address in the configuration is tried as well when the recorded one has not answered within this time.
 const STAGGER: Duration = Duration::from_millis(50);
+
+/// A connection to a master, and what that says of itself.
+type Dialled = Result<(Conn, MasterIdentity), NetError>;
+
+fn wrong_master(addr: &str, why: String) -> Dialled {
+    Err(NetError::Refused { addr: addr.into(), refusal: Refusal::new(Code::WrongMaster, why) })
+}
 
 /// The other masters.
 pub struct Peers {
@@ -65,57 +73,38 @@ impl Peers {
     ///
     /// # Errors
     /// It does not answer, or another master does.
-    pub async fn dial(&self, id: u64, limit: Duration) -> Result<(Conn, MasterIdentity), NetError> {
+    pub async fn dial(&self, id: u64, limit: Duration) -> Dialled {
         let node = self.recorded.lock().expect("never poisoned").get(&id).cloned();
         let configured = self.configured.get(&id).cloned();
         let node = node.unwrap_or_else(|| RaftNode::new(configured.clone().unwrap_or_default()));
         let recorded = self.dial_at(id, &node.addr, node.directory, limit);
         let Some(configured) = configured.filter(|addr| *addr != node.addr) else {
-            let dialled = recorded.await;
-            self.note(id, &dialled);
-            return dialled;
+            return self.note(id, recorded.await);
         };
         let configured = async {
             tokio::time::sleep(STAGGER).await;
             self.dial_at(id, &configured, node.directory, limit).await
         };
-        let first = futures::future::select_ok([
-            futures::future::Either::Left(Box::pin(recorded)),
-            futures::future::Either::Right(Box::pin(configured)),
-        ]);
-        let dialled = first.await.map(|(found, _)| found);
-        self.note(id, &dialled);
-        dialled
+        let first = select_ok([Either::Left(Box::pin(recorded)), Either::Right(Box::pin(configured))]);
+        self.note(id, first.await.map(|(found, _)| found))
     }
 
-    async fn dial_at(
-        &self,
-        id: u64,
-        addr: &str,
-        directory: Option<u128>,
-        limit: Duration,
-    ) -> Result<(Conn, MasterIdentity), NetError> {
+    async fn dial_at(&self, id: u64, addr: &str, directory: Option<u128>, limit: Duration) -> Dialled {
         let (conn, identity) = self.identify(addr, limit).await?;
-        match mismatch(id, directory, &identity) {
-            None => Ok((conn, identity)),
-            Some(why) => {
-                Err(NetError::Refused { addr: addr.into(), refusal: Refusal::new(Code::WrongMaster, why) })
-            }
-        }
+        mismatch(id, directory, &identity).map_or(Ok((conn, identity)), |why| wrong_master(addr, why))
     }
 
     /// Connects to an address, and finds out which master answers there.
     ///
     /// # Errors
     /// No master answers.
-    pub async fn identify(&self, addr: &str, limit: Duration) -> Result<(Conn, MasterIdentity), NetError> {
+    pub async fn identify(&self, addr: &str, limit: Duration) -> Dialled {
         let conn = Conn::dial_as(addr, &self.introduction, Expected::Master, limit).await?;
         let found = conn.identify(limit).await?;
         match is_certified(conn.identity(), found.id) {
             true => Ok((conn, found)),
             false => {
-                let why = format!("the server's certificate is not that of master {}", found.id);
-                Err(NetError::Refused { addr: addr.into(), refusal: Refusal::new(Code::WrongMaster, why) })
+                wrong_master(addr, format!("the server's certificate is not that of master {}", found.id))
             }
         }
     }
@@ -127,9 +116,9 @@ impl Peers {
 
     /// Notes whether a master speaks TLS. Logs once why a master is refused, or refuses. One that does not
     /// answer is not logged, because it may be restarting.
-    fn note(&self, id: u64, dialled: &Result<(Conn, MasterIdentity), NetError>) {
+    fn note(&self, id: u64, dialled: Dialled) -> Dialled {
         let mut problems = self.problems.lock().expect("never poisoned");
-        match dialled {
+        match &dialled {
             Ok((conn, _)) => {
                 problems.remove(&id);
                 let mut secured = self.secured.lock().expect("never poisoned");
@@ -147,6 +136,7 @@ impl Peers {
             }
             Err(_) => {}
         }
+        dialled
     }
 }
 

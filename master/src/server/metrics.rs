@@ -30,7 +30,7 @@ impl<T: Debug> Variants<T> {
         let first = || (discriminant(value), variant(value), AtomicU64::new(0));
         let mut slots = self.0.iter().map(|slot| slot.get_or_init(first));
         if let Some((.., counter)) = slots.find(|(of, ..)| *of == discriminant(value)) {
-            increase(counter);
+            counter.fetch_add(1, Ordering::Relaxed);
         }
     }
 
@@ -62,10 +62,6 @@ impl Default for Counters {
     }
 }
 
-fn increase(counter: &AtomicU64) {
-    counter.fetch_add(1, Ordering::Relaxed);
-}
-
 impl Counters {
     /// Counts a request of a client. Changes are counted by their own kind.
     pub fn on_client(&self, received: &MasterRequest) {
@@ -83,7 +79,7 @@ impl Counters {
     /// Counts a refusal.
     pub fn on_refusal(&self, code: Code) {
         if let Some(counter) = self.refusals.get(code as usize) {
-            increase(counter);
+            counter.fetch_add(1, Ordering::Relaxed);
         }
     }
 

@@ -5,7 +5,7 @@ use crate::raft::members;
 use crate::server::Master;
 use common::wire::Caller;
 use common::wire::client_master::{MasterChange, MasterReply, MasterRequest};
-use common_net::{CredentialFile, Introduction, Masters, Wait};
+use common_net::{CredentialFile, Masters, Wait};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -19,13 +19,7 @@ pub async fn join_group(master: Arc<Master>) {
     let text = std::fs::read_to_string(master.dir.join(CREDENTIAL)).unwrap_or_default();
     // The file was read a moment ago.
     let Ok(file) = CredentialFile::parse(&text) else { return };
-    let who = Introduction {
-        caller: Caller::Master(master.id),
-        cluster: master.cluster,
-        credentials: master.credentials.clone(),
-        snapshot: Arc::default(),
-    };
-    let masters = Masters::new_as(who, file.masters);
+    let masters = Masters::new_as(master.introduction(Caller::Master(master.id)), file.masters);
     let change = MasterChange::Add { id: master.id, addr: master.listen.clone() };
     let request = MasterRequest::ChangeMasters { change, force: false };
     let mut last = String::new();

@@ -9,7 +9,6 @@ use common::{Code, Principal, PublicKey, Refusal};
 use common_net::{Authority, Conn, Credential, Expected, Introduction};
 use futures::future::join_all;
 use master_core::members::{Member, Members};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long a request waits for its turn, and in its turn. Then it is refused, and the caller repeats it.
@@ -75,12 +74,7 @@ fn trial_member(master: &Master) -> Result<Introduction, Refusal> {
     let (file, _) = latest.credential(master.cluster, &[], Principal::Master(master.id));
     let file = file.renewed(super::names(&state.access().trusted()), None);
     let credentials = Credential::of(&file).map_err(unusable)?.into();
-    Ok(Introduction {
-        caller: Caller::Client,
-        cluster: master.cluster,
-        credentials,
-        snapshot: Arc::default(),
-    })
+    Ok(Introduction { credentials, ..master.introduction(Caller::Client) })
 }
 
 /// The followers to which this caller cannot connect.

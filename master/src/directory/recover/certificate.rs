@@ -76,12 +76,8 @@ impl Certificate {
                 from.display()
             );
         };
-        ensure!(
-            credential.cluster() == config.cluster_id(),
-            "{} is of another cluster, {}",
-            from.display(),
-            credential.cluster()
-        );
+        let cluster = credential.cluster();
+        ensure!(cluster == config.cluster_id(), "{} is of another cluster, {cluster}", from.display());
         ensure!(lost != id, "id: one that no master of this cluster had");
         // After a backup from before a rotation, chunkservers show certificates that only the file explains.
         let known = state.access().trusted();

@@ -5,6 +5,7 @@ use super::text::{bytes, counted, name, whole};
 use super::view::{Files, FilesView};
 use common::{ChunkHandle, StoreId};
 use maud::{Markup, html};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
 /// A page about a path.
 pub fn files_page(view: &FilesView) -> String {
@@ -97,33 +98,14 @@ fn below(dir: &[u8], name: &[u8]) -> Vec<u8> {
 
 /// The address of a page about a path.
 fn link(path: &[u8]) -> String {
-    let encoded = path.iter().map(|byte| match byte.is_ascii_alphanumeric() || b"/.-_".contains(byte) {
-        true => char::from(*byte).to_string(),
-        false => format!("%{byte:02X}"),
-    });
-    format!("/files?path={}", encoded.collect::<String>())
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'.').remove(b'-').remove(b'_');
+    format!("/files?path={}", percent_encode(path, ESCAPED))
 }
 
 /// The path in the query of such an address; `None` if it names none.
 pub fn path_in(query: &str) -> Option<Vec<u8>> {
     let encoded = query.split('&').find_map(|part| part.strip_prefix("path="))?;
-    let (mut path, mut rest) = (vec![], encoded.as_bytes());
-    while let [first, after @ ..] = rest {
-        let is_escaped = |digits: &&[u8; 2]| *first == b'%' && digits.iter().all(u8::is_ascii_hexdigit);
-        let escaped = after.first_chunk::<2>().filter(is_escaped);
-        let escaped = escaped.and_then(|digits| std::str::from_utf8(digits).ok());
-        match escaped.and_then(|digits| u8::from_str_radix(digits, 16).ok()) {
-            Some(byte) => {
-                path.push(byte);
-                rest = &after[2..];
-            }
-            None => {
-                path.push(*first);
-                rest = after;
-            }
-        }
-    }
-    Some(path)
+    Some(percent_decode_str(encoded).collect())
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use common::wire::Caller;
 use common::wire::client_master::{FileKind, MasterReply, MasterRequest, Status};
 use common::wire::figures::{FIGURES_MS, StoreHistory};
 use common::{ChunkHandle, Refusal, ServerId, StoreId, no_leader};
-use common_net::{Introduction, Masters, Wait};
+use common_net::{Masters, Wait};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -73,12 +73,6 @@ fn unexpected<T>() -> Result<T, String> {
 impl Source {
     /// Uses the certificate of this master, and begins with the masters that it knows.
     pub fn new(master: &Master) -> Source {
-        let introduction = Introduction {
-            caller: Caller::Client,
-            cluster: master.cluster,
-            credentials: master.credentials.clone(),
-            snapshot: Arc::default(),
-        };
         let mut addrs = master.master_addrs();
         if !addrs.contains(&master.listen) {
             addrs.push(master.listen.clone());
@@ -86,7 +80,7 @@ impl Source {
         Source {
             id: master.id,
             cluster: master.cluster.to_string(),
-            masters: Masters::new_as(introduction, addrs),
+            masters: Masters::new_as(master.introduction(Caller::Client), addrs),
             last: Mutex::default(),
         }
     }

@@ -1,5 +1,7 @@
 //! Numbers and names as texts for people.
 
+pub use common::units::format_bytes as bytes;
+
 /// A name as text. Control characters are escaped, and so are bytes that are not UTF-8.
 pub fn name(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
@@ -8,23 +10,11 @@ pub fn name(bytes: &[u8]) -> String {
     }
 }
 
-/// A size: `1.5 KiB`.
-pub fn bytes(bytes: u64) -> String {
-    const UNITS: [&str; 6] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
-    let power = (bytes.max(1).ilog2() / 10).min(UNITS.len() as u32 - 1);
-    match power {
-        0 => format!("{bytes} B"),
-        power => format!("{:.1} {}", bytes as f64 / 1024f64.powi(power as i32), UNITS[power as usize]),
-    }
-}
-
-/// A time in the largest unit that fits: `90 s`, `5 min`, `3 h`, `2 days`.
+/// A time in the largest unit that fits. Days are written like other whole numbers.
 pub fn age(ms: u64) -> String {
-    match ms / 1000 {
-        seconds @ 0..=119 => format!("{seconds} s"),
-        seconds @ 120..=7199 => format!("{} min", seconds / 60),
-        seconds @ 7200..=172_799 => format!("{} h", seconds / 3600),
-        seconds => format!("{} days", whole(seconds / 86_400)),
+    match ms / 86_400_000 {
+        days @ 2.. => format!("{} days", whole(days)),
+        _ => common::units::format_age(ms),
     }
 }
 
