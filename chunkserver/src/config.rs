@@ -88,10 +88,7 @@ impl Config {
     /// Parses a configuration. The error names the line.
     pub fn parse(text: &str) -> Result<Config, String> {
         let config: Config = config::parse(text)?;
-        match config.invalid() {
-            Some(why) => Err(why),
-            None => Ok(config),
-        }
+        config.invalid().map_or(Ok(config), Err)
     }
 
     /// Reads and checks a configuration file. Relative paths in it start at its directory.

@@ -9,7 +9,7 @@ pub(crate) mod last_scrub;
 use crate::config::Config;
 use crate::io::descriptors::Files;
 use crate::io::disk::{allocate, own_file, path_of, space};
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use chunkserver_core::io::FileRef;
 use chunkserver_core::server::DirOwner;
@@ -133,8 +133,7 @@ pub fn open(
     credential: Option<&CredentialCopy>,
 ) -> anyhow::Result<DataDir> {
     match std::fs::metadata(path) {
-        Ok(found) if found.is_dir() => {}
-        Ok(_) => bail!("it is no directory"),
+        Ok(found) => ensure!(found.is_dir(), "it is no directory"),
         Err(e) if e.kind() == ErrorKind::NotFound => {
             bail!("the directory does not exist; make it first (this protects against an unmounted disk)")
         }
@@ -156,9 +155,8 @@ pub fn open(
         Err(e) if e.kind() == ErrorKind::NotFound => format(path, config)?,
         Err(e) => return Err(e).context("read meta.toml"),
     };
-    if !(1..=FORMAT).contains(&meta.format) {
-        bail!("it has format {}, this build reads formats up to {FORMAT}", meta.format);
-    }
+    let found = meta.format;
+    ensure!((1..=FORMAT).contains(&found), "it has format {found}, this build reads formats up to {FORMAT}");
     wait_for_writes(path)?;
     // Recovery would take the missing part for the end of the log.
     for slot in 0..LOG_SEGMENTS as u32 {
@@ -176,9 +174,7 @@ pub fn open(
     let log = path_of(path, FileRef::Log(0));
     let log =
         OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(&log).context("open the log")?;
-    if !lock_within(&log) {
-        bail!("another process holds its log");
-    }
+    ensure!(lock_within(&log), "another process holds its log");
     make_durable(&log).context("flush the disk")?;
     // From now on, earlier builds refuse the directory, since they could not read it.
     meta.format = FORMAT;
@@ -239,14 +235,13 @@ fn wait_for_writes(path: &Path) -> anyhow::Result<()> {
             let at = entry?.path();
             let file = File::open(&at).with_context(|| format!("open {}", at.display()))?;
             while !try_lock(&file) {
-                if began.elapsed() > LANDED_WITHIN {
-                    bail!(
-                        "writes to {} of the process that served it before are still under way",
-                        at.display()
-                    );
-                }
+                let path = at.display();
+                ensure!(
+                    began.elapsed() <= LANDED_WITHIN,
+                    "writes to {path} of the process that served it before are still under way"
+                );
                 if began.elapsed() > QUIET_FOR && !std::mem::replace(&mut is_told, true) {
-                    tracing::warn!(path = %at.display(), "waiting for writes of the previous process to end; if they do not, check the disk with dmesg");
+                    tracing::warn!(%path, "waiting for writes of the previous process to end; if they do not, check the disk with dmesg");
                 }
                 std::thread::sleep(Duration::from_millis(5));
             }
@@ -277,10 +272,9 @@ fn read_all(path: &Path, store: StoreConfig) -> anyhow::Result<Recovered> {
         };
         let mut at = 0;
         while at < buf.len() {
-            match handle.read_at(&mut buf[at..], offset + at as u64) {
-                Ok(0) => break,
-                Ok(n) => at += n,
-                Err(e) => return Err(e.to_string()),
+            match handle.read_at(&mut buf[at..], offset + at as u64).map_err(|e| e.to_string())? {
+                0 => break,
+                n => at += n,
             }
         }
         Ok(buf.into())
@@ -306,9 +300,8 @@ fn read_all(path: &Path, store: StoreConfig) -> anyhow::Result<Recovered> {
 fn holds_nothing_else(path: &Path) -> anyhow::Result<()> {
     for entry in std::fs::read_dir(path).context("list the directory")? {
         let name = entry?.file_name();
-        if !OF_A_NEW_STORE.iter().any(|known| name == *known) {
-            bail!("it is not empty ({name:?} is in it) and holds no store");
-        }
+        let is_known = OF_A_NEW_STORE.iter().any(|known| name == *known);
+        ensure!(is_known, "it is not empty ({name:?} is in it) and holds no store");
     }
     // Extent segments are only created while a store serves, so this one was in use.
     let extents = std::fs::read_dir(path.join("extents"));
@@ -359,8 +352,7 @@ pub fn write_meta(path: &Path, meta: &Meta) -> anyhow::Result<()> {
         // There was no old file, or the file system cannot exchange two files.
         std::fs::rename(&aside, &at)?;
     }
-    File::open(path)?.sync_all()?;
-    Ok(())
+    Ok(File::open(path)?.sync_all()?)
 }
 
 /// Overwrites a small file in place. If it had a block before, this needs no space.
@@ -395,11 +387,7 @@ fn write_server(path: &Path, server: u128) -> anyhow::Result<()> {
 
 /// Replaces a small file atomically. Only the store's user can read it.
 pub(crate) fn write_small(path: &Path, name: &str, text: &str) -> anyhow::Result<()> {
-    let aside = path.join(format!("{name}.tmp"));
-    durable_file(&aside, text.as_bytes())?;
-    std::fs::rename(&aside, path.join(name))?;
-    File::open(path)?.sync_all()?;
-    Ok(())
+    Ok(common_net::write_private(&path.join(name), text.as_bytes())?)
 }
 
 fn durable_file(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {

@@ -33,10 +33,7 @@ const REPORT_LIMIT: Duration = Duration::from_millis(2 * SESSION_MS);
 
 /// Makes the kernel end this process when its parent ends. The worker must call this first.
 pub fn die_with_parent(parent: u32) {
-    #[expect(unsafe_code, reason = "prctl has no safe wrapper")]
-    // SAFETY: PR_SET_PDEATHSIG takes one integer and touches no memory.
-    let done = unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) };
-    assert_eq!(done, 0, "PR_SET_PDEATHSIG is always there");
+    rustix::process::set_parent_process_death_signal(Some(Signal::KILL)).expect("every Linux can do this");
     // The parent may have died before the call.
     if std::os::unix::process::parent_id() != parent {
         std::process::exit(1);
@@ -169,9 +166,7 @@ async fn report(masters: Vec<String>, dir: PathBuf) -> anyhow::Result<()> {
 
 /// Waits for the locks of a dead process, which are free once its last write has ended.
 fn wait_for_lock(dir: &Path) -> bool {
-    let Ok(log) = std::fs::File::open(path_of(dir, FileRef::Log(0))) else {
-        return false;
-    };
+    let Ok(log) = std::fs::File::open(path_of(dir, FileRef::Log(0))) else { return false };
     let began = Instant::now();
     while began.elapsed() < REPORT_LIMIT {
         if try_lock(&log) {

@@ -1,11 +1,10 @@
 //! Tells the masters on which host, directory and disk a store is, for administrators who look for a disk.
 
-use crate::control::ask;
+use crate::control::{ask, rules};
 use crate::directory::Meta;
 use common::limits::{NAME_BYTES_MAX, TEXT_BYTES_MAX};
 use common::wire::chunk_master::{DETAILS_RULES, StoreDetails, StoreReply, StoreRequest};
-use common::wire::client_master::{MasterReply, MasterRequest};
-use common_net::{Masters, Wait};
+use common_net::Masters;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -22,8 +21,7 @@ pub async fn tell(masters: &Masters, meta: &Meta, dir: &Path) {
     let request = StoreRequest::Details { uuid, incarnation: meta.incarnation, details: of(dir) };
     let mut pause = PAUSE.0;
     loop {
-        let status = masters.ask(&MasterRequest::Status, Wait::Short, Instant::now() + LIMIT).await;
-        let knows = matches!(status, Ok(MasterReply::Status(status)) if status.rules.0 >= DETAILS_RULES);
+        let knows = rules(masters, Instant::now() + LIMIT).await >= Some(DETAILS_RULES);
         if knows && matches!(ask(masters, &request, LIMIT).await, Ok(StoreReply::Done)) {
             return;
         }
@@ -33,14 +31,13 @@ pub async fn tell(masters: &Masters, meta: &Meta, dir: &Path) {
 }
 
 fn of(dir: &Path) -> StoreDetails {
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let whole = std::path::absolute(dir).unwrap_or_else(|_| dir.into());
     let disk = std::fs::read_to_string("/proc/self/mountinfo").ok().and_then(|mounts| {
         let real = dir.canonicalize().ok()?;
         disk_of(&mounts, &real)
     });
     StoreDetails {
-        host: cut(host.trim(), NAME_BYTES_MAX),
+        host: cut(&common_net::host_name(), NAME_BYTES_MAX),
         dir: cut(&whole.to_string_lossy(), TEXT_BYTES_MAX),
         disk: cut(&disk.unwrap_or_default(), NAME_BYTES_MAX),
         version: common::VERSION.into(),

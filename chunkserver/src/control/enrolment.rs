@@ -1,8 +1,8 @@
 //! Gets the first certificate of a chunkserver that was started in an open cluster. The masters give it one when the
 //! cluster becomes permissive. Chunkservers that come later need a join token.
 
-use crate::control::Server;
 use crate::control::certificate::{ASK_LIMIT, PERIOD, in_data_directories, replace};
+use crate::control::{Server, rules};
 use crate::directory::credential::{self, BEGUN_FILE, CredentialCopy, CredentialText};
 use crate::directory::write_small;
 use anyhow::{Context, anyhow, bail};
@@ -26,14 +26,11 @@ pub async fn look(server: &Server) -> anyhow::Result<Duration> {
         // Any master may answer this, so it must not count as the leader for other requests.
         let (cluster, addrs) = (server.masters.cluster(), server.config.masters.clone());
         let masters = credential::masters(cluster, Credentials::default(), addrs);
-        let status = masters.ask(&MasterRequest::Status, Wait::Short, Instant::now() + ASK_LIMIT).await;
-        match status {
-            Ok(MasterReply::Status(status)) if status.rules.0 >= ACCESS_RULES => {
-                server.has_access_lists.store(true, Ordering::Relaxed);
-            }
-            // The stores log it if no master answers.
-            _ => return Ok(LOOK),
+        // The stores log it if no master answers.
+        if rules(&masters, Instant::now() + ASK_LIMIT).await < Some(ACCESS_RULES) {
+            return Ok(LOOK);
         }
+        server.has_access_lists.store(true, Ordering::Relaxed);
     }
     Ok(PERIOD)
 }
@@ -58,8 +55,7 @@ async fn enroll(server: &Server) -> anyhow::Result<()> {
     let text = toml::to_string(&begun).context("encode the key")?;
     in_data_directories(server, move |dir| write_small(dir, BEGUN_FILE, &text)).await?;
 
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    let request = AccessRequest::Enroll { server_uuid: server.uuid, key, name: name.trim().into() };
+    let request = AccessRequest::Enroll { server_uuid: server.uuid, key, name: common_net::host_name() };
     let request = MasterRequest::Access(request);
     let deadline = Instant::now() + ASK_LIMIT;
     let reply: MasterReply = server.masters.ask(&request, Wait::Short, deadline).await?;

@@ -69,9 +69,7 @@ impl Lease<'_> {
             self.end_if_failed().await?;
             // Renew only a store whose shard answers through its own event loop. Otherwise the masters could not
             // notice that it hangs.
-            let Some(report) = probe(self.shard).await else {
-                continue;
-            };
+            let Some(report) = probe(self.shard).await else { continue };
             let capacity = self.shard.share.capacity(&report.stats);
             self.server.monitor.on_report(self.shard.index, report, capacity);
             if report.health.oldest_disk_op_ms >= LATE_LOOK.as_millis() as u64 {
@@ -100,16 +98,12 @@ impl Lease<'_> {
                 Ok(StoreReply::Lapsed) => return Ok(()),
                 answer => self.read_answer(answer, sent, &mut known)?,
             };
-            let Some(answer) = answer else {
-                continue;
-            };
+            let Some(answer) = answer else { continue };
             if !self.newest.accept_renewal(self.session, answer.renewal.next_chunk) {
                 return Ok(());
             }
             self.send(Input::HeartbeatAnswered(answer));
-            let Some(renewed) = self.renewed().await? else {
-                return Ok(());
-            };
+            let Some(renewed) = self.renewed().await? else { return Ok(()) };
             self.server.monitor.on_renewed(self.shard.index, renewed.until);
             self.shard.truncation_cursor = renewed.heard;
             known.removals = renewed.removals;
@@ -205,9 +199,7 @@ impl Lease<'_> {
     /// If the disk has failed, ends the lease at the masters. The core has ended it here.
     async fn end_if_failed(&self) -> anyhow::Result<()> {
         let why = self.failed.lock().expect("never poisoned").clone();
-        let Some(why) = why else {
-            return Ok(());
-        };
+        let Some(why) = why else { return Ok(()) };
         // The last report counts the error.
         if let Some(report) = probe(self.shard).await {
             let capacity = self.shard.share.capacity(&report.stats);

@@ -1,13 +1,12 @@
 //! Reports the load of a store to the leading master, which keeps an hour of it for plots.
 
-use crate::control::{Server, ask};
+use crate::control::{Server, ask, rules};
 use crate::directory::last_scrub;
 use common::wire::chunk_master::StoreRequest;
-use common::wire::client_master::{MasterReply, MasterRequest};
 use common::wire::figures::FIGURES_MS;
 use common::wire::{LATE_FIELDS_RULES, Late};
 use common::{Code, SessionId, StoreId};
-use common_net::{Masters, Unanswered, Wait};
+use common_net::Unanswered;
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
@@ -28,7 +27,9 @@ pub async fn report(server: &Server, index: usize, (store, session): (StoreId, S
             let dir = server.config.data[index].clone();
             tokio::task::spawn_blocking(move || last_scrub::record(&dir, at));
         }
-        may_send_late = may_send_late || accept_late_fields(&server.masters).await;
+        // Masters of earlier builds would refuse a whole report that has late fields.
+        may_send_late =
+            may_send_late || rules(&server.masters, Instant::now() + LIMIT).await >= Some(LATE_FIELDS_RULES);
         let Some(figures) = server.monitor.figures(index, server.config.scrub_period_s) else { continue };
         let scrub_per_mille = Late(server.monitor.scrub_per_mille(index).filter(|_| may_send_late));
         let request = StoreRequest::Figures { store, session, figures, scrub_per_mille };
@@ -43,11 +44,4 @@ pub async fn report(server: &Server, index: usize, (store, session): (StoreId, S
             let _ = ask(&server.masters, &StoreRequest::SlowRequests { store, requests }, LIMIT).await;
         }
     }
-}
-
-/// Whether all masters are known to accept late fields. Those of earlier builds would refuse the whole
-/// report.
-async fn accept_late_fields(masters: &Masters) -> bool {
-    let status = masters.ask(&MasterRequest::Status, Wait::Short, Instant::now() + LIMIT).await;
-    matches!(status, Ok(MasterReply::Status(status)) if status.rules.0 >= LATE_FIELDS_RULES)
 }

@@ -1,15 +1,13 @@
 //! Stores the newest state of the masters that a store has seen, and their addresses, in `masters.toml` in its
 //! directory.
 
-use crate::control::ask;
+use crate::control::{ask, rules};
+use crate::directory::write_small;
 use chunkserver_core::master_state::MasterState;
 use common::wire::chunk_master::{DETAILS_RULES, LogEntry, StoreReply, StoreRequest};
-use common::wire::client_master::{MasterReply, MasterRequest};
 use common::{ChunkHandle, SessionId, StoreId};
-use common_net::{Masters, Wait};
+use common_net::Masters;
 use serde::{Deserialize, Serialize};
-use std::fs::File;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
@@ -60,14 +58,11 @@ impl StateFileContent {
 
 impl From<StateFileContent> for MasterState {
     fn from(written: StateFileContent) -> MasterState {
-        let entry = written
-            .entry
-            .and_then(|(index, salt)| Some(LogEntry { index, salt: u64::from_str_radix(&salt, 16).ok()? }));
-        MasterState {
-            session: SessionId(written.session),
-            next_chunk: ChunkHandle(written.next_chunk),
-            entry,
-        }
+        let parse = |(index, salt): (u64, String)| {
+            Some(LogEntry { index, salt: u64::from_str_radix(&salt, 16).ok()? })
+        };
+        let (session, next_chunk) = (SessionId(written.session), ChunkHandle(written.next_chunk));
+        MasterState { session, next_chunk, entry: written.entry.and_then(parse) }
     }
 }
 
@@ -179,9 +174,7 @@ impl MasterStateFile {
             self.addrs.masters = members;
         }
         if !self.can_check {
-            let status = masters.ask(&MasterRequest::Status, Wait::Short, now + CHECK_EVERY).await;
-            let Ok(MasterReply::Status(status)) = status else { return None };
-            self.can_check = status.rules.0 >= DETAILS_RULES;
+            self.can_check = rules(masters, now + CHECK_EVERY).await? >= DETAILS_RULES;
             if !self.can_check {
                 self.check_at = now + RULES_EVERY;
                 return Some(true);
@@ -246,12 +239,7 @@ fn read(dir: &Path) -> StateFileContent {
 }
 
 fn write(dir: &Path, content: &StateFileContent) -> anyhow::Result<()> {
-    let part = dir.join("masters.toml.tmp");
-    let mut file = crate::io::disk::own_file().write(true).create(true).truncate(true).open(&part)?;
-    file.write_all(toml::to_string(content)?.as_bytes())?;
-    file.sync_all()?;
-    std::fs::rename(&part, dir.join("masters.toml"))?;
-    Ok(File::open(dir)?.sync_all()?)
+    write_small(dir, "masters.toml", &toml::to_string(content)?)
 }
 
 #[cfg(test)]

@@ -2,14 +2,13 @@
 //! core decides what follows from it (`chunkserver_core::position`).
 
 use crate::control::heartbeat::probe_through;
-use crate::control::{ASK_LIMIT, BEAT_LIMIT, Server, ask};
+use crate::control::{ASK_LIMIT, BEAT_LIMIT, Server, ask, rules};
 use crate::directory::{ACCEPT_LOSS_FILE, accepts_loss};
 use crate::shard::{ShardHandle, ToShard};
 use chunkserver_core::position::{Comparison, POSITION_EVERY_MS, RecordedPosition};
 use common::wire::chunk_master::{Register, StoreReply, StoreRequest};
-use common::wire::client_master::{MasterReply, MasterRequest};
 use common::{Refusal, SessionId, StoreId};
-use common_net::{Masters, Unanswered, Wait};
+use common_net::{Masters, Unanswered};
 use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -68,7 +67,10 @@ impl PositionReports {
             ),
             Comparison::Unanswered => {
                 if answer == Err(None) {
-                    find_leader(&server.sessions).await;
+                    // Connect to the leader by a request that all builds know. Masters of earlier builds refuse
+                    // `AskPosition` whether they lead or not, so the search for the leader would wait in vain
+                    // for one that is silent.
+                    rules(&server.sessions, Instant::now() + BEAT_LIMIT).await;
                 }
                 return Ok(answer);
             }
@@ -116,11 +118,4 @@ async fn ask_for_lease(server: &Server, request: StoreRequest) -> Result<StoreRe
         Unanswered::Refused(refusal) => Some(refusal),
         Unanswered::Late { .. } => None,
     })
-}
-
-/// Connects to the leader by a request that all builds know. Masters of earlier builds refuse `AskPosition` whether they
-/// lead or not, so the search for the leader would wait in vain for one that is silent.
-async fn find_leader(masters: &Masters) {
-    let _: Result<MasterReply, _> =
-        masters.ask(&MasterRequest::Status, Wait::Short, Instant::now() + BEAT_LIMIT).await;
 }

@@ -10,7 +10,7 @@ use crate::control::{
 use crate::directory::credential::OwnCredential;
 use crate::directory::known_files;
 use crate::now;
-use crate::shard::{FromShard, LeaseNews, ShardHandle, ToShard};
+use crate::shard::{FromShard, LeaseNews, ShardHandle, ToShard, direct_read};
 use anyhow::Context;
 use chunkserver_core::io::Input;
 use chunkserver_core::registration::{Next, Obstacle, Registration};
@@ -33,6 +33,17 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 /// Pause before masters that are being recovered are asked for a lease again.
 const RECOVERED_PAUSE: Duration = Duration::from_millis(500);
 
+/// What `answer_shard` and `keep_session` share.
+#[derive(Default)]
+struct Shared {
+    /// The store's id and its last lease.
+    current: Mutex<(StoreId, SessionId)>,
+    /// Why the disk has failed.
+    failed: Mutex<Option<String>>,
+    /// Makes the next heartbeat go out at once.
+    early: Notify,
+}
+
 /// Registers a store, renews its lease and passes on its requests, until the server stops or the store fails.
 pub async fn store(
     server: &Server,
@@ -40,9 +51,7 @@ pub async fn store(
     mut stopped: watch::Receiver<bool>,
 ) -> anyhow::Result<()> {
     let (to_renew, news) = mpsc::unbounded_channel();
-    let failed = Arc::new(Mutex::new(None::<String>));
-    // Makes the next heartbeat go out at once.
-    let early = Arc::new(Notify::new());
+    let shared = Shared::default();
     let share = shard.share.clone();
     let trust = follow_trust(&server.own, shard.to.clone());
     let to = shard.to.clone();
@@ -52,21 +61,11 @@ pub async fn store(
     let mut positions = PositionReports::new(&shard);
     let session = async {
         let from = std::mem::replace(&mut shard.from, mpsc::unbounded_channel().1);
-        let current = Arc::new(Mutex::new((StoreId(0), SessionId(0))));
-        let answering = answer_shard(
-            server.masters.clone(),
-            shard.to.clone(),
-            from,
-            to_renew,
-            current.clone(),
-            failed.clone(),
-            early.clone(),
-        );
-        let remembered = (&mut newest, &mut positions);
-        let keeping = keep_session(server, &mut shard, remembered, news, current, failed.clone(), &early);
+        let answering = answer_shard(&server.masters, shard.to.clone(), from, to_renew, &shared);
+        let keeping = keep_session(server, &mut shard, (&mut newest, &mut positions), news, &shared);
         tokio::select! {
             done = keeping => done,
-            _ = answering => match failed.lock().expect("never poisoned").take() {
+            _ = answering => match shared.failed.lock().expect("never poisoned").take() {
                 Some(why) => Err(anyhow::anyhow!("the disk has failed: {why}")),
                 None => Err(anyhow::anyhow!("the store's thread has ended; see the log")),
             },
@@ -112,13 +111,11 @@ async fn follow_trust(own: &OwnCredential, to: mpsc::UnboundedSender<ToShard>) -
 
 /// Passes on the shard's requests to the masters, and the responses to the shard.
 async fn answer_shard(
-    masters: Arc<Masters>,
+    masters: &Arc<Masters>,
     to: mpsc::UnboundedSender<ToShard>,
     mut from: mpsc::UnboundedReceiver<FromShard>,
     news: mpsc::UnboundedSender<LeaseNews>,
-    current: Arc<Mutex<(StoreId, SessionId)>>,
-    failed: Arc<Mutex<Option<String>>>,
-    early: Arc<Notify>,
+    Shared { current, failed, early }: &Shared,
 ) {
     while let Some(message) = from.recv().await {
         match message {
@@ -154,9 +151,7 @@ async fn keep_session(
     shard: &mut ShardHandle,
     (newest, positions): (&mut MasterStateFile, &mut PositionReports),
     mut news: mpsc::UnboundedReceiver<LeaseNews>,
-    current: Arc<Mutex<(StoreId, SessionId)>>,
-    failed: Arc<Mutex<Option<String>>>,
-    early: &Notify,
+    Shared { current, failed, early }: &Shared,
 ) -> anyhow::Result<()> {
     let boot_id = boot_id();
     let (config, masters) = (&server.config, &server.sessions);
@@ -236,17 +231,10 @@ async fn keep_session(
             local.spawn(async move { crate::control::details::tell(&asked, &meta, &path).await });
             let (access, conns_max) =
                 ((shard.ticket, server.own.to_others.clone()), server.files.local_conns);
-            local.spawn(crate::shard::direct_read::serve(
-                masters.cluster(),
-                store,
-                dir,
-                board,
-                access,
-                conns_max,
-            ));
+            local.spawn(direct_read::serve(masters.cluster(), store, dir, board, access, conns_max));
         }
         let reports = load::report(server, shard.index, (store, session));
-        let lease = Lease { server, shard, store, session, newest, news: &mut news, failed: &failed, early };
+        let lease = Lease { server, shard, store, session, newest, news: &mut news, failed, early };
         tokio::select! {
             ended = lease.renew() => ended?,
             never = reports => match never {},
@@ -303,9 +291,8 @@ async fn report_chunks(
         let (answer, told) = oneshot::channel();
         let _ = shard.to.send(ToShard::ListChunks(from, answer));
         let (chunks, last) = told.await.context("the shard has ended")?;
-        after = match ask(&server.sessions, &StoreRequest::ReportChunks { uuid, chunks, last }, BEAT_LIMIT)
-            .await
-        {
+        let request = StoreRequest::ReportChunks { uuid, chunks, last };
+        after = match ask(&server.sessions, &request, BEAT_LIMIT).await {
             Ok(StoreReply::RequestChunks { after }) => after,
             // The store registers again, and the masters then say where to continue.
             _ => None,

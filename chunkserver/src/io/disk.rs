@@ -13,7 +13,6 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -41,13 +40,7 @@ struct Open {
 }
 
 /// A file that an operation on another thread can use as well.
-struct SharedFile(Arc<File>);
-
-impl AsRawFd for SharedFile {
-    fn as_raw_fd(&self) -> i32 {
-        self.0.as_raw_fd()
-    }
-}
+type SharedFile = Arc<File>;
 
 /// The disk of one store.
 pub struct Disk {
@@ -185,31 +178,26 @@ impl Disk {
             DiskKind::Allocate { len } => {
                 let dir = self.dir.clone();
                 blocking(move || allocate(&dir, file, len)).await?;
-                Ok(Bytes::new())
             }
             // Truncate the file through its open descriptor, since it will be used again.
             DiskKind::Release => {
-                let file = self.open(file).await?.direct.0.clone();
+                let file = Arc::clone(&self.open(file).await?.direct);
                 blocking(move || file.set_len(0)).await?;
-                Ok(Bytes::new())
             }
             DiskKind::Sync => {
                 let open = self.open(file).await?;
                 match self.engine {
                     Engine::Uring => ring::sync(open.direct.clone()).await?,
                     Engine::Threads => {
-                        let file = open.direct.0.clone();
+                        let file = Arc::clone(&open.direct);
                         blocking(move || file.sync_data()).await?
                     }
                 }
-                Ok(Bytes::new())
             }
-            DiskKind::Read { offset, len } => self.read(file, offset, len as usize).await,
-            DiskKind::Write { offset, data, durable } => {
-                self.write(file, offset, data, durable).await?;
-                Ok(Bytes::new())
-            }
+            DiskKind::Read { offset, len } => return self.read(file, offset, len as usize).await,
+            DiskKind::Write { offset, data, durable } => self.write(file, offset, data, durable).await?,
         }
+        Ok(Bytes::new())
     }
 
     async fn read(&self, file: FileRef, offset: u64, len: usize) -> io::Result<Bytes> {
@@ -225,7 +213,7 @@ impl Disk {
                 }
                 _ => {
                     // Short reads are rare, so a thread may read the rest.
-                    let file = open.cached.0.clone();
+                    let file = Arc::clone(&open.cached);
                     let at = offset + got as u64;
                     let rest = blocking(move || {
                         let mut rest = vec![0; len - got];
@@ -287,7 +275,7 @@ impl Disk {
                 Ok(())
             }
             Engine::Threads => {
-                let file = open.direct.0.clone();
+                let file = Arc::clone(&open.direct);
                 let write = move || {
                     file.write_all_at(&data, offset)?;
                     if durable { file.sync_data() } else { Ok(()) }
@@ -318,7 +306,7 @@ pub fn open_cached(path: &Path) -> io::Result<File> {
 }
 
 fn open_pair(direct: File, cached: File) -> Rc<Open> {
-    let shared = |file| Rc::new(SharedFile(Arc::new(file)));
+    let shared = |file| Rc::new(Arc::new(file));
     Rc::new(Open { direct: shared(direct), cached: shared(cached) })
 }
 

@@ -110,9 +110,7 @@ async fn connection(
     queue.identity.set(Some(identity));
     let mut reader = Reader::new(sock.clone());
     let is_hello = |header: &Header| if header.kind == Kind::Hello { Ok(()) } else { Err(Code::Unexpected) };
-    let Some(first) = reader.allowed_frame(is_hello).await? else {
-        return Ok(());
-    };
+    let Some(first) = reader.allowed_frame(is_hello).await? else { return Ok(()) };
     if identity != PeerIdentity::Open && !sock.is_sealed() {
         // Earlier clients print this, and do not try again.
         return Err(Refusal::new(Code::UnknownVersion, NEEDS_CREDENTIAL));
@@ -318,10 +316,7 @@ fn verify_peer(msg: &Peer, payload: &Bytes) -> Result<(), Code> {
 }
 
 fn check(piece: &wire::Piece, payload: &Bytes) -> Result<(), Code> {
-    match piece.invalid() {
-        Some(code) => Err(code),
-        None => piece.verify(payload),
-    }
+    piece.invalid().map_or_else(|| piece.verify(payload), Err)
 }
 
 #[cfg(test)]
