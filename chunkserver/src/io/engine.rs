@@ -34,9 +34,6 @@ fn new_ring(has_single_issuer: bool) -> std::io::Result<tokio_uring::Runtime> {
 }
 
 /// Creates a ring like that of a store, and removes it again.
-///
-/// # Errors
-/// Why chunkservers cannot use io_uring here.
 pub fn check_ring() -> std::io::Result<()> {
     // The caller may be in a runtime, where no other one can end.
     let made = std::thread::spawn(|| as_the_kernel_can(new_ring).map(drop));

@@ -113,9 +113,6 @@ pub fn parse_address(addr: &str) -> Result<SocketAddr, String> {
 
 /// Serves on this address, on a thread of its own, until the process ends. If the address cannot be used, this is
 /// logged and tried again: a server must not stop for want of its monitoring.
-///
-/// # Errors
-/// The thread cannot be created.
 pub fn start(addr: SocketAddr, routes: Routes) -> io::Result<()> {
     let listen = move || {
         let mut is_logged = false;
@@ -135,9 +132,6 @@ pub fn start(addr: SocketAddr, routes: Routes) -> io::Result<()> {
 }
 
 /// Serves on a listening socket, on a thread of its own, until the process ends.
-///
-/// # Errors
-/// The thread cannot be created.
 pub fn serve(listener: std::net::TcpListener, routes: Routes) -> io::Result<()> {
     spawn(move || run(listener, routes))
 }

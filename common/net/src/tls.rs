@@ -85,9 +85,6 @@ pub struct Tls {
 
 impl Tls {
     /// Begins a connection to a server.
-    ///
-    /// # Errors
-    /// None is expected.
     pub fn calling(with: &Credential, expected: Expected) -> Result<Tls, TlsError> {
         let name = match expected {
             Expected::Master => Principal::any_master(with.cluster()),

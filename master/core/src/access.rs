@@ -337,9 +337,6 @@ impl Access {
     }
 
     /// Whether a caller may do what it asks for. Only the leading master can judge that, by the present state.
-    ///
-    /// # Errors
-    /// It may not.
     pub fn permits(&self, caller: &PeerIdentity, need: Need, now_ns: u64) -> Answer<()> {
         if (need, caller) == (Need::Join, &PeerIdentity::Stranger) {
             return require(self.is_founded(), Code::Unavailable, "the cluster is being founded");

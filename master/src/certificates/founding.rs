@@ -45,9 +45,6 @@ impl Founding {
     }
 
     /// Writes the file into the directory of a master. Every first master gets one, since any may lead first.
-    ///
-    /// # Errors
-    /// It cannot be written.
     pub fn write(&self, dir: &Path) -> anyhow::Result<()> {
         let authority = AuthorityKey { public: self.authority.public(), private: self.authority.secret() };
         let entry = AccessCommand::Found { authority, members: self.members.clone() };
@@ -63,9 +60,6 @@ pub(crate) fn save(dir: &Path, entry: &AccessCommand) -> anyhow::Result<()> {
 }
 
 /// The log entry in a master's directory, if there is one.
-///
-/// # Errors
-/// The file cannot be read, or is damaged.
 pub(crate) fn read(dir: &Path) -> anyhow::Result<Option<AccessCommand>> {
     let path = dir.join(FOUNDING);
     let Some(bytes) = read_if_exists(&path, std::fs::read)? else { return Ok(None) };

@@ -23,17 +23,11 @@ fn of_file<T>(path: &Path, work: impl FnOnce(&mut ReadNext) -> Result<T, Invalid
 }
 
 /// The contents of a backup.
-///
-/// # Errors
-/// The file cannot be read, or the backup is damaged.
 pub fn read(path: &Path) -> anyhow::Result<(Description, Metadata)> {
     of_file(path, backup::decode)
 }
 
 /// Checks that a backup is complete and undamaged.
-///
-/// # Errors
-/// The file cannot be read, or the backup is damaged.
 pub fn verify(path: &Path) -> anyhow::Result<Description> {
     of_file(path, backup::verify)
 }

@@ -25,9 +25,6 @@ const ACCEPTED: &str = "accepted\n";
 const USED: &str = "used\n";
 
 /// Writes a master's credential file into its directory.
-///
-/// # Errors
-/// It cannot be written.
 pub fn save(dir: &Path, file: &CredentialFile) -> anyhow::Result<()> {
     save_as(dir, CREDENTIAL, file)
 }

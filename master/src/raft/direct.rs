@@ -9,9 +9,6 @@ use std::path::Path;
 pub const BLOCK: usize = 4096;
 
 /// Opens a file for such writes, or creates it. Existing contents stay.
-///
-/// # Errors
-/// The file cannot be opened.
 pub fn open(path: &Path) -> io::Result<File> {
     OpenOptions::new().write(true).create(true).truncate(false).custom_flags(libc::O_DIRECT).open(path)
 }

@@ -51,9 +51,6 @@ impl Drop for TemporaryFile {
 
 impl Image {
     /// The parts of the image. The first one is the description.
-    ///
-    /// # Errors
-    /// The file cannot be read, or is no image.
     pub fn parts(&self) -> io::Result<Parts> {
         let mut file = io::BufReader::with_capacity(READ_BYTES, From { file: self.file.clone(), at: 0 });
         let mut magic = [0; MAGIC.len()];
@@ -80,9 +77,6 @@ impl Image {
 }
 
 /// The contents of the image of a master that is not running; `None` if it has none.
-///
-/// # Errors
-/// The image cannot be read, or is damaged.
 pub fn read(dir: &Path) -> io::Result<Option<Content>> {
     match File::open(DiskSpace::image_path_in(dir)) {
         Ok(file) => Image { file: Arc::new(file), aside: None }.decode().map(Some),
@@ -181,9 +175,6 @@ pub struct Images {
 
 impl Images {
     /// Opens the images in the directory of `room`, and decodes the current one, if there is one.
-    ///
-    /// # Errors
-    /// A file cannot be read, or the image is damaged.
     pub fn open(room: Arc<DiskSpace>) -> anyhow::Result<(Arc<Images>, Option<Content>)> {
         for entry in std::fs::read_dir(room.dir())? {
             let entry = entry?;
@@ -229,9 +220,6 @@ impl Images {
 
     /// Writes an image of a state. It becomes the current one, unless a later one was installed meanwhile.
     /// Returns the current one. Takes as long as the disk needs.
-    ///
-    /// # Errors
-    /// The disk fails, or is full.
     pub fn make(&self, meta: &SnapshotMeta, state: &Metadata) -> io::Result<Snapshot> {
         let alone = self.room.writing();
         let mut out = begin(direct::open(&self.room.temporary_image_path())?, meta)?;
@@ -257,9 +245,6 @@ impl Images {
     }
 
     /// Begins to receive an image from another master.
-    ///
-    /// # Errors
-    /// The file cannot be created.
     pub fn receive(&self, meta: &SnapshotMeta) -> io::Result<Incoming> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let path = self.room.dir().join(format!("{INCOMING}{number}"));
@@ -268,9 +253,6 @@ impl Images {
     }
 
     /// Makes an image the current one, and returns its state. One that was not received here is copied first.
-    ///
-    /// # Errors
-    /// The disk fails, or the image is damaged.
     pub fn install(&self, meta: &SnapshotMeta, image: &Image) -> io::Result<Metadata> {
         let copied;
         let image = match &image.aside {
@@ -304,17 +286,11 @@ pub struct Incoming {
 
 impl Incoming {
     /// Adds its next part. The description is already in it.
-    ///
-    /// # Errors
-    /// The disk fails, or is full.
     pub fn push(&mut self, part: &[u8]) -> io::Result<()> {
         write_part(&mut self.out, part)
     }
 
     /// Completes the image.
-    ///
-    /// # Errors
-    /// The disk fails.
     pub fn end(mut self) -> io::Result<Image> {
         write_part(&mut self.out, &[])?;
         self.out.end()?;

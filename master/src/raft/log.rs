@@ -235,9 +235,6 @@ impl LogStore {
 
     /// Whether this log lacks an entry that another one had. For purged entries this is unknown, and the
     /// result is false.
-    ///
-    /// # Errors
-    /// The log cannot be read.
     pub async fn lacks(&self, entry: LogEntry) -> io::Result<bool> {
         let found = self.clone().some_entries(entry.index, entry.index + 1, usize::MAX).await?;
         Ok(match found.first().map(|found| &found.payload) {
@@ -329,9 +326,6 @@ fn segments_in(dir: &Path) -> io::Result<(Found, Vec<PathBuf>)> {
 }
 
 /// The last vote and all entries in the log of a master that is not running.
-///
-/// # Errors
-/// The log cannot be read, or is damaged.
 pub fn read(dir: &Path) -> anyhow::Result<(Option<Vote>, Vec<RaftEntry>)> {
     let Replayed { mirror, .. } = replay_all(&segments_in(dir)?.0, Keep::All)?;
     Ok((mirror.vote, mirror.into_entries().into_values().map(|(entry, _)| entry).collect()))

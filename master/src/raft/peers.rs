@@ -70,9 +70,6 @@ impl Peers {
 
     /// Connects to a member at its recorded address, or else at the one in the configuration, and checks that
     /// it is this member.
-    ///
-    /// # Errors
-    /// It does not answer, or another master does.
     pub async fn dial(&self, id: u64, limit: Duration) -> Dialled {
         let node = self.recorded.lock().expect("never poisoned").get(&id).cloned();
         let configured = self.configured.get(&id).cloned();
@@ -95,9 +92,6 @@ impl Peers {
     }
 
     /// Connects to an address, and finds out which master answers there.
-    ///
-    /// # Errors
-    /// No master answers.
     pub async fn identify(&self, addr: &str, limit: Duration) -> Dialled {
         let conn = Conn::dial_as(addr, &self.introduction, Expected::Master, limit).await?;
         let found = conn.identify(limit).await?;

@@ -48,9 +48,6 @@ pub struct StateMachine {
 
 impl StateMachine {
     /// Starts from the last image, if there is one.
-    ///
-    /// # Errors
-    /// The image cannot be read, or is damaged.
     pub fn open(room: Arc<DiskSpace>) -> anyhow::Result<StateMachine> {
         let (images, held) = Images::open(room.clone())?;
         let (position, state) = match held {

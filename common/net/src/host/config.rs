@@ -4,9 +4,6 @@ use serde::de::{DeserializeOwned, Deserializer, Error, Visitor};
 use std::path::Path;
 
 /// A number of bytes: 4096, 500M, 1.5GiB; units are powers of 1024.
-///
-/// # Errors
-/// The text is no such number.
 pub fn parse_bytes(text: &str) -> Result<u64, String> {
     let refused = || "a number of bytes is written like 4096, 500M or 1.5GiB".to_owned();
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
@@ -37,9 +34,6 @@ pub fn parse_bytes(text: &str) -> Result<u64, String> {
 }
 
 /// Deserializes a number of bytes, which can also be a text with a unit.
-///
-/// # Errors
-/// The value is neither.
 pub fn bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     struct Bytes;
 

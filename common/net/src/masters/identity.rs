@@ -7,9 +7,6 @@ use std::time::Duration;
 
 impl Conn {
     /// The identity of the master on the other side, and what it knows of its group.
-    ///
-    /// # Errors
-    /// The other side does not answer in time, or is no master.
     pub async fn identify(&self, limit: Duration) -> Result<MasterIdentity, NetError> {
         match self.call::<_, MasterReply>(&MasterRequest::Identify, 0, vec![], limit).await {
             Ok((MasterReply::Identity(identity), _)) => return Ok(identity),

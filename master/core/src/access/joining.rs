@@ -31,9 +31,6 @@ impl Access {
     /// Checks that a token admits an applicant. It also has to if the applicant is a member already and repeats its
     /// request, because it has not received the answer: otherwise, everybody with an old credential file could get a new
     /// certificate. Returns which member it is, if so.
-    ///
-    /// # Errors
-    /// It does not.
     pub fn may_join(
         &self,
         token: &[u8; 32],

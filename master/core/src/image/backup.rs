@@ -134,9 +134,6 @@ fn begin<'a, 'b>(read: &'a mut Read<'b>) -> Result<(Description, Records<'a, 'b>
 }
 
 /// Reads a backup.
-///
-/// # Errors
-/// Why the backup cannot be used.
 pub fn decode(read: &mut Read) -> Result<(Description, Metadata), Invalid> {
     let (description, mut records) = begin(read)?;
     let state = Metadata::decode(&mut records);
@@ -149,9 +146,6 @@ pub fn decode(read: &mut Read) -> Result<(Description, Metadata), Invalid> {
 }
 
 /// Reads a whole backup to check it, without keeping the state.
-///
-/// # Errors
-/// Why the backup cannot be used.
 pub fn verify(read: &mut Read) -> Result<Description, Invalid> {
     let (description, mut records) = begin(read)?;
     records.by_ref().for_each(drop);

@@ -87,9 +87,6 @@ pub struct Members {
 
 impl Members {
     /// The member with this id.
-    ///
-    /// # Errors
-    /// There is none.
     pub fn get(&self, id: u64) -> Result<&Member, String> {
         let ids = || self.all.keys().map(u64::to_string).collect::<Vec<_>>().join(", ");
         self.all.get(&id).ok_or_else(|| format!("there is no master {id}; the masters are {}", ids()))
@@ -128,9 +125,6 @@ impl Members {
 
     /// Whether a master that has proved to be `id`, and answers at `addr`, can become a voter. It may be one
     /// already: a client whose answer was lost repeats its request.
-    ///
-    /// # Errors
-    /// Why not.
     pub fn can_add(&self, id: u64, addr: &str, force: bool) -> Result<(), String> {
         if let Some(member) = self.all.get(&id).filter(|member| member.addr != addr) {
             let at = &member.addr;
@@ -159,9 +153,6 @@ impl Members {
     }
 
     /// Whether a member can leave the group.
-    ///
-    /// # Errors
-    /// Why not.
     pub fn can_remove(&self, id: u64, force: bool) -> Result<(), String> {
         if !self.get(id)?.votes {
             return Ok(());
@@ -175,9 +166,6 @@ impl Members {
     }
 
     /// Whether a member can get this address. It may have it already, as in `can_add`.
-    ///
-    /// # Errors
-    /// Why not.
     pub fn can_move(&self, id: u64, addr: &str) -> Result<(), String> {
         self.get(id)?;
         self.is_free(id, addr)

@@ -20,9 +20,6 @@ pub(crate) fn flags(extra: Option<&Extra>) -> u32 {
 impl Metadata {
     /// An attribute is about to be set. If it is an access list, the permission bits follow it. Returns whether it needs
     /// to be stored.
-    ///
-    /// # Errors
-    /// It is no valid list.
     pub(crate) fn on_xattr(&mut self, id: FileId, name: &[u8], value: &[u8]) -> Answer<bool> {
         if self.rules < ACL_RULES || !ACL_XATTRS.contains(&name) {
             return Ok(true);

@@ -90,9 +90,6 @@ impl Certificate {
     }
 
     /// Makes the new master the only one in the state, begins a rotation, and saves the credential file.
-    ///
-    /// # Errors
-    /// The file cannot be written.
     pub fn save(&self, config: &Config, state: &mut Metadata) -> anyhow::Result<()> {
         let next = self.joining.is_none().then(Authority::new);
         let next = next.map(|next| AuthorityKey { public: next.public(), private: next.secret() });
