@@ -4,8 +4,7 @@
 
 use crate::config::Config;
 use crate::control;
-use crate::directory::credential;
-use crate::directory::{read_meta, try_lock};
+use crate::directory::{credential, read_meta, try_lock};
 use crate::io::disk::path_of;
 use chunkserver_core::io::FileRef;
 use common::limits::SESSION_MS;

@@ -3,11 +3,9 @@
 //! left (`chunkserver_core::server`).
 
 use crate::config::Config;
-use crate::control::certificate;
-use crate::control::enrolment;
 use crate::control::master_state_file::MasterAddrs;
 use crate::control::monitor::{self, Monitor};
-use crate::control::{self, Server};
+use crate::control::{self, Server, certificate, enrolment};
 use crate::directory::credential::{self, CredentialCopy};
 use crate::directory::{self, Meta};
 use crate::now;

@@ -363,9 +363,7 @@ fn some_of(mut held: impl Iterator<Item = ReportedChunk>) -> (Vec<ReportedChunk>
 
 impl Shard {
     pub fn next_conn(&self) -> ConnId {
-        let conn = self.next_conn.get();
-        self.next_conn.set(conn + 1);
-        conn
+        self.next_conn.replace(self.next_conn.get() + 1)
     }
 
     /// Takes over a new list of callers, and ends the connections of those that were removed.

@@ -157,10 +157,7 @@ impl Refusal {
     /// A refusal about `about`.
     pub fn new(code: Code, about: impl fmt::Display) -> Refusal {
         let mut about = about.to_string();
-        if about.len() > crate::limits::TEXT_BYTES_MAX {
-            let end = (0..=crate::limits::TEXT_BYTES_MAX).rev().find(|i| about.is_char_boundary(*i));
-            about.truncate(end.unwrap_or(0));
-        }
+        about.truncate(about.floor_char_boundary(crate::limits::TEXT_BYTES_MAX));
         Refusal { code, about }
     }
 

@@ -290,10 +290,9 @@ impl Page {
     ) {
         debug_assert_eq!(metric.labels.len(), labels.len(), "{}", metric.name);
         let pairs = metric.labels.iter().copied().zip(labels.iter().copied());
-        let pairs: Vec<String> = pairs
-            .chain(bound.map(|bound| ("le", bound)))
-            .map(|(name, value)| format!("{name}=\"{}\"", escaped(value)))
-            .collect();
+        let pairs = pairs.chain(bound.map(|bound| ("le", bound)));
+        let pairs: Vec<String> =
+            pairs.map(|(name, value)| format!("{name}=\"{}\"", escaped(value))).collect();
         let pairs = if pairs.is_empty() { String::new() } else { format!("{{{}}}", pairs.join(",")) };
         let lines = self.lines.entry(metric.name).or_default();
         writeln!(lines, "{}{suffix}{pairs} {value}", metric.name).expect("writing to memory does not fail");

@@ -174,13 +174,11 @@ impl Leader {
         let metrics = metrics.borrow_watched();
         let term = metrics.current_term;
         let groups = metrics.membership_config.membership().get_joint_config();
+        let age = || self.acknowledged.by_quorum(metrics.id, term, SinceBoot::now(), groups);
         metrics.state == ServerState::Leader
             && metrics.last_applied.is_some_and(|id| id.leader_id.term == term)
             && self.offered.borrow().0 != term
-            && self
-                .acknowledged
-                .by_quorum(metrics.id, term, SinceBoot::now(), groups)
-                .is_some_and(|age| age < self.lease)
+            && age().is_some_and(|age| age < self.lease)
     }
 
     /// When this master sent the last message that a majority has acknowledged: nobody else can lead before
@@ -202,11 +200,8 @@ impl Leader {
         let metrics = metrics.borrow_watched();
         let groups = metrics.membership_config.membership().get_joint_config();
         let (id, term) = (metrics.id, metrics.current_term);
-        self.leading_term() == Some(term)
-            && self
-                .acknowledged
-                .by_quorum(id, term, SinceBoot::now(), groups)
-                .is_some_and(|age| age < self.live_within)
+        let age = || self.acknowledged.by_quorum(id, term, SinceBoot::now(), groups);
+        self.leading_term() == Some(term) && age().is_some_and(|age| age < self.live_within)
     }
 
     /// The group of masters, if this one is the leader.
@@ -496,10 +491,8 @@ impl Leader {
     /// The stores that have a lease, and were heard of just now.
     pub fn live_stores(&self, state: &Metadata) -> BTreeSet<StoreId> {
         let leased = state.all_stores().filter_map(|(id, store)| Some((id, store.session()?)));
-        leased
-            .filter(|(id, session)| self.silent_for(*id, *session) <= HEARD_WITHIN)
-            .map(|(id, _)| id)
-            .collect()
+        let heard = leased.filter(|(id, session)| self.silent_for(*id, *session) <= HEARD_WITHIN);
+        heard.map(|(id, _)| id).collect()
     }
 
     /// Records when a store's heartbeat was received.

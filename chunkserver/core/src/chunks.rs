@@ -131,10 +131,8 @@ impl Chunks {
         let blocks = chunk.state.blocks();
         if !blocks.is_empty() {
             // The blocks become free when the removal is durable. It precedes this record in the log.
-            cx.store.record(
-                &Record::Committed { handle, serial: chunk.state.committed() },
-                OnDurable::Free(blocks),
-            );
+            let serial = chunk.state.committed();
+            cx.store.record(&Record::Committed { handle, serial }, OnDurable::Free(blocks));
         }
         true
     }

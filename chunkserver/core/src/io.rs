@@ -162,16 +162,14 @@ impl MasterQuery {
         match self.kind {
             QueryKind::Confirm => StoreRequest::Confirm { store, session, handle },
             QueryKind::Takeover { epoch } => StoreRequest::Takeover { store, handle, epoch },
-            QueryKind::Silent { epoch, suspect: accused } => {
-                StoreRequest::Silent { store, handle, epoch, suspects: vec![accused] }
+            QueryKind::Silent { epoch, suspect } => {
+                StoreRequest::Silent { store, handle, epoch, suspects: vec![suspect] }
             }
             QueryKind::Corrupt { epoch } => StoreRequest::Corrupt { store, handle, epoch },
-            QueryKind::Join { epoch, replica: learner, attempt } => {
-                StoreRequest::Join { store, handle, epoch, replica: learner, attempt }
+            QueryKind::Join { epoch, replica, attempt } => {
+                StoreRequest::Join { store, handle, epoch, replica, attempt }
             }
-            QueryKind::Slow { epoch, suspect: accused } => {
-                StoreRequest::Slow { store, handle, epoch, suspect: accused }
-            }
+            QueryKind::Slow { epoch, suspect } => StoreRequest::Slow { store, handle, epoch, suspect },
             QueryKind::Fork { epoch } => StoreRequest::Fork { store, handle, epoch },
             QueryKind::Forked { epoch, to, length } => {
                 StoreRequest::Forked { store, handle, epoch, to, length }

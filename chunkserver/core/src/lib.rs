@@ -17,9 +17,5 @@ pub mod store;
 mod upkeep;
 
 pub use node::{ChunkView, Node, Stats};
-pub use server::health;
-pub use server::master_state;
-pub use server::position;
-pub use server::registration;
-pub use server::renewal;
+pub use server::{health, master_state, position, registration, renewal};
 pub use store::state;

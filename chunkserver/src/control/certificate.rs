@@ -1,9 +1,7 @@
 //! Follows rotations of the authority. The server gets a certificate of the new authority as soon as there is one,
 //! and ends trust in the earlier one after the masters have done so.
 
-use crate::control::Server;
-use crate::control::callers_file;
-use crate::control::enrolment;
+use crate::control::{Server, callers_file, enrolment};
 use crate::directory::credential::{self, CredentialCopy, CredentialText};
 use crate::now;
 use anyhow::{Context, anyhow, bail, ensure};

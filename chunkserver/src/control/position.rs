@@ -67,9 +67,9 @@ impl PositionReports {
             ),
             Comparison::Unanswered => {
                 if answer == Err(None) {
-                    // Connect to the leader by a request that all builds know. Masters of earlier builds refuse
-                    // `AskPosition` whether they lead or not, so the search for the leader would wait in vain
-                    // for one that is silent.
+                    // Connect to the leader by a request that all builds know. Masters of earlier builds
+                    // refuse `AskPosition` whether they lead or not, so the search for the leader would wait
+                    // in vain for one that is silent.
                     rules(&server.sessions, Instant::now() + BEAT_LIMIT).await;
                 }
                 return Ok(answer);

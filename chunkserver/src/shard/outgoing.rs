@@ -65,8 +65,7 @@ pub fn end_moved(shard: &Shard, table: &HashMap<StoreId, (SocketAddr, ServerId)>
 /// Maintains a connection. If it breaks, it is made again once, and the node is notified. If a store cannot
 /// be reached at its known address, the node is notified at once. The queue is still sent if the masters name
 /// another address soon.
-async fn run(shard: Rc<Shard>, to: StoreId, class: LinkClass, queue: Rc<Queue>) {
-    let mut queue = queue;
+async fn run(shard: Rc<Shard>, to: StoreId, class: LinkClass, mut queue: Rc<Queue>) {
     let mut mended = false;
     loop {
         let sock = match dial(&shard, to).await {

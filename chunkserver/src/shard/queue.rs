@@ -115,10 +115,8 @@ impl Queue {
         if self.bytes.get() == 0 {
             self.took.set(Some(Instant::now()));
         }
-        self.count(
-            &self.bytes,
-            self.bytes.get() + head.len() + payload.iter().map(|p| p.len()).sum::<usize>(),
-        );
+        let len = head.len() + payload.iter().map(|p| p.len()).sum::<usize>();
+        self.count(&self.bytes, self.bytes.get() + len);
         parts.push(head.into());
         parts.extend(payload);
         drop(parts);

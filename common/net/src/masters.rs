@@ -13,7 +13,6 @@ use crate::{Conn, Distances, Expected, Introduction, NetError, Patience};
 use addresses::Addresses;
 use common::limits::{LOCK_WAIT_MS, MASTER_SILENT_MS, SESSION_MS};
 use common::round_trip::RoundTrip;
-use common::wire::client_master::{MasterReply, MasterRequest};
 use common::wire::{Caller, FromMaster, Message};
 use common::{ClusterId, Code, Refusal};
 use std::sync::atomic::AtomicU64;
@@ -263,9 +262,8 @@ impl Masters {
         }
         let (leader, addrs) = (leader.clone(), self.addrs.clone());
         Some(tokio::spawn(async move {
-            let status = leader.call::<_, MasterReply>(&MasterRequest::Status, 0, vec![], DIAL_LIMIT).await;
             // A master that was removed, or leads no more, may know an old list.
-            if let Ok((MasterReply::Status(status), _)) = status
+            if let Some(status) = leader.status(DIAL_LIMIT).await
                 && status.leader == Some(status.id)
                 && !status.masters.is_empty()
             {

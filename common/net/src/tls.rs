@@ -101,11 +101,8 @@ impl Tls {
     /// # Errors
     /// The credential has no certificate, so it can only be used to call.
     pub fn serving(with: &Credential) -> Result<Tls, TlsError> {
-        let Some(config) = &with.serving else {
-            return Err(TlsError::Refused(
-                "a server needs a certificate: it has to join the cluster first".into(),
-            ));
-        };
+        let missing = "a server needs a certificate: it has to join the cluster first";
+        let config = with.serving.as_ref().ok_or_else(|| TlsError::Refused(missing.into()))?;
         let conn = UnbufferedServerConnection::new(config.clone()).map_err(explain)?;
         Ok(Tls::new(Handshake::Serving(Box::new(conn))))
     }
@@ -142,10 +139,7 @@ impl Tls {
     /// `Needs` if `out` is too small, which may also happen with a buffer of `sealed_len`.
     pub fn seal(&mut self, plain: &[u8], out: &mut [u8]) -> Result<usize, TlsError> {
         self.usable()?;
-        match &mut self.records {
-            Some(records) => records.seal(plain, out),
-            None => Err(incomplete()),
-        }
+        self.records.as_mut().ok_or_else(incomplete)?.seal(plain, out)
     }
 
     /// Decrypts records from the front of `received` into `into`, until one of them is used up. Data that does not

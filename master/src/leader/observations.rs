@@ -225,10 +225,8 @@ impl Observed {
 
     /// The copies that their stores still report as corrupt, and for how long they have done so, in milliseconds.
     fn still_corrupt(&self, now: Instant) -> BTreeMap<(StoreId, ChunkHandle), u64> {
-        let all = self
-            .corrupt
-            .iter()
-            .flat_map(|(id, copies)| copies.iter().map(|(chunk, copy)| ((*id, *chunk), copy)));
+        let stores = self.corrupt.iter();
+        let all = stores.flat_map(|(id, copies)| copies.iter().map(|(chunk, copy)| ((*id, *chunk), copy)));
         let reported = all.filter(|(_, copy)| copy.is_still_reported(now));
         reported.map(|(id, copy)| (id, now.duration_since(copy.since).as_millis() as u64)).collect()
     }

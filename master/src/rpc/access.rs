@@ -372,11 +372,8 @@ impl Rpc {
             return deny(Code::MastersUnchanged, why);
         }
         let unusable = |error| Refusal::new(Code::Unavailable, format!("the authority's key: {error}"));
-        let der = Authority::from_secret(&authority.private).map_err(unusable)?.sign(
-            self.master.cluster,
-            who,
-            &key,
-        );
+        let signer = Authority::from_secret(&authority.private).map_err(unusable)?;
+        let der = signer.sign(self.master.cluster, who, &key);
         Ok(MasterReply::Access(AccessReply::Certificate { who, der, authorities: access.trusted() }))
     }
 

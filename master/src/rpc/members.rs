@@ -6,7 +6,7 @@ use crate::leader::NotOffered;
 use crate::raft::peers::mismatch;
 use crate::raft::{DIRECTORY_RULES, RaftNode, TypeConfig, members};
 use common::limits::RAFT_HEARTBEAT_MS;
-use common::wire::client_master::{MasterChange, MasterIdentity, MasterReply, MasterRequest};
+use common::wire::client_master::{MasterChange, MasterIdentity, MasterReply};
 use common::{Code, Principal, Refusal};
 use master_core::members::Members;
 use master_core::{AccessCommand, Command, require};
@@ -143,8 +143,7 @@ impl Rpc {
     /// may have the entry in its log, and stop when it applies it.
     async fn has_applied(&self, addr: &str, index: u64) -> bool {
         let Ok((conn, _)) = self.master.peers.identify(addr, IDENTIFY_LIMIT).await else { return false };
-        let status = conn.call::<_, MasterReply>(&MasterRequest::Status, 0, vec![], IDENTIFY_LIMIT).await;
-        matches!(status, Ok((MasterReply::Status(status), _)) if status.applied >= index)
+        conn.status(IDENTIFY_LIMIT).await.is_some_and(|status| status.applied >= index)
     }
 
     /// Waits until a new member has applied everything that existed when it was added, and can follow the log

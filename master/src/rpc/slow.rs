@@ -2,10 +2,9 @@
 
 use crate::raft::state_machine::Shared;
 use crate::server::metrics::variant;
-use common::wire;
 use common::wire::client_master::MasterRequest;
 use common::wire::slow::{SLOW_KEPT, SLOW_MS, SLOW_REPORTED_KEPT, SlowRequest};
-use common::{ClientId, StoreId};
+use common::{ClientId, StoreId, wire};
 use master_core::{Answerer, Metadata};
 use std::collections::VecDeque;
 use std::sync::Mutex;

@@ -84,10 +84,8 @@ impl Histories {
             let sent = due(samples).take_while(|(age, _)| *age < end);
             sent.map(|(age, sample)| (age, sample.figures)).collect()
         };
-        let mut histories: Vec<StoreHistory> = stores
-            .iter()
-            .map(|(store, samples)| StoreHistory { store: *store, samples: sent(samples) })
-            .collect();
+        let histories = stores.iter().map(|(&store, samples)| StoreHistory { store, samples: sent(samples) });
+        let mut histories: Vec<StoreHistory> = histories.collect();
         histories.retain(|history| !history.samples.is_empty());
         histories
     }

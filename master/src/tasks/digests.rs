@@ -3,7 +3,6 @@
 //! has changed a reply.
 
 use crate::server::Master;
-use common::wire::client_master::{MasterReply, MasterRequest};
 use common_net::Conn;
 use futures::future::join_all;
 use std::time::Duration;
@@ -20,8 +19,7 @@ fn differs(own: (u64, u64), other: (u64, u64)) -> Option<bool> {
 /// Asks the other masters for their digests.
 pub async fn compare(master: &Master, others: impl Iterator<Item = (u64, Conn)>) {
     let asked = others.map(|(id, conn)| async move {
-        let answer = conn.call::<_, MasterReply>(&MasterRequest::Status, 0, vec![], LIMIT).await;
-        let Ok((MasterReply::Status(status), _)) = answer else { return };
+        let Some(status) = conn.status(LIMIT).await else { return };
         let own = master.leader.state().fixed_digest();
         if let Some(differs) = differs(own, status.digest) {
             master.leader.observations.on_comparison(id, differs);

@@ -2,7 +2,6 @@
 //! The version applies from that entry on, whichever master applies the log, and whenever.
 
 use crate::server::Master;
-use common::wire::client_master::{MasterReply, MasterRequest};
 use futures::future::join_all;
 use master_core::Command;
 use master_core::members::rules_of_all;
@@ -42,8 +41,5 @@ pub async fn raise(master: Arc<Master>) {
 /// The latest state machine version that another master may use.
 async fn known_to(master: &Master, addr: &str) -> Option<u16> {
     let (conn, _) = master.peers.identify(addr, EVERY).await.ok()?;
-    match conn.call::<_, MasterReply>(&MasterRequest::Status, 0, vec![], EVERY).await {
-        Ok((MasterReply::Status(status), _)) => Some(status.rules.1),
-        _ => None,
-    }
+    Some(conn.status(EVERY).await?.rules.1)
 }

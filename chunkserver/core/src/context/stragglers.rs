@@ -35,11 +35,8 @@ pub(crate) struct Stragglers(BTreeMap<StoreId, StragglerWaits>);
 impl Stragglers {
     /// Writes have waited for a replica alone, from `since` until now. Returns whether it is slow.
     pub fn record_wait(&mut self, member: StoreId, since: Time, now: Time) -> bool {
-        let held = self.0.entry(member).or_insert(StragglerWaits {
-            began: since,
-            upto: since,
-            ..StragglerWaits::default()
-        });
+        let first = StragglerWaits { began: since, upto: since, ..StragglerWaits::default() };
+        let held = self.0.entry(member).or_insert(first);
         if now.since(held.upto) > Span::from_ms(WINDOW_MS) && since > held.upto {
             // Nobody has waited for it in the last period.
             *held = StragglerWaits { began: since, ..StragglerWaits::default() };

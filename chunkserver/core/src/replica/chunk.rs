@@ -68,14 +68,8 @@ impl Chunk {
     /// A chunk that exists only in memory, with epoch 0, until the masters send its configuration.
     pub fn placeholder(handle: ChunkHandle) -> Chunk {
         let (epoch, primary) = (Epoch(0), StoreId(0));
-        Chunk::new(ChunkState::new(ChunkConfig {
-            handle,
-            epoch,
-            primary,
-            members: vec![],
-            sealed: None,
-            wait_ms: 0,
-        }))
+        let config = ChunkConfig { handle, epoch, primary, members: vec![], sealed: None, wait_ms: 0 };
+        Chunk::new(ChunkState::new(config))
     }
 
     /// Takes over the waiting requests and the open query of the chunk that this one replaces.

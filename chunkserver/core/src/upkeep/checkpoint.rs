@@ -364,12 +364,8 @@ impl Checkpoint {
             cx.store.crcs.versions.add_to(&mut block, bytes);
         }
         let file = FileRef::Checkpoint(self.file() as u32);
-        cx.store.checkpoint_write(
-            file,
-            index as u64 * CHECKPOINT_BLOCK_BYTES as u64,
-            block.into(),
-            &mut cx.out,
-        );
+        let offset = index as u64 * CHECKPOINT_BLOCK_BYTES as u64;
+        cx.store.checkpoint_write(file, offset, block.into(), &mut cx.out);
     }
 }
 

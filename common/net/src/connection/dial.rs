@@ -124,9 +124,7 @@ async fn dial_by_tls(
         watch.on_handshake(began);
         Dialling::new(addr, stream, watch)?.greet_by_tls(who, credential, expected).await
     };
-    let Some(near) = near else {
-        return far.await;
-    };
+    let Some(near) = near else { return far.await };
     let mut near = std::pin::pin!(Dialling::new(addr, near, watch)?.greet_by_tls(who, credential, expected));
     match tokio::time::timeout(NEAR_LIMIT, &mut near).await {
         Ok(Ok(dialled)) => Ok(dialled),

@@ -34,10 +34,8 @@ impl Listener {
             listener.set_nonblocking(true)?;
             tokio::net::UnixListener::from_std(listener)
         };
-        listen()
-            .inspect_err(|error| tracing::warn!(%error, %addr, "clients on this machine will use TCP"))
-            .ok()
-            .map(Listener)
+        let warn = |error: &io::Error| tracing::warn!(%error, %addr, "clients on this machine will use TCP");
+        listen().inspect_err(warn).ok().map(Listener)
     }
 
     /// The next connection.

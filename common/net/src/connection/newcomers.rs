@@ -69,11 +69,8 @@ impl Place {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        self.newcomers
-            .present
-            .lock()
-            .expect("never poisoned")
-            .retain(|(_, end)| !Arc::ptr_eq(end, &self.end));
+        let mut present = self.newcomers.present.lock().expect("never poisoned");
+        present.retain(|(_, end)| !Arc::ptr_eq(end, &self.end));
         self.newcomers.left.notify_one();
     }
 }

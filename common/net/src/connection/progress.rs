@@ -59,10 +59,8 @@ impl Progress {
             }
             // If there was no progress before this wait began, that time does not count.
             let waited = began.elapsed();
-            wait = patience
-                .quiet
-                .saturating_sub(self.quiet().min(waited))
-                .min(patience.most.saturating_sub(waited));
+            let quiet_left = patience.quiet.saturating_sub(self.quiet().min(waited));
+            wait = quiet_left.min(patience.most.saturating_sub(waited));
             if wait.is_zero() {
                 return None;
             }

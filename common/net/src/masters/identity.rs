@@ -1,11 +1,17 @@
 //! Asks a master for its identity.
 
 use crate::{Conn, NetError};
-use common::wire::client_master::{KnownMaster, MasterIdentity, MasterReply, MasterRequest};
+use common::wire::client_master::{KnownMaster, MasterIdentity, MasterReply, MasterRequest, Status};
 use common::{Code, Refusal};
 use std::time::Duration;
 
 impl Conn {
+    /// The state of the master on the other side; `None` if it does not tell it in time.
+    pub async fn status(&self, limit: Duration) -> Option<Status> {
+        let (reply, _) = self.call(&MasterRequest::Status, 0, vec![], limit).await.ok()?;
+        if let MasterReply::Status(status) = reply { Some(status) } else { None }
+    }
+
     /// The identity of the master on the other side, and what it knows of its group.
     pub async fn identify(&self, limit: Duration) -> Result<MasterIdentity, NetError> {
         match self.call::<_, MasterReply>(&MasterRequest::Identify, 0, vec![], limit).await {

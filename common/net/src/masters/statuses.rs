@@ -2,7 +2,7 @@
 
 use crate::masters::Masters;
 use common::no_leader::latest;
-use common::wire::client_master::{MasterReply, MasterRequest, Status};
+use common::wire::client_master::Status;
 use futures::future::join_all;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -32,11 +32,7 @@ impl Masters {
 
     /// Asks once, on a new connection.
     async fn ask_status(&self, addr: &str) -> Option<Status> {
-        let conn = self.dial(addr).await.ok()?;
-        match conn.call::<_, MasterReply>(&MasterRequest::Status, 0, vec![], LIMIT).await {
-            Ok((MasterReply::Status(status), _)) => Some(status),
-            _ => None,
-        }
+        self.dial(addr).await.ok()?.status(LIMIT).await
     }
 
     /// The states of all masters that answer, by id: those at these addresses, and those that they name.
@@ -62,6 +58,7 @@ pub mod tests {
     use crate::serve;
     use crate::{Frame, Handler, Reply, ReplyFuture};
     use common::wire::Caller;
+    use common::wire::client_master::MasterReply;
     use common::{ClusterId, PeerIdentity};
     use std::sync::Arc;
     use tokio::net::TcpListener;

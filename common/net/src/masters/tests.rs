@@ -7,7 +7,7 @@ use crate::serve;
 use crate::{Frame, Handler, Reply, ReplyFuture};
 use common::PeerIdentity;
 use common::limits::RECOVERY_TERMS;
-use common::wire::client_master::Status;
+use common::wire::client_master::{MasterReply, MasterRequest, Status};
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::sync::atomic::{AtomicUsize, Ordering};
 

@@ -103,11 +103,8 @@ impl Metadata {
     /// Refuses to remove or replace a directory in which other clients may work.
     fn must_hold_directory_at(&self, holder: ClientId, place: &Place) -> Answer<()> {
         let Some(child) = self.tree.child(place.directory, &place.name) else { return Ok(()) };
-        require(
-            !self.tree.is_directory(child) || self.delegated_to(child) == Some(holder),
-            Code::Delegated,
-            child,
-        )
+        let is_held = !self.tree.is_directory(child) || self.delegated_to(child) == Some(holder);
+        require(is_held, Code::Delegated, child)
     }
 
     /// Refuses to change an inode of which other clients may see the attributes.
