@@ -4,14 +4,15 @@
 //! This is not replicated: all leases are over before another master can lead (`CACHE_MS`). The leader answers a mount,
 //! registers what that may cache, and reads the state under one lock, or a change could come in between.
 
+mod changes;
+
 use super::hot_directories::HotDirectories;
-use crate::{CachedPlace, Found, Metadata, PlaceKind};
+use crate::{Found, Metadata, PlaceKind};
+use changes::Change;
 use common::limits::CACHE_MS;
 use common::wire::cache::{
-    CACHE_DIRECTORIES_MAX, CacheBegin, CacheDrop, CacheLease, CachePoll, CacheReply, ChangeSeen, MayCache,
-    SeenAfter,
+    CACHE_DIRECTORIES_MAX, CacheBegin, CacheDrop, CacheLease, CachePoll, CacheReply, MayCache,
 };
-use common::wire::path::{entry_path, inode_path};
 use common::{ClientId, FileId, Mutant, Span, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,8 +22,6 @@ const LEASE: Span = Span::from_ms(CACHE_MS);
 const SLOW: Span = Span::from_ms(50);
 /// A mount asks again for a lease after this time if nobody gets one at present.
 const PAUSE: Span = Span::from_ms(20);
-/// A change that waits longer for others of the same directory goes before all that come later.
-const PATIENCE: Span = Span::from_ms(5);
 
 /// How much mounts may cache, and when they may not.
 #[derive(Clone, Copy, Debug)]
@@ -115,25 +114,6 @@ struct Lease {
     dropped: u64,
     /// What it has not dropped yet, and since when.
     owed: BTreeMap<u64, (CacheDrop, Time)>,
-}
-
-/// A change that is not applied yet. Only its author may cache what it concerns.
-#[derive(Clone, Debug)]
-struct Change {
-    by: Option<Author>,
-    /// What it concerns, and whether others were asked to drop it.
-    places: BTreeMap<CachedPlace, bool>,
-    /// Leases, and drops under them.
-    awaits: BTreeSet<(u64, u64)>,
-    /// Since when it waits for changes of the same names.
-    held_up: Option<Time>,
-    is_proposed: bool,
-}
-
-impl Change {
-    fn is_by(&self, lease: CacheLease) -> bool {
-        self.by.is_some_and(|by| by.lease == Some(lease))
-    }
 }
 
 impl CacheLeases {
@@ -466,265 +446,6 @@ impl CacheLeases {
             && self.register(now, number, directory, false);
         MayCache { name: may, attr: may.then_some(directory), is_hot: false }
     }
-
-    // --- changes ---------------------------------------------------------------------------------
-
-    fn index_of(&mut self, place: &CachedPlace) -> &mut BTreeSet<(FileId, u64)> {
-        if place.kind == PlaceKind::Passed { &mut self.passing } else { &mut self.changing }
-    }
-
-    fn changes_in(&self, directory: FileId) -> impl Iterator<Item = &Change> {
-        let changes = self.changing.range((directory, 0)..=(directory, u64::MAX));
-        // `advance` takes one out.
-        changes.filter_map(|(_, change)| self.changes.get(change))
-    }
-
-    /// Whether somebody else is changing such a place, or anybody gets the directory for itself.
-    fn is_changing(&self, lease: CacheLease, at: FileId, is_it: impl Fn(&CachedPlace) -> bool) -> bool {
-        let concerns = |change: &Change, place: &CachedPlace| match place.kind {
-            kind if !kind.is_dropped() => false,
-            PlaceKind::Taken => place.directory == at,
-            _ => place.directory == at && !change.is_by(lease) && is_it(place),
-        };
-        !Mutant::GrantWhileChanging.on()
-            && self.changes_in(at).any(|change| change.places.keys().any(|place| concerns(change, place)))
-    }
-
-    /// Begins a change. `end_change` has to follow when it is applied, or can never be any more.
-    pub fn begin_change(&mut self, by: Option<Author>) -> u64 {
-        let number = self.number();
-        let (places, awaits) = (BTreeMap::new(), BTreeSet::new());
-        let new = Change { by, places, awaits, held_up: None, is_proposed: false };
-        self.changes.insert(number, new);
-        number
-    }
-
-    /// Has others drop what a change concerns at present. Returns when to ask again at the latest, or `None` if the
-    /// change shall be written to the log now.
-    ///
-    /// Nobody has to drop anything for a change that has no effect (`Metadata::is_harmless`). It is still written to the log,
-    /// which remembers a refusal: a late copy of the request must not be carried out.
-    ///
-    /// Two changes of the same name or inode are not in the log at the same time. The first one could make the second
-    /// concern another inode, which nobody was asked to drop, or could make it succeed.
-    pub fn advance(
-        &mut self,
-        now: Time,
-        number: u64,
-        state: &Metadata,
-        places: Vec<CachedPlace>,
-        is_harmless: impl Fn() -> bool,
-    ) -> Option<Time> {
-        let mut change = self.changes.remove(&number).expect("it has begun");
-        let (mut harmless, mut ends) = (None, None);
-        for place in places {
-            let mut was_asked = change.places.get(&place).copied().unwrap_or(false);
-            if place.kind == PlaceKind::Left {
-                ends = ends.max(self.end_limited(now, place.directory));
-            } else if !was_asked && place.kind.is_dropped() {
-                let leases = self.leases_with(now, &change, &place);
-                was_asked = leases.is_empty() || !*harmless.get_or_insert_with(&is_harmless);
-                if was_asked && !leases.is_empty() {
-                    self.drop_place(now, state.clock_ns(), &mut change, &place, leases);
-                }
-            }
-            self.index_of(&place).insert((place.directory, number));
-            change.places.insert(place, was_asked);
-        }
-        let mut wait = ends.or_else(|| self.still_owed(now, &mut change));
-        if Mutant::DropAfterApply.on() {
-            wait = None;
-        }
-        if wait.is_none() && !Mutant::SameNameTogether.on() && self.collides(now, number, &change) {
-            change.held_up = change.held_up.or(Some(now));
-            wait = Some(now + Span::from_ms(1));
-        }
-        change.is_proposed = wait.is_none();
-        self.changes.insert(number, change);
-        wait
-    }
-
-    /// Lets the leases of clients end that are limited to this directory. Returns when the last one is over, if there is any.
-    fn end_limited(&mut self, now: Time, root: FileId) -> Option<Time> {
-        let leases = self.limited.range((root, 0)..=(root, u64::MAX));
-        let leases: Vec<u64> = leases.map(|(_, number)| *number).collect();
-        let mut last = None;
-        for number in leases {
-            let lease = self.leases.get_mut(&number).expect("it is in the list");
-            lease.has_to_end = true;
-            match lease.until > now {
-                true => last = last.max(Some(lease.until)),
-                false => self.end(number),
-            }
-        }
-        last
-    }
-
-    /// The leases with drops that were not delivered yet. The caller answers their polls.
-    pub fn take_woken(&mut self) -> BTreeSet<u64> {
-        std::mem::take(&mut self.to_wake)
-    }
-
-    /// Whether a change of the same name or inode is being written to the log, or has waited for that for long.
-    fn collides(&self, now: Time, number: u64, change: &Change) -> bool {
-        let is_passed = |place: &CachedPlace| !place.kind.is_dropped();
-        let is_whole = |place: &CachedPlace| {
-            // A directory that is not empty is not removed.
-            !is_passed(place)
-                && place.name.is_none()
-                && place.inode.is_none_or(|inode| inode == place.directory)
-        };
-        let is_same = |one: &CachedPlace, other: &CachedPlace| {
-            one.directory == other.directory
-                && !(is_passed(one) && is_passed(other))
-                && (one.name.is_some() && one.name == other.name
-                    || one.inode.is_some() && one.inode == other.inode
-                    || is_whole(one)
-                    || is_whole(other))
-        };
-        change.places.keys().any(|place| {
-            let here = (place.directory, 0)..=(place.directory, u64::MAX);
-            let passing = self.passing.range(here.clone()).take_while(|_| !is_passed(place));
-            let others = self.changing.range(here).chain(passing);
-            let others = others.filter_map(|(_, other)| Some((*other, self.changes.get(other)?)));
-            let before = others.filter(|(other, its)| {
-                its.is_proposed
-                    || *other < number && its.held_up.is_some_and(|since| now.since(since) > PATIENCE)
-            });
-            let theirs = before.flat_map(|(_, other)| other.places.keys());
-            theirs.clone().any(|there| is_same(place, there)) || is_emptied_with(place, theirs)
-        })
-    }
-
-    /// The leases under which others cache a place. Those that are over end.
-    fn leases_with(&mut self, now: Time, change: &Change, place: &CachedPlace) -> Vec<u64> {
-        let directory = place.directory;
-        let leases = self.cached.range((directory, 0)..=(directory, u64::MAX));
-        let leases: Vec<u64> = leases.map(|(_, number)| *number).collect();
-        let mut is_told = |number: &u64| {
-            let lease = &self.leases[number];
-            if lease.until <= now {
-                self.end(*number);
-                return false;
-            }
-            let only_paths =
-                lease.directories[&directory] || self.hot.has_only_paths(directory, *number, now);
-            match place.kind {
-                // Its author has the names in two places then, and shall use only one.
-                PlaceKind::Taken => true,
-                kind => !change.is_by(lease.id) && (!only_paths || kind == PlaceKind::ChangedForPaths),
-            }
-        };
-        leases.into_iter().filter(|number| is_told(number)).collect()
-    }
-
-    fn drop_place(
-        &mut self,
-        now: Time,
-        sent_ns: u64,
-        change: &mut Change,
-        place: &CachedPlace,
-        leases: Vec<u64>,
-    ) {
-        let directory = place.directory;
-        let is_hot = self.hot.is_hot(directory, now);
-        for number in leases {
-            let lease = self.leases.get_mut(&number).expect("it is registered");
-            if Mutant::DropOnce.on() && !lease.owed.is_empty() {
-                continue;
-            }
-            let only_paths = lease.directories[&directory] || self.hot.has_only_paths(directory, number, now);
-            lease.dropped += 1;
-            let drop = CacheDrop {
-                number: lease.dropped,
-                sent_ns,
-                directory,
-                name: place.name.clone(),
-                inode: place.inode,
-                is_all: place.kind == PlaceKind::Taken,
-                is_hot: is_hot && !only_paths,
-                own: change.by.filter(|by| by.mount == lease.id.mount).map(|by| by.number),
-            };
-            lease.owed.insert(drop.number, (drop, now));
-            change.awaits.insert((number, lease.dropped));
-            self.to_wake.insert(number);
-        }
-        self.hot.add_drops(directory, now, 1);
-    }
-
-    /// When the first of the leases ends under which a mount has not dropped what a change concerns.
-    fn still_owed(&mut self, now: Time, change: &mut Change) -> Option<Time> {
-        let mut first = None;
-        for (number, drop) in std::mem::take(&mut change.awaits) {
-            let Some(lease) = self.leases.get(&number) else { continue };
-            let Some((owed, since)) = lease.owed.get(&drop) else { continue };
-            let (until, mount, directory, since) = (lease.until, lease.id.mount, owed.directory, *since);
-            if until > now {
-                change.awaits.insert((number, drop));
-                first = Some(first.map_or(until, |first: Time| first.min(until)));
-            } else {
-                self.end(number);
-                self.was_slow(now, since, mount, directory);
-            }
-        }
-        first
-    }
-
-    /// A change was applied, or can never be any more. `term` is that of the leadership in which it began: later ones number
-    /// changes anew.
-    pub fn end_change(&mut self, term: u64, number: u64) {
-        if term != self.term {
-            return;
-        }
-        let Some(change) = self.changes.remove(&number) else { return };
-        for place in change.places.into_keys() {
-            self.index_of(&place).remove(&(place.directory, number));
-        }
-    }
-
-    /// What a change that concerned these places means for the cache of its author. The state has to be the present one:
-    /// others may have changed the same names since the entry was applied.
-    pub fn seen_after(
-        &mut self,
-        now: Time,
-        lease: Option<CacheLease>,
-        state: &Metadata,
-        places: &[CachedPlace],
-    ) -> ChangeSeen {
-        let mut seen = ChangeSeen { changed: Some(vec![]), after: vec![] };
-        let is_changed = |place: &&CachedPlace| place.kind.is_dropped();
-        let changed = places.iter().filter(is_changed);
-        let named = changed.clone().filter(|place| place.name.is_some());
-        let directories: BTreeSet<FileId> = named.clone().map(|place| place.directory).collect();
-        let inodes = changed.filter_map(|place| place.inode).chain(directories.iter().copied());
-        let inodes: BTreeSet<FileId> = inodes.collect();
-        let names = named.map(|place| (place.directory, place.name.clone()));
-        seen.changed = Some(names.clone().chain(inodes.iter().map(|inode| (*inode, None))).collect());
-        for place in names.chain(directories.iter().map(|inode| (*inode, None))) {
-            let path = place.1.as_ref().map_or_else(|| inode_path(place.0), |name| entry_path(place.0, name));
-            let Some(found) = state.cacheable(&path) else { continue };
-            let may = self.may_cache(now, lease, state, &found);
-            if may != MayCache::default() {
-                seen.after.push(SeenAfter {
-                    place,
-                    found: found.inode.map(|inode| state.attr_with_chunk(inode)),
-                    may,
-                });
-            }
-        }
-        seen
-    }
-}
-
-/// Whether a change and others that come with these places can together take all entries of a directory.
-fn is_emptied_with<'a>(place: &CachedPlace, others: impl Iterator<Item = &'a CachedPlace>) -> bool {
-    let PlaceKind::Shrinks { by, of } = place.kind else { return false };
-    let taken = |other: &CachedPlace| match other.kind {
-        PlaceKind::Shrinks { by, .. } if other.directory == place.directory => by,
-        _ => 0,
-    };
-    let by_others: u64 = others.map(taken).sum();
-    by_others > 0 && by + by_others >= of
 }
 
 fn no_lease(pause: Span) -> CacheReply {
