@@ -8,5 +8,6 @@ pub mod jsonl;
 pub mod lengths;
 pub mod model;
 pub mod run;
+mod stats;
 pub mod world;
 pub mod write_behind;

@@ -23,7 +23,7 @@ mod uploads;
 
 use crate::disk::MemDisk;
 use crate::fingerprint::Fingerprint;
-use crate::run::RunStats;
+use crate::stats::RunStats;
 use bytes::Bytes;
 use chunkserver_core::Node;
 use chunkserver_core::io::{DiskKind, DiskOp, FileRef, Input, MasterQuery, Output};

@@ -1,0 +1,47 @@
+//! What a run of the simulator counts.
+
+/// Statistics of a run that kept all guarantees.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RunStats {
+    /// Acknowledged writes, all of which were found at the end.
+    pub acked: u64,
+    /// Reads during the run that returned the right data.
+    pub reads: u64,
+    /// Number of these that read the disk of a store directly.
+    pub direct_reads: u64,
+    /// Attempts to add a replica.
+    pub repairs: u64,
+    /// Chunks that were lost because more stores were lost than the fault model allows.
+    pub lost: u64,
+    /// Data that was defragmented, in bytes. Only the last process of each store counts.
+    pub defragmented_bytes: u64,
+    /// Chunks that were created as clones of others.
+    pub clones: u64,
+    /// Uploads whose chunks were moved to another file.
+    pub uploads: u64,
+    /// Stores that were refused because they were set back to an earlier image.
+    pub refused: u64,
+    /// Duration of the run in virtual milliseconds.
+    pub ms: u64,
+    /// Hash of the outputs of all stores, if requested.
+    pub fingerprint: u64,
+}
+
+impl std::ops::Add for RunStats {
+    type Output = RunStats;
+    fn add(self, more: RunStats) -> RunStats {
+        RunStats {
+            acked: self.acked + more.acked,
+            reads: self.reads + more.reads,
+            direct_reads: self.direct_reads + more.direct_reads,
+            repairs: self.repairs + more.repairs,
+            lost: self.lost + more.lost,
+            defragmented_bytes: self.defragmented_bytes + more.defragmented_bytes,
+            clones: self.clones + more.clones,
+            uploads: self.uploads + more.uploads,
+            refused: self.refused + more.refused,
+            ms: self.ms + more.ms,
+            fingerprint: self.fingerprint.wrapping_add(more.fingerprint),
+        }
+    }
+}
