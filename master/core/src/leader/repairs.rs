@@ -234,14 +234,15 @@ impl Repairs {
         (waiting.into_iter().map(item).collect(), count)
     }
 
-    /// Commands that end the attempts that have taken too long, or whose target is down.
+    /// Commands that end the attempts that have taken too long, or whose source or target is down.
     pub fn end_late_attempts(&mut self, now: Time, state: &Metadata) -> Vec<Command> {
         let attempts: BTreeSet<(ChunkHandle, u64)> =
             state.repairs().map(|(handle, repair)| (handle, repair.attempt)).collect();
         self.began.retain(|attempt, _| attempts.contains(attempt));
         let is_over = |(handle, repair): &(ChunkHandle, Repair)| {
             let began = *self.began.entry((*handle, repair.attempt)).or_insert(now);
-            !state.stores.is_up(repair.target) || now.since(began) > self.times.attempt
+            let has_source = state.chunk(*handle).is_some_and(|chunk| state.stores.is_up(chunk.primary));
+            !has_source || !state.stores.is_up(repair.target) || now.since(began) > self.times.attempt
         };
         let over = state.repairs().filter(is_over);
         over.map(|(handle, repair)| Command::EndRepair { handle, attempt: repair.attempt }).collect()

@@ -149,3 +149,22 @@ fn an_attempt_ends_after_three_minutes_or_when_its_target_is_down() {
     let ended = round(&mut cluster, &mut repairs, seen + REPAIR_ATTEMPT_MS + 350);
     assert_eq!(ended, [end(second.attempt)]);
 }
+
+/// No other repair of a chunk begins during an attempt, and with one live replica its writes wait for that.
+#[test]
+fn an_attempt_ends_when_the_primary_from_which_it_copies_is_down() {
+    let (mut cluster, mut repairs) = (Cluster::new(4), Repairs::default());
+    let config = cluster.chunk("/f");
+    cluster.down(*config.members.iter().find(|member| **member != config.primary).unwrap());
+    round(&mut cluster, &mut repairs, 0);
+    round(&mut cluster, &mut repairs, 30_000);
+    let attempt = cluster.state.repair(config.handle).unwrap().attempt;
+    cluster.down(config.primary);
+    assert_eq!(
+        round(&mut cluster, &mut repairs, 30_050),
+        [Command::EndRepair { handle: config.handle, attempt }]
+    );
+    round(&mut cluster, &mut repairs, 30_051 + DEAD_MS);
+    round(&mut cluster, &mut repairs, 30_400 + DEAD_MS);
+    assert!(cluster.state.repair(config.handle).is_some(), "the last live replica is copied");
+}
