@@ -128,7 +128,8 @@ impl ChunkIo {
         let tell =
             |chunk: &ChunkInfo| self.report_to_primary(chunk.config.clone(), chunk.start < length, deadline);
         let tells: Vec<_> = chunks.iter().map(tell).collect();
-        stream::iter(tells).buffer_unordered(INFORMED_AT_ONCE).try_collect().await
+        let told = stream::iter(tells).buffer_unordered(INFORMED_AT_ONCE).try_collect();
+        tokio::time::timeout(GONE, told).await.unwrap_or(Ok(()))
     }
 
     async fn report_to_primary(
@@ -138,24 +139,21 @@ impl ChunkIo {
         deadline: Instant,
     ) -> Result<()> {
         let (handle, mut backoff) = (config.handle, Backoff::until(deadline));
-        let told = async {
-            loop {
-                let answer = self.seal_or_confirm(&config, ClientChunk::Truncated { handle, within }).await;
-                let Err(failure) = answer else { return Ok(()) };
-                if failure.refusal.as_ref().is_some_and(|r| r.code == Code::NoSuchChunk) {
-                    return Ok(());
-                }
-                if backoff.is_over() {
-                    return Err(backoff.unknown(format!("tell of a cut of {handle}"), failure.last));
-                }
-                match self.refresh(&mut config, 0, failure.silent, deadline).await {
-                    Err(Error::Refused(r)) if r.code == Code::NoSuchChunk => {}
-                    refreshed => refreshed?,
-                }
-                backoff.pause().await;
+        loop {
+            let answer = self.seal_or_confirm(&config, ClientChunk::Truncated { handle, within }).await;
+            let Err(failure) = answer else { return Ok(()) };
+            if failure.refusal.as_ref().is_some_and(|r| r.code == Code::NoSuchChunk) {
+                return Ok(());
             }
-        };
-        tokio::time::timeout(GONE, told).await.unwrap_or(Ok(()))
+            if backoff.is_over() {
+                return Err(backoff.unknown(format!("tell of a cut of {handle}"), failure.last));
+            }
+            match self.refresh(&mut config, 0, failure.silent, deadline).await {
+                Err(Error::Refused(r)) if r.code == Code::NoSuchChunk => {}
+                refreshed => refreshed?,
+            }
+            backoff.pause().await;
+        }
     }
 
     /// Has the replicas fork a chunk, and returns the length of the fork.

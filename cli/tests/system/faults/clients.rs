@@ -194,3 +194,26 @@ fn primaries_learn_of_a_truncation_whose_client_has_ended() {
     };
     c.runtime.block_on(done).unwrap();
 }
+
+/// The client waits for a dead primary until its lease has ended, and not that long for each of its chunks.
+#[test]
+fn a_truncation_of_many_chunks_waits_only_once_for_a_dead_primary() {
+    const CHUNKS: u64 = 600;
+    let mut c = TestCluster::start(1, 3);
+    c.ok(&["mkdir", "/d"]);
+    c.ok(&["admin", "policy", "/d", "--chunk-mib", "1"]);
+    let deadline = Duration::from_millis(3 * SESSION_MS);
+    let made = async {
+        c.client.create(b"/d/f", true).await?;
+        c.client.truncate(b"/d/f", CHUNKS << 20).await?;
+        let file = client::OpenFile::new(&c.client, &c.client.stat_with_layout(b"/d/f").await?);
+        for chunk in 0..CHUNKS {
+            file.write(chunk << 20, b"x").await?;
+        }
+        file.sync().await?;
+        Client::connect(Config { deadline, ..c.cluster.client_config().unwrap() }).await
+    };
+    let impatient = c.runtime.block_on(made).unwrap();
+    c.cluster.kill("cs1").unwrap();
+    c.runtime.block_on(impatient.truncate(b"/d/f", 0)).unwrap();
+}
