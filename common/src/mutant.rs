@@ -193,7 +193,7 @@ mutants! {
     LengthBeforeDrop,
     /// A write past the kernel's pages is answered before the kernel has dropped its last page.
     WriteBeforeDrop,
-    /// A buffered write is answered although a read may have filled its page with zeros again.
+    /// A buffered write is answered although a read may have filled its page with the old bytes again.
     ReadOvertakesWrite,
     /// A program opens a changed file, and the kernel keeps its pages.
     OldPagesKept,

@@ -151,17 +151,20 @@ async fn append(world: Rc<World>, pause_ms: u64) {
     }
 }
 
-/// Writes at the end through the kernel's pages, which the kernel drops whenever the time of the file has changed.
-async fn write_at_the_end(world: Rc<World>, pause_ms: u64) {
+/// Writes at the end or overwrites a byte, through the kernel's pages. It drops these whenever the time of the file has changed.
+async fn write_buffered(world: Rc<World>, pause_ms: u64, offset: Option<u64>) {
     world.open(true).await;
-    loop {
+    for byte in (1..=u8::MAX).cycle() {
         world.rest(pause_ms).await;
         let evicting = world.clone();
         world.tasks.spawn(0, async move {
             evicting.delay().await;
             evicting.drop_pages(0).await;
         });
-        world.write_buffered().await;
+        world.write_buffered(offset, byte).await;
+        if let Some(offset) = offset {
+            assert_eq!(world.read(offset).await, Some(byte), "a program does not find what it has written");
+        }
     }
 }
 
@@ -186,10 +189,11 @@ pub fn run(seed: u64) -> Result<u64, Failure> {
         (0..tasks.random(1..4)).for_each(|_| tasks.spawn(0, reopen(world.clone(), pause_ms())));
         (0..tasks.random(0..3)).for_each(|_| tasks.spawn(0, look(world.clone(), pause_ms())));
         // With both, a program could write to a byte that another machine has written, too.
-        match tasks.random(0..4) {
+        match tasks.random(0..5) {
             0 => tasks.spawn(0, map(world.clone(), pause_ms())),
             1 => tasks.spawn(0, append(world.clone(), pause_ms())),
-            2 => tasks.spawn(0, write_at_the_end(world.clone(), pause_ms())),
+            2 => tasks.spawn(0, write_buffered(world.clone(), pause_ms(), None)),
+            3 => tasks.spawn(0, write_buffered(world.clone(), pause_ms(), Some(1))),
             _ => {}
         }
         tasks.run(Time(0) + LENGTH);

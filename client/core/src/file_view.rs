@@ -15,7 +15,7 @@
 //! - It copies a stored byte over what programs have written there. So while programs can write, only a byte behind the
 //!   kernel's end is stored.
 //! - It copies a buffered write into its page, and unlocks that before it sends the write. If the page is dropped and read
-//!   again in between, it has zeros in place of the write. So after a read at the end, the next write there has it dropped.
+//!   again in between, it lacks the write. So after a read by another thread, the next write there has it dropped.
 //!
 //! Nothing here waits. Notifications wait for the locks of pages, which reads, buffered writes and truncations hold or
 //! block until they are answered. So reads and truncations never notify, and buffered writes wait only for a limited time.
@@ -26,8 +26,8 @@ mod rights;
 mod showing;
 
 use common::{Mutant, Span, Time};
-pub use overwrites::Overwrite;
 use overwrites::Overwrites;
+pub use overwrites::{Overtaken, Overwrite};
 use pages::Pages;
 pub use pages::Version;
 pub use rights::Rights;
@@ -37,9 +37,6 @@ use std::ops::Range;
 
 /// A length from a cache of the mount is at most this old.
 pub const RECENT: Span = Span::from_ms(550);
-
-/// See `StalePages::wait_max`.
-const BUFFERED_DROP_WAIT: Span = Span::from_ms(50);
 
 /// When a length was measured. The times are those at which the mount began to ask.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,14 +80,11 @@ pub enum WritePath {
     Direct,
 }
 
-/// Pages that the kernel has to drop before it gets the answer to a write. Call `FileView::dropped` afterwards.
+/// Pages that the kernel has to drop before it gets the answer to a direct write. Call `FileView::dropped` afterwards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StalePages {
     /// It begins at the old end of the file.
     pub range: Range<u64>,
-    /// How long the answer waits at most. A buffered write keeps its page locked if that was not in the cache, which the mount
-    /// cannot know. Such a page has no wrong bytes, and its drop ends only after the answer.
-    pub wait_max: Option<Span>,
     mark: u64,
 }
 
@@ -254,7 +248,7 @@ impl FileView {
         if length == 0 && self.least > 0 {
             self.pages.dropped(self.pages.mark());
         }
-        self.pages.forget_overtaking_read();
+        self.overwrites.forget_reads();
         self.cuts += 1;
         (self.length, self.visible, self.least) = (length, length, length);
         (self.measured, self.cached) = (began..now, Cached::Nothing);
@@ -276,6 +270,9 @@ impl FileView {
     pub fn remove_handle(&mut self, is_writer: bool) {
         self.handles -= 1;
         self.writers -= u32::from(is_writer);
+        if self.writers == 0 {
+            self.overwrites.forget_reads();
+        }
     }
 
     /// Whether a program has the file open.
@@ -285,11 +282,11 @@ impl FileView {
 
     // --- reads and writes --------------------------------------------------------------------------
 
-    /// The kernel reads data into its pages, up to this offset.
-    pub fn begin_fill(&mut self, end: u64) {
+    /// The kernel reads data into its pages, for this thread of a program.
+    pub fn begin_fill(&mut self, range: Range<u64>, thread: u32) {
         self.pages.fill();
-        if end > self.length && self.writers > 0 && !Mutant::ReadOvertakesWrite.on() {
-            self.pages.note_overtaking_read();
+        if self.writers > 0 && !Mutant::ReadOvertakesWrite.on() {
+            self.overwrites.add_read(range, thread, self.pages.mark());
         }
     }
 
@@ -313,15 +310,8 @@ impl FileView {
         if end > self.length {
             (self.length, self.extended) = (end, now);
         }
-        let (is_padded, range, wait_max) = match path {
-            WritePath::Direct => (self.pages.may_have_last(), self.visible..end, None),
-            WritePath::Buffered => (
-                self.pages.may_have_overtaking_read(),
-                self.visible..self.visible + 1,
-                Some(BUFFERED_DROP_WAIT),
-            ),
-        };
-        let stale = StalePages { range, wait_max, mark: self.pages.mark() };
+        let is_padded = path == WritePath::Direct && self.pages.may_have_last();
+        let stale = StalePages { range: self.visible..end, mark: self.pages.mark() };
         (is_padded && end > self.visible && !Mutant::WriteBeforeDrop.on()).then_some(stale)
     }
 

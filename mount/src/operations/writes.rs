@@ -3,7 +3,7 @@
 use crate::Cache;
 use crate::kernel::{CallingProcess, Errno, Outcome, check_wanted};
 use crate::operations::Mount;
-use crate::view::file_views::Writing;
+use crate::view::file_views::{Overwriting, Writing};
 use bytes::Bytes;
 use client::Gathered;
 use client::file_view::WritePath;
@@ -16,6 +16,10 @@ use std::sync::Arc;
 /// Maximum of bytes per `copy_file_range`. Programs call again for the rest, and can be interrupted in
 /// between.
 const CLONE_BYTES_MAX: u64 = 1 << 30;
+/// The largest pages that kernels use.
+const PAGE_BYTES_MAX: u64 = 64 << 10;
+/// The modes of fallocate(2) that replace data.
+const ZEROING: i32 = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE;
 
 /// A write request of the kernel.
 #[derive(Clone, Copy)]
@@ -52,19 +56,43 @@ impl Mount {
         let can_overwrite = path == WritePath::Direct && !appends;
         let must_wait = can_overwrite && self.view.has_pages_from(id, offset)
             || !has_right && self.view.inodes().mode_without_set_ids(id).is_some();
-        let ungathered = match if must_wait { Gathered::Not } else { self.gather(id, offset, data, flags) } {
-            Gathered::Taken => return Some(Either::Left(writing?.written()?.map(Ok))),
-            Gathered::Full => None,
-            Gathered::Not => Some(Bytes::copy_from_slice(data)),
+        let gathered = if must_wait { Gathered::Not } else { self.gather(id, offset, data, flags) };
+        let overtaken = if matches!(gathered, Gathered::Not) { None } else { self.overtaken(request, data) };
+        if matches!(gathered, Gathered::Taken) && overtaken.is_none() {
+            return Some(Either::Left(writing?.written()?.map(Ok)));
+        }
+        let (mount, ungathered) =
+            (self.clone(), matches!(gathered, Gathered::Not).then(|| Bytes::copy_from_slice(data)));
+        let rest = async move {
+            let mut overtaken = overtaken;
+            if let Some(data) = ungathered {
+                mount.write_ungathered(request, &data, can_overwrite).await?;
+                overtaken = mount.overtaken(request, &data);
+            } else if matches!(gathered, Gathered::Full) {
+                mount.open_file(id)?.send_gathered().await.inspect_err(|_| mount.forget_contents(id))?;
+            }
+            match overtaken {
+                Some((overwriting, Some(data))) => {
+                    Overwriting::around(Some(overwriting), mount.write_to_file(request, &data)).await?
+                }
+                Some((mut overwriting, None)) => overwriting.drop_pages().await,
+                None => {}
+            }
+            Ok(())
         };
-        let mount = self.clone();
-        Some(Either::Right(async move {
-            let written = match ungathered {
-                None => caller.finish(async move { mount.send_gathered(id).await }, drop).await,
-                Some(data) => caller.finish(mount.write_ungathered(request, data, can_overwrite), drop).await,
-            };
-            Writing::finish(writing, written).await
-        }))
+        Some(Either::Right(async move { Writing::finish(writing, caller.finish(rest, drop).await).await }))
+    }
+
+    /// Reads find a write now. Returns it if a read can have overtaken it, with its data if that must be written again.
+    fn overtaken(&self, request: WriteRequest, data: &[u8]) -> Option<(Overwriting, Option<Bytes>)> {
+        let WriteRequest { id, offset, flags, path, is_write_back, caller, .. } = request;
+        if path == WritePath::Direct || is_write_back {
+            return None;
+        }
+        let (overwriting, must_repeat) = self.view.check_buffered(id, offset, data, caller.0)?;
+        // A record would be appended twice.
+        let repeats = must_repeat && flags & libc::O_APPEND == 0;
+        Some((overwriting, repeats.then(|| Bytes::copy_from_slice(data))))
     }
 
     /// Collects a write to send it later, on the thread that took it from the kernel. Most writes of a stream
@@ -89,28 +117,19 @@ impl Mount {
         }
     }
 
-    async fn send_gathered(&self, id: FileId) -> Outcome<()> {
-        let sent = self.open_file(id)?.send_gathered().await;
-        sent.inspect_err(|_| self.forget_contents(id)).map_err(Errno::from)
-    }
-
     /// Writes so that no page of a mapping can undo it.
     async fn write_ungathered(
-        self: Arc<Self>,
+        &self,
         request: WriteRequest,
-        data: Bytes,
+        data: &Bytes,
         can_overwrite: bool,
     ) -> Outcome<()> {
         let WriteRequest { id, offset, has_right, .. } = request;
         self.clear_set_ids(id, has_right).await?;
-        let mut overwriting = can_overwrite.then(|| self.view.begin_overwrite(id, offset, &data)).flatten();
-        if let Some(overwriting) = &mut overwriting {
-            overwriting.drop_pages().await;
-        }
-        let written = self.write_to_file(request, &data).await;
-        if let Some(overwriting) = &mut overwriting {
-            overwriting.drop_pages().await;
-        }
+        let range = offset..offset.saturating_add(data.len() as u64);
+        let overwriting =
+            can_overwrite.then(|| self.view.begin_overwrite(id, range, Some(data.clone()))).flatten();
+        let written = Overwriting::around(overwriting, self.write_to_file(request, data)).await;
         written.inspect_err(|_| self.forget_contents(id))
     }
 
@@ -166,6 +185,10 @@ impl Mount {
             // A copy by reference would have to wait until the masters know the new file, which takes longer.
             return Ok(0);
         }
+        if self.view.has_pages_from(to, at - at % PAGE_BYTES_MAX) {
+            // The kernel would discard that whole page afterwards, with what a program has changed through a mapping.
+            return Ok(0);
+        }
         self.forget_contents(to);
         self.pending.flush_inode(from).await?;
         let _guard = self.pending.flush_for(&[], &[to]).await?;
@@ -188,12 +211,16 @@ impl Mount {
         has_right: bool,
         caller: CallingProcess,
     ) -> Outcome<()> {
-        // The kernel itself drops the pages of what is filled with zeros.
+        if mode & !(libc::FALLOC_FL_KEEP_SIZE | ZEROING) != 0 {
+            return Err(Errno::EOPNOTSUPP);
+        }
         let extends = mode & libc::FALLOC_FL_KEEP_SIZE == 0;
         let writing = extends.then(|| self.view.begin_write(id, range.end, WritePath::Direct)).flatten();
         let allocated = async move {
             self.clear_set_ids(id, has_right).await?;
-            self.zero_or_extend(id, handle, range, mode).await
+            let overwriting =
+                (mode & ZEROING != 0).then(|| self.view.begin_overwrite(id, range.clone(), None)).flatten();
+            Overwriting::around(overwriting, self.zero_or_extend(id, handle, range, mode)).await
         };
         Writing::finish(writing, caller.finish(allocated, drop).await).await
     }
@@ -209,11 +236,7 @@ impl Mount {
         self.forget_contents(id);
         let _guard = self.pending.flush_for(&[], &[id]).await?;
         check_wanted()?;
-        let zeroing = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE;
-        if mode & !(libc::FALLOC_FL_KEEP_SIZE | zeroing) != 0 {
-            return Err(Errno::EOPNOTSUPP);
-        }
-        if mode & zeroing != 0 {
+        if mode & ZEROING != 0 {
             file.zero(range.clone()).await?;
         }
         if mode & libc::FALLOC_FL_KEEP_SIZE == 0 {

@@ -5,17 +5,34 @@ use crate::kernel::Outcome;
 use crate::kernel::attr::{KernelAttr, times};
 use crate::view::KernelView;
 use bytes::Bytes;
-use client::file_view::{Age, FileView, Measured, Overwrite, WritePath};
+use client::file_view::{Age, FileView, Measured, Overtaken, Overwrite, WritePath};
 use client::{Attr, FileKind, boot_time};
 use common::{FileId, Time};
 use std::borrow::Cow;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// The writes whose answers wait until the kernel has dropped a page. Asynchronous ones count among its background requests,
-/// and so do the reads and write-backs for which a drop waits. So further writes are answered first.
+/// The writes whose answers wait without a limit until the kernel has dropped a page. Asynchronous ones count among its background
+/// requests, and so do the reads and write-backs for which a drop waits.
 static WAITING_WRITES: Semaphore = Semaphore::const_new(crate::BACKGROUND_MAX as usize / 2);
+/// So further writes wait only this long.
+const CROWDED_DROP_WAIT: Duration = Duration::from_secs(1);
+/// A buffered write keeps its last page locked if that was not in the cache, which the mount cannot know. Such a page has no
+/// wrong bytes, and its drop ends only after the answer.
+const BUFFERED_DROP_WAIT: Duration = Duration::from_millis(50);
+
+/// Waits until the kernel has dropped pages for a write, unless the drop seems to wait for that write. It then goes on.
+async fn wait_for_drop(path: WritePath, dropped: impl Future) {
+    let permit = (path == WritePath::Direct).then(|| WAITING_WRITES.try_acquire());
+    let limit = match permit {
+        None => BUFFERED_DROP_WAIT,
+        Some(Ok(_)) => Duration::MAX,
+        Some(Err(_)) => CROWDED_DROP_WAIT,
+    };
+    let _ = tokio::time::timeout(limit, dropped).await;
+}
 
 pub fn measured(attr: &Attr, age: Age) -> Measured {
     Measured { length: attr.length, times: times(attr), rights: (attr.mode, attr.uid, attr.gid), age }
@@ -44,16 +61,12 @@ impl Writing {
         self.is_written = true;
         let (kernel, id, stale) = (self.kernel.clone(), self.id, stale?);
         let (start, len) = (stale.range.start as i64, (stale.range.end - stale.range.start) as i64);
-        let wait_max = stale.wait_max.map_or(Duration::MAX, |span| Duration::from_nanos(span.0));
         Some(async move {
             let dropped = tokio::spawn(async move {
                 kernel.drop_pages(id, start, len).await;
                 kernel.inodes.view(id, |view| view.dropped(&stale));
             });
-            if let Ok(_permit) = WAITING_WRITES.try_acquire() {
-                // The drop goes on if the time is over.
-                let _ = tokio::time::timeout(wait_max, dropped).await;
-            }
+            wait_for_drop(self.path, dropped).await;
             drop(self);
         })
     }
@@ -74,24 +87,31 @@ impl Drop for Writing {
     }
 }
 
-/// A write past the kernel's pages that replaces data, until no mapping can undo it.
+/// A write that replaces data, until no page can hide or undo it.
 pub struct Overwriting {
     kernel: Arc<KernelView>,
     id: FileId,
-    offset: u64,
-    len: usize,
+    path: WritePath,
     write: Overwrite,
 }
 
 impl Overwriting {
-    /// Has the kernel write back and drop its pages in the range of the write. Call it before and after the write.
+    /// Has the kernel write back and drop its pages in the range of the write.
     pub async fn drop_pages(&mut self) {
-        let (id, start, len) = (self.id, self.offset as i64, self.len as i64);
-        if self.kernel.inodes.view(id, |view| view.must_drop_for(&mut self.write)) == Some(true)
-            && let Ok(_permit) = WAITING_WRITES.try_acquire()
-        {
-            self.kernel.drop_pages(id, start, len).await;
+        let stale = self.kernel.inodes.view(self.id, |view| view.must_drop_for(&mut self.write)).flatten();
+        if let Some(Range { start, end }) = stale {
+            wait_for_drop(self.path, self.kernel.drop_pages(self.id, start as i64, (end - start) as i64))
+                .await;
         }
+    }
+
+    /// Carries out the write, with a drop before and after it.
+    pub async fn around<T>(overwriting: Option<Overwriting>, write: impl Future<Output = T>) -> T {
+        let Some(mut overwriting) = overwriting else { return write.await };
+        overwriting.drop_pages().await;
+        let written = write.await;
+        overwriting.drop_pages().await;
+        written
     }
 }
 
@@ -102,10 +122,28 @@ impl Drop for Overwriting {
 }
 
 impl KernelView {
-    /// A program begins to write past the kernel's pages. Returns `None` if that replaces no data.
-    pub fn begin_overwrite(self: &Arc<Self>, id: FileId, offset: u64, data: &Bytes) -> Option<Overwriting> {
-        let write = self.inodes.view(id, |view| view.begin_overwrite(offset, data))??;
-        Some(Overwriting { kernel: self.clone(), id, offset, len: data.len(), write })
+    /// A program begins to write past the kernel's pages, zeros if there is no data. Returns `None` if that replaces no data.
+    pub fn begin_overwrite(
+        self: &Arc<Self>,
+        id: FileId,
+        range: Range<u64>,
+        data: Option<Bytes>,
+    ) -> Option<Overwriting> {
+        let write = self.inodes.view(id, |view| view.begin_overwrite(range, data))??;
+        Some(Overwriting { kernel: self.clone(), id, path: WritePath::Direct, write })
+    }
+
+    /// Reads find a buffered write now. If a read can have overtaken it, also returns whether it has to be repeated.
+    pub fn check_buffered(
+        self: &Arc<Self>,
+        id: FileId,
+        offset: u64,
+        data: &[u8],
+        thread: u32,
+    ) -> Option<(Overwriting, bool)> {
+        let Overtaken { write, must_repeat } =
+            self.inodes.view(id, |view| view.check_buffered(offset, data, thread))??;
+        Some((Overwriting { kernel: self.clone(), id, path: WritePath::Buffered, write }, must_repeat))
     }
 
     /// Whether the kernel may have pages that a direct write at this offset makes old.

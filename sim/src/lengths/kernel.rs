@@ -1,6 +1,6 @@
 //! A model of what Linux keeps of a FUSE file, and of its part in the calls of programs.
 
-use super::{APPENDED, World};
+use super::World;
 use client_core::file_view::Answer;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -170,23 +170,23 @@ impl World {
         page.dirty.insert(within);
     }
 
-    /// Writes a byte at the end through the pages. A page that was not in the cache stays locked until the answer, and is
+    /// Writes a byte through the pages, at the end if there is no offset. A page that was not in the cache stays locked until the answer, and is
     /// of no use afterwards.
-    pub async fn write_buffered(&self) {
+    pub async fn write_buffered(&self, offset: Option<u64>, byte: u8) {
         let kernel = &self.kernel;
         self.until(|| !kernel.is_locked()).await;
         kernel.is_locked.set(true);
-        let offset = kernel.length();
+        let offset = offset.unwrap_or(kernel.length());
         let (index, within) = place(offset);
         self.until(|| kernel.is_free(index)).await;
         let has_page_locked = {
             let mut pages = kernel.pages.borrow_mut();
             let page = pages.entry(index).or_insert(Page { is_locked: true, ..Page::default() });
-            page.bytes[within] = APPENDED;
+            page.bytes[within] = byte;
             page.is_locked
         };
         self.delay().await;
-        self.on_buffered_write(offset, has_page_locked).await;
+        self.on_buffered_write(offset, byte, has_page_locked).await;
         self.delay().await;
         if has_page_locked {
             kernel.pages.borrow_mut().remove(&index);

@@ -3,7 +3,8 @@
 use super::kernel::PAGE;
 use super::{APPENDED, World};
 use client_core::file_view::{
-    Action, Age, Answer, FileView, Measured, RECENT, Rights, Showing, ShowingNeed, Version, WritePath,
+    Action, Age, Answer, FileView, Measured, Overtaken, RECENT, Rights, Showing, ShowingNeed, Version,
+    WritePath,
 };
 use common::{Serial, Span, Time};
 use std::cell::{Cell, RefCell, RefMut};
@@ -13,6 +14,8 @@ use std::ops::Range;
 const BOOT: Span = Span::from_ms(60_000);
 /// They never change.
 const RIGHTS: Rights = (0o644, 0, 0);
+/// The mount cannot tell the programs apart.
+const THREAD: u32 = 0;
 
 pub struct Mount {
     view: RefCell<FileView>,
@@ -135,7 +138,7 @@ impl World {
     }
 
     pub async fn on_read(&self, start: u64) -> Vec<u8> {
-        self.view().begin_fill(start + PAGE as u64);
+        self.view().begin_fill(start..start + PAGE as u64, THREAD);
         let read = async || {
             let end = self.mount.layout.get().clamp(start, start + PAGE as u64);
             self.delay().await;
@@ -151,18 +154,25 @@ impl World {
     }
 
     /// `has_page_locked` stands for a drop that does not end in time, because it waits for this write.
-    pub async fn on_buffered_write(&self, offset: u64, has_page_locked: bool) {
+    pub async fn on_buffered_write(&self, offset: u64, byte: u8, has_page_locked: bool) {
         let end = offset + 1;
         self.view().begin_write(end, WritePath::Buffered);
         self.delay().await;
-        self.change(|data| data.resize(data.len().max(end as usize), APPENDED));
+        self.change(|data| {
+            data.resize(data.len().max(end as usize), APPENDED);
+            data[offset as usize] = byte;
+        });
         self.mount.layout.set(self.mount.layout.get().max(end));
-        let stale = self.view().written(self.now(), end, WritePath::Buffered);
-        if let Some(stale) = stale.filter(|_| !has_page_locked) {
-            self.delay().await;
-            self.notify(stale.range.start).await;
-            self.view().dropped(&stale);
+        let overtaken = self.view().check_buffered(offset, &[byte], THREAD);
+        if let Some(Overtaken { mut write, .. }) = overtaken {
+            let stale = self.view().must_drop_for(&mut write);
+            if let Some(stale) = stale.filter(|_| !has_page_locked) {
+                self.delay().await;
+                self.notify(stale.start).await;
+            }
+            self.view().end_overwrite(&write);
         }
+        self.view().written(self.now(), end, WritePath::Buffered);
         self.view().end_write(Some(end));
     }
 

@@ -47,6 +47,22 @@ fn a_mapping_leaves_what_others_write_to_the_same_page() {
 }
 
 #[test]
+#[ignore = "second tier: the mount waits only a second for the drops of so many writers"]
+fn mappings_leave_what_many_others_write_to_the_same_pages() {
+    race("map_beside_many_writes", 1, &["--strict"]);
+}
+
+#[test]
+fn a_mapping_leaves_a_hole_that_begins_in_its_page() {
+    race("map_beside_holes", 1, &[]);
+}
+
+#[test]
+fn a_copy_to_the_end_leaves_what_was_written_through_a_mapping() {
+    race("map_beside_copies", 1, &[]);
+}
+
+#[test]
 fn many_asynchronous_writes_end_while_their_page_is_changed() {
     race("asynchronous_writes", 1, &[]);
 }

@@ -1,26 +1,93 @@
-//! Keeps a mapping from undoing a write that goes past the kernel's pages.
+//! Keeps pages with old bytes from hiding or undoing a write.
 //!
-//! The kernel drops the pages of such a write before it sends it. But a program that has mapped the file can read one of them
-//! again at once, with the old bytes, and change it. The kernel later writes that page back as a whole. So the mount has the
-//! pages dropped before and after the write, and puts the bytes of the write into whatever is written back meanwhile.
+//! The kernel drops the pages of a direct write before it sends it, and copies a buffered write into its pages. In both cases a
+//! program can have a page read again before the mount has the write, with the old bytes. If it changes that page through a
+//! mapping, the kernel later writes it back as a whole. So the mount has such pages dropped, and puts the bytes of the write into
+//! whatever is written back meanwhile.
 
 use super::FileView;
 use bytes::Bytes;
 use std::borrow::Cow;
+use std::ops::Range;
 
-/// The direct writes in progress that replace data of one file, the oldest first.
+/// Beyond this number, the reads of a file are remembered as one range.
+const READS_MAX: usize = 32;
+/// The number of a thread that the mount cannot see.
+const UNKNOWN_THREAD: u32 = 0;
+
+/// The writes in progress that replace data of one file, and the reads that can have overtaken one.
 #[derive(Debug, Default)]
 pub(super) struct Overwrites {
     begun: u64,
-    running: Vec<(u64, u64, Bytes)>,
+    /// The oldest first, with its number and its bytes. `None` stands for zeros.
+    running: Vec<(u64, Range<u64>, Option<Bytes>)>,
+    /// Those since the last buffered write. The kernel makes one such write at a time.
+    reads: Vec<PageRead>,
+}
+
+/// A read into the kernel's pages.
+#[derive(Debug)]
+struct PageRead {
+    range: Range<u64>,
+    thread: u32,
+    /// `Pages::mark` after it.
+    mark: u64,
+    is_written_back: bool,
 }
 
 /// One of these writes. Call `FileView::must_drop_for` before and after it, and then `FileView::end_overwrite`.
 #[derive(Debug)]
 pub struct Overwrite {
     number: u64,
-    /// The pages of so many requests are no longer in the range of the write.
+    /// Where pages can have old bytes.
+    range: Range<u64>,
+    /// The pages of so many requests are no longer in that range.
     dropped: u64,
+}
+
+/// A buffered write that a read can have overtaken. Its pages have to be dropped.
+#[derive(Debug)]
+pub struct Overtaken {
+    /// It has begun as a direct write does.
+    pub write: Overwrite,
+    /// Whether old bytes can have been written back over it. It has to be written again after the drop.
+    pub must_repeat: bool,
+}
+
+fn overlap(one: &Range<u64>, other: &Range<u64>) -> Option<Range<u64>> {
+    Some(one.start.max(other.start)..one.end.min(other.end)).filter(|both| !both.is_empty())
+}
+
+impl PageRead {
+    fn merge(self, other: PageRead) -> PageRead {
+        PageRead {
+            range: self.range.start.min(other.range.start)..self.range.end.max(other.range.end),
+            thread: UNKNOWN_THREAD,
+            mark: self.mark.max(other.mark),
+            is_written_back: self.is_written_back || other.is_written_back,
+        }
+    }
+}
+
+impl Overwrites {
+    pub fn add_read(&mut self, range: Range<u64>, thread: u32, mark: u64) {
+        let mut read = PageRead { range, thread, mark, is_written_back: false };
+        if self.reads.len() == READS_MAX {
+            read = self.reads.drain(..).fold(read, PageRead::merge);
+        }
+        self.reads.push(read);
+    }
+
+    /// No buffered write is on its way.
+    pub fn forget_reads(&mut self) {
+        self.reads = vec![];
+    }
+
+    fn begin(&mut self, range: Range<u64>, data: Option<Bytes>) -> u64 {
+        self.begun += 1;
+        self.running.push((self.begun, range, data));
+        self.begun
+    }
 }
 
 impl FileView {
@@ -29,20 +96,34 @@ impl FileView {
         offset < self.visible && self.pages.has_any()
     }
 
-    /// A direct write begins. Returns `None` if it is behind the end, since the kernel writes nothing back there.
-    pub fn begin_overwrite(&mut self, offset: u64, data: &Bytes) -> Option<Overwrite> {
-        if offset >= self.visible {
-            return None;
-        }
-        self.overwrites.begun += 1;
-        let number = self.overwrites.begun;
-        self.overwrites.running.push((number, offset, data.clone()));
-        Some(Overwrite { number, dropped: self.pages.dropped_mark() })
+    /// A direct write begins, of zeros if it has no data. Returns `None` if it is behind the end, since the kernel writes
+    /// nothing back there.
+    pub fn begin_overwrite(&mut self, range: Range<u64>, data: Option<Bytes>) -> Option<Overwrite> {
+        let number = (range.start < self.visible).then(|| self.overwrites.begin(range.clone(), data))?;
+        Some(Overwrite { number, range, dropped: self.pages.dropped_mark() })
     }
 
-    /// Whether the kernel has to drop the pages in the range of this write now. If so, the caller sees to that.
-    pub fn must_drop_for(&self, write: &mut Overwrite) -> bool {
-        std::mem::replace(&mut write.dropped, self.pages.mark()) < self.pages.mark()
+    /// Reads find the data of a buffered write by this thread now. The thread's own reads cannot have overtaken it.
+    pub fn check_buffered(&mut self, offset: u64, data: &[u8], thread: u32) -> Option<Overtaken> {
+        let (range, dropped) = (offset..offset + data.len() as u64, self.pages.dropped_mark());
+        let reads = self.overwrites.reads.drain(..).filter(|read| {
+            overlap(&read.range, &range).is_some()
+                && (read.thread != thread || thread == UNKNOWN_THREAD)
+                && (read.mark > dropped || read.is_written_back)
+        });
+        let read = reads.reduce(PageRead::merge)?;
+        let stale = overlap(&read.range, &range)?;
+        let number = self.overwrites.begin(range, Some(Bytes::copy_from_slice(data)));
+        Some(Overtaken {
+            write: Overwrite { number, range: stale, dropped: 0 },
+            must_repeat: read.is_written_back,
+        })
+    }
+
+    /// Where the kernel has to drop pages for this write now. The caller sees to that.
+    pub fn must_drop_for(&self, write: &mut Overwrite) -> Option<Range<u64>> {
+        let mark = self.pages.mark();
+        (std::mem::replace(&mut write.dropped, mark) < mark).then(|| write.range.clone())
     }
 
     /// The write has ended, and no page has older bytes than it.
@@ -51,13 +132,17 @@ impl FileView {
     }
 
     /// What to store of pages that the kernel writes back.
-    pub fn written_back<'a>(&self, offset: u64, pages: &'a [u8]) -> Cow<'a, [u8]> {
-        let mut pages = Cow::Borrowed(pages);
-        for (_, at, data) in &self.overwrites.running {
-            let (start, end) = (offset.max(*at), (offset + pages.len() as u64).min(at + data.len() as u64));
-            if start < end {
-                let new = &data[(start - at) as usize..(end - at) as usize];
-                pages.to_mut()[(start - offset) as usize..][..new.len()].copy_from_slice(new);
+    pub fn written_back<'a>(&mut self, offset: u64, pages: &'a [u8]) -> Cow<'a, [u8]> {
+        let (range, mut pages) = (offset..offset + pages.len() as u64, Cow::Borrowed(pages));
+        for read in &mut self.overwrites.reads {
+            read.is_written_back |= overlap(&read.range, &range).is_some();
+        }
+        for (_, written, data) in &self.overwrites.running {
+            let Some(Range { start, end }) = overlap(written, &range) else { continue };
+            let old = &mut pages.to_mut()[(start - offset) as usize..(end - offset) as usize];
+            match data {
+                Some(data) => old.copy_from_slice(&data[(start - written.start) as usize..][..old.len()]),
+                None => old.fill(0),
             }
         }
         pages

@@ -23,8 +23,6 @@ pub(super) struct Pages {
     dropped: u64,
     /// The same for the last drop of the page at the end.
     dropped_last: u64,
-    /// The value of `filled` after the last read of the page at the end that can have overtaken a buffered write.
-    overtaking_read: u64,
     /// No page is older than this.
     version: Option<Version>,
 }
@@ -41,21 +39,6 @@ impl Pages {
     /// Whether the kernel may have the page with the end of the file.
     pub fn may_have_last(&self) -> bool {
         self.filled > self.dropped.max(self.dropped_last)
-    }
-
-    /// The last request reads the page at the end, and a buffered write may be on its way.
-    pub fn note_overtaking_read(&mut self) {
-        self.overtaking_read = self.filled;
-    }
-
-    /// No buffered write is on its way.
-    pub fn forget_overtaking_read(&mut self) {
-        self.overtaking_read = 0;
-    }
-
-    /// Whether the kernel may still have the page of such a read.
-    pub fn may_have_overtaking_read(&self) -> bool {
-        self.overtaking_read > self.dropped.max(self.dropped_last)
     }
 
     pub fn dropped_last(&mut self, mark: u64) {

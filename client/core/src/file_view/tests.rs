@@ -30,7 +30,7 @@ fn read_file(length: u64) -> FileView {
     view.add_handle();
     assert_eq!(catch_up(&mut view, 0, length), []);
     view.add_writer();
-    view.begin_fill(4096);
+    view.begin_fill(0..4096, 7);
     view
 }
 
@@ -151,9 +151,9 @@ fn stat_shows_a_truncation_by_others_while_a_program_appends() {
 #[test]
 fn pages_that_are_written_back_during_a_direct_write_get_its_bytes() {
     let mut view = read_file(8);
-    assert!(view.begin_overwrite(8, &"past".into()).is_none());
-    let first = view.begin_overwrite(1, &"abcd".into()).unwrap();
-    let second = view.begin_overwrite(4, &"XY".into()).unwrap();
+    assert!(view.begin_overwrite(8..12, Some("past".into())).is_none());
+    let first = view.begin_overwrite(1..5, Some("abcd".into())).unwrap();
+    let second = view.begin_overwrite(4..6, Some("XY".into())).unwrap();
     assert_eq!(&*view.written_back(0, b"........"), b".abcXY..");
     assert_eq!(&*view.written_back(2, b"."), b"b");
     view.end_overwrite(&second);
@@ -163,36 +163,51 @@ fn pages_that_are_written_back_during_a_direct_write_get_its_bytes() {
 }
 
 #[test]
-fn a_direct_write_drops_pages_only_if_some_were_read() {
+fn pages_that_are_written_back_while_a_hole_is_punched_get_its_zeros() {
     let mut view = FileView::new(8);
-    let mut write = view.begin_overwrite(0, &"abcd".into()).unwrap();
-    assert!(!view.has_pages_from(0) && !view.must_drop_for(&mut write));
-    view.begin_fill(4096);
-    assert!(view.has_pages_from(0) && !view.has_pages_from(8));
-    assert_eq!([view.must_drop_for(&mut write), view.must_drop_for(&mut write)], [true, false]);
-    let mut next = view.begin_overwrite(4, &"efgh".into()).unwrap();
-    assert!(view.must_drop_for(&mut next), "only the range of the first write was dropped");
+    view.begin_overwrite(6..1 << 40, None).unwrap();
+    assert_eq!(&*view.written_back(4, b"...."), b"..\0\0");
 }
 
 #[test]
-fn a_buffered_write_has_the_last_page_dropped_only_if_a_read_can_have_overtaken_it() {
+fn a_direct_write_drops_pages_only_if_some_were_read() {
+    let mut view = FileView::new(8);
+    let mut write = view.begin_overwrite(0..4, Some("abcd".into())).unwrap();
+    assert!(!view.has_pages_from(0) && view.must_drop_for(&mut write).is_none());
+    view.begin_fill(0..4096, 7);
+    assert!(view.has_pages_from(0) && !view.has_pages_from(8));
+    assert_eq!([view.must_drop_for(&mut write), view.must_drop_for(&mut write)], [Some(0..4), None]);
+    let mut next = view.begin_overwrite(4..8, Some("efgh".into())).unwrap();
+    assert_eq!(view.must_drop_for(&mut next), Some(4..8), "only the range of the first write was dropped");
+}
+
+#[test]
+fn a_buffered_write_has_its_pages_dropped_only_if_a_read_can_have_overtaken_it() {
+    const WRITER: u32 = 7;
+    const READER: u32 = 8;
     let mut view = FileView::new(10_000);
     let write = |view: &mut FileView| {
-        let end = view.length() + 50;
-        view.begin_write(end, WritePath::Buffered);
-        let stale = view.written(Time(1), end, WritePath::Buffered).inspect(|stale| view.dropped(stale));
-        view.end_write(Some(end));
-        stale.map(|stale| (stale.range, stale.wait_max))
+        let Overtaken { mut write, must_repeat } = view.check_buffered(8190, b"abcd", WRITER)?;
+        assert_eq!(&*view.written_back(8192, b"...."), b"cd..");
+        view.end_overwrite(&write);
+        Some((view.must_drop_for(&mut write)?, must_repeat))
     };
     view.add_handle();
-    view.begin_fill(12_288);
+    view.begin_fill(8192..12_288, READER);
     view.add_writer();
-    view.begin_fill(4096);
-    assert_eq!(write(&mut view), None, "one read came before the writer, and the other is far from the end");
-    view.begin_fill(12_288);
-    assert_eq!(write(&mut view), Some((10_050..10_051, Some(BUFFERED_DROP_WAIT))));
+    view.begin_fill(0..4096, READER);
+    view.begin_fill(8192..12_288, WRITER);
+    assert_eq!(write(&mut view), None, "the reads came before the writer, are elsewhere, or are its own");
+    view.begin_fill(8192..12_288, READER);
+    assert_eq!(write(&mut view), Some((8192..8194, false)));
     assert_eq!(write(&mut view), None, "the page is gone, so the write keeps a new one locked");
-    view.begin_fill(12_288);
+    view.begin_fill(4096..8192, READER);
+    view.written_back(4096, &[0; 4096]);
+    assert_eq!(write(&mut view), Some((8190..8192, true)));
+    view.begin_fill(4096..8192, READER);
+    (0..1000).for_each(|_| view.begin_fill(0..4096, WRITER));
+    assert_eq!(write(&mut view), Some((8190..8192, false)), "many other reads do not hide one");
+    view.begin_fill(8192..12_288, READER);
     view.truncated(Time(3), Time(2), 100);
     assert_eq!(write(&mut view), None, "a truncation drops the page, too");
 }

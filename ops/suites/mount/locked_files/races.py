@@ -19,8 +19,10 @@ import threading
 import time
 import urllib.parse
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from multiprocessing.synchronize import Event
 from xml.etree import ElementTree
 
@@ -200,6 +202,65 @@ def map_beside_writes(race: Race) -> None:
             expect(content(race.there)[len(data) - 100 : len(data)], data[-100:], f"the end of write {number}")
 
 
+def map_beside_many_writes(race: Race) -> None:
+    """The same for more direct writers at a time than the kernel has background requests, each with a file of its own."""
+    length, count = 1000, 80
+
+    def write(path: str) -> None:
+        with opened(path, os.O_WRONLY | os.O_DIRECT) as writer:
+            for offset in range(race.rounds):
+                os.pwrite(writer, b"x", offset)
+
+    names = [f".{number}" for number in range(count)]
+    with ExitStack() as stack, ThreadPoolExecutor(count) as writers:
+        for name in names:
+            fd = stack.enter_context(opened(race.here + name, os.O_RDWR | os.O_CREAT))
+            os.write(fd, bytes(length))
+            stack.enter_context(beside(partial(stack.enter_context(mapped(fd, length)).__setitem__, -1, 7)))
+        list(writers.map(write, [race.here + name for name in names]))
+    for name in names:
+        expect(content(race.there + name)[: race.rounds], b"x" * race.rounds, race.there + name)
+
+
+def map_beside_holes(race: Race) -> None:
+    """A page that is written back while `fallocate` fills its other bytes with zeros does not bring their data back."""
+    punch_hole, zero_range, write_and_wait, length = 3, 16, 7, 4 << 20
+    start, end = ctypes.c_long(100), ctypes.c_long(length)
+
+    def change(fd: int, memory: memoryview) -> None:
+        # Unlike `msync`, this does not wait for `fallocate`, and neither does the kernel's own write-back.
+        memory[0] = 7
+        libc.sync_file_range(fd, ctypes.c_long(0), ctypes.c_long(PAGE), write_and_wait)
+
+    with opened(race.here, os.O_RDWR | os.O_CREAT) as fd:
+        os.write(fd, bytes(PAGE))
+        with mapped(fd, PAGE) as memory, beside(lambda: change(fd, memory)):
+            for number in range(race.rounds // 4 + 1):
+                os.pwrite(fd, b"x" * length, start.value)
+                expect(libc.fallocate(fd, race.rng.choice([punch_hole, zero_range]), start, end), 0, "fallocate")
+                os.fsync(fd)
+                expect(content(race.there).count(b"x"), 0, f"old bytes in round {number}")
+
+
+def map_beside_copies(race: Race) -> None:
+    """A copy to the end of a file leaves what a program has changed in the last page through a mapping."""
+    length = 2 << 20
+
+    def count(memory: memoryview, counted: mmap.mmap) -> None:
+        memory[0], counted[0] = (memory[0] + 1) % 256, (counted[0] + 1) % 256
+
+    with opened(race.here, os.O_RDWR | os.O_CREAT) as source:
+        write_and_sync(source, b"x" * length)
+        for number in range(race.rounds // 2 + 1):
+            counted = mmap.mmap(-1, 1)
+            with opened(f"{race.here}.{number}", os.O_RDWR | os.O_CREAT) as fd:
+                write_and_sync(fd, bytes(100))
+                with mapped(fd, 100) as memory, beside(partial(count, memory, counted)):
+                    wait_until(partial(any, memory), "nothing is counted")
+                    os.copy_file_range(source, fd, length, 0, 100)
+            expect(content(f"{race.there}.{number}")[0], counted[0], f"the count in round {number}")
+
+
 def asynchronous_writes(race: Race) -> None:
     """More asynchronous writes than the kernel sends at a time end, while another program changes their page."""
     setup, destroy, submit, wait = {"x86_64": (206, 207, 209, 208)}.get(platform.machine(), (0, 1, 2, 4))
@@ -310,12 +371,15 @@ def s3_beside(race: Race) -> None:
         expect(content(path), data, f"{path} after {how}")
 
 
-# How often each race is chosen.
+# How often each race is chosen. One depends on a time limit of the mount, and runs only by its name.
 RACES = {
     open_after_stat: 10,
     follow: 20,
     map_beside_attributes: 10,
     map_beside_writes: 5,
+    map_beside_many_writes: 0,
+    map_beside_holes: 3,
+    map_beside_copies: 3,
     asynchronous_writes: 2,
     set_mode_late: 1,
     open_together: 10,
