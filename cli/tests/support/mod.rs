@@ -7,6 +7,7 @@ pub mod mounted_cluster;
 pub mod needs;
 pub mod own_process;
 pub mod permit;
+pub mod races;
 pub mod shared_cluster;
 pub mod test_cluster;
 pub mod wait;

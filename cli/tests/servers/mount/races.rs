@@ -1,28 +1,7 @@
-//! The races of `ops/suites/mount/locked_files/races.py` between two machines, with fixed seeds.
+//! Races between programs on two machines.
 
 use crate::rounds;
-use crate::support::mounted_cluster::Two;
-use crate::support::needs::{Need, require};
-use std::process::Command;
-
-fn race(name: &str, seeds: usize, args: &[&str]) {
-    if !require(&[Need::Fuse, Need::Program("python3")]) {
-        return;
-    }
-    let two = Two::new(args);
-    for seed in 0..seeds {
-        let mut python = Command::new("python3");
-        python.args([
-            "-B",
-            concat!(env!("CARGO_MANIFEST_DIR"), "/../ops/suites/mount/locked_files/races.py"),
-            name,
-        ]);
-        let output =
-            python.args([seed.to_string(), "12".into()]).arg(two.a("")).arg(two.b("")).output().unwrap();
-        let said = [output.stdout, output.stderr].concat();
-        assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&said));
-    }
-}
+use crate::support::races::race;
 
 #[test]
 fn an_open_finds_the_end_although_an_earlier_length_was_just_seen() {
@@ -44,12 +23,6 @@ fn locks_and_changes_of_attributes_leave_what_was_written_through_a_mapping() {
 fn a_mapping_leaves_what_others_write_to_the_same_page() {
     race("map_beside_writes", rounds(6).max(3), &[]);
     race("map_beside_writes", rounds(6).max(3), &["--strict"]);
-}
-
-#[test]
-#[ignore = "second tier: the mount waits only a second for the drops of so many writers"]
-fn mappings_leave_what_many_others_write_to_the_same_pages() {
-    race("map_beside_many_writes", 1, &["--strict"]);
 }
 
 #[test]

@@ -143,3 +143,9 @@ fn a_write_to_a_full_cluster_fails_and_keeps_the_old_data() {
     assert!(emptied.sync_all().is_err(), "the truncation was given up without an error");
     assert_eq!(fs::read_to_string(two.b("shared")).unwrap(), "ol");
 }
+
+/// This is in the second tier, since the mount waits only a second for the drops of so many writers.
+#[test]
+fn mappings_leave_what_many_others_write_to_the_same_pages() {
+    crate::support::races::race("map_beside_many_writes", 1, &["--strict"]);
+}

@@ -20,9 +20,9 @@ import time
 import urllib.parse
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
 from multiprocessing.synchronize import Event
 from xml.etree import ElementTree
 
@@ -204,20 +204,26 @@ def map_beside_writes(race: Race) -> None:
 
 def map_beside_many_writes(race: Race) -> None:
     """The same for more direct writers at a time than the kernel has background requests, each with a file of its own."""
-    length, count = 1000, 80
+    length, names = 1000, [f".{number}" for number in range(80)]
+    paths = [race.here + name for name in names]
+
+    @cache
+    def memory_of(path: str) -> mmap.mmap:
+        return mmap.mmap(os.open(path, os.O_RDWR), length)
+
+    def change(path: str) -> None:
+        memory_of(path)[-1] = 7
 
     def write(path: str) -> None:
         with opened(path, os.O_WRONLY | os.O_DIRECT) as writer:
             for offset in range(race.rounds):
                 os.pwrite(writer, b"x", offset)
 
-    names = [f".{number}" for number in range(count)]
-    with ExitStack() as stack, ThreadPoolExecutor(count) as writers:
-        for name in names:
-            fd = stack.enter_context(opened(race.here + name, os.O_RDWR | os.O_CREAT))
+    for path in paths:
+        with opened(path, os.O_WRONLY | os.O_CREAT) as fd:
             os.write(fd, bytes(length))
-            stack.enter_context(beside(partial(stack.enter_context(mapped(fd, length)).__setitem__, -1, 7)))
-        list(writers.map(write, [race.here + name for name in names]))
+    with beside(*(partial(change, path) for path in paths)), ThreadPoolExecutor(len(paths)) as writers:
+        list(writers.map(write, paths))
     for name in names:
         expect(content(race.there + name)[: race.rounds], b"x" * race.rounds, race.there + name)
 
