@@ -342,7 +342,7 @@ impl Filesystem for Dispatcher {
         // The kernel names a lock owner only if the data goes straight to a program.
         if lock_owner.is_none() {
             let range = offset..offset.saturating_add(size.into());
-            self.view.inodes().view(id, |view| view.begin_fill(range, req.pid()));
+            self.view.inodes().view(id, |view| view.begin_fill(boot_time(), range, req.pid()));
         }
         self.reads.answer(ReadRequest { id, offset, size, caller: call.caller }, (reply, call.timing));
     }

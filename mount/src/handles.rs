@@ -34,18 +34,23 @@ struct Open {
     is_pinned: bool,
     /// Whether the first handle created the file.
     is_new: bool,
+    /// Whether it has had a handle that allows changes through a mapping.
+    can_be_mapped: bool,
 }
 
 /// Whether programs can change data through a handle.
 pub fn is_writer(handle: FileHandle) -> bool {
-    handle.0.is_multiple_of(2)
+    access_mode(handle) != libc::O_RDONLY
+}
+
+fn access_mode(handle: FileHandle) -> i32 {
+    handle.0 as i32 & libc::O_ACCMODE
 }
 
 impl Handles {
-    /// A number for a new handle. It is odd if programs can only read through it.
+    /// A number for a new handle. Its lowest two bits are the access mode.
     pub fn new_handle(&self, flags: i32) -> FileHandle {
-        let only_reads = flags & libc::O_ACCMODE == libc::O_RDONLY;
-        FileHandle(2 * (self.issued.fetch_add(1, Ordering::Relaxed) + 1) + u64::from(only_reads))
+        FileHandle(4 * (self.issued.fetch_add(1, Ordering::Relaxed) + 1) + (flags & libc::O_ACCMODE) as u64)
     }
 
     pub fn early_reads(&self) -> &EarlyReads {
@@ -57,7 +62,7 @@ impl Handles {
     pub fn open(
         &self,
         client: &Client,
-        seen: &ExactStat,
+        (seen, handle): (&ExactStat, FileHandle),
         is_new: bool,
         early: Option<FirstRead>,
     ) -> Option<Arc<OpenFile>> {
@@ -69,9 +74,11 @@ impl Handles {
             known_errors: HashMap::new(),
             is_pinned: false,
             is_new,
+            can_be_mapped: false,
         };
         let open = files.entry(seen.attr.file).or_insert_with(fresh);
         open.handles += 1;
+        open.can_be_mapped |= access_mode(handle) == libc::O_RDWR;
         let was_open = open.handles > 1 || open.is_pinned;
         self.early_reads.replace(&seen.attr, early.filter(|_| open.handles == 1));
         was_open.then(|| open.file.clone())
@@ -119,6 +126,11 @@ impl Handles {
     /// Whether programs have written to a file that is open here.
     pub fn is_written(&self, file: FileId) -> bool {
         self.files.lock().expect("never poisoned").get(&file).is_some_and(|open| open.file.has_bytes())
+    }
+
+    /// Whether programs may be changing a file through a mapping.
+    pub fn can_be_mapped(&self, file: FileId) -> bool {
+        self.files.lock().expect("never poisoned").get(&file).is_some_and(|open| open.can_be_mapped)
     }
 
     /// Predicts whether a new file will soon get data, as most of the last ones did.

@@ -283,10 +283,10 @@ impl FileView {
     // --- reads and writes --------------------------------------------------------------------------
 
     /// The kernel reads data into its pages, for this thread of a program.
-    pub fn begin_fill(&mut self, range: Range<u64>, thread: u32) {
+    pub fn begin_fill(&mut self, now: Time, range: Range<u64>, thread: u32) {
         self.pages.fill();
         if self.writers > 0 && !Mutant::ReadOvertakesWrite.on() {
-            self.overwrites.add_read(range, thread, self.pages.mark());
+            self.overwrites.add_read(now, range, thread, self.pages.mark());
         }
     }
 

@@ -81,7 +81,7 @@ impl Mount {
 
     /// Opens a file that was just created.
     pub(super) async fn open_new(&self, seen: &ExactStat, handle: FileHandle) {
-        let open = self.handles.open(&self.client, seen, true, None);
+        let open = self.handles.open(&self.client, (seen, handle), true, None);
         // Others can have written to it since.
         self.add_handle((seen, Time(0)), handle, open).await;
     }
@@ -95,7 +95,7 @@ impl Mount {
         before: Option<Arc<OpenFile>>,
         early: Option<FirstRead>,
     ) {
-        let open = self.handles.open(&self.client, seen, false, early);
+        let open = self.handles.open(&self.client, (seen, handle), false, early);
         let other = open.filter(|open| !before.is_some_and(|before| Arc::ptr_eq(&before, open)));
         self.add_handle((seen, asked), handle, other).await;
     }

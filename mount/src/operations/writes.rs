@@ -185,8 +185,8 @@ impl Mount {
             // A copy by reference would have to wait until the masters know the new file, which takes longer.
             return Ok(0);
         }
-        if self.view.has_pages_from(to, at - at % PAGE_BYTES_MAX) {
-            // The kernel would discard that whole page afterwards, with what a program has changed through a mapping.
+        if !at.is_multiple_of(PAGE_BYTES_MAX) && self.handles.can_be_mapped(to) {
+            // The kernel would discard the whole first page afterwards, with what a program has changed through a mapping.
             return Ok(0);
         }
         self.forget_contents(to);

@@ -138,7 +138,7 @@ impl World {
     }
 
     pub async fn on_read(&self, start: u64) -> Vec<u8> {
-        self.view().begin_fill(start..start + PAGE as u64, THREAD);
+        self.view().begin_fill(self.now(), start..start + PAGE as u64, THREAD);
         let read = async || {
             let end = self.mount.layout.get().clamp(start, start + PAGE as u64);
             self.delay().await;

@@ -7,11 +7,13 @@
 
 use super::FileView;
 use bytes::Bytes;
+use common::{Span, Time};
 use std::borrow::Cow;
+use std::collections::VecDeque;
 use std::ops::Range;
 
-/// Beyond this number, the reads of a file are remembered as one range.
-const READS_MAX: usize = 32;
+/// A buffered write reaches the mount within this time, so older reads may be forgotten.
+const READS_KEPT: Span = Span::from_ms(50);
 /// The number of a thread that the mount cannot see.
 const UNKNOWN_THREAD: u32 = 0;
 
@@ -22,7 +24,7 @@ pub(super) struct Overwrites {
     /// The oldest first, with its number and its bytes. `None` stands for zeros.
     running: Vec<(u64, Range<u64>, Option<Bytes>)>,
     /// Those since the last buffered write. The kernel makes one such write at a time.
-    reads: Vec<PageRead>,
+    reads: VecDeque<PageRead>,
 }
 
 /// A read into the kernel's pages.
@@ -30,6 +32,7 @@ pub(super) struct Overwrites {
 struct PageRead {
     range: Range<u64>,
     thread: u32,
+    began: Time,
     /// `Pages::mark` after it.
     mark: u64,
     is_written_back: bool,
@@ -58,29 +61,15 @@ fn overlap(one: &Range<u64>, other: &Range<u64>) -> Option<Range<u64>> {
     Some(one.start.max(other.start)..one.end.min(other.end)).filter(|both| !both.is_empty())
 }
 
-impl PageRead {
-    fn merge(self, other: PageRead) -> PageRead {
-        PageRead {
-            range: self.range.start.min(other.range.start)..self.range.end.max(other.range.end),
-            thread: UNKNOWN_THREAD,
-            mark: self.mark.max(other.mark),
-            is_written_back: self.is_written_back || other.is_written_back,
-        }
-    }
-}
-
 impl Overwrites {
-    pub fn add_read(&mut self, range: Range<u64>, thread: u32, mark: u64) {
-        let mut read = PageRead { range, thread, mark, is_written_back: false };
-        if self.reads.len() == READS_MAX {
-            read = self.reads.drain(..).fold(read, PageRead::merge);
-        }
-        self.reads.push(read);
+    pub fn add_read(&mut self, now: Time, range: Range<u64>, thread: u32, mark: u64) {
+        self.reads.drain(..self.reads.partition_point(|read| now.since(read.began) > READS_KEPT));
+        self.reads.push_back(PageRead { range, thread, began: now, mark, is_written_back: false });
     }
 
     /// No buffered write is on its way.
     pub fn forget_reads(&mut self) {
-        self.reads = vec![];
+        self.reads = VecDeque::new();
     }
 
     fn begin(&mut self, range: Range<u64>, data: Option<Bytes>) -> u64 {
@@ -106,18 +95,21 @@ impl FileView {
     /// Reads find the data of a buffered write by this thread now. The thread's own reads cannot have overtaken it.
     pub fn check_buffered(&mut self, offset: u64, data: &[u8], thread: u32) -> Option<Overtaken> {
         let (range, dropped) = (offset..offset + data.len() as u64, self.pages.dropped_mark());
-        let reads = self.overwrites.reads.drain(..).filter(|read| {
-            overlap(&read.range, &range).is_some()
+        let (mut stale, mut must_repeat) = (range.end..range.start, false);
+        for read in self.overwrites.reads.drain(..) {
+            if let Some(both) = overlap(&read.range, &range)
                 && (read.thread != thread || thread == UNKNOWN_THREAD)
                 && (read.mark > dropped || read.is_written_back)
-        });
-        let read = reads.reduce(PageRead::merge)?;
-        let stale = overlap(&read.range, &range)?;
+            {
+                stale = stale.start.min(both.start)..stale.end.max(both.end);
+                must_repeat |= read.is_written_back;
+            }
+        }
+        if stale.is_empty() {
+            return None;
+        }
         let number = self.overwrites.begin(range, Some(Bytes::copy_from_slice(data)));
-        Some(Overtaken {
-            write: Overwrite { number, range: stale, dropped: 0 },
-            must_repeat: read.is_written_back,
-        })
+        Some(Overtaken { write: Overwrite { number, range: stale, dropped: 0 }, must_repeat })
     }
 
     /// Where the kernel has to drop pages for this write now. The caller sees to that.

@@ -262,7 +262,9 @@ def map_beside_copies(race: Race) -> None:
             with opened(f"{race.here}.{number}", os.O_RDWR | os.O_CREAT) as fd:
                 write_and_sync(fd, bytes(100))
                 with mapped(fd, 100) as memory, beside(partial(count, memory, counted)):
-                    wait_until(partial(any, memory), "nothing is counted")
+                    # In the other rounds, the page may be read only during the copy.
+                    if number % 2:
+                        wait_until(partial(any, memory), "nothing is counted")
                     os.copy_file_range(source, fd, length, 0, 100)
             expect(content(f"{race.there}.{number}")[0], counted[0], f"the count in round {number}")
 
