@@ -160,6 +160,7 @@ fn plans_that_failed_once() {
         include_str!("plans/takeover-for-a-snapshot.json"),
         include_str!("plans/placeholders-of-readers.json"),
         include_str!("plans/refusal-of-an-old-primary.json"),
+        include_str!("plans/old-copy-ahead-of-its-primary.json"),
     ] {
         let plan: Plan = serde_json::from_str(text).unwrap();
         plan.check().unwrap();

@@ -99,7 +99,10 @@ impl Primary {
         let CopyRequest { id: request, since, from } = request;
         let (to, copy, nonce) = request;
         let (extents, committed, length) = (&chunk.state.extents, chunk.state.last, chunk.state.length);
-        let Some((at, end)) = extents.changed(from, since, PIECE_BYTES_MAX as u32) else {
+        // This replica can be built on an old copy with records that its source, after a restart, did not know to be committed.
+        // It has them as uncommitted records, too, and sends them as such.
+        let changed = extents.changed(from, since, PIECE_BYTES_MAX as u32).filter(|(at, _)| *at < length);
+        let Some((at, end)) = changed.map(|(at, end)| (at, end.min(length))) else {
             return cx.send(to, Peer::CopyData { copy, nonce, piece: None, committed, length });
         };
         self.last_copy_sent = Some((to, nonce, cx.now));
