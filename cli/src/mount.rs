@@ -11,7 +11,7 @@ use crate::support::find_cluster;
 use crate::support::output::{eprint_line, print_line};
 use anyhow::{Context, bail, ensure};
 use client::{Client, RepeatedRequests};
-use common::metrics::{CLIENT_HEDGED_READS, CLIENT_RETRIES, Page};
+use common::metrics::{CLIENT_HEDGED_READS, CLIENT_REQUESTS, CLIENT_RETRIES, Page};
 use common_net::http::{self, Routes};
 use mount::Requests;
 use std::path::{Path, PathBuf};
@@ -126,6 +126,9 @@ fn routes(client: Client, requests: Arc<Requests>, runtime: Handle) -> Routes {
         let export = |page: &mut Page| {
             requests.export(page);
             let RepeatedRequests { retries, hedged_reads } = client.repeated_requests();
+            client
+                .request_counts()
+                .for_each(|((to, op), count)| page.add(&CLIENT_REQUESTS, &[to, op], count));
             page.add(&CLIENT_RETRIES, &[], retries);
             page.add(&CLIENT_HEDGED_READS, &[], hedged_reads);
         };

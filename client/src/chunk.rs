@@ -218,6 +218,7 @@ impl ChunkIo {
         progress: Option<Progress>,
     ) -> std::result::Result<oneshot::Receiver<Frame>, NetError> {
         let epoch = config.epoch.0;
+        self.masters.counts().add_to_store(&request);
         match self.masters.capabilities().of(config.handle, store) {
             Some(capability) => {
                 let request = LimitedRequest { capability, request };

@@ -22,6 +22,7 @@ pub use chunk::control::ReplicaView;
 pub use chunk::direct_read::LocalRead as Here;
 pub use chunk::direct_read::{LARGE_BYTES, LocalRead, Uncached};
 pub use chunk::early_read::EarlyRead;
+pub use client_core::ReadAhead;
 pub use client_core::file_view;
 pub use client_core::names::{KernelDrop, KernelTimes};
 pub use client_core::write_behind;
@@ -62,6 +63,7 @@ use layout::Layouts;
 use masters::Masters;
 use metadata::length_reports::Reports;
 use metadata::open_lengths::LastChunks;
+use metadata::seals::Seals;
 use objects::Holds;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -85,6 +87,7 @@ struct Inner {
     layouts: Layouts,
     reports: Arc<Reports>,
     last_chunks: LastChunks,
+    seals: Seals,
     budget: Budget,
     timer: Arc<Timer>,
     uploads: Uploads,
@@ -131,6 +134,7 @@ impl Client {
             layouts: Layouts::new(masters.clone(), io.clone(), config.rack.clone()),
             reports: Arc::new(Reports::new(masters.clone())),
             last_chunks: LastChunks::default(),
+            seals: Seals::default(),
             budget: Budget::default(),
             timer: Arc::default(),
             uploads: Uploads::default(),
@@ -192,6 +196,11 @@ impl Client {
         self.inner.uploads.wait_for_deletions().await;
         self.inner.reports.send_with_patience().await;
         self.within(Duration::from_millis(500), self.inner.masters.end()).await;
+    }
+
+    /// The numbers of requests to servers: the kind of server, that of the request, and how many were sent.
+    pub fn request_counts(&self) -> impl Iterator<Item = ((&'static str, &'static str), u64)> {
+        self.inner.masters.counts().all()
     }
 
     /// How often requests to stores were repeated.

@@ -11,6 +11,7 @@ pub(crate) mod name_cache;
 use crate::support::boot_time::boot_time;
 use crate::support::error::ASK;
 use crate::support::in_flight::Requests;
+use crate::support::request_counts::RequestCounts;
 use crate::support::waits::Waits;
 use crate::{Config, Error, Result};
 use capabilities::Capabilities;
@@ -69,6 +70,7 @@ pub(crate) struct Masters {
     /// The names and attributes that a mount has in its cache.
     names: OnceLock<Arc<NameCache>>,
     waits: Waits,
+    counts: RequestCounts,
     /// Whether the log says that requests wait.
     is_slow: AtomicBool,
     /// Whether a change was sent more than once.
@@ -115,6 +117,7 @@ impl Masters {
             holder: Mutex::default(),
             names: OnceLock::new(),
             waits,
+            counts: RequestCounts::default(),
             is_slow: AtomicBool::default(),
             has_repeated: AtomicBool::default(),
         }
@@ -131,6 +134,11 @@ impl Masters {
 
     pub fn certificate(&self) -> &Arc<Certificate> {
         &self.certificate
+    }
+
+    /// The requests of this client, also those to stores.
+    pub fn counts(&self) -> &RequestCounts {
+        &self.counts
     }
 
     pub fn waits(&self) -> &Waits {
@@ -240,6 +248,7 @@ impl Masters {
         deadline: Instant,
         attempts: &Mutex<Attempts>,
     ) -> std::result::Result<MasterReply, Unanswered> {
+        self.counts.add_to_master(request);
         let may_send = || {
             let (mut attempts, now) = (attempts.lock().expect("never poisoned"), boot_time());
             if attempts.have_begun() && matches!(request, MasterRequest::Mutate { .. }) {

@@ -1,5 +1,6 @@
-//! Names, attributes, locks and lengths. This folder owns the lengths that are still to be reported (`Reports`)
-//! and those learned from primaries (`LastChunks`). It may import `layout` and all below it, and moves no data.
+//! Names, attributes, locks and lengths. This folder owns the lengths that are still to be reported (`Reports`),
+//! those learned from primaries (`LastChunks`), and the chunks that are still to be sealed (`Seals`). It may import
+//! `layout` and all below it, and moves no data.
 
 pub(crate) mod delegations;
 pub(crate) mod length_reports;
@@ -10,4 +11,5 @@ pub(crate) mod namespace;
 pub(crate) mod open_lengths;
 pub(crate) mod posix;
 pub(crate) mod remote_changes;
+pub(crate) mod seals;
 pub(crate) mod version;

@@ -50,6 +50,13 @@ impl Client {
         self.lookup_with_length(path, file).await
     }
 
+    /// Adds the length of an open file. The directory and the name do not matter.
+    #[deprecated = "use `add_recent_length` and `ask_length`"]
+    pub async fn add_length(&self, _directory: FileId, _name: &[u8], known: &mut CachedStat) {
+        self.add_recent_length(known);
+        self.ask_length(known).await;
+    }
+
     /// The former name of `send_reports`.
     #[deprecated = "now called `send_reports`"]
     pub async fn tell_reports(&self) -> std::result::Result<(), crate::Error> {

@@ -61,7 +61,7 @@ impl From<Known> for CachedStat {
 }
 
 /// What the primary of a chunk has reported.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ReportedLength {
     pub length: u64,
     pub serial: Serial,

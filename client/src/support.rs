@@ -5,6 +5,7 @@ pub(crate) mod boot_time;
 pub(crate) mod error;
 pub(crate) mod in_flight;
 pub(crate) mod inline_start;
+pub(crate) mod request_counts;
 pub(crate) mod waits;
 
 #[cfg(test)]

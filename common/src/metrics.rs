@@ -128,6 +128,7 @@ metrics! {
     STORE_COPIES = Gauge "cairn_store_copies_active" ["store"], "Chunks that are being copied to the store.";
     STORE_REFUSALS = Counter "cairn_store_refusals_total" ["store", "code"], "Refused requests of clients by reason.";
 
+    CLIENT_REQUESTS = Counter "cairn_client_requests_total" ["to", "op"], "Requests to masters and stores by kind.";
     CLIENT_RETRIES = Counter "cairn_client_retries_total" [], "Reads and writes that were repeated after a failure.";
     CLIENT_HEDGED_READS = Counter "cairn_client_hedged_reads_total" [], "Reads that were sent to another replica because the first one was slow.";
     MOUNT_REQUESTS = Counter "cairn_mount_requests_total" ["op"], "Answered requests of the kernel by kind.";

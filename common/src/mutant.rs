@@ -146,6 +146,10 @@ mutants! {
     AttrNotConcerned,
     /// A mount sends the name of a closed file before its bytes.
     NameBeforeBytes,
+    /// A mount has a new file sealed while a program still has a handle through which it can write.
+    SealedUnderWriter,
+    /// A mount delays a hard link into another directory, although that one can be recalled alone.
+    LinkedElsewhere,
     /// A mount sends the name of a closed file without its bytes, because a later change removes the file.
     RemovedNameAlone,
     /// The masters carry out a repeated batch again.
@@ -164,6 +168,8 @@ mutants! {
     DropAfterApply,
     /// A mount confirms a drop before its kernel has carried it out.
     ConfirmBeforeKernel,
+    /// A mount lists a directory from its cache without the names that it has had to drop.
+    ListedWithoutDropped,
     /// A mount may cache what another client is changing.
     GrantWhileChanging,
     /// A mount counts the lease of its cache from the receipt of the masters' answer, not from when it asked.

@@ -167,6 +167,9 @@ impl Listing {
             return Ok(listed);
         }
         self.pending.flush_inode(self.directory).await?;
+        if let Some(listed) = self.client.known_page(self.directory, after, limit) {
+            return Ok(listed);
+        }
         let path = inode_path(self.directory);
         if has_attrs {
             return Ok(self.client.list_page_plus(&path, after, limit).await?);

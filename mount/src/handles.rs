@@ -2,11 +2,13 @@
 //! no names, and imports only `kernel`.
 
 pub(crate) mod early_reads;
+pub(crate) mod small_files;
 
 use client::{Client, ExactStat, KnownErrors, OpenFile};
 use common::FileId;
 use early_reads::{EarlyReads, FirstRead};
 use fuser::FileHandle;
+use small_files::SmallFiles;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicI32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -21,6 +23,7 @@ pub struct Handles {
     /// How many handles of files and directories there have been.
     issued: AtomicU64,
     early_reads: EarlyReads,
+    small_files: SmallFiles,
     /// How many more of the last new files got data than stayed empty.
     data_votes: AtomicI32,
 }
@@ -34,8 +37,18 @@ struct Open {
     is_pinned: bool,
     /// Whether the first handle created the file.
     is_new: bool,
+    /// Whether a program has created or emptied it, and its last chunk has to be sealed when nobody needs it any more.
+    must_seal: bool,
     /// Whether it has had a handle that allows changes through a mapping.
     can_be_mapped: bool,
+}
+
+impl Open {
+    fn end(&self) {
+        if self.must_seal {
+            self.file.seal_later();
+        }
+    }
 }
 
 /// Whether programs can change data through a handle.
@@ -57,6 +70,10 @@ impl Handles {
         &self.early_reads
     }
 
+    pub fn small_files(&self) -> &SmallFiles {
+        &self.small_files
+    }
+
     /// Adds a handle of a file, which may have been created just now. If the file was open already, returns
     /// it: it may hold older information than `seen`.
     pub fn open(
@@ -74,10 +91,15 @@ impl Handles {
             known_errors: HashMap::new(),
             is_pinned: false,
             is_new,
+            must_seal: false,
             can_be_mapped: false,
         };
         let open = files.entry(seen.attr.file).or_insert_with(fresh);
         open.handles += 1;
+        if is_writer(handle) {
+            client.cancel_seal(seen.attr.file);
+            self.small_files.forget(seen.attr.file);
+        }
         open.can_be_mapped |= access_mode(handle) == libc::O_RDWR;
         let was_open = open.handles > 1 || open.is_pinned;
         self.early_reads.replace(&seen.attr, early.filter(|_| open.handles == 1));
@@ -100,6 +122,13 @@ impl Handles {
         }
     }
 
+    /// Sets whether the last chunk of an open file is sealed after its last close.
+    pub fn set_must_seal(&self, file: FileId, must_seal: bool) {
+        if let Some(open) = self.files.lock().expect("never poisoned").get_mut(&file) {
+            open.must_seal = must_seal;
+        }
+    }
+
     /// Keeps a file open until `unpin`, also when no program uses it any more.
     pub fn pin(&self, file: FileId) {
         if let Some(open) = self.files.lock().expect("never poisoned").get_mut(&file) {
@@ -113,7 +142,7 @@ impl Handles {
         if let Some(open) = files.get_mut(&file) {
             open.is_pinned = false;
             if open.handles == 0 {
-                files.remove(&file);
+                files.remove(&file).inspect(Open::end);
             }
         }
     }
@@ -143,6 +172,12 @@ impl Handles {
         self.files.lock().expect("never poisoned").get(&file).map(|open| open.file.clone())
     }
 
+    /// The file, if it has been open since a program here created it.
+    pub fn get_new(&self, file: FileId) -> Option<Arc<OpenFile>> {
+        let files = self.files.lock().expect("never poisoned");
+        files.get(&file).filter(|open| open.is_new).map(|open| open.file.clone())
+    }
+
     /// Removes a handle, and with the last one the file.
     pub fn close(&self, file: FileId, handle: u64) {
         let mut files = self.files.lock().expect("never poisoned");
@@ -159,7 +194,7 @@ impl Handles {
             self.data_votes.store(data_votes.clamp(-VOTES_MAX, VOTES_MAX), Ordering::Relaxed);
         }
         if !open.is_pinned {
-            files.remove(&file);
+            files.remove(&file).inspect(Open::end);
         }
     }
 

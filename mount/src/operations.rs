@@ -31,7 +31,6 @@ use common::wire::client_master::ACL_RULES;
 use common::wire::path::{entry_path, inode_path};
 use create::CreateRetries;
 use futures::future::join_all;
-use listing::ListingPredictor;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,6 +39,8 @@ use tokio::time::timeout;
 /// How long a mount waits for masters that have not agreed on their version yet. After that, it does without access
 /// control lists.
 const AGREED_WITHIN: Duration = Duration::from_secs(5);
+/// How long a mount that ends waits for its last seals.
+const SEALED_WITHIN: Duration = Duration::from_millis(500);
 
 pub struct Mount {
     client: Client,
@@ -49,7 +50,6 @@ pub struct Mount {
     directories: Directories,
     pending: Arc<Pending>,
     handles: Arc<Handles>,
-    listing_predictor: ListingPredictor,
     create_retries: CreateRetries,
 }
 
@@ -66,7 +66,6 @@ impl Mount {
             view: KernelView::new(&client, handles.clone(), pending.clone(), root, cache, has_acls),
             locks: Locks::new(&client, handles.clone(), name),
             directories: Directories::default(),
-            listing_predictor: ListingPredictor::default(),
             create_retries: CreateRetries::default(),
             client,
             cache,
@@ -88,6 +87,7 @@ impl Mount {
             });
         let flushed: client::Result<()> = join_all(flush).await.into_iter().collect();
         let flushed = flushed.and(self.client.send_reports().await);
+        let _ = timeout(SEALED_WITHIN, self.client.send_seals()).await;
         self.locks.end().await;
         sent.and(flushed.map_err(io::Error::other))
     }

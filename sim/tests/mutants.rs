@@ -85,6 +85,8 @@ fn is_about_delays(mutant: Mutant) -> bool {
             | Mutant::ReturnBeforeBatch
             | Mutant::AttrNotConcerned
             | Mutant::NameBeforeBytes
+            | Mutant::SealedUnderWriter
+            | Mutant::LinkedElsewhere
             | Mutant::BatchTwice
             | Mutant::RemovedRequested
             | Mutant::OwnRemoved
@@ -101,6 +103,7 @@ fn is_about_caches(mutant: Mutant) -> bool {
         mutant,
         Mutant::DropAfterApply
             | Mutant::ConfirmBeforeKernel
+            | Mutant::ListedWithoutDropped
             | Mutant::GrantWhileChanging
             | Mutant::CacheByReceipt
             | Mutant::LateAnswerKept

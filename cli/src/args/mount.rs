@@ -24,8 +24,8 @@ pub struct Mount {
     ///
     /// If this machine crashes, the changes of the last second can be lost, except for what `fsync` has made durable.
     ///
-    /// A directory gets no faster if a quota applies to it, if it has snapshots, the sticky bit, an access control list or
-    /// more than 10,000 entries, or if another machine has used it within the last 10 s.
+    /// A directory gets no faster if its quota is almost used up, if it has snapshots, the sticky bit, an access control list
+    /// or more than 10,000 entries, or if another machine has used it within the last 10 s.
     #[arg(long)]
     pub write_behind: bool,
     /// Let other users access the mount; file permissions are checked

@@ -13,5 +13,6 @@ mod mounting;
 mod new_files;
 mod programs;
 mod races;
+mod sealed_files;
 mod shared_files;
 mod write_behind;

@@ -13,6 +13,7 @@ mod lost_locks;
 mod mount_table;
 mod new_file_attributes;
 mod references;
+mod request_counts;
 mod strangers;
 mod users;
 mod write_errors;

@@ -7,13 +7,14 @@ mod concerned;
 mod tables;
 mod told;
 
+use crate::write_behind::Page;
 use common::limits::{CACHE_MS, DRIFT_PERCENT};
 use common::wire::cache::{
     CACHE_ANSWER_MS, CACHE_DIRECTORIES_MAX, CacheBegin, CacheDrop, CacheLease, CachePoll, CacheReply,
     CacheRequest, ChangeSeen, MayCache, SeenAfter,
 };
 use common::wire::client_master::{FileKind, SNAPSHOT_DIR};
-use common::{ClientId, FileId, Mutant, Span, Time};
+use common::{ChunkHandle, ClientId, FileId, Mutant, Span, Time};
 pub use concerned::concerned;
 use std::collections::{BTreeMap, BTreeSet};
 use tables::Tables;
@@ -32,7 +33,9 @@ const KEPT_MAX: usize = 4096;
 const DIRECTORIES_MAX: usize = 8192;
 /// With more directories than this that were given up lately, all answers that are on their way are used only once.
 const LEFT_MAX: usize = 4096;
-/// A directory is listed after this many lookups ...
+/// A directory with up to this many entries is listed at its first lookup.
+const SMALL_DIRECTORY: u64 = 128;
+/// Others are listed after this many lookups ...
 const LOOKUPS_MIN: u64 = 8;
 /// ... or one for this many of its entries, if that is more. To list 500 names costs about as much as ten lookups.
 const NAMES_A_LOOKUP: u64 = 32;
@@ -184,9 +187,27 @@ impl Names {
         self.tables.changed(inode, None, 0);
     }
 
-    /// The files to which the names of a directory from this one on lead, as far as they are known.
-    pub fn files_from(&self, directory: FileId, name: &[u8]) -> impl Iterator<Item = (&Vec<u8>, &Known)> {
-        self.tables.files_from(directory, name)
+    /// A chunk is sealed at this length. The masters have no mount drop anything for that.
+    pub fn sealed(&mut self, file: FileId, handle: ChunkHandle, length: u64) {
+        self.tables.sealed(file, handle, length);
+    }
+
+    /// Up to `limit` entries of a directory after this name, and whether more follow. `None` if the cache lacks one of
+    /// them.
+    pub fn list(&mut self, now: Time, directory: FileId, after: &[u8], limit: usize) -> Option<Page<Known>> {
+        // A removed directory has no attributes here.
+        self.attr(now, directory)?;
+        if self.own.values().any(|own| own.concerns(directory)) {
+            return None;
+        }
+        let (names, more) = self.tables.names_after(self.attempt, directory, after, limit)?;
+        let entries = names.into_iter().map(|(name, inode)| Some((name, self.attr(now, inode)?.clone())));
+        Some((entries.collect::<Option<_>>()?, more))
+    }
+
+    /// The inodes in a directory, in the order of their names, as far as they are known. They can be out of date.
+    pub fn inodes_in(&self, directory: FileId) -> Vec<FileId> {
+        self.tables.inodes_in(directory)
     }
 
     /// The masters have to be asked for a name. Returns whether to list the whole directory instead of asking for further
@@ -196,8 +217,10 @@ impl Names {
             return false;
         }
         let count = self.tables.node(now, self.attempt, directory).map(|(known, ..)| known.attr.count);
-        let enough = |count: u64| (count / NAMES_A_LOOKUP).max(LOOKUPS_MIN) as usize;
-        count.is_some_and(|n| n <= LISTED_MAX && self.tables.asks(directory).is_multiple_of(enough(n)))
+        let Some(count) = count.filter(|count| *count <= LISTED_MAX) else { return false };
+        let asked = self.tables.asks(directory);
+        asked == 1 && count <= SMALL_DIRECTORY && !self.tables.is_listed(directory)
+            || asked.is_multiple_of((count / NAMES_A_LOOKUP).max(LOOKUPS_MIN) as usize)
     }
 
     /// The kernel gets an answer now. Returns for how long it may use that: if the cache still has the same answer, until
@@ -302,6 +325,11 @@ impl Names {
             // Nobody is told when a name is deleted for good that was in a removed directory.
             let is_linked = known.attr.kind != FileKind::Directory && known.attr.links > 1;
             let until = if is_linked { asked.at + LINKS } else { Time::NEVER };
+            if known.attr.kind == FileKind::Directory && known.attr.count == 0 {
+                // That is as good as a listing.
+                let may = MayCache { name: true, ..*may };
+                self.tables.add_page((now, self.attempt, until), home, &[], (&[], false), (read_ns, &may));
+            }
             self.tables.add_node(key, home, known, until);
         }
         self.trim(now);

@@ -159,7 +159,19 @@ impl WriteBehind {
     /// A requested directory is delegated to this mount. `entries` are all its names. That has no effect if all
     /// delegations were lost since the request.
     pub fn add_directory(&mut self, attr: Attr, policy: Policy, entries: Vec<(Vec<u8>, Attr)>, now: Time) {
-        self.tables.add_directory(attr, policy, entries, now);
+        self.add_directory_under(None, attr, policy, entries, now);
+    }
+
+    /// The same with the nearest quota.
+    pub fn add_directory_under(
+        &mut self,
+        quota: Option<FileId>,
+        attr: Attr,
+        policy: Policy,
+        entries: Vec<(Vec<u8>, Attr)>,
+        now: Time,
+    ) {
+        self.tables.add_directory(attr, (policy, quota), entries, now);
     }
 
     /// Whether changes in a directory can be made here. That also counts as a use of the directory.
@@ -401,13 +413,22 @@ impl WriteBehind {
         may
     }
 
-    /// A program has opened a file to write to it. From now on its length and time are known here only as long as its
-    /// name was not sent.
-    pub fn opened_to_write(&mut self, file: FileId) {
-        match self.queue.has_unsent_name(file) {
-            true => self.queue.set_bytes(file, Bytes::Open),
-            false => self.tables.forget_attr(file),
+    /// A program opens a file to write to it. From now on its length and time are known here only as long as its name
+    /// was not sent. If this returns `false`, the last chunk may be sealed: the caller waits until nothing is pending for the
+    /// file, and then asks the masters for its chunks.
+    pub fn opens_to_write(&mut self, file: FileId) -> bool {
+        if self.queue.has_unsent_name(file) {
+            self.queue.set_bytes(file, Bytes::Open);
+            self.queue.count_writer(file, 1);
+            return true;
         }
+        self.tables.forget_attr(file);
+        self.queue.lacks_chunk(file)
+    }
+
+    /// A handle is gone through which a program could write to a file.
+    pub fn writer_released(&mut self, file: FileId) {
+        self.queue.count_writer(file, -1);
     }
 
     /// A program has written to a file, up to `end`.
@@ -423,7 +444,7 @@ impl WriteBehind {
         // Without a chunk, programs would look for holes before they copy the file.
         node.attr.count = node.attr.count.max(1);
         (node.attr.mtime_ns, node.attr.ctime_ns) = (time_ns, time_ns);
-        self.queue.written(file, time_ns);
+        self.queue.written(file, end, time_ns);
     }
 
     /// All replicas have the bytes that a new file had when `closes_later` was called. Call this once for each such call.

@@ -65,9 +65,12 @@ impl ChunkIo {
                 if let Some(sealed) = config.sealed {
                     return Ok((sealed, Serial(0)));
                 }
-                let FailedAttempt { last, silent, .. } = match self.stat_replica(config, config.primary).await
-                {
-                    Ok(view) => return Ok((view.length, view.committed)),
+                let FailedAttempt { last, silent, .. } = match self.stat_primary(config).await {
+                    Ok((_, Some(sealed))) => {
+                        config.sealed = Some(sealed);
+                        continue;
+                    }
+                    Ok((view, None)) => return Ok((view.length, view.committed)),
                     Err(failure) => failure,
                 };
                 if backoff.is_over() {
@@ -83,6 +86,17 @@ impl ChunkIo {
     pub async fn stat_replica(&self, config: &ChunkConfig, store: StoreId) -> Attempt<ReplicaView> {
         let msg = ClientChunk::Stat { handle: config.handle };
         state_in(self.call_store((config, store), msg, vec![], STAT_LIMIT).await?, store)
+    }
+
+    /// The same for the primary. Also returns the length at which the chunk is sealed, if it is.
+    pub async fn stat_primary(&self, config: &ChunkConfig) -> Attempt<(ReplicaView, Option<u64>)> {
+        let msg = ClientChunk::Stat { handle: config.handle };
+        let answer = self.call_store((config, config.primary), msg, vec![], STAT_LIMIT).await?;
+        let sealed = if let ClientChunkReply::Stat { sealed, .. } = answer { sealed } else { None };
+        let view = state_in(answer, config.primary)?;
+        // Otherwise the file was truncated, which only the masters can tell.
+        let sealed = sealed.filter(|sealed| *sealed == view.length);
+        Ok((view, sealed))
     }
 
     /// Seals a chunk at its present length.
@@ -106,6 +120,11 @@ impl ChunkIo {
                 backoff.pause().await;
             }
         })
+    }
+
+    /// The same with one attempt.
+    pub async fn try_seal(&self, config: &ChunkConfig) -> Option<u64> {
+        self.seal_or_confirm(config, ClientChunk::Seal { handle: config.handle }).await.ok()
     }
 
     /// Has the primary of a chunk seal it or confirm a truncation, and returns the chunk's length.

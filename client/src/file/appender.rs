@@ -55,6 +55,11 @@ impl Appender {
         }
     }
 
+    /// The chunk to which the next record goes, as far as it is known.
+    pub(crate) fn last_chunk(&self) -> Option<ChunkHandle> {
+        self.last.as_ref().map(|chunk| chunk.config.handle)
+    }
+
     /// Appends a record, which is durable when this returns. Returns its offset in the file.
     pub async fn append(&mut self, record: &[u8]) -> Result<u64> {
         if record.is_empty() || record.len() > common::limits::APPEND_BYTES_MAX {

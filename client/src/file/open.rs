@@ -255,7 +255,18 @@ impl OpenFile {
             let is_at_rest = state.gathered.is_empty() && state.ranges.is_empty();
             let seen = seen.filter(|(since, _)| is_at_rest && *since == state.version);
             state.layout = seen.and_then(|(_, seen)| seen.layout).map(Arc::new);
+            state.appender = None;
             state.bump_version();
+        }
+    }
+
+    /// Like `Client::add_recent_length`, with what was written here since.
+    pub async fn add_recent_length(&self, known: &mut CachedStat) {
+        let state = self.state.lock().await;
+        let own = state.layout.as_ref().and_then(|layout| layout.chunks().last());
+        if let Some(own) = own.filter(|own| Some(own.config.handle) == known.attr.open) {
+            self.client.add_recent_length(known);
+            known.reported_length.iter_mut().for_each(|recent| recent.length = recent.length.max(own.length));
         }
     }
 
@@ -381,6 +392,8 @@ impl State {
     /// does not contain them, the client asks for them at the next access.
     fn take_over(&mut self, seen: &ExactStat) {
         let attr = &seen.attr;
+        // The primary does not know of a seal that came with the file's name, and would take records behind it.
+        self.appender.take_if(|appender| appender.last_chunk() != attr.open);
         // Others can have written to the open last chunk. If it is longer now, reads behind the known end ask
         // again.
         let is_unchanged =

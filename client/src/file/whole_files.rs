@@ -38,6 +38,15 @@ pub struct Copied {
 }
 
 impl Client {
+    /// Reads a file with one sealed chunk without asking the masters. `None` if it is another file, or if that fails.
+    pub async fn read_sealed(&self, known: CachedStat) -> Option<bytes::Bytes> {
+        let chunk = known.chunk.filter(|chunk| known.attr.count == 1 && chunk.config.sealed.is_some())?;
+        let layout = std::sync::Arc::new(client_core::Layout::new(vec![chunk], 0));
+        let parts = self.inner.io.read_spans(&layout, 0, known.attr.length).await.ok()?;
+        // The parts would keep the buffers of the connection.
+        Some(parts.concat().into())
+    }
+
     /// Connects to the cluster whose directory `cairn up` has made, or that a client's file names. New files belong to
     /// the user of this process.
     pub async fn open_cluster(path: impl AsRef<Path>) -> Result<Client> {

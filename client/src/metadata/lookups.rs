@@ -65,6 +65,9 @@ impl Client {
                         // Otherwise the next request would go to a store that may be dead, too.
                         self.forget_known(attr.file);
                     }
+                    if let Some(length) = now.config.sealed.filter(|_| last.config.sealed.is_none()) {
+                        self.on_sealed(attr.file, now.config.handle, length);
+                    }
                     let length = ReportedLength { length: now.length, serial: layout.serial() };
                     self.inner.last_chunks.set_length(attr.file, now, length, asked);
                 }

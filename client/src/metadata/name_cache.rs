@@ -10,6 +10,10 @@ use common::wire::path::{entry_path, inode_path};
 use common::{Code, FileId, Refusal, Time};
 use std::sync::Arc;
 
+fn dir_entry((name, known): (Vec<u8>, Known)) -> DirEntry {
+    DirEntry { name, may_have_xattrs: !known.lacks_xattrs, known: known.into() }
+}
+
 impl Client {
     fn name_cache(&self) -> Option<&Arc<NameCache>> {
         self.inner.masters.name_cache()
@@ -61,8 +65,8 @@ impl Client {
     pub async fn look_up_inode(&self, inode: FileId) -> Result<CachedStat> {
         let path = inode_path(inode);
         let Some(cache) = self.name_cache() else { return self.lookup_with_chunk(&path).await };
-        if let Some(known) = cache.names().attr(boot_time(), inode).cloned() {
-            return Ok(known.into());
+        if let Some(known) = self.known_stat(inode) {
+            return Ok(known);
         }
         let found = self.look_up_at_masters(cache, path, (inode, None)).await?;
         found.ok_or_else(|| Refusal::new(Code::NoSuchFileId, inode).into())
@@ -103,6 +107,23 @@ impl Client {
         }
     }
 
+    /// A page of a directory, if the cache has all of it.
+    pub fn known_page(&self, directory: FileId, after: &[u8], limit: u32) -> Option<(Vec<DirEntry>, bool)> {
+        let (entries, more) =
+            self.name_cache()?.names().list(boot_time(), directory, after, limit as usize)?;
+        Some((entries.into_iter().map(dir_entry).collect(), more))
+    }
+
+    /// The inodes in a directory, in the order of their names, as far as the cache knows them.
+    pub fn known_inodes(&self, directory: FileId) -> Vec<FileId> {
+        self.name_cache().map_or(vec![], |cache| cache.names().inodes_in(directory))
+    }
+
+    /// The result of a lookup, if it is in the cache.
+    pub fn known_stat(&self, inode: FileId) -> Option<CachedStat> {
+        self.name_cache()?.names().attr(boot_time(), inode).cloned().map(CachedStat::from)
+    }
+
     /// A page of a directory, which also goes into the cache.
     pub(crate) async fn list_page_cached(
         &self,
@@ -126,11 +147,7 @@ impl Client {
             let page = (&entries[..], more);
             cache.names().on_page(boot_time(), &asked, (directory, after), page, (read_ns, &may));
         }
-        let entry = |(name, known): (Vec<u8>, Known)| {
-            let may_have_xattrs = !known.lacks_xattrs;
-            DirEntry { name, known: known.into(), may_have_xattrs }
-        };
-        Ok((entries.into_iter().map(entry).collect(), more))
+        Ok((entries.into_iter().map(dir_entry).collect(), more))
     }
 
     /// For how long the kernel may use an answer that it gets now: a name, if any, and the attributes of the inode to which

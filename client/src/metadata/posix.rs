@@ -1,12 +1,14 @@
 //! Operations that only mounts need: owners, links, special files, extended attributes, open deleted files.
 
 use crate::masters::unpack;
+use crate::stat::ReportedLength;
 use crate::{Attr, CachedStat, Client, Error, ExactStat, Result};
 use common::limits::XATTR_VALUE_BYTES_MAX;
 use common::wire::client_master::{
     ExpectedKind, FileKind, MasterReply, MasterRequest, Mutation, NameChange, ORPHANS_MAX, Owner,
 };
 use common::{Code, FileId, Refusal};
+use std::time::Instant;
 
 pub use client_core::write_behind::AttrChange as Changes;
 
@@ -43,7 +45,12 @@ impl Client {
     /// Creates a file with this owner. With `chunk` it also gets its first chunk, because data will follow
     /// soon.
     pub async fn make_file(&self, path: Vec<u8>, mode: u32, owner: Owner, chunk: bool) -> Result<ExactStat> {
-        Ok(self.create_file(path, mode, owner, true, chunk).await?.into_new())
+        let asked = Instant::now();
+        let made = self.create_file(path, mode, owner, true, chunk).await?;
+        if let Some(chunk) = &made.chunk {
+            self.inner.last_chunks.set_length(made.attr.file, chunk, ReportedLength::default(), asked);
+        }
+        Ok(made.into_new())
     }
 
     /// Creates a file. Without `exclusive`, an existing file is returned instead.

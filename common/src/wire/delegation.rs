@@ -8,6 +8,16 @@ use bincode::{Decode, Encode};
 
 /// First state machine version with which the masters accept these messages.
 pub const DELEGATION_RULES: u16 = 6;
+/// First version with `NAME_SEALS`, `ChangeKind::Link`, delegations under quotas, and holders that are limited to a
+/// directory.
+pub const WIDE_DELEGATION_RULES: u16 = 11;
+/// A bit in the mode of `ChangeKind::Name`: no program writes to the file any more, so its last chunk is sealed at this
+/// length. Earlier versions ignore it.
+pub const NAME_SEALS: u32 = 1 << 31;
+/// A holder has at most this many changes that the masters do not know ...
+pub const UNSENT_CHANGES_MAX: usize = 8192;
+/// ... and makes no further ones while its new files have this many bytes.
+pub const UNSENT_BYTES_MAX: u64 = 128 << 20;
 /// Maximum number of changes in a batch.
 pub const BATCH_CHANGES_MAX: usize = 512;
 /// Maximum length of the names, symlink targets and numbers in a batch, as `Change::size` estimates it, in bytes.
@@ -83,6 +93,15 @@ pub enum DelegationRequest {
         /// The client.
         holder: ClientId,
     },
+    /// Like `Delegate`, also below quotas that have room for all that a holder can have unsent. The answer is
+    /// `DelegationReply::DelegatedUnderQuota`. When a quota has less room, batches are answered with
+    /// `DelegationReply::Recalls`. It needs `WIDE_DELEGATION_RULES`.
+    DelegateUnderQuota {
+        /// The client.
+        holder: ClientId,
+        /// The directory.
+        directory: FileId,
+    },
 }
 
 impl DelegationRequest {
@@ -91,6 +110,7 @@ impl DelegationRequest {
         match self {
             DelegationRequest::Begin { holder, .. }
             | DelegationRequest::Delegate { holder, .. }
+            | DelegationRequest::DelegateUnderQuota { holder, .. }
             | DelegationRequest::Reserve { holder, .. }
             | DelegationRequest::Batch { holder, .. }
             | DelegationRequest::Return { holder, .. }
@@ -184,6 +204,13 @@ pub enum ChangeKind {
         /// The file.
         file: FileId,
     },
+    /// Gives a file another name in the directory that has all its names. It needs `WIDE_DELEGATION_RULES`.
+    Link {
+        /// The file.
+        file: FileId,
+        /// The new name.
+        place: Place,
+    },
 }
 
 /// An object that `ChangeKind::Make` creates.
@@ -201,6 +228,17 @@ pub enum NewNode {
 }
 
 impl Change {
+    /// The name that it adds, if any.
+    pub fn new_place(&self) -> Option<&Place> {
+        match &self.kind {
+            ChangeKind::Make { place, .. }
+            | ChangeKind::Name { place, .. }
+            | ChangeKind::Link { place, .. } => Some(place),
+            ChangeKind::Rename { to, .. } => Some(to),
+            ChangeKind::SetAttr { .. } | ChangeKind::Unlink { .. } | ChangeKind::Discard { .. } => None,
+        }
+    }
+
     /// An upper bound for the length of its encoding, in bytes.
     pub fn size(&self) -> usize {
         /// All fields of fixed length.
@@ -211,6 +249,7 @@ impl Change {
             }
             ChangeKind::Make { place, .. }
             | ChangeKind::Name { place, .. }
+            | ChangeKind::Link { place, .. }
             | ChangeKind::Unlink { place } => place.name.len(),
             ChangeKind::Rename { from, to } => from.name.len() + to.name.len(),
             ChangeKind::SetAttr { .. } | ChangeKind::Discard { .. } => 0,
@@ -240,6 +279,16 @@ pub enum DelegationReply {
     },
     /// The directories that the client has to return.
     Recalls(DirectoryRecalls),
+    /// The directory is delegated.
+    DelegatedUnderQuota {
+        /// Its attributes.
+        attr: Attr,
+        /// The policy in effect there, with all fields set.
+        policy: Policy,
+        /// The nearest directory with a quota that the client can see. A batch moves names only between directories for
+        /// which this is the same.
+        quota: Option<FileId>,
+    },
 }
 
 /// Delegations that other clients need.

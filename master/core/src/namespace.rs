@@ -362,7 +362,7 @@ impl Metadata {
         Ok(MasterReply::Done)
     }
 
-    fn link(&mut self, from: &[u8], to: &[u8], now: i64) -> Answer<MasterReply> {
+    pub(crate) fn link(&mut self, from: &[u8], to: &[u8], now: i64) -> Answer<MasterReply> {
         let id = self.tree.resolve(from)?;
         require_at(!self.tree.is_directory(id), Code::IsADirectory, from)?;
         let (parent, name) = self.parent_of(to, false, now)?;

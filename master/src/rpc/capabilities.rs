@@ -8,6 +8,7 @@ use common::wire::ChunkConfig;
 use common::wire::access::{AccessList, CAPABILITY_FORM, LIMITS_RULES};
 use common::wire::client_chunk::Capability;
 use common::wire::client_master::MasterReply;
+use common::wire::delegation::DelegationReply;
 use common::wire::objects::ObjectReply;
 use common::{ChunkHandle, Code, StoreId};
 use common_net::StoreKey;
@@ -41,7 +42,13 @@ fn configs(reply: &MasterReply) -> Vec<&ChunkConfig> {
         MasterReply::Object(ObjectReply::PagePlus(_, open)) => {
             open.iter().filter_map(|item| item.chunk.as_ref()).map(|chunk| &chunk.config).collect()
         }
-        MasterReply::Object(ObjectReply::Put(_) | ObjectReply::Deleted(_) | ObjectReply::Page(_))
+        MasterReply::Delegation(DelegationReply::Reserved { files, .. }) => {
+            files.iter().map(|(_, chunk)| &chunk.config).collect()
+        }
+        MasterReply::Delegation(
+            DelegationReply::Delegated { .. } | DelegationReply::DelegatedUnderQuota { .. } | DelegationReply::Recalls(_),
+        )
+        | MasterReply::Object(ObjectReply::Put(_) | ObjectReply::Deleted(_) | ObjectReply::Page(_))
         | MasterReply::Object(ObjectReply::Buckets(_))
         | MasterReply::Time(_)
         | MasterReply::Done
@@ -81,7 +88,6 @@ fn configs(reply: &MasterReply) -> Vec<&ChunkConfig> {
         | MasterReply::Figures(_)
         | MasterReply::Scrubs(_)
         | MasterReply::SlowRequests(_)
-        | MasterReply::Delegation(_)
         | MasterReply::Cache(_)
         // The answer in it is judged before.
         | MasterReply::Cached(_)

@@ -4,8 +4,10 @@ use crate::kernel::attr::times;
 use bytes::Bytes;
 use client::{Attr, EarlyRead};
 use common::FileId;
+use common::wire::client_master::OVERWRITING;
 use std::collections::VecDeque;
 use std::sync::Mutex;
+use tokio::task::JoinHandle;
 
 /// How many bytes are requested while a file is opened.
 pub const EARLY_BYTES: u32 = 64 * 1024;
@@ -16,6 +18,8 @@ const READS_MAX: usize = 64;
 pub enum FirstRead {
     /// It was sent already.
     Sent(EarlyRead),
+    /// The whole file was requested before it was opened.
+    Ahead(JoinHandle<Option<Bytes>>),
     /// This mount knows the whole contents.
     Known(Bytes),
 }
@@ -23,15 +27,21 @@ pub enum FirstRead {
 impl FirstRead {
     /// The first `len` bytes, or less if the file is shorter. `None` if they have to be requested again.
     pub async fn bytes(self, len: u32) -> Option<Vec<Bytes>> {
-        match self {
-            FirstRead::Sent(read) => read.bytes(len).await,
-            FirstRead::Known(bytes) => Some(vec![bytes.slice(..bytes.len().min(len as usize))]),
-        }
+        let whole = match self {
+            FirstRead::Sent(read) => return read.bytes(len).await,
+            FirstRead::Ahead(read) => read.await.ok()??,
+            FirstRead::Known(bytes) => bytes,
+        };
+        Some(vec![whole.slice(..whole.len().min(len as usize))])
     }
 }
 
 /// The times and length of a file when its first read was sent.
-type Version = ((i64, i64), u64);
+pub type Version = ((i64, i64), u64);
+
+pub fn version(attr: &Attr) -> Version {
+    (times(attr), attr.length)
+}
 
 /// Those that no program has requested yet, the oldest first.
 #[derive(Default)]
@@ -42,7 +52,7 @@ impl EarlyReads {
     pub fn replace(&self, attr: &Attr, read: Option<FirstRead>) {
         let mut reads = self.0.lock().expect("never poisoned");
         reads.retain(|(of, ..)| *of != attr.file);
-        reads.extend(read.map(|read| (attr.file, (times(attr), attr.length), read)));
+        reads.extend(read.map(|read| (attr.file, version(attr), read)));
         if reads.len() > READS_MAX {
             reads.pop_front();
         }
@@ -62,10 +72,9 @@ impl EarlyReads {
     /// The kernel gets these attributes. It would keep older data for as long as they do not change.
     pub fn check(&self, attr: &Attr) {
         let mut reads = self.0.lock().expect("never poisoned");
-        if !reads.is_empty() {
-            let version = (times(attr), attr.length);
-            reads.retain(|(of, its, _)| *of != attr.file || *its == version);
-        }
+        // While a file is overwritten again and again, its times tell nothing.
+        let is_steady = attr.device & OVERWRITING == 0;
+        reads.retain(|(of, its, _)| *of != attr.file || is_steady && *its == version(attr));
     }
 
     /// For the first read of a file.

@@ -94,6 +94,9 @@ impl Mount {
             }
         };
         self.view.repeated_getattr().forget(id);
+        if length == 0 && cut.is_ok() {
+            self.seal_after_close(id);
+        }
         cut.map_err(Errno::from)
     }
 

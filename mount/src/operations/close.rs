@@ -92,6 +92,9 @@ impl Mount {
 
     /// Removes a handle of a file.
     pub(super) fn close(&self, file: FileId, handle: FileHandle) {
+        if is_writer(handle) {
+            self.pending.on_writer_released(file);
+        }
         self.handles.close(file, handle.0);
         self.view.inodes().remove_handle(file, is_writer(handle));
     }

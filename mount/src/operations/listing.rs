@@ -1,4 +1,4 @@
-//! Adds exact attributes to the entries of a listing, as far as the program will probably use them.
+//! Adds exact attributes to the entries of a listing, as far as stores answer in time.
 
 use crate::Cache;
 use crate::directories::Listing;
@@ -11,7 +11,6 @@ use client::{DirEntry, boot_time};
 use common::FileId;
 use fuser::FileHandle;
 use futures::stream::{self, StreamExt};
-use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use tokio::time::timeout_at;
 
@@ -31,12 +30,10 @@ impl Mount {
     pub async fn entries(&self, directory: FileId, listing: &Listing, position: u64) -> Outcome<Vec<Listed>> {
         let (asked, since) = (Instant::now(), boot_time());
         let entries = listing.entries(position).await?;
-        let wants_lengths = self.cache != Cache::Strict
-            && (position > 0 || self.listing_predictor.wants_lengths(directory, asked));
         let until = tokio::time::Instant::now() + LENGTHS_WAIT;
         let listed = |(next, found, is_current): (u64, DirEntry, bool)| async move {
             let stat = match is_current {
-                true => self.entry(directory, &found, asked, wants_lengths, until).await,
+                true => self.entry(directory, &found, asked, until).await,
                 false => KernelAttr::inexact(found.known.attr),
             };
             Listed { next, name: found.name, stat, is_current }
@@ -58,12 +55,11 @@ impl Mount {
         directory: FileId,
         found: &DirEntry,
         asked: Instant,
-        wants_lengths: bool,
         until: tokio::time::Instant,
     ) -> KernelAttr {
         let attr = found.known.attr.clone();
         let is_open = self.handles.get(attr.file).is_some();
-        if (attr.open.is_none() || is_open || wants_lengths)
+        if (attr.open.is_none() || is_open || self.cache != Cache::Strict)
             && let Ok(Ok(seen)) = timeout_at(until, self.exact_stat(found.known.clone(), asked)).await
         {
             let place = (directory, found.name.clone());
@@ -71,67 +67,5 @@ impl Mount {
             return seen.into();
         }
         KernelAttr::inexact(attr)
-    }
-}
-
-/// Predicts whether a program that lists a directory also looks at the files in it. If so, the lengths of
-/// files that are being written are requested together, not one by one. This concerns only the first entries:
-/// the kernel requests later ones with attributes only if the program has used the first ones.
-#[derive(Default)]
-pub struct ListingPredictor(Mutex<Predictions>);
-
-#[derive(Default)]
-struct Predictions {
-    /// Number of further listings that get all lengths.
-    listings_left: u32,
-    /// The last directory that was listed without them, and when.
-    other: Option<(FileId, Instant)>,
-}
-
-/// Number of listings with all lengths after one whose files were looked at.
-const LISTINGS_WITH_LENGTHS: u32 = 16;
-/// A program that looks at the files does so within this time after the listing.
-const SOON: Duration = Duration::from_secs(1);
-
-impl ListingPredictor {
-    fn predictions(&self) -> MutexGuard<'_, Predictions> {
-        self.0.lock().expect("never poisoned")
-    }
-
-    /// A directory is listed from its beginning. Whether the program will probably look at its files.
-    pub fn wants_lengths(&self, directory: FileId, now: Instant) -> bool {
-        let mut predictions = self.predictions();
-        if predictions.listings_left == 0 {
-            predictions.other = Some((directory, now));
-            return false;
-        }
-        predictions.listings_left -= 1;
-        true
-    }
-
-    /// A program looks at a file in a directory.
-    pub fn on_file_used(&self, directory: FileId, now: Instant) {
-        let mut predictions = self.predictions();
-        if predictions.other.is_some_and(|(other, at)| other == directory && now.duration_since(at) < SOON) {
-            *predictions = Predictions { listings_left: LISTINGS_WITH_LENGTHS, other: None };
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn after_a_look_at_listed_files_the_next_listings_get_lengths() {
-        let (predictor, now) = (ListingPredictor::default(), Instant::now());
-        assert!(!predictor.wants_lengths(FileId(1), now));
-        predictor.on_file_used(FileId(2), now);
-        assert!(!predictor.wants_lengths(FileId(1), now), "that was another directory");
-        predictor.on_file_used(FileId(1), now + SOON);
-        assert!(!predictor.wants_lengths(FileId(1), now), "that was long after the listing");
-        predictor.on_file_used(FileId(1), now);
-        assert!((0..LISTINGS_WITH_LENGTHS).all(|n| predictor.wants_lengths(FileId(n.into()), now)));
-        assert!(!predictor.wants_lengths(FileId(1), now));
     }
 }

@@ -52,15 +52,12 @@ impl Mount {
         self.pending.flush_inode(id).await?;
         let (asked, since) = (Instant::now(), boot_time());
         let mut known = self.client.look_up_inode(id).await?;
-        if known.attr.open.is_some()
-            && self.pending.is_delegated(id, since)
-            && let Some((parent, _)) = self.view.moved_names().last(id)
-        {
-            self.listing_predictor.on_file_used(parent, asked);
-        }
         let mut age = Age::Fresh(since);
         if may_be_recent && !self.handles.is_written(id) {
             self.client.add_recent_length(&mut known);
+            age = Age::Recent(since);
+        } else if let Some(new) = self.handles.get_new(id).filter(|_| may_be_recent) {
+            new.add_recent_length(&mut known).await;
             age = Age::Recent(since);
         }
         Ok(KernelAttr::from(self.exact_stat(known, asked).await?)
@@ -115,9 +112,6 @@ impl Mount {
         }
         let asked = Instant::now();
         let known = self.client.look_up(directory, name).await?;
-        if known.attr.open.is_some() {
-            self.listing_predictor.on_file_used(directory, asked);
-        }
         let (known, asked) = self.with_own_attrs(known, asked).await?;
         // The kernel holds the lock of the directory, for which changes by others may have to wait. So this does not wait long
         // for chunkservers: the kernel asks again for attributes that it needs.
@@ -125,7 +119,7 @@ impl Mount {
         let may_be_recent = self.cache != Cache::Strict && self.handles.get(attr.file).is_none();
         let exact = async {
             if may_be_recent {
-                self.client.add_length(directory, name, &mut known).await;
+                self.client.add_recent_length(&mut known);
             }
             self.exact_stat(known, asked).await
         };
@@ -141,7 +135,7 @@ impl Mount {
 
     /// Looks a name up in a delegated directory. Returns `None` if the masters have to do it.
     async fn try_look_up_delegated(&self, place: &EntryName) -> Outcome<Option<KernelAttr>> {
-        let (directory, asked, since) = (place.0, Instant::now(), boot_time());
+        let (directory, since) = (place.0, boot_time());
         match self.pending.look_up_delegated(place).await? {
             Found::Attr(attr) => return Ok(Some(KernelAttr::exact(attr, 0))),
             Found::Absent => return Err(Errno::ENOENT),
@@ -149,17 +143,15 @@ impl Mount {
                 // A program that removes or renames a file needs only its name. Attributes that the kernel has
                 // got before must not be replaced by older ones, though: it would drop its pages.
                 let listed = self.pending.listed_attr(inode);
-                let is_new =
-                    self.view.moved_names().last(inode).is_none() && self.handles.get(inode).is_none();
-                if let Some(attr) = listed.filter(|_| is_new) {
+                let is_new = |attr: &Attr| {
+                    !self.view.moved_names().has_newer(attr) && self.handles.get(inode).is_none()
+                };
+                if let Some(attr) = listed.filter(is_new) {
                     return Ok(Some(KernelAttr::inexact(attr)));
                 }
                 self.pending.flush_inode(inode).await?;
                 match self.stat(inode).await {
                     Ok(attr) if attr.links > 0 => {
-                        if attr.open.is_some() {
-                            self.listing_predictor.on_file_used(directory, asked);
-                        }
                         let was_delegated = self.pending.is_delegated(inode, since);
                         return Ok(Some(KernelAttr::exact(attr, 0).read_under(was_delegated)));
                     }
@@ -214,6 +206,9 @@ impl Mount {
             // The answer may be older than the last report of this file, which is not kept here any more.
             asked = Instant::now();
             known = self.client.lookup_with_chunk(&inode_path(file)).await?;
+        }
+        if self.cache != Cache::Strict {
+            self.client.seal_if_idle(&known);
         }
         let written = self.client.unconfirmed_mtime(file, asked);
         let mut seen = self.client.exact_stat(known).await?;

@@ -102,6 +102,9 @@ impl Mount {
     /// Gives an inode another name.
     pub async fn link(&self, id: FileId, place: EntryName) -> Outcome<Attr> {
         let (from, to) = (inode_path(id), path_of(&place)?);
+        if let Some(linked) = self.pending.try_link_delayed(id, &place).await? {
+            return Ok(linked);
+        }
         let _guard = self.pending.flush_delayed_for(&[Name::Other(&place)], &[id]).await?;
         // The masters refuse delayed changes of a file that also has a name in a directory of others.
         self.pending.on_linked(id).await?;

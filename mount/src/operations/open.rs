@@ -3,6 +3,7 @@
 use crate::Cache;
 use crate::handles::early_reads::{EARLY_BYTES, FirstRead};
 use crate::handles::is_writer;
+use crate::handles::small_files::is_small_and_sealed;
 use crate::kernel::{CallingProcess, Errno, Outcome};
 use crate::operations::Mount;
 use client::file_view::Age;
@@ -50,11 +51,15 @@ impl Mount {
                 let asked = Instant::now();
                 let mut known = self.client.look_up_inode(id).await?;
                 let mut early = None;
-                if open.is_none() && flags & libc::O_DIRECT == 0 && self.will_be_read(&known.attr) {
+                let will_be_read = flags & libc::O_DIRECT == 0 && self.will_be_read(&known.attr);
+                if will_be_read {
                     early = self.client.ask_length_and_bytes(&mut known, EARLY_BYTES).await;
                 }
                 let seen = self.exact_stat(known.clone(), asked).await?;
                 first = early.filter(|_| known.agrees(&seen)).map(FirstRead::Sent);
+                if will_be_read && is_small_and_sealed(&seen.attr) {
+                    first = self.read_ahead(&seen.attr);
+                }
                 seen
             }
             false => {
@@ -74,16 +79,32 @@ impl Mount {
     /// Whether a program that opens a file will probably request its first bytes: it is small, and the kernel has no pages
     /// of it.
     fn will_be_read(&self, attr: &Attr) -> bool {
-        self.cache != Cache::Strict
-            && attr.length <= EARLY_BYTES.into()
-            && self.view.inodes().view(attr.file, |view| view.has_pages()) != Some(true)
+        self.cache != Cache::Strict && attr.length <= EARLY_BYTES.into() && self.is_unread(attr.file)
+    }
+
+    fn is_unread(&self, file: FileId) -> bool {
+        self.handles.get(file).is_none()
+            && self.view.inodes().view(file, |view| view.has_pages()) != Some(true)
+    }
+
+    /// The data of a small file that a program opens, if it was read ahead. Also reads those that will probably follow.
+    fn read_ahead(&self, attr: &Attr) -> Option<FirstRead> {
+        let (directory, _) = self.view.moved_names().last(attr.file)?;
+        self.handles.small_files().on_open(&self.client, (directory, attr), |file| self.is_unread(file))
     }
 
     /// Opens a file that was just created.
     pub(super) async fn open_new(&self, seen: &ExactStat, handle: FileHandle) {
         let open = self.handles.open(&self.client, (seen, handle), true, None);
+        self.seal_after_close(seen.attr.file);
         // Others can have written to it since.
         self.add_handle((seen, Time(0)), handle, open).await;
+    }
+
+    /// A program has created or emptied a file, which is mostly complete when it is closed. With `--strict`, a seal
+    /// would save little, and cost each later overwrite a report to the masters.
+    pub(super) fn seal_after_close(&self, file: FileId) {
+        self.handles.set_must_seal(file, self.cache != Cache::Strict);
     }
 
     /// Opens a file that was looked up at this time, with its first read if that was sent already. `before` is the object that

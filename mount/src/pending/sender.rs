@@ -11,7 +11,7 @@ use crate::pending::delegate_ahead::DelegationPredictor;
 use crate::pending::new_contents::NewContents;
 use client::write_behind::{AfterFailure, Change, DelegationRequest, Named, ReservedFile, WriteBehind};
 use client::{ChunkInfo, Client, Error, Policy, boot_time};
-use common::wire::delegation::DELEGATION_RULES;
+use common::wire::delegation::{DELEGATION_RULES, DelegationReply, WIDE_DELEGATION_RULES};
 use common::{ClientId, Code, FileId, Time};
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::io;
@@ -41,6 +41,8 @@ pub struct WriteBehindSender {
     /// The name of this mount in the masters' lists.
     name: String,
     core: Mutex<WriteBehind>,
+    /// Whether the masters knew `WIDE_DELEGATION_RULES` when the mount began.
+    is_wide: bool,
     /// The id for delegations.
     holder: Mutex<ClientId>,
     /// Reserved files for each policy.
@@ -98,10 +100,13 @@ impl WriteBehindSender {
     /// The masters do not know delegations, or cannot be reached.
     pub async fn start(client: Client, handles: Arc<Handles>, name: String) -> io::Result<Arc<Self>> {
         client.wait_for_rules(DELEGATION_RULES, |_| {}).await.map_err(io::Error::other)?;
+        let is_wide = client.status().await.map_err(io::Error::other)?.rules.0 >= WIDE_DELEGATION_RULES;
         let explain = |error: Error| match error.code() {
-            Some(Code::NoRight) => io::Error::other(
-                "a client that is limited to a directory, keeps history or may only read cannot delay changes: mount without write-behind",
-            ),
+            Some(Code::NoRight) => io::Error::other(if is_wide {
+                "a client that keeps history or may only read cannot delay changes: mount without write-behind"
+            } else {
+                "a client that is limited to a directory, keeps history or may only read cannot delay changes at these masters: mount without write-behind"
+            }),
             _ => io::Error::other(error),
         };
         let holder = client.begin_delegations(name.clone()).await.map_err(explain)?;
@@ -110,6 +115,7 @@ impl WriteBehindSender {
             handles,
             name,
             core: Mutex::default(),
+            is_wide,
             holder: Mutex::new(holder),
             files: Mutex::default(),
             chunks: Mutex::default(),
@@ -140,6 +146,11 @@ impl WriteBehindSender {
     /// Predicts which directories to request.
     pub fn predictor(&self) -> MutexGuard<'_, DelegationPredictor> {
         self.predictor.lock().expect("never poisoned")
+    }
+
+    /// Whether hard links can be delayed.
+    pub fn can_link(&self) -> bool {
+        self.is_wide
     }
 
     fn holder(&self) -> ClientId {
@@ -186,8 +197,12 @@ impl WriteBehindSender {
         let holder = self.holder();
         let request = DelegationRequest::Batch { holder, number, changes };
         let error = match self.client.delegation(request).await {
-            Ok(_) => {
+            Ok(reply) => {
                 *removed_since = None;
+                if let Some(DelegationReply::Recalls(recalls)) = reply {
+                    // A quota is almost used up.
+                    self.core().recalled(&recalls, boot_time());
+                }
                 let named = self.core().answered();
                 named.into_iter().for_each(|file| self.on_named(file));
                 return self.progress.notify_waiters();
@@ -215,6 +230,9 @@ impl WriteBehindSender {
         }
         let Some(open) = self.handles.get(named.file) else { return };
         let handles = self.handles.clone();
+        if named.is_sealed {
+            handles.set_must_seal(named.file, false);
+        }
         if !named.is_open {
             return handles.unpin(named.file);
         }

@@ -1,6 +1,6 @@
 //! What a mount with write-behind answers and changes without the masters. Each `try_` method returns `None`
 //! if the masters have to do it: in directories that are not delegated, and for operations that are never
-//! delayed, such as hard links.
+//! delayed, such as hard links between directories.
 
 use crate::handles::is_writer;
 use crate::kernel::attr::{Ttls, duration, nanos, written_at};
@@ -187,6 +187,17 @@ impl Pending {
         Ok(self.try_delay(name.0, unlink).await?.map(drop))
     }
 
+    /// Gives a file another name.
+    pub async fn try_link_delayed(&self, file: FileId, name: &EntryName) -> Outcome<Option<Attr>> {
+        if !self.sender.as_ref().is_some_and(|sender| sender.can_link()) || !self.holds(name.0) {
+            return Ok(None);
+        }
+        match self.try_delay(name.0, |core| core.link(file, place(name), boot_time(), now_ns())).await? {
+            Some(attr) => self.with_open_file(attr).await.map(Some),
+            None => Ok(None),
+        }
+    }
+
     /// Returns the attributes of what was moved.
     pub async fn try_rename_delayed(
         &self,
@@ -291,13 +302,13 @@ impl Pending {
     /// The state of a file that a program opens, if this mount knows it exactly.
     pub async fn try_open_delegated(&self, file: FileId, handle: FileHandle) -> Outcome<Option<ExactStat>> {
         let Some(sender) = &self.sender else { return Ok(None) };
-        let Some(attr) = self.delegated_attr(file).await?.filter(|attr| attr.kind == FileKind::File) else {
+        let attr = self.delegated_attr(file).await?.filter(|attr| attr.kind == FileKind::File);
+        let Some(attr) = attr.filter(|_| !is_writer(handle) || sender.core().opens_to_write(file)) else {
             sender.send_for(&[file]).await?;
             return Ok(None);
         };
         let chunk = sender.chunk(file, attr.length, attr.chunk_bytes);
         if is_writer(handle) {
-            sender.core().opened_to_write(file);
             sender.forget_chunk(file);
         }
         Ok(Some(match chunk {
@@ -309,6 +320,13 @@ impl Pending {
     /// What programs have written to new files.
     pub fn contents(&self) -> Option<&NewContents> {
         self.sender.as_ref().map(|sender| &sender.contents)
+    }
+
+    /// A handle is gone through which a program could write to a file.
+    pub fn on_writer_released(&self, file: FileId) {
+        if let Some(sender) = &self.sender {
+            sender.core().writer_released(file);
+        }
     }
 
     /// A program has written to a file, up to `end`.

@@ -71,6 +71,13 @@ impl MovedNames {
         self.with(|state| state.files.get(&file).map(|reached| reached.place.clone()))
     }
 
+    /// Whether the kernel has got a name of this file with attributes that may be newer than these.
+    pub fn has_newer(&self, attr: &Attr) -> bool {
+        // Writes to an open chunk change no time.
+        let is_newer = |reached: &Reached| attr.open.is_some() || reached.ctime_ns > attr.ctime_ns;
+        self.with(|state| state.files.get(&attr.file).is_some_and(is_newer))
+    }
+
     /// Whether `KernelView::reached` has to look more closely.
     pub fn is_suspicious(&self, attr: &Attr, place: &EntryName, thread: u32) -> bool {
         thread == 0 || self.outdated(attr, place, thread, Duration::ZERO).is_some()

@@ -140,6 +140,13 @@ impl Mount {
         .await
     }
 
+    /// Lists a directory, if the cache has all of it.
+    pub async fn list(self: &Rc<Self>, directory: FileId) -> Option<Vec<(Vec<u8>, Known)>> {
+        let mount = self.clone();
+        let listed = async move { mount.names.borrow_mut().list(mount.now(), directory, b"", usize::MAX) };
+        self.serve(listed).await.map(|(entries, _)| entries)
+    }
+
     /// Asks the masters.
     async fn ask(&self, (directory, name): (FileId, Option<&[u8]>)) -> Option<Known> {
         let path = name.map_or_else(|| inode_path(directory), |name| entry_path(directory, name));

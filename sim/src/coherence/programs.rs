@@ -201,7 +201,10 @@ impl Program {
                     }
                 }
             }
-            20..23 => drop(self.attr(self.mount.world.call(), place.0).await),
+            20..23 => {
+                self.attr(self.mount.world.call(), place.0).await;
+                self.list(place.0).await;
+            }
             23..27 => {
                 let (path, owner) = (entry_path(place.0, &place.1), Owner { uid: 0, gid: 0 });
                 let (target, parents) = (b"t".to_vec(), false);
@@ -271,6 +274,17 @@ impl Program {
         let by = format!("mount {}", mount.process);
         world.check_name(call, &mount.own_since(call.began), (place.0, &place.1), inode, &by);
         inode
+    }
+
+    /// A listing from the cache must be as new as a lookup of each name.
+    async fn list(&self, directory: FileId) {
+        let (mount, call) = (&self.mount, self.mount.world.call());
+        let Some(entries) = mount.list(directory).await else { return };
+        let (own, by) = (mount.own_since(call.began), format!("the listing of mount {}", mount.process));
+        for name in NAMES {
+            let inode = entries.iter().find(|(listed, _)| listed == name).map(|(_, known)| known.attr.file);
+            mount.world.check_name(call, &own, (directory, name), inode, &by);
+        }
     }
 
     fn add(&self, place: &NameIn, inode: Option<FileId>, until: Time) {

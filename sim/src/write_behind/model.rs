@@ -20,6 +20,7 @@ pub enum Op {
     Remove { place: Place, recursive: bool },
     Rename { from: Place, to: Place, replace: bool },
     SetMode { inode: FileId, mode: u32 },
+    Link { inode: FileId, place: Place },
 }
 
 fn text(place: &Place) -> String {
@@ -33,6 +34,7 @@ impl fmt::Debug for Op {
             Op::Remove { place, recursive: false } => write!(f, "remove {}", text(place)),
             Op::Remove { place, recursive: true } => write!(f, "remove {} with its content", text(place)),
             Op::Rename { from, to, .. } => write!(f, "rename {} to {}", text(from), text(to)),
+            Op::Link { inode, place } => write!(f, "link {inode} to {}", text(place)),
             Op::SetMode { inode, mode } => write!(f, "mode {mode:o} for {inode}"),
         }
     }
@@ -46,6 +48,7 @@ pub fn describe(changes: &[Change]) -> String {
         ChangeKind::SetAttr { inode, .. } => format!("attributes of {inode}"),
         ChangeKind::Rename { from, to } => format!("rename {} to {}", text(from), text(to)),
         ChangeKind::Unlink { place } => format!("remove {}", text(place)),
+        ChangeKind::Link { file, place } => format!("link {file} to {}", text(place)),
         ChangeKind::Discard { file } => format!("discard {file}"),
     };
     changes.iter().map(one).collect::<Vec<_>>().join(", ")
@@ -112,7 +115,8 @@ impl Model {
     }
 
     fn remove(&mut self, inode: FileId) {
-        if let Some(node) = self.nodes.remove(&inode) {
+        let has_name = self.nodes.values().any(|node| node.entries.values().any(|other| *other == inode));
+        if !has_name && let Some(node) = self.nodes.remove(&inode) {
             node.entries.into_values().for_each(|inode| self.remove(inode));
         }
     }
@@ -152,13 +156,23 @@ impl Model {
                         (true, false) => return Err(Code::NotADirectory),
                         (false, true) => return Err(Code::IsADirectory),
                         _ if !self.nodes[&old].entries.is_empty() => return Err(Code::NotEmpty),
-                        _ => self.remove(old),
+                        _ => {}
                     }
-                } else if old.is_some() && !replace {
-                    return Err(Code::Exists);
+                } else if old.is_some() {
+                    // Two names of one file both stay.
+                    return if *replace { Ok(()) } else { Err(Code::Exists) };
                 }
                 self.parent(from)?.entries.remove(&from.name);
                 self.parent(to)?.entries.insert(to.name.clone(), inode);
+                old.into_iter().for_each(|old| self.remove(old));
+            }
+            Op::Link { inode, place } => {
+                self.node(*inode).ok_or(Code::NotFound)?;
+                let entries = &mut self.parent(place)?.entries;
+                if entries.contains_key(&place.name) {
+                    return Err(Code::Exists);
+                }
+                entries.insert(place.name.clone(), *inode);
             }
             Op::SetMode { inode, mode } => self.nodes.get_mut(inode).ok_or(Code::NotFound)?.mode = *mode,
         }

@@ -181,6 +181,15 @@ impl Mount {
         self.change(Mutation::Rename { from: path(from), to: path(to), replace }).await.map(drop)
     }
 
+    /// Gives a file another name, if that can be delayed.
+    pub async fn link(&self, inode: FileId, place: &Place) -> Outcome<()> {
+        if !self.may_change(place.directory).await? {
+            return Ok(());
+        }
+        let linked = self.core.borrow_mut().link(inode, place.clone(), self.now(), self.now_ns());
+        self.here(linked, |_| Op::Link { inode, place: place.clone() }).transpose().map(drop)
+    }
+
     pub async fn chmod(&self, inode: FileId, directory: FileId, mode: u32) -> Outcome<()> {
         let own = self.core.borrow_mut().attr(inode, self.now());
         let known = match own {
@@ -281,11 +290,12 @@ impl Mount {
     /// Opens a file to write to it.
     pub async fn open(&self, file: FileId) -> Outcome<()> {
         let own = self.core.borrow_mut().attr(file, self.now());
-        match own {
-            Some(_) => self.core.borrow_mut().opened_to_write(file),
-            None => {
-                self.settle(&[file]).await?;
-                self.stat(file).await?;
+        if own.is_none() || !self.core.borrow_mut().opens_to_write(file) {
+            self.settle(&[file]).await?;
+            let attr = self.stat(file).await?;
+            if attr.count > 0 && attr.open.is_none() {
+                let (index, near) = (attr.count as u32, String::new());
+                self.change(Mutation::AddChunk { file, index, declare: None, near }).await?;
             }
         }
         *self.open.borrow_mut().entry(file).or_default() += 1;
@@ -307,6 +317,13 @@ impl Mount {
         Ok(())
     }
 
+    /// A program closes one of several descriptors of a handle, as a shell does after a redirection.
+    pub fn close_duplicate(self: &Rc<Self>, file: FileId) {
+        if self.core.borrow_mut().closes_later(file) {
+            self.world.tasks.spawn(self.process, self.clone().finish(file));
+        }
+    }
+
     /// A program closes a file. The bytes of a new one are sent later.
     pub async fn close(self: &Rc<Self>, file: FileId) -> Outcome<()> {
         let is_last = {
@@ -320,6 +337,7 @@ impl Mount {
             self.open.borrow_mut().remove(&file);
             let may_wait = !self.core.borrow().is_full(self.now());
             if may_wait && self.core.borrow_mut().closes_later(file) {
+                self.core.borrow_mut().writer_released(file);
                 self.world.closed(file, length);
                 self.world.tasks.spawn(self.process, self.clone().finish(file));
                 return Ok(());
@@ -327,6 +345,7 @@ impl Mount {
         }
         self.world.store(file).await.map_err(|_| Fault::Unknown)?;
         self.send_all().await?;
+        self.core.borrow_mut().writer_released(file);
         self.world.closed(file, length);
         Ok(())
     }

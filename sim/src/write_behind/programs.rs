@@ -177,6 +177,8 @@ impl Program {
                     if world.tasks.chance(0.7) {
                         self.open = None;
                         mount.close(file).await?;
+                    } else if world.tasks.chance(0.3) {
+                        mount.close_duplicate(file);
                     }
                 }
                 None => self.open = Some(mount.create(&place).await?),
@@ -203,7 +205,8 @@ impl Program {
                         self.open = Some(inode);
                     }
                     _ if is_directory => self.learn(inode),
-                    _ => {}
+                    18 => mount.link(inode, &self.place(plan)).await?,
+                    _ => mount.link(inode, &Place { name: name(world).to_vec(), ..place }).await?,
                 }
             }
         }

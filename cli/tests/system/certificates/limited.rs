@@ -100,6 +100,16 @@ fn a_limited_client_works_within_its_directory_and_reaches_nothing_else() {
         fs::read(at("dir/by others")).is_ok_and(|text| text == b"text")
     });
 
+    let behind = m.again_as(&home.path().join("build.toml"), "behind", &["--write-behind"]);
+    fs::create_dir_all(behind.point.join("leaves/below")).unwrap();
+    (0..20).for_each(|n| fs::write(behind.point.join(format!("leaves/below/{n}")), "delayed").unwrap());
+    let below = fs::File::open(behind.point.join("leaves/below")).unwrap();
+    fs::rename(m.at("build/leaves"), m.at("left")).unwrap();
+    assert_eq!(fs::read(m.at("left/below/19")).unwrap(), b"delayed");
+    let outside = format!("/proc/self/fd/{}/outside", std::os::fd::AsRawFd::as_raw_fd(&below));
+    assert!(fs::write(outside, "").is_err(), "it creates a file in a directory that has left its own");
+    drop((below, behind));
+
     let run = |args: &[&str]| {
         let mut command = Command::new(cairn());
         command.current_dir(&home).args(["--cluster", "build.toml"]).args(args).output().unwrap()

@@ -1,9 +1,10 @@
 //! The names and attributes themselves: what each directory is known to contain, and from when on answers are new enough
 //! to be added.
 
+use crate::write_behind::Page;
 use common::wire::cache::MayCache;
 use common::wire::client_master::{Attr, ChunkInfo, EntryPlus, FileKind, OVERWRITING};
-use common::{FileId, Mutant, Time};
+use common::{ChunkHandle, FileId, Mutant, Time};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
@@ -144,15 +145,39 @@ impl Tables {
         Some((&node.known, node.home.0, node.until))
     }
 
-    /// The files to which the names from this one on lead.
-    pub fn files_from(&self, directory: FileId, name: &[u8]) -> impl Iterator<Item = (&Vec<u8>, &Known)> {
-        let known = self.directories.get(&directory);
-        let names =
-            known.map(|known| known.names.range::<[u8], _>((Bound::Included(name), Bound::Unbounded)));
-        names.into_iter().flatten().filter_map(|(name, leads)| match leads {
-            Leads::To(inode) => Some((name, &self.nodes.get(inode)?.known)),
-            _ => None,
-        })
+    /// Whether all names of a directory were listed.
+    pub fn is_listed(&self, directory: FileId) -> bool {
+        self.directories.get(&directory).is_some_and(|known| known.listed == Some(Listed::All))
+    }
+
+    /// Up to `limit` names after this one, and whether more follow. `None` if one of them is unknown.
+    pub fn names_after(
+        &self,
+        attempt: u64,
+        directory: FileId,
+        after: &[u8],
+        limit: usize,
+    ) -> Option<Page<FileId>> {
+        let known = self.directories.get(&directory)?;
+        if known.attempt != attempt || known.listed != Some(Listed::All) {
+            return None;
+        }
+        let mut page = vec![];
+        for (name, leads) in known.names.range::<[u8], _>((Bound::Excluded(after), Bound::Unbounded)) {
+            match leads {
+                Leads::Unknown if !Mutant::ListedWithoutDropped.on() => return None,
+                Leads::To(_) if page.len() == limit => return Some((page, true)),
+                Leads::To(inode) => page.push((name.clone(), *inode)),
+                Leads::Nowhere | Leads::Unknown => {}
+            }
+        }
+        Some((page, false))
+    }
+
+    /// The inodes to which the known names of a directory lead.
+    pub fn inodes_in(&self, directory: FileId) -> Vec<FileId> {
+        let names = self.directories.get(&directory).into_iter().flat_map(|known| known.names.values());
+        names.filter_map(|leads| if let Leads::To(inode) = leads { Some(*inode) } else { None }).collect()
     }
 
     /// The masters have to be asked for a name. Returns how often that was necessary since the directory was last listed.
@@ -292,6 +317,18 @@ impl Tables {
         }
         let last = self.changes.entry((at, name.map(<[u8]>::to_vec))).or_default();
         *last = from_ns.max(*last);
+    }
+
+    /// A file's last chunk is sealed at this length. Each later change of the file takes its entry away first.
+    pub fn sealed(&mut self, file: FileId, handle: ChunkHandle, length: u64) {
+        let Some(Known { attr, chunk, .. }) = self.nodes.get_mut(&file).map(|node| &mut node.known) else {
+            return;
+        };
+        if let Some(last) = chunk.as_mut().filter(|_| attr.open == Some(handle)) {
+            (last.config.sealed, last.length) = (Some(length), length);
+            (attr.open, attr.length) = (None, last.start + length);
+            chunk.take_if(|_| attr.count > 1);
+        }
     }
 
     /// Forgets a directory, and the attributes that belong to it.

@@ -2,7 +2,7 @@
 
 use super::queue::Bytes;
 use super::{AttrChange, Change, ChangeKind, Local, NewNode, Place, ReservedFile, WriteBehind, tables};
-use common::limits::PATH_BYTES_MAX;
+use common::limits::{LINKS_MAX, PATH_BYTES_MAX};
 use common::wire::client_master::{Attr, FileKind, Owner, SetTime};
 use common::wire::delegation::owner_in;
 use common::{Code, FileId, Mutant, Time};
@@ -159,16 +159,46 @@ impl WriteBehind {
             tables::Entry::Absent => return Local::Refused(Code::NotFound),
             tables::Entry::Leads(inode) => inode,
         };
-        if let Some(refused) = self.cannot_remove(inode, is_directory, now) {
+        let stays = !is_directory && self.links_here(inode, place.directory) > Some(1);
+        if !stays && let Some(refused) = self.cannot_remove(inode, is_directory, now) {
             return refused;
         }
         let time_ns = self.time(now_ns, &[place.directory, inode]);
         self.tables.remove_entry(&place, time_ns);
-        self.tables.remove_node(inode);
         let directory = place.directory;
         self.queue.push(Change { time_ns, kind: ChangeKind::Unlink { place } }, &[directory, inode], now);
-        self.queue.set_removed(inode);
+        if stays {
+            let attr = &mut self.tables.node_mut(inode).expect("just seen").attr;
+            (attr.links, attr.ctime_ns) = (attr.links - 1, time_ns);
+        } else {
+            self.tables.remove_node(inode);
+            self.queue.set_removed(inode);
+        }
         Local::Done(inode)
+    }
+
+    /// The number of names of a file that was created here, if all are in this directory.
+    fn links_here(&self, file: FileId, directory: FileId) -> Option<u32> {
+        let node = self.tables.node(file).filter(|node| node.is_exact && node.attr.kind == FileKind::File)?;
+        (node.directory == directory || Mutant::LinkedElsewhere.on()).then_some(node.attr.links)
+    }
+
+    /// Gives such a file another name in its directory, as `git` does with each object. The masters must know
+    /// `WIDE_DELEGATION_RULES`.
+    pub fn link(&mut self, file: FileId, place: Place, now: Time, now_ns: i64) -> Local<Attr> {
+        if let Some(refused) = self.cannot_create(&place, now) {
+            return refused;
+        }
+        let Some(links) = self.links_here(file, place.directory).filter(|links| *links < LINKS_MAX) else {
+            return Local::NotHere;
+        };
+        let time_ns = self.time(now_ns, &[place.directory, file]);
+        let before = &self.tables.node(file).expect("just seen").attr;
+        let attr = Attr { links: links + 1, ctime_ns: time_ns, ..before.clone() };
+        self.tables.add_entry(&place, attr.clone(), time_ns);
+        let directory = place.directory;
+        self.queue.push(Change { time_ns, kind: ChangeKind::Link { file, place } }, &[directory, file], now);
+        Local::Done(attr)
     }
 
     /// Gives back a reserved file that no program needs.
@@ -213,9 +243,10 @@ impl WriteBehind {
         };
         let Some(node) = self.tables.node(inode) else { return Local::NotHere };
         let is_directory = node.attr.kind == FileKind::Directory;
-        // The masters check that no directory is moved into itself.
+        // The masters check that no directory is moved into itself, and that another quota has room.
         let moves_tree = is_directory && from.directory != to.directory;
-        if moves_tree || !is_directory && node.attr.links != 1 {
+        let quota = |place: &Place| self.tables.directory(place.directory).map(|known| known.quota);
+        if moves_tree || quota(&from) != quota(&to) || !is_directory && node.attr.links != 1 {
             return Local::NotHere;
         }
         let replaced = match self.tables.entry(to.directory, &to.name) {

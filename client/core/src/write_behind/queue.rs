@@ -2,7 +2,9 @@
 
 use super::AttrChange;
 use common::wire::client_master::SetTime;
-use common::wire::delegation::{BATCH_BYTES_MAX, BATCH_CHANGES_MAX, Change, ChangeKind};
+use common::wire::delegation::{
+    BATCH_BYTES_MAX, BATCH_CHANGES_MAX, Change, ChangeKind, NAME_SEALS, UNSENT_BYTES_MAX, UNSENT_CHANGES_MAX,
+};
 use common::{FileId, Mutant, Span, Time};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,8 +14,6 @@ const GATHER: Span = Span::from_ms(20);
 const OPEN_WAIT: Span = Span::from_ms(100);
 /// Programs wait while the oldest change is older than this.
 const AGE_MAX: Span = Span::from_ms(1000);
-/// Programs wait while this many changes are queued.
-const CHANGES_MAX: usize = 8192;
 
 #[derive(Debug, Default)]
 pub(super) struct Queue {
@@ -28,6 +28,8 @@ pub(super) struct Queue {
     last_of: BTreeMap<FileId, u64>,
     /// New inodes that the masters do not know.
     uncreated: BTreeMap<FileId, Uncreated>,
+    /// The sum of their lengths.
+    bytes: u64,
 }
 
 #[derive(Debug)]
@@ -36,6 +38,8 @@ struct Uncreated {
     change: u64,
     /// The state of its bytes, if it has a chunk.
     bytes: Option<Bytes>,
+    /// The end of what was written to it, up to `UNSENT_BYTES_MAX`.
+    length: u64,
     /// Whether it gets the group of its directory, whatever the change says.
     gets_group: bool,
     /// The last change of its attributes that follows.
@@ -43,6 +47,8 @@ struct Uncreated {
     /// How many closes there were whose bytes are still being sent. A program can open
     /// the file again meanwhile.
     closes: u32,
+    /// How many handles there are through which programs can write to it.
+    writers: u32,
     /// The change that removes its name again.
     removal: Option<u64>,
     /// Whether stores have refused bytes of it. That does not matter if it is removed.
@@ -69,6 +75,8 @@ pub struct Named {
     pub file: FileId,
     /// Whether the masters do not know its final length yet.
     pub is_open: bool,
+    /// Whether they were asked to seal its last chunk.
+    pub is_sealed: bool,
 }
 
 impl Queue {
@@ -103,9 +111,11 @@ impl Queue {
         let new = Uncreated {
             change,
             bytes,
+            length: 0,
             gets_group,
             attributes: None,
             closes: 0,
+            writers: 1,
             removal: None,
             is_refused: false,
             is_complete: false,
@@ -136,6 +146,13 @@ impl Queue {
     /// Whether the change that creates a file waits, and can still be changed.
     pub fn has_unsent_name(&self, file: FileId) -> bool {
         self.uncreated.get(&file).is_some_and(|new| new.bytes.is_some() && !self.is_in_flight(new.change))
+    }
+
+    /// A program has got or released a handle through which it can write to a new file.
+    pub fn count_writer(&mut self, file: FileId, by: i32) {
+        if let Some(new) = self.uncreated.get_mut(&file) {
+            new.writers = new.writers.saturating_add_signed(by);
+        }
     }
 
     /// The bytes of a closed file are being sent.
@@ -225,8 +242,12 @@ impl Queue {
         None
     }
 
-    /// A new file was written to: sets its modification time and change time.
-    pub fn written(&mut self, file: FileId, time_ns: i64) {
+    /// A new file was written to, up to `end`: sets its modification time and change time.
+    pub fn written(&mut self, file: FileId, end: u64, time_ns: i64) {
+        if let Some(new) = self.uncreated.get_mut(&file) {
+            let more = end.min(UNSENT_BYTES_MAX).saturating_sub(new.length);
+            (new.length, self.bytes) = (new.length + more, self.bytes + more);
+        }
         if let Some(Change { kind: ChangeKind::Name { mtime_ns, .. }, .. }) = self.creation(file) {
             *mtime_ns = time_ns;
             self.set_ctime(file, time_ns);
@@ -252,7 +273,9 @@ impl Queue {
 
     pub fn is_full(&self, now: Time) -> bool {
         let oldest = self.changes.front().map(|(at, _)| *at);
-        self.changes.len() >= CHANGES_MAX || oldest.is_some_and(|at| now.since(at) > AGE_MAX)
+        self.changes.len() >= UNSENT_CHANGES_MAX
+            || self.bytes >= UNSENT_BYTES_MAX
+            || oldest.is_some_and(|at| now.since(at) > AGE_MAX)
     }
 
     pub fn next_batch(&mut self, urgent: bool, now: Time) -> Option<(u64, Vec<Change>)> {
@@ -310,13 +333,17 @@ impl Queue {
 
     fn fill_lengths(&mut self) {
         for (_, change) in self.changes.iter_mut().take(self.in_flight) {
-            if let ChangeKind::Name { file, length, .. } = &mut change.kind
+            if let ChangeKind::Name { file, length, mode, .. } = &mut change.kind
                 && let Some(new) = self.uncreated.get_mut(file)
             {
                 // Nobody needs the length of a removed file.
                 new.is_complete = new.removal.is_some();
                 if let Some(Bytes::Durable { length: durable }) = new.bytes {
                     (*length, new.is_complete) = (durable, true);
+                    // The primary does not learn of this seal, and would acknowledge bytes behind it.
+                    if new.writers == 0 || Mutant::SealedUnderWriter.on() {
+                        *mode |= NAME_SEALS;
+                    }
                 }
             }
         }
@@ -330,9 +357,11 @@ impl Queue {
         let mut named = vec![];
         for (_, change) in done {
             match change.kind {
-                ChangeKind::Name { file, .. } => {
-                    let is_complete = self.uncreated.remove(&file).is_some_and(|new| new.is_complete);
-                    named.push(Named { file, is_open: !is_complete });
+                ChangeKind::Name { file, mode, .. } => {
+                    let new = self.uncreated.remove(&file);
+                    self.bytes -= new.as_ref().map_or(0, |new| new.length);
+                    let is_complete = new.is_some_and(|new| new.is_complete);
+                    named.push(Named { file, is_open: !is_complete, is_sealed: mode & NAME_SEALS != 0 });
                 }
                 ChangeKind::Make { inode, .. } => drop(self.uncreated.remove(&inode)),
                 _ => {}

@@ -38,6 +38,8 @@ pub(super) struct Directory {
     /// All names. Those without an inode have to be looked up at the masters.
     entries: BTreeMap<Vec<u8>, Option<FileId>>,
     pub policy: Policy,
+    /// The nearest directory with a quota.
+    pub quota: Option<FileId>,
     /// Whether it has to be returned.
     is_recalled: bool,
     /// Since when another client needs it.
@@ -95,7 +97,13 @@ impl Tables {
         }
     }
 
-    pub fn add_directory(&mut self, attr: Attr, policy: Policy, entries: Vec<(Vec<u8>, Attr)>, now: Time) {
+    pub fn add_directory(
+        &mut self,
+        attr: Attr,
+        (policy, quota): (Policy, Option<FileId>),
+        entries: Vec<(Vec<u8>, Attr)>,
+        now: Time,
+    ) {
         let directory = attr.file;
         let Some(wanted) = self.requested.remove(&directory) else { return };
         let mut names = BTreeMap::new();
@@ -108,6 +116,7 @@ impl Tables {
             Directory {
                 entries: names,
                 policy,
+                quota,
                 is_recalled: wanted.is_some(),
                 wanted,
                 since: now,
@@ -138,10 +147,11 @@ impl Tables {
 
     /// A new directory of this mount: nobody else knows it.
     pub fn add_child_directory(&mut self, parent: FileId, directory: FileId, now: Time) {
-        let policy = self.directories[&parent].policy.clone();
+        let Directory { policy, quota, .. } = &self.directories[&parent];
         let new = Directory {
             entries: BTreeMap::new(),
-            policy,
+            policy: policy.clone(),
+            quota: *quota,
             is_recalled: false,
             wanted: None,
             since: now,

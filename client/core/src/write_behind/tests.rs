@@ -51,7 +51,9 @@ fn done<T: std::fmt::Debug>(outcome: Local<T>) -> T {
 
 #[test]
 fn listed_attributes_are_not_used_after_a_change_at_the_masters() {
-    for change in [WriteBehind::forget_attr, WriteBehind::linked, WriteBehind::opened_to_write] {
+    for change in [WriteBehind::forget_attr, WriteBehind::linked, |mount: &mut WriteBehind, file| {
+        _ = mount.opens_to_write(file)
+    }] {
         let (mut mount, old) = (mount(), FileId(7));
         assert_eq!(mount.listed_attr(old).map(|attr| attr.file), Some(old));
         change(&mut mount, old);
@@ -135,7 +137,7 @@ fn changes_are_sent_in_order_and_a_file_only_with_its_bytes() {
         matches!(&changes[0].kind, ChangeKind::Name { length: 9, mtime_ns: 77, ctime_ns: 77, .. }),
         "{changes:?}"
     );
-    assert_eq!(mount.answered(), [Named { file: new, is_open: false }]);
+    assert_eq!(mount.answered(), [Named { file: new, is_open: false, is_sealed: false }]);
     assert!(mount.is_sent(mount.last_change()) && !mount.is_pending(ROOT) && !mount.is_uncreated(new));
     assert_eq!(mount.attr(new, at(31)).unwrap().length, 9);
 }
@@ -150,7 +152,7 @@ fn an_open_file_does_not_hold_up_the_others_for_long() {
         ChangeKind::Name { length: 0, .. }
     ));
     assert!(!mount.closes_later(open), "the masters may know the file by now");
-    assert_eq!(mount.answered(), [Named { file: open, is_open: true }]);
+    assert_eq!(mount.answered(), [Named { file: open, is_open: true, is_sealed: false }]);
     assert_eq!(mount.attr(open, at(101)), None, "it grows");
     // A closed one gets its name only with its bytes, whoever waits: the next change may replace another file by it.
     let stuck = file(&mut mount, "stuck", 501, at(200));
@@ -158,7 +160,7 @@ fn an_open_file_does_not_hold_up_the_others_for_long() {
     assert_eq!(mount.next_batch(true, at(9000)), None);
     mount.durable(stuck, 5);
     assert!(mount.next_batch(true, at(9000)).is_some());
-    assert_eq!(mount.answered(), [Named { file: stuck, is_open: false }]);
+    assert_eq!(mount.answered(), [Named { file: stuck, is_open: false, is_sealed: false }]);
 }
 
 #[test]
@@ -306,7 +308,7 @@ fn a_file_that_is_opened_again_while_its_bytes_are_sent_gets_its_name_after_all_
     let mut mount = mount();
     let new = file(&mut mount, "a", 500, at(0));
     assert!(mount.closes_later(new));
-    mount.opened_to_write(new);
+    assert!(mount.opens_to_write(new));
     assert_eq!(mount.next_batch(true, at(1)), None, "the closed bytes are not there yet");
     assert!(mount.closes_later(new));
     mount.durable(new, 5);

@@ -206,6 +206,8 @@ impl OpenFile {
         state.bump_version();
         match outcome {
             Ok(config) => {
+                // The chunk may have been sealed since the write began.
+                state.overwrote |= config.sealed.is_some();
                 // If the chunk is gone, another client has truncated the file. Then the layout may have counted
                 // this write as a part of the chunk that is there now.
                 if !state.layout.as_mut().is_none_or(|layout| Arc::make_mut(layout).set_config(config)) {

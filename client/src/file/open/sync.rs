@@ -100,6 +100,17 @@ impl OpenFile {
         self.report_writes(&mut state).await
     }
 
+    /// The file is complete, and nobody writes to it any more: its last chunk is sealed soon.
+    pub fn seal_later(&self) {
+        let Ok(state) = self.state.try_lock() else { return };
+        let is_at_rest = state.gathered.is_empty() && state.ranges.is_empty() && state.emptied.is_none();
+        if let Some(last) =
+            state.layout.as_ref().and_then(|layout| layout.chunks().last()).filter(|_| is_at_rest)
+        {
+            self.client.seal_later(self.file, &last.config);
+        }
+    }
+
     async fn report_writes(&self, state: &mut State) -> Result<()> {
         if state.written.is_none() {
             return Ok(());

@@ -117,6 +117,7 @@ impl Metadata {
         match mutation {
             Mutation::Snapshot { .. } => cannot("take snapshots, which could displace older ones", others),
             Mutation::DeleteSnapshot { .. } => cannot("delete snapshots", others),
+            Mutation::Delegation(_) => cannot("delay its changes", "mount without write-behind"),
             Mutation::EmptyTrash { .. } => cannot("empty the trash", others),
             // A file that has neither a name nor an entry in the trash is no history.
             Mutation::Link { from, .. }

@@ -20,6 +20,7 @@ use crate::tree::require_at;
 use crate::{Answer, Description, Limits, LogCommand, Metadata, describe, describe_mutation, require};
 use common::wire::access::{ACCESS_RULES, Rights};
 use common::wire::client_master::{MasterReply, MasterRequest, Mutation, NameChange};
+use common::wire::delegation::{DelegationRequest, WIDE_DELEGATION_RULES};
 use common::wire::path::{PathBytes, Route, entry_path, inode_path};
 use common::{ChunkHandle, ClientNumber, Code, FileId, PeerIdentity, Principal, Refusal, RequestId};
 
@@ -57,6 +58,13 @@ fn mutation_paths(mutation: &mut Mutation) -> Vec<&mut PathBytes> {
             ..
         } => vec![a, b],
         _ => vec![],
+    }
+}
+
+impl super::Access {
+    /// Whether any client is limited to a directory.
+    pub(crate) fn has_roots(&self) -> bool {
+        !self.roots.is_empty()
     }
 }
 
@@ -251,6 +259,24 @@ impl Metadata {
         let Mutation::KeepOrphans { files } = change else { return no_right(by.client) };
         files.retain(|file| self.is_within(by.root, *file));
         Ok(())
+    }
+
+    /// A batch is judged change by change, since it can create the directories that it changes.
+    pub(crate) fn limit_delegation(
+        &self,
+        by: &Limits,
+        change: &mut Mutation,
+        _: &mut Replaced,
+    ) -> Answer<()> {
+        use DelegationRequest::{Delegate, DelegateUnderQuota, Reserve};
+        let Mutation::Delegation(request) = change else { return no_right(by.client) };
+        match request {
+            _ if self.rules < WIDE_DELEGATION_RULES => no_right(by.client),
+            Delegate { directory, .. }
+            | DelegateUnderQuota { directory, .. }
+            | Reserve { files: 1.., like: directory, .. } => self.limit_inode(by, *directory),
+            _ => Ok(()),
+        }
     }
 
     pub(crate) fn limit_orphans(&self, by: &Limits, request: &mut MasterRequest) -> Answer<()> {

@@ -44,7 +44,12 @@ impl Clients {
     /// request must not take the first answer for a new delegation.
     pub fn forget_granted(&mut self) {
         let is_grant = |answer: &MasterReply| {
-            let delegated = matches!(answer, MasterReply::Delegation(DelegationReply::Delegated { .. }));
+            let delegated = matches!(
+                answer,
+                MasterReply::Delegation(
+                    DelegationReply::Delegated { .. } | DelegationReply::DelegatedUnderQuota { .. }
+                )
+            );
             delegated || matches!(answer, MasterReply::Claimed { .. })
         };
         let had_some = |(_, known): &(&ClientId, &ClientAnswers)| {

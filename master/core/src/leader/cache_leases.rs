@@ -11,13 +11,16 @@ use crate::{Found, Metadata, PlaceKind};
 use changes::Change;
 use common::limits::CACHE_MS;
 use common::wire::cache::{
-    CACHE_DIRECTORIES_MAX, CacheBegin, CacheDrop, CacheLease, CachePoll, CacheReply, MayCache,
+    CACHE_ANSWER_MS, CACHE_DIRECTORIES_MAX, CACHE_POLL_MS, CacheBegin, CacheDrop, CacheLease, CachePoll,
+    CacheReply, MayCache,
 };
 use common::{ClientId, FileId, Mutant, Span, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Length of a lease.
 const LEASE: Span = Span::from_ms(CACHE_MS);
+/// With less of its lease left, a mount would be without a cache while its poll is open.
+const ENDS_SOON: Span = Span::from_ms(CACHE_POLL_MS + CACHE_ANSWER_MS);
 /// Others should not have to wait longer than this for a mount.
 const SLOW: Span = Span::from_ms(50);
 /// A mount asks again for a lease after this time if nobody gets one at present.
@@ -308,7 +311,8 @@ impl CacheLeases {
         }
     }
 
-    /// The answer to a poll, if there is something to drop or this is the last chance to answer. `acked` as for `begin`.
+    /// The answer to a poll, if there is something to drop, if it saves a lease that is about to end, or if this is the last
+    /// chance to answer. `acked` as for `begin`.
     pub fn answer(
         &mut self,
         (arrived, now, acked): (Time, Time, Time),
@@ -319,11 +323,14 @@ impl CacheLeases {
         let Some(number) = self.live(now, poll.lease) else { return Some(no_lease(Span::default())) };
         let drops = self.leases[&number].owed.range(poll.received + 1..);
         let drops: Vec<CacheDrop> = drops.map(|(_, (drop, _))| drop.clone()).collect();
-        if drops.is_empty() && !is_last {
-            return None;
-        }
-        if poll.renews {
+        let is_ending = |lease: &Lease| lease.until.since(now) < ENDS_SOON;
+        let was_ending = is_ending(&self.leases[&number]);
+        let is_due = !drops.is_empty() || is_last;
+        if poll.renews && (is_due || was_ending) {
             self.extend(now, acked, number);
+        }
+        if !is_due && was_ending == is_ending(&self.leases[&number]) {
+            return None;
         }
         Some(CacheReply::Renewed {
             left_ns: self.leases[&number].until.since(arrived).0,

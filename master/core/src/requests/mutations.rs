@@ -11,7 +11,7 @@ use common::wire::client_master::{
     ORPHANS_MAX, OVERWRITING_RULES, PUNCH_CHUNKS_MAX, PUNCH_RULES, REPLACE_RULES, REPORT_FILES_MAX,
     SIZE_RULES,
 };
-use common::wire::delegation::{DELEGATION_RULES, DelegationRequest};
+use common::wire::delegation::{ChangeKind, DELEGATION_RULES, DelegationRequest, WIDE_DELEGATION_RULES};
 use common::wire::objects::{DELETIONS_MAX, KEY_BYTES_MAX, LEFT_OUT_MAX, OBJECT_RULES, Source};
 
 /// A change that limited clients may not send.
@@ -187,15 +187,19 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
             .also_on_full_disk(),
         Mutation::EndLocks { .. } | Mutation::EndClient => reader().also_on_full_disk(),
 
-        // The state judges these by the delegations of their sender. A limited client sends each change at
-        // once.
+        // The state judges these by the delegations of their sender.
         Mutation::Delegation(request) => {
-            let any = unlimited(Need::Write).since(DELEGATION_RULES);
+            let any = writer().since(DELEGATION_RULES).limited(Limited::Mutation(Metadata::limit_delegation));
             match request {
                 DelegationRequest::Begin { .. } | DelegationRequest::Reserve { .. } => any,
                 DelegationRequest::Delegate { directory, .. } => any.drops(|places| places.taken(*directory)),
+                DelegationRequest::DelegateUnderQuota { directory, .. } => {
+                    any.since(WIDE_DELEGATION_RULES).drops(|places| places.taken(*directory))
+                }
                 // Programs have already seen the changes of a batch.
                 DelegationRequest::Batch { changes, .. } => {
+                    let links = changes.iter().any(|change| matches!(change.kind, ChangeKind::Link { .. }));
+                    let any = if links { any.since(WIDE_DELEGATION_RULES) } else { any };
                     any.also_on_full_disk().drops(|places| places.batch(changes))
                 }
                 DelegationRequest::Return { .. } | DelegationRequest::End { .. } => any.also_on_full_disk(),

@@ -73,7 +73,7 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         // Locks and delegations. Only the client knows the random id of a holder.
         MasterRequest::Recalls { .. } => reader(LongPoll),
         MasterRequest::LockConflict { of, .. } => reader(LongPoll).file(of.file, FileUse::Reads),
-        MasterRequest::DelegationRecalls { .. } => Description::new(Need::Read, LongPoll),
+        MasterRequest::DelegationRecalls { .. } => reader(LongPoll),
 
         // The cluster.
         MasterRequest::Stores => reader(State),

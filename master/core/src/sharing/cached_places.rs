@@ -173,7 +173,9 @@ impl Places<'_> {
     pub fn batch(&mut self, changes: &[Change]) {
         for change in changes {
             let (names, inode) = match &change.kind {
-                ChangeKind::SetAttr { inode, .. } => ([None, None], Some(*inode)),
+                ChangeKind::SetAttr { inode, .. } | ChangeKind::Link { file: inode, .. } => {
+                    ([None, None], Some(*inode))
+                }
                 ChangeKind::Rename { from, to } => ([Some(from), Some(to)], None),
                 ChangeKind::Unlink { place } => ([Some(place), None], None),
                 ChangeKind::Make { .. } | ChangeKind::Name { .. } | ChangeKind::Discard { .. } => continue,

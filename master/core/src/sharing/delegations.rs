@@ -5,11 +5,15 @@
 //!   The leader then has the holder return it.
 //! - A batch is carried out as a whole or not at all, and only once: each holder numbers its batches.
 //! - The masters never have a reason to refuse a change of a holder, because nobody else can change the directory.
-//!   Where quotas, snapshots or the sticky bit could be such a reason, nothing is delegated, nor where new inodes
-//!   can inherit access control lists, nor while disks are almost full (`Stores::excess_bytes`).
+//!   Where snapshots or the sticky bit could be such a reason, nothing is delegated, nor where new inodes can inherit
+//!   access control lists, nor while disks are almost full (`Stores::excess_bytes`).
+//! - Batches count towards quotas, but no quota refuses them. So a directory is delegated only while its quotas have
+//!   room (`quotas.rs`).
+//! - A client that is limited to a directory gets delegations only there, and returns them before they leave it.
 
 mod batch;
 mod conflicts;
+mod quotas;
 #[cfg(test)]
 mod tests;
 
@@ -17,7 +21,7 @@ use crate::tree::Tree;
 use crate::{Answer, Asker, Limits, LogCommand, Metadata, require, require_rules};
 use bincode::{Decode, Encode};
 use common::limits::NAME_BYTES_MAX;
-use common::wire::client_master::MasterReply;
+use common::wire::client_master::{Attr, MasterReply, Policy};
 use common::wire::delegation::{
     DELEGATED_ENTRIES_MAX, DELEGATION_RULES, DelegationReply, DelegationRequest, RESERVED_FILES_MAX,
     RESERVED_NUMBERS_MAX, RETURNED_MAX,
@@ -230,10 +234,6 @@ impl Metadata {
         by: Option<&Limits>,
     ) -> Answer<MasterReply> {
         require_rules(self.rules, DELEGATION_RULES, "it")?;
-        if let Some(by) = by {
-            let why = format!("{} is limited to a directory, so it cannot delay its changes", by.client);
-            return Err(Refusal::new(Code::NoRight, why));
-        }
         let holder = request.holder();
         let client = entry.command.request().map_or(holder, |request| request.client);
         match (request, self.delegations.holders.get_mut(&holder)) {
@@ -243,11 +243,32 @@ impl Metadata {
         }
         match request {
             DelegationRequest::Begin { name, .. } => self.delegations.begin(holder, client, name),
-            DelegationRequest::Delegate { directory, .. } => self.delegate(holder, *directory),
-            DelegationRequest::Reserve { numbers, files, like, near, .. } => {
-                self.reserve(holder, (*numbers, *files), *like, (near, entry.salt), entry.wall_ns)
+            DelegationRequest::Delegate { directory, .. } => {
+                let (attr, policy) =
+                    self.delegate(holder, *directory, self.nearest_quota(*directory).is_none())?;
+                Ok(MasterReply::Delegation(DelegationReply::Delegated { attr, policy }))
             }
-            DelegationRequest::Batch { number, changes, .. } => self.batch(holder, *number, changes),
+            DelegationRequest::DelegateUnderQuota { directory, .. } => {
+                let (attr, policy) =
+                    self.delegate(holder, *directory, self.has_room_for_holder(*directory))?;
+                let quota = self.nearest_quota(*directory);
+                let quota = quota.filter(|quota| by.is_none_or(|by| self.is_within(by.root, *quota)));
+                Ok(MasterReply::Delegation(DelegationReply::DelegatedUnderQuota { attr, policy, quota }))
+            }
+            DelegationRequest::Reserve { numbers, files, like, near, .. } => {
+                let reply =
+                    self.reserve(holder, (*numbers, *files), *like, (near, entry.salt), entry.wall_ns)?;
+                if let (Some(by), MasterReply::Delegation(DelegationReply::Reserved { files, .. })) =
+                    (by, &reply)
+                {
+                    self.homes.extend(files.iter().map(|(file, _)| (*file, by.root)));
+                }
+                Ok(reply)
+            }
+            DelegationRequest::Batch { number, changes, .. } => {
+                self.batch((holder, by), *number, changes)?;
+                Ok(self.recalls_for_quotas(holder, changes))
+            }
             DelegationRequest::Return { directories, recalled, .. } => {
                 self.delegations.give_back(holder, directories, recalled.then_some(self.clock_ns))
             }
@@ -258,7 +279,7 @@ impl Metadata {
         }
     }
 
-    fn delegate(&mut self, holder: ClientId, directory: FileId) -> Answer<MasterReply> {
+    fn delegate(&mut self, holder: ClientId, directory: FileId, has_room: bool) -> Answer<(Attr, Policy)> {
         let path = inode_path(directory);
         let is_live = self.tree.inodes.contains_key(&directory) && self.tree.is_live(directory);
         require(is_live, Code::NoSuchFileId, directory)?;
@@ -270,12 +291,11 @@ impl Metadata {
                 let contended = self.delegations.contended.get(&directory);
                 let is_calm = contended.is_none_or(|at| self.clock_ns >= at.saturating_add(CONTENDED_NS));
                 require(is_calm, Code::Locked, directory)?;
-                let has_quota = self.tree.upwards(directory).any(|at| self.quotas.contains_key(&at));
                 let known = &self.delegations.holders[&holder];
                 let can_be_delegated = attr.mode & STICKY == 0
                     && attr.device == 0
                     && attr.count <= DELEGATED_ENTRIES_MAX
-                    && !has_quota
+                    && has_room
                     && self.stores.excess_bytes() == 0
                     && self.refuse_with_snapshots(directory, &path).is_ok()
                     && known.directories < DIRECTORIES_MAX;
@@ -283,8 +303,7 @@ impl Metadata {
                 self.delegations.put(directory, holder);
             }
         }
-        let policy = self.tree.policy_of(directory);
-        Ok(MasterReply::Delegation(DelegationReply::Delegated { attr, policy }))
+        Ok((attr, self.tree.policy_of(directory)))
     }
 
     fn reserve(

@@ -1,5 +1,6 @@
 //! Certificates, join tokens and rights: who may do what, and what each log entry changes.
 
+mod delegations;
 mod history;
 mod limited;
 mod s3_keys;

@@ -105,16 +105,20 @@ impl WriteBehindSender {
 
     async fn delegate(&self, directory: FileId) -> Option<()> {
         let holder = self.holder();
-        let request = DelegationRequest::Delegate { holder, directory };
-        let Ok(Some(DelegationReply::Delegated { attr, policy })) = self.client.delegation(request).await
-        else {
-            return None;
+        let request = match self.is_wide {
+            true => DelegationRequest::DelegateUnderQuota { holder, directory },
+            false => DelegationRequest::Delegate { holder, directory },
+        };
+        let (attr, policy, quota) = match self.client.delegation(request).await.ok()?? {
+            DelegationReply::Delegated { attr, policy } => (attr, policy, None),
+            DelegationReply::DelegatedUnderQuota { attr, policy, quota } => (attr, policy, quota),
+            DelegationReply::Reserved { .. } | DelegationReply::Recalls(_) => return None,
         };
         match self.client.list(&inode_path(directory)).await {
             Ok(entries) => {
                 let entries = entries.into_iter().map(|entry| (entry.name, entry.attr)).collect();
                 let now = boot_time();
-                self.core().add_directory(attr, policy, entries, now);
+                self.core().add_directory_under(quota, attr, policy, entries, now);
                 Some(())
             }
             Err(_) => {

@@ -4,16 +4,23 @@ use super::ended;
 use crate::namespace::ReplacedFile;
 use crate::tree::inode::{Inode, NOWHERE, is_symlink_target};
 use crate::tree::{require_at, route};
-use crate::{Answer, Metadata, require};
-use common::wire::client_master::{ExpectedKind, MasterReply, Owner, SNAPSHOT_DIR, SetTime};
-use common::wire::delegation::{BATCH_CHANGES_MAX, Change, ChangeKind, NewNode, Place};
-use common::wire::path::entry_path;
+use crate::{Answer, Limits, Metadata, require};
+use common::wire::client_master::{ExpectedKind, Owner, SNAPSHOT_DIR, SetTime};
+use common::wire::delegation::{
+    BATCH_CHANGES_MAX, Change, ChangeKind, NAME_SEALS, NewNode, Place, WIDE_DELEGATION_RULES,
+};
+use common::wire::path::{entry_path, inode_path};
 use common::{ChunkHandle, ClientId, Code, FileId, Mutant, Refusal};
 
 impl Metadata {
     /// Carries out a batch, once. A batch that cannot be carried out ends the client's delegations: its programs have
     /// already seen these changes.
-    pub(super) fn batch(&mut self, holder: ClientId, number: u64, changes: &[Change]) -> Answer<MasterReply> {
+    pub(super) fn batch(
+        &mut self,
+        (holder, by): (ClientId, Option<&Limits>),
+        number: u64,
+        changes: &[Change],
+    ) -> Answer<()> {
         let Some(last) = self.delegations.holders.get(&holder).map(|known| known.batch) else {
             return ended(holder);
         };
@@ -21,12 +28,19 @@ impl Metadata {
         require(number >= last, Code::OutsideWindow, format_args!("batch {number} after {last}"))?;
         if number == last && !Mutant::BatchTwice.on() {
             // Its answer was lost.
-            return Ok(MasterReply::Done);
+            return Ok(());
         }
         let before = self.clone();
         let is_next = number == last + 1 || Mutant::BatchTwice.on();
         let done = match is_next && changes.len() <= BATCH_CHANGES_MAX {
-            true => changes.iter().try_for_each(|change| self.change_delegated(holder, change)),
+            true => changes.iter().try_for_each(|change| {
+                self.judge_delegated(by, change)?;
+                // No quota refuses what a program has already seen done.
+                let quotas = std::mem::take(&mut self.quotas);
+                let done = self.change_delegated(holder, change);
+                self.quotas = quotas;
+                done
+            }),
             false => Err(Refusal::new(Code::OutsideWindow, format!("batch {number} after {last}"))),
         };
         if let Err(refusal) = done {
@@ -35,7 +49,28 @@ impl Metadata {
             return Err(Refusal::new(Code::ClientEnded, format!("a delayed change was refused: {refusal}")));
         }
         self.delegations.holders.get_mut(&holder).expect("just seen").batch = number;
-        Ok(MasterReply::Done)
+        Ok(())
+    }
+
+    /// Refuses what lies outside the limits of a client, and what would bring data under another quota. A mount sends
+    /// neither.
+    fn judge_delegated(&self, by: Option<&Limits>, change: &Change) -> Answer<()> {
+        let inodes = match &change.kind {
+            ChangeKind::Make { place, .. } | ChangeKind::Unlink { place } => [place.directory; 2],
+            ChangeKind::Name { file, place, .. } | ChangeKind::Link { file, place } => {
+                [*file, place.directory]
+            }
+            ChangeKind::SetAttr { inode, .. } | ChangeKind::Discard { file: inode } => [*inode; 2],
+            ChangeKind::Rename { from, to } => {
+                let has_one_quota = self.nearest_quota(from.directory) == self.nearest_quota(to.directory);
+                require(has_one_quota, Code::QuotaExceeded, to.directory)?;
+                [from.directory, to.directory]
+            }
+        };
+        // A reserved file expires, and may be gone when it is given back.
+        let is_gone = |inode: &FileId| !self.tree.inodes.contains_key(inode);
+        let mut there = inodes.into_iter().filter(|inode| !is_gone(inode));
+        by.map_or(Ok(()), |by| there.try_for_each(|inode| self.limit_inode(by, inode)))
     }
 
     fn change_delegated(&mut self, holder: ClientId, change: &Change) -> Answer<()> {
@@ -81,6 +116,13 @@ impl Metadata {
                 self.must_hold_directory_at(holder, place)?;
                 self.unlink(None, &path, false, ExpectedKind::Anything, now)?;
             }
+            ChangeKind::Link { file, place } => {
+                let path = self.path_delegated_to(holder, place)?;
+                let is_there =
+                    self.tree.inodes.contains_key(file) && self.tree.parents(*file) == [place.directory];
+                require(is_there, Code::Delegated, file)?;
+                self.link(&inode_path(*file), &path, now)?;
+            }
             ChangeKind::Discard { file } => {
                 if self.unnamed.is_upload(*file) {
                     self.unnamed.remove(*file);
@@ -114,7 +156,8 @@ impl Metadata {
         require(directories.iter().all(|at| self.delegated_to(*at) == Some(holder)), Code::Delegated, inode)
     }
 
-    /// Gives a reserved file its name. Its last chunk stays open, since a program may still write to it.
+    /// Gives a reserved file its name. Without `NAME_SEALS` its last chunk stays open, since a program may still
+    /// write to it.
     fn name_reserved(
         &mut self,
         file: FileId,
@@ -130,6 +173,10 @@ impl Metadata {
         let last = parts.last().filter(|part| part.handle != ChunkHandle::HOLE).map(|part| part.handle);
         if let Some(handle) = last.filter(|_| length > before) {
             self.grow(handle, length - before)?;
+        }
+        let seals = self.rules >= WIDE_DELEGATION_RULES && mode & NAME_SEALS != 0;
+        if seals && self.tree.inodes[&file].open && self.may_have_length(file, length) {
+            self.declare_length(file, length);
         }
         let mut inode = self.tree.inodes[&file].clone();
         debug_assert_eq!(inode.parent, NOWHERE);

@@ -3,6 +3,7 @@
 use crate::requests::Use;
 use crate::{Asker, DelegationConflict, Description, Metadata, ROOT, describe, describe_mutation};
 use common::wire::client_master::{MasterRequest, Mutation};
+use common::wire::delegation::WIDE_DELEGATION_RULES;
 use common::wire::path::Route;
 use common::{FileId, Mutant};
 
@@ -47,6 +48,10 @@ impl Metadata {
         }
         match how {
             Use::Imitates | Use::Looks => None,
+            // A holder may be limited to a directory that this one leaves.
+            Use::Moves if self.rules >= WIDE_DELEGATION_RULES && self.access.has_roots() => {
+                self.conflict_below(at)
+            }
             // Below another directory, a quota, a policy or snapshots can apply that the holders do not know.
             Use::Moves
                 if self.quotas.is_empty() && self.snapshots.is_empty() && self.tree.policies.is_empty() =>

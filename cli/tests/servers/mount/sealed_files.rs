@@ -1,0 +1,113 @@
+//! Files that a mount seals when they are closed, and reads before they are opened.
+
+use crate::rounds;
+use crate::support::mounted_cluster::{MountedDirectory, Two};
+use crate::support::needs::{Need, require};
+use crate::support::wait::until;
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+fn wait_for_seal(m: &MountedDirectory, name: &str) {
+    until("the file is not sealed", || {
+        m.runtime.block_on(m.client.lookup(&m.path(name))).unwrap().open.is_none()
+    });
+}
+
+fn appender(path: &Path) -> File {
+    File::options().create(true).append(true).open(path).unwrap()
+}
+
+#[test]
+fn a_log_that_is_opened_for_each_line_has_two_chunks() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let m = MountedDirectory::new(&[]);
+    appender(&m.at("log")).write_all(b"x").unwrap();
+    wait_for_seal(&m, "log");
+    let lines = rounds(10_000);
+    (0..lines).for_each(|_| appender(&m.at("log")).write_all(b"x").unwrap());
+    // This one is sealed after any seal of the log.
+    fs::write(m.at("later"), "x").unwrap();
+    wait_for_seal(&m, "later");
+    let log = m.runtime.block_on(m.client.stat(&m.path("log"))).unwrap();
+    assert_eq!((log.count, log.length, log.open.is_some()), (2, 1 + lines as u64, true));
+}
+
+/// With write-behind, the primary does not know of the seal, and would take bytes behind it.
+#[test]
+fn nothing_is_written_behind_the_seal_of_a_file_that_stays_open_for_reading() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    for args in [&[][..], &["--write-behind"]] {
+        let m = MountedDirectory::new(args);
+        for n in 0..8 {
+            let name = format!("f{n}");
+            let mut first = appender(&m.at(&name));
+            first.write_all(b"first ").unwrap();
+            let _reader = File::open(m.at(&name)).unwrap();
+            drop(first);
+            // Nothing else here makes the mount send the name, which it does after a moment.
+            std::thread::sleep(std::time::Duration::from_millis(10 * n));
+            match n % 2 {
+                0 => appender(&m.at(&name)).write_all(b"second").unwrap(),
+                _ => {
+                    File::options().write(true).open(m.at(&name)).unwrap().write_all_at(b"second", 6).unwrap()
+                }
+            }
+        }
+        for n in 0..8 {
+            let found = m.runtime.block_on(m.client.read(&m.path(&format!("f{n}")))).unwrap();
+            assert_eq!(found, b"first second", "{args:?}: f{n}");
+        }
+    }
+}
+
+#[test]
+fn a_program_that_has_opened_a_file_before_its_seal_goes_on_writing() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let two = Two::new(&[]);
+    fs::write(two.a("earlier"), "so that the next file gets its chunk at once").unwrap();
+    let mut first = File::create(two.a("f")).unwrap();
+    first.write_all(b"old bytes").unwrap();
+    first.sync_all().unwrap();
+    let second = File::options().write(true).open(two.b("f")).unwrap();
+    drop(first);
+    wait_for_seal(&two.a, "f");
+    assert_eq!(fs::read(two.a("f")).unwrap(), b"old bytes");
+    second.write_all_at(b"new", 0).unwrap();
+    second.sync_all().unwrap();
+    assert_eq!(fs::read(two.a("f")).unwrap(), b"new bytes");
+    second.write_all_at(b" and more", 9).unwrap();
+    second.sync_all().unwrap();
+    assert_eq!(fs::read(two.a("f")).unwrap(), b"new bytes and more");
+}
+
+#[test]
+fn a_file_that_changes_after_it_was_read_ahead_is_read_again() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let two = Two::new(&[]);
+    let names: Vec<String> = (10..40).map(|n| format!("f{n}")).collect();
+    names.iter().for_each(|name| fs::write(two.a(name), "old").unwrap());
+    names.iter().for_each(|name| wait_for_seal(&two.a, name));
+    assert_eq!(fs::read_dir(&two.b.point).unwrap().count(), names.len());
+    let (first, rest) = names.split_at(4);
+    first.iter().for_each(|name| assert_eq!(fs::read(two.b(name)).unwrap(), b"old"));
+    for (n, name) in rest.iter().enumerate() {
+        // By either mount, and with the same length and modification time.
+        let path = if n % 2 == 0 { two.a(name) } else { two.b(name) };
+        let (file, time) =
+            (File::options().write(true).open(&path).unwrap(), path.metadata().unwrap().modified().unwrap());
+        file.write_all_at(b"new", 0).unwrap();
+        file.set_modified(time).unwrap();
+        drop(file);
+        assert_eq!(fs::read(two.b(name)).unwrap(), b"new", "{name}");
+    }
+}

@@ -1,0 +1,152 @@
+//! Which small files a mount reads before programs open them. A program that reads two small files of a directory will
+//! mostly read the others, too: in the order of their names, like `grep -r`, or in that of their inodes, like `cp -r`.
+//!
+//! Reads ahead cost credit, which they earn back twice when they are used. So a program that reads files at random
+//! causes only one useless read for eight of its own.
+
+use common::FileId;
+use std::collections::VecDeque;
+
+/// Maximum number of files of a directory that are read ahead, and not opened yet. More are read when half are left.
+const WINDOW: usize = 32;
+/// Number of directories that are remembered.
+const DIRECTORIES_MAX: usize = 64;
+/// What a read ahead costs. Each file that was not read ahead earns 1.
+const COST: u32 = 8;
+/// The credit with which a mount begins.
+const CREDIT_FIRST: u32 = 64 * COST;
+/// The most credit that it can have.
+const CREDIT_MAX: u32 = 256 * COST;
+/// With less credit than this, no directory is sorted.
+const CREDIT_MIN: u32 = 4 * COST;
+
+#[derive(Debug)]
+struct Directory {
+    id: FileId,
+    /// The file that was opened last.
+    last: FileId,
+    /// The files that will probably be opened next.
+    next: VecDeque<FileId>,
+    /// How many were read ahead, and are not opened yet.
+    ahead: usize,
+}
+
+/// The small files that programs have opened lately.
+#[derive(Debug)]
+pub struct ReadAhead {
+    /// The one that was used last is at the end.
+    directories: VecDeque<Directory>,
+    credit: u32,
+    /// Whether the last file was read ahead. Then the first file of the next directory is reason enough.
+    was_useful: bool,
+}
+
+impl Default for ReadAhead {
+    fn default() -> ReadAhead {
+        ReadAhead { directories: VecDeque::new(), credit: CREDIT_FIRST, was_useful: false }
+    }
+}
+
+impl ReadAhead {
+    /// A program opens a small file that the kernel has no pages of. `inodes` returns those of its directory in the order
+    /// of their names. `read` reads a file ahead, and returns `false` if that is useless or impossible.
+    pub fn on_open(
+        &mut self,
+        (id, file): (FileId, FileId),
+        was_ahead: bool,
+        inodes: impl FnOnce() -> Vec<FileId>,
+        mut read: impl FnMut(FileId) -> bool,
+    ) {
+        let at = self.directories.iter().position(|known| known.id == id);
+        let known = at.and_then(|at| self.directories.remove(at));
+        let goes_on = std::mem::replace(&mut self.was_useful, was_ahead) || known.is_some();
+        let mut directory = known.unwrap_or(Directory { id, last: file, next: VecDeque::new(), ahead: 0 });
+        self.credit = (self.credit + if was_ahead { 2 * COST } else { 1 }).min(CREDIT_MAX);
+        if was_ahead {
+            directory.ahead = directory.ahead.saturating_sub(1);
+        } else if goes_on && self.credit >= CREDIT_MIN {
+            self.credit -= COST;
+            (directory.next, directory.ahead) = (following(inodes(), directory.last, file), 0);
+        }
+        if directory.ahead <= WINDOW / 2 {
+            while directory.ahead < WINDOW
+                && self.credit >= COST
+                && let Some(next) = directory.next.pop_front()
+            {
+                if read(next) {
+                    directory.ahead += 1;
+                    self.credit -= COST;
+                }
+            }
+        }
+        directory.last = file;
+        if self.directories.len() == DIRECTORIES_MAX {
+            self.directories.pop_front();
+        }
+        self.directories.push_back(directory);
+    }
+}
+
+/// The other inodes, from the one after `file` on and then from the beginning, in the order in which `file` follows
+/// `last` more closely.
+fn following(by_name: Vec<FileId>, last: FileId, file: FileId) -> VecDeque<FileId> {
+    let mut by_inode = by_name.clone();
+    by_inode.sort_unstable();
+    let position = |all: &[FileId], inode| all.iter().position(|other| *other == inode).unwrap_or(0);
+    let distance = |all: &[FileId]| position(all, file).wrapping_sub(position(all, last));
+    let all = if distance(&by_inode) < distance(&by_name) { by_inode } else { by_name };
+    let (before, after) = all.split_at(position(&all, file));
+    after.iter().chain(before).copied().filter(|inode| ![last, file].contains(inode)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    /// Opens files of directories with 1,000 files each, whose names are their numbers. Returns how many were not read
+    /// ahead, and how many reads were useless.
+    fn open_all(files: impl IntoIterator<Item = u64>) -> (usize, usize) {
+        let (mut predictor, mut ahead, mut seen) = (ReadAhead::default(), BTreeSet::new(), BTreeSet::new());
+        let mut missed = 0;
+        for file in files {
+            let (first, was_ahead) = (file / 1000 * 1000, ahead.remove(&file));
+            missed += usize::from(!was_ahead);
+            seen.insert(file);
+            let read = |next: FileId| !seen.contains(&next.0) && ahead.insert(next.0);
+            predictor.on_open(
+                (FileId(first), FileId(file)),
+                was_ahead,
+                || by_name(first).map(FileId).collect(),
+                read,
+            );
+        }
+        (missed, ahead.len())
+    }
+
+    fn by_name(first: u64) -> impl Iterator<Item = u64> {
+        let mut all: Vec<u64> = (first..first + 1000).collect();
+        all.sort_by_key(|file| (file % 1000).to_string());
+        all.into_iter()
+    }
+
+    #[test]
+    fn a_scan_waits_for_few_files_in_either_order() {
+        for (order, files) in [("names", by_name(0).collect::<Vec<_>>()), ("inodes", (0..1000).collect())] {
+            let (missed, useless) = open_all(files);
+            assert!(missed <= 4 && useless == 0, "{order}: {missed} missed, {useless} useless");
+        }
+    }
+
+    #[test]
+    fn one_file_of_each_directory_causes_no_read() {
+        assert_eq!(open_all((0..100).map(|directory| directory * 1000)), (100, 0));
+    }
+
+    #[test]
+    fn files_at_random_cause_few_useless_reads() {
+        let (missed, useless) = open_all((0..4000).map(|n| n % 50 * 1000 + n * 7919 % 997));
+        assert!(useless <= 64 + missed / 8 + 2 * (4000 - missed), "{missed} missed, {useless} useless");
+        assert!(useless < 1000, "{useless}");
+    }
+}

@@ -1,0 +1,110 @@
+//! Seals the last chunks of files that are complete, in the background. The masters know the length of such a file, so
+//! `stat` and `open` need no store. A file that stays open is only slower, so nothing is repeated here.
+
+use crate::{CachedStat, Client};
+use common::wire::ChunkConfig;
+use common::{ChunkHandle, FileId};
+use futures::{StreamExt, stream};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard};
+use std::time::{Duration, SystemTime};
+
+/// How long seals wait for others, with which they share a flush of the masters' log.
+const GATHER: Duration = Duration::from_millis(100);
+/// Maximum number of seals that are under way.
+const AT_ONCE: usize = 128;
+/// Maximum number of files that wait. Further ones stay open.
+const WAITING_MAX: usize = 4096;
+/// A file that others have left open counts as complete when it has not changed for this long.
+const IDLE: Duration = Duration::from_secs(3600);
+/// Such a file is taken only while fewer than this wait. With `GATHER`, that limits their rate.
+const IDLE_WAITING_MAX: usize = 64;
+
+/// The chunks that wait to be sealed, by their files.
+#[derive(Default)]
+pub(crate) struct Seals {
+    waiting: Mutex<BTreeMap<FileId, ChunkConfig>>,
+    /// Whether a task will send them. It changes only while `waiting` is locked.
+    has_task: AtomicBool,
+    /// Held while seals are under way.
+    sending: tokio::sync::Mutex<()>,
+}
+
+impl Seals {
+    fn waiting(&self) -> MutexGuard<'_, BTreeMap<FileId, ChunkConfig>> {
+        self.waiting.lock().expect("never poisoned")
+    }
+}
+
+impl Client {
+    /// Seals the last chunk of a file soon, if it is open.
+    pub(crate) fn seal_later(&self, file: FileId, config: &ChunkConfig) {
+        self.queue_seal(file, config, WAITING_MAX);
+    }
+
+    /// The same for a file that has not changed for long. It must have only one chunk: otherwise a log would get one for
+    /// each of its pauses.
+    pub fn seal_if_idle(&self, known: &CachedStat) {
+        let attr = &known.attr;
+        let Some(chunk) = known.chunk.as_ref().filter(|_| attr.open.is_some() && attr.count == 1) else {
+            return;
+        };
+        let is_idle = attr.ctime_ns < super::length_reports::nanos(SystemTime::now() - IDLE);
+        if is_idle && attr.file.snapshot_and_file().0 == 0 {
+            self.queue_seal(attr.file, &chunk.config, IDLE_WAITING_MAX);
+        }
+    }
+
+    fn queue_seal(&self, file: FileId, config: &ChunkConfig, waiting_max: usize) {
+        // In later epochs, a primary cannot tell whether a client of an earlier release takes the chunk for open. Such a
+        // client would not report what it overwrites.
+        let may = config.sealed.is_none() && config.handle != ChunkHandle::HOLE && config.epoch.number() == 1;
+        let mut waiting = self.inner.seals.waiting();
+        if !may || waiting.len() >= waiting_max {
+            return;
+        }
+        waiting.insert(file, config.clone());
+        if !self.inner.seals.has_task.swap(true, Ordering::AcqRel) {
+            tokio::spawn(self.clone().send_seals_in_rounds());
+        }
+    }
+
+    async fn send_seals_in_rounds(self) {
+        loop {
+            tokio::time::sleep(GATHER).await;
+            self.send_seals().await;
+            let waiting = self.inner.seals.waiting();
+            if waiting.is_empty() {
+                return self.inner.seals.has_task.store(false, Ordering::Release);
+            }
+        }
+    }
+
+    /// A program opens a file to write to it, so the file is not complete.
+    pub fn cancel_seal(&self, file: FileId) {
+        self.inner.seals.waiting().remove(&file);
+    }
+
+    /// Sends the seals that wait, and returns when they have been answered.
+    pub async fn send_seals(&self) {
+        let seals = &self.inner.seals;
+        let _alone = seals.sending.lock().await;
+        let count = seals.waiting().len();
+        // Each is taken only when its turn comes, so that it can be cancelled until then.
+        let next = stream::iter(std::iter::from_fn(|| seals.waiting().pop_first()).take(count));
+        let seal = async |(file, config): (FileId, ChunkConfig)| {
+            if let Some(length) = self.inner.io.try_seal(&config).await {
+                self.on_sealed(file, config.handle, length);
+            }
+        };
+        next.for_each_concurrent(AT_ONCE, seal).await;
+    }
+
+    /// The primary says that a chunk is sealed.
+    pub(crate) fn on_sealed(&self, file: FileId, handle: ChunkHandle, length: u64) {
+        if let Some(cache) = self.inner.masters.name_cache() {
+            cache.names().sealed(file, handle, length);
+        }
+    }
+}

@@ -1,0 +1,45 @@
+//! Delegations below quotas. A holder makes its changes before the masters can check them. So it has a directory only while
+//! all quotas there have room for twice what it can have unsent: a batch can use up the first half before its answer
+//! recalls the directory. One holder alone therefore exceeds a quota only by files that it has open.
+
+use crate::Metadata;
+use crate::tree::totals::Totals;
+use common::wire::client_master::MasterReply;
+use common::wire::delegation::{
+    Change, DelegationReply, DirectoryRecalls, UNSENT_BYTES_MAX, UNSENT_CHANGES_MAX,
+};
+use common::{ClientId, FileId};
+use std::collections::BTreeSet;
+
+const ROOM: Totals = Totals { entries: 2 * UNSENT_CHANGES_MAX as u64, bytes: 2 * UNSENT_BYTES_MAX as u128 };
+
+impl Metadata {
+    /// The nearest directory with a quota, from this one upwards.
+    pub(super) fn nearest_quota(&self, directory: FileId) -> Option<FileId> {
+        self.tree.inodes.get(&directory)?;
+        self.tree.upwards(directory).find(|at| self.quotas.contains_key(at))
+    }
+
+    pub(super) fn has_room_for_holder(&self, directory: FileId) -> bool {
+        self.tree.inodes.contains_key(&directory)
+            && self.within_quotas(directory, Totals::NOTHING, ROOM, |_| false).is_ok()
+    }
+
+    /// The answer to a batch that was carried out: if it has added a name where a quota lacks room, it recalls all
+    /// directories of the holder, since it would take long to find those under that quota.
+    pub(super) fn recalls_for_quotas(&self, holder: ClientId, changes: &[Change]) -> MasterReply {
+        if self.quotas.is_empty() {
+            return MasterReply::Done;
+        }
+        let changed: BTreeSet<FileId> =
+            changes.iter().filter_map(|change| Some(change.new_place()?.directory)).collect();
+        let is_full = |at: FileId| self.delegated_to(at) == Some(holder) && !self.has_room_for_holder(at);
+        match changed.into_iter().any(is_full) {
+            true => MasterReply::Delegation(DelegationReply::Recalls(DirectoryRecalls {
+                directories: vec![],
+                all: true,
+            })),
+            false => MasterReply::Done,
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Small files that were read before a program has opened them. `client::ReadAhead` decides which.
+//!
+//! Only sealed files are read. Their data is valid as long as their times and length are, which is also the rule for the
+//! kernel's pages. These are taken before the read, so a write in between makes the data useless, not wrong.
+
+use crate::handles::early_reads::{EARLY_BYTES, FirstRead, Version, version};
+use bytes::Bytes;
+use client::{Attr, CachedStat, Client, FileKind, ReadAhead};
+use common::FileId;
+use common::wire::client_master::OVERWRITING;
+use std::collections::VecDeque;
+use std::sync::{Mutex, MutexGuard};
+use tokio::task::JoinHandle;
+
+/// Beyond this number, the oldest files are dropped. So they take 32 MiB at most.
+const FILES_MAX: usize = 512;
+
+struct Read {
+    file: FileId,
+    version: Version,
+    data: JoinHandle<Option<Bytes>>,
+}
+
+/// The files that no program has opened yet, the oldest first.
+#[derive(Default)]
+pub struct SmallFiles {
+    reads: Mutex<VecDeque<Read>>,
+    predictor: Mutex<ReadAhead>,
+}
+
+/// Whether a file is small, and its data changes only together with its attributes.
+pub fn is_small_and_sealed(attr: &Attr) -> bool {
+    let is_steady = attr.kind == FileKind::File && attr.open.is_none() && attr.device & OVERWRITING == 0;
+    is_steady && attr.count == 1 && (1..=EARLY_BYTES.into()).contains(&attr.length)
+}
+
+impl SmallFiles {
+    fn reads(&self) -> MutexGuard<'_, VecDeque<Read>> {
+        self.reads.lock().expect("never poisoned")
+    }
+
+    /// A program opens such a file in this directory to read it. Returns its data, if that was read ahead, and reads the
+    /// files that will probably follow. `is_wanted` tells whether a program would ask for a file's data.
+    pub fn on_open(
+        &self,
+        client: &Client,
+        (directory, attr): (FileId, &Attr),
+        is_wanted: impl Fn(FileId) -> bool,
+    ) -> Option<FirstRead> {
+        let found = self.take(attr.file).filter(|read| read.version == version(attr));
+        let read = |file| {
+            let known = client.known_stat(file).filter(|known| is_small_and_sealed(&known.attr));
+            known.is_some_and(|known| is_wanted(file) && self.read(client, known))
+        };
+        let mut predictor = self.predictor.lock().expect("never poisoned");
+        predictor.on_open((directory, attr.file), found.is_some(), || client.known_inodes(directory), read);
+        found.map(|read| FirstRead::Ahead(read.data))
+    }
+
+    fn read(&self, client: &Client, known: CachedStat) -> bool {
+        let (file, version, mut reads) = (known.attr.file, version(&known.attr), self.reads());
+        if reads.iter().any(|read| read.file == file) {
+            return false;
+        }
+        if reads.len() == FILES_MAX {
+            reads.pop_front().inspect(|oldest| oldest.data.abort());
+        }
+        let client = client.clone();
+        reads.push_back(Read {
+            file,
+            version,
+            data: tokio::spawn(async move { client.read_sealed(known).await }),
+        });
+        true
+    }
+
+    fn take(&self, file: FileId) -> Option<Read> {
+        let mut reads = self.reads();
+        let at = reads.iter().position(|read| read.file == file)?;
+        reads.remove(at)
+    }
+
+    /// A program here may change a file.
+    pub fn forget(&self, file: FileId) {
+        self.take(file);
+    }
+}
