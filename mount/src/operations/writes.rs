@@ -147,7 +147,7 @@ impl Mount {
         }
         match flags & libc::O_APPEND != 0 {
             true => _ = file.append(data).await?,
-            false if flags & libc::O_DIRECT != 0 => file.write_through(offset, data).await?,
+            false if flags & libc::O_DIRECT != 0 => file.write_visibly(offset, data).await?,
             false => file.write(offset, data).await?,
         }
         self.pending.on_written(id, offset.saturating_add(data.len() as u64));

@@ -6,7 +6,7 @@ use crate::support::needs::{Need, require};
 use crate::support::wait::until;
 use std::fs::{self, File};
 use std::io::Write;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
 fn wait_for_seal(m: &MountedDirectory, name: &str) {
@@ -86,6 +86,22 @@ fn a_program_that_has_opened_a_file_before_its_seal_goes_on_writing() {
     second.write_all_at(b" and more", 9).unwrap();
     second.sync_all().unwrap();
     assert_eq!(fs::read(two.a("f")).unwrap(), b"new bytes and more");
+}
+
+#[test]
+fn a_direct_write_to_a_sealed_file_is_seen_elsewhere_without_fsync() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let two = Two::new(&[]);
+    fs::write(two.a("f"), "0").unwrap();
+    wait_for_seal(&two.a, "f");
+    assert_eq!(fs::read(two.a("f")).unwrap(), b"0");
+    let writer = File::options().write(true).custom_flags(libc::O_DIRECT).open(two.b("f")).unwrap();
+    for digit in b'1'..=b'9' {
+        writer.write_all_at(&[digit], 0).unwrap();
+        assert_eq!(fs::read(two.a("f")).unwrap(), [digit]);
+    }
 }
 
 #[test]

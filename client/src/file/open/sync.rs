@@ -60,12 +60,30 @@ impl OpenFile {
         self.failures.add(error);
     }
 
-    /// Tells the masters of writes that other clients notice only by the file's time. An error is remembered.
+    /// Like `write_through`, and other clients that open the file afterwards do not take older data for the current one.
+    pub async fn write_visibly(&self, offset: u64, data: &[u8]) -> Result<()> {
+        let known = self.known_errors();
+        self.write_through(offset, data).await?;
+        let mut state = self.state.lock().await;
+        if self.has_unreported_overwrites(&state) {
+            // A report covers only the writes that have ended.
+            self.drain(&mut state).await?;
+            self.report_overwrites(&mut state).await;
+        }
+        self.failures.since(known)
+    }
+
+    /// Whether there were writes that other clients notice only by the file's time.
+    fn has_unreported_overwrites(&self, state: &State) -> bool {
+        state.overwrote && !self.client.inner.reports.is_overwriting(self.file)
+    }
+
+    /// Tells the masters of such writes. An error is remembered.
     async fn report_overwrites(&self, state: &mut State) {
-        let reports = &self.client.inner.reports;
-        if !state.overwrote || reports.is_overwriting(self.file) {
+        if !self.has_unreported_overwrites(state) {
             return;
         }
+        let reports = &self.client.inner.reports;
         // For the second time in a short while: there may be many more.
         if state.overwrites_reported.replace(Instant::now()).is_some_and(|told| told.elapsed() < OFTEN) {
             match reports.begin_overwriting(self.file, state.time_written().map(nanos)).await {
