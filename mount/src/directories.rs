@@ -149,6 +149,16 @@ impl Listing {
         Ok(state.rest(position).iter().take(fits as usize).map(entry).collect())
     }
 
+    /// The same without a request for attributes: none are current.
+    pub async fn entries_as_listed(&self, position: u64) -> Outcome<Vec<(u64, DirEntry, bool)>> {
+        let rest = self.names(position).await?;
+        Ok(rest
+            .iter()
+            .take(FIRST_ENTRIES as usize)
+            .map(|(next, listed)| (next, listed.clone(), false))
+            .collect())
+    }
+
     /// Records how many of the entries returned by `entries` fitted into the answer to the kernel.
     pub async fn fitted(&self, given: usize, all: bool) {
         let more = if all { given * 2 } else { given + 1 };
@@ -181,7 +191,6 @@ impl Listing {
     /// Requests up to `limit` entries from a position on.
     async fn fetch(
         &self,
-
         state: &mut State,
         position: u64,
         limit: u32,

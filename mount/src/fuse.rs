@@ -242,12 +242,14 @@ impl Filesystem for Dispatcher {
 
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let (call, place, user) = (self.call(req, Op::Unlink), self.place(parent, name), user(req));
-        call.run_empty(reply, async move |mount| mount.remove(&place, false, user).await);
+        let thread = call.caller.0;
+        call.run_empty(reply, async move |mount| mount.remove(&place, false, user, thread).await);
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let (call, place, user) = (self.call(req, Op::Rmdir), self.place(parent, name), user(req));
-        call.run_empty(reply, async move |mount| mount.remove(&place, true, user).await);
+        let thread = call.caller.0;
+        call.run_empty(reply, async move |mount| mount.remove(&place, true, user, thread).await);
     }
 
     fn symlink(

@@ -6,6 +6,7 @@ mod delegate_ahead;
 mod new_contents;
 mod new_file_attrs;
 mod sender;
+mod tree_removal;
 mod write_behind;
 
 use crate::handles::Handles;

@@ -264,6 +264,12 @@ impl WriteBehind {
         }
     }
 
+    /// The directory to which a name in a delegated directory leads. It can be out of date.
+    pub fn subdirectory(&self, directory: FileId, name: &[u8]) -> Option<FileId> {
+        let tables::Entry::Leads(inode) = self.tables.entry(directory, name) else { return None };
+        self.tables.node(inode).is_some_and(|node| node.attr.kind == FileKind::Directory).then_some(inode)
+    }
+
     /// Up to `limit` entries of a directory, after this name, and whether more follow: `None` if only the masters can list
     /// them. `exact` also demands that no other client can have changed the attributes.
     pub fn list(

@@ -29,7 +29,10 @@ impl Mount {
     /// Entries of a directory from a position on, and the attributes of each.
     pub async fn entries(&self, directory: FileId, listing: &Listing, position: u64) -> Outcome<Vec<Listed>> {
         let (asked, since) = (Instant::now(), boot_time());
-        let entries = listing.entries(position).await?;
+        let entries = match self.pending.is_being_removed(directory) {
+            true => listing.entries_as_listed(position).await?,
+            false => listing.entries(position).await?,
+        };
         let until = tokio::time::Instant::now() + LENGTHS_WAIT;
         let listed = |(next, found, is_current): (u64, DirEntry, bool)| async move {
             let stat = match is_current {

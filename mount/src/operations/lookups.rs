@@ -94,7 +94,7 @@ impl Mount {
 
     /// Looks a name up for a thread of a program.
     pub async fn lookup(&self, EntryRequest { place, thread, asked }: EntryRequest) -> Outcome<KernelAttr> {
-        let found = self.look_up_name(&place).await;
+        let found = self.look_up_name(&place, thread).await;
         match &found {
             Ok(stat) => self.view.reached(place, &stat.attr, (thread, asked)).await?,
             Err(_) => self.view.moved_names().found_nothing(thread),
@@ -102,11 +102,11 @@ impl Mount {
         found
     }
 
-    async fn look_up_name(&self, place: &EntryName) -> Outcome<KernelAttr> {
+    async fn look_up_name(&self, place: &EntryName, thread: u32) -> Outcome<KernelAttr> {
         path_of(place)?;
         let (directory, name, began) = (place.0, &place.1, boot_time());
         if self.pending.has_write_behind()
-            && let Some(stat) = self.try_look_up_delegated(place).await?
+            && let Some(stat) = self.try_look_up_delegated(place, thread).await?
         {
             return Ok(if stat.is_exact { stat.aged(Age::Fresh(began)) } else { stat });
         }
@@ -134,9 +134,9 @@ impl Mount {
     }
 
     /// Looks a name up in a delegated directory. Returns `None` if the masters have to do it.
-    async fn try_look_up_delegated(&self, place: &EntryName) -> Outcome<Option<KernelAttr>> {
+    async fn try_look_up_delegated(&self, place: &EntryName, thread: u32) -> Outcome<Option<KernelAttr>> {
         let (directory, since) = (place.0, boot_time());
-        match self.pending.look_up_delegated(place).await? {
+        match self.pending.look_up_delegated(place, thread).await? {
             Found::Attr(attr) => return Ok(Some(KernelAttr::exact(attr, 0))),
             Found::Absent => return Err(Errno::ENOENT),
             Found::Inode(inode) => {

@@ -53,10 +53,16 @@ impl Mount {
         Ok(made?)
     }
 
-    /// Removes a name. `user` is `None` for root.
-    pub async fn remove(&self, place: &EntryName, is_directory: bool, user: Option<u32>) -> Outcome<()> {
+    /// Removes a name for a thread of a program. `user` is `None` for root.
+    pub async fn remove(
+        &self,
+        place: &EntryName,
+        is_directory: bool,
+        user: Option<u32>,
+        thread: u32,
+    ) -> Outcome<()> {
         let path = path_of(place)?;
-        if self.pending.try_unlink_delayed(place, is_directory).await?.is_none() {
+        if self.pending.try_unlink_delayed(place, is_directory, thread).await?.is_none() {
             let name = if is_directory { Name::Other(place) } else { Name::Unlinked(place) };
             let _guard = self.pending.flush_for(&[name], &[]).await?;
             let kind = if is_directory { ExpectedKind::Directory } else { ExpectedKind::NoDirectory };

@@ -9,6 +9,7 @@ use crate::handles::Handles;
 use crate::kernel::{Errno, Outcome};
 use crate::pending::delegate_ahead::DelegationPredictor;
 use crate::pending::new_contents::NewContents;
+use crate::pending::tree_removal::TreeRemoval;
 use client::write_behind::{AfterFailure, Change, DelegationRequest, Named, ReservedFile, WriteBehind};
 use client::{ChunkInfo, Client, Error, Policy, boot_time};
 use common::wire::delegation::{DELEGATION_RULES, DelegationReply, WIDE_DELEGATION_RULES};
@@ -60,6 +61,7 @@ pub struct WriteBehindSender {
     /// Held by the task that requests directories early.
     early_task: tokio::sync::Mutex<()>,
     predictor: Mutex<DelegationPredictor>,
+    tree_removal: Mutex<TreeRemoval>,
     /// Wakes the task that sends changes.
     wake: Notify,
     /// Wakes programs when changes were sent.
@@ -125,6 +127,7 @@ impl WriteBehindSender {
             requesting: Default::default(),
             early_task: Default::default(),
             predictor: Mutex::default(),
+            tree_removal: Mutex::default(),
             wake: Notify::new(),
             progress: Notify::new(),
             contents: NewContents::default(),
@@ -146,6 +149,10 @@ impl WriteBehindSender {
     /// Predicts which directories to request.
     pub fn predictor(&self) -> MutexGuard<'_, DelegationPredictor> {
         self.predictor.lock().expect("never poisoned")
+    }
+
+    pub fn tree_removal(&self) -> MutexGuard<'_, TreeRemoval> {
+        self.tree_removal.lock().expect("never poisoned")
     }
 
     /// Whether hard links can be delayed.

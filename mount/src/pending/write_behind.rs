@@ -14,7 +14,7 @@ use common::limits::CACHE_MS;
 use common::{FileId, Span, Time};
 use fuser::FileHandle;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Instant, SystemTime};
 
 /// For how long the kernel may keep names in delegated directories. They are dropped before the directory is returned.
 const DELEGATED: Span = Span::from_ms(CACHE_MS);
@@ -119,9 +119,16 @@ impl Pending {
         ttls
     }
 
-    /// What a name leads to, as far as a delegation tells.
-    pub async fn look_up_delegated(&self, (directory, name): &EntryName) -> Outcome<Found> {
+    /// What a name leads to, as far as a delegation tells, for a thread of a program.
+    pub async fn look_up_delegated(&self, (directory, name): &EntryName, thread: u32) -> Outcome<Found> {
         let Some(sender) = &self.sender else { return Ok(Found::Unknown) };
+        let below = sender.core().subdirectory(*directory, name);
+        if let Some(below) =
+            below.filter(|below| sender.tree_removal().on_entered(thread, *below, Instant::now()))
+        {
+            // Only changes fail after a loss.
+            let _ = sender.may_change(below).await;
+        }
         let found = sender.core().look_up(*directory, name, boot_time());
         match found {
             Found::Attr(attr) => self.with_open_file(attr).await.map(Found::Attr),
@@ -139,6 +146,13 @@ impl Pending {
         if let Some(sender) = &self.sender {
             sender.predictor().found(directory, parent);
         }
+    }
+
+    /// Whether a delegated directory is listed only to remove what is in it.
+    pub fn is_being_removed(&self, directory: FileId) -> bool {
+        let is_next =
+            |sender: &Arc<WriteBehindSender>| sender.tree_removal().is_next(directory, Instant::now());
+        self.sender.as_ref().is_some_and(is_next) && self.holds(directory)
     }
 
     /// Lists a delegated directory, if no other client can have changed what is requested.
@@ -182,9 +196,18 @@ impl Pending {
         self.try_delay(name.0, |core| core.make(place(name), node, rights, boot_time(), now_ns())).await
     }
 
-    pub async fn try_unlink_delayed(&self, name: &EntryName, is_directory: bool) -> Outcome<Option<()>> {
+    pub async fn try_unlink_delayed(
+        &self,
+        name: &EntryName,
+        is_directory: bool,
+        thread: u32,
+    ) -> Outcome<Option<()>> {
         let unlink = |core: &mut WriteBehind| core.unlink(place(name), is_directory, boot_time(), now_ns());
-        Ok(self.try_delay(name.0, unlink).await?.map(drop))
+        let removed = self.try_delay(name.0, unlink).await?;
+        if let Some(sender) = self.sender.as_ref().filter(|_| removed.is_some()) {
+            sender.tree_removal().on_removed(thread, is_directory, Instant::now());
+        }
+        Ok(removed.map(drop))
     }
 
     /// Gives a file another name.

@@ -135,3 +135,17 @@ fn write_behind_delays_the_links_of_git_and_works_under_a_quota() {
             .success()
     );
 }
+
+#[test]
+fn write_behind_lists_each_directory_of_a_tree_once_to_remove_it() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let m = MountedCluster::start(1, 3, &[]);
+    write_tree(&m.point);
+    wait_for_seals(&m);
+    let counted = Counted::new(&m, "counted", &["--write-behind"]);
+    let [listings, lengths] = counted.run("rm -r tree; sync .", [LISTINGS, LENGTHS]);
+    assert!(listings < 2 * DIRECTORIES && lengths == 0, "{listings} listings, {lengths} lengths");
+    assert!(!m.at("tree").exists());
+}

@@ -1,0 +1,61 @@
+//! Notices that a program removes a tree. It will change each directory that it enters, and needs only the names there.
+//! So the mount requests the delegation at once, in place of a lookup and a listing.
+
+use common::FileId;
+use std::time::{Duration, Instant};
+
+/// A program that has removed nothing for this long does something else.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// The thread that has last removed a directory.
+#[derive(Default)]
+pub struct TreeRemoval(Option<Remover>);
+
+struct Remover {
+    thread: u32,
+    /// When it has last removed a name.
+    last: Instant,
+    /// The directory that it has entered last.
+    entered: Option<FileId>,
+}
+
+impl TreeRemoval {
+    fn remover(&mut self, now: Instant) -> Option<&mut Remover> {
+        self.0.as_mut().filter(|remover| now.duration_since(remover.last) < PAUSE)
+    }
+
+    pub fn on_removed(&mut self, thread: u32, is_directory: bool, now: Instant) {
+        if is_directory || self.remover(now).is_some_and(|remover| remover.thread == thread) {
+            self.0 = Some(Remover { thread, last: now, entered: None });
+        }
+    }
+
+    /// A thread looks up a directory. Returns whether it will probably remove it.
+    pub fn on_entered(&mut self, thread: u32, directory: FileId, now: Instant) -> bool {
+        let remover = self.remover(now).filter(|remover| remover.thread == thread);
+        remover.map(|remover| remover.entered = Some(directory)).is_some()
+    }
+
+    /// Whether a directory is listed only to remove what is in it.
+    pub fn is_next(&mut self, directory: FileId, now: Instant) -> bool {
+        self.remover(now).is_some_and(|remover| remover.entered == Some(directory))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_thread_that_has_just_removed_a_directory_is_expected_to_remove_the_next() {
+        let (mut removal, now, next) = (TreeRemoval::default(), Instant::now(), FileId(2));
+        removal.on_removed(7, false, now);
+        assert!(!removal.on_entered(7, next, now), "that was a file");
+        removal.on_removed(7, true, now);
+        assert!(!removal.on_entered(8, next, now) && !removal.is_next(next, now), "that is another thread");
+        removal.on_removed(7, false, now + PAUSE / 2);
+        assert!(removal.on_entered(7, next, now + PAUSE));
+        assert!(removal.is_next(next, now + PAUSE) && !removal.is_next(FileId(3), now + PAUSE));
+        assert!(!removal.on_entered(7, next, now + 2 * PAUSE), "it has paused");
+    }
+}
