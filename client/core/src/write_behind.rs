@@ -456,10 +456,7 @@ impl WriteBehind {
     /// All replicas have the bytes that a new file had when `closes_later` was called. Call this once for each such call.
     /// `length` is the present one.
     pub fn durable(&mut self, file: FileId, length: u64) {
-        // Otherwise, a program has opened it again.
-        if self.queue.end_close(file) {
-            self.queue.set_bytes(file, Bytes::Durable { length });
-        }
+        self.queue.close_is_durable(file, length);
     }
 
     // --- batches ---------------------------------------------------------------------------------------

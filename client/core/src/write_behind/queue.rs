@@ -47,6 +47,8 @@ struct Uncreated {
     /// How many closes there were whose bytes are still being sent. A program can open
     /// the file again meanwhile.
     closes: u32,
+    /// The greatest length that one of them has found. The name is sent before a truncation.
+    closed_length: u64,
     /// How many handles there are through which programs can write to it.
     writers: u32,
     /// The change that removes its name again.
@@ -115,6 +117,7 @@ impl Queue {
             gets_group,
             attributes: None,
             closes: 0,
+            closed_length: 0,
             writers: 1,
             removal: None,
             is_refused: false,
@@ -178,6 +181,17 @@ impl Queue {
     /// Whether a program may still write to a new file.
     pub fn has_open_bytes(&self, file: FileId) -> bool {
         self.uncreated.get(&file).is_some_and(|new| new.bytes == Some(Bytes::Open))
+    }
+
+    /// All replicas have the bytes of one close, and the file had this length then. Closes can end in any order.
+    pub fn close_is_durable(&mut self, file: FileId, length: u64) {
+        let Some(new) = self.uncreated.get_mut(&file) else { return };
+        new.closed_length = new.closed_length.max(length);
+        let length = new.closed_length;
+        // Otherwise, a program has opened it again.
+        if self.end_close(file) {
+            self.set_bytes(file, Bytes::Durable { length });
+        }
     }
 
     /// The bytes of one close were sent. Returns whether that are all bytes of the file.

@@ -319,6 +319,17 @@ fn a_file_that_is_opened_again_while_its_bytes_are_sent_gets_its_name_after_all_
 }
 
 #[test]
+fn a_close_that_ends_late_does_not_shorten_a_file() {
+    let mut mount = mount();
+    let new = file(&mut mount, "a", 500, at(0));
+    assert!(mount.closes_later(new) && mount.opens_to_write(new) && mount.closes_later(new));
+    mount.durable(new, 9);
+    mount.durable(new, 5);
+    let changes = mount.next_batch(true, at(4)).unwrap().1;
+    assert!(matches!(changes[..], [Change { kind: ChangeKind::Name { length: 9, .. }, .. }]), "{changes:?}");
+}
+
+#[test]
 fn a_directory_is_listed_here_if_its_names_and_attributes_are_known() {
     let mut mount = mount();
     let new = file(&mut mount, "new", 500, at(0));
