@@ -12,6 +12,7 @@ mod changes;
 mod queue;
 mod tables;
 
+use common::wire::delegation::UNSENT_BYTES_MAX;
 pub use common::wire::delegation::{
     Change, ChangeKind, DelegationReply, DelegationRequest, DirectoryRecalls, NewNode, Place,
     RESERVED_FILES_MAX, RESERVED_NUMBERS_MAX,
@@ -372,6 +373,12 @@ impl WriteBehind {
     /// Whether a new file has no chunk, and is unknown to the masters.
     pub fn lacks_chunk(&self, file: FileId) -> bool {
         self.queue.lacks_chunk(file)
+    }
+
+    /// Whether the masters must know a new file before a program writes to it up to `end`: it has no chunk, or it grows
+    /// beyond what quotas have room for, as a sparse file can with one write.
+    pub fn needs_name_for(&self, file: FileId, end: u64) -> bool {
+        self.lacks_chunk(file) || end > UNSENT_BYTES_MAX && self.is_uncreated(file)
     }
 
     /// Whether the masters do not know a new file with a chunk yet, and get its name later.

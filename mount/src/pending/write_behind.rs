@@ -56,9 +56,9 @@ impl Pending {
         self.ask(|core| core.holds_since(inode, since, boot_time()))
     }
 
-    /// Whether a new file has no chunk yet, and is unknown to the masters: it cannot be written to.
-    pub fn lacks_chunk(&self, file: FileId) -> bool {
-        self.ask(|core| core.lacks_chunk(file))
+    /// Whether the masters must know a new file before a program writes to it up to `end`.
+    pub fn needs_name_for(&self, file: FileId, end: u64) -> bool {
+        self.ask(|core| core.needs_name_for(file, end))
     }
 
     /// Whether the masters get the name of a new file later.

@@ -122,6 +122,7 @@ fn write_behind_delays_the_links_of_git_and_works_under_a_quota() {
     write_tree(&counted.mount.point.join("limited"));
     let changes = counted.count("master", "change") - before;
     assert!(changes < FILES / 4, "{changes} changes of their own under a quota");
+    counted.run("! echo x | dd of=limited/sparse bs=1 seek=100G conv=notrunc status=none 2> /dev/null", []);
     counted.run("git init -q limited", []);
     let [changes] = counted.run("git -C limited add .", [CHANGES]);
     assert!(changes < FILES / 2, "{changes} changes of their own for `git add`");

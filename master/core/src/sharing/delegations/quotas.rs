@@ -1,6 +1,6 @@
 //! Delegations below quotas. A holder makes its changes before the masters can check them. So it has a directory only while
 //! all quotas there have room for twice what it can have unsent: a batch can use up the first half before its answer
-//! recalls the directory. One holder alone therefore exceeds a quota only by files that it has open.
+//! recalls the directory. If other changes fill the quota, each holder can exceed it by what it has unsent.
 
 use crate::Metadata;
 use crate::tree::totals::Totals;
