@@ -62,9 +62,9 @@ fn mutation_paths(mutation: &mut Mutation) -> Vec<&mut PathBytes> {
 }
 
 impl super::Access {
-    /// Whether any client is limited to a directory.
-    pub(crate) fn has_roots(&self) -> bool {
-        !self.roots.is_empty()
+    /// Whether a client is limited to this directory.
+    pub(crate) fn is_root(&self, directory: FileId) -> bool {
+        self.roots.contains_key(&directory)
     }
 }
 

@@ -46,12 +46,11 @@ impl Metadata {
         if !matches!(inode.body, crate::Body::Directory { .. }) {
             return self.tree.parents(at).into_iter().find_map(conflict);
         }
+        let is_within_limit = || self.tree.upwards(at).skip(1).any(|above| self.access.is_root(above));
         match how {
             Use::Imitates | Use::Looks => None,
             // A holder may be limited to a directory that this one leaves.
-            Use::Moves if self.rules >= WIDE_DELEGATION_RULES && self.access.has_roots() => {
-                self.conflict_below(at)
-            }
+            Use::Moves if self.rules >= WIDE_DELEGATION_RULES && is_within_limit() => self.conflict_below(at),
             // Below another directory, a quota, a policy or snapshots can apply that the holders do not know.
             Use::Moves
                 if self.quotas.is_empty() && self.snapshots.is_empty() && self.tree.policies.is_empty() =>

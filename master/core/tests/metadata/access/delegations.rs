@@ -140,6 +140,14 @@ fn a_directory_leaves_the_limit_only_after_all_below_it_are_returned() {
 }
 
 #[test]
+fn a_move_above_the_limit_recalls_nothing_below_it() {
+    let mut h = Holder::new();
+    assert_eq!(h.delegate("/home/a/below"), None);
+    let rename = Mutation::Rename { from: "/home".into(), to: "/out/home".into(), replace: false };
+    assert!(h.d.state.mutation_conflict(Asker::Other, &rename).is_none());
+}
+
+#[test]
 fn a_quota_refuses_no_batch_and_recalls_when_it_lacks_room() {
     let mut h = Holder::new();
     h.set_quota("/home/a", 2 * UNSENT_BYTES_MAX - 1);
