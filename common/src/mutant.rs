@@ -39,6 +39,8 @@ mutants! {
     AsideServes,
     /// If the masters have confirmed a chunk once, the store serves it in all later leases (I5).
     ConfirmOnce,
+    /// A chunk from an earlier lease of a store needs no confirmation if its first write arrives late (I5).
+    YoungForEver,
     /// A repeated request is carried out again (I7).
     NoAnswers,
     /// With more than 64 clients, a chunk forgets the one that has been idle longest, even if that was not

@@ -94,6 +94,14 @@ impl Chunks {
         self.replace(Chunk::new(ChunkState::new(config)), cx)
     }
 
+    /// Creates a chunk for its first write, with the configuration that the client got from the masters.
+    pub fn create_for_write(&mut self, config: ChunkConfig, cx: &mut Context) -> ReplicaMut<'_> {
+        let confirmed = cx.young_chunks.lease_of(config.handle);
+        let mut replica = self.create(ChunkConfig { wait_ms: 0, ..config }, OnDurable::None, cx);
+        replica.chunk.set_confirmed(confirmed);
+        replica
+    }
+
     /// Removes a chunk from memory.
     pub fn remove(&mut self, handle: ChunkHandle, cx: &mut Context) -> Option<Chunk> {
         let chunk = self.map.remove(&handle)?.into_chunk();

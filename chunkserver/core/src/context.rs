@@ -17,6 +17,7 @@ mod tasks;
 mod timers;
 pub(crate) mod tombstones;
 mod validity;
+mod young_chunks;
 
 pub(crate) use comparison::Completeness;
 pub(crate) use reads::{CopyRequestId, ReadFor};
@@ -43,6 +44,7 @@ use stragglers::Stragglers;
 use timers::Timers;
 use tombstones::Tombstones;
 use validity::ValidityTokens;
+use young_chunks::YoungChunks;
 
 /// Everything of a store that a handler may use besides its own chunk.
 #[derive(Clone, Debug)]
@@ -54,6 +56,7 @@ pub(crate) struct Context {
     /// Chunks with lower handles may have been here before, even if the store knows nothing of them (`on_registered`).
     /// `None` means that there are no such chunks.
     pub first_chunk: Option<ChunkHandle>,
+    pub young_chunks: YoungChunks,
     /// Number of the latest snapshot that the store knows of.
     pub snapshot: u64,
     pub timers: Timers,
@@ -128,6 +131,7 @@ impl Context {
             store,
             lease: Lease::default(),
             first_chunk: None,
+            young_chunks: YoungChunks::default(),
             snapshot: 0,
             timers: Timers::default(),
             tombstones,

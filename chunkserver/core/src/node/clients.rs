@@ -4,8 +4,6 @@ use crate::context::{ClientRequest, Upstream};
 use crate::io::QueryKind;
 use crate::node::Node;
 use crate::replica::{ForkTarget, Primary};
-use crate::store::OnDurable;
-use common::wire::ChunkConfig;
 use common::wire::client_chunk::ClientChunk;
 use common::{ChunkHandle, Code, Epoch};
 
@@ -53,8 +51,7 @@ impl Node {
             && cx.may_be_created(handle)
             && !cx.lists.unconfirmed_lengths.contains(&handle)
         {
-            let mut replica =
-                self.chunks.create(ChunkConfig { wait_ms: 0, ..config.clone() }, OnDurable::None, cx);
+            let mut replica = self.chunks.create_for_write(config.clone(), cx);
             replica.lead_new_chunk(cx.now);
             return replica.as_primary(request, cx, Primary::admit);
         }

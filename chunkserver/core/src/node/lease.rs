@@ -18,6 +18,7 @@ impl Node {
         // other replicas still have theirs. So it becomes the primary of an older chunk only through a
         // takeover, even if it has nothing of the chunk.
         self.cx.first_chunk.get_or_insert(next_chunk);
+        self.cx.young_chunks.on_new_lease(session, next_chunk);
         self.cx.query_numbers.on_new_lease();
         self.cx.lease.begin(session);
     }

@@ -143,10 +143,7 @@ impl Node {
                 let code = if cx.in_session().is_some() { Code::Busy } else { Code::NoSuchChunk };
                 self.refuse_apply(from, handle, code);
             }
-            Some(config) => {
-                let config = ChunkConfig { wait_ms: 0, ..config };
-                self.chunks.create(config, OnDurable::None, cx).chunk.on_apply(apply, cx);
-            }
+            Some(config) => self.chunks.create_for_write(config, cx).chunk.on_apply(apply, cx),
             None => self.refuse_apply(from, handle, Code::NoSuchChunk),
         }
     }

@@ -1,0 +1,22 @@
+//! Chunks that are younger than the store's lease. A store asks the masters about each chunk once in each lease,
+//! because it can have missed a removal while it had none. That cannot apply to a chunk that the masters have created
+//! during this lease: they tell the store of each removal before they extend the lease.
+
+use common::{ChunkHandle, Mutant, SessionId};
+
+/// The present lease, and the first handle that the masters have given out during it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct YoungChunks(Option<(SessionId, ChunkHandle)>);
+
+impl YoungChunks {
+    /// The masters have granted a lease, and give new chunks this handle or a higher one.
+    pub fn on_new_lease(&mut self, session: SessionId, next_chunk: ChunkHandle) {
+        let earlier = self.0.filter(|_| Mutant::YoungForEver.on());
+        self.0 = Some((session, earlier.map_or(next_chunk, |(_, first)| first)));
+    }
+
+    /// The lease under which a chunk that its first write creates here needs no confirmation, if there is one.
+    pub fn lease_of(&self, handle: ChunkHandle) -> Option<SessionId> {
+        self.0.filter(|(_, first)| handle >= *first).map(|(session, _)| session)
+    }
+}
