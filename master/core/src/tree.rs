@@ -114,8 +114,10 @@ impl Tree {
         require_at(self.inodes.contains_key(&from), Code::NoSuchFileId, path)?;
         let mut at = from;
         for name in names {
-            require_at(self.is_directory(at), Code::NotADirectory, path)?;
-            at = or_not_found(self.child(at, name), path)?;
+            let child = self.child(at, name);
+            // Only directories have entries, so a name that is found saves a search for the inode.
+            require_at(child.is_some() || self.is_directory(at), Code::NotADirectory, path)?;
+            at = or_not_found(child, path)?;
         }
         Ok(at)
     }
