@@ -172,6 +172,8 @@ mutants! {
     ConfirmBeforeKernel,
     /// A mount lists a directory from its cache without the names that it has had to drop.
     ListedWithoutDropped,
+    /// A mount uses data that it has read ahead, although the file has changed since.
+    ReadAheadUnchecked,
     /// A mount may cache what another client is changing.
     GrantWhileChanging,
     /// A mount counts the lease of its cache from the receipt of the masters' answer, not from when it asked.

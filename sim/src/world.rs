@@ -552,7 +552,10 @@ impl World {
         server.config.incarnation = server.life;
         let recovered = open(server.config.clone(), &mut server.disk);
         let recovered = recovered.unwrap_or_else(|e| panic!("{}: {e}", server.id));
-        server.node = Some(Node::new(server.id, recovered));
+        let node = server.node.insert(Node::new(server.id, recovered));
+        if !self.plan.options.young_chunks || self.plan.seed.is_multiple_of(4) {
+            node.confirm_young_chunks();
+        }
         (server.done, server.woken_at) = (vec![], None);
         server.validity_table = direct_reads::ValidityTable::default();
         server.heard = TruncationCursor::default();

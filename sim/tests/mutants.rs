@@ -132,6 +132,12 @@ fn is_about_lengths(mutant: Mutant) -> bool {
     )
 }
 
+/// Whether another test finds a fault. The first one needs a write that is on its way for longer than a lease, which a
+/// scenario in `chunkserver/core/tests` shows. The second one is tried on real mounts, in `cli/tests/servers`.
+fn is_found_elsewhere(mutant: Mutant) -> bool {
+    matches!(mutant, Mutant::YoungForEver | Mutant::ReadAheadUnchecked)
+}
+
 /// Searches a run that finds the fault. Returns its scenario, its seed, the number of runs, and the broken
 /// guarantee.
 fn find(mutant: Mutant, runs: u64) -> Option<(String, u64, u64, String)> {
@@ -171,9 +177,12 @@ fn search(mutant: Mutant, runs: u64) -> Option<(String, u64, u64, String)> {
     (0..runs).find_map(|n| {
         let (name, options) = &scenarios[(n % scenarios.len() as u64) as usize];
         let seed = first + n / scenarios.len() as u64;
-        // The seeds above were found with disks that do not fail, which show most mistakes sooner.
-        let rough_disks = options.rough_disks && made_for(mutant).is_none();
-        let plan = Plan::new(name, Options { rough_disks, ..options.clone() }, seed);
+        // The seeds above were found with disks that do not fail, and with stores that ask about every chunk. These show
+        // most mistakes sooner.
+        let is_any_seed = made_for(mutant).is_none();
+        let (rough_disks, young_chunks) =
+            (options.rough_disks && is_any_seed, options.young_chunks && is_any_seed);
+        let plan = Plan::new(name, Options { rough_disks, young_chunks, ..options.clone() }, seed);
         let failure = run(&plan).err()?;
         if let Ok(file) = std::env::var("SAVE") {
             std::fs::write(file, serde_json::to_string_pretty(&shrink(&plan)).unwrap() + "\n").unwrap();
@@ -191,6 +200,7 @@ fn every_known_mistake_is_found() {
     let mutants: Vec<Mutant> = Mutant::ALL
         .iter()
         .copied()
+        .filter(|m| !is_found_elsewhere(*m))
         .filter(|m| only.as_ref().is_none_or(|o| *o == format!("{m:?}")))
         .collect();
     let next = std::sync::Mutex::new(mutants.into_iter());

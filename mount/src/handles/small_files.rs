@@ -6,8 +6,8 @@
 use crate::handles::early_reads::{EARLY_BYTES, FirstRead, Version, version};
 use bytes::Bytes;
 use client::{Attr, CachedStat, Client, FileKind, ReadAhead};
-use common::FileId;
 use common::wire::client_master::OVERWRITING;
+use common::{FileId, Mutant};
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};
 use tokio::task::JoinHandle;
@@ -47,7 +47,8 @@ impl SmallFiles {
         (directory, attr): (FileId, &Attr),
         is_wanted: impl Fn(FileId) -> bool,
     ) -> Option<FirstRead> {
-        let found = self.take(attr.file).filter(|read| read.version == version(attr));
+        let is_current = |read: &Read| read.version == version(attr) || Mutant::ReadAheadUnchecked.on();
+        let found = self.take(attr.file).filter(is_current);
         let read = |file| {
             let known = client.known_stat(file).filter(|known| is_small_and_sealed(&known.attr));
             known.is_some_and(|known| is_wanted(file) && self.read(client, known))

@@ -121,6 +121,10 @@ pub struct Options {
     /// Stores report no positions, so the masters recognise no earlier image.
     #[serde(default)]
     pub positions_unreported: bool,
+    /// Whether stores serve chunks that are younger than their lease without asking the masters. With every fourth seed
+    /// they ask all the same, since many more queries then meet the faults.
+    #[serde(default)]
+    pub young_chunks: bool,
 }
 
 /// A fault with its time.
@@ -289,6 +293,7 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
         span_ms: 200,
         checkpoints: 2,
         rough_disks: true,
+        young_chunks: true,
         ..Options::default()
     };
     let repair = Options { stores: 5, writes: 40, span_ms: 800, kills: 8, checkpoints: 8, ..calm.clone() };
@@ -342,6 +347,7 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
                 slow_disks: 4,
                 slow_links: 3,
                 varied: true,
+                young_chunks: true,
                 set_backs: 1,
                 ..Options::default()
             },

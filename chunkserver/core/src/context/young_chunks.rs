@@ -4,19 +4,29 @@
 
 use common::{ChunkHandle, Mutant, SessionId};
 
-/// The present lease, and the first handle that the masters have given out during it.
+/// Which chunks are that young.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct YoungChunks(Option<(SessionId, ChunkHandle)>);
+pub(crate) struct YoungChunks {
+    /// The present lease, and the first handle that the masters have given out during it.
+    since: Option<(SessionId, ChunkHandle)>,
+    need_confirmation: bool,
+}
 
 impl YoungChunks {
     /// The masters have granted a lease, and give new chunks this handle or a higher one.
     pub fn on_new_lease(&mut self, session: SessionId, next_chunk: ChunkHandle) {
-        let earlier = self.0.filter(|_| Mutant::YoungForEver.on());
-        self.0 = Some((session, earlier.map_or(next_chunk, |(_, first)| first)));
+        let earlier = self.since.filter(|_| Mutant::YoungForEver.on());
+        self.since = Some((session, earlier.map_or(next_chunk, |(_, first)| first)));
+    }
+
+    /// From now on, they are treated like all others.
+    pub fn confirm_all(&mut self) {
+        self.need_confirmation = true;
     }
 
     /// The lease under which a chunk that its first write creates here needs no confirmation, if there is one.
     pub fn lease_of(&self, handle: ChunkHandle) -> Option<SessionId> {
-        self.0.filter(|(_, first)| handle >= *first).map(|(session, _)| session)
+        let (session, first) = self.since?;
+        (handle >= first && !self.need_confirmation).then_some(session)
     }
 }

@@ -11,6 +11,11 @@ use common::wire::local::{Head, ValidityUpdate};
 use common::{ChunkHandle, Mutant, SessionId, Span};
 
 impl Node {
+    /// Has the masters confirm also the chunks that are younger than the lease, as stores of earlier releases do.
+    pub fn confirm_young_chunks(&mut self) {
+        self.cx.young_chunks.confirm_all();
+    }
+
     /// The masters have registered the store. Chunks that they create from now on have this handle or a
     /// higher one.
     pub(super) fn on_registered(&mut self, session: SessionId, next_chunk: ChunkHandle) {

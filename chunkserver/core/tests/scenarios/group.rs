@@ -31,6 +31,7 @@ struct Server {
     pending: VecDeque<DiskOp>,
     /// The masters renew its lease.
     is_renewed: bool,
+    session: SessionId,
 }
 
 #[derive(Default)]
@@ -107,7 +108,8 @@ impl Group {
         let (disk, recovered) = Disk::format(id.0);
         let node = Some(Node::new(id, recovered));
         let pending = VecDeque::new();
-        let server = Server { node, disk, starts: 1, is_held: false, pending, is_renewed: true };
+        let session = SessionId::first(0);
+        let server = Server { node, disk, starts: 1, is_held: false, pending, is_renewed: true, session };
         self.servers.insert(id, server);
         self.renew(id, vec![]);
     }
@@ -118,11 +120,22 @@ impl Group {
 
     /// The masters answer a heartbeat that a store has just sent.
     fn renew(&mut self, id: StoreId, removals: Vec<ReplicaRemoval>) {
-        let mut answer = HeartbeatAnswer::extending(SessionId::first(0), self.now, SESSION_MS, NEXT_CHUNK);
+        let session = self.server(id).session;
+        let mut answer = HeartbeatAnswer::extending(session, self.now, SESSION_MS, NEXT_CHUNK);
         answer.renewal.snapshot = self.masters.snapshot;
         answer.renewal.repairs = self.masters.repairs_for(id);
         answer.renewal.removals = removals;
         self.step(id, Input::HeartbeatAnswered(answer));
+    }
+
+    /// The masters give a store another lease.
+    pub fn register_again(&mut self, id: StoreId) {
+        let last = self.masters.chunks.keys().last().map_or(0, |handle| handle.0);
+        let server = self.server(id);
+        let session = SessionId(server.session.0 + 1);
+        (server.session, server.is_renewed) = (session, true);
+        self.step(id, Input::Registered { session, next_chunk: ChunkHandle(last + 1) });
+        self.renew_with(id, "a new lease", vec![]);
     }
 
     pub fn renew_no_more(&mut self, id: StoreId) {

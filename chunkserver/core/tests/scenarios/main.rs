@@ -43,6 +43,7 @@ const BROKEN: &[(&str, Mutant)] = &[
     ("15-clone", Mutant::CloneAdmits),
     ("17-corrupt-copy-of-a-dead-store", Mutant::CorruptBase),
     ("18-truncation-at-a-new-primary", Mutant::CutAtOtherStore),
+    ("20-young-chunk", Mutant::YoungForEver),
 ];
 
 fn is_update() -> bool {

@@ -24,7 +24,7 @@
 //! - `masters: add s4`: s4 is to become a replica. `masters: remove s3`: s3 is none any more, and deletes its
 //!   data.
 //! - `masters: tell s2`: s2 is to delete the chunk.
-//! - `masters: ignore s3`: the lease of s3 is not renewed any more.
+//! - `masters: ignore s3`: the lease of s3 is not renewed any more. `masters: register s3`: s3 gets a new one.
 //!
 //! Clients. `A1` is request 1 of client A:
 //! - `A1: append "x"`, `A1: write "x" at 5`
@@ -43,7 +43,7 @@ use common::wire::chunk_master::ReplicaRemoval;
 use common::wire::client_chunk::ClientChunk;
 use common::wire::{ChunkConfig, Piece};
 use common::{ChunkHandle, ClientId, Epoch, RequestId, Span, StoreId};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The text with the output of its commands.
 pub fn run(text: &str) -> String {
@@ -71,6 +71,8 @@ pub fn run(text: &str) -> String {
 struct Script {
     group: Group,
     held: BTreeSet<(StoreId, StoreId)>,
+    /// The configuration with which each chunk was created.
+    first: BTreeMap<ChunkHandle, ChunkConfig>,
 }
 
 fn number(word: &str) -> u64 {
@@ -150,6 +152,7 @@ impl Script {
                 let wait_ms = after(&words, "wait").map_or(0, number);
                 let config = ChunkConfig { handle, epoch, primary: members[0], members, sealed, wait_ms };
                 group.masters.forks.remove(&handle);
+                self.first.entry(handle).or_insert_with(|| config.clone());
                 self.decide(config);
             }
             ["seal", length, ..] => self.decide(ChunkConfig { sealed: Some(number(length)), ..known_now() }),
@@ -186,6 +189,7 @@ impl Script {
                 let order = ReplicaRemoval { handle, epoch: Epoch::DELETED, discard: true };
                 group.renew_with(store(id), print::removal(&order), vec![order]);
             }
+            ["register", id] => group.register_again(store(id)),
             ["ignore", id] => group.renew_no_more(store(id)),
             _ => panic!("unknown command {command:?} of the masters"),
         }
@@ -221,7 +225,8 @@ impl Script {
                 let len = inline.as_ref().map_or_else(|| number(words[1]) as u32, |piece| piece.len);
                 let at = || number(after(&words, "at").expect("a write has an offset"));
                 let offset = (before == "write").then(at);
-                let create = (epoch == Epoch::first(0)).then_some(config);
+                let first = self.first.get(&handle).filter(|_| config.epoch != epoch).cloned();
+                let create = (epoch == Epoch::first(0)).then(|| first.unwrap_or(config));
                 ClientChunk::Write { request, lowest: 1, handle, offset, len, inline, create }
             }
             (_, Some("push")) => {
