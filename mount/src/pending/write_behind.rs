@@ -11,7 +11,7 @@ use crate::pending::{Name, Pending};
 use client::write_behind::{AttrChange, Found, Local, NewNode, Place, WriteBehind};
 use client::{Attr, CachedStat, Changes, DirEntry, ExactStat, FileKind, Owner, SetTime, boot_time};
 use common::limits::CACHE_MS;
-use common::{FileId, Span, Time};
+use common::{FileId, Serial, Span, Time};
 use fuser::FileHandle;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
@@ -334,10 +334,13 @@ impl Pending {
         if is_writer(handle) {
             sender.forget_chunk(file);
         }
-        Ok(Some(match chunk {
+        let mut seen = match chunk {
             Some(chunk) => ExactStat::of_new(attr, Some(chunk)),
             None => ExactStat::from(attr),
-        }))
+        };
+        // The primary was not asked. With 0, the file would keep its version if another machine overwrote it before a seal.
+        seen.serial = Serial(u64::MAX);
+        Ok(Some(seen))
     }
 
     /// What programs have written to new files.
