@@ -112,8 +112,8 @@ struct State {
     /// Whether sealed chunks were written to, or data was replaced after the file's time was set. Other clients
     /// learn of that only from the report to the masters.
     overwrote: bool,
-    /// When `sync` last told the masters of such writes.
-    overwrites_reported: Option<Instant>,
+    /// Whether the masters have refused `Overwriting`, so that each `sync` has to report such writes.
+    is_announcement_refused: bool,
     appender: Option<Appender>,
     emptied: Option<Emptied>,
     /// When the timer will send what was written.
@@ -173,7 +173,7 @@ impl OpenFile {
             made,
             was_described: is_described(&seen.attr),
             overwrote: false,
-            overwrites_reported: None,
+            is_announcement_refused: false,
             appender: None,
             emptied: None,
             due: None,

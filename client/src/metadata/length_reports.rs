@@ -198,12 +198,12 @@ impl Reports {
         self.masters.mutate(Mutation::BeginWrite { file, mtime_ns: nanos(SystemTime::now()) }).await.map(drop)
     }
 
-    /// Tells the masters that a file will be overwritten again and again, so that not each write needs a report.
-    pub async fn begin_overwriting(&self, file: FileId, mtime_ns: Option<i64>) -> Result<()> {
+    /// Tells the masters that a file will be overwritten, so that its writes need no report for a while.
+    pub async fn begin_overwriting(&self, file: FileId, mtime_ns: i64) -> Result<()> {
         let now = boot_time();
         let sent = || self.state().sent_times.get(&file).copied();
         let before = sent();
-        self.masters.mutate(Mutation::Overwriting { file, mtime_ns }).await?;
+        self.masters.mutate(Mutation::Overwriting { file, mtime_ns: Some(mtime_ns) }).await?;
         // A report that was on its way has ended this.
         if before == sent() && before.is_none_or(|(_, confirmed)| confirmed.is_some()) {
             self.state().overwriting.insert(file, now + OVERWRITING_TRUSTED);

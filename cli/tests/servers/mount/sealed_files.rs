@@ -3,6 +3,7 @@
 use crate::rounds;
 use crate::support::mounted_cluster::{MountedDirectory, Two};
 use crate::support::needs::{Need, require};
+use crate::support::shared_cluster::SharedDirectory;
 use crate::support::wait::until;
 use std::fs::{self, File};
 use std::io::Write;
@@ -89,6 +90,26 @@ fn a_program_that_has_opened_a_file_before_its_seal_goes_on_writing() {
 }
 
 #[test]
+fn a_write_of_another_machine_before_the_seal_is_seen_with_write_behind() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let two = Two::new(&["--write-behind"]);
+    (0..6).for_each(|n| fs::write(two.a(&n.to_string()), "so that the next file is delayed").unwrap());
+    let mut first = File::create(two.a("f")).unwrap();
+    first.write_all(b"old").unwrap();
+    // The name is sent without a seal, since a descriptor is left.
+    drop(first.try_clone().unwrap());
+    assert_eq!(fs::read(two.a("f")).unwrap(), b"old");
+    let second = File::options().write(true).open(two.b("f")).unwrap();
+    second.write_all_at(b"new", 0).unwrap();
+    second.sync_all().unwrap();
+    drop(first);
+    wait_for_seal(&two.a, "f");
+    assert_eq!(fs::read(two.a("f")).unwrap(), b"new");
+}
+
+#[test]
 fn a_direct_write_to_a_sealed_file_is_seen_elsewhere_without_fsync() {
     if !require(&[Need::Fuse]) {
         return;
@@ -104,19 +125,17 @@ fn a_direct_write_to_a_sealed_file_is_seen_elsewhere_without_fsync() {
     }
 }
 
-#[test]
-fn a_file_that_changes_after_it_was_read_ahead_is_read_again() {
-    if !require(&[Need::Fuse]) {
-        return;
-    }
-    let two = Two::new(&[]);
-    let names: Vec<String> = (10..40).map(|n| format!("f{n}")).collect();
+/// Has the second mount read files ahead, changes them, and returns how many of them it then reads as they were.
+fn old_reads_after_reading_ahead(two: &Two<SharedDirectory>) -> usize {
+    let directory = format!("d{}", fs::read_dir(&two.a.point).unwrap().count());
+    let names: Vec<String> = (10..40).map(|n| format!("{directory}/f{n}")).collect();
+    fs::create_dir(two.a(&directory)).unwrap();
     names.iter().for_each(|name| fs::write(two.a(name), "old").unwrap());
     names.iter().for_each(|name| wait_for_seal(&two.a, name));
-    assert_eq!(fs::read_dir(&two.b.point).unwrap().count(), names.len());
+    assert_eq!(fs::read_dir(two.b(&directory)).unwrap().count(), names.len());
     let (first, rest) = names.split_at(4);
     first.iter().for_each(|name| assert_eq!(fs::read(two.b(name)).unwrap(), b"old"));
-    for (n, name) in rest.iter().enumerate() {
+    let is_old = |(n, name): &(usize, &String)| {
         // By either mount, and with the same length and modification time.
         let path = if n % 2 == 0 { two.a(name) } else { two.b(name) };
         let (file, time) =
@@ -124,6 +143,47 @@ fn a_file_that_changes_after_it_was_read_ahead_is_read_again() {
         file.write_all_at(b"new", 0).unwrap();
         file.set_modified(time).unwrap();
         drop(file);
-        assert_eq!(fs::read(two.b(name)).unwrap(), b"new", "{name}");
+        fs::read(two.b(name)).unwrap() != b"new"
+    };
+    rest.iter().enumerate().filter(is_old).count()
+}
+
+#[test]
+fn a_file_that_changes_after_it_was_read_ahead_is_read_again() {
+    if !require(&[Need::Fuse]) {
+        return;
     }
+    assert_eq!(old_reads_after_reading_ahead(&Two::new(&[])), 0);
+}
+
+/// A mount reads ahead only while it has a lease for its cache.
+#[cfg(debug_assertions)]
+#[test]
+fn a_mount_that_does_not_check_what_it_has_read_ahead_is_found() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let a = MountedDirectory::new(&[]);
+    let two = Two { b: a.again_by(&["env", "CAIRN_MUTANT=ReadAheadUnchecked"], "b", &[]), a };
+    until("no old data is read", || old_reads_after_reading_ahead(&two) > 0);
+}
+
+#[test]
+fn all_mounts_agree_on_what_a_mount_has_overwritten_before_it_died() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let mut two = Two::new(&[]);
+    fs::write(two.a("f"), [b'0'; 8192]).unwrap();
+    wait_for_seal(&two.a, "f");
+    assert_eq!(fs::read(two.a("f")).unwrap()[0], b'0');
+    let writer = File::options().write(true).open(two.b("f")).unwrap();
+    writer.write_all_at(b"1", 0).unwrap();
+    // A write to another place makes the mount send the first one.
+    writer.write_all_at(b"1", 5000).unwrap();
+    let stored = || two.a.runtime.block_on(two.a.client.read(&two.a.path("f"))).unwrap();
+    until("the write is not sent", || stored()[0] == b'1');
+    two.b.process.kill().unwrap();
+    drop(writer);
+    assert_eq!(fs::read(two.a("f")).unwrap()[0], b'1');
 }

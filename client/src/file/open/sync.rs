@@ -6,10 +6,6 @@ use crate::metadata::length_reports::nanos;
 use crate::{Changes, Error, Result};
 use common::wire::client_master::WriteReport;
 use common::wire::path::inode_path;
-use std::time::{Duration, Instant};
-
-/// If `sync` tells the masters of overwritten data again within this time, it sends `Overwriting`.
-const OFTEN: Duration = Duration::from_secs(1);
 
 impl OpenFile {
     /// Waits until everything that was written is durable, and other clients do not take older data for the
@@ -80,28 +76,41 @@ impl OpenFile {
 
     /// Tells the masters of such writes. An error is remembered.
     async fn report_overwrites(&self, state: &mut State) {
-        if !self.has_unreported_overwrites(state) {
-            return;
-        }
-        let reports = &self.client.inner.reports;
-        // For the second time in a short while: there may be many more.
-        if state.overwrites_reported.replace(Instant::now()).is_some_and(|told| told.elapsed() < OFTEN) {
-            match reports.begin_overwriting(self.file, state.time_written().map(nanos)).await {
-                Ok(()) => return,
-                // Not all masters know the request yet.
-                Err(Error::Refused(_)) => state.overwrites_reported = None,
-                Err(error) => return self.failures.add(error),
-            }
-        }
-        if let Err(error) = self.report_writes(state).await {
+        if self.has_unreported_overwrites(state)
+            && let Err(error) = self.report_writes(state).await
+        {
             self.failures.add(error);
         }
+    }
+
+    /// Tells the masters that a sealed chunk will be written to. With only a report afterwards, other clients would keep the
+    /// old data for good if this one died in between.
+    pub(super) async fn announce_overwrite(&self, state: &mut State) -> Result<()> {
+        let reports = &self.client.inner.reports;
+        // Only a report with a time ends what is announced here.
+        let Some(written) = state.time_written() else { return Ok(()) };
+        if state.is_announcement_refused || reports.is_overwriting(self.file) {
+            return Ok(());
+        }
+        match Box::pin(reports.begin_overwriting(self.file, nanos(written))).await {
+            // Not all masters know the request yet, or their disks are full.
+            Err(Error::Refused(_)) => state.is_announcement_refused = true,
+            announced => announced?,
+        }
+        Ok(())
     }
 
     /// Prepares for a change of the file's time: earlier writes must not change it afterwards.
     pub async fn forget_time(&self) {
         {
             let mut state = self.state.lock().await;
+            // Otherwise the masters would change the file's times once more, when the announcement runs out.
+            if self.client.inner.reports.is_overwriting(self.file)
+                && self.drain(&mut state).await.is_ok()
+                && let Err(error) = self.report_writes(&mut state).await
+            {
+                self.failures.add(error);
+            }
             state.was_described = state.is_described();
             (state.keeps_time, state.made) = (true, None);
             state.emptied.iter_mut().for_each(|emptied| emptied.mtime_ns = None);
