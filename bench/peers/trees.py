@@ -115,6 +115,8 @@ def steps(inputs: str, directory: str) -> list[Step]:
         Step("rm_new", ["rm", "-r", f"{directory}/copy"]),
         Step("rm_old", ["rm", "-r", f"{directory}/tree"], remount=True),
         Step("clone", ["git", "clone", "-q", "--no-hardlinks", f"{inputs}/repository", f"{directory}/clone"]),
+        Step("status", ["git", "-C", f"{directory}/clone", "status", "--short"]),
+        Step("grep", ["grep", "-rcF", "--exclude-dir=.git", "e", f"{directory}/clone"], remount=True),
         Step("cp_sources", ["cp", "-r", f"{inputs}/program", build]),
         Step("make", ["make", "-s", f"-j{os.cpu_count()}", "-C", build]),
     ]
