@@ -3,6 +3,7 @@
 use crate::metadata::length_reports::{GATHER_APPENDS, is_described, nanos};
 use crate::{CachedStat, Client, Error, Result};
 use bytes::Bytes;
+use common::wire::ChunkConfig;
 use common::wire::client_master::{ChunkInfo, Mutation, WriteReport};
 use common::{ChunkHandle, Code, FileId, Refusal};
 use std::sync::Arc;
@@ -58,6 +59,11 @@ impl Appender {
     /// The chunk to which the next record goes, as far as it is known.
     pub(crate) fn last_chunk(&self) -> Option<ChunkHandle> {
         self.last.as_ref().map(|chunk| chunk.config.handle)
+    }
+
+    /// Whether that chunk has this configuration.
+    pub(crate) fn is_at(&self, config: &ChunkConfig) -> bool {
+        self.last.as_ref().is_some_and(|chunk| chunk.config == *config)
     }
 
     /// Appends a record, which is durable when this returns. Returns its offset in the file.

@@ -122,8 +122,9 @@ impl OpenFile {
         self.begin_write(&mut state).await?;
         self.mark_written(&mut state);
         let deadline = self.client.inner.masters.deadline();
+        // A chunk that has stopped being the last one refuses the record. So an open one needs no lookup.
+        state.layout.take_if(|layout| layout.chunks().last().is_none_or(|last| last.config.sealed.is_some()));
         let (appender, offset) = loop {
-            state.layout = None;
             let mut appender = match state.appender.take() {
                 Some(appender) => appender,
                 None => {
@@ -134,12 +135,22 @@ impl OpenFile {
             appender.cancel = self.cancel_flag();
             match appender.append(record).await {
                 // Another client has truncated the file.
-                Err(e) if has_chunk_changed(&e) && Instant::now() < deadline => {}
-                done => break (appender, done?),
+                Err(e) if has_chunk_changed(&e) && Instant::now() < deadline => state.layout = None,
+                done => break (appender, done.inspect_err(|_| state.layout = None)?),
             }
         };
+        let last = state.layout.as_ref().and_then(|layout| layout.chunks().last());
+        match last
+            .filter(|last| appender.is_at(&last.config))
+            .map(|last| last.start)
+            .zip(state.layout.as_mut())
+        {
+            Some((start, layout)) => {
+                Arc::make_mut(layout).set_last_length(offset + record.len() as u64 - start)
+            }
+            None => state.layout = None,
+        }
         state.appender = Some(appender);
-        state.layout = None;
         state.bump_version();
         Ok(offset)
     }
