@@ -112,8 +112,10 @@ struct State {
     /// Whether sealed chunks were written to, or data was replaced after the file's time was set. Other clients
     /// learn of that only from the report to the masters.
     overwrote: bool,
-    /// Whether the masters have refused `Overwriting`, so that each `sync` has to report such writes.
-    is_announcement_refused: bool,
+    /// When `sync` last found such writes.
+    overwrites_synced: Option<Instant>,
+    /// Whether `Overwriting` has failed since the last report.
+    has_announcement_failed: bool,
     appender: Option<Appender>,
     emptied: Option<Emptied>,
     /// When the timer will send what was written.
@@ -173,7 +175,8 @@ impl OpenFile {
             made,
             was_described: is_described(&seen.attr),
             overwrote: false,
-            is_announcement_refused: false,
+            overwrites_synced: None,
+            has_announcement_failed: false,
             appender: None,
             emptied: None,
             due: None,

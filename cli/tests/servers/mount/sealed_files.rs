@@ -187,3 +187,20 @@ fn all_mounts_agree_on_what_a_mount_has_overwritten_before_it_died() {
     drop(writer);
     assert_eq!(fs::read(two.a("f")).unwrap()[0], b'1');
 }
+
+#[test]
+fn a_time_that_is_set_after_a_synced_overwrite_stays() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let two = Two::new(&[]);
+    fs::write(two.a("f"), "old").unwrap();
+    wait_for_seal(&two.a, "f");
+    let writer = File::options().write(true).open(two.a("f")).unwrap();
+    writer.write_all_at(b"new", 0).unwrap();
+    writer.sync_all().unwrap();
+    let time = std::time::UNIX_EPOCH + std::time::Duration::from_secs(1_000_000_000);
+    File::open(two.b("f")).unwrap().set_modified(time).unwrap();
+    drop(writer);
+    assert_eq!(two.b("f").metadata().unwrap().modified().unwrap(), time);
+}

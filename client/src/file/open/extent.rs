@@ -19,6 +19,7 @@ impl OpenFile {
     pub async fn truncate(&self, length: u64, again: bool) -> Result<ExactStat> {
         let mut state = self.state.lock().await;
         self.drain(&mut state).await?;
+        self.end_announcement(&mut state).await;
         let layout = match &state.emptied {
             Some(emptied) if length == 0 && again => Some(Arc::new(Layout::new(emptied.chunks.clone(), 0))),
             _ => {

@@ -144,7 +144,7 @@ impl OpenFile {
             let chunk = &layout.chunks()[index];
             let within = at - chunk.start;
             if chunk.config.handle != ChunkHandle::HOLE {
-                self.announce_overwrite(state).await?;
+                self.announce_overwrite(state).await;
                 return Ok(Some((chunk.config.clone(), within, chunk.length - within)));
             }
             self.client.inner.layouts.fill_hole(self.file, at, true).await?;

@@ -6,6 +6,10 @@ use crate::metadata::length_reports::nanos;
 use crate::{Changes, Error, Result};
 use common::wire::client_master::WriteReport;
 use common::wire::path::inode_path;
+use std::time::{Duration, Instant};
+
+/// If `sync` finds overwritten data again within this time, it leaves the report for later.
+const OFTEN: Duration = Duration::from_secs(1);
 
 impl OpenFile {
     /// Waits until everything that was written is durable, and other clients do not take older data for the
@@ -76,7 +80,13 @@ impl OpenFile {
 
     /// Tells the masters of such writes. An error is remembered.
     async fn report_overwrites(&self, state: &mut State) {
-        if self.has_unreported_overwrites(state)
+        if !state.overwrote {
+            return;
+        }
+        // For the second time in a short while: there may be many more, for which the announcement is enough.
+        let is_often =
+            state.overwrites_synced.replace(Instant::now()).is_some_and(|last| last.elapsed() < OFTEN);
+        if (!is_often || self.has_unreported_overwrites(state))
             && let Err(error) = self.report_writes(state).await
         {
             self.failures.add(error);
@@ -85,32 +95,33 @@ impl OpenFile {
 
     /// Tells the masters that a sealed chunk will be written to. With only a report afterwards, other clients would keep the
     /// old data for good if this one died in between.
-    pub(super) async fn announce_overwrite(&self, state: &mut State) -> Result<()> {
+    pub(super) async fn announce_overwrite(&self, state: &mut State) {
         let reports = &self.client.inner.reports;
         // Only a report with a time ends what is announced here.
-        let Some(written) = state.time_written() else { return Ok(()) };
-        if state.is_announcement_refused || reports.is_overwriting(self.file) {
-            return Ok(());
+        let Some(written) = state.time_written() else { return };
+        if !state.has_announcement_failed && !reports.is_overwriting(self.file) {
+            // If the masters do not know the request or do not answer, the data is still written, and reported later.
+            let announced = Box::pin(reports.begin_overwriting(self.file, nanos(written))).await;
+            state.has_announcement_failed = announced.is_err();
         }
-        match Box::pin(reports.begin_overwriting(self.file, nanos(written))).await {
-            // Not all masters know the request yet, or their disks are full.
-            Err(Error::Refused(_)) => state.is_announcement_refused = true,
-            announced => announced?,
+    }
+
+    /// Reports announced writes before their time is forgotten. Otherwise the masters would change the file's times once
+    /// more, when the announcement runs out.
+    pub(super) async fn end_announcement(&self, state: &mut State) {
+        if self.client.inner.reports.is_overwriting(self.file)
+            && self.drain(state).await.is_ok()
+            && let Err(error) = self.report_writes(state).await
+        {
+            self.failures.add(error);
         }
-        Ok(())
     }
 
     /// Prepares for a change of the file's time: earlier writes must not change it afterwards.
     pub async fn forget_time(&self) {
         {
             let mut state = self.state.lock().await;
-            // Otherwise the masters would change the file's times once more, when the announcement runs out.
-            if self.client.inner.reports.is_overwriting(self.file)
-                && self.drain(&mut state).await.is_ok()
-                && let Err(error) = self.report_writes(&mut state).await
-            {
-                self.failures.add(error);
-            }
+            self.end_announcement(&mut state).await;
             state.was_described = state.is_described();
             (state.keeps_time, state.made) = (true, None);
             state.emptied.iter_mut().for_each(|emptied| emptied.mtime_ns = None);
@@ -157,6 +168,7 @@ impl OpenFile {
             }
             (false, None) => Ok(()),
         };
+        state.has_announcement_failed &= reported.is_err();
         if overwrote && reported.is_err() {
             // Others may still use older data, so the next `fsync` reports this again.
             (state.written, state.overwrote) = (written, true);

@@ -367,7 +367,7 @@ async fn what_a_program_has_written_is_sent_although_it_keeps_the_file_open() {
 /// Each report is an entry in the log of the masters.
 #[tokio::test]
 async fn a_program_that_overwrites_data_again_and_again_does_not_report_each_time() {
-    for (known, reports) in [(Some(0), 0), (None, 20)] {
+    for (known, reports) in [(Some(0), 1), (None, 20)] {
         let (file, fake) = start().await;
         fake.0.lock().unwrap().overwriting = known;
         let began = Instant::now();
@@ -381,7 +381,7 @@ async fn a_program_that_overwrites_data_again_and_again_does_not_report_each_tim
         };
         // On a busy machine, its time can be over.
         if began.elapsed() < Duration::from_secs(1) {
-            assert_eq!(told, (reports, known.map(|_| 1)));
+            assert_eq!(told, (reports, known.map(|_| 2)));
         }
         file.report().await.unwrap();
         assert!(file.is_clean());
