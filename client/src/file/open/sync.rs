@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 
 /// If `sync` finds overwritten data again within this time, it leaves the report for later.
 const OFTEN: Duration = Duration::from_secs(1);
+/// How long a write waits for its announcement. That is enough for an election, and the stores still have their leases.
+const ANNOUNCEMENT_WAIT: Duration = Duration::from_secs(1);
 
 impl OpenFile {
     /// Waits until everything that was written is durable, and other clients do not take older data for the
@@ -101,8 +103,9 @@ impl OpenFile {
         let Some(written) = state.time_written() else { return };
         if !state.has_announcement_failed && !reports.is_overwriting(self.file) {
             // If the masters do not know the request or do not answer, the data is still written, and reported later.
-            let announced = Box::pin(reports.begin_overwriting(self.file, nanos(written))).await;
-            state.has_announcement_failed = announced.is_err();
+            let announced = Box::pin(reports.begin_overwriting(self.file, nanos(written)));
+            let announced = self.client.inner.masters.within(ANNOUNCEMENT_WAIT, announced).await;
+            state.has_announcement_failed = !matches!(announced, Some(Ok(())));
         }
     }
 
