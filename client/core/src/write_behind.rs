@@ -375,10 +375,11 @@ impl WriteBehind {
         self.queue.lacks_chunk(file)
     }
 
-    /// Whether the masters must know a new file before a program writes to it up to `end`: it has no chunk, or it grows
-    /// beyond what quotas have room for, as a sparse file can with one write.
-    pub fn needs_name_for(&self, file: FileId, end: u64) -> bool {
-        self.lacks_chunk(file) || end > UNSENT_BYTES_MAX && self.is_uncreated(file)
+    /// Whether the masters must have the changes of a file before a program writes to it up to `end`. A new file may have
+    /// no chunk, or grow beyond what quotas have room for, as a sparse one can with one write. For any other file, a delayed
+    /// time would replace the one of this write, which is reported apart from the changes.
+    pub fn must_send_before_write(&self, file: FileId, end: u64) -> bool {
+        if self.has_unsent_name(file) { end > UNSENT_BYTES_MAX } else { self.is_pending(file) }
     }
 
     /// Whether the masters do not know a new file with a chunk yet, and get its name later.

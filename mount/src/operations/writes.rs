@@ -103,7 +103,7 @@ impl Mount {
             Ok(file)
                 if !at_once
                     && self.cache != Cache::Strict
-                    && !self.pending.needs_name_for(id, offset.saturating_add(data.len() as u64))
+                    && !self.pending.must_send_before_write(id, offset.saturating_add(data.len() as u64))
                     && self.pending.check_lost().is_ok()
                     && !self.pending.new_files().has_unsent(file.file()) =>
             {
@@ -137,7 +137,7 @@ impl Mount {
         let WriteRequest { id, handle, offset, flags, .. } = request;
         let file = self.open_file(id)?;
         self.pending.check_lost()?;
-        if self.pending.needs_name_for(id, offset.saturating_add(data.len() as u64)) {
+        if self.pending.must_send_before_write(id, offset.saturating_add(data.len() as u64)) {
             self.pending.flush_inode(id).await?;
         }
         if self.pending.new_files().has_unsent(id) {

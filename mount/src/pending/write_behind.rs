@@ -56,9 +56,9 @@ impl Pending {
         self.ask(|core| core.holds_since(inode, since, boot_time()))
     }
 
-    /// Whether the masters must know a new file before a program writes to it up to `end`.
-    pub fn needs_name_for(&self, file: FileId, end: u64) -> bool {
-        self.ask(|core| core.needs_name_for(file, end))
+    /// Whether the masters must have the changes of a file before a program writes to it up to `end`.
+    pub fn must_send_before_write(&self, file: FileId, end: u64) -> bool {
+        self.ask(|core| core.must_send_before_write(file, end))
     }
 
     /// Whether the masters get the name of a new file later.
