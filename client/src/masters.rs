@@ -257,20 +257,28 @@ impl Masters {
             attempts.begin(now)
         };
         let mut answer = std::pin::pin!(self.group.ask_while(&may_send, sent, wait, deadline));
-        let answer = match tokio::time::timeout(SLOW, &mut answer).await {
-            Ok(answer) => answer,
-            Err(_) => {
-                if matches!(wait, Wait::Short | Wait::LongPoll) && !self.is_slow.swap(true, Ordering::AcqRel)
-                {
-                    tracing::warn!(
-                        "the masters have not answered a request for {} s: programs wait",
-                        SLOW.as_secs()
-                    );
-                }
-                answer.await
+        // A request without an answer is woken for its next attempts, so it needs no timer for this.
+        let mut slow_at = matches!(wait, Wait::Short | Wait::LongPoll).then(|| Instant::now() + SLOW);
+        let mut is_sent = false;
+        let answer = std::future::poll_fn(|cx| {
+            let polled = answer.as_mut().poll(cx);
+            if polled.is_pending()
+                && std::mem::replace(&mut is_sent, true)
+                && slow_at.take_if(|at| *at <= Instant::now()).is_some()
+                && !self.is_slow.swap(true, Ordering::AcqRel)
+            {
+                tracing::warn!(
+                    "the masters have not answered a request for {} s: programs wait",
+                    SLOW.as_secs()
+                );
             }
-        };
-        if answer.is_ok() && self.is_slow.swap(false, Ordering::AcqRel) {
+            polled
+        });
+        let answer = answer.await;
+        if answer.is_ok()
+            && self.is_slow.load(Ordering::Acquire)
+            && self.is_slow.swap(false, Ordering::AcqRel)
+        {
             tracing::warn!("the masters answer again");
         }
         answer

@@ -110,10 +110,10 @@ impl Handler for RequestHandler {
         let rpc = self.0.clone();
         let (received, caller) = (Instant::now(), state.caller);
         if let Some(listed) = &state.listed {
-            listed.on_request();
+            listed.on_request(received);
         }
         if let Some(last_use) = &state.last_use {
-            last_use.on_request();
+            last_use.on_request(received);
         }
         match frame.header.kind {
             Kind::Raft if !rpc.may_replicate(&caller, state.authority) => refused(Code::NoRight),

@@ -197,12 +197,15 @@ impl Masters {
         deadline: Instant,
     ) -> Result<A, Unanswered> {
         let began = Instant::now();
-        let mut last = String::from("nobody was asked");
-        let late = |last| Err(Unanswered::Late { ms: began.elapsed().as_millis() as u64, last });
+        let (mut now, mut last) = (began, None);
+        let late = |last: Option<String>| {
+            let last = last.unwrap_or_else(|| "nobody was asked".into());
+            Err(Unanswered::Late { ms: began.elapsed().as_millis() as u64, last })
+        };
         loop {
             let round_trip = self.round_trip();
             let earliest = began + round_trip.for_transfer(Duration::ZERO);
-            let left = deadline.max(earliest).saturating_duration_since(Instant::now());
+            let left = deadline.max(earliest).saturating_duration_since(now);
             if left.is_zero() || deadline <= began {
                 return late(last);
             }
@@ -211,14 +214,14 @@ impl Masters {
                 most: round_trip.for_transfer(patience.most).min(left),
             };
             let asked = match self.leader() {
-                Some(leader) => self.ask_leader(&leader, request, patience).await,
+                Some(leader) => self.ask_leader(&leader, request, patience, now).await,
                 None => Box::pin(self.search((None, None), request, patience, left)).await,
             };
             match asked {
                 Attempt::Answered(answer) => return Ok(answer),
                 Attempt::Refused(refusal) => return Err(refusal.into()),
                 Attempt::Cancelled => return late(last),
-                Attempt::Again(why) => last = why,
+                Attempt::Again(why) => (now, last) = (Instant::now(), Some(why)),
             }
         }
     }
@@ -278,11 +281,11 @@ impl Masters {
         leader: &Conn,
         request: (&Q, MaySend<'_>),
         patience: Patience,
+        began: Instant,
     ) -> Attempt<A> {
         if !request.1() {
             return Attempt::Cancelled;
         }
-        let began = Instant::now();
         let rest = || patience.most.saturating_sub(began.elapsed());
         let mut call = std::pin::pin!(async {
             let answer = leader.send(request.0, 0, vec![]).await?;

@@ -57,9 +57,9 @@ impl Callers {
 
 impl Listed {
     /// Notes the time of a request.
-    pub fn on_request(&self) {
+    pub fn on_request(&self, received: Instant) {
         if let Some((_, last)) = self.callers.0.lock().expect("never poisoned").all.get_mut(&self.number) {
-            *last = Instant::now();
+            *last = received;
         }
     }
 }
@@ -83,7 +83,7 @@ mod tests {
         let [first, second] = [(), ()].map(|()| callers.add(&peer(PeerIdentity::Open)));
         assert_eq!(callers.list().len(), 2);
         drop(first);
-        second.as_ref().expect("it has none").on_request();
+        second.as_ref().expect("it has none").on_request(Instant::now());
         assert_eq!(callers.list().len(), 1);
         drop(second);
         assert!(callers.list().is_empty());

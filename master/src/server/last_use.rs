@@ -19,8 +19,9 @@ pub struct LastUse {
 
 impl LastUse {
     /// Notes the time of a request.
-    pub fn on_request(&self) {
-        self.used_ms.store(self.began.elapsed().as_millis() as u64, Ordering::Relaxed);
+    pub fn on_request(&self, received: Instant) {
+        self.used_ms
+            .store(received.saturating_duration_since(self.began).as_millis() as u64, Ordering::Relaxed);
     }
 
     fn idle_ms(&self) -> u64 {
@@ -82,7 +83,7 @@ mod tests {
             uses.describe(item, latest)
         };
         assert_eq!(described(Some(new)).last_use, None);
-        connect(old).expect("it is a member").on_request();
+        connect(old).expect("it is a member").on_request(Instant::now());
         assert_eq!(described(None).last_use.expect("it has connected").0, "10.0.0.1:5");
         assert!(described(Some(new)).is_outdated && !described(None).is_outdated);
         assert_eq!(uses.with_certificate_of(new), []);

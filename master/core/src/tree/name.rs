@@ -48,12 +48,40 @@ impl PartialOrd for Name {
 
 impl Ord for Name {
     fn cmp(&self, other: &Name) -> Ordering {
-        self.bytes().cmp(other.bytes())
+        match (self, other) {
+            // They are filled up with zeros. Numbers are compared without a call of `memcmp`.
+            (Name::Short { len, bytes }, Name::Short { len: other_len, bytes: other }) => {
+                (numbers(bytes), len).cmp(&(numbers(other), other_len))
+            }
+            _ => self.bytes().cmp(other.bytes()),
+        }
     }
+}
+
+/// The first and the last bytes, which overlap, as numbers that have the order of the bytes.
+fn numbers(bytes: &[u8; SHORT]) -> (u128, u64) {
+    let (first, last) =
+        (bytes.first_chunk().expect("it is longer"), bytes.last_chunk().expect("it is longer"));
+    (u128::from_be_bytes(*first), u64::from_be_bytes(*last))
 }
 
 impl fmt::Debug for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         String::from_utf8_lossy(self.bytes()).fmt(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_have_the_order_of_their_bytes() {
+        let ends: [&[u8]; 5] = [b"", b"\0", b"a", b"\xff", b"\x01z"];
+        let names: Vec<Vec<u8>> =
+            (0..SHORT + 2).flat_map(|len| ends.map(|end| [&b"a".repeat(len), end].concat())).collect();
+        for (a, b) in names.iter().flat_map(|a| names.iter().map(move |b| (a, b))) {
+            assert_eq!(Name::new(a).cmp(&Name::new(b)), a.cmp(b), "{a:?} and {b:?}");
+        }
     }
 }
