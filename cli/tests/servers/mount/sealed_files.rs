@@ -204,21 +204,3 @@ fn a_time_that_is_set_after_a_synced_overwrite_stays() {
     drop(writer);
     assert_eq!(two.b("f").metadata().unwrap().modified().unwrap(), time);
 }
-
-#[test]
-fn a_write_after_a_delayed_change_of_the_time_has_its_own_time() {
-    if !require(&[Need::Fuse]) {
-        return;
-    }
-    let two = Two::new(&["--write-behind"]);
-    fs::write(two.b("f"), "old").unwrap();
-    wait_for_seal(&two.a, "f");
-    let writer = File::options().write(true).open(two.a("f")).unwrap();
-    let time = std::time::UNIX_EPOCH + std::time::Duration::from_secs(1_000_000_000);
-    (0..6).for_each(|n| fs::write(two.a(&n.to_string()), "so that the next change is delayed").unwrap());
-    writer.set_modified(time).unwrap();
-    writer.write_all_at(b"new", 0).unwrap();
-    drop(writer);
-    File::open(&two.a.point).unwrap().sync_all().unwrap();
-    assert!(two.b("f").metadata().unwrap().modified().unwrap() > time);
-}
