@@ -338,7 +338,8 @@ impl Pending {
             Some(chunk) => ExactStat::of_new(attr, Some(chunk)),
             None => ExactStat::from(attr),
         };
-        // The primary was not asked. With 0, the file would keep its version if another machine overwrote it before a seal.
+        // The sequence number is unknown, since the primary was not asked. It must differ from 0, which a sealed file has:
+        // otherwise the kernel would keep its pages although another machine has overwritten the file before the seal.
         seen.serial = Serial(u64::MAX);
         Ok(Some(seen))
     }

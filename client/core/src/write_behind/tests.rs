@@ -191,6 +191,19 @@ fn attributes_of_a_new_file_are_sent_with_its_name() {
 }
 
 #[test]
+fn a_write_waits_for_a_delayed_time_unless_that_is_sent_with_the_name() {
+    let (mut mount, old) = (mount(), FileId(7));
+    let touch = AttrChange { mtime: SetTime::At(5), ..AttrChange::default() };
+    assert!(!mount.must_send_before_write(old, 1));
+    done(mount.set_attr(old, touch, Some(new_attr(old, MODE, 10, 0)), at(1), 50));
+    assert!(mount.must_send_before_write(old, 1));
+    let new = file(&mut mount, "new", 200, at(1));
+    done(mount.set_attr(new, touch, None, at(1), 60));
+    assert!(!mount.must_send_before_write(new, UNSENT_BYTES_MAX));
+    assert!(mount.must_send_before_write(new, UNSENT_BYTES_MAX + 1));
+}
+
+#[test]
 fn a_recalled_directory_is_returned_after_its_changes() {
     let mut mount = mount();
     let sub = done(mount.make(place(ROOT, "sub"), NewNode::Directory, MODE, at(0), 30)).file;

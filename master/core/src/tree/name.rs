@@ -49,9 +49,9 @@ impl PartialOrd for Name {
 impl Ord for Name {
     fn cmp(&self, other: &Name) -> Ordering {
         match (self, other) {
-            // They are filled up with zeros. Numbers are compared without a call of `memcmp`.
+            // Short names are padded with zeros, so they can be compared as integers, without a call of `memcmp`.
             (Name::Short { len, bytes }, Name::Short { len: other_len, bytes: other }) => {
-                (numbers(bytes), len).cmp(&(numbers(other), other_len))
+                (sort_key(bytes), len).cmp(&(sort_key(other), other_len))
             }
             _ => self.bytes().cmp(other.bytes()),
         }
@@ -59,7 +59,7 @@ impl Ord for Name {
 }
 
 /// The first and the last bytes, which overlap, as numbers that have the order of the bytes.
-fn numbers(bytes: &[u8; SHORT]) -> (u128, u64) {
+fn sort_key(bytes: &[u8; SHORT]) -> (u128, u64) {
     let (first, last) =
         (bytes.first_chunk().expect("it is longer"), bytes.last_chunk().expect("it is longer"));
     (u128::from_be_bytes(*first), u64::from_be_bytes(*last))
