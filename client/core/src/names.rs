@@ -8,7 +8,7 @@ mod tables;
 mod told;
 
 use crate::write_behind::Page;
-use common::limits::{CACHE_MS, DRIFT_PERCENT};
+use common::limits::{CACHE_MS, DRIFT_PERCENT, NAME_BYTES_MAX};
 use common::wire::cache::{
     CACHE_ANSWER_MS, CACHE_DIRECTORIES_MAX, CacheBegin, CacheDrop, CacheLease, CachePoll, CacheReply,
     CacheRequest, ChangeSeen, MayCache, SeenAfter,
@@ -167,7 +167,9 @@ impl Names {
     /// What a name leads to, if the cache has the answer.
     pub fn look_up(&mut self, now: Time, directory: FileId, name: &[u8]) -> Leads {
         self.used = now;
-        if !self.is_valid(now) || name == SNAPSHOT_DIR || self.is_changing(directory, name) {
+        // A listing says nothing about these: one is hidden, and the others are refused instead of being absent.
+        let is_unlisted = name == SNAPSHOT_DIR || name.len() > NAME_BYTES_MAX;
+        if !self.is_valid(now) || is_unlisted || self.is_changing(directory, name) {
             return Leads::Unknown;
         }
         self.tables.leads(now, self.attempt, directory, name)

@@ -42,6 +42,10 @@ fn a_mount_does_what_programs_expect_of_a_file_system() {
     assert_eq!(kind(fs::create_dir(m.at("d"))), ErrorKind::AlreadyExists);
     assert_eq!(kind(fs::remove_dir(m.at("d/c"))), ErrorKind::NotADirectory);
     assert_eq!(kind(fs::create_dir(m.at(&"x".repeat(256)))), ErrorKind::InvalidFilename);
+    // The mount knows all names of a directory that it has just created.
+    fs::create_dir(m.at("new")).unwrap();
+    assert_eq!(kind(fs::remove_file(m.at("new").join("x".repeat(256)))), ErrorKind::InvalidFilename);
+    fs::remove_dir(m.at("new")).unwrap();
     let odd = m.point.join(std::ffi::OsStr::from_bytes(b"\xff \n"));
     fs::write(&odd, b"odd").unwrap();
     assert!(fs::read_dir(&m.point).unwrap().any(|e| e.unwrap().path() == odd));

@@ -254,6 +254,15 @@ fn a_drop_under_an_earlier_lease_confirms_none_of_the_present_one() {
 }
 
 #[test]
+fn a_name_that_is_too_long_is_not_absent_from_a_listed_directory() {
+    let mut names = names();
+    let asked = names.ask(at(20));
+    names.on_page(at(20), &asked, (DIRECTORY, b""), (&[(b"a".to_vec(), known(FILE, 5))], false), (5, &MAY));
+    assert_eq!(names.look_up(at(20), DIRECTORY, &[b'x'; 255]), Leads::Nowhere);
+    assert_eq!(names.look_up(at(20), DIRECTORY, &[b'x'; 256]), Leads::Unknown);
+}
+
+#[test]
 fn there_are_bounds() {
     let mut names = names();
     for n in 0..300_000_u64 {
