@@ -5,9 +5,11 @@
 //! `debug` for details. Values are fields of the event, not a part of its text.
 
 mod file;
+mod former_names;
 
 pub use file::{Bound, limit};
 
+use former_names::with_present_names;
 use std::ffi::OsString;
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
@@ -126,19 +128,6 @@ fn is_journal(file: &std::fs::Metadata, variable: Option<OsString>) -> bool {
     variable.is_some_and(|stream| stream == *format!("{}:{}", file.dev(), file.ino()))
 }
 
-/// Translates the names that two crates had in earlier releases. A filter matches the beginning of a name, so `gateway`
-/// meant both.
-fn with_present_names(filter: &str) -> String {
-    let translate =
-        |directive: &str| match (directive.strip_prefix("gateway_s3"), directive.strip_prefix("gateway")) {
-            (Some(rest), _) => format!("s3{rest}"),
-            (_, Some(rest)) if filter.contains("gateway_s3") => format!("mount{rest}"),
-            (_, Some(rest)) => format!("mount{rest},s3{rest}"),
-            _ => directive.to_owned(),
-        };
-    filter.split(',').map(translate).collect::<Vec<_>>().join(",")
-}
-
 /// Writes the remaining lines when it is dropped.
 #[must_use = "the last lines are written when it is dropped"]
 pub struct Log(Lines);
@@ -232,13 +221,6 @@ mod tests {
         lines.end();
         let line = written.recv().expect("a line");
         assert!(line.starts_with("<3>") && line.ends_with("it is full\n"), "{line}");
-    }
-
-    #[test]
-    fn filters_can_have_the_former_names_of_crates() {
-        assert_eq!(with_present_names("warn,gateway=debug"), "warn,mount=debug,s3=debug");
-        assert_eq!(with_present_names("gateway_s3=off,gateway=info"), "s3=off,mount=info");
-        assert_eq!(with_present_names("info,client=debug"), "info,client=debug");
     }
 
     #[test]
