@@ -18,14 +18,13 @@ const RUNS: u64 = 4000;
 /// found the fault.
 fn made_for(mutant: Mutant) -> Option<(&'static str, u64)> {
     match mutant {
-        Mutant::LateAnswer => Some(("long", 81)),
         Mutant::CorruptBase => Some(("damage", 208)),
         Mutant::AsideServes => Some(("hangs", 88)),
         Mutant::ForgetClients => Some(("crowd", 0)),
-        Mutant::LastRoundWithTail => Some(("beyond", 17)),
+        Mutant::LastRoundWithTail => Some(("beyond", 31)),
         Mutant::ServeAfterSession => Some(("long", 15)),
         Mutant::OneSegmentSynced => Some(("long", 298)),
-        Mutant::GoOnAfterAsked => Some(("long", 114)),
+        Mutant::GoOnAfterAsked => Some(("long", 135)),
         Mutant::SurvivorWithoutTail => Some(("survivor-snapshots", 1121)),
         Mutant::CutMoves => Some(("checkpoints", 379)),
         Mutant::LedAsNew => Some(("cradles", 174)),
@@ -46,8 +45,8 @@ fn made_for(mutant: Mutant) -> Option<(&'static str, u64)> {
         Mutant::GoneAdmits => Some(("emptyings-power", 2)),
         Mutant::StampWithTail => Some(("emptyings-power", 16)),
         Mutant::ReadUnresolved => Some(("cuts", 12)),
-        Mutant::HomeAnyway => Some(("scattered", 35)),
-        Mutant::CopyOnMoved => Some(("long", 850)),
+        Mutant::HomeAnyway => Some(("scattered", 39)),
+        Mutant::CopyOnMoved => Some(("long", 1006)),
         Mutant::NoStamp => Some(("snapshots-power", 64)),
         Mutant::NoFloor => Some(("loss", 44)),
         Mutant::ForkEarly => Some(("snapshots", 454)),
@@ -132,10 +131,10 @@ fn is_about_lengths(mutant: Mutant) -> bool {
     )
 }
 
-/// Whether another test finds a fault. The first one needs a write that is on its way for longer than a lease, which a
-/// scenario in `chunkserver/core/tests` shows. The second one is tried on real mounts, in `cli/tests/servers`.
+/// Whether another test finds a fault. The first two need a message that is overtaken in a way that random runs hardly
+/// ever reach; scenarios in `chunkserver/core/tests` show them. The last one is tried on real mounts, in `cli/tests/servers`.
 fn is_found_elsewhere(mutant: Mutant) -> bool {
-    matches!(mutant, Mutant::YoungForEver | Mutant::ReadAheadUnchecked)
+    matches!(mutant, Mutant::YoungForEver | Mutant::LateAnswer | Mutant::ReadAheadUnchecked)
 }
 
 /// Searches a run that finds the fault. Returns its scenario, its seed, the number of runs, and the broken

@@ -45,6 +45,8 @@ pub struct Group {
     network: VecDeque<(StoreId, StoreId, Input)>,
     /// Queries that the masters have not answered.
     queries: Vec<(StoreId, MasterQuery)>,
+    /// Their answers that are on their way.
+    late_answers: Vec<(StoreId, Input)>,
     /// Who asked which request.
     requests: Vec<String>,
     /// The replicas as they were printed last.
@@ -257,6 +259,18 @@ impl Group {
             self.tell(*from, self.masters.answer(*ask));
         }
         !queries.is_empty()
+    }
+
+    /// The masters answer all queries, but no store hears it yet.
+    pub fn answer_late(&mut self) {
+        let answers = self.queries.drain(..).map(|(from, ask)| (from, self.masters.answer(ask)));
+        self.late_answers.extend(answers);
+    }
+
+    pub fn deliver_late_answers(&mut self) {
+        for (to, answer) in std::mem::take(&mut self.late_answers) {
+            self.tell(to, answer);
+        }
     }
 
     /// The masters decide something that nobody has asked for.

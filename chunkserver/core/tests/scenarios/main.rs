@@ -44,6 +44,7 @@ const BROKEN: &[(&str, Mutant)] = &[
     ("17-corrupt-copy-of-a-dead-store", Mutant::CorruptBase),
     ("18-truncation-at-a-new-primary", Mutant::CutAtOtherStore),
     ("20-young-chunk", Mutant::YoungForEver),
+    ("21-late-answer", Mutant::LateAnswer),
 ];
 
 fn is_update() -> bool {

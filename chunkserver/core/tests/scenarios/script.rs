@@ -19,7 +19,8 @@
 //!   command creates the chunk. With `wait 300` at its end, a removed store may serve reads for 300 ms more.
 //! - `masters: seal 10`: the chunk is sealed at 10 bytes, or truncated to them.
 //! - `masters: delete`: the file is emptied, and loses the chunk.
-//! - `masters: answer`: nothing changes.
+//! - `masters: answer`: nothing changes. `masters: answer late`: the answers stay on their way until
+//!   `deliver masters`.
 //! - `masters: snapshot c2`: a snapshot was taken. When the chunk is written to, `c2` is to become its copy.
 //! - `masters: add s4`: s4 is to become a replica. `masters: remove s3`: s3 is none any more, and deletes its
 //!   data.
@@ -104,6 +105,7 @@ impl Script {
         }
         match *command.split(' ').collect::<Vec<_>>() {
             ["deliver"] => group.deliver_all(&self.held),
+            ["deliver", "masters"] => group.deliver_late_answers(),
             ["deliver", from, to] => group.deliver(store(from), store(to), false),
             ["lose", from, to] => group.deliver(store(from), store(to), true),
             ["hold", "disk", id] => group.hold_disk(store(id), true),
@@ -170,6 +172,7 @@ impl Script {
                     group.renew_with(id, news, vec![]);
                 }
             }
+            ["answer", "late"] => group.answer_late(),
             ["answer", ..] => {
                 if !group.answer(handle) {
                     group.decide("nobody has asked");
