@@ -335,17 +335,16 @@ impl Metadata {
     }
 
     fn is_directory_within(&self, root: FileId, directory: FileId) -> bool {
-        let mut at = directory;
+        // Without a removed tree on the way, one walk is enough.
+        self.tree.encloses(root, directory) || self.enclosing(directory).any(|at| at == root)
+    }
+
+    /// A directory and all within which it lies. After the top of a removed tree comes its home.
+    pub(crate) fn enclosing(&self, directory: FileId) -> impl Iterator<Item = FileId> {
+        let home = |at: &FileId| self.homes.get(&self.tree.above(*at).last().unwrap_or(*at)).copied();
         // No home leads back to the same inode, so there are at most as many steps as homes.
-        for _ in 0..=self.homes.len() {
-            if self.tree.encloses(root, at) {
-                return true;
-            }
-            let top = self.tree.above(at).last().unwrap_or(at);
-            let Some(home) = self.homes.get(&top) else { return false };
-            at = *home;
-        }
-        false
+        let starts = std::iter::successors(Some(directory), home).take(self.homes.len() + 1);
+        starts.flat_map(|at| self.tree.upwards(at))
     }
 
     /// Whether a chunk belongs to a present file within the root, and if so, whether the client may write to it.

@@ -106,7 +106,7 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
             .text(path, PATH_BYTES_MAX)
             .path(to, Use::Creates)
             .parents(true)
-            .drops(|places| places.trashed(path)),
+            .drops(|places| places.trashed(path, to)),
         Mutation::SetAttr { path, .. } => writer().path(path, Use::Alters),
         Mutation::SetXattr { path, name, value, .. } => {
             let is_long = value.as_ref().is_some_and(|value| value.len() > XATTR_VALUE_BYTES_MAX);

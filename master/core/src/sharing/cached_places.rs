@@ -109,24 +109,21 @@ impl Places<'_> {
         }
     }
 
-    /// The directories that something leaves when it is moved from one path to another. The contents of files do not matter:
-    /// each request for them is judged.
-    fn left(&mut self, from: &[u8], to: &[u8]) {
-        let Ok(moved) = self.tree.resolve(from) else { return };
-        let parent = |path: &[u8]| {
-            let Route { from, names } = Route::of(path).ok()?;
-            let (_, directories) = names.split_last()?;
-            self.tree.walk(from, directories, path).ok()
-        };
-        let (Some(old), Some(new)) = (parent(from), parent(to)) else { return };
-        if old == new || !self.tree.is_directory(moved) {
-            return;
+    /// The directories that an inode leaves when it gets the name `to`. The contents of files do not matter: each request for
+    /// them is judged.
+    fn left(&mut self, moved: Option<FileId>, to: &[u8]) {
+        let Some(moved) = moved.filter(|moved| self.tree.is_directory(*moved)) else { return };
+        let Ok(Route { from: mut new, mut names }) = Route::of(to) else { return };
+        names.pop();
+        // `undelete` creates the directories that are missing.
+        for name in names {
+            let Some(next) = self.tree.child(new, name) else { break };
+            new = next;
         }
-        let above = |at: FileId| self.tree.upwards(at);
-        let stays: Vec<FileId> = above(new).collect();
-        let left: Vec<FileId> = above(old).filter(|at| !stays.contains(at)).collect();
+        let stays: Vec<FileId> = self.state.enclosing(new).collect();
+        let left = self.state.enclosing(moved).skip(1).filter(|at| !stays.contains(at));
         let place = |directory| CachedPlace { directory, name: None, inode: None, kind: PlaceKind::Left };
-        self.list.extend(left.into_iter().map(place));
+        self.list.extend(left.map(place));
     }
 
     /// The attributes of the inode at a path, and the names in the path.
@@ -154,9 +151,11 @@ impl Places<'_> {
         }
     }
 
-    /// The attributes of the inode that was last deleted at a path.
-    pub fn trashed(&mut self, path: &[u8]) {
-        self.attr(self.state.newest_trashed(None, path).ok().map(|(_, inode)| inode), false);
+    /// The attributes of the inode that was last deleted at a path, and what it leaves when it is restored as `to`.
+    pub fn trashed(&mut self, path: &[u8], to: &[u8]) {
+        let inode = self.state.newest_trashed(None, path).ok().map(|(_, inode)| inode);
+        self.attr(inode, false);
+        self.left(inode, to);
     }
 
     /// The attributes of the file that gets a fork.
@@ -206,8 +205,8 @@ impl Metadata {
         if let [a, b] = &change.paths[..]
             && (a.how == Use::Moves || b.how == Use::Moves)
         {
-            places.left(&a.path, &b.path);
-            places.left(&b.path, &a.path);
+            places.left(self.tree.resolve(&a.path).ok(), &b.path);
+            places.left(self.tree.resolve(&b.path).ok(), &a.path);
         }
         for (file, _) in change.files.iter().filter(|(_, how)| *how == FileUse::Writes) {
             places.attr(Some(*file), false);

@@ -8,7 +8,7 @@ use common::wire::client_master::{
     Quota, SetTime, WriteReport,
 };
 use common::*;
-use master_core::{AccessCommand, AuthorityKey, Command, ExpiredBefore, Founder, Limits, Reply};
+use master_core::{AccessCommand, AuthorityKey, Command, ExpiredBefore, Founder, Limits, PlaceKind, Reply};
 
 const HOLDER: ClientId = ClientId(77);
 
@@ -724,6 +724,24 @@ fn a_client_cannot_shorten_what_a_snapshot_shows() {
         other => panic!("{other:?}"),
     };
     assert_eq!((kept(None), kept(Some(&by))), (1, 0));
+}
+
+/// Otherwise its mounts would go on answering for the directory from their caches.
+#[test]
+fn a_removed_directory_leaves_the_root_when_it_gets_a_name_outside() {
+    let (mut d, by) = world();
+    file(&mut d, "/x/d/below/a");
+    let below = format!("@{}/below", id(&d, "/x/d"));
+    d.mutate(unlink("/x/d"));
+    let leaves = |mutation| {
+        d.state
+            .places(&mutation)
+            .iter()
+            .any(|place| (place.directory, place.kind) == (by.root, PlaceKind::Left))
+    };
+    let undelete = |to: &str| Mutation::Undelete { path: "/x/d".into(), to: to.into() };
+    assert!(leaves(undelete("/out/new/d")) && leaves(rename(&below, "/out/e")));
+    assert!(!leaves(undelete("/x/new/d")) && !leaves(rename(&below, "/x/e")));
 }
 
 #[test]
