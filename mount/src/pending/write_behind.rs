@@ -307,9 +307,7 @@ impl Pending {
             match self.handles.get(inode) {
                 // This can wait until the bytes are on all replicas. The time counts from the answer on all the same: the
                 // masters get it with the name.
-                Some(file) if self.has_unsent_name(inode) => {
-                    drop(tokio::spawn(async move { file.forget_time().await }));
-                }
+                Some(file) if self.has_unsent_name(inode) => file.forget_time_in_turn(),
                 Some(file) => file.forget_time().await,
                 None => self.client.forget_mtime(inode).await,
             }

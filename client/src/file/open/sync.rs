@@ -3,10 +3,13 @@
 use super::{OpenFile, State};
 use crate::file::open::KnownErrors;
 use crate::metadata::length_reports::nanos;
-use crate::{Changes, Error, Result};
+use crate::{Changes, Error, Result, begin};
 use common::wire::client_master::WriteReport;
 use common::wire::path::inode_path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::runtime::Handle;
+use tokio::task::unconstrained;
 
 /// If `sync` finds overwritten data again within this time, it leaves the report for later.
 const OFTEN: Duration = Duration::from_secs(1);
@@ -122,14 +125,18 @@ impl OpenFile {
 
     /// Prepares for a change of the file's time: earlier writes must not change it afterwards.
     pub async fn forget_time(&self) {
-        {
-            let mut state = self.state.lock().await;
-            self.end_announcement(&mut state).await;
-            state.was_described = state.is_described();
-            (state.keeps_time, state.made) = (true, None);
-            state.emptied.iter_mut().for_each(|emptied| emptied.mtime_ns = None);
-        }
+        let mut state = self.state.lock().await;
+        self.end_announcement(&mut state).await;
+        state.was_described = state.is_described();
+        (state.keeps_time, state.made) = (true, None);
+        state.emptied.iter_mut().for_each(|emptied| emptied.mtime_ns = None);
+        // The state stays locked, so that the time of a later write is not forgotten, too.
         self.client.forget_mtime(self.file).await;
+    }
+
+    /// The same without waiting. It takes its place in the queue for the file's lock at once, so later writes come after it.
+    pub fn forget_time_in_turn(self: Arc<Self>) {
+        begin(&Handle::current(), unconstrained(async move { self.forget_time().await }));
     }
 
     /// Reports writes to the masters. They know the modification time when this returns, so that it is the

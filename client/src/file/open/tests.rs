@@ -431,3 +431,33 @@ async fn a_write_through_returns_when_its_own_data_is_there() {
     timeout(Duration::from_secs(1), file.write_through(100, &[7; 10])).await.expect("in time").unwrap();
     assert_eq!(fake.0.lock().unwrap().attr().length, 110);
 }
+
+#[tokio::test]
+async fn a_write_keeps_its_time_if_it_follows_a_change_of_the_time_that_nobody_waits_for() {
+    let (file, fake) = start().await;
+    let file = Arc::new(file);
+    file.write(100, b"old").await.unwrap();
+    let busy = file.state.lock().await;
+    file.clone().forget_time_in_turn();
+    drop(busy);
+    file.write(103, b"new").await.unwrap();
+    tokio::task::yield_now().await;
+    file.report().await.unwrap();
+    assert!(fake.0.lock().unwrap().reports.iter().any(|report| report.mtime_ns.is_some()));
+}
+
+#[tokio::test]
+async fn overwrites_are_announced_again_when_the_masters_have_answered_a_report() {
+    let (file, fake) = start().await;
+    file.write_through(0, b"not announced").await.unwrap();
+    fake.0.lock().unwrap().overwriting = Some(0);
+    file.client.send_open_files();
+    let is_clean = async {
+        while !file.is_clean() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    timeout(Duration::from_secs(30), is_clean).await.expect("the write is reported");
+    file.write_through(0, b"announced").await.unwrap();
+    assert_eq!(fake.0.lock().unwrap().overwriting, Some(1));
+}

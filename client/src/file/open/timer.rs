@@ -127,6 +127,7 @@ impl OpenFile {
             Err(error) => Err(error),
         };
         let mut state = self.state.lock().await;
+        state.has_announcement_failed &= told.is_err();
         if told.is_ok() && state.version == version {
             (state.written, state.overwrote) = (None, false);
         } else if state.due.is_none() {
