@@ -33,12 +33,11 @@ impl Layouts {
         unpack!(reply, Attr, "truncate a file").map(ExactStat::from)
     }
 
-    /// Removes all data of a file that has at most one chunk, with a single request. With `again`, the file
-    /// also gets a new chunk for further writes, and the request is refused if there is no space for it. The
-    /// result is `None`, and nothing has changed, if the file has other chunks or if a snapshot needs its
-    /// open chunk.
+    /// Removes all data of a file with a single request. With `again`, the file also gets a new chunk for further
+    /// writes, and the request is refused if there is no space for it. The result is `None`, and nothing has changed,
+    /// if the file has other chunks, or if the masters need a `Truncate` for it.
     pub async fn empty(&self, file: FileId, has: &[ChunkInfo], again: bool) -> Result<Option<ExactStat>> {
-        let only = has.first().map(|chunk| chunk.config.handle);
+        let only = has.last().map(|chunk| chunk.config.handle);
         let near = self.rack.clone();
         match self.remove_data(file, Mutation::Empty { file, only, chunk: again, near }, has.to_vec()).await {
             Err(Error::Refused(r)) if r.code == Code::WrongChunkIndex => Ok(None),

@@ -322,13 +322,13 @@ pub enum Mutation {
         /// Length of the fork in bytes, as its primary reported it; `None` gives it up.
         length: Option<u64>,
     },
-    /// Removes all data of a file with at most one chunk, sealed or not, like `Truncate` to length 0. It is
-    /// refused with `WrongChunkIndex` if the file has other chunks than the client knows, or if its chunk is
-    /// open and a snapshot needs it. The answer is `AttrAndChunk`.
+    /// Removes all data of a file, sealed or not, like `Truncate` to length 0. It is refused with `WrongChunkIndex`
+    /// if the file has another last chunk than the client knows, or if that is open and a snapshot needs it. So is
+    /// a file with several chunks if it ends with a hole, or before state machine version 11. The answer is `AttrAndChunk`.
     Empty {
         /// The file.
         file: FileId,
-        /// The file's chunk, as the client knows it.
+        /// The file's last chunk, as the client knows it.
         only: Option<ChunkHandle>,
         /// Also add a new chunk, because the client will write to the file.
         chunk: bool,

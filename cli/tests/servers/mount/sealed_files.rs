@@ -204,3 +204,23 @@ fn a_time_that_is_set_after_a_synced_overwrite_stays() {
     drop(writer);
     assert_eq!(two.b("f").metadata().unwrap().modified().unwrap(), time);
 }
+
+/// An append to a sealed file adds a chunk, but the file is still a small one.
+#[test]
+fn a_file_that_was_appended_to_can_be_written_anew_under_a_used_up_quota() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    for args in [&[][..], &["--write-behind"]] {
+        let m = MountedDirectory::new(args);
+        fs::create_dir(m.at("d")).unwrap();
+        fs::write(m.at("d/f"), "first ").unwrap();
+        wait_for_seal(&m, "d/f");
+        appender(&m.at("d/f")).write_all(b"second").unwrap();
+        File::create(m.at("d/large")).unwrap().set_len(3 << 20).unwrap();
+        let quota = client::Quota { bytes: Some(1 << 20), ..Default::default() };
+        m.runtime.block_on(m.client.set_quota(&m.path("d"), quota)).unwrap();
+        fs::write(m.at("d/f"), "new").unwrap();
+        assert_eq!(m.runtime.block_on(m.client.read(&m.path("d/f"))).unwrap(), b"new", "{args:?}");
+    }
+}

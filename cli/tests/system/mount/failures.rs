@@ -105,9 +105,13 @@ fn a_write_to_a_full_cluster_fails_and_keeps_the_old_data() {
     let policy = client::Policy { replication: Some(1), ..Default::default() };
     a.runtime.block_on(a.client.set_policy(b"/", policy)).unwrap();
     let two = Two::of(a, &[]);
-    for name in ["state", "log", "shared"] {
+    for name in ["state", "log", "shared", "appended"] {
         fs::write(two.a(name), "old\n").unwrap();
     }
+    let appended = || two.a.runtime.block_on(two.a.client.lookup(b"/appended")).unwrap();
+    until("the file is not sealed", || appended().open.is_none());
+    File::options().append(true).open(two.a("appended")).unwrap().write_all(b"more\n").unwrap();
+    assert_eq!(appended().count, 2);
     let fill = |n: u32| {
         let mut file = File::create(two.a(&format!("fill{n}")))?;
         file.write_all(&vec![7; 16 << 20])?;
@@ -129,14 +133,17 @@ fn a_write_to_a_full_cluster_fails_and_keeps_the_old_data() {
         let stores = two.a.runtime.block_on(two.a.client.stores()).unwrap();
         stores.iter().all(|s| !has_space(s.capacity, s.used, CHUNK_BYTES_MAX))
     });
-    for script in ["echo newer > state", "echo new > made"] {
+    for script in ["echo newer > state", "echo new > made", "echo new > appended"] {
         assert!(!shell(script), "{script}");
     }
     keeps();
+    assert_eq!(fs::read_to_string(two.b("appended")).unwrap(), "old\nmore\n");
     // To empty a file needs no space.
-    assert!(shell(": > log"));
-    let lengths = || [two.a("log"), two.b("log")].map(|path| fs::read(path).unwrap().len());
-    until("the file is not emptied", || lengths() == [0, 0]);
+    for name in ["log", "appended"] {
+        assert!(shell(&format!(": > {name}")));
+        let lengths = || [two.a(name), two.b(name)].map(|path| fs::read(path).unwrap().len());
+        until("the file is not emptied", || lengths() == [0, 0]);
+    }
     // A truncation that waits for space must not undo what another machine does after it.
     let emptied = File::create(two.a("shared")).unwrap();
     File::options().write(true).open(two.b("shared")).unwrap().set_len(2).unwrap();

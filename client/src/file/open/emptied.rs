@@ -43,7 +43,7 @@ impl State {
 }
 
 impl OpenFile {
-    /// Empties a file with at most one chunk that will be written to again. `None` if it has other chunks, or no data to keep.
+    /// Empties a small file that will be written to again. `None` if it has other chunks, or no data to keep.
     pub(super) async fn empty_for_more(
         &self,
         state: &mut State,
@@ -127,7 +127,8 @@ impl OpenFile {
             && emptied.mtime_ns.is_none_or(|mtime_ns| mtime_ns == attr.mtime_ns);
         if let Some(handle) = attr.open.filter(|_| is_same) {
             // From here on, an append needs another chunk, which the masters notice.
-            is_same = self.client.inner.io.seal(handle).await? == emptied.length;
+            let start = emptied.chunks.last().map_or(0, |last| last.start);
+            is_same = start + self.client.inner.io.seal(handle).await? == emptied.length;
             emptied.serial = Serial(0);
         }
         let seen = if is_same {

@@ -17,6 +17,9 @@ const KEEP_ATTRIBUTES_RULES: u16 = 8;
 /// Since this version, each write raises the change time, and replaces a modification time that is far ahead.
 const WRITE_TIMES_RULES: u16 = 10;
 
+/// Since this version, `Empty` also takes a file with several chunks. A mount seals a new file, so an append adds one.
+const EMPTY_SEVERAL_RULES: u16 = 11;
+
 fn require_sealed(is_sealed: bool) -> Answer<()> {
     require(is_sealed, Code::WrongChunkIndex, "the last chunk is not sealed")
 }
@@ -400,22 +403,24 @@ impl Metadata {
         Ok(MasterReply::Chunk(self.chunk_info(id, last)?))
     }
 
-    /// Removes all data of a file with at most one chunk, and adds a new chunk if one is wanted.
+    /// Removes all data of a file that ends with the chunk `last`, and adds a new chunk if one is wanted.
     pub(crate) fn empty(
         &mut self,
         id: FileId,
-        only: Option<ChunkHandle>,
+        last: Option<ChunkHandle>,
         chunk: Option<(&str, u64)>,
         now: i64,
     ) -> Answer<MasterReply> {
         let file = self.tree.file(id).ok_or(Code::NoSuchFileId)?;
         let has: Vec<ChunkHandle> = file.parts().iter().map(|part| part.handle).collect();
-        if has != Vec::from_iter(only) {
+        // A hole does not tell which chunks the client knows.
+        let takes_several = self.rules >= EMPTY_SEVERAL_RULES && last != Some(ChunkHandle::HOLE);
+        if has.last() != last.as_ref() || has.len() > 1 && !takes_several {
             return Err(Refusal::new(Code::WrongChunkIndex, format!("the file has {} chunks", has.len())));
         }
         let length = file.length();
-        let gone = only.filter(|handle| *handle != ChunkHandle::HOLE);
-        require_sealed(gone.is_none_or(|handle| self.chunks[&handle].sealed || !self.is_needed(handle)))?;
+        let last = last.filter(|handle| *handle != ChunkHandle::HOLE);
+        require_sealed(last.is_none_or(|handle| self.chunks[&handle].sealed || !self.is_needed(handle)))?;
         let totals = (Totals::of_bytes(length), Totals::CHUNK);
         let new = chunk.map(|chunk| self.next_chunk_of(id, totals, chunk)).transpose()?;
         let mut inode = self.tree.inodes[&id].clone();
@@ -424,7 +429,7 @@ impl Metadata {
         if let Some(handle) = new {
             inode.push(handle, 0);
         }
-        self.put_shortened(id, inode, gone, now);
+        self.put_shortened(id, inode, has, now);
         self.opened(id)
     }
 }

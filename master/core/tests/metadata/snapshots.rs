@@ -445,6 +445,37 @@ fn a_file_with_one_chunk_is_emptied_in_one_step() {
 }
 
 #[test]
+fn a_file_with_several_chunks_is_emptied_in_one_step_since_version_11() {
+    let mut d = Driver::new();
+    d.apply(Command::Rules { number: 10 });
+    d.servers(&["r1", "r2", "r3"], |_| 0);
+    d.mutate(create("/f", true));
+    let (file, first) = (d.state.stat(b"/f").unwrap().file, chunk_of(&d, "/f"));
+    let seal = |d: &mut Driver, handle| {
+        let epoch = d.state.chunk(handle).unwrap().epoch;
+        d.apply(Command::Seal { handle, epoch, length: 9 });
+    };
+    let empty = |d: &mut Driver, last| {
+        code(&d.mutate(Mutation::Empty { file, only: Some(last), chunk: false, near: String::new() }))
+    };
+    seal(&mut d, first);
+    d.mutate(Mutation::AddChunk { file, index: 1, declare: None, near: String::new() });
+    let second = d.state.stat(b"/f").unwrap().open.unwrap();
+    assert_eq!(empty(&mut d, second), Some(Code::WrongChunkIndex));
+    d.apply(Command::Rules { number: 11 });
+    assert_eq!(empty(&mut d, first), Some(Code::WrongChunkIndex), "the client has missed an append");
+    seal(&mut d, second);
+    d.mutate(Mutation::Extend { file, length: 30 });
+    assert_eq!(empty(&mut d, ChunkHandle::HOLE), Some(Code::WrongChunkIndex));
+    d.mutate(Mutation::AddChunk { file, index: 3, declare: None, near: String::new() });
+    let third = d.state.stat(b"/f").unwrap().open.unwrap();
+    assert_eq!(empty(&mut d, third), None);
+    assert_eq!(d.state.stat(b"/f").unwrap().count, 0);
+    assert!([first, second, third].iter().all(|handle| d.state.chunk(*handle).is_none()));
+    d.state.check();
+}
+
+#[test]
 fn a_snapshot_is_never_changed() {
     let mut d = Driver::new();
     d.servers(&["r1", "r2", "r3"], |_| 0);
