@@ -20,7 +20,7 @@ pub struct Mount {
     #[arg(long)]
     pub strict: bool,
     /// Send changes of names and the data of small new files up to a second later: much faster for archives, checkouts
-    /// and builds
+    /// and copies
     ///
     /// If this machine crashes, the changes of the last second can be lost, except for what `fsync` has made durable.
     ///
