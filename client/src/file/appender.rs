@@ -17,7 +17,8 @@ pub struct Appender {
     last: Option<ChunkInfo>,
     /// Set when records must not be sent any more.
     pub(crate) cancel: Arc<AtomicBool>,
-    /// Size at which a chunk is full, and how much of the last one is known to be used.
+    /// Size at which a chunk is full, and how much of the last one is known to be used. Primaries do not know a size
+    /// that a policy sets, so a chunk can exceed it by one append of each client.
     chunk_bytes: u64,
     reached: u64,
     /// Whether each record is reported to the masters soon. A mount makes its own reports.
