@@ -4,6 +4,7 @@ mod bound;
 mod clones;
 mod ending;
 mod failures;
+mod full_cluster;
 mod jobs;
 mod killed;
 mod listings;

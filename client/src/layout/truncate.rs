@@ -30,7 +30,9 @@ impl Layouts {
         let file = known.attr.file;
         let chunks = self.chunks_to_truncate(known, sealed, length).await?;
         let reply = self.remove_data(file, Mutation::Truncate { file, length }, chunks).await?;
-        unpack!(reply, Attr, "truncate a file").map(ExactStat::from)
+        let attr = unpack!(reply, Attr, "truncate a file")?;
+        // A writer that knows the file to have no chunk gets one before it takes data, and so learns of a full cluster.
+        Ok(if attr.count == 0 { ExactStat::of_new(attr, None) } else { attr.into() })
     }
 
     /// Removes all data of a file with a single request. With `again`, the file also gets a new chunk for further

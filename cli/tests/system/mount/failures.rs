@@ -1,14 +1,11 @@
-//! Programs on a mount while a server or a mount dies, or the cluster is full.
+//! Programs on a mount while a server or a mount dies.
 
 use crate::faults::masters::leader_of;
 use crate::support::cairn;
-use crate::support::mounted_cluster::{MountedCluster, Two, unmount};
+use crate::support::mounted_cluster::{MountedCluster, unmount};
 use crate::support::needs::{Need, require};
 use crate::support::wait::until;
-use common::limits::{CHUNK_BYTES_MAX, has_space};
-use ops::cluster::Spec;
 use std::fs::{self, File, OpenOptions};
-use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -91,64 +88,6 @@ fn synced_data_is_seen_after_the_machine_that_wrote_it_has_died() {
     drop(file);
     unmount(&dies.point);
     assert!(fs::read(m.at("f")).unwrap().starts_with(&[b'n'; 4096]), "the kernel has cached older data");
-}
-
-/// Shells ignore errors of `close`.
-#[test]
-fn a_write_to_a_full_cluster_fails_and_keeps_the_old_data() {
-    if !require(&[Need::Fuse]) {
-        return;
-    }
-    let mut spec = Spec::small(1, 1);
-    spec.chunkserver_extra += "capacity_bytes = 300000000\n";
-    let a = MountedCluster::of(&spec, &[]);
-    let policy = client::Policy { replication: Some(1), ..Default::default() };
-    a.runtime.block_on(a.client.set_policy(b"/", policy)).unwrap();
-    let two = Two::of(a, &[]);
-    for name in ["state", "log", "shared", "appended"] {
-        fs::write(two.a(name), "old\n").unwrap();
-    }
-    let appended = || two.a.runtime.block_on(two.a.client.lookup(b"/appended")).unwrap();
-    until("the file is not sealed", || appended().open.is_none());
-    File::options().append(true).open(two.a("appended")).unwrap().write_all(b"more\n").unwrap();
-    assert_eq!(appended().count, 2);
-    let fill = |n: u32| {
-        let mut file = File::create(two.a(&format!("fill{n}")))?;
-        file.write_all(&vec![7; 16 << 20])?;
-        file.sync_all()
-    };
-    assert!((0..30).any(|n| fill(n).is_err()), "the cluster is never full");
-    let shell = |script: &str| {
-        Command::new("sh").args(["-c", script]).current_dir(&two.a.point).status().unwrap().success()
-    };
-    // The store is full. Until the masters know that, a few bytes may still be accepted.
-    let kept = if shell("echo new > state") { "new\n" } else { "old\n" };
-    let keeps = || {
-        for path in [two.a("state"), two.b("state")] {
-            assert_eq!(fs::read_to_string(path).unwrap(), kept);
-        }
-    };
-    keeps();
-    until("the masters do not learn that the store is full", || {
-        let stores = two.a.runtime.block_on(two.a.client.stores()).unwrap();
-        stores.iter().all(|s| !has_space(s.capacity, s.used, CHUNK_BYTES_MAX))
-    });
-    for script in ["echo newer > state", "echo new > made", "echo new > appended"] {
-        assert!(!shell(script), "{script}");
-    }
-    keeps();
-    assert_eq!(fs::read_to_string(two.b("appended")).unwrap(), "old\nmore\n");
-    // To empty a file needs no space.
-    for name in ["log", "appended"] {
-        assert!(shell(&format!(": > {name}")));
-        let lengths = || [two.a(name), two.b(name)].map(|path| fs::read(path).unwrap().len());
-        until("the file is not emptied", || lengths() == [0, 0]);
-    }
-    // A truncation that waits for space must not undo what another machine does after it.
-    let emptied = File::create(two.a("shared")).unwrap();
-    File::options().write(true).open(two.b("shared")).unwrap().set_len(2).unwrap();
-    assert!(emptied.sync_all().is_err(), "the truncation was given up without an error");
-    assert_eq!(fs::read_to_string(two.b("shared")).unwrap(), "ol");
 }
 
 /// This is in the second tier, since the mount waits only a second for the drops of so many writers.

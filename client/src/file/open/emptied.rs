@@ -10,6 +10,8 @@ use crate::layout::allocation::has_no_room;
 use crate::layout::has_chunk_changed;
 use crate::support::backoff::FIRST_PAUSE;
 use crate::{Error, ExactStat, Result};
+use client_core::Layout;
+use common::limits::CHUNK_BYTES_MAX;
 use common::wire::client_master::ChunkInfo;
 use common::wire::path::inode_path;
 use common::{Code, Serial};
@@ -28,8 +30,8 @@ pub(super) struct Emptied {
     /// The data that the truncation is meant for: its length, and the last sequence number of an open chunk.
     length: u64,
     serial: Serial,
-    /// Its modification time, by which writes to a sealed chunk show; `None` once a program here has set that.
-    pub(super) mtime_ns: Option<i64>,
+    /// Its modification time, by which writes to a sealed chunk show.
+    mtime_ns: i64,
     /// Why there was no space.
     refusal: Error,
 }
@@ -43,12 +45,41 @@ impl State {
 }
 
 impl OpenFile {
-    /// Empties a small file that will be written to again. `None` if it has other chunks, or no data to keep.
-    pub(super) async fn empty_for_more(
+    /// Empties a file that will be written to again. `None` if it needs an ordinary truncation: a large file gives its
+    /// space up at once, since the new data may need it.
+    pub(super) async fn empty_if_small(
         &self,
         state: &mut State,
-        chunks: Vec<ChunkInfo>,
+        known: Option<Arc<Layout>>,
     ) -> Result<Option<ExactStat>> {
+        let layouts = &self.client.inner.layouts;
+        let is_small = |layout: &Layout| layout.chunks().len() <= 1 || layout.len() <= CHUNK_BYTES_MAX;
+        let known = match known {
+            Some(known) => known,
+            None => Arc::new(layouts.reported(self.file).await?),
+        };
+        if !is_small(&known) {
+            return Ok(None);
+        }
+        if let Some(seen) = self.empty_for_more(state, known.chunks().to_vec()).await? {
+            return Ok(Some(seen));
+        }
+        // The file has other chunks by now, or a snapshot needs the length of the last one.
+        let present = layouts.reported(self.file).await?;
+        if !is_small(&present) {
+            return Ok(None);
+        }
+        if let Some(open) = present.chunks().last().filter(|last| last.config.sealed.is_none()) {
+            match self.client.inner.io.seal(open.config.handle).await {
+                Err(e) if has_chunk_changed(&e) => return Ok(None),
+                sealed => sealed?,
+            };
+        }
+        self.empty_for_more(state, present.chunks().to_vec()).await
+    }
+
+    /// One attempt of `empty_if_small`. `None` if the masters do not take these chunks, or there is no data to keep.
+    async fn empty_for_more(&self, state: &mut State, chunks: Vec<ChunkInfo>) -> Result<Option<ExactStat>> {
         match self.client.inner.layouts.empty(self.file, &chunks, true).await {
             Err(refusal) if has_no_room(&refusal) => {
                 let ExactStat { mut attr, serial, .. } =
@@ -56,7 +87,7 @@ impl OpenFile {
                 if attr.length == 0 {
                     return Ok(None);
                 }
-                let (length, mtime_ns, cancel) = (attr.length, Some(attr.mtime_ns), self.cancel_flag());
+                let (length, mtime_ns, cancel) = (attr.length, attr.mtime_ns, self.cancel_flag());
                 state.emptied =
                     Some(Emptied { chunks, is_refused: false, cancel, length, serial, mtime_ns, refusal });
                 (attr.length, attr.count, attr.open) = (0, 0, None);
@@ -122,9 +153,11 @@ impl OpenFile {
     /// Has the masters carry out the truncation, with `again` as in `Client::empty`.
     async fn empty_if_unchanged(&self, state: &mut State, again: bool) -> Result<()> {
         let Some(emptied) = &mut state.emptied else { return Ok(()) };
-        let ExactStat { attr, serial, .. } = self.client.stat_with_layout(&inode_path(self.file)).await?;
-        let mut is_same = (attr.length, serial) == (emptied.length, emptied.serial)
-            && emptied.mtime_ns.is_none_or(|mtime_ns| mtime_ns == attr.mtime_ns);
+        let now = self.client.stat_with_layout(&inode_path(self.file)).await?;
+        let ExactStat { attr, serial, .. } = &now;
+        // While another client has announced overwrites, the time does not show them.
+        let mut is_same = now.version().is_some()
+            && (attr.length, *serial, attr.mtime_ns) == (emptied.length, emptied.serial, emptied.mtime_ns);
         if let Some(handle) = attr.open.filter(|_| is_same) {
             // From here on, an append needs another chunk, which the masters notice.
             let start = emptied.chunks.last().map_or(0, |last| last.start);
@@ -147,15 +180,18 @@ impl OpenFile {
         Ok(())
     }
 
-    /// Called when the program that emptied the file closes it. The masters are informed now, unless a write
+    /// Called when the program that emptied the file closes or unlocks it. The masters are informed now, unless a write
     /// was refused for lack of space. In that case the file stays empty for all who have it open here, since
     /// they may write to it again. When the last of them has closed it, the file has its old data.
     pub async fn end_emptying(&self) -> Result<()> {
-        let mut state = self.state.lock().await;
-        if state.emptied.as_ref().is_some_and(|emptied| emptied.is_refused) {
+        self.empty_unless_refused(&mut *self.state.lock().await).await
+    }
+
+    pub(super) async fn empty_unless_refused(&self, state: &mut State) -> Result<()> {
+        if state.emptied.as_ref().is_none_or(|emptied| emptied.is_refused) {
             return Ok(());
         }
-        self.empty_now(&mut state).await
+        self.empty_now(state).await
     }
 
     /// Informs the masters that the file was emptied, if they do not know it yet.

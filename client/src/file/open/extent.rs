@@ -6,7 +6,7 @@ use crate::layout::has_chunk_changed;
 use crate::{ExactStat, Result};
 use client_core::Layout;
 use common::ChunkHandle;
-use common::limits::{CHUNK_BYTES_MAX, WRITE_BYTES_MAX};
+use common::limits::WRITE_BYTES_MAX;
 use common::wire::client_master::ChunkInfo;
 use common::wire::path::inode_path;
 use std::ops::Range;
@@ -31,20 +31,14 @@ impl OpenFile {
         (state.written, state.overwrote, state.made) = (None, false, None);
         self.client.forget_mtime(self.file).await;
         state.bump_version();
-        // The file usually has the same chunks as when it was opened a moment ago. An open knows them only if there is one.
-        let layout = match layout {
-            None if length == 0 && again => {
-                Some(Arc::new(self.client.inner.layouts.reported(self.file).await?))
+        // The file usually has the same chunks as when it was opened a moment ago.
+        let emptied = match layout {
+            _ if length > 0 => None,
+            known if again => self.empty_if_small(&mut state, known).await?,
+            Some(layout) if layout.chunks().len() <= 1 => {
+                self.client.inner.layouts.empty(self.file, layout.chunks(), false).await?
             }
-            known => known,
-        };
-        // A large file gives its space up at once, since the new data may need it.
-        let is_small = |layout: &Layout| layout.chunks().len() <= 1 || layout.len() <= CHUNK_BYTES_MAX;
-        let small = layout.filter(|layout| length == 0 && is_small(layout));
-        let emptied = match small {
-            Some(layout) if again => self.empty_for_more(&mut state, layout.chunks().to_vec()).await?,
-            Some(layout) => self.client.inner.layouts.empty(self.file, layout.chunks(), false).await?,
-            None => None,
+            _ => None,
         };
         let seen = match emptied {
             Some(seen) => seen,

@@ -127,9 +127,11 @@ impl OpenFile {
     pub async fn forget_time(&self) {
         let mut state = self.state.lock().await;
         self.end_announcement(&mut state).await;
+        // With another time, nothing would show whether others have written since the truncation. If this fails, the next
+        // attempt gives the truncation up, and reports that.
+        let _ = self.empty_unless_refused(&mut state).await;
         state.was_described = state.is_described();
         (state.keeps_time, state.made) = (true, None);
-        state.emptied.iter_mut().for_each(|emptied| emptied.mtime_ns = None);
         // The state stays locked, so that the time of a later write is not forgotten, too.
         self.client.forget_mtime(self.file).await;
     }

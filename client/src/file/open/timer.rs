@@ -137,9 +137,7 @@ impl OpenFile {
 
     /// Sends collected data if no other write has to end first. Returns whether the stores have everything.
     async fn send_without_waiting(&self, state: &mut State) -> Result<bool> {
-        if state.emptied.as_ref().is_some_and(|emptied| !emptied.is_refused) {
-            self.empty_now(state).await?;
-        }
+        self.empty_unless_refused(state).await?;
         self.reap_ended_writes(state).await;
         if !state.must_wait(&(state.at..state.gathered_to())) {
             // `fsync` and `close` return the error.
