@@ -149,6 +149,7 @@ fn plans_that_failed_once() {
         include_str!("plans/fork-of-a-restarted-primary.json"),
         include_str!("plans/fork-of-a-replaced-primary.json"),
         include_str!("plans/fork-of-an-earlier-epoch.json"),
+        include_str!("plans/read-behind-a-late-fork.json"),
         include_str!("plans/read-behind-a-refused-join.json"),
         include_str!("plans/read-behind-a-late-join.json"),
         include_str!("plans/read-behind-a-refused-report.json"),

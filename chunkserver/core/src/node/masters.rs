@@ -71,6 +71,9 @@ impl Node {
             primary.on_fork_reply(&mut chunk, (epoch, snapshot), to.zip(target), cx);
             primary.continue_seal(&mut chunk, cx);
             primary.query_postponed_length(&mut chunk, cx);
+        } else {
+            // Requests that came after it was replaced could not send a query of their own until now.
+            self.with_replica(handle, |replica, cx| replica.chunk.resume(cx));
         }
     }
 

@@ -93,7 +93,7 @@ impl Primary {
         cx: &mut Context,
     ) {
         let is_asking = |f: &&mut Box<Forking>| matches!(f.step, ForkStep::Asking) && chunk.epoch() == epoch;
-        let Some(forking) = self.pauses.forking.as_mut().filter(is_asking) else { return };
+        let Some(forking) = self.pauses.forking.as_mut().filter(is_asking) else { return chunk.resume(cx) };
         match to {
             Some((to, target)) if to.invalid().is_none() && to.members == chunk.config().members => {
                 (forking.step, forking.since) = (ForkStep::Resting(to), cx.now);
