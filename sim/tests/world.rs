@@ -66,7 +66,7 @@ worlds! {
     overwrites: "overwrites", 20;
     appends_under_kills: "appends-kills", 40;
     appends_under_power_failures: "appends-power", 40;
-    overwrites_under_power_failures: "overwrites-power", 40;
+    overwrites_under_power_failures: "overwrites-power", 60;
     a_single_replica_under_power_failures: "single-power", 40;
     replicas_are_made_while_stores_die: "repair-kills", 40;
     replicas_are_made_while_stores_lose_power: "repair-power", 40;
