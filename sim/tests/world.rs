@@ -134,6 +134,7 @@ fn runs_with_the_same_seed_are_equal() {
 /// - A store got a configuration late, when it had a new lease and was no replica any more. It served the chunk as empty.
 /// - A new primary that had not taken over yet confirmed a truncation. The old one acknowledged another write.
 /// - An old primary that took a chunk for deleted did not let the new one take over, although a snapshot needed it.
+/// - A snapshot was deleted while one of its chunks was cloned. The clone got a later write to the live file.
 #[test]
 fn plans_that_failed_once() {
     for text in [
@@ -162,6 +163,7 @@ fn plans_that_failed_once() {
         include_str!("plans/placeholders-of-readers.json"),
         include_str!("plans/refusal-of-an-old-primary.json"),
         include_str!("plans/old-copy-ahead-of-its-primary.json"),
+        include_str!("plans/clone-of-a-deleted-snapshot.json"),
     ] {
         let plan: Plan = serde_json::from_str(text).unwrap();
         plan.check().unwrap();

@@ -68,7 +68,7 @@ use tree::policies::FilePolicies;
 /// state, placement included, and what the reply is. To change that, increase this number, and keep the old
 /// behaviour for entries before (`Metadata::rules`): masters with different builds, and masters that start
 /// from Raft snapshots of different age, must reach the same state.
-pub const RULES: u16 = 11;
+pub const RULES: u16 = 12;
 
 /// The requested value, or a refusal.
 pub type Answer<T> = Result<T, Refusal>;

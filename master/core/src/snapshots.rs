@@ -24,6 +24,8 @@ use table::{Snapshot, SnapshotHead};
 
 /// Since this version, the deletion of a snapshot drops the unfinished forks that only it needed.
 const ABANDONED_FORKS_RULES: u16 = 10;
+/// Since this version, the deletion of a snapshot ends the clones in progress.
+const ENDED_CLONES_RULES: u16 = 12;
 
 /// What a path leads to.
 pub(crate) enum PathTarget {
@@ -55,6 +57,11 @@ impl Metadata {
         let root = self.tree.resolve(path)?;
         let number = or_not_found(self.snapshots.find(root, name), name)?;
         self.snapshots.remove(number);
+        if self.rules >= ENDED_CLONES_RULES {
+            // A clone from this snapshot may not have its fork yet, and writes to the chunk no longer wait for one of the
+            // snapshot's. The state does not say which clones these are. The clients of the others copy the data instead.
+            self.drop_clones();
+        }
         if self.rules >= ABANDONED_FORKS_RULES {
             // A primary that has restarted or was replaced does not return to its fork before the next write.
             let forking = self.snapshots.tables().forking.keys().copied();

@@ -27,6 +27,9 @@ const ANSWERS_LATE: f64 = 0.02;
 /// Probability that a chunk is moved without a reason, and that a copy or move is given up without one.
 const MOVES: f64 = 0.002;
 const GIVEN_UP: f64 = 0.01;
+/// Copies are given up for this long after the last fault, in milliseconds. Like all faults, that has to end: on a busy
+/// link, a chunk with many extents can take longer to copy than any attempt is allowed to last.
+const DISTURBED_FOR_MS: u64 = 20_000;
 /// Probability that a round of repairs replaces all stores that are down. Otherwise the masters wait for `DEAD_MS`
 /// first, which is longer than most runs.
 const DEAD_AT_ONCE: f64 = 0.3;
@@ -369,8 +372,9 @@ impl World {
 
     /// Now and then, a copy or move is given up, or a move begins, without a reason.
     fn disturb_repairs(&mut self) {
+        let goes_on = self.ms() < self.plan.options.span_ms + DISTURBED_FOR_MS;
         for (handle, repair) in self.masters.state.repairs().collect::<Vec<_>>() {
-            if self.rng.random_bool(GIVEN_UP) {
+            if self.rng.random_bool(GIVEN_UP) && goes_on {
                 self.apply(Command::EndRepair { handle, attempt: repair.attempt });
             }
         }

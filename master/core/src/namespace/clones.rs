@@ -111,6 +111,13 @@ impl Metadata {
         self.may_grow(file, Totals::of_bytes(length))
     }
 
+    /// Drops all clones in progress.
+    pub(crate) fn drop_clones(&mut self) {
+        for (to, _) in std::mem::take(&mut self.clones) {
+            self.snapshots.discard_fork(to, &mut self.removals);
+        }
+    }
+
     /// Drops clones that were not finished in time (`CLONE_MS`).
     pub(crate) fn expire_clones(&mut self, budget: u32) {
         for _ in 0..budget {
