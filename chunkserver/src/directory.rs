@@ -29,6 +29,9 @@ use std::time::{Duration, Instant};
 /// Version of the directory's format, see `chunkserver/FORMAT.md`. Directories of earlier versions are
 /// read as they are, and get the new number when they are opened.
 pub const FORMAT: u16 = 2;
+/// The format of a directory that has taken part in a job for a coded chunk. Builds without strips refuse it. Other
+/// directories keep `FORMAT`, so that a cluster without an erasure policy can return to such a build.
+pub const FORMAT_WITH_STRIPS: u16 = 3;
 
 /// Subdirectories with the files that a running store writes.
 pub(crate) const SUBDIRECTORIES: [&str; 3] = ["log", "extents", "checkpoint"];
@@ -156,7 +159,10 @@ pub fn open(
         Err(e) => return Err(e).context("read meta.toml"),
     };
     let found = meta.format;
-    ensure!((1..=FORMAT).contains(&found), "it has format {found}, this build reads formats up to {FORMAT}");
+    ensure!(
+        (1..=FORMAT_WITH_STRIPS).contains(&found),
+        "it has format {found}, this build reads formats up to {FORMAT_WITH_STRIPS}"
+    );
     wait_for_writes(path)?;
     // Recovery would take the missing part for the end of the log.
     for slot in 0..LOG_SEGMENTS as u32 {
@@ -177,7 +183,7 @@ pub fn open(
     ensure!(lock_within(&log), "another process holds its log");
     make_durable(&log).context("flush the disk")?;
     // From now on, earlier builds refuse the directory, since they could not read it.
-    meta.format = FORMAT;
+    meta.format = found.max(FORMAT);
     let accepts_loss = accepts_loss(path);
     meta.incarnation += if accepts_loss { ACCEPT_LOSS_INCARNATIONS } else { 1 };
     write_meta(path, &meta)?;
@@ -424,11 +430,11 @@ mod tests {
         with_format(1);
         let again = opened().unwrap();
         assert_eq!((again.format, again.incarnation), (FORMAT, made.incarnation + 1));
-        with_format(FORMAT + 1);
+        with_format(FORMAT_WITH_STRIPS + 1);
         let refused = opened().unwrap_err().to_string();
         std::fs::remove_dir_all(&path).unwrap();
         assert!(
-            refused.contains(&format!("format {}, this build reads formats up to {FORMAT}", FORMAT + 1)),
+            refused.contains(&format!("format 4, this build reads formats up to {FORMAT_WITH_STRIPS}")),
             "{refused}"
         );
     }

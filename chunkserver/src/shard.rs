@@ -28,10 +28,11 @@ use chunkserver_core::server::Reminder;
 use chunkserver_core::{Node, Stats};
 use common::limits::REPORTED_CHUNKS_MAX;
 use common::wire::access::AccessList;
-use common::wire::chunk_master::{ReportedChunk, TruncationCursor};
+use common::wire::chunk_master::{ReportedChunk, StoreRequest, TruncationCursor};
 use common::wire::client_chunk::ClientChunkReply;
 use common::wire::local::FileTicket;
 use common::wire::slow::SLOW_MS;
+use common::wire::strips::ReportedStrip;
 use common::wire::{self, Message, StoreInfo};
 use common::{ChunkHandle, ClusterId, PeerIdentity, PublicKey, ServerId, SessionId, Span, StoreId, Time};
 use common_net::{Credentials, Newcomers};
@@ -69,8 +70,8 @@ pub enum ToShard {
     TrustEnded,
     /// Requests a report.
     Probe(oneshot::Sender<Report>),
-    /// Requests the next chunks that the store holds after this one, and whether there are no more.
-    ListChunks(ChunkHandle, oneshot::Sender<(Vec<ReportedChunk>, bool)>),
+    /// Requests the report of the next chunks or strips that the store with this uuid holds after this one.
+    ListChunks(u128, ChunkHandle, oneshot::Sender<StoreRequest>),
     /// Write a checkpoint and end.
     Stop,
 }
@@ -274,9 +275,15 @@ async fn run(
                     engine,
                 });
             }
-            Some(ToShard::ListChunks(after, answer)) => {
-                let later = recovered.chunks.range((Bound::Excluded(after), Bound::Unbounded));
-                let _ = answer.send(some_of(later.map(|(_, state)| state.reported())));
+            Some(ToShard::ListChunks(uuid, after, answer)) => {
+                let from = |after| recovered.chunks.range((Bound::Excluded(after), Bound::Unbounded));
+                let chunks = from(after).take_while(|(handle, _)| !handle.is_strip());
+                let strips = from(after.max(ChunkHandle::HOLE.strip(0)));
+                let _ = answer.send(report(
+                    uuid,
+                    chunks.map(|(_, state)| state.reported()),
+                    strips.filter_map(|(_, state)| state.reported_strip()),
+                ));
             }
             Some(ToShard::Stop) | None => return,
             Some(_) => {}
@@ -345,8 +352,9 @@ async fn run(
                 let _ = answer.send(shard.report());
                 crate::io::buffers::free_unused(std::time::Instant::now());
             }
-            ToShard::ListChunks(after, answer) => {
-                let _ = answer.send(some_of(shard.node.borrow().chunks_after(after)));
+            ToShard::ListChunks(uuid, after, answer) => {
+                let node = shard.node.borrow();
+                let _ = answer.send(report(uuid, node.chunks_after(after), node.strips_after(after)));
             }
             ToShard::Stop => break,
         }
@@ -355,8 +363,21 @@ async fn run(
     drop(lock);
 }
 
-/// As many of these chunks as fit into one message, and whether that is all of them.
-fn some_of(mut held: impl Iterator<Item = ReportedChunk>) -> (Vec<ReportedChunk>, bool) {
+/// The next report for masters that are being recovered. Only a store that has strips names them.
+fn report(
+    uuid: u128,
+    chunks: impl Iterator<Item = ReportedChunk>,
+    strips: impl Iterator<Item = ReportedStrip>,
+) -> StoreRequest {
+    let ((chunks, is_all), (strips, last)) = (some_of(chunks), some_of(strips));
+    match chunks.is_empty() && !strips.is_empty() {
+        true => StoreRequest::ReportStrips { uuid, strips, last },
+        false => StoreRequest::ReportChunks { uuid, chunks, last: is_all && strips.is_empty() },
+    }
+}
+
+/// As many of these chunks or strips as fit into one message, and whether that is all of them.
+fn some_of<T>(mut held: impl Iterator<Item = T>) -> (Vec<T>, bool) {
     let some = held.by_ref().take(REPORTED_CHUNKS_MAX).collect();
     (some, held.next().is_none())
 }

@@ -1,4 +1,4 @@
-//! CRC-32C (Castagnoli), used for data blocks, frames and log records.
+//! CRC-32C (Castagnoli), used for data blocks, frames and log records, and CRC-64 for whole strips.
 
 use crate::limits::BLOCK_BYTES;
 
@@ -26,6 +26,28 @@ pub fn first_mismatch(bytes: &[u8], crcs: &[u32]) -> Option<usize> {
     bytes.chunks(BLOCK_BYTES).zip(crcs).position(|(slice, crc)| crc32c(slice) != *crc)
 }
 
+/// CRC-64/NVME of the bytes that were added so far.
+#[derive(Clone, Debug)]
+pub struct Crc64(Box<crc_fast::Digest>);
+
+impl Default for Crc64 {
+    fn default() -> Crc64 {
+        Crc64(Box::new(crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc64Nvme)))
+    }
+}
+
+impl Crc64 {
+    /// Adds the next bytes.
+    pub fn add(&mut self, bytes: &[u8]) {
+        self.0.update(bytes);
+    }
+
+    /// The checksum.
+    pub fn value(&self) -> u64 {
+        self.0.finalize()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -35,6 +57,14 @@ mod tests {
         // RFC 3720, appendix B.4.
         assert_eq!(crc32c(&[0; 32]), 0x8a91_36aa);
         assert_eq!(crc32c(b"123456789"), 0xe306_9283);
+    }
+
+    #[test]
+    fn the_long_checksum_is_that_of_nvme_however_the_bytes_are_divided() {
+        let mut crc = Crc64::default();
+        crc.add(b"1234");
+        crc.add(b"56789");
+        assert_eq!(crc.value(), 0xae8b_1486_0a79_9888);
     }
 
     #[test]

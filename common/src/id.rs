@@ -86,8 +86,8 @@ impl fmt::Display for ClusterId {
     }
 }
 
-/// A chunk: 16 bits for the cell (Raft group, always 0 today) and a counter of 48 bits. 0 stands for a hole,
-/// which is not stored.
+/// A chunk, or a strip of a coded one: 5 bits for the strip, 11 for the cell (Raft group, always 0 today) and a counter of
+/// 48 bits. 0 stands for a hole, which is not stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct ChunkHandle(pub u64);
 
@@ -95,6 +95,8 @@ impl ChunkHandle {
     /// A range of a file that reads as zeros and has no chunk.
     pub const HOLE: ChunkHandle = ChunkHandle(0);
     const COUNTER_BITS: u32 = 48;
+    /// The bits above these contain the position of a strip plus one, or 0.
+    const CHUNK_BITS: u32 = 59;
 
     /// The handle with this cell and counter.
     pub fn new(cell: u16, counter: u64) -> Self {
@@ -106,11 +108,37 @@ impl ChunkHandle {
     pub fn counter(self) -> u64 {
         self.0 & ((1 << Self::COUNTER_BITS) - 1)
     }
+
+    /// The strip of this chunk at a position, counted from 0. Strips come after all chunks.
+    pub fn strip(self, position: usize) -> ChunkHandle {
+        ChunkHandle((position as u64 + 1) << Self::CHUNK_BITS | self.chunk().0)
+    }
+
+    /// All strips that this chunk can have.
+    pub fn strips(self) -> impl Iterator<Item = ChunkHandle> {
+        (0..crate::erasure::STRIPS_MAX).map(move |position| self.strip(position))
+    }
+
+    /// The position of a strip. `None` for a chunk.
+    pub fn position(self) -> Option<usize> {
+        ((self.0 >> Self::CHUNK_BITS) as usize).checked_sub(1)
+    }
+
+    /// Whether this is the handle of a strip.
+    pub fn is_strip(self) -> bool {
+        self.position().is_some()
+    }
+
+    /// The chunk of a strip, or the chunk itself.
+    pub fn chunk(self) -> ChunkHandle {
+        ChunkHandle(self.0 & ((1 << Self::CHUNK_BITS) - 1))
+    }
 }
 
 impl fmt::Display for ChunkHandle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "ch_{:05}", self.0)
+        write!(f, "ch_{:05}", self.chunk().0)?;
+        self.position().map_or(Ok(()), |position| write!(f, "/{position}"))
     }
 }
 

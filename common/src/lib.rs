@@ -5,6 +5,7 @@
 pub mod acl;
 pub mod checksum;
 pub mod code;
+pub mod erasure;
 pub mod id;
 pub mod limits;
 pub mod load;
@@ -28,6 +29,7 @@ pub const VERSION: &str = match option_env!("CAIRN_VERSION") {
 };
 
 pub use code::{Code, Refusal};
+pub use erasure::ErasureCode;
 pub use id::*;
 pub use lock::{LockRange, LockRanges, Lockable};
 pub use mutant::Mutant;

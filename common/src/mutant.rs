@@ -213,6 +213,30 @@ mutants! {
     StoreOverWrite,
     /// The chunks of an upload's parts become one file although a snapshot holds the parts (I9).
     NeededPartsMoved,
+    /// A primary asks for the switch to strips although the chunk was written to after they were computed (I12).
+    RecodedWithWrite,
+    /// A primary resumes writes after it has asked for the switch to strips, without waiting for the answer (I12).
+    RecodedGoesOn,
+    /// Any refusal of the switch ends the pause, also one after which the masters can still carry it out (I12).
+    RefusalNotFinal,
+    /// Strips do not get the remembered answers of their chunk (I7).
+    AnswersDropped,
+    /// The masters describe a coded chunk to its stores like one with replicas (I12).
+    CodedMadeEmpty,
+    /// A store reads a strip although it has the label of another conversion (I12).
+    StripsMixed,
+    /// The masters switch to strips before all of them are complete (I12).
+    StripsNotAwaited,
+    /// Replicas are deleted as soon as all strips are complete, before the switch (I12).
+    ReplicasDroppedEarly,
+    /// Strips are deleted with the switch to replicas, before these have recorded their epoch (I12).
+    StripsDroppedEarly,
+    /// A read of a coded chunk ends where the strip of its first byte ends (I12).
+    StripReadShort,
+    /// After a recovery of the masters, a chunk continues with a replica that is older than its strips (I12).
+    OldReplicaRecovered,
+    /// The primary of new replicas does not wait until the stores of the strips have stopped serving them (I5).
+    StripsStillServe,
 }
 
 impl Mutant {

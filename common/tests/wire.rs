@@ -15,6 +15,7 @@ use common::wire::figures::{StoreFigures, StoreHistory, StoreScrub};
 use common::wire::frame::{HEADER_BYTES, Header, Kind, Version};
 use common::wire::health::{HealthReport, Problem, Severity};
 use common::wire::slow::SlowRequest;
+use common::wire::strips::{JobPart, JobRole};
 use common::wire::{self, Caller, ChunkConfig, Hello, HelloOk, Late, Message, Piece};
 use common::*;
 use rand::rngs::StdRng;
@@ -282,12 +283,18 @@ fn hostile_bodies_do_no_harm() {
             renewal: renewal.clone(),
             heard: TruncationCursor { term: 7, number: 1 },
             truncated: Some(vec![ChunkHandle(8)]),
+            jobs: wire::Late(vec![JobPart {
+                handle: ChunkHandle(8),
+                epoch: common::Epoch(3),
+                role: JobRole::Witness { code: common::ErasureCode::ALL[2] },
+            }]),
         }),
         wire::encode(&StoreReply::Fork { to: Some(config.clone()), snapshot: 6 }),
         wire::encode(&StoreReply::RenewedAccess {
             renewal,
             heard: TruncationCursor { term: 7, number: 1 },
             truncated: None,
+            jobs: Default::default(),
             access: Some(AccessList {
                 version: 3,
                 is_permissive: true,

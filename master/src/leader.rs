@@ -78,6 +78,8 @@ pub struct Leader {
     pub state: Shared,
     /// The chunks in need of repair, and their number, as of the last round of repair.
     pub repairs: Mutex<(Vec<RepairItem>, u64)>,
+    /// The chunks that are not stored as their erasure policy says, once this leader has examined all.
+    pub waiting_for_strips: Mutex<Option<Vec<common::wire::erasure::WaitingChunks>>>,
     /// Observations for reports on the cluster's health.
     pub observations: Observations,
     /// When deleted files last occupied space that can become free.
@@ -134,6 +136,7 @@ impl Leader {
             raft,
             state,
             repairs: Mutex::default(),
+            waiting_for_strips: Mutex::default(),
             observations: Observations::default(),
             reclaimable_space_seen: Mutex::default(),
             space_requested: Mutex::default(),

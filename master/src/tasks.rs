@@ -1,6 +1,7 @@
 //! Background tasks. They get `Master`, and never see a request. This file has the leader's main loop: it
 //! ends expired leases, starts repairs, writes disk usage to the log, and deletes what has expired.
 
+mod conversion;
 pub(crate) mod digests;
 pub(crate) mod handover;
 pub(crate) mod join_group;
@@ -12,7 +13,7 @@ use crate::leader::Leader;
 use crate::server::{DiskUsage, Master};
 use common::limits::{CHUNK_BYTES_MAX, CLIENT_ANSWERS_MS, ORPHAN_UNEXTENDED_FULL_MS, TRASH_MS, has_space};
 use common::{Principal, SessionId, StoreId};
-use master_core::leader::Repairs;
+use master_core::leader::{Conversions, Repairs};
 use master_core::{AccessCommand, Command, ExpiredBefore, open_before};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -45,12 +46,12 @@ pub async fn run(master: Arc<Master>) {
     let (mut used, mut reported) = (Instant::now(), BTreeMap::new());
     let (mut crowded, mut made_room) = (false, None);
     let mut expired = Instant::now();
-    let mut repairs = Repairs::default();
+    let (mut repairs, mut conversions) = (Repairs::default(), Conversions::default());
     let mut lapsed = BTreeSet::new();
     loop {
         tokio::time::sleep(TICK).await;
         let Some(term) = leader.begin_if_new() else {
-            repairs = Repairs::default();
+            (repairs, conversions) = Default::default();
             reported.clear();
             if expired.elapsed() > EXPIRE_EVERY {
                 expired = Instant::now();
@@ -60,7 +61,10 @@ pub async fn run(master: Arc<Master>) {
             continue;
         };
         end_lapsed(leader, term, &mut lapsed).await;
+        let news = leader.decide(|leadership, state, _| leadership.strip_news(state));
+        repairs.set_able(news.able.clone());
         repair::run_round(&mut repairs, leader, term).await;
+        conversion::run_round(&mut conversions, news, leader, term).await;
         reported.extend(master.usage.take());
         let every = if crowded { USAGE_EVERY_CROWDED } else { USAGE_EVERY };
         if used.elapsed() > every || has_filled_up(leader, &reported) {

@@ -385,7 +385,18 @@ impl Lease {
             let (capacity, used, confirmed) = (1 << 40, 0, vec![]);
             let beat = StoreHeartbeat { store, session, capacity, used, confirmed, table: 0, snapshot: 1 };
             let heard = TruncationCursor::default();
-            match ask(masters, &StoreRequest::HeartbeatAccess { beat, heard, access, knows }).await {
+            match ask(
+                masters,
+                &StoreRequest::HeartbeatAccess {
+                    beat,
+                    heard,
+                    access,
+                    knows,
+                    knows_strips: Default::default(),
+                },
+            )
+            .await
+            {
                 StoreReply::RenewedAccess { access, .. } => return access,
                 StoreReply::Lapsed => {
                     let new = Lease::begin(masters, self.number).await;

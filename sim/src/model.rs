@@ -410,6 +410,11 @@ impl State {
             QueryKind::Fork { .. } | QueryKind::Forked { .. } => {
                 panic!("{store} asks for a fork, and there is no snapshot")
             }
+            QueryKind::Switch { .. }
+            | QueryKind::Job { .. }
+            | QueryKind::ConfirmCoded
+            | QueryKind::Uncode { .. }
+            | QueryKind::StripMissing => panic!("{store} asks about strips, and there are none"),
             QueryKind::Corrupt { .. } => panic!("{store} reports corrupt data, although there is none"),
             QueryKind::Join { epoch, replica: learner, attempt } => {
                 self.config_of(Command::Join { handle, epoch, replica: learner, attempt })

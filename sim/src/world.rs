@@ -39,6 +39,7 @@ use common::wire::chunk_chunk::Peer;
 use common::wire::chunk_master::{Register, ReplicaRemoval, TruncationCursor};
 use common::wire::client_master::{MasterReply, Mutation, Owner, Policy};
 use common::wire::frame::Kind;
+use common::wire::strips::StripMessage;
 use common::{ChunkHandle, ClientId, Code, RequestId, SessionId, Span, StoreId, Time};
 use direct_reads::DataLocation;
 use master_core::{Command, LogCommand};
@@ -966,5 +967,9 @@ fn name(msg: &Peer) -> &'static str {
         Peer::Fork { .. } => "Fork",
         Peer::Forked { .. } => "Forked",
         Peer::LastRecord { .. } => "LastRecord",
+        Peer::Strips(StripMessage::Read { .. }) => "ReadStrip",
+        Peer::Strips(StripMessage::Data { .. }) => "StripData",
+        Peer::Strips(StripMessage::AskLabel { .. }) => "AskLabel",
+        Peer::Strips(StripMessage::Label { .. }) => "Label",
     }
 }

@@ -9,6 +9,7 @@ use common::wire::chunk_chunk::Peer;
 use common::wire::chunk_master::{StoreReply, StoreRequest};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::wire::local::ValidityUpdate;
+use common::wire::strips::{CodedConfig, JobReport};
 use common::{ChunkHandle, Code, Epoch, Refusal, Serial, SessionId, Span, StoreId};
 use std::num::NonZeroU32;
 
@@ -62,6 +63,24 @@ pub enum Input {
         number: NonZeroU32,
         /// The chunk's configuration, or a refusal.
         answer: Result<ChunkConfig, Refusal>,
+    },
+    /// The masters' response to a `MasterQuery`: the chunk is coded.
+    Coded {
+        /// The chunk, or the strip that the request named.
+        handle: ChunkHandle,
+        /// Number of the request.
+        number: NonZeroU32,
+        /// The chunk's configuration.
+        config: CodedConfig,
+    },
+    /// The masters' response to `QueryKind::ConfirmCoded` or `QueryKind::Uncode`.
+    StillCoded {
+        /// The chunk.
+        handle: ChunkHandle,
+        /// Number of the request.
+        number: NonZeroU32,
+        /// The chunk's configuration, or a refusal. `StaleEpoch` means that the chunk has replicas.
+        answer: Result<CodedConfig, Refusal>,
     },
     /// The masters have registered the store, and given it a lease, which the code calls a session. The
     /// store serves when they have renewed it for the first time.
@@ -131,7 +150,7 @@ pub enum Output {
         /// The payload, in parts.
         data: Vec<Bytes>,
     },
-    /// A request to the masters. `Input::Master` or `Input::Fork` brings the response.
+    /// A request to the masters. `MasterQuery::answer` turns the response into an input.
     Master(MasterQuery),
     /// The answer to a heartbeat has taken effect.
     Renewed(Renewed),
@@ -160,7 +179,7 @@ impl MasterQuery {
     pub fn request(self, store: StoreId, session: SessionId) -> StoreRequest {
         let handle = self.handle;
         match self.kind {
-            QueryKind::Confirm => StoreRequest::Confirm { store, session, handle },
+            QueryKind::Confirm | QueryKind::ConfirmCoded => StoreRequest::Confirm { store, session, handle },
             QueryKind::Takeover { epoch } => StoreRequest::Takeover { store, handle, epoch },
             QueryKind::Silent { epoch, suspect } => {
                 StoreRequest::Silent { store, handle, epoch, suspects: vec![suspect] }
@@ -169,6 +188,12 @@ impl MasterQuery {
             QueryKind::Join { epoch, replica, attempt } => {
                 StoreRequest::Join { store, handle, epoch, replica, attempt }
             }
+            QueryKind::Switch { epoch, length } => {
+                StoreRequest::Job { store, handle, epoch, report: JobReport::Switch { length } }
+            }
+            QueryKind::Job { epoch, report } => StoreRequest::Job { store, handle, epoch, report },
+            QueryKind::Uncode { epoch } => StoreRequest::Uncode { store, handle, epoch },
+            QueryKind::StripMissing => StoreRequest::Corrupt { store, handle, epoch: Epoch(0) },
             QueryKind::Slow { epoch, suspect } => StoreRequest::Slow { store, handle, epoch, suspect },
             QueryKind::Fork { epoch } => StoreRequest::Fork { store, handle, epoch },
             QueryKind::Forked { epoch, to, length } => {
@@ -184,6 +209,16 @@ impl MasterQuery {
     pub fn answer(self, reply: StoreReply, took: Span) -> Input {
         let MasterQuery { handle, number, kind } = self;
         let answer = match (reply, kind) {
+            (_, QueryKind::Job { .. } | QueryKind::StripMissing) => return Input::Wake,
+            (reply, QueryKind::ConfirmCoded | QueryKind::Uncode { .. }) => {
+                let answer = match reply {
+                    StoreReply::Coded(config) => Ok(config),
+                    StoreReply::Refused { refusal, .. } => Err(refusal),
+                    _ => Err(Refusal::new(Code::StaleEpoch, handle)),
+                };
+                return Input::StillCoded { handle, number, answer };
+            }
+            (StoreReply::Coded(config), _) => return Input::Coded { handle, number, config },
             (StoreReply::Fork { to, snapshot }, QueryKind::Fork { epoch }) => {
                 return Input::Fork { handle, number, epoch, to, snapshot };
             }
@@ -202,13 +237,12 @@ impl MasterQuery {
 
     /// The masters did not respond.
     pub fn unanswered(self) -> Input {
-        let MasterQuery { handle, number, .. } = self;
-        Input::Master { handle, number, answer: Err(Code::Unavailable.into()) }
+        self.answer(StoreReply::Refused { refusal: Code::Unavailable.into(), leader: None }, Span(0))
     }
 }
 
-/// Requests to the masters about a chunk. They are made by its primary, except for `Confirm` and `Corrupt`,
-/// which any replica makes.
+/// Requests to the masters about a chunk. They are made by its primary, except for `Confirm`, `Corrupt`, `Job`
+/// and `StripMissing`, which any store makes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum QueryKind {
     /// Requests the chunk's configuration, and confirmation that this store may serve it.
@@ -271,6 +305,29 @@ pub enum QueryKind {
         /// Its length in bytes.
         length: u64,
     },
+    /// The primary has paused writes, and the strips contain all of them. The masters can switch to the strips.
+    Switch {
+        /// The epoch of the conversion.
+        epoch: Epoch,
+        /// The length in the label, in bytes.
+        length: u32,
+    },
+    /// This store's part in a job has ended. The response is ignored: the next renewal tells whether the masters know it.
+    Job {
+        /// The epoch that the part names.
+        epoch: Epoch,
+        /// The result.
+        report: JobReport,
+    },
+    /// Like `Confirm`, from the primary of a coded chunk.
+    ConfirmCoded,
+    /// A client wants to write to a coded chunk, which needs replicas for that.
+    Uncode {
+        /// The epoch that the store knows.
+        epoch: Epoch,
+    },
+    /// This store lacks the strip with this handle. The response is ignored.
+    StripMissing,
 }
 
 /// A file in the store's directory.

@@ -14,8 +14,10 @@ mod node;
 mod replica;
 pub mod server;
 pub mod store;
+mod strips;
 mod upkeep;
 
 pub use node::{ChunkView, Node, Stats};
 pub use server::{health, master_state, position, registration, renewal};
 pub use store::state;
+pub use strips::codec::strips_of;

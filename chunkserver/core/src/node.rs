@@ -22,6 +22,7 @@ use crate::copy::sender::OutgoingCopies;
 use crate::io::{Input, Outbox, Output};
 use crate::replica::{Chunk, ChunkMut, Primary, ReplicaMut};
 use crate::store::{OnDurable, OnWritten, Recovered, StoreEvent};
+use crate::strips::Strips;
 use crate::upkeep::{Checkpoint, Defrag, Scrub, Upkeep};
 use common::limits::CHUNK_CLIENTS_MAX;
 use common::{ChunkHandle, Code, Epoch, Span, StoreId, Time};
@@ -38,6 +39,7 @@ pub struct Node {
     cx: Context,
     incoming: IncomingCopies,
     outgoing: OutgoingCopies,
+    strips: Strips,
     upkeep: Upkeep,
     /// The disk stalls, so the store is out of service until it gets a new lease (`self_fence.rs`).
     is_self_fenced: bool,
@@ -73,6 +75,7 @@ impl Node {
             cx,
             incoming: IncomingCopies::default(),
             outgoing: OutgoingCopies::default(),
+            strips: Strips::default(),
             upkeep,
             is_self_fenced: false,
             generation: None,
@@ -97,6 +100,10 @@ impl Node {
             Input::PeerReset { peer } => self.on_peer_reset(peer),
             Input::PeerUnreachable { peer } => self.on_peer_unreachable(peer),
             Input::Master { handle, number, answer } => self.on_master_answer(handle, number, answer),
+            Input::Coded { handle, number, config } => self.on_coded(handle, number, config),
+            Input::StillCoded { handle, number, answer } => {
+                self.strips.on_answer((handle, number), answer, &mut self.cx)
+            }
             Input::Registered { session, next_chunk } => self.on_registered(session, next_chunk),
             Input::HeartbeatAnswered(answer) => self.on_heartbeat_answer(answer),
             Input::EndSession => self.leave_session(),
@@ -177,8 +184,11 @@ impl Node {
     }
 
     fn run_tasks(&mut self) {
-        while let Some(task) = self.cx.tasks.pop_front() {
-            let Node { chunks, cx, .. } = self;
+        loop {
+            let Node { chunks, cx, strips, .. } = self;
+            let Some(task) = cx.tasks.pop_front() else {
+                if strips.deliver(chunks, cx) { continue } else { return }
+            };
             match task {
                 Task::Resume(handle) => {
                     let waiting = chunks.open(handle).map(|mut replica| replica.chunk.take_waiting());
@@ -190,7 +200,9 @@ impl Node {
                 Task::Remove(order) => self.remove(order, OnDurable::None),
                 Task::EpochChanged(handle, epoch) => self.incoming.end_before(handle, epoch, chunks, cx),
                 Task::Corrupt(handle) => self.on_corrupt(handle),
-                Task::Scrubbed => self.upkeep.scrub.on_read(),
+                Task::Scrubbed(read) => self.upkeep.scrub.on_read(read, chunks, cx),
+                Task::RangeRead(request, read) => strips.on_read(request, read, chunks, cx),
+                Task::ReadBack(request, read) => strips.on_read_back(request, read, chunks, cx),
                 Task::DefragRead(result) => self.upkeep.defrag.on_read(result, cx),
                 Task::PagesLoaded(request) => match chunks.open(request.handle()) {
                     Some(mut replica) => replica.on_pages_loaded(*request, cx),
@@ -228,6 +240,9 @@ impl Node {
                 let until = cx.take_idle_clients(handle);
                 self.with_replica(handle, |r, cx| r.chunk.forget_clients(until, cx));
             }
+            Timer::Switch(handle) => self.with_primary(handle, Primary::on_switch_timer),
+            Timer::Job(handle) => self.strips.on_job_timer(handle, chunks, cx),
+            Timer::Gather(number) => self.strips.on_gather_timer(number, chunks, cx),
             Timer::Copy(handle) => self.incoming.on_timer(handle, chunks, cx),
             Timer::SendCopy(handle) => self.outgoing.on_timer(handle, chunks, cx),
             // `settle` continues the checkpoint after every step.
@@ -263,6 +278,9 @@ impl Node {
             StoreEvent::Written(OnWritten::WrittenBack(number)) => {
                 upkeep.checkpoint.write_back.on_written(number, chunks, cx)
             }
+            StoreEvent::Written(OnWritten::Built(handle, blocks)) => {
+                self.strips.on_written(handle, blocks, cx)
+            }
             StoreEvent::Written(OnWritten::Defragmented) => upkeep.defrag.on_written(),
             StoreEvent::Read(job, result) => cx.on_read(job, result),
             StoreEvent::Checkpoint(done) => upkeep.checkpoint.on_done(done, &mut upkeep.defrag, cx),
@@ -276,6 +294,10 @@ impl Node {
             OnDurable::Installed(copy, blocks) => {
                 self.cx.store.free(blocks);
                 self.incoming.on_installed(copy, &self.chunks, &mut self.cx);
+            }
+            OnDurable::Built(handle, epoch, blocks) => {
+                self.cx.store.free(blocks);
+                self.strips.on_installed((handle, epoch), &mut self.chunks, &mut self.cx);
             }
             OnDurable::Forked { of, epoch, to } => {
                 let target = self.chunks.fork_target(to, &self.cx);

@@ -20,7 +20,7 @@ pub(crate) mod secondary;
 pub(crate) use changes::{Changes, Replicas};
 pub(crate) use chunk::{Chunk, ChunkMut};
 pub(crate) use fork::ForkTarget;
-pub(crate) use primary::Primary;
+pub(crate) use primary::{Primary, remembered_answer};
 
 use crate::context::{ClientRequest, Context};
 use crate::io::QueryKind;
@@ -96,7 +96,7 @@ impl<'a> ReplicaMut<'a> {
     }
 
     /// Whether this store is the primary and knows every acknowledged write.
-    fn is_authoritative(&self) -> bool {
+    pub fn is_authoritative(&self) -> bool {
         self.primary.as_ref().is_some_and(|primary| primary.is_authoritative(&self.chunk))
     }
 }

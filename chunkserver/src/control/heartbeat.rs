@@ -4,6 +4,7 @@
 use crate::control::callers_file::KnownCallers;
 use crate::control::master_state_file::MasterStateFile;
 use crate::control::{ASK_LIMIT, BEAT_LIMIT, JOIN_AGAIN, Server, ask};
+use crate::directory::{FORMAT_WITH_STRIPS, Meta, write_meta};
 use crate::now;
 use crate::shard::{LeaseNews, Report, ShardHandle, ToShard};
 use chunkserver_core::Stats;
@@ -11,12 +12,13 @@ use chunkserver_core::health::{Health, Unfit};
 use chunkserver_core::io::Input;
 use chunkserver_core::renewal::{HeartbeatAnswer, Renewed};
 use common::limits::{DISK_HUNG_MS, HEARTBEAT_MS};
+use common::wire::Late;
 use common::wire::access::{ACCESS_LIST_FORM, AccessList};
 use common::wire::chunk_master::{ReplicaRemoval, StoreHeartbeat, StoreReply, StoreRequest};
 use common::{Code, SessionId, StoreId, Time};
 use common_net::Unanswered;
 use std::sync::Mutex;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{MissedTickBehavior, interval, timeout};
@@ -39,6 +41,8 @@ pub struct Lease<'a> {
     pub failed: &'a Mutex<Option<String>>,
     /// Makes the next heartbeat go out at once.
     pub early: &'a Notify,
+    /// Whether all masters are known to accept late fields.
+    pub takes_late_fields: &'a AtomicBool,
 }
 
 /// The parts of a heartbeat that earlier answers determine.
@@ -102,6 +106,12 @@ impl Lease<'_> {
             if !self.newest.accept_renewal(self.session, answer.renewal.next_chunk) {
                 return Ok(());
             }
+            if !answer.jobs.is_empty() && self.shard.meta.format < FORMAT_WITH_STRIPS {
+                // Earlier builds would take a strip in the log for damage, so they must refuse the directory from now on.
+                let meta = Meta { format: FORMAT_WITH_STRIPS, ..self.shard.meta.clone() };
+                write_meta(&self.shard.path, &meta)?;
+                self.shard.meta = meta;
+            }
             self.send(Input::HeartbeatAnswered(answer));
             let Some(renewed) = self.renewed().await? else { return Ok(()) };
             self.server.monitor.on_renewed(self.shard.index, renewed.until);
@@ -123,12 +133,17 @@ impl Lease<'_> {
             table: known.table,
             snapshot: report.stats.snapshot,
         };
-        let heard = self.shard.truncation_cursor;
+        let (heard, knows_strips) =
+            (self.shard.truncation_cursor, Late(self.takes_late_fields.load(Ordering::Relaxed)));
         match self.server.has_access_lists.load(Ordering::Relaxed) {
-            false => StoreRequest::HeartbeatSince { beat, heard },
-            true => {
-                StoreRequest::HeartbeatAccess { beat, heard, access: known.access, knows: ACCESS_LIST_FORM }
-            }
+            false => StoreRequest::HeartbeatSince { beat, heard, knows_strips },
+            true => StoreRequest::HeartbeatAccess {
+                beat,
+                heard,
+                access: known.access,
+                knows: ACCESS_LIST_FORM,
+                knows_strips,
+            },
         }
     }
 
@@ -139,15 +154,17 @@ impl Lease<'_> {
         sent: Time,
         known: &mut Known,
     ) -> anyhow::Result<Option<HeartbeatAnswer>> {
-        let (mut renewal, heard, truncated) = match answer {
-            Ok(StoreReply::RenewedAccess { renewal, heard, truncated, access }) => {
+        let (mut renewal, heard, truncated, Late(jobs)) = match answer {
+            Ok(StoreReply::RenewedAccess { renewal, heard, truncated, access, jobs }) => {
                 if let Some(list) = access {
                     known.access = list.version;
                     self.on_access_list(list);
                 }
-                (renewal, heard, truncated)
+                (renewal, heard, truncated, jobs)
             }
-            Ok(StoreReply::RenewedSince { renewal, heard, truncated }) => (renewal, heard, truncated),
+            Ok(StoreReply::RenewedSince { renewal, heard, truncated, jobs }) => {
+                (renewal, heard, truncated, jobs)
+            }
             Ok(StoreReply::Refused { refusal, .. }) if refusal.code == Code::CredentialRemoved => {
                 anyhow::bail!("this chunkserver was removed from the cluster. {JOIN_AGAIN}");
             }
@@ -161,7 +178,7 @@ impl Lease<'_> {
             known.table = renewal.table;
             let _ = self.shard.to.send(ToShard::Table(stores));
         }
-        Ok(Some(HeartbeatAnswer { session: self.session, sent, renewal, truncated, heard }))
+        Ok(Some(HeartbeatAnswer { session: self.session, sent, renewal, truncated, heard, jobs }))
     }
 
     fn on_access_list(&self, list: AccessList) {

@@ -8,28 +8,43 @@ use common::wire::{LATE_FIELDS_RULES, Late};
 use common::{Code, SessionId, StoreId};
 use common_net::Unanswered;
 use std::convert::Infallible;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// Pause between two reports.
 const EVERY: Duration = Duration::from_millis(FIGURES_MS);
 /// A report without a response within this time is not repeated: the next one contains the same counters.
 const LIMIT: Duration = Duration::from_secs(2);
+/// Pause before the masters are asked again for their state machine version.
+const RULES_PAUSE: Duration = Duration::from_secs(1);
 /// Pause after masters of an earlier build have refused a report. They may be upgraded meanwhile.
 const UNKNOWN_PAUSE: Duration = Duration::from_secs(60);
 
-/// Reports the load of a store as long as it has this lease. `index` is its position in the configuration.
-pub async fn report(server: &Server, index: usize, (store, session): (StoreId, SessionId)) -> Infallible {
-    let (mut pause, mut may_send_late) = (EVERY, false);
+/// Reports the load of a store as long as it has this lease. `index` is its position in the configuration. It also
+/// finds out whether the masters accept late fields: earlier builds would refuse a whole message that has any.
+pub async fn report(
+    server: &Server,
+    index: usize,
+    (store, session): (StoreId, SessionId),
+    takes_late_fields: &AtomicBool,
+) -> Infallible {
+    let mut pause = EVERY;
     loop {
-        tokio::time::sleep(pause).await;
+        let until = Instant::now() + pause;
+        // Heartbeats need this soon: until then, the store gets no part in the jobs for coded chunks.
+        while !takes_late_fields.load(Ordering::Relaxed) && Instant::now() < until {
+            match rules(&server.masters, Instant::now() + LIMIT).await >= Some(LATE_FIELDS_RULES) {
+                true => takes_late_fields.store(true, Ordering::Relaxed),
+                false => tokio::time::sleep(RULES_PAUSE).await,
+            }
+        }
+        tokio::time::sleep_until(until.into()).await;
         pause = EVERY;
         if let Some(at) = server.monitor.scrub_to_record(index) {
             let dir = server.config.data[index].clone();
             tokio::task::spawn_blocking(move || last_scrub::record(&dir, at));
         }
-        // Masters of earlier builds would refuse a whole report that has late fields.
-        may_send_late =
-            may_send_late || rules(&server.masters, Instant::now() + LIMIT).await >= Some(LATE_FIELDS_RULES);
+        let may_send_late = takes_late_fields.load(Ordering::Relaxed);
         let Some(figures) = server.monitor.figures(index, server.config.scrub_period_s) else { continue };
         let scrub_per_mille = Late(server.monitor.scrub_per_mille(index).filter(|_| may_send_late));
         let request = StoreRequest::Figures { store, session, figures, scrub_per_mille };

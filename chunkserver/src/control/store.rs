@@ -18,6 +18,7 @@ use common::wire::chunk_master::{Register, StoreReply, StoreRequest};
 use common::{ChunkHandle, Code, Refusal, SessionId, Span, StoreId};
 use common_net::Masters;
 use std::convert::Infallible;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
@@ -233,8 +234,20 @@ async fn keep_session(
                 ((shard.ticket, server.own.to_others.clone()), server.files.local_conns);
             local.spawn(direct_read::serve(masters.cluster(), store, dir, board, access, conns_max));
         }
-        let reports = load::report(server, shard.index, (store, session));
-        let lease = Lease { server, shard, store, session, newest, news: &mut news, failed, early };
+        // Other masters may answer in the next lease, for example after a restore.
+        let takes_late_fields = &AtomicBool::new(false);
+        let reports = load::report(server, shard.index, (store, session), takes_late_fields);
+        let lease = Lease {
+            server,
+            shard,
+            store,
+            session,
+            newest,
+            news: &mut news,
+            failed,
+            early,
+            takes_late_fields,
+        };
         tokio::select! {
             ended = lease.renew() => ended?,
             never = reports => match never {},
@@ -289,9 +302,8 @@ async fn report_chunks(
     }
     while let Some(from) = after {
         let (answer, told) = oneshot::channel();
-        let _ = shard.to.send(ToShard::ListChunks(from, answer));
-        let (chunks, last) = told.await.context("the shard has ended")?;
-        let request = StoreRequest::ReportChunks { uuid, chunks, last };
+        let _ = shard.to.send(ToShard::ListChunks(uuid, from, answer));
+        let request = told.await.context("the shard has ended")?;
         after = match ask(&server.sessions, &request, BEAT_LIMIT).await {
             Ok(StoreReply::RequestChunks { after }) => after,
             // The store registers again, and the masters then say where to continue.

@@ -310,6 +310,7 @@ fn verify_peer(msg: &Peer, payload: &Bytes) -> Result<(), Code> {
         Peer::Apply { inline: Some(piece), .. } => check(piece, payload),
         Peer::Fetched { piece: Some(piece), .. } => check(piece, payload),
         Peer::CopyData { piece: Some((_, piece)), .. } => check(piece, payload),
+        Peer::Strips(message) if let Some(piece) = message.piece() => check(piece, payload),
         _ if payload.is_empty() => Ok(()),
         _ => Err(Code::Unexpected),
     }

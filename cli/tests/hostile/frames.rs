@@ -604,7 +604,11 @@ impl Hostile {
                 if n == 0 {
                     StoreRequest::Heartbeat(beat)
                 } else {
-                    StoreRequest::HeartbeatSince { beat, heard }
+                    StoreRequest::HeartbeatSince {
+                        beat,
+                        heard,
+                        knows_strips: common::wire::Late(self.flag()),
+                    }
                 }
             }
             1 => StoreRequest::Exited { uuid: self.number() as u128, incarnation: self.number() },

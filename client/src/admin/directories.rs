@@ -8,6 +8,7 @@ use common::limits::LIST_PAGE_MAX;
 use common::wire::client_master::{
     HEALTH_RULES, MasterReply, MasterRequest, Mutation, Policy, Quota, QuotaItem, SnapshotInfo, Space, Usage,
 };
+use common::wire::erasure::{ErasurePolicy, ErasureReport};
 
 impl Client {
     /// Usage and quota of a path, including everything below it.
@@ -51,6 +52,19 @@ impl Client {
     /// Sets the policy of a directory.
     pub async fn set_policy(&self, path: &[u8], policy: Policy) -> Result<Policy> {
         unpack!(self.mutate(Mutation::SetPolicy { path: path.into(), policy }).await?, Policy, "set policy")
+    }
+
+    /// Sets whether the files below a directory are coded. With `None`, it inherits that.
+    pub async fn set_erasure(&self, path: &[u8], policy: Option<ErasurePolicy>) -> Result<()> {
+        match self.mutate(Mutation::SetErasure { path: path.into(), policy }).await? {
+            MasterReply::Done => Ok(()),
+            _ => Err(Error::Unexpected("set erasure policy")),
+        }
+    }
+
+    /// The erasure policy of a path, and what is coded in the whole cluster or waits for that.
+    pub async fn erasure(&self, path: &[u8]) -> Result<ErasureReport> {
+        unpack!(self.ask(MasterRequest::Erasure { path: path.into() }).await?, Erasure, "erasure coding")
     }
 
     /// Takes a snapshot of a directory. It contains everything that was acknowledged before this call, and

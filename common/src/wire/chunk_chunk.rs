@@ -1,6 +1,7 @@
 //! Messages between stores. None of them is a direct response: an answer is a message of its own.
 
 use super::frame::Kind;
+use super::strips::StripMessage;
 use super::{ChunkConfig, Message, Piece};
 use crate::limits::{CHUNK_ANSWERS_MAX, CHUNK_BYTES_MAX, INLINE_BYTES_MAX, TAIL_MAX, WRITE_BYTES_MAX};
 use crate::{ChunkHandle, ClientId, Code, Epoch, RequestId, Serial, StoreId};
@@ -309,6 +310,8 @@ pub enum Peer {
         /// The sender's last record, committed or not; `None` if it does not have the chunk.
         last: Option<LogPoint>,
     },
+    /// A message about the strips of a coded chunk.
+    Strips(StripMessage),
 }
 
 /// With this epoch, `AskCommit` asks any replica for its last record. Earlier builds ignore it.
@@ -346,7 +349,10 @@ impl Peer {
     /// Whether the message carries much data. Such messages have a connection of their own, so that the
     /// others do not wait behind them.
     pub fn is_bulk(&self) -> bool {
-        matches!(self, Peer::Forward { .. } | Peer::Fetched { .. } | Peer::CopyData { .. })
+        match self {
+            Peer::Strips(message) => message.piece().is_some(),
+            _ => matches!(self, Peer::Forward { .. } | Peer::Fetched { .. } | Peer::CopyData { .. }),
+        }
     }
 
     /// Why this cannot be a valid message, whatever the state of the receiver. The payload is checked
@@ -389,6 +395,7 @@ impl Peer {
                     && config.invalid().is_none()
                     && config.sealed.is_some_and(|l| l <= CHUNK_BYTES_MAX)
             }
+            Peer::Strips(message) => message.is_sound(),
             Peer::Forked { .. } | Peer::LastRecord { .. } => true,
             Peer::CopyAnswers { .. } | Peer::CopyRefused { .. } => true,
             Peer::Forward { .. }

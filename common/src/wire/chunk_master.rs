@@ -4,6 +4,7 @@ use super::access::AccessList;
 use super::figures::StoreFigures;
 use super::frame::Kind;
 use super::slow::SlowRequest;
+use super::strips::{CodedConfig, JobPart, JobReport, ReportedStrip};
 use super::{ChunkConfig, FromMaster, Late, Message, StoreInfo};
 use crate::limits::{NAME_BYTES_MAX, TEXT_BYTES_MAX};
 use crate::{ChunkHandle, ClientNumber, Epoch, Refusal, Serial, ServerId, SessionId, StoreId};
@@ -275,6 +276,8 @@ pub enum StoreRequest {
         beat: StoreHeartbeat,
         /// The truncations of which the store has heard.
         heard: TruncationCursor,
+        /// Whether the store knows strips. Only then does it take part in jobs.
+        knows_strips: Late<bool>,
     },
     /// The disk of a store is slow. With the answer `Done` the store goes out of service until its disk works
     /// again. It is refused if the disks of too many others are slow, too.
@@ -324,6 +327,8 @@ pub enum StoreRequest {
         access: u64,
         /// The latest form of the list that it enforces (`ACCESS_LIST_FORM`).
         knows: u16,
+        /// The same as in `HeartbeatSince`.
+        knows_strips: Late<bool>,
     },
     /// A part of the latest list of callers that a chunkserver has received. It sends all parts of the list before
     /// its first `ReportChunks`: members that were removed before a recovery shall stay removed.
@@ -385,6 +390,35 @@ pub enum StoreRequest {
         /// As in `Register`.
         dev_ino: (u64, u64),
     },
+    /// Reports how a store's part in a job has ended.
+    Job {
+        /// The store.
+        store: StoreId,
+        /// The chunk.
+        handle: ChunkHandle,
+        /// The epoch that the part names.
+        epoch: Epoch,
+        /// The result.
+        report: JobReport,
+    },
+    /// The primary of a coded chunk asks for replicas, because a client wants to write.
+    Uncode {
+        /// The primary.
+        store: StoreId,
+        /// The chunk.
+        handle: ChunkHandle,
+        /// The epoch.
+        epoch: Epoch,
+    },
+    /// Like `ReportChunks`, for the strips, which follow all chunks. An earlier build would take them for whole chunks.
+    ReportStrips {
+        /// The store's uuid.
+        uuid: u128,
+        /// The strips that follow the handle named in `RequestChunks`.
+        strips: Vec<ReportedStrip>,
+        /// Whether there are no more.
+        last: bool,
+    },
 }
 
 /// Master to chunkserver.
@@ -432,6 +466,8 @@ pub enum StoreReply {
         /// Truncated chunks of which the store is or was the primary. `None` means that it may be any of
         /// them.
         truncated: Option<Vec<ChunkHandle>>,
+        /// The store's parts in all jobs, if it knows strips.
+        jobs: Late<Vec<JobPart>>,
     },
     /// The masters are being recovered and grant no leases yet. They ask which chunks the store has after
     /// this one. `None` means that the store has reported all.
@@ -457,9 +493,13 @@ pub enum StoreReply {
         truncated: Option<Vec<ChunkHandle>>,
         /// Which callers the store serves from now on, if the store's version of the list is another one.
         access: Option<AccessList>,
+        /// The same as in `RenewedSince`.
+        jobs: Late<Vec<JobPart>>,
     },
     /// Answer to `AskPosition`: the recorded position, or 0 if there is none.
     Position(u64),
+    /// Takes the place of `Config` for a coded chunk.
+    Coded(CodedConfig),
 }
 
 impl Message for StoreRequest {

@@ -317,6 +317,11 @@ pub enum MasterRequest {
     /// The clock of the leading master, for `Condition::Before`. It is refused with `UnknownVersion` before state
     /// machine version `CONDITION_RULES`. Masters of earlier versions answer `BadBody`.
     Time,
+    /// The erasure policy of a path, and what is coded in the cluster. Masters of earlier versions answer `BadBody`.
+    Erasure {
+        /// The path.
+        path: Vec<u8>,
+    },
 }
 
 impl MasterRequest {
@@ -498,6 +503,8 @@ pub enum MasterReply {
     Scrubs(Vec<StoreScrub>),
     /// The time by the clock of the leading master, in nanoseconds since 1970.
     Time(i64),
+    /// The state of erasure coding.
+    Erasure(super::erasure::ErasureReport),
 }
 
 impl MasterReply {

@@ -8,6 +8,7 @@ pub mod client_chunk;
 pub mod client_master;
 mod conditions;
 pub mod delegation;
+pub mod erasure;
 pub mod figures;
 pub mod frame;
 pub mod health;
@@ -20,11 +21,12 @@ pub mod path;
 mod reply_types;
 pub mod s3_keys;
 pub mod slow;
+pub mod strips;
 
 pub use late::{LATE_FIELDS_RULES, Late};
 
 use crate::limits::{BLOCK_BYTES, PIECE_BYTES_MAX};
-use crate::{ChunkHandle, ClusterId, Code, Epoch, Refusal, ServerId, StoreId};
+use crate::{ChunkHandle, ClusterId, Code, Epoch, ErasureCode, Refusal, ServerId, StoreId};
 use bincode::de::read::{Reader, SliceReader};
 use bincode::de::{Decoder, DecoderImpl};
 use bincode::{Decode, Encode};
@@ -237,16 +239,25 @@ pub struct ChunkConfig {
     pub epoch: Epoch,
     /// The replica that orders the writes.
     pub primary: StoreId,
-    /// All replicas including the primary, in the order of the chain; at most `REPLICATION_MAX`.
+    /// All replicas including the primary, in the order of the chain; at most `REPLICATION_MAX`. Clients also get the
+    /// stores of a coded chunk here, in the order of its strips.
     pub members: Vec<StoreId>,
     /// The final length, if the chunk is sealed.
     pub sealed: Option<u64>,
     /// The primary may not commit anything for this time, in milliseconds after it has received the
-    /// configuration: a removed replica may still serve reads until then.
+    /// configuration: a removed replica may still serve reads until then. For clients it contains something else: see
+    /// `ChunkConfig::code`.
     pub wait_ms: u64,
 }
 
 impl ChunkConfig {
+    /// The code, if the masters have described a coded chunk to a client. Its number is in `wait_ms`, for which clients
+    /// have no other use. It is only a hint: each store of the chunk answers every read.
+    pub fn code(&self) -> Option<ErasureCode> {
+        let code = ErasureCode::from_number(self.wait_ms.try_into().ok()?)?;
+        (self.sealed.is_some() && self.members.len() == code.strips()).then_some(code)
+    }
+
     /// Why this is no valid configuration, if so.
     pub fn invalid(&self) -> Option<Code> {
         let few = 1..=crate::limits::REPLICATION_MAX as usize;
@@ -256,7 +267,8 @@ impl ChunkConfig {
             || !self.members.contains(&self.primary)
             || self.epoch.number() == 0
             || self.epoch == Epoch::DELETED
-            || self.handle == ChunkHandle::HOLE;
+            || self.handle == ChunkHandle::HOLE
+            || self.handle.is_strip();
         bad.then_some(Code::BadArgument)
     }
 }

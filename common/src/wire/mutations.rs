@@ -408,6 +408,13 @@ pub enum Mutation {
         /// The number of masters that vote. `None` takes the acceptance back.
         voters: Option<u32>,
     },
+    /// Sets whether the files below a directory are coded. Masters accept it from state machine version `ERASURE_RULES` on.
+    SetErasure {
+        /// The directory.
+        path: Vec<u8>,
+        /// With `None`, it inherits the policy of the directory above.
+        policy: Option<super::erasure::ErasurePolicy>,
+    },
 }
 
 /// A change that can remove a name of another user's file.

@@ -1,9 +1,11 @@
 //! Owns `Chunks` with their replicas, epochs and lengths, `Removals` that stores have yet to carry out, and
-//! `RepairAttempts`. The changes here keep these and `Stores` in agreement. Of files, they change only
+//! the `RepairAttempts` and jobs in progress. The changes here keep these and `Stores` in agreement. Of files, they change only
 //! lengths.
 
 pub(crate) mod attempts;
+pub(crate) mod holders;
 pub(crate) mod index;
+pub(crate) mod jobs;
 pub mod placement;
 pub(crate) mod removals;
 pub(crate) mod table;
@@ -13,8 +15,11 @@ use common::limits::{CHUNK_BYTES_MAX, MIN_REPLICAS};
 use common::wire::ChunkConfig;
 use common::wire::chunk_master::{Register, StoreReply};
 use common::wire::client_master::{ChunkReport, Policy};
-use common::{ChunkHandle, Code, Epoch, FileId, Refusal, ServerId, SessionId, StoreId};
+use common::wire::strips::CodedConfig;
+use common::{ChunkHandle, Code, Epoch, FileId, Mutant, Refusal, ServerId, SessionId, StoreId};
+use holders::Holders;
 use placement::{PlacementRequest, place};
+use table::Coding;
 
 impl Metadata {
     /// A chunk by its handle.
@@ -23,16 +28,43 @@ impl Metadata {
     }
 
     /// The configuration of a chunk. The leader sets `wait_ms`, since only it knows how long leases still
-    /// last.
+    /// last. For a coded chunk, only clients may get it.
     pub fn config(&self, handle: ChunkHandle) -> Answer<ChunkConfig> {
         let chunk = self.chunks.find(handle)?;
+        if let Some(coded) = self.coded_config(handle, chunk) {
+            return Ok(coded.for_clients());
+        }
         Ok(ChunkConfig {
             handle,
             epoch: chunk.epoch,
             primary: chunk.primary,
-            members: self.chunks.members(chunk.set).to_vec(),
+            members: self.chunks.holders(chunk).replicas().to_vec(),
             sealed: chunk.sealed.then_some(chunk.length),
             wait_ms: 0,
+        })
+    }
+
+    /// The configuration of a chunk, as an answer to a store.
+    pub fn config_for_store(&self, handle: ChunkHandle) -> Answer<StoreReply> {
+        match self.coded_config(handle, self.chunks.find(handle)?).filter(|_| !Mutant::CodedMadeEmpty.on()) {
+            Some(coded) => Ok(StoreReply::Coded(coded)),
+            None => self.config(handle).map(StoreReply::Config),
+        }
+    }
+
+    pub(crate) fn coded_config(&self, handle: ChunkHandle, chunk: &Chunk) -> Option<CodedConfig> {
+        let Holders::Strips { stores, code } = self.chunks.holders(chunk) else { return None };
+        let Coding { label, length: coded_length, .. } = self.chunks.coding(handle)?;
+        let Chunk { epoch, primary, length, .. } = *chunk;
+        Some(CodedConfig {
+            handle,
+            epoch,
+            primary,
+            stores: stores.to_vec(),
+            code,
+            label,
+            coded_length,
+            length,
         })
     }
 
@@ -50,7 +82,10 @@ impl Metadata {
             fork_of: self.snapshots.origin_of(handle),
             forks: self.snapshots.forks_of(handle),
             leaving: config.members.iter().copied().filter(|m| !stay.contains(m)).collect(),
-            target: self.repair(handle).map(|r| r.target),
+            target: self
+                .repair(handle)
+                .map(|r| r.target)
+                .or_else(|| crate::strips::jobs::rebuilder(self, handle)),
             old: self.removals.old_copies_of(handle),
             unconfirmed: self.removals.removed_from(handle).into_iter().map(|(store, _)| store).collect(),
             lacking: None,
@@ -94,7 +129,7 @@ impl Metadata {
     /// Refuses with `Frozen` if too few live replicas would remain without these.
     pub fn may_remove(&self, handle: ChunkHandle, remove: &[StoreId]) -> Result<(), Refusal> {
         let chunk = self.chunks.find(handle)?;
-        let members = self.chunks.members(chunk.set);
+        let members = self.chunks.holders(chunk).replicas();
         let live = members.iter().filter(|m| !remove.contains(m) && self.stores.is_up(**m)).count();
         let too_few = live < self.live_replicas_min(chunk) && !self.must_leave_first(chunk, remove);
         let about = format_args!("{handle}: {live} of {} members are alive", members.len());
@@ -103,7 +138,8 @@ impl Metadata {
 
     /// Starts a new epoch: replicas leave, the primary changes, or the same primary starts over. If fewer
     /// live replicas than the minimum would remain (`live_replicas_min`), the chunk is *frozen*: this refuses
-    /// the change until replicas return, a new one joins, or missing ones are declared lost.
+    /// the change until replicas return, a new one joins, or missing ones are declared lost. A coded chunk keeps all its
+    /// stores, so only its primary can change.
     pub(crate) fn reconfigure(
         &mut self,
         handle: ChunkHandle,
@@ -113,11 +149,11 @@ impl Metadata {
     ) -> Answer<StoreReply> {
         let chunk = self.chunks.find(handle)?;
         if chunk.epoch != epoch {
-            return Ok(StoreReply::Config(self.config(handle)?));
+            return self.config_for_store(handle);
         }
         self.may_remove(handle, remove)?;
         let mut chunk = chunk.clone();
-        let members = self.chunks.members(chunk.set).iter().copied();
+        let members = self.chunks.holders(&chunk).stores().iter().copied();
         let (leaving, stay): (Vec<StoreId>, Vec<StoreId>) = members.partition(|m| remove.contains(m));
         let present = Some(chunk.primary).filter(|p| stay.contains(p));
         let live_ones = stay.iter().copied().filter(|m| self.stores.is_up(*m));
@@ -126,15 +162,15 @@ impl Metadata {
         let leads = wanted.or(present).or(next_live);
         chunk.primary = leads.ok_or_else(|| Refusal::new(Code::Frozen, handle))?;
         chunk.epoch = epoch.next();
-        chunk.set = self.chunks.intern(stay);
-        let now = chunk.epoch;
+        if chunk.code().is_none() {
+            chunk.set = self.chunks.intern(stay);
+            leaving.into_iter().for_each(|id| self.removals.instruct(&self.stores, id, handle, chunk.epoch));
+        }
         self.chunks.put(handle, chunk);
         self.repairs.cancel(handle);
-        for id in leaving {
-            self.removals.instruct(&self.stores, id, handle, now);
-        }
+        self.abandon_job(handle);
         self.discard_old_copies(handle);
-        Ok(StoreReply::Config(self.config(handle)?))
+        self.config_for_store(handle)
     }
 
     /// Seals a chunk, so that its length is final. If it is sealed already, it keeps its length.
@@ -145,7 +181,7 @@ impl Metadata {
             require(length <= CHUNK_BYTES_MAX, Code::BadArgument, "a chunk has at most 64 MiB")?;
             self.set_length(handle, length, true);
         }
-        Ok(StoreReply::Config(self.config(handle)?))
+        self.config_for_store(handle)
     }
 
     /// Sets a chunk's length, in the chunk and in its file.
@@ -162,14 +198,19 @@ impl Metadata {
 
     /// Deletes a chunk. Its stores get the instruction to delete their copies until they confirm it.
     pub(crate) fn delete_chunk(&mut self, handle: ChunkHandle) {
-        let Some(chunk) = self.chunks.remove(handle) else { return };
-        for id in self.chunks.members(chunk.set).iter().copied() {
-            self.removals.instruct(&self.stores, id, handle, Epoch::DELETED);
+        if !self.chunks.contains_key(&handle) {
+            return;
         }
+        self.abandon_job(handle);
+        self.jobs.remove(&handle);
+        for (id, copy) in self.chunks.copies(handle) {
+            self.removals.instruct(&self.stores, id, copy, Epoch::DELETED);
+        }
+        self.chunks.remove(handle);
         // Removed replicas may have old copies, and a joining one an incomplete copy. These are deleted, too.
-        for id in self.removals.old_copies_of(handle) {
-            self.removals.forget_old_copy(handle, id);
-            self.removals.instruct(&self.stores, id, handle, Epoch::DELETED);
+        for (id, copy) in self.removals.old_copies_and_strips(handle) {
+            self.removals.forget_old_copy(copy, id);
+            self.removals.instruct(&self.stores, id, copy, Epoch::DELETED);
         }
         self.repairs.cancel(handle);
         self.snapshots.end_forks_of(handle, &mut self.removals);

@@ -7,6 +7,7 @@
 pub mod backup;
 mod parts;
 pub mod recovery;
+mod surveyed_strips;
 #[cfg(test)]
 mod tests;
 
@@ -16,7 +17,7 @@ use crate::access::{ClientRecord, MemberRecord, S3KeyRecord, Token};
 use crate::answers::exactly_once;
 use crate::chunks::attempts::RepairAttempts;
 use crate::chunks::removals::RemovalTables;
-use crate::chunks::table::Chunks;
+use crate::chunks::table::{Chunks, Coding};
 use crate::namespace::clones::Cloning;
 use crate::namespace::trash::Trashed;
 use crate::namespace::unnamed::UnnamedReason;
@@ -33,11 +34,12 @@ use crate::tree::packed::Packed;
 use crate::tree::totals::Totals;
 use crate::tree::uploads::UploadIndex;
 use crate::{
-    AuthorityKey, Body, Chunk, Inode, Locks, Metadata, RULES, Removals, Repair, StoreRecord, Stores,
+    AuthorityKey, Body, Chunk, Inode, Job, Locks, Metadata, RULES, Removals, Repair, StoreRecord, Stores,
 };
 use bincode::{Decode, Encode};
 use common::wire::chunk_master::StoreDetails;
 use common::wire::client_master::{Policy, Quota};
+use common::wire::erasure::ErasurePolicy;
 use common::wire::objects::ContentTag;
 use common::{
     ChunkHandle, ClientId, ClientNumber, Code, Epoch, FileId, Lockable, Principal, PublicKey, Secret,
@@ -162,6 +164,11 @@ enum Part {
     AcceptedSize(AcceptedSize),
     /// Empty before `HISTORY_RULES`, because earlier builds cannot decode it.
     HistoryKeepers(Vec<(ClientNumber, ())>),
+    /// Empty before `ERASURE_RULES`, like the next three, because earlier builds cannot decode them.
+    StripSets(Vec<(u32, Vec<StoreId>)>),
+    Codings(Vec<(ChunkHandle, Coding)>),
+    Jobs(Vec<(ChunkHandle, Job)>),
+    ErasurePolicies(Vec<(FileId, ErasurePolicy)>),
 }
 
 impl Metadata {
@@ -277,6 +284,10 @@ impl Metadata {
         parts(all(&access.gateways), Part::Gateways, &mut out)?;
         parts(all(access.history_keepers.all()), Part::HistoryKeepers, &mut out)?;
         parts(all(&stores.positions), Part::StorePositions, &mut out)?;
+        parts(all(&chunks.strip_sets), Part::StripSets, &mut out)?;
+        parts(chunks.codings.iter(), Part::Codings, &mut out)?;
+        parts(all(&self.jobs), Part::Jobs, &mut out)?;
+        parts(all(&self.erasure_policies), Part::ErasurePolicies, &mut out)?;
         stores.accepted_size.map(Part::AcceptedSize).map_or(Ok(()), &mut out)
     }
 
@@ -330,6 +341,10 @@ impl Metadata {
                 }
                 Part::Policies(list) => state.tree.policies.extend(list),
                 Part::Chunks(list) => chunks.chunks.extend(list),
+                Part::StripSets(list) => chunks.strip_sets.extend(list),
+                Part::Codings(list) => chunks.codings.extend(list),
+                Part::Jobs(list) => state.jobs.extend(list),
+                Part::ErasurePolicies(list) => state.erasure_policies.extend(list),
                 Part::Sets(list) => chunks.sets.extend(list),
                 Part::Stores(list) => stores.records.extend(list),
                 Part::Servers(list) => stores.servers.extend(list),
@@ -433,7 +448,8 @@ impl Metadata {
             }
         }
         // Replica sets and policies come after what refers to them, so references are checked at the end.
-        let sound = chunks.chunks.values().all(|c| chunks.sets.contains_key(&c.set))
+        let sound = chunks.is_sound()
+            && state.jobs.keys().all(|handle| chunks.chunks.contains_key(handle))
             && policies.iter().all(|policy| state.file_policies.contains_key(policy));
         if !headed || !sound || !fragments.is_empty() {
             return Err(Code::BadBody);

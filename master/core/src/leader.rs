@@ -6,6 +6,7 @@
 //! one begins anew. Nothing here changes `Metadata`.
 
 mod cache_leases;
+mod conversions;
 pub(crate) mod decisions;
 mod delegation_leases;
 pub(crate) mod failure_detector;
@@ -19,9 +20,11 @@ mod renewals;
 mod repair_step;
 mod repairs;
 mod reports;
+mod strip_requests;
 mod suspicions;
 
 pub use cache_leases::{Author, CacheBounds, CacheLeases};
+pub use conversions::{ConversionLimits, Conversions};
 pub use delegation_leases::{DelegationLeases, Poll};
 pub use leases::{KnownAccess, Leases};
 pub use lock_queues::{LockQueues, RangeState, WantedRange};
@@ -29,10 +32,12 @@ pub use recalls::Recalls;
 pub use renewals::{Heartbeat, Renewed};
 pub use repairs::{NextRepair, QueuedChunk, RepairTimes, Repairs};
 pub use reports::{Judgement, ReplicaReport};
+pub use strip_requests::StripNews;
 pub use suspicions::{PROPOSAL_LIMIT, Suspicions};
 
 use common::limits::ORPHAN_MS;
-use common::{ClientId, Time};
+use common::wire::strips::JobFailure;
+use common::{ChunkHandle, ClientId, Time};
 use std::collections::BTreeMap;
 
 /// Start of the log's time, in nanoseconds. It is not 0, so that a point in time `ORPHAN_MS` ago exists in a
@@ -54,6 +59,8 @@ pub struct Leadership {
     pub caches: CacheLeases,
     /// When each client with lock delegations was last heard of.
     holders: BTreeMap<ClientId, Time>,
+    /// The jobs that stores have given up since the last round of conversions.
+    job_failures: Vec<(ChunkHandle, JobFailure)>,
 }
 
 impl Default for Leadership {
@@ -67,7 +74,15 @@ impl Leadership {
     fn new(term: u64, began: Time, clock_ns: u64) -> Leadership {
         let (leases, suspicions) = (Leases::new(began), Suspicions::default());
         let caches = CacheLeases::new(term, CacheBounds::default());
-        Leadership { term, clock_ns, leases, suspicions, caches, holders: BTreeMap::new() }
+        Leadership {
+            term,
+            clock_ns,
+            leases,
+            suspicions,
+            caches,
+            holders: BTreeMap::new(),
+            job_failures: vec![],
+        }
     }
 
     /// The term to which all this belongs.

@@ -18,10 +18,13 @@ mod requests;
 mod sharing;
 mod snapshots;
 mod stores;
+mod strips;
 mod tree;
 
 pub use access::{Access, ClientRecord, MemberRecord, RecoveredMaster};
 pub use chunks::attempts::Repair;
+pub use chunks::holders::Holders;
+pub use chunks::jobs::Job;
 pub use chunks::placement;
 pub use chunks::removals::Removals;
 pub use chunks::table::Chunk;
@@ -36,7 +39,7 @@ pub use namespace::unnamed::open_before;
 pub use replicas::repair::RepairCursor;
 pub use requests::command;
 pub use requests::command::{
-    AccessCommand, AuthorityKey, Command, ExpiredBefore, Founder, LogCommand, Reply,
+    AccessCommand, AuthorityKey, Command, ExpiredBefore, Founder, JobPlan, LogCommand, Reply,
 };
 pub use requests::{
     Answerer, Asker, Audit, DelegationConflict, Description, Limits, Need, describe, describe_mutation,
@@ -46,6 +49,7 @@ pub use sharing::locks::{LockConflict, Locks};
 pub use sharing::truncations::RecentTruncations;
 pub use stores::space::CROWDED_PER_MILLE;
 pub use stores::{StoreRecord, StoreState, Stores};
+pub use strips::policy::erasure_report;
 pub use tree::inode::{Body, Inode};
 
 use chunks::attempts::{AttemptTables, RepairAttempts};
@@ -53,6 +57,7 @@ use chunks::table::{ChunkTables, Chunks};
 use common::limits::PAGE_BYTES_MAX;
 use common::wire::chunk_master::StoreReply;
 use common::wire::client_master::{MasterReply, Quota};
+use common::wire::erasure::ErasurePolicy;
 use common::{ChunkHandle, ClientId, Code, FileId, Refusal};
 use imbl::OrdMap;
 use namespace::trash::Trash;
@@ -61,14 +66,14 @@ use snapshots::table::{SnapshotTables, Snapshots};
 use std::collections::BTreeMap;
 use stores::StoreTables;
 use tree::Tree;
-use tree::packed::{Number, Packed};
+use tree::packed::Number;
 use tree::policies::FilePolicies;
 
 /// The latest state machine version that this build knows. A version defines what each entry does to the
 /// state, placement included, and what the reply is. To change that, increase this number, and keep the old
 /// behaviour for entries before (`Metadata::rules`): masters with different builds, and masters that start
 /// from Raft snapshots of different age, must reach the same state.
-pub const RULES: u16 = 12;
+pub const RULES: u16 = 13;
 
 /// The requested value, or a refusal.
 pub type Answer<T> = Result<T, Refusal>;
@@ -106,6 +111,9 @@ pub struct Metadata {
     chunks: Chunks,
     removals: Removals,
     repairs: RepairAttempts,
+    jobs: OrdMap<ChunkHandle, Job>,
+    /// The directories that say whether the files below them are coded.
+    erasure_policies: OrdMap<FileId, ErasurePolicy>,
     snapshots: Snapshots,
     /// Unfinished clones, by the handle of the fork.
     clones: OrdMap<ChunkHandle, namespace::clones::Cloning>,
@@ -150,7 +158,6 @@ impl Metadata {
     pub fn new() -> Metadata {
         let stores =
             StoreTables { next_store: 1, next_server: 1, next_session: 1, version: 1, ..Default::default() };
-        let chunks = ChunkTables { chunks: Packed::new(), sets: OrdMap::new(), next_chunk: 1, next_set: 1 };
         Metadata {
             rules: 0,
             clock_ns: 0,
@@ -166,7 +173,9 @@ impl Metadata {
             unnamed: Unnamed::default(),
             homes: OrdMap::new(),
             stores: Stores::restore(stores),
-            chunks: Chunks::restore(chunks),
+            chunks: Chunks::restore(ChunkTables::new()),
+            jobs: OrdMap::new(),
+            erasure_policies: OrdMap::new(),
             removals: Removals::default(),
             repairs: RepairAttempts::restore(AttemptTables { next_attempt: 1, ..Default::default() }),
             snapshots: Snapshots::restore(SnapshotTables { next_snapshot: 1, ..Default::default() }),
@@ -241,6 +250,12 @@ impl Metadata {
             }
             Command::Join { handle, epoch, replica, attempt } => {
                 store(self.join(*handle, *epoch, *replica, *attempt))
+            }
+            Command::Recode { handle, epoch, plan } => {
+                store(strips::jobs::begin(self, *handle, *epoch, plan))
+            }
+            Command::Recoded { handle, epoch, store: id, report } => {
+                store(strips::jobs::on_report(self, (*handle, *epoch), *id, *report))
             }
             Command::Fork { handle, epoch } => store(self.begin_fork(*handle, *epoch)),
             Command::Forked { handle, epoch, to, length } => {
@@ -347,7 +362,7 @@ impl Metadata {
             assert_eq!(self.tree.names(id), named, "{id}: wrong number of names");
         }
         for (handle, chunk) in self.chunks.iter() {
-            let members = self.chunks.members(chunk.set);
+            let members = self.chunks.holders(chunk).stores();
             assert!(!members.is_empty(), "{handle} has no replicas");
             assert!(members.contains(&chunk.primary), "{handle}: its primary is no replica");
         }
@@ -356,17 +371,18 @@ impl Metadata {
             let chunk = self.chunks.get(handle).expect("what is repaired exists");
             assert_eq!(chunk.epoch, repair.epoch, "{handle}: a repair of an older epoch");
             assert!(
-                !self.chunks.members(chunk.set).contains(&repair.target),
+                !self.chunks.holders(chunk).stores().contains(&repair.target),
                 "{handle}: the target of a repair is a replica already"
             );
         }
         for (handle, from) in &self.repairs.tables().moves {
             let chunk = self.chunks.get(handle).expect("what is moved exists");
             assert!(
-                self.chunks.members(chunk.set).contains(from),
+                self.chunks.holders(chunk).stores().contains(from),
                 "{handle} is moved off a store without a replica"
             );
         }
+        strips::jobs::check(self);
         self.check_snapshots();
         self.locks.check();
         self.delegations.check(&self.tree);
@@ -376,7 +392,7 @@ impl Metadata {
         for (store, handle) in self.removals.tables().unconfirmed.keys() {
             if let Some(chunk) = self.chunks.get(handle) {
                 assert!(
-                    !self.chunks.members(chunk.set).contains(store),
+                    !self.chunks.holders(chunk).stores().contains(store),
                     "{store} is a replica of {handle}, but shall give it up"
                 );
             }

@@ -158,6 +158,7 @@ impl Metadata {
                 Ok(MasterReply::Done)
             }
             Mutation::SetPolicy { path, policy } => self.set_policy(path, policy),
+            Mutation::SetErasure { path, policy } => crate::strips::policy::set(self, path, *policy),
             Mutation::SetQuota { path, quota } => self.set_quota(path, quota),
             Mutation::EmptyTrash { before_ns } => {
                 self.trash.empty_before(self.clock_ns.min(*before_ns));

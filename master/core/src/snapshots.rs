@@ -197,10 +197,10 @@ impl Metadata {
     pub(crate) fn begin_fork(&mut self, handle: ChunkHandle, epoch: Epoch) -> Answer<StoreReply> {
         let snapshot = self.last_snapshot();
         let chunk = self.chunks.find(handle)?;
-        if chunk.epoch != epoch {
-            return Ok(StoreReply::Config(self.config(handle)?));
+        if chunk.epoch != epoch || chunk.code().is_some() {
+            return self.config_for_store(handle);
         }
-        let (members, primary) = (self.chunks.members(chunk.set).to_vec(), chunk.primary);
+        let (members, primary) = (self.chunks.holders(chunk).replicas().to_vec(), chunk.primary);
         self.refuse_write_if_dropped(handle)?;
         if self.snapshots.needed_by(handle, &self.chunks).is_none() {
             self.snapshots.abandon_fork(handle, &mut self.removals);
@@ -208,7 +208,7 @@ impl Metadata {
             // chunk. The primary has to learn that before it asks again.
             if let Some(length) = self.truncated_length(handle) {
                 self.chunks.change(handle, |chunk| chunk.length = length);
-                return Ok(StoreReply::Config(self.config(handle)?));
+                return self.config_for_store(handle);
             }
             return Ok(StoreReply::Fork { to: None, snapshot });
         }
@@ -255,7 +255,7 @@ impl Metadata {
     ) -> Answer<StoreReply> {
         let chunk = self.chunks.find(handle)?;
         if chunk.epoch != epoch || self.snapshots.fork_in(handle, epoch) != Some(to) {
-            return Ok(StoreReply::Config(self.config(handle)?));
+            return self.config_for_store(handle);
         }
         let mut chunk = chunk.clone();
         self.refuse_write_if_dropped(handle)?;
@@ -271,7 +271,8 @@ impl Metadata {
         chunk.epoch = epoch.next();
         self.chunks.put(handle, chunk);
         self.repairs.cancel(handle);
-        Ok(StoreReply::Config(self.config(handle)?))
+        self.abandon_job(handle);
+        self.config_for_store(handle)
     }
 
     /// Releases chunks of deleted snapshots, at most `budget`. Each passes to the next older snapshot that

@@ -18,6 +18,7 @@ use common::wire::access::{
 use common::wire::chunk_master::{Register, ReportedChunk, StoreReply, StoreRequest};
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common::wire::frame::Kind;
+use common::wire::strips::ReportedStrip;
 use common::{
     ChunkHandle, ClusterId, Code, PeerIdentity, Principal, PublicKey, Refusal, Secret, ServerId, StoreId,
 };
@@ -306,14 +307,28 @@ impl SurveyServer {
         StoreReply::RequestChunks { after: *told.after.entry(id).or_insert(Some(ChunkHandle::HOLE)) }
     }
 
-    fn holds(&self, uuid: u128, chunks: Vec<ReportedChunk>, last: bool, by: Option<ServerId>) -> StoreReply {
+    /// A store lists some of its chunks, or after them some of its strips.
+    fn holds(
+        &self,
+        uuid: u128,
+        (chunks, strips): (Vec<ReportedChunk>, Vec<ReportedStrip>),
+        last: bool,
+        by: Option<ServerId>,
+    ) -> StoreReply {
         let mut told = self.listings.lock().expect("never poisoned");
         let known = told.uuids.get(&uuid).filter(|(_, server)| *server == by);
         let Some((id, _)) = known.copied() else { return not_yet() };
-        if chunks.iter().any(|held| held.config.invalid().is_some()) {
+        if chunks.iter().any(|held| held.config.invalid().is_some())
+            || !strips.iter().all(ReportedStrip::is_sound)
+        {
             return StoreReply::Refused { refusal: Code::BadArgument.into(), leader: None };
         }
-        let after = chunks.last().map(|held| held.config.handle).filter(|_| !last);
+        let after = strips
+            .last()
+            .map(|held| held.strip)
+            .or(chunks.last().map(|held| held.config.handle))
+            .filter(|_| !last);
+        strips.into_iter().for_each(|held| told.survey.add_strip(id, held));
         for held in chunks {
             told.survey.add_copy(id, held);
         }
@@ -363,7 +378,11 @@ impl Handler for SurveyServer {
                 }
                 Ok(StoreRequest::ReportChunks { uuid, chunks, last }) => {
                     let by = by.map(|(server, _)| server);
-                    Reply::new(self.holds(uuid, chunks, last, by), vec![])
+                    Reply::new(self.holds(uuid, (chunks, vec![]), last, by), vec![])
+                }
+                Ok(StoreRequest::ReportStrips { uuid, strips, last }) => {
+                    let by = by.map(|(server, _)| server);
+                    Reply::new(self.holds(uuid, (vec![], strips), last, by), vec![])
                 }
                 Ok(StoreRequest::ReportAccess { uuid, version, clients, removed, last }) => {
                     let clients = clients.into_iter().map(|id| (id, StoreRight::Read)).collect();

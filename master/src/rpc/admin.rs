@@ -3,8 +3,9 @@
 use super::Rpc;
 use super::denied::Served;
 use common::wire::client_master::{DrainItem, Health, MaintenanceItem, MasterReply, Remaining};
+use common::wire::erasure::ErasureReport;
 use common::{ChunkHandle, Code, Refusal, ServerId, StoreId};
-use master_core::{Answer, Metadata};
+use master_core::{Answer, Metadata, erasure_report};
 
 impl Rpc {
     /// Asks a question that takes long, because it examines all replica sets or searches whole directories
@@ -23,10 +24,19 @@ impl Rpc {
     /// Everything that is known about a chunk.
     pub(super) async fn explain(&self, handle: ChunkHandle) -> Served {
         let mut report = self.query_clone(move |state, _| state.explain(handle)).await?;
-        report.config.wait_ms = self.wait_ms(handle);
+        if report.config.code().is_none() {
+            report.config.wait_ms = self.wait_ms(handle);
+        }
         let (items, _) = &*self.leader.repairs.lock().expect("never poisoned");
         report.lacking = items.iter().find(|i| i.handle == handle).map(|i| (i.ms, i.why.clone()));
         Ok(MasterReply::Explained(report))
+    }
+
+    /// The erasure policy of a path, and what is coded or waits for that.
+    pub(super) async fn erasure(&self, path: &[u8]) -> Served {
+        let report = self.query(|state| erasure_report(state, path)).await?;
+        let waiting = self.leader.waiting_for_strips.lock().expect("never poisoned").clone();
+        Ok(MasterReply::Erasure(ErasureReport { waiting, ..report }))
     }
 
     /// The consequences of declaring a store lost.

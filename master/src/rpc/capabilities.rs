@@ -87,6 +87,7 @@ fn configs(reply: &MasterReply) -> Vec<&ChunkConfig> {
         | MasterReply::Health(_)
         | MasterReply::Figures(_)
         | MasterReply::Scrubs(_)
+| MasterReply::Erasure(_)
         | MasterReply::SlowRequests(_)
         | MasterReply::Cache(_)
         // The answer in it is judged before.

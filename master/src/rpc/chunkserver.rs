@@ -4,13 +4,15 @@ use super::Rpc;
 use super::capabilities::list_for;
 use super::denied::Denied;
 use crate::leader::NotServing;
+use common::wire::Late;
 use common::wire::chunk_master::{
     DETAILS_RULES, LogEntry, StoreDetails, StoreHeartbeat, StoreReply, StoreRequest, TruncationCursor,
 };
 use common::wire::slow::SlowRequest;
+use common::wire::strips::{JobFailure, JobReport};
 use common::{ChunkHandle, Code, Epoch, PeerIdentity, Refusal, ServerId, SessionId, Span, StoreId};
-use master_core::leader::{Heartbeat, Judgement, KnownAccess, Renewed, ReplicaReport};
-use master_core::{Command, Decision, FailureReport, Metadata, Reply};
+use master_core::leader::{Heartbeat, Judgement, KnownAccess, Leadership, Renewed, ReplicaReport};
+use master_core::{Answer, Command, Decision, FailureReport, Metadata, Reply};
 use std::time::Instant;
 
 /// The answer to a store, or the reply with which its request has ended early.
@@ -69,22 +71,31 @@ impl Rpc {
                 reply
             }
             StoreRequest::Heartbeat(beat) => {
-                let heartbeat = Heartbeat { beat, heard: TruncationCursor::default(), access: None };
+                let heartbeat =
+                    Heartbeat { beat, heard: TruncationCursor::default(), access: None, knows_strips: false };
                 StoreReply::Renewed(self.heartbeat(&heartbeat, received).await?.renewal)
             }
-            StoreRequest::HeartbeatSince { beat, heard } => {
-                let heartbeat = Heartbeat { beat, heard, access: None };
-                let Renewed { renewal, heard, truncated } = self.heartbeat(&heartbeat, received).await?;
-                StoreReply::RenewedSince { renewal, heard, truncated }
+            StoreRequest::HeartbeatSince { beat, heard, knows_strips: Late(knows_strips) } => {
+                let heartbeat = Heartbeat { beat, heard, access: None, knows_strips };
+                let Renewed { renewal, heard, truncated, jobs } =
+                    self.heartbeat(&heartbeat, received).await?;
+                StoreReply::RenewedSince { renewal, heard, truncated, jobs: Late(jobs) }
             }
-            StoreRequest::HeartbeatAccess { beat, heard, access: version, knows: form } => {
+            StoreRequest::HeartbeatAccess {
+                beat,
+                heard,
+                access: version,
+                knows: form,
+                knows_strips: Late(knows_strips),
+            } => {
                 let access = Some(KnownAccess { version, form });
-                let heartbeat = Heartbeat { beat, heard, access };
-                let Renewed { renewal, heard, truncated } = self.heartbeat(&heartbeat, received).await?;
+                let heartbeat = Heartbeat { beat, heard, access, knows_strips };
+                let Renewed { renewal, heard, truncated, jobs } =
+                    self.heartbeat(&heartbeat, received).await?;
                 let state = self.leader.state();
                 let is_old = state.access().version() != version;
                 let access = is_old.then(|| list_for(state.access(), heartbeat.beat.store));
-                StoreReply::RenewedAccess { renewal, heard, truncated, access }
+                StoreReply::RenewedAccess { renewal, heard, truncated, access, jobs: Late(jobs) }
             }
             StoreRequest::Exited { uuid, incarnation } => self.exited(uuid, incarnation, None).await?,
             StoreRequest::ExitedFrom { uuid, incarnation, boot_id, dev_ino } => {
@@ -127,10 +138,22 @@ impl Rpc {
                 self.slow.reported(store, requests);
                 StoreReply::Done
             }
-            // Stores send this only during a recovery.
-            StoreRequest::ReportChunks { .. } | StoreRequest::ReportAccess { .. } => {
-                refused(Code::Unexpected.into())
+            StoreRequest::Job { store, handle, epoch, report } => {
+                if let JobReport::GaveUp(why @ (JobFailure::ReplicasDiffer | JobFailure::BadData)) = report {
+                    tracing::error!(%store, %handle, ?why, "a job for a coded chunk has met wrong data, and changes nothing: run `cairn admin audit`");
+                }
+                self.decide(|leadership, state| {
+                    leadership.on_job_report(state, store, (handle, epoch), report)
+                })
+                .await?
             }
+            StoreRequest::Uncode { store, handle, epoch } => {
+                self.decide(|leadership, state| leadership.on_uncode(state, store, handle, epoch)).await?
+            }
+            // Stores send this only during a recovery.
+            StoreRequest::ReportChunks { .. }
+            | StoreRequest::ReportStrips { .. }
+            | StoreRequest::ReportAccess { .. } => refused(Code::Unexpected.into()),
             StoreRequest::Confirm { .. }
             | StoreRequest::Takeover { .. }
             | StoreRequest::Join { .. }
@@ -153,6 +176,15 @@ impl Rpc {
             Decision::Propose(command) => self.propose(command, term).await,
             Decision::Count => unreachable!("the caller decides such requests by what this leader knows"),
         }
+    }
+
+    /// Decides a request by the state and by what this leader knows, and carries the decision out.
+    async fn decide(&self, decide: impl FnOnce(&mut Leadership, &Metadata) -> Answer<Decision>) -> Outcome {
+        let term = self.leader.begin_if_new();
+        self.leader.ensure_linearizable().await.map_err(not_serving)?;
+        let decision =
+            self.leader.decide(|leadership, state, _| decide(leadership, state)).map_err(refused)?;
+        Ok(self.carry_out(decision, term).await)
     }
 
     async fn propose(&self, command: Command, term: Option<u64>) -> StoreReply {
@@ -280,7 +312,7 @@ impl Rpc {
         });
         let decision = decided.map_err(refused)?;
         if matches!(decision, Decision::Propose(_)) {
-            tracing::warn!(%store, %handle, by_itself, "a replica is corrupt: replacing it");
+            tracing::warn!(%store, %handle, by_itself, "a replica or strip is corrupt: replacing it");
         }
         match self.carry_out(decision, term).await {
             // The chunk is being moved away from the store, which keeps its replica until that is done.

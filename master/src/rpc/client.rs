@@ -33,6 +33,7 @@ const ROOM_TOLD: Duration = Duration::from_secs(2);
 fn for_client(reply: StoreReply) -> MasterReply {
     match reply {
         StoreReply::Config(config) => MasterReply::Config(config),
+        StoreReply::Coded(config) => MasterReply::Config(config.for_clients()),
         StoreReply::Refused { refusal, leader } => {
             MasterReply::Refused { code: refusal.code, about: refusal.about, leader }
         }
@@ -115,6 +116,7 @@ impl Rpc {
                 let (items, count) = self.leader.repairs.lock().expect("never poisoned").clone();
                 self.query(|_| Ok(MasterReply::Repairs { items, count })).await
             }
+            MasterRequest::Erasure { path } => self.erasure(&path).await,
             MasterRequest::Drains => self.query_clone(admin::drains).await,
             MasterRequest::Maintenance => self.query_clone(admin::maintenance).await,
             MasterRequest::Explain { handle } => self.explain(handle).await,

@@ -180,17 +180,18 @@ impl World {
             table: self.masters.state.table_version(),
             snapshot: known,
         };
-        let heartbeat = Heartbeat { beat, heard: self.servers[n].heard, access: None };
+        let heartbeat = Heartbeat { beat, heard: self.servers[n].heard, access: None, knows_strips: true };
         if let Some(command) = heartbeat.confirmation() {
             // This is refused if the lease has ended. Then it is not renewed, either.
             self.apply(command);
         }
         let Masters { state, leader, .. } = &mut self.masters;
-        let Some(Renewed { renewal, heard, truncated }) = leader.renew(state, self.now, &heartbeat) else {
+        let Some(Renewed { renewal, heard, truncated, jobs }) = leader.renew(state, self.now, &heartbeat)
+        else {
             return self.later(Event::Lapsed { store: n, life, session });
         };
         self.finish_snapshots();
-        self.answer_heartbeat(n, HeartbeatAnswer { session, sent, renewal, truncated, heard });
+        self.answer_heartbeat(n, HeartbeatAnswer { session, sent, renewal, truncated, heard, jobs });
     }
 
     // --- requests of stores ----------------------------------------------------------------

@@ -4,6 +4,7 @@
 use crate::context::{Context, Upstream, piece_len};
 use crate::store::{OnWritten, SpaceClass};
 use bytes::Bytes;
+use common::erasure::STRIPS_MAX;
 use common::limits::{REPLICATION_MAX, WRITE_BYTES_MAX};
 use common::wire::Piece;
 use common::wire::chunk_chunk::Peer;
@@ -21,6 +22,10 @@ impl Context {
         (piece, data): (Piece, Bytes),
         upstream: Upstream,
     ) {
+        if (REPLICATION_MAX as usize..STRIPS_MAX).contains(&chain.len()) {
+            // These are the stores of a coded chunk. After this refusal, clients send the data to the primary alone.
+            return self.notify_upstream(request, index, upstream, Some(Code::ChainBroken));
+        }
         let fits = piece_len(total, index) == Some(piece.len)
             && data.len() == piece.len as usize
             && total as usize <= WRITE_BYTES_MAX

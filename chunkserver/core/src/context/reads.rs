@@ -23,6 +23,8 @@ pub(crate) enum ReadFor {
     Copy { request: CopyRequestId, at: u32, committed: LogPoint, length: u32 },
     Fetch { to: StoreId, epoch: Epoch, op: WriteOp, index: u16 },
     Locate(Box<ClientRequest>),
+    Gather { number: u64, position: usize },
+    Built { handle: ChunkHandle, number: u64 },
 }
 
 /// The reads that wait for the disk, by the number of their job.
@@ -56,7 +58,9 @@ impl Context {
             self.defer(Task::Corrupt(handle));
         }
         match reader {
-            ReadFor::Scrub => self.defer(Task::Scrubbed),
+            ReadFor::Scrub => self.defer(Task::Scrubbed(result)),
+            ReadFor::Gather { number, position } => self.defer(Task::RangeRead((number, position), result)),
+            ReadFor::Built { handle, number } => self.defer(Task::ReadBack((handle, number), result)),
             ReadFor::Defrag => self.defer(Task::DefragRead(result)),
             ReadFor::Locate(request) => self.defer(Task::PagesLoaded(request)),
             ReadFor::Client { to: ReplyTo(conn, request), began, len } => {

@@ -25,9 +25,13 @@ pub(crate) enum Task {
     /// A read has found that the data of this chunk does not match its checksums.
     Corrupt(ChunkHandle),
     /// The scrub's read is complete.
-    Scrubbed,
+    Scrubbed(ReadResult),
     /// The read of data to defragment is complete.
     DefragRead(ReadResult),
     /// The checksums for this `Locate` are in memory.
     PagesLoaded(Box<ClientRequest>),
+    /// A range at this position has been read for the request with this number (`strips/gather.rs`).
+    RangeRead((u64, usize), ReadResult),
+    /// A fragment for a new strip or replica of this chunk has been read back under this number.
+    ReadBack((ChunkHandle, u64), ReadResult),
 }

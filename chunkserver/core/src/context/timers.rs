@@ -34,6 +34,12 @@ pub(crate) enum Timer {
     Forget(ChunkHandle),
     /// The defragmentation may move the next data.
     Defrag,
+    /// The masters have not decided about the switch to strips.
+    Switch(ChunkHandle),
+    /// This store's parts in the job of a chunk take their next step.
+    Job(ChunkHandle),
+    /// The range of a strip with this number is late.
+    Gather(u64),
 }
 
 impl Timer {
@@ -52,6 +58,9 @@ impl Timer {
                 | SendAgain(_)
                 | Forget(_)
                 | Defrag
+                | Switch(_)
+                | Job(_)
+                | Gather(_)
         )
     }
 }
@@ -78,6 +87,13 @@ impl Timers {
             self.going_on.insert(timer, at);
         }
         self.set.insert((at, timer));
+    }
+
+    /// Removes a repeating timer.
+    pub fn cancel(&mut self, timer: Timer) {
+        if let Some(at) = self.going_on.remove(&timer) {
+            self.set.remove(&(at, timer));
+        }
     }
 
     /// Whether a repeating timer is set.

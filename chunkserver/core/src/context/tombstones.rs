@@ -39,6 +39,11 @@ impl Tombstones {
         self.of.get(&handle).copied().unwrap_or_default()
     }
 
+    /// Whether the masters have told this store that the chunk is deleted, of which it had a replica or a strip.
+    pub fn is_deleted(&self, handle: ChunkHandle) -> bool {
+        std::iter::once(handle).chain(handle.strips()).any(|copy| self.of(copy) == Epoch::DELETED)
+    }
+
     /// Whether the chunk has a tombstone: it was here, and must not be created again.
     pub fn contains(&self, handle: ChunkHandle) -> bool {
         self.of.contains_key(&handle)
@@ -82,7 +87,9 @@ impl Tombstones {
             return;
         }
         let (old, fresh) = (self.old, std::mem::take(&mut self.fresh));
-        self.of.retain(|handle, _| *handle >= old || fresh.contains(handle) || is_here(*handle));
+        self.of.retain(|handle, _| {
+            handle.chunk() >= old || fresh.contains(handle) || is_here(*handle) || is_here(handle.chunk())
+        });
         self.horizon = old;
         self.since = queued;
     }

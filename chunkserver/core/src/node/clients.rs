@@ -5,7 +5,7 @@ use crate::io::QueryKind;
 use crate::node::Node;
 use crate::replica::{ForkTarget, Primary};
 use common::wire::client_chunk::ClientChunk;
-use common::{ChunkHandle, Code, Epoch};
+use common::{ChunkHandle, Code};
 
 impl Node {
     /// Handles a request that has just arrived, or that has waited.
@@ -14,7 +14,9 @@ impl Node {
         let target = match request.msg {
             _ if cx.store.failed().is_some() => return cx.refuse(&request, Code::DiskFailed),
             _ if cx.in_session().is_none() => return cx.refuse(&request, Code::NotInSession),
-            _ if !request.has_valid_range() => return cx.refuse(&request, Code::BadArgument),
+            _ if !request.has_valid_range() || request.handle().is_strip() => {
+                return cx.refuse(&request, Code::BadArgument);
+            }
             ClientChunk::Push { request: id, handle, index, total, chain, piece } => {
                 let upstream = Upstream::Client(request.reply_to);
                 return cx.push((id, handle), (index, total), &chain, (piece, request.data), upstream);
@@ -22,6 +24,7 @@ impl Node {
             ClientChunk::Fork { ref to, .. } => self.chunks.fork_target(to.handle, cx),
             _ => ForkTarget::default(),
         };
+        let Some(request) = self.strips.client(request, &self.chunks, cx) else { return };
         let Some(mut replica) = self.chunks.open(request.handle()) else {
             return self.on_unknown_chunk(request);
         };
@@ -55,7 +58,7 @@ impl Node {
             replica.lead_new_chunk(cx.now);
             return replica.as_primary(request, cx, Primary::admit);
         }
-        if cx.tombstones.of(handle) == Epoch::DELETED || handle == ChunkHandle::HOLE {
+        if cx.tombstones.is_deleted(handle) || handle == ChunkHandle::HOLE {
             return cx.refuse(&request, Code::NoSuchChunk);
         }
         self.chunks.open_or_placeholder(handle).chunk.park_for(QueryKind::Confirm, request, cx);

@@ -46,8 +46,9 @@ impl Node {
                 RenewalStep::Remove(removals) => {
                     removals.into_iter().for_each(|order| self.remove(order, OnDurable::Removal(order)))
                 }
-                RenewalStep::Copy(repairs) => {
-                    self.incoming.on_repairs(repairs, &mut self.upkeep, &mut self.chunks, &mut self.cx)
+                RenewalStep::Copy(repairs, jobs) => {
+                    self.incoming.on_repairs(repairs, &mut self.upkeep, &mut self.chunks, &mut self.cx);
+                    self.strips.on_jobs(jobs, &mut self.chunks, &mut self.cx);
                 }
                 RenewalStep::Extend(renewed, next_chunk) => self.on_renewed(renewed, next_chunk),
             }

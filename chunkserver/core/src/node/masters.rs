@@ -4,6 +4,7 @@ use crate::node::Node;
 use crate::store::OnDurable;
 use common::wire::ChunkConfig;
 use common::wire::chunk_master::ReplicaRemoval;
+use common::wire::strips::CodedConfig;
 use common::{ChunkHandle, Code, Epoch, Mutant, Refusal};
 use std::num::NonZeroU32;
 
@@ -15,7 +16,8 @@ impl Node {
         answer: Result<ChunkConfig, Refusal>,
     ) {
         let (Some(mut replica), cx) = (self.chunks.open(handle), &mut self.cx) else { return };
-        if !replica.chunk.close_query(number) {
+        // A strip only reports that it is corrupt, and does so until it is replaced.
+        if !replica.chunk.close_query(number) || handle.is_strip() {
             return;
         }
         let answer = match answer {
@@ -52,6 +54,31 @@ impl Node {
         }
     }
 
+    /// The masters answer that a chunk is coded. So a replica of an earlier epoch is removed, and none is created.
+    pub(super) fn on_coded(&mut self, handle: ChunkHandle, number: NonZeroU32, config: CodedConfig) {
+        if handle != config.handle || self.cx.query_numbers.is_of_earlier_lease(number) {
+            return self.on_master_answer(handle, number, Err(Refusal::new(Code::Unavailable, handle)));
+        }
+        let (Some(mut replica), cx) = (self.chunks.open(handle), &mut self.cx) else { return };
+        if !replica.chunk.close_query(number) {
+            return;
+        }
+        let epoch = config.epoch;
+        if replica.chunk.epoch() > epoch {
+            // The answer is late, and the chunk has replicas again.
+            return replica.on_master_answer(Err(Refusal::new(Code::Reconfiguring, handle)), cx);
+        }
+        let (waiting, is_member) = (replica.chunk.take_waiting(), self.strips.confirm(config, cx));
+        if replica.chunk.is_placeholder() {
+            self.chunks.remove(handle, cx);
+        } else if !replica.chunk.state.removed {
+            self.remove(ReplicaRemoval { handle, epoch, discard: false }, OnDurable::None);
+        }
+        for request in waiting {
+            if is_member { self.client(request) } else { self.cx.refuse(&request, Code::StaleEpoch) }
+        }
+    }
+
     pub(super) fn on_fork_answer(
         &mut self,
         handle: ChunkHandle,
@@ -77,9 +104,10 @@ impl Node {
         }
     }
 
-    /// Removes a replica, and ends a copy to this store that cannot succeed any more.
+    /// Removes a replica or strip, and ends a copy to this store that cannot succeed any more.
     pub(super) fn remove(&mut self, order: ReplicaRemoval, ticket: OnDurable) {
-        let Node { chunks, cx, incoming, .. } = self;
+        let Node { chunks, cx, incoming, strips, .. } = self;
+        strips.on_removal(order, cx);
         incoming.end_before(order.handle, order.epoch, chunks, cx);
         // A copy may build on data that is discarded. If only a placeholder is removed, it goes on: otherwise clients that
         // take this store for a replica could prevent it from becoming one.
@@ -92,7 +120,8 @@ impl Node {
     pub(super) fn on_corrupt(&mut self, handle: ChunkHandle) {
         let Some(chunk) = self.chunks.get(handle).filter(|chunk| !chunk.is_placeholder()) else { return };
         let tombstone = self.cx.tombstones.of(handle);
-        if chunk.state.removed && chunk.epoch() < tombstone && !Mutant::CorruptBase.on() {
+        if chunk.state.removed && chunk.epoch() < tombstone && !handle.is_strip() && !Mutant::CorruptBase.on()
+        {
             // An old copy is only of use as the start of a new one.
             return self.remove(ReplicaRemoval { handle, epoch: tombstone, discard: true }, OnDurable::None);
         }

@@ -105,6 +105,7 @@ impl Node {
                     primary.on_forked(chunk, (from, epoch), fork, cx)
                 })
             }
+            Peer::Strips(message) => self.strips.on_message(from, message, data, chunks, cx),
             Peer::Fetch { handle, epoch, serial, index } => {
                 self.with_replica(handle, |r, cx| r.on_fetch(from, epoch, serial, index, cx))
             }
@@ -174,6 +175,7 @@ impl Node {
     /// reported again, until a message from it arrives.
     pub(super) fn on_peer_unreachable(&mut self, peer: StoreId) {
         self.cx.peers.unreachable.insert(peer);
+        self.strips.on_connection_lost(peer, &self.chunks, &mut self.cx);
         let lost = self.cx.staged.chain_lost(peer);
         self.cx.break_chains(lost);
         for handle in self.cx.lists.busy.clone() {
@@ -185,6 +187,7 @@ impl Node {
     /// sends them again, and repeats requests for data.
     pub(super) fn on_peer_reset(&mut self, peer: StoreId) {
         self.cx.peers.unreachable.remove(&peer);
+        self.strips.on_connection_lost(peer, &self.chunks, &mut self.cx);
         let lost = self.cx.staged.chain_lost(peer);
         self.cx.break_chains(lost);
         for handle in self.cx.lists.busy.clone() {

@@ -7,6 +7,7 @@ use crate::store::index::Extent;
 use common::metrics::Histogram;
 use common::wire::ChunkConfig;
 use common::wire::chunk_master::ReportedChunk;
+use common::wire::strips::ReportedStrip;
 use common::{ChunkHandle, Serial, StoreId, Time};
 use std::ops::Bound;
 
@@ -26,7 +27,7 @@ pub struct ChunkView {
 /// Statistics of a store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// Number of chunks.
+    /// Number of replicas and strips.
     pub chunks: u64,
     /// Bytes used by data in extents.
     pub used_bytes: u64,
@@ -101,7 +102,15 @@ impl Node {
     /// recovered.
     pub fn chunks_after(&self, after: ChunkHandle) -> impl Iterator<Item = ReportedChunk> {
         let later = self.chunks.range((Bound::Excluded(after), Bound::Unbounded));
+        let later = later.take_while(|chunk| !chunk.handle().is_strip());
         later.filter(|chunk| !chunk.is_placeholder()).map(|chunk| chunk.state.reported())
+    }
+
+    /// The same for the strips, whose handles follow those of all chunks.
+    pub fn strips_after(&self, after: ChunkHandle) -> impl Iterator<Item = ReportedStrip> {
+        let later =
+            self.chunks.range((Bound::Excluded(after.max(ChunkHandle::HOLE.strip(0))), Bound::Unbounded));
+        later.filter_map(|chunk| chunk.state.reported_strip())
     }
 
     /// Number of the latest snapshot that the store knows of. Each message to another store carries it.
@@ -122,7 +131,7 @@ impl Node {
             chunks: self.chunks.len() as u64,
             staged_bytes: cx.staged.bytes() as u64,
             snapshot: cx.snapshot,
-            copies: self.incoming.count() as u64,
+            copies: (self.incoming.count() + self.strips.builds()) as u64,
             copied_bytes: cx.counters.copied_bytes,
             copy_rate: cx.copy_throttle.rate().unwrap_or(0),
             defragmented_bytes: cx.counters.defragmented_bytes,

@@ -65,7 +65,9 @@ impl ReplicaMut<'_> {
         let is_stuck = self.primary.as_ref().is_some_and(|primary| primary.is_stuck(chunk, cx.now));
         let is_unsettled =
             (cx.lists.busy.contains(&chunk.handle()) || !chunk.waiting.is_empty()) && !is_stuck;
-        if !chunk.state.removed && !is_unsettled && cx.in_session().is_some() {
+        // A recovery of the masters can take a removed strip back.
+        let is_used = !chunk.state.removed || chunk.handle().is_strip();
+        if is_used && !is_unsettled && cx.in_session().is_some() {
             chunk.query_masters(QueryKind::Corrupt { epoch: chunk.epoch() }, cx);
         }
     }

@@ -6,7 +6,7 @@ use crate::store::OnDurable;
 use common::wire::ChunkConfig;
 use common::wire::chunk_master::ReplicaRemoval;
 use common::wire::client_chunk::ClientChunkReply;
-use common::{Code, Epoch, Refusal};
+use common::{Code, Epoch, Mutant, Refusal};
 
 impl ReplicaMut<'_> {
     /// The masters have answered the open query. If a placeholder becomes a replica, the node creates it instead.
@@ -14,10 +14,13 @@ impl ReplicaMut<'_> {
         let (handle, known) = (self.chunk.handle(), self.chunk.epoch());
         let mut has_resumed = false;
         if let Err(refusal @ Refusal { code: Code::RepairVoid, .. }) = &mut answer {
-            has_resumed =
-                self.primary.as_mut().is_some_and(|primary| primary.on_repair_void(&self.chunk, cx));
+            has_resumed = self.primary.as_mut().is_some_and(|primary| {
+                primary.on_repair_void(&self.chunk, cx) || primary.end_switch(&self.chunk, cx)
+            });
             // Waiting clients may get the refusal, too. The end of a repair is no reason for them to give up.
             refusal.code = Code::Reconfiguring;
+        } else if answer.is_err() && Mutant::RefusalNotFinal.on() {
+            has_resumed = self.primary.as_mut().is_some_and(|primary| primary.end_switch(&self.chunk, cx));
         }
         let sealed = match &answer {
             Err(refusal) => Err(refusal.clone()),

@@ -10,11 +10,13 @@ mod pauses;
 mod seal;
 mod silence;
 mod survivor;
+mod switch;
 pub(crate) mod takeover;
 mod truncations;
 mod writes;
 
 pub(crate) use joining::CopyRequest;
+pub(crate) use writes::remembered_answer;
 
 use crate::context::{Context, ReplyTo, refused};
 use crate::replica::{Chunk, ReplicaMut};

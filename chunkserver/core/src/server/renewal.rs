@@ -9,6 +9,7 @@
 
 use common::limits::{DRIFT_PERCENT, HEARTBEAT_COPYING_MS, REMOVALS_MAX};
 use common::wire::chunk_master::{Renewal, RepairInstruction, ReplicaRemoval, TruncationCursor};
+use common::wire::strips::JobPart;
 use common::{ChunkHandle, Mutant, SessionId, Span, Time};
 use std::collections::BTreeSet;
 
@@ -26,6 +27,8 @@ pub struct HeartbeatAnswer {
     pub truncated: Option<Vec<ChunkHandle>>,
     /// The truncations of which the store has heard with this answer.
     pub heard: TruncationCursor,
+    /// The store's parts in all jobs for coded chunks.
+    pub jobs: Vec<JobPart>,
 }
 
 impl HeartbeatAnswer {
@@ -46,7 +49,7 @@ impl HeartbeatAnswer {
             next_chunk,
         };
         let (truncated, heard) = (Some(vec![]), TruncationCursor::default());
-        HeartbeatAnswer { session, sent, renewal, truncated, heard }
+        HeartbeatAnswer { session, sent, renewal, truncated, heard, jobs: vec![] }
     }
 }
 
@@ -74,8 +77,8 @@ pub(crate) enum RenewalStep {
     Truncate(Option<Vec<ChunkHandle>>),
     /// Carry out these removals, and report each with `Lease::on_durable`.
     Remove(Vec<ReplicaRemoval>),
-    /// Become a replica of these chunks, and of no others.
-    Copy(Vec<RepairInstruction>),
+    /// Become a replica of these chunks, and of no others. Take these parts in jobs, and no others.
+    Copy(Vec<RepairInstruction>, Vec<JobPart>),
     /// The lease is extended. The next chunk that the masters create has this handle or a higher one.
     Extend(Renewed, ChunkHandle),
 }
@@ -85,6 +88,7 @@ pub(crate) enum RenewalStep {
 struct Extension {
     until: Time,
     repairs: Vec<RepairInstruction>,
+    jobs: Vec<JobPart>,
     next_chunk: ChunkHandle,
     heard: TruncationCursor,
     next_heartbeat: Option<Span>,
@@ -140,7 +144,7 @@ impl Lease {
 
     /// Handles the masters' answer to a heartbeat.
     pub fn on_answer(&mut self, answer: HeartbeatAnswer) -> Vec<RenewalStep> {
-        let HeartbeatAnswer { session, sent, renewal, truncated, heard } = answer;
+        let HeartbeatAnswer { session, sent, renewal, truncated, heard, jobs } = answer;
         // Only a registered store sends heartbeats.
         self.begin(session);
         if session < self.session || self.is_over || sent < self.answered {
@@ -155,11 +159,12 @@ impl Lease {
             || session_ms == 0 && !removals.is_empty();
         let next_heartbeat = match is_awaited {
             true => Some(Span(0)),
-            false => (!repairs.is_empty()).then_some(Span::from_ms(HEARTBEAT_COPYING_MS)),
+            false => (!repairs.is_empty() || !jobs.is_empty()).then_some(Span::from_ms(HEARTBEAT_COPYING_MS)),
         };
         let length = Span(Span::from_ms(session_ms).0 / 100 * (100 - DRIFT_PERCENT));
         let until = sent + length;
-        self.extension = Some(Box::new(Extension { until, repairs, next_chunk, heard, next_heartbeat }));
+        self.extension =
+            Some(Box::new(Extension { until, repairs, jobs, next_chunk, heard, next_heartbeat }));
         self.snapshot = snapshot.max(self.snapshot);
         let mut steps = vec![RenewalStep::Snapshot(snapshot)];
         if truncated.as_ref().is_none_or(|chunks| !chunks.is_empty()) {
@@ -187,7 +192,7 @@ impl Lease {
         let Some(extension) = self.extension.take_if(|_| self.pending.is_empty()) else {
             return vec![];
         };
-        let Extension { until, repairs, next_chunk, heard, next_heartbeat } = *extension;
+        let Extension { until, repairs, jobs, next_chunk, heard, next_heartbeat } = *extension;
         // A renewal never shortens a lease: while the masters still have removals to send, they do not extend
         // it, but what they granted before remains valid.
         let until = match self.held {
@@ -198,6 +203,6 @@ impl Lease {
         let mut removals = std::mem::take(&mut self.durable);
         removals.truncate(REMOVALS_MAX);
         let renewed = Renewed { session: self.session, until, removals, heard, next_heartbeat };
-        vec![RenewalStep::Copy(repairs), RenewalStep::Extend(renewed, next_chunk)]
+        vec![RenewalStep::Copy(repairs, jobs), RenewalStep::Extend(renewed, next_chunk)]
     }
 }

@@ -98,6 +98,9 @@ impl Loaded {
             CheckpointEntry::Tail(op, place) => {
                 self.chunks.get_mut(&of).is_some_and(|chunk| chunk.restore_tail(op, place))
             }
+            CheckpointEntry::Label(label) => {
+                self.chunks.get_mut(&of).is_some_and(|chunk| chunk.label.replace(Box::new(label)).is_none())
+            }
             CheckpointEntry::Gone(handle) => {
                 self.chunks.remove(&handle);
                 true

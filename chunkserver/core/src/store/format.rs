@@ -10,6 +10,7 @@ use common::checksum::crc32c;
 use common::limits::BLOCK_BYTES;
 use common::wire::ChunkConfig;
 use common::wire::chunk_chunk::{Answers, LogPoint, WriteOp};
+use common::wire::strips::Label;
 use common::{ChunkHandle, Epoch, Serial};
 
 /// Versions of log batches and of the heads of checkpoints, newest first. The version of the directory is in
@@ -131,7 +132,7 @@ pub enum Record {
         /// The tombstone: the lowest epoch in which the store accepts the chunk again.
         epoch: Epoch,
     },
-    /// A complete copy of a chunk from another replica. It replaces what the store had of the chunk.
+    /// A complete copy of a chunk from other stores, or a strip. It replaces what the store had under this handle.
     Install {
         /// The chunk, as in a checkpoint.
         dump: Vec<CheckpointEntry>,
@@ -435,6 +436,8 @@ pub enum CheckpointEntry {
     },
     /// The store does not hold this chunk any more.
     Gone(ChunkHandle),
+    /// The last `Chunk` is a strip with this label. Only directories of format 3 contain it.
+    Label(Label),
 }
 
 /// A chunk in a checkpoint.

@@ -119,6 +119,8 @@ pub enum OnDurable {
     },
     /// A copy from another replica is complete, and these blocks of the old copy can be freed.
     Installed(CopyId, Vec<Blocks>),
+    /// The strip or replica that the job of this epoch has built is complete, and these blocks of an earlier one can be freed.
+    Built(ChunkHandle, Epoch, Vec<Blocks>),
 }
 
 /// Results that the store reports to the node.
@@ -163,6 +165,8 @@ pub enum OnWritten {
     WrittenBack(u64),
     /// Data that a checkpoint defragments.
     Defragmented,
+    /// A fragment of a strip or replica that a job builds for this chunk.
+    Built(ChunkHandle, Blocks),
 }
 
 /// A completed step of a checkpoint.

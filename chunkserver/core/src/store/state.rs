@@ -8,6 +8,7 @@ use bytes::Bytes;
 use common::Serial;
 use common::wire::chunk_chunk::{Answers, LogPoint, Peer, WriteOp};
 use common::wire::chunk_master::ReportedChunk;
+use common::wire::strips::{Label, ReportedStrip};
 use common::wire::{ChunkConfig, Piece};
 use std::collections::VecDeque;
 
@@ -40,6 +41,8 @@ pub struct ChunkState {
     pub answers: Vec<Answers>,
     /// The uncommitted records: all after `last`, by sequence number, without a gap.
     pub tail: VecDeque<TailRecord>,
+    /// The label, if this is a strip. Then the configuration is that of the job that has built it.
+    pub label: Option<Box<Label>>,
 }
 
 impl ChunkState {
@@ -53,6 +56,7 @@ impl ChunkState {
             extents: Extents::default(),
             answers: vec![],
             tail: VecDeque::new(),
+            label: None,
         }
     }
 
@@ -85,6 +89,13 @@ impl ChunkState {
     /// This copy, as it is reported to masters that are being recovered.
     pub fn reported(&self) -> ReportedChunk {
         ReportedChunk { config: self.config.clone(), removed: self.removed, length: self.length as u64 }
+    }
+
+    /// The same for a strip.
+    pub fn reported_strip(&self) -> Option<ReportedStrip> {
+        let (Label { code, length, epoch: label, .. }, config) = (self.label.as_deref()?, &self.config);
+        let (strip, built, stores) = (config.handle, config.epoch, config.members.clone());
+        Some(ReportedStrip { strip, built, stores, code: *code, label: *label, length: *length })
     }
 
     /// The uncommitted record with this sequence number.
@@ -167,6 +178,7 @@ impl ChunkState {
             last: self.last,
             answers: self.answers.clone(),
         })];
+        entries.extend(self.label.as_deref().cloned().map(CheckpointEntry::Label));
         let mut part = vec![];
         let mut bytes = 0;
         for extent in self.extents.iter().map(|e| e.dump()) {
@@ -193,6 +205,7 @@ impl ChunkState {
             let good = match entry {
                 CheckpointEntry::Extents(list) => state.extents.restore(list),
                 CheckpointEntry::Tail(op, place) => state.restore_tail(op, place),
+                CheckpointEntry::Label(label) => state.label.replace(Box::new(label)).is_none(),
                 _ => false,
             };
             if !good {

@@ -1,14 +1,18 @@
 //! The scrub reads and verifies all data of a store once in a period, a fragment at a time. The masters
 //! replace a copy that does not match its checksums (`corruption.rs`). After a restart of the chunkserver, it begins again.
 //!
+//! A strip is also compared with its checksum in the label. That finds a write that was lost together with the checksum of
+//! its block.
+//!
 //! An old copy that is not known to be corrupt becomes the start of a new one without being verified before: a server that
 //! returns would need hours until its chunks have all their replicas again. The scrub reads these chunks next.
 
 use crate::chunks::Chunks;
-use crate::context::{Context, ReadFor};
-use crate::store::read::parts_of;
+use crate::context::{Context, ReadFor, Task};
+use crate::store::read::{ReadResult, parts_of};
+use common::checksum::Crc64;
 use common::limits::PIECE_BYTES_MAX;
-use common::{ChunkHandle, Serial, Span, Time};
+use common::{ChunkHandle, Epoch, Serial, Span, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Shortest and longest pause between two reads, in milliseconds.
@@ -16,6 +20,15 @@ const PAUSE_MS: (u64, u64) = (2, 1000);
 /// The same while there are chunks to read before others. So it reads at most 12.5 MiB per second, which is
 /// less than copies may always use.
 const PAUSE_URGENT_MS: u64 = 20;
+
+/// The checksum of the first bytes of a strip.
+#[derive(Clone, Debug)]
+struct StripSum {
+    /// The strip, and the epoch in which it was built.
+    of: (ChunkHandle, Epoch),
+    bytes: u32,
+    crc: Crc64,
+}
 
 /// Progress of the scrub.
 #[derive(Clone, Debug, Default)]
@@ -26,6 +39,8 @@ pub(crate) struct Scrub {
     steps: u64,
     /// Chunks to read before all others, and the next byte of each.
     urgent: BTreeMap<ChunkHandle, u32>,
+    /// The strip that is being read, and the checksum of its bytes so far.
+    strip: Option<StripSum>,
     reading: bool,
     /// Size of the read in progress.
     reading_bytes: u32,
@@ -98,6 +113,11 @@ impl Scrub {
             return self.advance(handle, None);
         };
         self.advance(handle, Some(end));
+        let of = (handle, replica.chunk.epoch());
+        self.strip = match at {
+            0 if handle.is_strip() => Some(StripSum { of, bytes: 0, crc: Crc64::default() }),
+            _ => self.strip.take().filter(|sum| (sum.of, sum.bytes) == (of, at)),
+        };
         (self.reading, self.reading_bytes) = (true, end - at);
         cx.read(handle, parts_of(extents.range(at, end), at, end), ReadFor::Scrub);
     }
@@ -121,9 +141,25 @@ impl Scrub {
     }
 
     /// The fragment has been read.
-    pub fn on_read(&mut self) {
+    pub fn on_read(&mut self, read: ReadResult, chunks: &Chunks, cx: &mut Context) {
         self.reading = false;
         self.bytes += u64::from(self.reading_bytes);
+        let (Some(mut sum), Ok((_, data))) = (self.strip.take(), read) else { return };
+        data.iter().for_each(|part| sum.crc.add(part));
+        sum.bytes += self.reading_bytes;
+        let (handle, epoch) = sum.of;
+        let strip = chunks.get(handle).filter(|strip| strip.epoch() == epoch);
+        let Some((label, position)) =
+            strip.and_then(|strip| strip.state.label.as_deref()).zip(handle.position())
+        else {
+            return;
+        };
+        if sum.bytes < label.strip_bytes() {
+            self.strip = Some(sum);
+        } else if label.crcs.get(position) != Some(&sum.crc.value()) {
+            cx.counters.corrupt_reads += 1;
+            cx.defer(Task::Corrupt(handle));
+        }
     }
 }
 

@@ -113,6 +113,7 @@ pub fn peer(msg: &Peer, bytes: &[u8]) -> String {
         Peer::Fork { handle, point, config: new, .. } => {
             format!("{}clone into {} at {}", of(*handle), chunk(new.handle), point.1)
         }
+        Peer::Strips(message) => format!("{message:?}"),
         Peer::Forked { handle, to, .. } => format!("{}{} is durable", of(*handle), chunk(*to)),
         Peer::LastRecord { handle, last, .. } => {
             format!("{}the last record is {}", of(*handle), last.map_or("none".into(), record))
@@ -129,6 +130,11 @@ pub fn query(handle: ChunkHandle, what: &QueryKind) -> String {
         QueryKind::Seal { length, .. } => format!("seal at {length} bytes"),
         QueryKind::Corrupt { .. } => "this replica is corrupt".to_owned(),
         QueryKind::Join { replica: learner, .. } => format!("{learner} holds everything: add it"),
+        QueryKind::Switch { .. }
+        | QueryKind::Job { .. }
+        | QueryKind::ConfirmCoded
+        | QueryKind::Uncode { .. }
+        | QueryKind::StripMissing => format!("{what:?}"),
         QueryKind::Fork { .. } => "does a snapshot need the chunk as it is?".to_owned(),
         QueryKind::Forked { to, length, .. } => format!("all replicas hold {}, {length} bytes", chunk(*to)),
     };

@@ -22,13 +22,14 @@ impl Metadata {
             | StoreRequest::ExitedFrom { uuid, .. }
             | StoreRequest::Details { uuid, .. }
             | StoreRequest::ReportChunks { uuid, .. }
+            | StoreRequest::ReportStrips { uuid, .. }
             | StoreRequest::ReportAccess { uuid, .. } => match self.stores.by_uuid(*uuid) {
                 Some((id, _)) => self.stores.require_own(server, id),
                 None => Err(Code::NoSuchStore.into()),
             },
             StoreRequest::Heartbeat(beat)
-            | StoreRequest::HeartbeatSince { beat, heard: _ }
-            | StoreRequest::HeartbeatAccess { beat, heard: _, access: _, knows: _ } => {
+            | StoreRequest::HeartbeatSince { beat, heard: _, knows_strips: _ }
+            | StoreRequest::HeartbeatAccess { beat, heard: _, access: _, knows: _, knows_strips: _ } => {
                 self.stores.require_own(server, beat.store)
             }
             StoreRequest::OutOfService { store, .. }
@@ -40,6 +41,8 @@ impl Metadata {
             | StoreRequest::Fork { store, .. }
             | StoreRequest::Slow { store, .. }
             | StoreRequest::Late { store, .. }
+            | StoreRequest::Job { store, .. }
+            | StoreRequest::Uncode { store, .. }
             | StoreRequest::Figures { store, .. }
             | StoreRequest::SlowRequests { store, .. }
             | StoreRequest::RecordPosition { store, .. }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 /// Maximum number of chunks in a run.
 const RUN_MAX: usize = 256;
 
-/// The number of a replica set (`Chunks::members`), and the number of replicas that the chunks want.
+/// `Chunk::set` and `Chunk::want`, which name the stores of a chunk together (`Chunks::holders_of`).
 pub(crate) type SetAndWant = (u32, u8);
 
 /// A run: the chunks of which it is, and the handle from which its offsets count. Its chunks come before the

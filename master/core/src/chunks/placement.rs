@@ -121,7 +121,7 @@ fn usable(state: &Metadata, id: StoreId, store: &StoreRecord, wish: &PlacementRe
         && !state.stores.is_drained(id)
 }
 
-fn mix(salt: u64, id: StoreId) -> u64 {
+pub(crate) fn mix(salt: u64, id: StoreId) -> u64 {
     let x = (salt ^ (id.0 as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     x ^ (x >> 29)
 }

@@ -1,9 +1,9 @@
-//! Replicas that have left their chunks: what their stores have to confirm or delete, and where old copies
+//! Replicas and strips that have left their chunks: what their stores have to confirm or delete, and where old copies
 //! may be.
 
 use crate::{Answer, Metadata, Stores, require};
 use common::wire::chunk_master::{ReplicaRemoval, StoreReply};
-use common::{ChunkHandle, Code, Epoch, SessionId, StoreId};
+use common::{ChunkHandle, Code, Epoch, Mutant, SessionId, StoreId};
 use imbl::OrdMap;
 use std::ops::RangeInclusive;
 
@@ -33,6 +33,16 @@ fn of_store(store: StoreId) -> RangeInclusive<(StoreId, ChunkHandle)> {
 
 pub(crate) fn of_chunk(handle: ChunkHandle) -> RangeInclusive<(ChunkHandle, StoreId)> {
     (handle, StoreId(0))..=(handle, StoreId(u32::MAX))
+}
+
+/// The entries of a chunk and of its strips.
+fn with_strips_of<V: Clone>(
+    map: &OrdMap<(ChunkHandle, StoreId), V>,
+    handle: ChunkHandle,
+) -> impl Iterator<Item = (&(ChunkHandle, StoreId), &V)> {
+    let has_strips = map.get_max().is_some_and(|((last, _), _)| last.is_strip());
+    let copies = std::iter::once(handle).chain(handle.strips().take_while(move |_| has_strips));
+    copies.flat_map(|copy| map.range(of_chunk(copy)))
 }
 
 impl Removals {
@@ -90,7 +100,7 @@ impl Removals {
         handles.into_iter().for_each(|handle| self.settle_one(id, handle));
     }
 
-    fn settle_one(&mut self, id: StoreId, handle: ChunkHandle) {
+    pub(crate) fn settle_one(&mut self, id: StoreId, handle: ChunkHandle) {
         self.tables.unconfirmed.remove(&(id, handle));
         self.by_chunk.remove(&(handle, id));
     }
@@ -101,7 +111,10 @@ impl Removals {
 
     /// Stores that were removed from a chunk and may still serve it, and the leases under which they may.
     pub fn removed_from(&self, handle: ChunkHandle) -> Vec<(StoreId, SessionId)> {
-        self.by_chunk.range(of_chunk(handle)).map(|((_, store), session)| (*store, *session)).collect()
+        let with_strips = !Mutant::StripsStillServe.on();
+        let removed =
+            with_strips_of(&self.by_chunk, handle).filter(|((copy, _), _)| with_strips || !copy.is_strip());
+        removed.map(|((_, store), session)| (*store, *session)).collect()
     }
 
     pub(crate) fn order_deletion(&mut self, store: StoreId, handle: ChunkHandle, before: Epoch) {
@@ -134,6 +147,11 @@ impl Removals {
     /// Stores that may have an old copy of a chunk, but are not its replicas.
     pub fn old_copies_of(&self, handle: ChunkHandle) -> Vec<StoreId> {
         self.tables.old_copies.range(of_chunk(handle)).map(|((_, store), ())| *store).collect()
+    }
+
+    /// The same together with old strips, each with its handle.
+    pub(crate) fn old_copies_and_strips(&self, handle: ChunkHandle) -> Vec<(StoreId, ChunkHandle)> {
+        with_strips_of(&self.tables.old_copies, handle).map(|((copy, store), ())| (*store, *copy)).collect()
     }
 
     pub(crate) fn add_old_copy(&mut self, handle: ChunkHandle, store: StoreId) {

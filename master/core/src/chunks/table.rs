@@ -1,12 +1,14 @@
 //! The table of all chunks, their replica sets, and the indexes that follow from them.
 
-use super::index::ChunkIndex;
+use super::holders::Holders;
+use super::index::{ChunkIndex, SetAndWant};
 use super::placement::SCATTER_WIDTH;
 use crate::tree::packed::Packed;
 use crate::{Answer, Metadata};
 use bincode::{Decode, Encode};
 use common::wire::client_master::ReplicaCount;
-use common::{ChunkHandle, Code, Epoch, FileId, Refusal, StoreId};
+use common::wire::erasure::CodedTotals;
+use common::{ChunkHandle, Code, Epoch, ErasureCode, FileId, Refusal, StoreId};
 use imbl::OrdMap;
 use std::collections::BTreeMap;
 
@@ -20,14 +22,32 @@ pub struct Chunk {
     pub length: u64,
     /// The file that it belongs to.
     pub file: FileId,
-    /// The number of its replica set (`Chunks::members`). The set is in chain order.
+    /// The number of its replica set, or of the list of the stores of its strips (`Chunks::holders`).
     pub set: u32,
     /// The replica that orders the writes.
     pub primary: StoreId,
-    /// The configured number of replicas.
+    /// The configured number of replicas, or the number of its code, which is higher.
     pub want: u8,
     /// Whether the length is final.
     pub sealed: bool,
+}
+
+impl Chunk {
+    /// The code, if the chunk has strips instead of replicas. Then it is sealed.
+    pub fn code(&self) -> Option<ErasureCode> {
+        ErasureCode::from_number(self.want)
+    }
+}
+
+/// What the masters know of a coded chunk besides `Chunk`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct Coding {
+    /// The label of its strips. A store can have a strip of another conversion.
+    pub label: Epoch,
+    /// The length in that label, in bytes.
+    pub length: u32,
+    /// The configured number of replicas, for the way back.
+    pub replicas: u8,
 }
 
 /// What an image contains of the chunks.
@@ -36,8 +56,48 @@ pub(crate) struct ChunkTables {
     pub chunks: Packed<ChunkHandle, Chunk>,
     /// Replica sets by number, so that a chunk refers to its replicas with 4 bytes.
     pub sets: OrdMap<u32, Vec<StoreId>>,
+    /// The same for the stores of strips, which have numbers of their own, and do not count as partners.
+    pub strip_sets: OrdMap<u32, Vec<StoreId>>,
+    pub codings: Packed<ChunkHandle, Coding>,
     pub next_chunk: u64,
     pub next_set: u32,
+}
+
+impl ChunkTables {
+    pub fn new() -> ChunkTables {
+        let (sets, strip_sets) = Default::default();
+        ChunkTables {
+            chunks: Packed::new(),
+            sets,
+            strip_sets,
+            codings: Packed::new(),
+            next_chunk: 1,
+            next_set: 1,
+        }
+    }
+
+    /// Whether the other tables have all that the chunks refer to.
+    pub fn is_sound(&self) -> bool {
+        self.chunks.iter().all(|(handle, chunk)| match chunk.code() {
+            Some(code) => {
+                self.strip_sets.get(&chunk.set).is_some_and(|stores| stores.len() == code.strips())
+                    && self.codings.contains_key(&handle)
+            }
+            None => self.sets.contains_key(&chunk.set),
+        }) && self
+            .codings
+            .iter()
+            .all(|(handle, _)| self.chunks.get(&handle).is_some_and(|chunk| chunk.code().is_some()))
+    }
+}
+
+/// Adds a coded chunk to the totals, or takes it away.
+fn count(totals: &mut CodedTotals, code: ErasureCode, coding: Coding, change: fn(u64, u64) -> u64) {
+    let bytes = u64::from(coding.length);
+    totals.chunks = change(totals.chunks, 1);
+    totals.bytes = change(totals.bytes, bytes);
+    totals.stored_bytes = change(totals.stored_bytes, code.stored_bytes(coding.length));
+    totals.replicated_bytes = change(totals.replicated_bytes, bytes * u64::from(coding.replicas));
 }
 
 /// All chunks.
@@ -46,6 +106,8 @@ pub(crate) struct Chunks {
     tables: ChunkTables,
     index: ChunkIndex,
     set_ids: OrdMap<Vec<StoreId>, u32>,
+    strip_set_ids: OrdMap<Vec<StoreId>, u32>,
+    coded: CodedTotals,
     /// Pairs of stores that belong to the same replica set (`placement::SCATTER_WIDTH`).
     partners: OrdMap<(StoreId, StoreId), ()>,
 }
@@ -62,7 +124,18 @@ impl std::ops::Deref for Chunks {
 impl Chunks {
     pub fn restore(tables: ChunkTables) -> Chunks {
         let (index, sets) = (ChunkIndex::of(tables.chunks.iter()), tables.sets.clone());
-        let mut chunks = Chunks { tables, index, set_ids: OrdMap::new(), partners: OrdMap::new() };
+        let strip_set_ids = tables.strip_sets.iter().map(|(id, stores)| (stores.clone(), *id)).collect();
+        let mut coded = CodedTotals::default();
+        for (handle, coding) in tables.codings.iter() {
+            count(
+                &mut coded,
+                tables.chunks[&handle].code().expect("the tables are sound"),
+                *coding,
+                u64::wrapping_add,
+            );
+        }
+        let mut chunks =
+            Chunks { tables, index, set_ids: OrdMap::new(), strip_set_ids, coded, partners: OrdMap::new() };
         sets.into_iter().for_each(|(id, members)| chunks.index_set(id, members));
         chunks
     }
@@ -83,21 +156,45 @@ impl Chunks {
         self.from(ChunkHandle(handle.0.saturating_add(1)))
     }
 
-    /// The stores of a replica set, in chain order.
-    pub fn members(&self, set: u32) -> &[StoreId] {
-        &self.tables.sets[&set]
+    /// The stores of a chunk.
+    pub fn holders(&self, chunk: &Chunk) -> Holders<'_> {
+        self.holders_of((chunk.set, chunk.want))
     }
 
-    /// The replica sets in use: their stores, how many replicas the chunks want, and the number of chunks.
-    pub fn sets(&self) -> impl Iterator<Item = (&[StoreId], usize, u64)> {
-        self.index.counts().map(|((set, want), chunks)| (self.members(set), want as usize, chunks))
+    /// The same for all chunks with one key of the index.
+    pub fn holders_of(&self, (set, want): SetAndWant) -> Holders<'_> {
+        match ErasureCode::from_number(want) {
+            Some(code) => Holders::Strips { stores: &self.tables.strip_sets[&set], code },
+            None => Holders::Replicas { stores: &self.tables.sets[&set], want: want.into() },
+        }
+    }
+
+    /// The stores of a chunk that exists, each with the handle of its replica or strip.
+    pub fn copies(&self, handle: ChunkHandle) -> Vec<(StoreId, ChunkHandle)> {
+        match self.holders(&self[&handle]) {
+            Holders::Replicas { stores, .. } => stores.iter().map(|store| (*store, handle)).collect(),
+            Holders::Strips { stores, .. } => stores.iter().copied().zip(handle.strips()).collect(),
+        }
+    }
+
+    /// The sets in use, and the number of chunks with each.
+    pub fn sets(&self) -> impl Iterator<Item = (Holders<'_>, u64)> {
+        self.index.counts().map(|(of, chunks)| (self.holders_of(of), chunks))
+    }
+
+    pub fn coding(&self, handle: ChunkHandle) -> Option<Coding> {
+        self.tables.codings.get(&handle).copied()
+    }
+
+    pub fn coded_totals(&self) -> CodedTotals {
+        self.coded
     }
 
     pub fn replica_counts(&self, is_live: impl Fn(StoreId) -> bool) -> Vec<ReplicaCount> {
         let mut counts: BTreeMap<(usize, usize), u64> = BTreeMap::new();
-        for (members, want, chunks) in self.sets() {
-            let live = members.iter().filter(|m| is_live(**m)).count().min(want);
-            *counts.entry((live, want)).or_default() += chunks;
+        for (holders, chunks) in self.sets() {
+            *counts.entry((holders.live(&is_live).min(holders.want()), holders.want())).or_default() +=
+                chunks;
         }
         let count = |((live, want), chunks)| ReplicaCount { want: want as u8, live: live as u8, chunks };
         counts.into_iter().map(count).collect()
@@ -118,6 +215,34 @@ impl Chunks {
     pub fn put(&mut self, handle: ChunkHandle, chunk: Chunk) {
         let before = self.tables.chunks.insert(handle, chunk.clone());
         self.index.replace(handle, before.as_ref(), Some(&chunk));
+        if let Some(before) = before.filter(|before| before.want != chunk.want) {
+            self.forget_coding(handle, &before);
+        }
+    }
+
+    /// Adds or replaces a chunk that has strips on these stores. Its `set` and `want` are replaced.
+    pub fn put_coded(
+        &mut self,
+        handle: ChunkHandle,
+        chunk: Chunk,
+        (code, stores): (ErasureCode, Vec<StoreId>),
+        coding: Coding,
+    ) {
+        assert_eq!(stores.len(), code.strips(), "{handle} needs a store for each strip");
+        let set = *self.strip_set_ids.entry(stores.clone()).or_insert(self.tables.strip_sets.len() as u32);
+        self.tables.strip_sets.insert(set, stores);
+        self.put(handle, Chunk { set, want: code.number(), ..chunk });
+        if let Some(before) = self.tables.codings.insert(handle, coding) {
+            count(&mut self.coded, code, before, u64::wrapping_sub);
+        }
+        count(&mut self.coded, code, coding, u64::wrapping_add);
+    }
+
+    fn forget_coding(&mut self, handle: ChunkHandle, chunk: &Chunk) {
+        if let Some(code) = chunk.code() {
+            let coding = self.tables.codings.remove(&handle).expect("each coded chunk has one");
+            count(&mut self.coded, code, coding, u64::wrapping_sub);
+        }
     }
 
     /// Changes a chunk that exists.
@@ -130,6 +255,7 @@ impl Chunks {
     pub fn remove(&mut self, handle: ChunkHandle) -> Option<Chunk> {
         let chunk = self.tables.chunks.remove(&handle)?;
         self.index.replace(handle, Some(&chunk), None);
+        self.forget_coding(handle, &chunk);
         Some(chunk)
     }
 

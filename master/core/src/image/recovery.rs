@@ -6,8 +6,10 @@
 //! Files that were restored from the trash since are in it again. If a chunk of a snapshot was written to since, the
 //! snapshot shows the new data, and the old data is in `FOUND`.
 
+use super::surveyed_strips::SurveyedStrips;
 use crate::access::MemberRecord;
-use crate::{Answer, Chunk, Command, LogCommand, Metadata};
+use crate::{Answer, Chunk, Command, Job, LogCommand, Metadata};
+use common::erasure::ERASURE_RULES;
 use common::limits::MIN_REPLICAS;
 use common::wire::ChunkConfig;
 use common::wire::access::AccessList;
@@ -15,6 +17,7 @@ use common::wire::chunk_master::{Register, ReportedChunk};
 use common::wire::client_master::{MasterReply, Mutation, Owner};
 use common::wire::objects::{UPLOAD_KEY_XATTR, UPLOADS};
 use common::wire::path::{entry_path, inode_path};
+use common::wire::strips::ReportedStrip;
 use common::{ChunkHandle, Epoch, FileId, Mutant, PublicKey, Refusal, ServerId, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,6 +38,7 @@ struct Copies {
     length: u64,
     /// The stores with a copy, and whether each was a replica when it last heard of the chunk.
     at: BTreeMap<StoreId, bool>,
+    strips: SurveyedStrips,
 }
 
 impl Copies {
@@ -53,7 +57,20 @@ impl Copies {
         if is_older && !Mutant::OutdatedRecovered.on() {
             members.retain(|member| known.contains(member));
         }
+        if self.epoch() < self.strips.latest() && !Mutant::OldReplicaRecovered.on() {
+            members.clear();
+        }
         members
+    }
+
+    /// The latest epoch that a replica has recorded.
+    fn epoch(&self) -> Option<Epoch> {
+        self.config.as_ref().map(|config| config.epoch)
+    }
+
+    /// All stores, each with the handle of its copy or strip.
+    fn all(&self, handle: ChunkHandle) -> impl Iterator<Item = (StoreId, ChunkHandle)> {
+        self.at.keys().map(move |store| (*store, handle)).chain(self.strips.all())
     }
 }
 
@@ -119,10 +136,16 @@ impl Survey {
         }
     }
 
-    /// All stores that are replicas of a chunk, as far as is known.
+    /// Adds a strip on a store.
+    pub fn add_strip(&mut self, by: StoreId, strip: ReportedStrip) {
+        self.chunks.entry(strip.strip.chunk()).or_default().strips.add(by, strip);
+    }
+
+    /// All stores that have a replica or a strip of a chunk, as far as is known.
     pub fn members(&self) -> BTreeSet<StoreId> {
         let configs = self.chunks.values().filter_map(|copies| copies.config.as_ref());
-        configs.flat_map(|config| config.members.iter().copied()).collect()
+        let of_strips = self.chunks.values().flat_map(|copies| copies.strips.named_stores());
+        configs.flat_map(|config| config.members.iter().copied()).chain(of_strips).collect()
     }
 }
 
@@ -178,7 +201,17 @@ impl Metadata {
         self.access.version = self.access.version.max(access.version);
         // The state may be older than the last recovery, which the stores have heard of.
         let configs = chunks.values().filter_map(|copies| copies.config.as_ref());
-        let last = configs.map(|config| config.epoch.generation()).max().unwrap_or(0).max(self.generation);
+        let of_strips = chunks.values().map(|copies| copies.strips.generation());
+        let last = configs
+            .map(|config| config.epoch.generation())
+            .chain(of_strips)
+            .max()
+            .unwrap_or(0)
+            .max(self.generation);
+        if chunks.values().any(|copies| copies.strips.latest().is_some()) {
+            // Earlier builds could not read the next Raft snapshot, so they must not become masters.
+            self.rules = self.rules.max(ERASURE_RULES);
+        }
         self.begin_generation(last + 1, chunks.last_key_value().map_or(0, |(handle, _)| handle.counter()));
         for (id, (register, by)) in stores {
             self.stores.adopt(id, register, by.map(|(server, _)| server));
@@ -192,7 +225,7 @@ impl Metadata {
             let copies = chunks.remove(&handle).unwrap_or_default();
             self.recover_chunk(handle, &copies, accepts_outdated, &mut done);
             let file = self.chunks[&handle].file;
-            if copies.length > 0 && self.unnamed.is_upload(file) {
+            if (copies.length > 0 || copies.strips.latest().is_some()) && self.unnamed.is_upload(file) {
                 unnamed.insert(file);
             }
         }
@@ -200,12 +233,13 @@ impl Metadata {
         done.unnamed =
             unnamed.into_iter().filter(|file| self.name_file(*file, wall_ns).is_ok()).count() as u64;
         for (handle, copies) in chunks {
-            let is_deleted = |at: &StoreId| self.removals.deletion(*at, handle) == Some(Epoch::DELETED);
-            if copies.at.keys().any(is_deleted) {
-                for store in copies.at.keys() {
-                    self.removals.order_deletion(*store, handle, Epoch::DELETED);
+            let is_deleted = |(store, copy)| self.removals.deletion(store, copy) == Some(Epoch::DELETED);
+            let is_readable = !copies.members().is_empty() || copies.strips.readable().is_some();
+            if copies.all(handle).any(is_deleted) {
+                for (store, copy) in copies.all(handle) {
+                    self.removals.order_deletion(store, copy, Epoch::DELETED);
                 }
-            } else if !copies.members().is_empty() && self.find_chunk(handle, &copies, wall_ns).is_ok() {
+            } else if is_readable && self.find_chunk(handle, &copies, wall_ns).is_ok() {
                 done.found += 1;
             } else {
                 done.left += 1;
@@ -254,7 +288,7 @@ impl Metadata {
         self.trash.renew(self.clock_ns);
     }
 
-    /// A chunk continues with the replicas that the stores report.
+    /// A chunk continues with the replicas or strips that the stores report.
     fn recover_chunk(
         &mut self,
         handle: ChunkHandle,
@@ -263,11 +297,39 @@ impl Metadata {
         done: &mut Recovered,
     ) {
         let mut chunk = self.chunks[&handle].clone();
-        let before = self.chunks.members(chunk.set).to_vec();
-        let has_outdated = !copies.members().is_empty();
-        let was_written =
-            chunk.length > 0 || chunk.sealed || chunk.epoch.number() > 1 || !copies.at.is_empty();
+        let before = self.chunks.holders(&chunk).replicas().to_vec();
+        chunk.want = self.chunks.coding(handle).map_or(chunk.want, |coding| coding.replicas);
         let mut members = copies.members_since(chunk.epoch, &before);
+        let readable = copies.strips.readable().filter(|_| members.is_empty());
+        let are_current = readable
+            .as_ref()
+            .is_some_and(|strips| copies.strips.are_current(strips.label, copies.epoch(), self, handle));
+        // Among outdated data, the latest counts.
+        let strips = readable.filter(|strips| {
+            are_current || copies.members().is_empty() || copies.epoch() < Some(strips.label)
+        });
+        if strips.is_some() && !are_current {
+            done.outdated.extend(self.tree.path_of(chunk.file));
+        }
+        self.jobs.remove(&handle);
+        if let Some(strips) = strips.filter(|_| are_current || accepts_outdated) {
+            // Replicas that were lost with the masters may have been written to.
+            done.uncertain += u64::from(
+                self.stores.declared_lost().next().is_some() && self.chunks[&handle].code().is_none(),
+            );
+            let (length, was_sealed) = (strips.length, chunk.sealed);
+            strips.adopt(self, handle, chunk);
+            if !was_sealed {
+                done.maybe_longer.extend(self.tree.path_of(self.chunks[&handle].file));
+                self.set_length(handle, length.into(), true);
+            }
+            return self.sort_copies(handle, copies);
+        }
+        let has_outdated = !copies.members().is_empty();
+        let was_written = chunk.length > 0
+            || chunk.sealed
+            || chunk.epoch.number() > 1
+            || copies.all(handle).next().is_some();
         // The file ends where the outdated copy ends. A sealed chunk keeps its length, since others can follow.
         let mut is_cut = false;
         if members.is_empty() && has_outdated {
@@ -312,17 +374,27 @@ impl Metadata {
             done.maybe_longer.extend(self.tree.path_of(self.chunks[&handle].file));
             self.set_length(handle, length, true);
         }
-        let is_lost = self.is_lost(handle);
-        for store in copies.at.keys() {
-            if members.contains(store) {
-                self.removals.forget_old_copy(handle, *store);
-            } else {
-                self.removals.add_old_copy(handle, *store);
+        self.sort_copies(handle, copies);
+    }
+
+    /// All that stores have of a chunk becomes an old copy, unless the chunk continues with it.
+    fn sort_copies(&mut self, handle: ChunkHandle, copies: &Copies) {
+        let (used, is_lost) = (self.chunks.copies(handle), self.is_lost(handle));
+        for (store, copy) in copies.all(handle) {
+            let is_used = used.contains(&(store, copy));
+            match is_used {
+                true => self.removals.forget_old_copy(copy, store),
+                false => self.removals.add_old_copy(copy, store),
             }
-            if members.contains(store) || is_lost {
+            if is_used || is_lost {
                 // The old copies of a lost chunk are all that is left of it.
-                self.removals.cancel_deletion(*store, handle);
+                self.removals.cancel_deletion(store, copy);
             }
+        }
+        if self.chunks[&handle].code().is_some() {
+            self.discard_old_copies(handle);
+        } else if !is_lost && copies.strips.latest().is_some() {
+            self.jobs.insert(handle, Job::Settling { label: None });
         }
     }
 
@@ -382,7 +454,6 @@ impl Metadata {
 
     /// Creates a file for a chunk that no file refers to.
     fn find_chunk(&mut self, handle: ChunkHandle, copies: &Copies, wall_ns: i64) -> Answer<()> {
-        let config = copies.config.as_ref().expect("it has replicas");
         let mutation = Mutation::Create {
             path: format!("{FOUND}/{handle}").into(),
             mode: 0o600,
@@ -397,20 +468,33 @@ impl Metadata {
             MasterReply::Refused { code, about, .. } => return Err(Refusal::new(code, about)),
             other => panic!("unexpected reply to `Create`: {other:?}"),
         };
-        let members = copies.members();
-        let chunk = Chunk {
-            epoch: Epoch::first(self.generation).next(),
-            length: copies.length,
-            file,
-            primary: one_of(&members, config.primary),
-            set: self.chunks.intern(members),
-            want: self.file_policies[&self.tree.inodes[&file].policy].replication.unwrap_or(1),
-            sealed: false,
+        let want = self.file_policies[&self.tree.inodes[&file].policy].replication.unwrap_or(1);
+        let (epoch, members) = (Epoch::first(self.generation).next(), copies.members());
+        let mut chunk =
+            Chunk { epoch, length: copies.length, file, primary: StoreId(0), set: 0, want, sealed: false };
+        let sealed = match copies
+            .strips
+            .readable()
+            .filter(|strips| members.is_empty() || copies.epoch() < Some(strips.label))
+        {
+            Some(strips) => {
+                let length = strips.length.into();
+                strips.adopt(self, handle, chunk);
+                Some(length)
+            }
+            None => {
+                let config = copies.config.as_ref().expect("it has replicas");
+                (chunk.primary, chunk.set) = (one_of(&members, config.primary), self.chunks.intern(members));
+                self.chunks.put(handle, chunk);
+                config.sealed
+            }
         };
-        self.chunks.put(handle, chunk);
         self.push_part(file, handle, copies.length);
-        if let Some(length) = config.sealed {
+        if let Some(length) = sealed {
             self.set_length(handle, length, true);
+        }
+        if copies.strips.latest().is_some() {
+            self.sort_copies(handle, copies);
         }
         Ok(())
     }

@@ -1,7 +1,6 @@
 //! Decides requests of stores, as far as the masters' state is sufficient.
 
 use crate::{Answer, Command, Metadata, require};
-use common::wire::ChunkConfig;
 use common::wire::chunk_master::{StoreReply, StoreRequest};
 use common::{ChunkHandle, Code, Epoch, StoreId};
 
@@ -22,7 +21,7 @@ impl Metadata {
         match *request {
             StoreRequest::Confirm { store, session, handle } => {
                 require(self.stores.session_of(store) == Some(session), Code::NotInSession, store)?;
-                self.config(handle).map(answer)
+                self.config_for_store(handle).map(Decision::Answer)
             }
             // A primary that was restarted, or has lost track of the other replicas, starts over in a new
             // epoch.
@@ -67,11 +66,10 @@ impl Metadata {
         epoch: Epoch,
         then: impl FnOnce() -> Decision,
     ) -> Answer<Decision> {
-        let config = self.config(handle)?;
-        Ok(if (config.primary, config.epoch) == (store, epoch) { then() } else { answer(config) })
+        let chunk = self.chunks.find(handle)?;
+        match (chunk.primary, chunk.epoch) == (store, epoch) && chunk.code().is_none() {
+            true => Ok(then()),
+            false => self.config_for_store(handle).map(Decision::Answer),
+        }
     }
-}
-
-fn answer(config: ChunkConfig) -> Decision {
-    Decision::Answer(StoreReply::Config(config))
 }

@@ -9,7 +9,7 @@ use crate::chunks::attempts::RepairAttempts;
 use crate::chunks::index::SetAndWant;
 use crate::chunks::table::Chunks;
 use crate::tree::Tree;
-use crate::{Access, Metadata, ROOT, Stores};
+use crate::{Access, Holders, Metadata, ROOT, Stores};
 use common::limits::{MIN_REPLICAS, REPLICATION_DEFAULT};
 use common::wire::client_master::{Policy, RepairItem, ReplicaCount, Space};
 use common::wire::health::{HealthReport, PROBLEM_ITEMS_MAX, Problem, Severity};
@@ -211,8 +211,8 @@ impl Metadata {
 impl HealthCheck<'_> {
     /// Chunks whose stores are all declared lost, and their data with them.
     pub fn lost_chunks(&self) -> u64 {
-        let lost = |members: &[StoreId]| members.iter().all(|m| self.stores.is_declared_lost(*m));
-        self.chunks.sets().filter(|(members, ..)| lost(members)).map(|(.., chunks)| chunks).sum()
+        let lost = |holders: &Holders| holders.live(|m| !self.stores.is_declared_lost(m)) == 0;
+        self.chunks.sets().filter(|(holders, _)| lost(holders)).map(|(.., chunks)| chunks).sum()
     }
 
     /// The problems of the cluster, critical ones first; the number of chunks by wanted and live replicas;
@@ -271,14 +271,15 @@ impl HealthCheck<'_> {
     fn chunk_problems(&self, view: &LeaderView) -> Vec<Problem> {
         let [mut lost, mut unavailable, mut single] = <[Affected; 3]>::default();
         for (of, chunks) in self.chunks.index().counts() {
-            let members = self.chunks.members(of.0).iter().copied();
-            let (down, live): (Vec<StoreId>, Vec<StoreId>) = members.partition(|m| view.down.contains_key(m));
+            let holders = self.chunks.holders_of(of);
+            let down: Vec<StoreId> =
+                holders.stores().iter().copied().filter(|m| view.down.contains_key(m)).collect();
             // It began when the last of these stores went down. Without any, replicas have left the chunk.
             let ms = down.iter().map(|m| view.down[m]).min().unwrap_or(view.led_ms);
-            let affected = match live.len() {
-                0 if down.iter().all(|m| self.stores.is_declared_lost(*m)) => &mut lost,
+            let affected = match holders.live(|m| !down.contains(&m)) {
+                0 if holders.live(|m| !self.stores.is_declared_lost(m)) == 0 => &mut lost,
                 0 => &mut unavailable,
-                1 if of.1 > 1 => &mut single,
+                1 if holders.want() > 1 => &mut single,
                 _ => continue,
             };
             affected.chunks += chunks;
@@ -313,7 +314,7 @@ impl HealthCheck<'_> {
 
     /// The path of a chunk's file, or the chunk if the file has no name.
     fn name_of_file(&self, handle: ChunkHandle) -> String {
-        let path = self.chunks.get(&handle).and_then(|chunk| self.tree.path_of(chunk.file));
+        let path = self.chunks.get(&handle.chunk()).and_then(|chunk| self.tree.path_of(chunk.file));
         path.map_or(handle.to_string(), |path| String::from_utf8_lossy(&path).into_owned())
     }
 
@@ -433,7 +434,12 @@ impl HealthCheck<'_> {
     /// Corrupt copies that are not replaced, because no other replica is live, or no store could take a new one.
     fn lasting_corruption(&self, view: &LeaderView) -> Option<Problem> {
         let members =
-            |handle| self.chunks.get(&handle).map_or(&[][..], |chunk| self.chunks.members(chunk.set));
+            |handle| self.chunks.get(&handle).map_or(&[][..], |chunk| self.chunks.holders(chunk).replicas());
+        let is_used_strip = |store: StoreId, strip: ChunkHandle| {
+            strip.is_strip()
+                && self.chunks.contains_key(&strip.chunk())
+                && self.chunks.copies(strip.chunk()).contains(&(store, strip))
+        };
         // Few chunks are moved at a time, so the others wait.
         let moves = &self.repairs.tables().moves;
         let is_replacing = view.still_corrupt.keys().any(|(store, handle)| moves.get(handle) == Some(store));
@@ -443,6 +449,7 @@ impl HealthCheck<'_> {
         let can_be_copied = |handle| members(handle).iter().any(|m| is_sound((*m, handle)));
         let stays = |(store, handle): &(StoreId, ChunkHandle)| {
             members(*handle).contains(store) && !(is_replacing && can_be_copied(*handle))
+                || is_used_strip(*store, *handle)
         };
         let lasting = view.still_corrupt.iter().filter(|(copy, ms)| **ms >= LASTING_MS && stays(copy));
         let (copies, ages): (Vec<_>, Vec<u64>) = lasting.map(|(copy, ms)| (*copy, *ms)).unzip();
@@ -458,7 +465,8 @@ impl HealthCheck<'_> {
     /// Stores that are down or slow. An administrator knows of those that are in maintenance or declared
     /// lost, and of those that were emptied to be removed.
     fn store_problems(&self, view: &LeaderView) -> impl Iterator<Item = Problem> {
-        let holds_chunks = |id: StoreId| self.chunks.sets().any(|(members, ..)| members.contains(&id));
+        let holds_chunks =
+            |id: StoreId| self.chunks.sets().any(|(holders, _)| holders.stores().contains(&id));
         let is_expected = |id: StoreId| {
             self.stores.is_declared_lost(id)
                 || self.stores.is_maintained(id, view.now_ns)

@@ -4,7 +4,7 @@
 use crate::{Metadata, StoreLiveness};
 use common::limits::SESSION_MS;
 use common::{ChunkHandle, SessionId, Span, StoreId, Time};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A store that was heard of within this time counts as live.
 const LIVE_WITHIN: Span = Span::from_ms(600);
@@ -29,6 +29,7 @@ struct Known {
     snapshot: u64,
     /// `None`: its chunkserver is of an earlier build, which has no list of callers.
     access: Option<KnownAccess>,
+    strips: bool,
 }
 
 /// The leases of all stores.
@@ -81,8 +82,9 @@ impl Leases {
         (store, session): (StoreId, SessionId),
         snapshot: u64,
         access: Option<KnownAccess>,
+        strips: bool,
     ) {
-        self.known.insert(store, Known { session, snapshot, access });
+        self.known.insert(store, Known { session, snapshot, access, strips });
     }
 
     /// How long ago a store with this lease was last heard of.
@@ -128,6 +130,14 @@ impl Leases {
 
     fn known(&self, store: StoreId, session: SessionId) -> Option<&Known> {
         self.known.get(&store).filter(|known| known.session == session)
+    }
+
+    /// The stores with a lease that know strips.
+    pub fn know_strips(&self, state: &Metadata) -> BTreeSet<StoreId> {
+        let knows = |(id, session): &(StoreId, SessionId)| {
+            self.known(*id, *session).is_some_and(|known| known.strips)
+        };
+        with_lease(state).filter(knows).map(|(id, _)| id).collect()
     }
 
     /// Whether every store with a lease has heard of a snapshot.

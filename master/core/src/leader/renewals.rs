@@ -1,9 +1,11 @@
 //! Renewal of a store's lease: how the leading master answers a heartbeat.
 
 use super::{KnownAccess, Leadership};
+use crate::strips::jobs;
 use crate::{Command, Metadata};
 use common::limits::{REMOVALS_MAX, SESSION_MS};
 use common::wire::chunk_master::{Renewal, StoreHeartbeat, TruncationCursor};
+use common::wire::strips::JobPart;
 use common::{ChunkHandle, Time};
 
 /// A store's heartbeat. Stores of earlier builds leave out what follows `beat`.
@@ -15,6 +17,8 @@ pub struct Heartbeat {
     pub heard: TruncationCursor,
     /// Its list of callers.
     pub access: Option<KnownAccess>,
+    /// Whether it knows strips.
+    pub knows_strips: bool,
 }
 
 /// A renewed lease, with what the store has to know before it uses it.
@@ -26,6 +30,8 @@ pub struct Renewed {
     pub heard: TruncationCursor,
     /// Truncated chunks of which the store is or was the primary. `None` means that it may be any of them.
     pub truncated: Option<Vec<ChunkHandle>>,
+    /// Its parts in the jobs for coded chunks.
+    pub jobs: Vec<JobPart>,
 }
 
 impl Heartbeat {
@@ -48,7 +54,7 @@ impl Leadership {
         if !self.leases.on_heard(state, store, session, received) {
             return None;
         }
-        self.leases.on_known((store, session), snapshot, heartbeat.access);
+        self.leases.on_known((store, session), snapshot, heartbeat.access, heartbeat.knows_strips);
         let (removals, are_all) = state.removals_for(store, REMOVALS_MAX);
         let (heard, truncated) = state.truncations_for(store, self.term, heartbeat.heard);
         let renewal = Renewal {
@@ -61,6 +67,7 @@ impl Leadership {
             snapshot: state.last_snapshot(),
             next_chunk: state.next_chunk(),
         };
-        Some(Renewed { renewal, heard, truncated })
+        let jobs = if heartbeat.knows_strips { jobs::parts_of(state, store) } else { vec![] };
+        Some(Renewed { renewal, heard, truncated, jobs })
     }
 }

@@ -5,7 +5,8 @@
 //! The caller goes through these steps in each round: `find`, `list`, `end_late_attempts`, `next_move`, and then `next`
 //! until there is nothing more to do.
 
-use super::repair_step::{Step, next_step};
+use super::repair_step::{KnownStores, Step, next_step};
+use crate::strips::jobs::rebuilder;
 use crate::{Chunk, Command, Metadata, Repair, RepairCursor, Reply};
 use common::limits::{COPIES_TO_STORE_MAX, DEAD_MS, REPAIR_ATTEMPT_MS};
 use common::wire::chunk_master::StoreReply;
@@ -41,6 +42,8 @@ const MOVE_EVERY: Span = Span::from_ms(500);
 pub struct RepairTimes {
     /// The replicas of a store that has been down for longer are replaced.
     pub dead_after: Span,
+    /// The same for strips, as long as their chunk would survive another loss.
+    pub strips_dead_after: Span,
     /// An attempt that takes longer is ended. So is a move that no store has begun to copy within this time.
     pub attempt: Span,
     /// After a search that has found nothing, the next one begins after this time, or when another store counts
@@ -56,6 +59,7 @@ impl Default for RepairTimes {
     fn default() -> Self {
         RepairTimes {
             dead_after: Span::from_ms(DEAD_MS),
+            strips_dead_after: Span::from_ms(600_000),
             attempt: Span::from_ms(REPAIR_ATTEMPT_MS),
             search_every: Span::from_ms(200),
             again: Span::from_ms(1000),
@@ -75,8 +79,7 @@ pub struct Repairs {
     found_nothing: Option<Time>,
     /// Stores that are down, and since when this leader has known it.
     down_since: BTreeMap<StoreId, Time>,
-    /// The stores that count as dead.
-    dead: BTreeSet<StoreId>,
+    stores: KnownStores,
     /// The chunks that wait for repair, each with its turn (`Metadata::chunks_to_repair`).
     queue: BTreeSet<QueuedChunk>,
     /// The last chunk that was examined for balance, and when.
@@ -154,20 +157,29 @@ impl Repairs {
         for id in down {
             self.down_since.entry(id).or_insert(now);
         }
-        let is_over = |(id, since): &(&StoreId, &Time)| {
-            now.since(**since) > self.times.dead_after && !state.stores.is_maintained(**id, clock_ns)
+        let down_for = |span: Span| -> BTreeSet<StoreId> {
+            let is_over = |(id, since): &(&StoreId, &Time)| {
+                now.since(**since) > span && !state.stores.is_maintained(**id, clock_ns)
+            };
+            self.down_since
+                .iter()
+                .filter(is_over)
+                .map(|(id, _)| *id)
+                .chain(state.stores.declared_lost())
+                .collect()
         };
-        let over = self.down_since.iter().filter(is_over).map(|(id, _)| *id);
-        let dead: BTreeSet<StoreId> = over.chain(state.stores.declared_lost()).collect();
+        let dead = down_for(self.times.dead_after);
+        self.stores.long_dead = down_for(self.times.strips_dead_after);
         self.later.retain(|_, until| now < *until);
-        if dead != self.dead {
+        if dead != self.stores.dead {
             // Other chunks may be more urgent now.
             self.cursor = RepairCursor::default();
-            self.dead = dead;
+            self.stores.dead = dead;
         } else if self.found_nothing.is_some_and(|at| now.since(at) < self.times.search_every) {
             return;
         }
-        let (found, next) = state.chunks_to_repair(self.cursor, FOUND_MAX, &|id| self.dead.contains(&id));
+        let (found, next) =
+            state.chunks_to_repair(self.cursor, FOUND_MAX, &|id| self.stores.dead.contains(&id));
         self.found_nothing = found.is_empty().then_some(now);
         let mut is_full = false;
         for (turn, handle) in found {
@@ -183,6 +195,11 @@ impl Repairs {
         if !is_full {
             self.cursor = next.unwrap_or_default();
         }
+    }
+
+    /// Only these stores get strips.
+    pub fn set_able(&mut self, able: BTreeSet<StoreId>) {
+        self.stores.able = able;
     }
 
     /// Adds a chunk to the queue. If that is full, the chunk replaces one whose turn comes later. Returns
@@ -207,15 +224,13 @@ impl Repairs {
             return None;
         }
         self.listed = Some(now);
-        let dead = &self.dead;
+        let dead = &self.stores.dead;
         self.under_replicated.retain(|handle, _| state.is_to_repair(*handle, &|id| dead.contains(&id)));
         Some(self.items(now, state))
     }
 
     fn items(&self, now: Time, state: &Metadata) -> (Vec<RepairItem>, u64) {
-        let live_of = |chunk: &Chunk| {
-            state.chunks.members(chunk.set).iter().filter(|id| state.stores.is_up(**id)).count()
-        };
+        let live_of = |chunk: &Chunk| state.chunks.holders(chunk).live(|id| state.stores.is_up(id));
         let live = |handle| state.chunk(handle).map_or(0, live_of) as u8;
         let waiting = self.under_replicated.iter();
         let mut waiting: Vec<_> =
@@ -226,8 +241,8 @@ impl Repairs {
         let item = |(live, handle, since, why): (u8, ChunkHandle, Time, &str)| RepairItem {
             handle,
             live,
-            want: state.chunk(handle).map_or(0, |c| c.want),
-            target: state.repair(handle).map(|r| r.target),
+            want: state.chunk(handle).map_or(0, |chunk| state.chunks.holders(chunk).want() as u8),
+            target: state.repair(handle).map(|r| r.target).or_else(|| rebuilder(state, handle)),
             ms: now.since(since).0 / 1_000_000,
             why: why.into(),
         };
@@ -267,7 +282,9 @@ impl Repairs {
         // are in `under_replicated`, too.
         let is_moved = |handle| state.moving().any(|(moved, _)| moved == handle);
         let mut waiting = self.under_replicated.iter();
-        if waiting.any(|(handle, waiting)| waiting.turn != usize::MAX && !is_moved(*handle)) {
+        let is_rebuilding = state.jobs.keys().any(|handle| rebuilder(state, *handle).is_some());
+        if is_rebuilding || waiting.any(|(handle, waiting)| waiting.turn != usize::MAX && !is_moved(*handle))
+        {
             return None;
         }
         let (command, next) = state.wanted_spread(self.spread, SPREAD_LOOK_AT);
@@ -289,7 +306,7 @@ impl Repairs {
         }
         let Some(chunk) = self.queue.pop_first() else { return NextRepair::Nothing };
         self.round.considers -= 1;
-        match next_step(state, chunk.1, &self.dead, salt) {
+        match next_step(state, chunk.1, &self.stores, salt) {
             Step::Propose(command) => {
                 self.round.proposes -= 1;
                 return NextRepair::Propose(chunk, command);

@@ -2,6 +2,7 @@
 //! and the leading master compares that with what it has heard itself.
 
 use super::Leadership;
+use super::strip_requests::on_damaged_strip;
 use crate::{Answer, Command, Decision, FailureReport, Metadata, StoreLiveness, require};
 use common::limits::MIN_REPLICAS;
 use common::wire::chunk_master::StoreReply;
@@ -37,9 +38,9 @@ impl Leadership {
     pub fn judge(&mut self, now: Time, state: &Metadata, report: &ReplicaReport) -> Judgement {
         let ReplicaReport { reporter, handle, epoch, .. } = *report;
         let config = match state.config(handle) {
-            Ok(config) if (config.epoch, config.primary) == (epoch, reporter) => config,
-            other => {
-                let decision = other.map(|config| Decision::Answer(StoreReply::Config(config)));
+            Ok(config) if (config.epoch, config.primary, config.code()) == (epoch, reporter, None) => config,
+            _ => {
+                let decision = state.config_for_store(handle).map(Decision::Answer);
                 return Judgement { suspect: vec![], decision };
             }
         };
@@ -97,9 +98,17 @@ impl Leadership {
         by_itself: bool,
         corrupt: &BTreeSet<StoreId>,
     ) -> Answer<Decision> {
+        if handle.is_strip() {
+            return on_damaged_strip(state, store, handle);
+        }
         let config = state.config(handle)?;
         if config.epoch != epoch {
-            return Ok(Decision::Answer(StoreReply::Config(config)));
+            return state.config_for_store(handle).map(Decision::Answer);
+        }
+        if config.code().is_some() {
+            let position =
+                config.members.iter().position(|member| *member == store).ok_or(Code::NoSuchStore)?;
+            return on_damaged_strip(state, store, handle.strip(position));
         }
         let is_live = |id: &StoreId| self.leases.liveness(now, state, *id) == StoreLiveness::Live;
         let live: Vec<StoreId> =

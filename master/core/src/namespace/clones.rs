@@ -41,11 +41,13 @@ impl Metadata {
     ) -> Answer<MasterReply> {
         let of = self.as_of(snapshot, of);
         let chunk = self.chunks.find(of)?;
-        let (epoch, primary, members) = (chunk.epoch, chunk.primary, self.chunks.members(chunk.set).to_vec());
+        let (epoch, primary, members) =
+            (chunk.epoch, chunk.primary, self.chunks.holders(chunk).replicas().to_vec());
         self.takes_clone(file, at, chunk.length)?;
         let policy = &self.file_policies[&self.tree.inodes[&file].policy];
         let label = policy.label.as_deref().unwrap_or("");
         let suits = |id| self.stores.get(id).is_some_and(|store| store.register.rack.starts_with(label));
+        // A coded chunk has no replicas, and its `want` fits no policy.
         let fits_policy = policy.replication == Some(chunk.want) && members.iter().all(suits);
         require(fits_policy, Code::BadArgument, "the file's chunks must lie elsewhere")?;
         let are_up = members.iter().all(|id| self.stores.is_up(*id));

@@ -383,6 +383,7 @@ impl Metadata {
         self.tree.extras.remove(&file);
         self.tree.tags.set(file, None);
         self.quotas.remove(&file);
+        self.erasure_policies.remove(&file);
         self.forget_home(file);
     }
 

@@ -3,7 +3,7 @@
 //! racks.
 
 use crate::chunks::placement::{PlacementRequest, place_one};
-use crate::{Answer, Chunk, Command, Metadata, StoreRecord, require};
+use crate::{Answer, Chunk, Command, Metadata, StoreRecord, require, strips};
 use common::limits::CHUNK_BYTES_MAX;
 use common::wire::chunk_master::StoreReply;
 use common::{ChunkHandle, Code, Epoch, StoreId};
@@ -48,15 +48,22 @@ impl Metadata {
         // A move takes a fraction of a second, however small the chunk is. So the longest ones go first.
         window.sort_by_key(|(_, chunk)| std::cmp::Reverse(chunk.length));
         for (handle, chunk) in window {
-            let members = self.chunks.members(chunk.set);
-            let whole = members.len() == chunk.want as usize && members.iter().all(|m| self.stores.is_up(*m));
-            if !whole || self.needs_repair(handle) {
+            let holders = self.chunks.holders(chunk);
+            let members = holders.stores();
+            let whole = holders.is_complete() && members.iter().all(|m| self.stores.is_up(*m));
+            if !whole || self.needs_repair(handle) || self.jobs.contains_key(&handle) {
                 continue;
             }
             let label = self.label_of(handle, chunk);
             let wish =
                 PlacementRequest { replicas: 1, chunk_bytes: chunk.length, label, near: "", salt: handle.0 };
             for (from, _, near) in sources.iter().filter(|(id, ..)| members.contains(id)) {
+                if chunk.code().is_some() {
+                    if strips::placement::can_move(self, handle, *from, |store| !near.contains(&store)) {
+                        return (Some(Command::Move { handle, epoch: chunk.epoch, from: *from }), next);
+                    }
+                    continue;
+                }
                 let others: Vec<StoreId> = members.iter().copied().filter(|m| m != from).collect();
                 let target = place_one(self, &wish, members, &others, &[], near);
                 // Balance must not reduce the number of racks that a chunk is on.
@@ -72,7 +79,8 @@ impl Metadata {
 
     /// Whether a chunk may begin to move away from a store now.
     pub(crate) fn may_move_from(&self, handle: ChunkHandle, chunk: &Chunk, from: StoreId) -> bool {
-        self.chunks.members(chunk.set).contains(&from)
+        self.chunks.holders(chunk).stores().contains(&from)
+            && !self.jobs.contains_key(&handle)
             && !self.needs_repair(handle)
             && self.repairs.may_move()
     }

@@ -1,7 +1,7 @@
 //! Drain and maintenance of servers. A drained server gets no new chunks, and each of its replicas leaves
 //! when another store has a new one. A server in maintenance keeps its replicas while it is down.
 
-use crate::{Chunk, Metadata};
+use crate::{Chunk, Holders, Metadata};
 use common::limits::{MIN_REPLICAS, REPLICATION_MAX};
 use common::{ChunkHandle, ServerId, StoreId};
 use std::collections::BTreeSet;
@@ -12,29 +12,30 @@ impl Metadata {
     pub fn at_risk_without(&self, server: ServerId, now_ns: u64) -> (u64, u64) {
         let on_it = |id: &StoreId| self.stores.get(id).is_some_and(|s| s.server == server);
         let stays =
-            |id: &&StoreId| !on_it(id) && self.stores.is_up(**id) && !self.stores.is_maintained(**id, now_ns);
+            |id: StoreId| !on_it(&id) && self.stores.is_up(id) && !self.stores.is_maintained(id, now_ns);
         let (mut all, mut at_risk) = (0, 0);
-        for (members, want, chunks) in self.chunks.sets().filter(|(members, ..)| members.iter().any(on_it)) {
+        for (holders, chunks) in self.chunks.sets().filter(|(holders, _)| holders.stores().iter().any(on_it))
+        {
             all += chunks;
-            if members.iter().filter(stays).count() < MIN_REPLICAS.min(want) {
+            if holders.live(stays) < MIN_REPLICAS.min(holders.want()) {
                 at_risk += chunks;
             }
         }
         (all, at_risk)
     }
 
-    /// The replicas that stay: those that are neither on a drained server nor being moved.
+    /// The stores of a chunk that stay: those that are neither on a drained server nor being moved.
     pub fn staying(&self, handle: ChunkHandle, chunk: &Chunk) -> Vec<StoreId> {
         let from = self.repairs.tables().moves.get(&handle);
         let stays = |m: &StoreId| !self.stores.is_drained(*m) && from != Some(m);
-        self.chunks.members(chunk.set).iter().copied().filter(stays).collect()
+        self.chunks.holders(chunk).stores().iter().copied().filter(stays).collect()
     }
 
     /// The replicas that have to leave a chunk now. Those that do not stay leave when enough others are live.
     /// If the chunk has the maximum number of replicas, one of them leaves before its successor joins.
     /// Replicas beyond the configured number leave, too.
     pub fn leaving(&self, handle: ChunkHandle, chunk: &Chunk) -> Vec<StoreId> {
-        let (members, want) = (self.chunks.members(chunk.set), chunk.want as usize);
+        let Holders::Replicas { stores: members, want } = self.chunks.holders(chunk) else { return vec![] };
         let mut staying = self.staying(handle, chunk);
         let mut leaving: Vec<StoreId> = members.iter().copied().filter(|m| !staying.contains(m)).collect();
         if staying.iter().filter(|m| self.stores.is_up(**m)).count() < want {
@@ -62,7 +63,7 @@ impl Metadata {
         let stores: BTreeSet<StoreId> =
             self.stores.iter().filter(|(_, s)| s.server == server).map(|(id, _)| *id).collect();
         let is_on_it = |members: &[StoreId]| members.iter().any(|m| stores.contains(m));
-        let sets = self.chunks.sets().filter(|(members, ..)| is_on_it(members));
+        let sets = self.chunks.sets().filter(|(holders, _)| is_on_it(holders.stores()));
         let chunks = sets.map(|(.., chunks)| chunks).sum();
         (chunks, self.removals.deletions_on(stores.iter().copied()).count() as u64)
     }

@@ -13,7 +13,7 @@ const FROZEN_RULES: u16 = 3;
 impl Metadata {
     /// Whether a chunk has live replicas, but too few to remove the others.
     pub fn is_frozen(&self, chunk: &Chunk) -> bool {
-        let live = self.chunks.members(chunk.set).iter().filter(|m| self.stores.is_up(**m)).count();
+        let live = self.chunks.holders(chunk).replicas().iter().filter(|m| self.stores.is_up(**m)).count();
         self.rules >= FROZEN_RULES && (1..self.live_replicas_min(chunk)).contains(&live)
     }
 
@@ -21,7 +21,7 @@ impl Metadata {
     /// primary, then copy it.
     pub fn next_for_frozen(&self, handle: ChunkHandle, salt: u64) -> Answer<Command> {
         let chunk = self.chunks.find(handle)?;
-        let (epoch, members) = (chunk.epoch, self.chunks.members(chunk.set));
+        let (epoch, members) = (chunk.epoch, self.chunks.holders(chunk).replicas());
         let live = members.iter().copied().find(|m| self.stores.is_up(*m)).filter(|_| self.is_frozen(chunk));
         let survivor = live.ok_or_else(|| Refusal::new(Code::Frozen, handle))?;
         if !self.stores.is_up(chunk.primary) {
@@ -48,7 +48,7 @@ impl Metadata {
         sound: &[StoreId],
     ) -> Answer<Command> {
         let chunk = self.chunks.find(handle)?;
-        let (epoch, members) = (chunk.epoch, self.chunks.members(chunk.set));
+        let (epoch, members) = (chunk.epoch, self.chunks.holders(chunk).replicas());
         require(self.rules >= FROZEN_RULES && !sound.is_empty(), Code::Frozen, handle)?;
         if chunk.primary == corrupt {
             let primary = sound.first().copied();
@@ -68,7 +68,7 @@ impl Metadata {
     /// Whether these are a single dead replica of a frozen chunk that has the maximum number of replicas: it
     /// must leave before a new one can join.
     pub(crate) fn must_leave_first(&self, chunk: &Chunk, remove: &[StoreId]) -> bool {
-        let is_full = self.chunks.members(chunk.set).len() >= REPLICATION_MAX as usize;
+        let is_full = self.chunks.holders(chunk).replicas().len() >= REPLICATION_MAX as usize;
         is_full && remove.len() == 1 && !self.stores.is_up(remove[0]) && self.is_frozen(chunk)
     }
 }

@@ -18,9 +18,9 @@ impl Metadata {
         require(self.stores.find(store)?.session().is_none(), Code::StoreInUse, about)?;
         // Count by replica set: the leader answers this between heartbeats, and may have millions of chunks.
         let (mut chunks, mut lost) = (0, 0);
-        for (members, _, count) in self.chunks.sets().filter(|(members, ..)| members.contains(&store)) {
+        for (holders, count) in self.chunks.sets().filter(|(holders, _)| holders.stores().contains(&store)) {
             chunks += count;
-            let is_alone = members.iter().all(|m| *m == store || self.is_declared_lost(*m));
+            let is_alone = holders.live(|m| m != store && !self.is_declared_lost(m)) == 0;
             lost += if is_alone { count } else { 0 };
         }
         let about = match (chunks, lost) {
@@ -35,10 +35,10 @@ impl Metadata {
         Err(Refusal::new(Code::StoreInUse, about))
     }
 
-    /// Whether all replicas of a chunk are on stores that are declared lost.
+    /// Whether all replicas of a chunk, or too many of its strips, are on stores that are declared lost.
     pub fn is_lost(&self, handle: ChunkHandle) -> bool {
-        let members = self.chunks.get(&handle).map(|chunk| self.chunks.members(chunk.set));
-        members.is_some_and(|members| members.iter().all(|m| self.is_declared_lost(*m)))
+        let holders = self.chunks.get(&handle).map(|chunk| self.chunks.holders(chunk));
+        holders.is_some_and(|holders| holders.live(|m| !self.is_declared_lost(m)) == 0)
     }
 
     /// The minimum number of live replicas that must remain when others leave a chunk. It is below the usual
@@ -47,7 +47,7 @@ impl Metadata {
         if Mutant::NoFloor.on() {
             return 1;
         }
-        let members = self.chunks.members(chunk.set);
+        let members = self.chunks.holders(chunk).replicas();
         let hope = members.iter().filter(|m| !self.is_declared_lost(**m)).count();
         MIN_REPLICAS.min(chunk.want as usize).min(hope.max(1))
     }
@@ -59,15 +59,16 @@ impl Metadata {
         let mut loss = Loss { up: known.session().is_some(), ..Loss::default() };
         let (mut unreadable, mut down) = (0, BTreeSet::new());
         for (of, chunks) in self.chunks.index().counts() {
-            let members = self.chunks.members(of.0);
+            let holders = self.chunks.holders_of(of);
+            let members = holders.stores();
             if !members.contains(&store) {
                 continue;
             }
             loss.chunks += chunks;
             let others = members.iter().copied().filter(|m| *m != store && !self.is_declared_lost(*m));
             let (live, away): (Vec<StoreId>, Vec<StoreId>) = others.partition(|m| self.stores.is_up(*m));
-            match live.len() {
-                0 if !away.is_empty() => unreadable += chunks,
+            match holders.live(|m| live.contains(&m)) {
+                0 if holders.live(|m| live.contains(&m) || away.contains(&m)) > 0 => unreadable += chunks,
                 0 => {
                     loss.lost += chunks;
                     let item = |handle| {

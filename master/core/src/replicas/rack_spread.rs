@@ -2,7 +2,7 @@
 //! rack, or a rack was down when the chunk was created. One replica of each such chunk moves.
 
 use crate::chunks::placement::{PlacementRequest, place_one};
-use crate::{Command, Metadata, StoreRecord};
+use crate::{Command, Metadata, StoreRecord, strips};
 use common::limits::{CHUNK_BYTES_MAX, has_space};
 use common::{ChunkHandle, StoreId};
 use std::collections::BTreeSet;
@@ -49,27 +49,37 @@ impl Metadata {
         };
         let free: Vec<&StoreRecord> = self.all_stores().filter(takes_one).map(|(_, store)| store).collect();
         let free_racks: BTreeSet<&str> = free.iter().map(|store| store.register.rack.as_str()).collect();
-        let sets = self.chunks.sets().map(|(members, ..)| members);
+        let sets = self.chunks.sets().map(|(holders, _)| holders.replicas());
         sets.filter(|members| self.could_spread(members, &free, &free_racks, &labels)).collect()
     }
 
     /// The number of chunks with several replicas in one rack, though another rack has space for one.
     pub fn chunks_sharing_a_rack(&self) -> u64 {
         let sharing = self.sets_sharing_a_rack();
-        self.chunks.sets().filter(|(members, ..)| sharing.contains(members)).map(|(.., chunks)| chunks).sum()
+        self.chunks
+            .sets()
+            .filter(|(holders, _)| sharing.contains(holders.replicas()))
+            .map(|(.., chunks)| chunks)
+            .sum()
     }
 
     /// The next move that spreads a chunk over more racks, among the `limit` chunks after `after`; and where
     /// to continue.
     pub fn wanted_spread(&self, after: ChunkHandle, limit: usize) -> (Option<Command>, ChunkHandle) {
+        if !self.repairs.may_move() {
+            return (None, after);
+        }
+        if let Some(command) = strips::placement::wanted_spread(self) {
+            return (Some(command), after);
+        }
         let sharing = self.sets_sharing_a_rack();
-        if sharing.is_empty() || !self.repairs.may_move() {
+        if sharing.is_empty() {
             return (None, after);
         }
         let mut at = after;
         for (handle, chunk) in self.chunks.after(after).take(limit) {
             at = handle;
-            let members = self.chunks.members(chunk.set);
+            let members = self.chunks.holders(chunk).replicas();
             if !sharing.contains(members) || members.len() != chunk.want as usize || self.needs_repair(handle)
             {
                 continue;

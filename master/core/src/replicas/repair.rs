@@ -5,7 +5,7 @@
 
 use crate::chunks::index::SetAndWant;
 use crate::chunks::placement::{PlacementRequest, place_one};
-use crate::{Answer, Chunk, Metadata, require};
+use crate::{Answer, Chunk, Holders, Job, Metadata, require};
 use common::limits::{COPIES_FROM_STORE_MAX, MIN_REPLICAS, REPLICATION_MAX};
 use common::wire::chunk_master::{RepairInstruction, StoreReply};
 use common::{ChunkHandle, Code, Epoch, Refusal, StoreId};
@@ -39,19 +39,19 @@ impl Metadata {
     /// down count like the others.
     pub fn needs_repair(&self, handle: ChunkHandle) -> bool {
         self.chunks.get(&handle).is_some_and(|c| {
-            let (members, staying) = (self.chunks.members(c.set).len(), self.staying(handle, c).len());
-            staying != c.want as usize || staying < members
+            let holders = self.chunks.holders(c);
+            !holders.is_complete() || self.staying(handle, c).len() < holders.stores().len()
         })
     }
 
     /// When the chunks of a set are repaired, if they have to be. Those with fewer live replicas have a lower
     /// number. Those without any come last, because nothing can be done for them until a server returns.
-    fn turn_of(&self, (set, want): SetAndWant, is_dead: &dyn Fn(StoreId) -> bool) -> Option<usize> {
-        let members = self.chunks.members(set);
-        let live = members.iter().filter(|m| !is_dead(**m)).count();
+    fn turn_of(&self, of: SetAndWant, is_dead: &dyn Fn(StoreId) -> bool) -> Option<usize> {
+        let holders = self.chunks.holders_of(of);
+        let (members, live) = (holders.stores(), holders.live(|m| !is_dead(m)));
         let all_stay =
             self.stores.tables().draining.is_empty() || !members.iter().any(|m| self.stores.is_drained(*m));
-        let is_whole = all_stay && live == members.len() && live == want as usize;
+        let is_whole = all_stay && holders.is_complete() && live == holders.want();
         (!is_whole).then_some(if live == 0 { usize::MAX } else { live })
     }
 
@@ -77,7 +77,7 @@ impl Metadata {
         // The sets of chunks that are being moved may be whole. These are few, and one of them may leave a corrupt replica,
         // so that one counts as missing.
         let with_turn = |handle: &ChunkHandle| {
-            Some((self.chunks.members(self.chunks.get(handle)?.set).len().saturating_sub(1), *handle))
+            Some((self.chunks.holders(self.chunks.get(handle)?).live(|_| true).saturating_sub(1), *handle))
         };
         let mut found: Vec<_> = self.repairs.tables().moves.keys().filter_map(with_turn).collect();
         for (turn, of) in due {
@@ -93,10 +93,10 @@ impl Metadata {
         (found, None)
     }
 
-    /// The chunks of which a store is a replica.
+    /// The chunks of which a store has a replica or a strip.
     pub fn chunks_on(&self, store: StoreId) -> impl Iterator<Item = ChunkHandle> {
         let sets = self.chunks.index().counts().map(|(of, _)| of);
-        let has_it = move |(set, _): &SetAndWant| self.chunks.members(*set).contains(&store);
+        let has_it = move |of: &SetAndWant| self.chunks.holders_of(*of).stores().contains(&store);
         sets.filter(has_it).flat_map(move |of| self.chunks.index().after(of, ChunkHandle::HOLE))
     }
 
@@ -107,9 +107,9 @@ impl Metadata {
         epoch: Epoch,
         store: StoreId,
     ) -> Answer<StoreReply> {
-        let before = self.config(handle)?;
-        if before.epoch != epoch || !before.members.contains(&store) {
-            return Ok(StoreReply::Config(before));
+        let before = self.chunks.find(handle)?;
+        if before.epoch != epoch || !self.chunks.holders(before).replicas().contains(&store) {
+            return self.config_for_store(handle);
         }
         let reply = self.reconfigure(handle, epoch, &[store], None)?;
         self.removals.forget_old_copy(handle, store);
@@ -132,11 +132,11 @@ impl Metadata {
         let chunk = self.chunks.find(handle)?;
         // Count only the replicas that stay. The others leave once enough of these are live.
         let mut staying = self.staying(handle, chunk);
-        let members = self.chunks.members(chunk.set);
+        let members = self.chunks.holders(chunk).replicas();
         if self.is_frozen(chunk) {
             staying.retain(|m| self.stores.is_up(*m));
         }
-        let room = members.len() < REPLICATION_MAX as usize;
+        let room = (1..REPLICATION_MAX as usize).contains(&members.len());
         let due = chunk.epoch == epoch && staying.len() < chunk.want as usize && room;
         require(due && self.repair(handle).is_none(), Code::RepairVoid, handle)?;
         let has_same_source =
@@ -199,10 +199,10 @@ impl Metadata {
     ) -> Answer<StoreReply> {
         let chunk = self.chunks.find(handle)?;
         if chunk.epoch != epoch {
-            return Ok(StoreReply::Config(self.config(handle)?));
+            return self.config_for_store(handle);
         }
         let mut chunk = chunk.clone();
-        let mut members = self.chunks.members(chunk.set).to_vec();
+        let mut members = self.chunks.holders(&chunk).replicas().to_vec();
         let good = self.repairs.end(handle, attempt).is_some_and(|r| r.target == replica)
             && self.stores.is_up(replica)
             && !members.contains(&replica)
@@ -212,22 +212,27 @@ impl Metadata {
         chunk.epoch = epoch.next();
         chunk.set = self.chunks.intern(members);
         self.chunks.put(handle, chunk);
+        self.abandon_job(handle);
         self.removals.forget_old_copy(handle, replica);
         self.discard_old_copies(handle);
-        Ok(StoreReply::Config(self.config(handle)?))
+        self.config_for_store(handle)
     }
 
-    /// Has the old copies of a chunk deleted, if the chunk has all its replicas.
+    /// Has the old copies and strips of a chunk deleted, if the chunk has all its replicas or strips.
     pub(crate) fn discard_old_copies(&mut self, handle: ChunkHandle) {
         let chunk = &self.chunks[&handle];
         let epoch = chunk.epoch;
-        if self.chunks.members(chunk.set).len() < chunk.want as usize {
+        let lacks_some = match self.chunks.holders(chunk) {
+            Holders::Replicas { stores, want } => stores.len() < want,
+            Holders::Strips { stores, .. } => stores.iter().any(|store| self.is_declared_lost(*store)),
+        };
+        if lacks_some || matches!(self.jobs.get(&handle), Some(Job::Settling { .. })) {
             return;
         }
-        for store in self.removals.old_copies_of(handle) {
-            self.removals.forget_old_copy(handle, store);
+        for (store, copy) in self.removals.old_copies_and_strips(handle) {
+            self.removals.forget_old_copy(copy, store);
             if !self.is_declared_lost(store) {
-                self.removals.order_deletion(store, handle, epoch);
+                self.removals.order_deletion(store, copy, epoch);
             }
         }
     }

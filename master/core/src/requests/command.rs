@@ -6,9 +6,10 @@ use common::wire::access::Applicant;
 use common::wire::chunk_master::{Register, ReplicaRemoval, StoreDetails, StoreReply};
 use common::wire::client_master::{MasterReply, Mutation};
 use common::wire::s3_keys::NewS3Key;
+use common::wire::strips::JobReport;
 use common::{
-    ChunkHandle, ClientId, ClientNumber, Epoch, Principal, PublicKey, Refusal, RequestId, Secret, ServerId,
-    SessionId, StoreId,
+    ChunkHandle, ClientId, ClientNumber, Epoch, ErasureCode, Principal, PublicKey, Refusal, RequestId,
+    Secret, ServerId, SessionId, StoreId,
 };
 
 /// One entry of the log.
@@ -217,6 +218,65 @@ pub enum Command {
         /// The position in its log.
         position: u64,
     },
+    /// Begins a job for a chunk in a new epoch. Masters accept it from state machine version `ERASURE_RULES` on.
+    Recode {
+        /// The chunk.
+        handle: ChunkHandle,
+        /// Its epoch.
+        epoch: Epoch,
+        /// What the job does, and the stores that the leader has chosen.
+        plan: JobPlan,
+    },
+    /// A part of a job has ended. The last one switches the chunk to its new stores.
+    Recoded {
+        /// The chunk.
+        handle: ChunkHandle,
+        /// The epoch that the part names.
+        epoch: Epoch,
+        /// The store that reports.
+        store: StoreId,
+        /// The result.
+        report: JobReport,
+    },
+}
+
+/// What a job does with a chunk.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum JobPlan {
+    /// Replaces its replicas by strips.
+    Encode {
+        /// The code.
+        code: ErasureCode,
+        /// The secondary that must compute the same label as the primary.
+        witness: StoreId,
+        /// The store of each strip.
+        stores: Vec<StoreId>,
+    },
+    /// Builds one strip: on another store, or again on its own.
+    Rebuild {
+        /// The position of the strip.
+        position: u8,
+        /// The store.
+        store: StoreId,
+    },
+    /// Replaces its strips by replicas.
+    Decode {
+        /// Their stores, the primary first.
+        stores: Vec<StoreId>,
+        /// Whether a writer waits.
+        is_urgent: bool,
+    },
+}
+
+impl JobPlan {
+    /// The stores that build something for a chunk, each with the handle of its strip or replica.
+    pub fn targets(&self, handle: ChunkHandle) -> Vec<(StoreId, ChunkHandle)> {
+        match self {
+            JobPlan::Encode { stores, .. } => stores.iter().copied().zip(handle.strips()).collect(),
+            JobPlan::Rebuild { position, store } => vec![(*store, handle.strip((*position).into()))],
+            JobPlan::Decode { stores, .. } => stores.iter().map(|store| (*store, handle)).collect(),
+        }
+    }
 }
 
 /// Times of the log's clock: what is older has expired.

@@ -5,6 +5,7 @@ use super::{Answerer, Description, FileUse, Limited, Use};
 use crate::requests::keys::{keys_of_deletions, keys_of_put};
 use crate::{Metadata, Need};
 use common::FileId;
+use common::erasure::ERASURE_RULES;
 use common::limits::{CLAIM_RANGES_MAX, NAME_BYTES_MAX, PATH_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
 use common::wire::client_master::{
     ACL_XATTRS, CONDITION_RULES, Condition, Conditional, DESCRIBED_RULES, EXTEND_RULES, Mutation, NameChange,
@@ -220,6 +221,9 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
         // write.
         Mutation::SetPolicy { path, .. } | Mutation::SetQuota { path, .. } => {
             unlimited(Need::Admin).path(path, Use::Covers)
+        }
+        Mutation::SetErasure { path, .. } => {
+            unlimited(Need::Admin).since(ERASURE_RULES).path(path, Use::Enters)
         }
         Mutation::Drain { .. } | Mutation::Maintain { .. } => unlimited(Need::Admin),
         Mutation::AcceptSize { .. } => unlimited(Need::Admin).since(SIZE_RULES),

@@ -106,10 +106,6 @@ impl<K: Number, V: Clone> Packed<K, V> {
         self.from(K::of(0))
     }
 
-    pub fn values(&self) -> impl Iterator<Item = &V> {
-        self.iter().map(|(_, value)| value)
-    }
-
     /// The changes that turn `other` into `self`: values to insert, and keys to remove. Blocks that both
     /// share are skipped.
     pub fn unlike<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (K, Option<&'a V>)>

@@ -86,7 +86,8 @@ impl Cluster {
             table: 0,
             snapshot,
         };
-        let heartbeat = Heartbeat { beat, heard: TruncationCursor::default(), access: None };
+        let heartbeat =
+            Heartbeat { beat, heard: TruncationCursor::default(), access: None, knows_strips: true };
         self.leader.renew(&self.state, at, &heartbeat)
     }
 

@@ -282,7 +282,11 @@ fn a_chunkserver_speaks_only_for_its_own_stores() {
             StoreHeartbeat { store, session, capacity: 1, used: 0, confirmed: vec![], table: 0, snapshot: 0 };
         vec![
             StoreRequest::Heartbeat(beat.clone()),
-            StoreRequest::HeartbeatSince { beat, heard: TruncationCursor::default() },
+            StoreRequest::HeartbeatSince {
+                beat,
+                heard: TruncationCursor::default(),
+                knows_strips: Default::default(),
+            },
             StoreRequest::Exited { uuid, incarnation: 1 },
             StoreRequest::ExitedFrom { uuid, incarnation: 1, boot_id: 1, dev_ino: (1, 1) },
             StoreRequest::Details { uuid, incarnation: 1, details: Default::default() },

@@ -228,7 +228,7 @@ fn the_store_learns_of_snapshots_and_truncations_first_and_of_the_extension_last
         next_heartbeat: Some(Span(0)),
     };
     let done = lease.on_durable(deletion(7));
-    assert_eq!(done, [RenewalStep::Copy(repairs), RenewalStep::Extend(renewed, ChunkHandle(100))]);
+    assert_eq!(done, [RenewalStep::Copy(repairs, vec![]), RenewalStep::Extend(renewed, ChunkHandle(100))]);
     assert_eq!(lease.held_at(at(1001)), Some(FIRST));
 }
 

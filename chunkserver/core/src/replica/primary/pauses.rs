@@ -6,6 +6,9 @@
 //! | Seal | Is refused | Shares it | Waits | Waits, unless the chunk is stuck |
 //! | Fork | Waits | Waits | Waits, or shares it | Waits, unless the chunk is stuck |
 //! | Last round | Waits | Waits | Waits | Replaces it, unless the masters were asked |
+//! | Switch to strips | Waits | Waits | Waits | Waits |
+//!
+//! The switch begins only while nothing else is in progress.
 
 use super::fork::Forking;
 use super::joining::Joining;
@@ -19,6 +22,8 @@ pub(super) struct Pauses {
     pub forking: Option<Box<Forking>>,
     /// A replica is about to join.
     pub joining: Option<Joining>,
+    /// The masters were asked to switch to strips that contain this many bytes.
+    pub switching: Option<u32>,
 }
 
 impl Pauses {
@@ -27,14 +32,22 @@ impl Pauses {
     }
 
     pub fn delays_seal(&self) -> bool {
-        self.joining.is_some() || self.forking.is_some()
+        self.delays_write() || self.forking.is_some()
     }
 
     pub fn delays_fork(&self) -> bool {
-        self.joining.is_some() || self.is_sealing()
+        self.delays_write() || self.is_sealing()
     }
 
     pub fn delays_last_round(&self) -> bool {
-        self.forking.is_some() || self.is_sealing()
+        self.forking.is_some() || self.is_sealing() || self.switching.is_some()
+    }
+
+    pub fn delays_switch(&self) -> bool {
+        self.joining.is_some() || self.forking.is_some() || self.is_sealing()
+    }
+
+    pub fn delays_write(&self) -> bool {
+        self.joining.is_some() || self.switching.is_some()
     }
 }

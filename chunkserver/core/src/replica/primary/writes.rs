@@ -4,6 +4,7 @@ use super::followers::Follower;
 use crate::context::{ClientRequest, Context, Timer};
 use crate::replica::{Chunk, ChunkMut, Primary};
 use crate::store::format::{Inline, RecordPlace};
+use crate::store::state::ChunkState;
 use crate::store::{OnDurable, SpaceClass};
 use common::limits::{CHUNK_BYTES_MAX, CHUNK_WINDOW};
 use common::wire::chunk_chunk::{Answer, Origin, Peer, WriteOp};
@@ -24,7 +25,9 @@ impl Primary {
         else {
             unreachable!()
         };
-        match remembered_answer(chunk, id).filter(|_| !Mutant::NoAnswers.on()) {
+        match remembered_answer(&chunk.state, id, chunk.config().members.len())
+            .filter(|_| !Mutant::NoAnswers.on())
+        {
             Some(Ok(msg)) => return cx.reply(request.reply_to, msg),
             Some(Err(code)) => return cx.refuse(&request, code),
             None => {}
@@ -34,7 +37,7 @@ impl Primary {
             // answer when it is committed.
             return self.replies.entry(id).or_default().push(request.reply_to);
         }
-        if self.pauses.joining.is_some() && !Mutant::AdmitWhileJoining.on()
+        if self.pauses.delays_write() && !Mutant::AdmitWhileJoining.on()
             || !self.is_after_snapshot(chunk, request.snapshot, cx)
             || !self.is_length_confirmed(chunk, cx)
         {
@@ -191,12 +194,15 @@ impl Primary {
 
 /// The answer to a write that was committed before, or `OutsideWindow` if the chunk has dropped it.
 /// `None` if the write is new or still in progress.
-fn remembered_answer(chunk: &Chunk, request: RequestId) -> Option<Result<ClientChunkReply, Code>> {
-    let known = chunk.state.answers_of(request.client)?;
+pub(crate) fn remembered_answer(
+    state: &ChunkState,
+    request: RequestId,
+    replicas: usize,
+) -> Option<Result<ClientChunkReply, Code>> {
+    let known = state.answers_of(request.client)?;
     let Ok(at) = known.answers.binary_search_by_key(&request.seq, |a| a.seq) else {
         return (request.seq < known.lowest).then_some(Err(Code::OutsideWindow));
     };
-    let (Answer { offset, len, serial, .. }, replicas) =
-        (known.answers[at], chunk.config().members.len() as u8);
+    let (Answer { offset, len, serial, .. }, replicas) = (known.answers[at], replicas as u8);
     Some(Ok(ClientChunkReply::Written { offset, len, serial, replicas }))
 }

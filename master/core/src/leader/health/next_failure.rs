@@ -60,7 +60,12 @@ impl HealthCheck<'_> {
         let (policy, wanted) = self.main_policy();
         match policy.label.is_some_and(|label| !label.is_empty()) {
             true => wanted,
-            false => self.chunks.sets().map(|(_, want, _)| want as u64).fold(wanted, u64::max),
+            false => self
+                .chunks
+                .sets()
+                .filter(|(holders, _)| !holders.replicas().is_empty())
+                .map(|(holders, _)| holders.want() as u64)
+                .fold(wanted, u64::max),
         }
     }
 

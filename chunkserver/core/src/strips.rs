@@ -1,0 +1,374 @@
+//! Coded chunks. A strip is stored like a sealed chunk with a handle of its own, so checkpoints, the scrub and removals
+//! treat it like a replica. It never changes, and has no primary, epochs or takeovers.
+//!
+//! This folder owns what else a store knows of coded chunks: which of them it serves, the reads that need other stores,
+//! and its parts in the masters' jobs. It may open and replace chunks.
+
+mod build;
+pub(crate) mod codec;
+mod conversion;
+mod gather;
+mod memberships;
+mod reads;
+mod reports;
+
+use crate::chunks::Chunks;
+use crate::context::{ClientRequest, Context, Timer};
+use crate::store::alloc::Blocks;
+use crate::store::read::ReadResult;
+use build::{Build, label_message};
+use bytes::Bytes;
+use common::wire::chunk_chunk::{Answers, Peer};
+use common::wire::chunk_master::ReplicaRemoval;
+use common::wire::client_chunk::ClientChunk;
+use common::wire::strips::{BuildSource, CodedConfig, JobPart, JobReport, JobRole, StripMessage};
+use common::wire::{ChunkConfig, Piece};
+use common::{ChunkHandle, Code, Epoch, Refusal, StoreId};
+use conversion::{Conversion, Lead};
+use gather::{GatherFor, Gathers, Sources, StripRange, own_strip};
+use memberships::{Memberships, own_member_strip};
+use reads::ClientReads;
+use reports::Reports;
+use std::collections::{BTreeMap, VecDeque};
+use std::num::NonZeroU32;
+
+/// A job that waits for something looks again after this time, in milliseconds.
+const POLL_MS: u64 = 20;
+
+/// All that a store does with coded chunks.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Strips {
+    memberships: Memberships,
+    reads: ClientReads,
+    conversions: BTreeMap<ChunkHandle, Conversion>,
+    builds: BTreeMap<ChunkHandle, Build>,
+    gathers: Gathers,
+    reports: Reports,
+    /// Messages of this store to itself: the primary of a conversion may get a strip, too.
+    to_itself: VecDeque<(StripMessage, Bytes)>,
+}
+
+/// What a conversion or build may use.
+struct Env<'a> {
+    gathers: &'a mut Gathers,
+    reports: &'a mut Reports,
+    to_itself: &'a mut VecDeque<(StripMessage, Bytes)>,
+    chunks: &'a mut Chunks,
+    cx: &'a mut Context,
+}
+
+impl Env<'_> {
+    fn send(&mut self, to: StoreId, message: StripMessage) {
+        self.send_data(to, message, Bytes::new());
+    }
+
+    fn send_data(&mut self, to: StoreId, message: StripMessage, data: Bytes) {
+        match to == self.cx.id {
+            true => self.to_itself.push_back((message, data)),
+            false => self.cx.send_data(
+                to,
+                Peer::Strips(message),
+                Vec::from_iter((!data.is_empty()).then_some(data)),
+            ),
+        }
+    }
+}
+
+/// Has this store take over as the primary of a chunk with replicas. Returns whether it has done so in this epoch.
+fn take_over(handle: ChunkHandle, epoch: Epoch, Env { chunks, cx, .. }: &mut Env) -> bool {
+    cx.tombstones.of(handle) <= epoch
+        && cx.in_session().is_some()
+        && chunks.open_or_placeholder(handle).lead(epoch, cx)
+}
+
+impl Strips {
+    /// Runs a handler for the conversion and the build of a chunk, as far as there are any.
+    fn with_job(
+        &mut self,
+        (handle, chunks, cx): (ChunkHandle, &mut Chunks, &mut Context),
+        handler: impl FnOnce(Option<&mut Conversion>, Option<&mut Build>, &mut Env),
+    ) {
+        let Strips { conversions, builds, gathers, reports, to_itself, .. } = self;
+        let mut env = Env { gathers, reports, to_itself, chunks, cx };
+        handler(conversions.get_mut(&handle), builds.get_mut(&handle), &mut env);
+    }
+
+    /// Passes on the results of the last event, and returns whether there were any. The node calls this until there are none.
+    pub fn deliver(&mut self, chunks: &mut Chunks, cx: &mut Context) -> bool {
+        if let Some((message, data)) = self.to_itself.pop_front() {
+            self.on_message(cx.id, message, data, chunks, cx);
+            return true;
+        }
+        let Some(ended) = self.gathers.take_ended() else { return false };
+        let (handle, range) = (ended.range.strip.chunk(), ended.range);
+        match ended.purpose {
+            GatherFor::Client(number) => {
+                if ended.result.is_none() {
+                    // Strips may have moved to other stores.
+                    self.memberships.end_before(handle, Epoch::DELETED);
+                }
+                self.reads.on_gathered(number, ended, &mut self.gathers, chunks, cx)
+            }
+            GatherFor::Peer(to, nonce) => {
+                let read = ended.result.map(|parts| parts.wanted(range)).ok_or(Code::Corrupt);
+                send_range((to, nonce, range.strip), read, cx)
+            }
+            GatherFor::Label => self.with_job((handle, chunks, cx), |conversion, _, env| {
+                if let Some(conversion) = conversion {
+                    conversion.on_gathered(ended, env);
+                }
+            }),
+            GatherFor::Build => self.with_job((handle, chunks, cx), |_, build, env| {
+                if let Some(build) = build {
+                    build.on_gathered(ended, env);
+                }
+            }),
+        }
+        true
+    }
+
+    // --- clients and masters ---------------------------------------------------------------
+
+    /// Answers a request if it is for a coded chunk that this store serves. Otherwise returns it.
+    pub fn client(
+        &mut self,
+        request: ClientRequest,
+        chunks: &Chunks,
+        cx: &mut Context,
+    ) -> Option<ClientRequest> {
+        let Some(config) = self.memberships.get(request.handle(), request.epoch, cx) else {
+            return Some(request);
+        };
+        if own_member_strip(config, chunks, cx).is_none() {
+            let position = config.stores.iter().position(|store| *store == cx.id).expect("it is a member");
+            self.reports.missing(config.handle.strip(position), cx);
+        }
+        match request.msg {
+            _ if request.epoch.0 != 0 && request.epoch < config.epoch => {
+                cx.refuse(&request, Code::StaleEpoch)
+            }
+            ClientChunk::Read { offset, len, .. } => {
+                self.reads.begin((request.reply_to, offset, len), config, &mut self.gathers, chunks, cx)
+            }
+            _ => self.memberships.answer(&config.clone(), request, chunks, cx),
+        }
+        None
+    }
+
+    /// See `Memberships::confirm`.
+    pub fn confirm(&mut self, config: CodedConfig, cx: &Context) -> bool {
+        self.memberships.confirm(config, cx)
+    }
+
+    /// See `Memberships::on_answer`.
+    pub fn on_answer(
+        &mut self,
+        query: (ChunkHandle, NonZeroU32),
+        answer: Result<CodedConfig, Refusal>,
+        cx: &mut Context,
+    ) {
+        self.memberships.on_answer(query, answer, cx);
+    }
+
+    /// The masters remove a strip or replica from this store.
+    pub fn on_removal(&mut self, ReplicaRemoval { handle, epoch, .. }: ReplicaRemoval, cx: &mut Context) {
+        self.memberships.end_before(handle.chunk(), epoch);
+        let is_over = |build: &Build| build.id().0 == handle && build.id().1 < epoch;
+        if self.builds.get(&handle.chunk()).is_some_and(is_over) {
+            self.builds.remove(&handle.chunk()).expect("it was just found").free_blocks(cx);
+        }
+    }
+
+    // --- jobs ------------------------------------------------------------------------------
+
+    /// The number of strips and replicas that are being built.
+    pub fn builds(&self) -> usize {
+        self.builds.len()
+    }
+
+    /// Takes the list of this store's parts in all jobs. A part that is no longer in it has ended.
+    pub fn on_jobs(&mut self, parts: Vec<JobPart>, chunks: &mut Chunks, cx: &mut Context) {
+        self.reports.forget_old(cx.now);
+        let (mut conversions, mut builds) =
+            (std::mem::take(&mut self.conversions), std::mem::take(&mut self.builds));
+        for JobPart { handle, epoch, role } in parts {
+            let (code, lead) = match role {
+                JobRole::Convert { code, witness, are_built } => (code, Some(Lead { witness, are_built })),
+                JobRole::Witness { code } => (code, None),
+                JobRole::Build { position, stores, source, is_urgent } => {
+                    let built = position.map_or(handle, |position| handle.strip(position.into()));
+                    let known =
+                        builds.extract_if(handle..=handle, |_, build| build.id() == (built, epoch)).next();
+                    let new = || {
+                        Some(Build::new(config_of((built, epoch), stores, &source)?, source, is_urgent, cx))
+                    };
+                    self.builds.extend(known.or_else(|| Some((handle, new()?))));
+                    continue;
+                }
+                JobRole::TakeOver => {
+                    self.with_job((handle, chunks, cx), |_, _, env| {
+                        if take_over(handle, epoch, env) {
+                            env.reports.job((handle, epoch), JobReport::TakenOver, env.cx);
+                        }
+                    });
+                    continue;
+                }
+            };
+            let known = conversions.remove(&handle).filter(|conversion| conversion.epoch() == epoch);
+            let mut conversion = known.unwrap_or_else(|| Conversion::new(handle, epoch, code));
+            conversion.set_lead(lead);
+            self.conversions.insert(handle, conversion);
+        }
+        builds.into_values().for_each(|mut build| build.free_blocks(cx));
+        for handle in self.conversions.keys().chain(self.builds.keys()) {
+            cx.timers.set(cx.now, Timer::Job(*handle));
+        }
+    }
+
+    /// Continues this store's parts in the job of a chunk.
+    pub fn on_job_timer(&mut self, handle: ChunkHandle, chunks: &mut Chunks, cx: &mut Context) {
+        self.with_job((handle, chunks, cx), |conversion, build, env| {
+            conversion.into_iter().for_each(|conversion| conversion.advance(env));
+            build.into_iter().for_each(|build| build.advance(env));
+        });
+    }
+
+    /// A fragment of a new strip or replica is on disk.
+    pub fn on_written(&mut self, handle: ChunkHandle, blocks: Blocks, cx: &mut Context) {
+        if !self.builds.get_mut(&handle).is_some_and(|build| build.on_written(blocks, cx)) {
+            cx.store.free(vec![blocks]);
+        }
+    }
+
+    /// It has been read back.
+    pub fn on_read_back(
+        &mut self,
+        (handle, number): (ChunkHandle, u64),
+        read: ReadResult,
+        chunks: &mut Chunks,
+        cx: &mut Context,
+    ) {
+        self.with_job((handle, chunks, cx), |_, build, env| {
+            if let Some(build) = build {
+                build.on_read_back(number, read, env);
+            }
+        });
+    }
+
+    /// The record of a new strip or replica is durable.
+    pub fn on_installed(&mut self, id: (ChunkHandle, Epoch), chunks: &mut Chunks, cx: &mut Context) {
+        self.with_job((id.0.chunk(), chunks, cx), |_, build, env| {
+            build.into_iter().for_each(|build| build.on_installed(id, env));
+        });
+    }
+
+    // --- other stores ----------------------------------------------------------------------
+
+    pub fn on_message(
+        &mut self,
+        from: StoreId,
+        message: StripMessage,
+        data: Bytes,
+        chunks: &mut Chunks,
+        cx: &mut Context,
+    ) {
+        match message {
+            StripMessage::Read { strip, label, nonce, offset, len } => {
+                // Strips never change, so this needs no lease. The store that asks has the right to serve the chunk.
+                let converting = self.conversions.get(&strip.chunk()).and_then(Conversion::label);
+                let found = match own_strip(chunks, strip, label).and_then(|own| own.label.as_deref()) {
+                    Some(own) => Some((own, Sources::Only(cx.id))),
+                    None => converting
+                        .filter(|own| own.epoch == label && strip.position() < Some(own.code.strips()))
+                        .map(|own| (own, Sources::OwnReplica { strip_bytes: own.strip_bytes() })),
+                };
+                match found.filter(|(own, _)| offset + len <= own.strip_bytes()) {
+                    Some((own, sources)) => {
+                        let range = StripRange { code: own.code, strip, label, offset, len };
+                        self.gathers.begin(range, sources, GatherFor::Peer(from, nonce), chunks, cx);
+                    }
+                    None => send_range((from, nonce, strip), Err(Code::NoSuchChunk), cx),
+                }
+            }
+            StripMessage::Data { nonce, position, piece } => self.gathers.on_data(
+                (from, nonce, position.into()),
+                piece.map(|piece| (piece, data)),
+                chunks,
+                cx,
+            ),
+            StripMessage::AskLabel { handle, label } => {
+                self.with_job((handle, chunks, cx), |conversion, _, env| {
+                    let converting =
+                        conversion.and_then(|conversion| conversion.label()).filter(|own| own.epoch == label);
+                    let of_replica = converting.zip(env.chunks.get(handle).map(|replica| &*replica.state));
+                    let strip = handle.strips().find_map(|strip| own_strip(env.chunks, strip, label));
+                    let found = of_replica.or(strip.and_then(|strip| Some((strip.label.as_deref()?, strip))));
+                    if let Some((message, data)) =
+                        found.and_then(|(label, state)| label_message(handle, label, state))
+                    {
+                        env.send_data(from, message, data);
+                    }
+                })
+            }
+            StripMessage::Label { handle, label, .. } => {
+                self.with_job((handle, chunks, cx), |conversion, build, env| {
+                    conversion.into_iter().for_each(|conversion| conversion.on_label(from, &label, env));
+                    if let (Some(build), Ok(answers)) =
+                        (build, common::wire::from_slice::<Vec<Answers>>(&data))
+                    {
+                        build.on_label(&label, &answers, env);
+                    }
+                })
+            }
+        }
+    }
+
+    /// This store has read a range for a request with this number.
+    pub fn on_read(
+        &mut self,
+        (number, position): (u64, usize),
+        read: ReadResult,
+        chunks: &Chunks,
+        cx: &mut Context,
+    ) {
+        self.gathers.on_read(number, position, read, chunks, cx);
+    }
+
+    /// A range has not come in time.
+    pub fn on_gather_timer(&mut self, number: u64, chunks: &Chunks, cx: &mut Context) {
+        self.gathers.on_timer(number, chunks, cx);
+    }
+
+    /// The connection to a store has broken.
+    pub fn on_connection_lost(&mut self, store: StoreId, chunks: &Chunks, cx: &mut Context) {
+        self.gathers.on_connection_lost(store, chunks, cx);
+    }
+}
+
+/// The configuration with which a strip or replica is stored. `None` if the masters' instruction is not sound.
+fn config_of(
+    (handle, epoch): (ChunkHandle, Epoch),
+    members: Vec<StoreId>,
+    source: &BuildSource,
+) -> Option<ChunkConfig> {
+    let sealed = match source {
+        BuildSource::Strips(coded) if coded.is_sound() => Some(coded.length),
+        BuildSource::Primary(_) if handle.is_strip() => None,
+        _ => return None,
+    };
+    Some(ChunkConfig { handle, epoch, primary: *members.first()?, members, sealed, wait_ms: 0 })
+}
+
+/// Answers another store's request for a range of a strip.
+fn send_range(
+    (to, nonce, strip): (StoreId, u64, ChunkHandle),
+    read: Result<(Piece, Bytes), Code>,
+    cx: &mut Context,
+) {
+    let position = strip.position().expect("it is a strip") as u8;
+    let (piece, data) = match read {
+        Ok((piece, data)) => (Ok(piece), vec![data]),
+        Err(code) => (Err(code), vec![]),
+    };
+    cx.send_data(to, Peer::Strips(StripMessage::Data { nonce, position, piece }), data);
+}

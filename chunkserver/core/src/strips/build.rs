@@ -1,0 +1,317 @@
+//! Builds a strip, or a replica from the data strips. The store gets the label and the remembered answers, writes the data
+//! into free blocks, and reads it back. Only if each strip matches its checksum in the label, one log record makes the
+//! whole durable. Before that record nothing refers to the blocks, so a crash only frees them.
+
+use super::gather::{GatherFor, Gathered, Sources, StripRange};
+use super::{Env, POLL_MS};
+use crate::context::{Context, ReadFor, Timer};
+use crate::replica::Chunk;
+use crate::store::alloc::Blocks;
+use crate::store::format::{Record, RecordPlace, Run};
+use crate::store::read::{ReadResult, parts_of};
+use crate::store::state::ChunkState;
+use crate::store::{OnDurable, OnWritten, SpaceClass};
+use bytes::Bytes;
+use common::checksum::Crc64;
+use common::limits::PIECE_BYTES_MAX;
+use common::wire::chunk_chunk::Answers;
+use common::wire::chunk_master::ReplicaRemoval;
+use common::wire::strips::{BuildSource, JobFailure, JobReport, Label, StripMessage};
+use common::wire::{ChunkConfig, Piece};
+use common::{ChunkHandle, Code, Epoch, Mutant, Span, Time};
+
+#[derive(Clone, Debug)]
+enum Step {
+    /// The label is requested at this time, from the next store in turn.
+    AskLabel {
+        at: Time,
+        asked: usize,
+    },
+    /// The next fragment is requested at this time.
+    Fetch(Time),
+    /// It was requested under this number.
+    Fetching(u64),
+    /// It is being written to these blocks.
+    Writing(Blocks),
+    /// It is being read back under this number.
+    ReadingBack(u64),
+    /// The record is in the log.
+    Installing,
+    Ended(JobReport),
+}
+
+/// A strip or replica that is being built on this store.
+#[derive(Clone, Debug)]
+pub(super) struct Build {
+    /// What has been written so far, with the handle of the strip or chunk and the epoch of the job.
+    state: ChunkState,
+    runs: Vec<Run>,
+    source: BuildSource,
+    is_urgent: bool,
+    label: Option<Label>,
+    step: Step,
+    /// The bytes that were read back, and the checksum of those of the present strip.
+    verified: u32,
+    crc: Crc64,
+    /// A strip whose blocks match their checksums can still be wrong. After each mismatch another one is left out.
+    doubted: Option<usize>,
+    mismatches: usize,
+}
+
+impl Build {
+    /// `config` has the handle of what is built.
+    pub fn new(config: ChunkConfig, source: BuildSource, is_urgent: bool, cx: &Context) -> Build {
+        // A store builds its own strip again if that is damaged.
+        let doubted = config.handle.position().filter(|position| match &source {
+            BuildSource::Strips(coded) => coded.stores.get(*position) == Some(&cx.id),
+            BuildSource::Primary(_) => false,
+        });
+        Build {
+            state: ChunkState::new(config),
+            runs: vec![],
+            source,
+            is_urgent,
+            label: None,
+            step: Step::AskLabel { at: cx.now, asked: 0 },
+            verified: 0,
+            crc: Crc64::default(),
+            doubted,
+            mismatches: 0,
+        }
+    }
+
+    /// The strip or chunk, and the epoch of the job.
+    pub fn id(&self) -> (ChunkHandle, Epoch) {
+        (self.state.config.handle, self.state.config.epoch)
+    }
+
+    fn label_epoch(&self) -> Epoch {
+        match &self.source {
+            BuildSource::Primary(_) => self.id().1,
+            BuildSource::Strips(coded) => coded.label,
+        }
+    }
+
+    /// The range that follows the verified bytes, and how many of its bytes are stored: a replica has no padding.
+    fn next_range(&self, label: &Label) -> (StripRange, u32) {
+        let (handle, strip_bytes) = (self.id().0, label.strip_bytes());
+        let position = handle.position().unwrap_or((self.verified / strip_bytes) as usize);
+        let offset = self.verified % strip_bytes;
+        let len = (strip_bytes - offset).min(PIECE_BYTES_MAX as u32);
+        let range =
+            StripRange { code: label.code, strip: handle.strip(position), label: label.epoch, offset, len };
+        (range, len.min(self.state.length - self.verified))
+    }
+
+    /// Does what is due.
+    pub fn advance(&mut self, env: &mut Env) {
+        let (handle, epoch) = self.id();
+        match self.step {
+            Step::AskLabel { at, .. } | Step::Fetch(at) if env.cx.now < at => {
+                env.cx.timers.set(at, Timer::Job(handle.chunk()))
+            }
+            Step::AskLabel { asked, .. } => {
+                let store = match &self.source {
+                    BuildSource::Primary(primary) => *primary,
+                    BuildSource::Strips(coded) => {
+                        let others: Vec<_> =
+                            coded.stores.iter().filter(|store| **store != env.cx.id).collect();
+                        others.get(asked % others.len().max(1)).map_or(env.cx.id, |store| **store)
+                    }
+                };
+                self.step = Step::AskLabel { at: env.cx.now + Span::from_ms(POLL_MS), asked: asked + 1 };
+                env.send(store, StripMessage::AskLabel { handle: handle.chunk(), label: self.label_epoch() });
+                self.advance(env);
+            }
+            Step::Fetch(_) => {
+                let label = self.label.as_ref().expect("the label comes first");
+                let sources = match &self.source {
+                    BuildSource::Primary(primary) if *primary == env.cx.id => {
+                        Sources::OwnReplica { strip_bytes: label.strip_bytes() }
+                    }
+                    BuildSource::Primary(primary) => Sources::Only(*primary),
+                    BuildSource::Strips(coded) => {
+                        Sources::Stores { stores: coded.stores.clone(), doubted: self.doubted }
+                    }
+                };
+                let (range, _) = self.next_range(label);
+                self.step =
+                    Step::Fetching(env.gathers.begin(range, sources, GatherFor::Build, env.chunks, env.cx));
+            }
+            Step::Ended(report) => env.reports.job((handle.chunk(), epoch), report, env.cx),
+            Step::Fetching(_) | Step::Writing(_) | Step::ReadingBack(_) | Step::Installing => {}
+        }
+    }
+
+    /// Requests the next fragment when the copy rate allows it.
+    fn fetch(&mut self, bytes: u32, env: &mut Env) {
+        let cx = &mut *env.cx;
+        self.step =
+            Step::Fetch(if self.is_urgent { cx.now } else { cx.copy_throttle.reserve(cx.now, bytes.into()) });
+        self.advance(env);
+    }
+
+    pub fn on_label(&mut self, label: &Label, answers: &[Answers], env: &mut Env) {
+        let position = self.id().0.position();
+        let fits = match &self.source {
+            BuildSource::Primary(_) => true,
+            BuildSource::Strips(coded) => (coded.code, coded.coded_length) == (label.code, label.length),
+        };
+        let is_awaited = matches!(self.step, Step::AskLabel { .. }) && label.epoch == self.label_epoch();
+        if !is_awaited || !fits || position.is_some_and(|position| position >= label.code.strips()) {
+            return;
+        }
+        // A replica continues with the sequence numbers of the chunk, so that no old copy passes for a current one.
+        self.state.last = label.last;
+        self.state.length = if position.is_some() { label.strip_bytes() } else { label.length };
+        self.state.label = position.map(|_| Box::new(label.clone()));
+        if !Mutant::AnswersDropped.on() {
+            self.state.set_answers(answers.to_vec());
+        }
+        self.label = Some(label.clone());
+        self.fetch(0, env);
+    }
+
+    pub fn on_gathered(&mut self, Gathered { number, range, result, .. }: Gathered, env: &mut Env) {
+        let (Step::Fetching(awaited), Some(label)) = (&self.step, &self.label) else { return };
+        if *awaited != number {
+            return;
+        }
+        let (_, len) = self.next_range(label);
+        let fetched =
+            result.and_then(|parts| Some((parts, env.cx.store.take(len, SpaceClass::Normal).ok()?)));
+        let Some((parts, blocks)) = fetched else {
+            // Strips or space are missing now. If that lasts, the masters end the job.
+            self.step = Step::Fetch(env.cx.now + Span::from_ms(POLL_MS));
+            return self.advance(env);
+        };
+        let (mut piece, mut data) = parts.wanted(range);
+        if len < range.len {
+            data.truncate(len as usize);
+            piece = Piece::of(&data);
+        }
+        self.runs.push(Run { segment: blocks.segment, block: blocks.block, len, crcs: piece.crcs });
+        self.step = Step::Writing(blocks);
+        env.cx.counters.copied_bytes += u64::from(len);
+        env.cx.store.write_piece(
+            blocks,
+            data,
+            OnWritten::Built(self.id().0.chunk(), blocks),
+            &mut env.cx.out,
+        );
+    }
+
+    /// A fragment is on disk, and is read back. Returns false if these blocks are of a build that has ended.
+    pub fn on_written(&mut self, blocks: Blocks, cx: &mut Context) -> bool {
+        if !matches!(self.step, Step::Writing(awaited) if awaited == blocks) {
+            return false;
+        }
+        let run = self.runs.last().expect("it was added before the write").clone();
+        let (from, to) = (self.verified, self.verified + run.len);
+        cx.store.crcs.set(run.segment, run.block, &run.crcs);
+        self.state.extents.put(from, &RecordPlace::Runs(vec![run]), self.state.last);
+        self.read_back(from, to, cx);
+        true
+    }
+
+    fn read_back(&mut self, from: u32, to: u32, cx: &mut Context) {
+        let (handle, number) = (self.id().0.chunk(), cx.store.next_nonce());
+        self.step = Step::ReadingBack(number);
+        // A mismatch says nothing about the strip or replica that this one will replace.
+        let parts = parts_of(self.state.extents.range(from, to), from, to);
+        cx.read(ChunkHandle::HOLE, parts, ReadFor::Built { handle, number });
+    }
+
+    pub fn on_read_back(&mut self, number: u64, read: ReadResult, env: &mut Env) {
+        let (Step::ReadingBack(awaited), Some(label)) = (&self.step, &self.label) else { return };
+        if *awaited != number {
+            return;
+        }
+        let (range, len) = self.next_range(label);
+        let position = range.strip.position().expect("it is a strip");
+        let data = match read {
+            Ok((_, data)) => data,
+            Err(Code::Busy) => return self.read_back(self.verified, self.verified + len, env.cx),
+            Err(_) => return self.begin_again(position, env),
+        };
+        data.iter().for_each(|part| self.crc.add(part));
+        self.verified += len;
+        let (is_all, in_strip) = (self.verified == self.state.length, range.offset + len);
+        if is_all || in_strip == label.strip_bytes() {
+            self.crc.add(&vec![0; (label.strip_bytes() - in_strip) as usize]);
+            if std::mem::take(&mut self.crc).value() != label.crcs[position] {
+                return self.begin_again(position, env);
+            }
+        }
+        if is_all { self.install(env) } else { self.fetch(len, env) }
+    }
+
+    /// The strip at this position is not what the label says.
+    fn begin_again(&mut self, position: usize, env: &mut Env) {
+        let strips = self.label.as_ref().expect("the label comes first").code.strips();
+        self.free_blocks(env.cx);
+        (self.state.extents, self.verified, self.crc) = Default::default();
+        self.doubted = Some((position + self.mismatches) % strips);
+        self.mismatches += 1;
+        if self.mismatches <= strips && matches!(self.source, BuildSource::Strips(_)) {
+            return self.fetch(0, env);
+        }
+        self.step = Step::Ended(JobReport::GaveUp(JobFailure::BadData));
+        self.advance(env);
+    }
+
+    /// One log record replaces what the store has under this handle.
+    fn install(&mut self, Env { chunks, cx, .. }: &mut Env) {
+        let (handle, epoch) = self.id();
+        let old = chunks.get(handle).filter(|old| !old.is_placeholder());
+        let is_replica = |old: &Chunk| !handle.is_strip() && !old.state.removed;
+        if cx.tombstones.of(handle) > epoch
+            || old.is_some_and(|old| old.epoch() > epoch || old.epoch() == epoch && is_replica(old))
+        {
+            // The job has ended.
+            self.free_blocks(cx);
+            self.step = Step::Ended(JobReport::GaveUp(JobFailure::Late));
+            return;
+        }
+        if old.is_some_and(|old| is_replica(old)) {
+            // This store has not heard yet that the chunk was coded.
+            chunks.remove_replica(ReplicaRemoval { handle, epoch, discard: false }, OnDurable::None, cx);
+        }
+        // A replica serves nothing until an epoch names it.
+        self.state.removed = !handle.is_strip();
+        let freed = chunks.get(handle).map_or(vec![], |old| old.state.blocks());
+        let record = Record::Install { dump: self.state.dump(), runs: std::mem::take(&mut self.runs) };
+        cx.store.record(&record, OnDurable::Built(handle, epoch, freed));
+        cx.lists.corrupt.remove(&handle);
+        cx.lists.corrupt_before.remove(&handle);
+        chunks.replace(Chunk::new(self.state.clone()), cx).chunk.watch_many_clients(cx);
+        self.step = Step::Installing;
+    }
+
+    pub fn on_installed(&mut self, id: (ChunkHandle, Epoch), env: &mut Env) {
+        if matches!(self.step, Step::Installing) && self.id() == id {
+            self.step = Step::Ended(JobReport::Built);
+            self.advance(env);
+        }
+    }
+
+    /// Frees the blocks, unless the record is in the log. Those that are being written are freed when that has ended.
+    pub fn free_blocks(&mut self, cx: &mut Context) {
+        if matches!(self.step, Step::Writing(_)) {
+            self.runs.pop();
+        }
+        let blocks = |run: Run| Blocks { segment: run.segment, block: run.block, count: run.blocks() };
+        cx.store.free(self.runs.drain(..).map(blocks).collect());
+    }
+}
+
+/// The message with a label and the remembered answers of its chunk, and its payload. `None` if they are too many.
+pub(super) fn label_message(
+    handle: ChunkHandle,
+    label: &Label,
+    state: &ChunkState,
+) -> Option<(StripMessage, Bytes)> {
+    let data = Bytes::from(common::wire::to_vec(&state.answers));
+    let message = StripMessage::Label { handle, label: label.clone(), answers: Piece::of(&data) };
+    (data.len() <= PIECE_BYTES_MAX).then_some((message, data))
+}

@@ -1,0 +1,130 @@
+//! The arithmetic of erasure codes. A *row* is the same range of each strip of a chunk. Each 64 bytes are coded alone, so
+//! any row of whole blocks can be encoded and decoded by itself.
+
+use bytes::Bytes;
+use common::ErasureCode;
+use std::collections::BTreeMap;
+
+/// The parts of a row that are at hand, by the position of their strips. All have the same length.
+pub(super) type Row = BTreeMap<usize, Bytes>;
+
+/// The parity for all data of a row.
+pub(super) fn encode(code: ErasureCode, data: &[Bytes]) -> Vec<Bytes> {
+    let parity = reed_solomon_simd::encode(code.data(), code.parity(), data);
+    parity.expect("the row has all data, in whole blocks").into_iter().map(Bytes::from).collect()
+}
+
+/// All data of a row, of which as many parts are at hand as it has data.
+pub(super) fn decode(code: ErasureCode, row: &Row) -> Vec<Bytes> {
+    let k = code.data();
+    let mut data: Row = row.range(..k).map(|(position, part)| (*position, part.clone())).collect();
+    if data.len() < k {
+        let parity = row.range(k..).map(|(position, part)| (position - k, part));
+        let restored = reed_solomon_simd::decode(k, code.parity(), data.clone(), parity);
+        let restored = restored.expect("the row has enough parts, in whole blocks");
+        data.extend(restored.into_iter().map(|(position, part)| (position, Bytes::from(part))));
+    }
+    data.into_values().collect()
+}
+
+/// The part of a row at any position.
+pub(super) fn part(code: ErasureCode, row: &Row, position: usize) -> Bytes {
+    let mut data = decode(code, row);
+    match position.checked_sub(code.data()) {
+        Some(parity) => encode(code, &data).swap_remove(parity),
+        None => data.swap_remove(position),
+    }
+}
+
+/// Whether the data comes back after the loss of as many parts as there is parity, from the position `first` on.
+pub(super) fn survives_loss(code: ErasureCode, all: &[Bytes], first: usize) -> bool {
+    let is_kept =
+        |position: usize| (position + code.data() - first % code.data()) % code.data() >= code.parity();
+    let left = all
+        .iter()
+        .cloned()
+        .enumerate()
+        .filter(|(position, _)| *position >= code.data() || is_kept(*position));
+    decode(code, &left.collect()) == all[..code.data()]
+}
+
+/// All strips of a chunk that is not empty. Stores compute them row by row instead.
+pub fn strips_of(code: ErasureCode, chunk: &[u8]) -> Vec<Bytes> {
+    let strip_bytes = code.strip_bytes(chunk.len() as u32) as usize;
+    let mut padded = chunk.to_vec();
+    padded.resize(strip_bytes * code.data(), 0);
+    let mut strips: Vec<Bytes> = padded.chunks(strip_bytes).map(Bytes::copy_from_slice).collect();
+    strips.extend(encode(code, &strips));
+    strips
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use common::checksum::Crc64;
+
+    /// Bytes without a pattern, which never change.
+    fn chunk(length: usize) -> Vec<u8> {
+        let next = |state: &u64| Some(state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1));
+        std::iter::successors(Some(1), next).map(|state| (state >> 56) as u8).take(length).collect()
+    }
+
+    fn crc(bytes: &Bytes) -> u64 {
+        let mut crc = Crc64::default();
+        crc.add(bytes);
+        crc.value()
+    }
+
+    /// Strips outlive builds. If this fails after an update of the library, stored parity would decode to wrong data.
+    #[test]
+    fn each_code_has_fixed_parity() {
+        let parity = |code: ErasureCode| {
+            let strips = strips_of(code, &chunk(100_000));
+            let crcs: Vec<_> =
+                strips[code.data()..].iter().map(|strip| format!("{:016x}", crc(strip))).collect();
+            format!("{code}: {}", crcs.join(" "))
+        };
+        assert_eq!(ErasureCode::ALL.map(parity), ["", "", "", ""]);
+    }
+
+    #[test]
+    fn every_strip_comes_back_after_every_pattern_of_losses() {
+        for code in ErasureCode::ALL {
+            let data = chunk(code.data() * 4096 - 5);
+            let strips = strips_of(code, &data);
+            assert_eq!(strips.concat()[..data.len()], data);
+            for lost in (0_u32..1 << code.strips()).filter(|lost| lost.count_ones() as usize <= code.parity())
+            {
+                let is_lost = |position: &usize| lost >> position & 1 == 1;
+                let row: Row = strips.iter().cloned().enumerate().filter(|(at, _)| !is_lost(at)).collect();
+                for position in (0..code.strips()).filter(is_lost) {
+                    assert_eq!(part(code, &row, position), strips[position], "{code} without {lost:b}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_row_is_coded_like_the_whole_strips() {
+        for code in ErasureCode::ALL {
+            let strips = strips_of(code, &chunk(code.data() * 3 * 4096));
+            let row: Vec<Bytes> = strips.iter().map(|strip| strip.slice(4096..8192)).collect();
+            assert_eq!(encode(code, &row[..code.data()]), row[code.data()..]);
+        }
+    }
+
+    #[test]
+    fn a_trial_loss_notices_any_wrong_parity() {
+        for code in ErasureCode::ALL {
+            let strips = strips_of(code, &chunk(code.data() * 4096));
+            for first in 0..code.data() {
+                assert!(survives_loss(code, &strips, first));
+                for position in code.data()..code.strips() {
+                    let mut wrong = strips.clone();
+                    wrong[position] = strips[0].clone();
+                    assert!(!survives_loss(code, &wrong, first), "{code}: {position}");
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,236 @@
+//! The part of a chunk's replicas in its conversion to strips.
+//!
+//! 1. The primary and a secondary, the *witness*, each compute the label from their own replica. In each row they decode a
+//!    trial loss.
+//! 2. If the labels are equal, the primary computes the strips again for the stores that request them. These compare them
+//!    with the label.
+//! 3. When all have reported to the masters, the primary asks for the switch (`replica/primary/switch.rs`).
+//!
+//! The replicas are deleted after that, so none of these checks may be left out. A write before the switch is served as
+//! usual, and ends the conversion.
+
+use super::codec;
+use super::gather::{GatherFor, Gathered, Sources, StripRange};
+use super::{Env, POLL_MS};
+use crate::context::{Context, Timer};
+use crate::store::index::Extent;
+use crate::store::state::ChunkState;
+use common::checksum::Crc64;
+use common::limits::{BLOCK_BYTES, PIECE_BYTES_MAX};
+use common::wire::chunk_chunk::Peer;
+use common::wire::encoded_len;
+use common::wire::strips::{JobFailure, JobReport, Label, StripMessage};
+use common::{ChunkHandle, Epoch, ErasureCode, Mutant, Span, StoreId, Time};
+
+/// What only the primary knows.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Lead {
+    pub witness: StoreId,
+    /// Whether the masters have heard of all strips.
+    pub are_built: bool,
+}
+
+#[derive(Clone, Debug)]
+enum Phase {
+    /// The replica has not recorded the epoch, or has records that may not be committed.
+    Waiting,
+    /// The label has no checksums yet. The rows before `offset` are in `crcs`.
+    Computing {
+        label: Label,
+        crcs: Vec<Crc64>,
+        offset: u32,
+        row: Next,
+    },
+    /// The primary waits for the label of the witness.
+    Comparing(Label),
+    /// Other stores get the label.
+    Ready(Label),
+    Failed(JobFailure),
+}
+
+/// The next row of a label.
+#[derive(Clone, Copy, Debug)]
+enum Next {
+    /// The copy rate allows it at this time.
+    At(Time),
+    /// It is being read under this number.
+    Reading(u64),
+}
+
+/// The conversion of a chunk, on its primary or witness.
+#[derive(Clone, Debug)]
+pub(super) struct Conversion {
+    handle: ChunkHandle,
+    epoch: Epoch,
+    code: ErasureCode,
+    /// `None` on the witness.
+    lead: Option<Lead>,
+    phase: Phase,
+}
+
+impl Conversion {
+    pub fn new(handle: ChunkHandle, epoch: Epoch, code: ErasureCode) -> Conversion {
+        Conversion { handle, epoch, code, lead: None, phase: Phase::Waiting }
+    }
+
+    pub fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
+    pub fn set_lead(&mut self, lead: Option<Lead>) {
+        self.lead = lead;
+    }
+
+    /// The label that other stores may have.
+    pub fn label(&self) -> Option<&Label> {
+        if let Phase::Ready(label) = &self.phase { Some(label) } else { None }
+    }
+
+    /// Does what is due.
+    pub fn advance(&mut self, env: &mut Env) {
+        let Some(mut replica) =
+            env.chunks.open(self.handle).filter(|replica| replica.chunk.epoch() == self.epoch)
+        else {
+            return self.wait(env);
+        };
+        let (state, cx) = (&replica.chunk.state, &mut *env.cx);
+        if let Phase::Computing { label, .. } | Phase::Comparing(label) | Phase::Ready(label) = &self.phase
+            && state.last_point() != label.last
+            && !Mutant::RecodedWithWrite.on()
+        {
+            // Only the primary can tell a write from the end of its takeover.
+            self.phase =
+                if self.lead.is_some() { Phase::Failed(JobFailure::Written) } else { Phase::Waiting };
+        }
+        match &mut self.phase {
+            Phase::Waiting => {
+                let is_known = self.lead.is_none() || replica.is_authoritative();
+                if !is_known || !state.tail.is_empty() || state.removed {
+                    return self.wait(env);
+                }
+                self.phase = self.begin(state, cx);
+                self.advance(env);
+            }
+            Phase::Computing { label, offset, row, .. } => match *row {
+                Next::At(at) if cx.now < at => cx.timers.set(at, Timer::Job(self.handle)),
+                Next::At(_) => {
+                    let (code, strip_bytes, offset) = (self.code, label.strip_bytes(), *offset);
+                    let len = (strip_bytes - offset).min(PIECE_BYTES_MAX as u32);
+                    // For parity, all data of the row is read.
+                    let strip = self.handle.strip(code.data());
+                    let range = StripRange { code, strip, label: self.epoch, offset, len };
+                    let sources = Sources::OwnReplica { strip_bytes };
+                    *row = Next::Reading(env.gathers.begin(
+                        range,
+                        sources,
+                        GatherFor::Label,
+                        env.chunks,
+                        env.cx,
+                    ));
+                }
+                Next::Reading(_) => {}
+            },
+            Phase::Comparing(_) => {
+                let witness = self.lead.expect("only the primary compares").witness;
+                cx.send(
+                    witness,
+                    Peer::Strips(StripMessage::AskLabel { handle: self.handle, label: self.epoch }),
+                );
+                cx.timer_in(POLL_MS, Timer::Job(self.handle));
+            }
+            Phase::Ready(label) if self.lead.is_some_and(|lead| lead.are_built) => {
+                if !replica.request_switch(label, cx) {
+                    self.wait(env);
+                }
+            }
+            Phase::Ready(_) => {}
+            Phase::Failed(why) => env.reports.job((self.handle, self.epoch), JobReport::GaveUp(*why), cx),
+        }
+    }
+
+    /// Looks again after a while. A primary that has not taken over begins with that.
+    fn wait(&self, env: &mut Env) {
+        if self.lead.is_some() {
+            super::take_over(self.handle, self.epoch, env);
+        }
+        env.cx.timer_in(POLL_MS, Timer::Job(self.handle));
+    }
+
+    /// The first phase for a replica whose records are all committed.
+    fn begin(&self, state: &ChunkState, cx: &Context) -> Phase {
+        let (code, length) = (self.code, state.length);
+        match self.lead {
+            None if length == 0 => return Phase::Failed(JobFailure::NoSaving),
+            Some(_)
+                if code.stored_bytes(length) >= own_bytes(state, cx) * state.config.members.len() as u64 =>
+            {
+                return Phase::Failed(JobFailure::NoSaving);
+            }
+            _ if encoded_len(&state.answers) > PIECE_BYTES_MAX => return Phase::Failed(JobFailure::Written),
+            _ => {}
+        }
+        let label = Label { code, length, epoch: self.epoch, last: state.last, crcs: vec![] };
+        Phase::Computing {
+            label,
+            crcs: vec![Crc64::default(); code.strips()],
+            offset: 0,
+            row: Next::At(cx.now),
+        }
+    }
+
+    /// All data of a row has been read.
+    pub fn on_gathered(&mut self, Gathered { number, range, result, .. }: Gathered, env: &mut Env) {
+        let Phase::Computing { label, crcs, offset, row } = &mut self.phase else { return };
+        if !matches!(row, Next::Reading(awaited) if *awaited == number) {
+            return;
+        }
+        let Some(parts) = result else {
+            // The disk may be slow. If the replica is corrupt, its replacement ends the job.
+            *row = Next::At(env.cx.now + Span::from_ms(POLL_MS));
+            return self.advance(env);
+        };
+        let mut all = codec::decode(self.code, &parts.row);
+        all.extend(codec::encode(self.code, &all));
+        crcs.iter_mut().zip(&all).for_each(|(crc, part)| crc.add(part));
+        *offset += range.len;
+        if !codec::survives_loss(self.code, &all, range.offset as usize / PIECE_BYTES_MAX) {
+            self.phase = Phase::Failed(JobFailure::BadData);
+        } else if *offset < label.strip_bytes() {
+            let bytes = u64::from(range.len) * self.code.data() as u64;
+            *row = Next::At(env.cx.copy_throttle.reserve(env.cx.now, bytes));
+        } else {
+            let label = Label { crcs: crcs.iter().map(Crc64::value).collect(), ..label.clone() };
+            self.phase = if self.lead.is_some() { Phase::Comparing(label) } else { Phase::Ready(label) };
+        }
+        self.advance(env);
+    }
+
+    /// A store has sent its label.
+    pub fn on_label(&mut self, from: StoreId, theirs: &Label, env: &mut Env) {
+        // A witness with another last record has not caught up yet, and computes its label again.
+        if let Phase::Comparing(own) = &self.phase
+            && self.lead.is_some_and(|lead| lead.witness == from)
+            && (own.epoch, own.last) == (theirs.epoch, theirs.last)
+        {
+            self.phase = if own == theirs {
+                Phase::Ready(own.clone())
+            } else {
+                Phase::Failed(JobFailure::ReplicasDiffer)
+            };
+            self.advance(env);
+        }
+    }
+}
+
+/// The bytes that the deletion of a replica would free. Forks may share its blocks.
+fn own_bytes(state: &ChunkState, cx: &Context) -> u64 {
+    let of_extent = |extent: &Extent| match extent.blocks() {
+        Some(blocks) => {
+            let all = blocks.block..blocks.block + blocks.count;
+            all.filter(|block| cx.store.alloc.references(blocks.segment, *block) == 1).count() as u64
+                * BLOCK_BYTES as u64
+        }
+        None => extent.len.into(),
+    };
+    state.extents.iter().map(of_extent).sum()
+}

@@ -1,0 +1,302 @@
+//! Gets a range of one strip. It is read from the strip itself if that is possible, and otherwise decoded from the same
+//! range of others. All data of coded chunks goes this way: to clients, into new strips, and into new replicas.
+
+use super::codec::{self, Row};
+use crate::chunks::Chunks;
+use crate::context::{Context, ReadFor, Timer};
+use crate::store::read::{ReadResult, one_piece, parts_of};
+use crate::store::state::ChunkState;
+use bytes::Bytes;
+use common::wire::Piece;
+use common::wire::chunk_chunk::Peer;
+use common::wire::strips::StripMessage;
+use common::{ChunkHandle, Code, Epoch, ErasureCode, Mutant, Span, StoreId, Time};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// A range that is not there after this time has failed.
+const LIMIT: Span = Span::from_ms(1500);
+
+/// Whole blocks of a strip.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct StripRange {
+    pub code: ErasureCode,
+    pub strip: ChunkHandle,
+    pub label: Epoch,
+    pub offset: u32,
+    pub len: u32,
+}
+
+/// Where the strips are.
+#[derive(Clone, Debug)]
+pub(super) enum Sources {
+    /// On these stores. `doubted` is read only if the others do not suffice.
+    Stores { stores: Vec<StoreId>, doubted: Option<usize> },
+    /// This store has the strip, or computes it. Nothing is decoded.
+    Only(StoreId),
+    /// The data strips are parts of this store's replica, and have this many bytes.
+    OwnReplica { strip_bytes: u32 },
+}
+
+/// Who needs the data.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum GatherFor {
+    /// The read of a client with this number.
+    Client(u64),
+    /// Another store, and the number of its request.
+    Peer(StoreId, u64),
+    /// The label of a conversion, or a new strip or replica. They know their request by its number.
+    Label,
+    Build,
+}
+
+impl GatherFor {
+    /// How long an answer may take before other strips are asked, too. That costs several reads.
+    fn patience(self) -> Span {
+        Span::from_ms(if matches!(self, GatherFor::Client(_)) { 20 } else { 250 })
+    }
+}
+
+/// A request that has ended.
+#[derive(Clone, Debug)]
+pub(super) struct Gathered {
+    pub number: u64,
+    pub range: StripRange,
+    pub purpose: GatherFor,
+    /// `None` if too few strips could be read.
+    pub result: Option<Parts>,
+}
+
+/// The wanted range, or enough others to decode it.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Parts {
+    pub row: Row,
+    /// The checksums with which the wanted range was read.
+    piece: Option<Piece>,
+}
+
+impl Parts {
+    /// The wanted range, with its checksums.
+    pub fn wanted(mut self, range: StripRange) -> (Piece, Bytes) {
+        let position = position_of(range.strip);
+        match self.piece.take().zip(self.row.remove(&position)) {
+            Some(read) => read,
+            None => {
+                let data = codec::part(range.code, &self.row, position);
+                (Piece::of(&data), data)
+            }
+        }
+    }
+}
+
+fn position_of(strip: ChunkHandle) -> usize {
+    strip.position().expect("it is a strip")
+}
+
+#[derive(Clone, Debug)]
+struct Gather {
+    range: StripRange,
+    sources: Sources,
+    purpose: GatherFor,
+    /// The positions that were not asked yet, in the order in which they will be.
+    unasked: VecDeque<usize>,
+    /// The positions that were asked, and until when their answer is expected.
+    asked: BTreeMap<usize, Time>,
+    parts: Parts,
+    until: Time,
+}
+
+impl Gather {
+    fn store_of(&self, position: usize, me: StoreId) -> StoreId {
+        match &self.sources {
+            Sources::Stores { stores, .. } => stores[position],
+            Sources::Only(store) => *store,
+            Sources::OwnReplica { .. } => me,
+        }
+    }
+
+    fn is_complete(&self) -> bool {
+        self.parts.piece.is_some() || self.parts.row.len() >= self.range.code.data()
+    }
+
+    /// Whether the answers that are expected in time will suffice.
+    fn expects_enough(&self, now: Time) -> bool {
+        let in_time = || self.asked.iter().filter(|(_, until)| now < **until).map(|(position, _)| *position);
+        in_time().any(|position| position == position_of(self.range.strip))
+            || self.parts.row.len() + in_time().count() >= self.range.code.data()
+    }
+
+    /// Whether the strips that have not failed can still suffice.
+    fn has_hope(&self) -> bool {
+        let open = || self.asked.keys().chain(&self.unasked);
+        open().any(|position| *position == position_of(self.range.strip))
+            || self.parts.row.len() + open().count() >= self.range.code.data()
+    }
+}
+
+/// All requests of a store.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Gathers {
+    open: BTreeMap<u64, Gather>,
+    ended: VecDeque<Gathered>,
+    /// Stores that have let an answer become late, and have sent none since. Nobody waits for them.
+    silent: BTreeSet<StoreId>,
+}
+
+impl Gathers {
+    /// Begins a request, and returns its number. `take_ended` returns the result.
+    pub fn begin(
+        &mut self,
+        range: StripRange,
+        sources: Sources,
+        purpose: GatherFor,
+        chunks: &Chunks,
+        cx: &mut Context,
+    ) -> u64 {
+        let (wanted, code) = (position_of(range.strip), range.code);
+        let unasked = match &sources {
+            Sources::Stores { stores, doubted } => {
+                let mut all: Vec<usize> = (0..code.strips()).collect();
+                // Data strips need less arithmetic than parity, and come first among equals.
+                all.sort_by_key(|&at| {
+                    (Some(at) == *doubted, at != wanted, self.is_silent(stores[at], cx), stores[at] != cx.id)
+                });
+                all.into()
+            }
+            Sources::OwnReplica { .. } if wanted >= code.data() => (0..code.data()).collect(),
+            Sources::OwnReplica { .. } | Sources::Only(_) => [wanted].into(),
+        };
+        let (number, until) = (cx.store.next_nonce(), cx.now + LIMIT);
+        let (asked, parts) = Default::default();
+        self.open.insert(number, Gather { range, sources, purpose, unasked, asked, parts, until });
+        self.advance(number, chunks, cx);
+        number
+    }
+
+    pub fn take_ended(&mut self) -> Option<Gathered> {
+        self.ended.pop_front()
+    }
+
+    fn is_silent(&self, store: StoreId, cx: &Context) -> bool {
+        self.silent.contains(&store) || cx.peers.unreachable.contains(&store)
+    }
+
+    /// Asks as many more strips as are needed now, or ends the request.
+    fn advance(&mut self, number: u64, chunks: &Chunks, cx: &mut Context) {
+        let Some(mut gather) = self.open.remove(&number) else { return };
+        while !gather.is_complete()
+            && !gather.expects_enough(cx.now)
+            && let Some(position) = gather.unasked.pop_front()
+        {
+            let store = gather.store_of(position, cx.id);
+            let expected = match store == cx.id {
+                true if !read_own(number, position, &gather, chunks, cx) => continue,
+                // If this store's disk is slow, clients ask another store.
+                true => gather.until,
+                false => {
+                    let StripRange { strip, label, offset, len, .. } = gather.range;
+                    let read = StripMessage::Read {
+                        strip: strip.strip(position),
+                        label,
+                        nonce: number,
+                        offset,
+                        len,
+                    };
+                    cx.send(store, Peer::Strips(read));
+                    if self.is_silent(store, cx) { cx.now } else { cx.now + gather.purpose.patience() }
+                }
+            };
+            gather.asked.insert(position, expected);
+        }
+        if !gather.is_complete() && gather.has_hope() && cx.now < gather.until {
+            let next = gather.asked.values().copied().filter(|at| *at > cx.now).min();
+            cx.timers.set(next.unwrap_or(gather.until).min(gather.until), Timer::Gather(number));
+            self.open.insert(number, gather);
+            return;
+        }
+        cx.timers.cancel(Timer::Gather(number));
+        let (is_complete, Gather { range, purpose, parts, .. }) = (gather.is_complete(), gather);
+        let result = is_complete.then_some(parts);
+        self.ended.push_back(Gathered { number, range, purpose, result });
+    }
+
+    /// An answer is late, or the time of the request is over.
+    pub fn on_timer(&mut self, number: u64, chunks: &Chunks, cx: &mut Context) {
+        if let Some(gather) = self.open.get(&number) {
+            let late = gather.asked.iter().filter(|(_, until)| **until <= cx.now);
+            let late = late.map(|(position, _)| gather.store_of(*position, cx.id));
+            self.silent.extend(late.filter(|store| *store != cx.id));
+        }
+        self.advance(number, chunks, cx);
+    }
+
+    /// This store has read a strip, or a part of its replica.
+    pub fn on_read(
+        &mut self,
+        number: u64,
+        position: usize,
+        read: ReadResult,
+        chunks: &Chunks,
+        cx: &mut Context,
+    ) {
+        self.on_data((cx.id, number, position), read.map(one_piece), chunks, cx);
+    }
+
+    /// A store has answered.
+    pub fn on_data(
+        &mut self,
+        (from, number, position): (StoreId, u64, usize),
+        read: Result<(Piece, Bytes), Code>,
+        chunks: &Chunks,
+        cx: &mut Context,
+    ) {
+        self.silent.remove(&from);
+        let is_awaited =
+            |g: &&mut Gather| g.asked.contains_key(&position) && g.store_of(position, cx.id) == from;
+        let Some(gather) = self.open.get_mut(&number).filter(is_awaited) else { return };
+        gather.asked.remove(&position);
+        if let Some((piece, data)) = read.ok().filter(|(_, data)| data.len() == gather.range.len as usize) {
+            gather.parts.row.insert(position, data);
+            if position == position_of(gather.range.strip) {
+                gather.parts.piece = Some(piece);
+            }
+        }
+        self.advance(number, chunks, cx);
+    }
+
+    /// The connection to a store has broken, so its answers will not come.
+    pub fn on_connection_lost(&mut self, store: StoreId, chunks: &Chunks, cx: &mut Context) {
+        let mut lost = vec![];
+        for (number, gather) in &self.open {
+            let of_store = gather.asked.keys().filter(|position| gather.store_of(**position, cx.id) == store);
+            lost.extend(of_store.map(|position| (store, *number, *position)));
+        }
+        lost.into_iter().for_each(|request| self.on_data(request, Err(Code::Unavailable), chunks, cx));
+    }
+}
+
+/// A strip on this store, if it has this label.
+pub(super) fn own_strip(chunks: &Chunks, strip: ChunkHandle, label: Epoch) -> Option<&ChunkState> {
+    let state = &*chunks.get(strip)?.state;
+    (state.label.as_ref()?.epoch == label || Mutant::StripsMixed.on()).then_some(state)
+}
+
+/// Begins to read a range on this store. Returns false if it does not have it.
+fn read_own(number: u64, position: usize, gather: &Gather, chunks: &Chunks, cx: &mut Context) -> bool {
+    let StripRange { strip, label, offset, len, .. } = gather.range;
+    let found = match gather.sources {
+        Sources::OwnReplica { strip_bytes } => {
+            let replica = chunks.get(strip.chunk()).filter(|replica| replica.epoch() == label);
+            replica.map(|replica| (&*replica.state, position as u32 * strip_bytes + offset))
+        }
+        _ => {
+            let strip = own_strip(chunks, strip.strip(position), label);
+            strip.filter(|strip| offset + len <= strip.length).map(|strip| (strip, offset))
+        }
+    };
+    let Some((state, from)) = found else { return false };
+    // Zeros follow the end of a replica.
+    let end = (from + len).min(state.length);
+    let extents = if from < end { state.extents.range(from, end) } else { vec![] };
+    cx.read(state.config.handle, parts_of(extents, from, from + len), ReadFor::Gather { number, position });
+    true
+}

@@ -1,0 +1,186 @@
+//! The coded chunks that this store serves. As with a replica, the masters must have confirmed that in the present lease,
+//! and they tell the store of its removal before they extend the lease.
+//!
+//! The primary also answers writes and truncations. It changes nothing: a write of existing bytes makes it ask the masters
+//! for replicas, and the client repeats the write until these take over.
+
+use super::gather::own_strip;
+use crate::chunks::Chunks;
+use crate::context::{ClientRequest, Context};
+use crate::io::{MasterQuery, Output, QueryKind};
+use crate::replica::remembered_answer;
+use crate::store::state::ChunkState;
+use common::limits::CHUNK_WAITING_MAX;
+use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
+use common::wire::strips::CodedConfig;
+use common::{ChunkHandle, Code, Epoch, Refusal, SessionId};
+use std::collections::BTreeMap;
+use std::num::NonZeroU32;
+
+/// Requests of clients that need an answer of the masters to a question that is sent after they have arrived.
+#[derive(Clone, Debug)]
+struct Question {
+    number: NonZeroU32,
+    asked_for: Vec<ClientRequest>,
+    /// These have arrived since, and need another question.
+    postponed: Vec<ClientRequest>,
+}
+
+/// The coded chunks that the masters have confirmed.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Memberships {
+    /// The lease in which they have done that.
+    session: SessionId,
+    configs: BTreeMap<ChunkHandle, CodedConfig>,
+    questions: BTreeMap<ChunkHandle, Question>,
+}
+
+impl Memberships {
+    /// The configuration of a chunk, unless a client that names this epoch may know a later one.
+    pub fn get(&self, handle: ChunkHandle, epoch: Epoch, cx: &Context) -> Option<&CodedConfig> {
+        self.configs
+            .get(&handle)
+            .filter(|config| epoch <= config.epoch && cx.in_session() == Some(self.session))
+    }
+
+    /// The masters have sent a configuration in the present lease. Returns whether this store serves the chunk.
+    pub fn confirm(&mut self, config: CodedConfig, cx: &Context) -> bool {
+        let Some(session) = cx.in_session() else { return false };
+        if std::mem::replace(&mut self.session, session) != session {
+            self.configs.clear();
+        }
+        let handle = config.handle;
+        // The answer may be older than a removal that has overtaken it.
+        let is_outdated = handle.strips().any(|strip| cx.tombstones.of(strip) > config.epoch)
+            || self.configs.get(&handle).is_some_and(|known| known.epoch > config.epoch);
+        if is_outdated || !config.is_sound() {
+            return false;
+        }
+        let is_member = config.stores.contains(&cx.id);
+        match is_member {
+            true => self.configs.insert(handle, config),
+            false => self.configs.remove(&handle),
+        };
+        is_member
+    }
+
+    /// From this epoch on, the store has no strip of the chunk, or must ask the masters whether it has.
+    pub fn end_before(&mut self, handle: ChunkHandle, epoch: Epoch) {
+        if self.configs.get(&handle).is_some_and(|config| config.epoch < epoch) {
+            self.configs.remove(&handle);
+        }
+    }
+
+    /// Answers a request other than a read.
+    pub fn answer(
+        &mut self,
+        config: &CodedConfig,
+        request: ClientRequest,
+        chunks: &Chunks,
+        cx: &mut Context,
+    ) {
+        let (is_primary, length) = (config.primary == cx.id, config.length);
+        let reply = match (&request.msg, own_member_strip(config, chunks, cx)) {
+            (ClientChunk::Push { .. } | ClientChunk::Read { .. }, _) => {
+                unreachable!("they are answered elsewhere")
+            }
+            // Clients on this host read over the network instead.
+            (ClientChunk::Locate { .. }, _) => Err(Code::Busy),
+            // Without its strip, the store knows neither the last record nor the remembered answers.
+            (ClientChunk::Stat { .. } | ClientChunk::Write { .. }, None) => Err(Code::Reconfiguring),
+            (ClientChunk::Stat { .. }, Some(strip)) => Ok(ClientChunkReply::Stat {
+                length: config.coded_length.into(),
+                epoch: config.epoch,
+                committed: strip.committed(),
+                applied: strip.committed(),
+                sealed: Some(length),
+            }),
+            _ if !is_primary => Err(Code::NotPrimary),
+            (ClientChunk::Seal { .. }, _) => Ok(ClientChunkReply::Sealed { length }),
+            (ClientChunk::Fork { .. }, _) => Err(Code::BadArgument),
+            // Replicas may have taken over, whose primary does not know of the truncation.
+            (ClientChunk::Truncated { .. }, _) => return self.ask_for(request, cx),
+            (ClientChunk::Write { request: id, offset, len, create, .. }, Some(strip)) => {
+                match (remembered_answer(strip, *id, config.code.parity() + 1), offset) {
+                    (Some(answer), _) => answer,
+                    (None, None) => Err(Code::Sealed),
+                    (None, Some(at)) if at + u64::from(*len) > length => Err(Code::BeyondEnd),
+                    (None, _) if create.as_ref().is_some_and(|c| c.sealed.is_none()) => Err(Code::Sealed),
+                    (None, _) => return self.ask_for(request, cx),
+                }
+            }
+        };
+        match reply {
+            Ok(reply) => cx.reply(request.reply_to, reply),
+            Err(code) => cx.refuse(&request, code),
+        }
+    }
+
+    fn ask_for(&mut self, request: ClientRequest, cx: &mut Context) {
+        match self.questions.get_mut(&request.handle()) {
+            Some(question) if question.postponed.len() >= CHUNK_WAITING_MAX => {
+                cx.refuse(&request, Code::Busy)
+            }
+            Some(question) => question.postponed.push(request),
+            None => self.ask(request.handle(), vec![request], cx),
+        }
+    }
+
+    fn ask(&mut self, handle: ChunkHandle, asked_for: Vec<ClientRequest>, cx: &mut Context) {
+        let Some(config) = self.get(handle, Epoch(0), cx) else {
+            return asked_for.iter().for_each(|request| cx.refuse(request, Code::Reconfiguring));
+        };
+        let kind = match asked_for.iter().any(|request| matches!(request.msg, ClientChunk::Write { .. })) {
+            true => QueryKind::Uncode { epoch: config.epoch },
+            false => QueryKind::ConfirmCoded,
+        };
+        let number = cx.query_numbers.current();
+        cx.out.push(Output::Master(MasterQuery { handle, number, kind }));
+        self.questions.insert(handle, Question { number, asked_for, postponed: vec![] });
+    }
+
+    /// The masters have answered a question. `StaleEpoch` means that the chunk has replicas again.
+    pub fn on_answer(
+        &mut self,
+        (handle, number): (ChunkHandle, NonZeroU32),
+        answer: Result<CodedConfig, Refusal>,
+        cx: &mut Context,
+    ) {
+        if self.questions.get(&handle).is_none_or(|question| question.number != number) {
+            return;
+        }
+        let Question { asked_for, postponed, .. } =
+            self.questions.remove(&handle).expect("it was just found");
+        let is_current = !cx.query_numbers.is_of_earlier_lease(number) && self.configs.contains_key(&handle);
+        match &answer {
+            Ok(config) if is_current => _ = self.confirm(config.clone(), cx),
+            Err(refusal) if refusal.code == Code::StaleEpoch => _ = self.configs.remove(&handle),
+            _ => {}
+        }
+        for request in asked_for {
+            match (&request.msg, &answer) {
+                // Replicas that the chunk gets later begin with the length that the masters have now.
+                (ClientChunk::Truncated { .. }, Ok(config)) => {
+                    cx.reply(request.reply_to, ClientChunkReply::Sealed { length: config.length })
+                }
+                (ClientChunk::Write { .. }, Err(refusal)) => {
+                    cx.reply(request.reply_to, ClientChunkReply::Refused(refusal.clone()))
+                }
+                _ => cx.refuse(&request, Code::Reconfiguring),
+            }
+        }
+        if !postponed.is_empty() {
+            self.ask(handle, postponed, cx);
+        }
+    }
+}
+
+/// The strip that a configuration names on this store, if it is here.
+pub(super) fn own_member_strip<'a>(
+    config: &CodedConfig,
+    chunks: &'a Chunks,
+    cx: &Context,
+) -> Option<&'a ChunkState> {
+    let position = config.stores.iter().position(|store| *store == cx.id)?;
+    own_strip(chunks, config.handle.strip(position), config.label)
+}

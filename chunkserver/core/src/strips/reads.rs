@@ -1,0 +1,105 @@
+//! Reads of clients in coded chunks. Any store of a chunk answers any of them. An answer is whole or a refusal: clients
+//! take a short one for the end of the chunk, and fill it up with zeros.
+
+use super::gather::{GatherFor, Gathered, Gathers, Sources, StripRange};
+use crate::chunks::Chunks;
+use crate::context::{Context, ReplyTo, refused};
+use crate::io::Output;
+use bytes::Bytes;
+use common::limits::{BLOCK_BYTES, PIECE_BYTES_MAX};
+use common::wire::Piece;
+use common::wire::client_chunk::ClientChunkReply;
+use common::wire::strips::CodedConfig;
+use common::{Code, Mutant, Refusal};
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+/// Maximum number of reads in progress. One that decodes holds a fragment of each data strip.
+const READS_MAX: usize = 256;
+const BLOCK: u32 = BLOCK_BYTES as u32;
+
+/// A read that waits for a range of a strip. One that touches several strips gets them in turn.
+#[derive(Clone, Debug)]
+struct Read {
+    reply_to: ReplyTo,
+    config: CodedConfig,
+    /// The bytes of the chunk that are still missing.
+    left: Range<u32>,
+    pieces: Vec<Piece>,
+    data: Vec<Bytes>,
+}
+
+/// The reads in progress.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ClientReads(BTreeMap<u64, Read>);
+
+impl ClientReads {
+    pub fn begin(
+        &mut self,
+        (reply_to, offset, len): (ReplyTo, u64, u32),
+        config: &CodedConfig,
+        gathers: &mut Gathers,
+        chunks: &Chunks,
+        cx: &mut Context,
+    ) {
+        if self.0.len() >= READS_MAX {
+            return cx.reply(reply_to, refused(Code::Busy, config.handle));
+        }
+        let within = |at: u64| at.min(config.coded_length.into()) as u32;
+        let left = within(offset)..within(offset.saturating_add(len.into()));
+        let read = Read { reply_to, config: config.clone(), left, pieces: vec![], data: vec![] };
+        self.advance(cx.store.next_nonce(), read, gathers, chunks, cx);
+    }
+
+    /// Requests the next range, or answers the client.
+    fn advance(&mut self, number: u64, read: Read, gathers: &mut Gathers, chunks: &Chunks, cx: &mut Context) {
+        if read.left.is_empty() || Mutant::StripReadShort.on() && !read.data.is_empty() {
+            let Read { reply_to: ReplyTo(conn, request), pieces, data, .. } = read;
+            return cx.out.push(Output::Reply {
+                conn,
+                request,
+                msg: ClientChunkReply::Data { pieces },
+                data,
+            });
+        }
+        let CodedConfig { handle, code, label, coded_length, ref stores, .. } = read.config;
+        let strip_bytes = code.strip_bytes(coded_length);
+        let (position, at) = (read.left.start / strip_bytes, read.left.start % strip_bytes);
+        let offset = at / BLOCK * BLOCK;
+        let end = (at + read.left.len() as u32).next_multiple_of(BLOCK).min(strip_bytes);
+        let len = (end - offset).min(PIECE_BYTES_MAX as u32);
+        let range = StripRange { code, strip: handle.strip(position as usize), label, offset, len };
+        let sources = Sources::Stores { stores: stores.clone(), doubted: None };
+        gathers.begin(range, sources, GatherFor::Client(number), chunks, cx);
+        self.0.insert(number, read);
+    }
+
+    pub fn on_gathered(
+        &mut self,
+        number: u64,
+        Gathered { range, result, .. }: Gathered,
+        gathers: &mut Gathers,
+        chunks: &Chunks,
+        cx: &mut Context,
+    ) {
+        let mut read = self.0.remove(&number).expect("a read waits for one range");
+        let (piece, data) = match result {
+            Some(parts) => parts.wanted(range),
+            None => {
+                let (handle, code) = (read.config.handle, range.code);
+                let (parity, strips) = (code.parity(), code.strips());
+                let why = format!(
+                    "{handle} is coded, and more than {parity} of its {strips} strips cannot be read"
+                );
+                return cx.reply(read.reply_to, ClientChunkReply::Refused(Refusal::new(Code::Frozen, why)));
+            }
+        };
+        let skip = (read.left.start % BLOCK) as usize;
+        let wanted = data.slice(skip..data.len().min(skip + read.left.len()));
+        read.left.start += wanted.len() as u32;
+        // Whole blocks keep their stored checksums, so that they stay protected on their whole way.
+        read.pieces.push(if wanted.len() == data.len() { piece } else { Piece::of(&wanted) });
+        read.data.push(wanted);
+        self.advance(number, read, gathers, chunks, cx);
+    }
+}

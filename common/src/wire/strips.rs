@@ -1,0 +1,251 @@
+//! What masters and stores tell each other about coded chunks. A *job* changes how a chunk is stored: from replicas to
+//! strips, from one store of a strip to another, or back to replicas. It begins in a new epoch, which identifies it.
+
+use super::chunk_chunk::LogPoint;
+use super::{ChunkConfig, Piece};
+use crate::erasure::STRIPS_MAX;
+use crate::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX, PIECE_BYTES_MAX};
+use crate::{ChunkHandle, Code, Epoch, ErasureCode, Serial, StoreId};
+use bincode::{Decode, Encode};
+
+/// Describes all strips of one conversion. Each of them is stored with it, and it never changes.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Label {
+    /// The code.
+    pub code: ErasureCode,
+    /// Length of the chunk when it was coded, in bytes.
+    pub length: u32,
+    /// The epoch of the conversion. No other label of the chunk has it, so messages name a label by it.
+    pub epoch: Epoch,
+    /// The chunk's last record.
+    pub last: LogPoint,
+    /// A CRC-64 of each strip.
+    pub crcs: Vec<u64>,
+}
+
+impl Label {
+    /// The length of each strip in bytes.
+    pub fn strip_bytes(&self) -> u32 {
+        self.code.strip_bytes(self.length)
+    }
+
+    fn is_sound(&self) -> bool {
+        is_length(self.length)
+            && self.crcs.len() == self.code.strips()
+            && (Serial(1)..=Serial::MAX).contains(&self.last.1)
+    }
+}
+
+fn is_length(length: u32) -> bool {
+    (1..=CHUNK_BYTES_MAX).contains(&length.into())
+}
+
+/// The configuration of a coded chunk. Stores never get it as a `ChunkConfig`: they would create empty replicas.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct CodedConfig {
+    /// The chunk.
+    pub handle: ChunkHandle,
+    /// Number of the configuration.
+    pub epoch: Epoch,
+    /// The store that answers everything but reads.
+    pub primary: StoreId,
+    /// The store of each strip.
+    pub stores: Vec<StoreId>,
+    /// The code.
+    pub code: ErasureCode,
+    /// The label of the strips.
+    pub label: Epoch,
+    /// The length in that label, in bytes.
+    pub coded_length: u32,
+    /// The sealed length in bytes, which truncations reduce.
+    pub length: u64,
+}
+
+impl CodedConfig {
+    /// Whether the numbers are consistent.
+    pub fn is_sound(&self) -> bool {
+        self.stores.len() == self.code.strips() && is_length(self.coded_length) && !self.handle.is_strip()
+    }
+
+    /// The configuration as clients get it. They treat the stores like replicas.
+    pub fn for_clients(self) -> ChunkConfig {
+        let CodedConfig { handle, epoch, primary, stores: members, code, length, .. } = self;
+        ChunkConfig { handle, epoch, primary, members, sealed: Some(length), wait_ms: code.number().into() }
+    }
+}
+
+/// A store's part in a job. The masters repeat it with each renewal until it is done or the job ends.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct JobPart {
+    /// The chunk.
+    pub handle: ChunkHandle,
+    /// Its present epoch.
+    pub epoch: Epoch,
+    /// What the store does.
+    pub role: JobRole,
+}
+
+/// What a store does in a job.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum JobRole {
+    /// The primary computes the strips for their stores, and asks for the switch.
+    Convert {
+        /// The code.
+        code: ErasureCode,
+        /// The secondary that must compute the same label.
+        witness: StoreId,
+        /// Whether all strips are on the disks of their stores.
+        are_built: bool,
+    },
+    /// A secondary computes the label from its own replica.
+    Witness {
+        /// The code.
+        code: ErasureCode,
+    },
+    /// The store builds a strip or a replica.
+    Build {
+        /// The position of the strip; `None` for a replica.
+        position: Option<u8>,
+        /// The stores that the chunk will have after the job.
+        stores: Vec<StoreId>,
+        /// Where the data comes from.
+        source: BuildSource,
+        /// Whether a writer waits, so that the copy rate does not apply.
+        is_urgent: bool,
+    },
+    /// The primary of new replicas takes over, so that the strips can be deleted.
+    TakeOver,
+}
+
+/// Where the data for a new strip or replica comes from.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum BuildSource {
+    /// This primary computes it from its replica.
+    Primary(StoreId),
+    /// The present strips.
+    Strips(CodedConfig),
+}
+
+/// What a store reports of its part in a job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub enum JobReport {
+    /// Its strip or replica is durable, and matches the label.
+    Built,
+    /// The primary has paused writes, and the label names the chunk's last record. It asks for the switch to strips.
+    /// `RepairVoid` is the only refusal after which that cannot happen any more.
+    Switch {
+        /// The length in the label, in bytes.
+        length: u32,
+    },
+    /// All new replicas have recorded their epoch.
+    TakenOver,
+    /// The job cannot succeed.
+    GaveUp(JobFailure),
+}
+
+/// Why a job has ended without success.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub enum JobFailure {
+    /// The chunk was written to, or so recently that it remembers too many answers.
+    Written,
+    /// The strips would take more space than the replicas free: the chunk is sparse, or shares blocks with forks.
+    NoSaving,
+    /// Two replicas have the same last record, but different data.
+    ReplicasDiffer,
+    /// The data cannot be read, or does not match its label.
+    BadData,
+    /// A store has lost its lease, or the job has taken too long.
+    Late,
+}
+
+/// Messages between stores about strips. Only stores that the masters have named for a coded chunk get them.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum StripMessage {
+    /// Requests whole blocks of a strip: from its store, or during a conversion from the primary.
+    Read {
+        /// The strip.
+        strip: ChunkHandle,
+        /// Its label.
+        label: Epoch,
+        /// Number of the request.
+        nonce: u64,
+        /// First byte in the strip.
+        offset: u32,
+        /// Bytes; at most `PIECE_BYTES_MAX`.
+        len: u32,
+    },
+    /// Answer to `Read`, with all requested bytes as the payload.
+    Data {
+        /// Number of the request.
+        nonce: u64,
+        /// The position of the strip.
+        position: u8,
+        /// Checksums of the payload, or why there is none.
+        piece: Result<Piece, Code>,
+    },
+    /// Requests a label. A store that does not have it, or not yet, gives no answer.
+    AskLabel {
+        /// The chunk.
+        handle: ChunkHandle,
+        /// The label.
+        label: Epoch,
+    },
+    /// Answer to `AskLabel`. The payload contains the chunk's remembered answers, encoded as a list of `Answers`.
+    Label {
+        /// The chunk.
+        handle: ChunkHandle,
+        /// The label.
+        label: Label,
+        /// Checksums of the payload.
+        answers: Piece,
+    },
+}
+
+impl StripMessage {
+    /// Length and checksums of the payload, if there is one.
+    pub fn piece(&self) -> Option<&Piece> {
+        match self {
+            StripMessage::Data { piece, .. } => piece.as_ref().ok(),
+            StripMessage::Label { answers, .. } => Some(answers),
+            StripMessage::Read { .. } | StripMessage::AskLabel { .. } => None,
+        }
+    }
+
+    /// Whether the numbers are consistent.
+    pub fn is_sound(&self) -> bool {
+        match self {
+            StripMessage::Read { strip, offset, len, .. } => {
+                strip.position().is_some_and(|position| position < STRIPS_MAX)
+                    && (1..=PIECE_BYTES_MAX as u32).contains(len)
+                    && u64::from(*offset) < CHUNK_BYTES_MAX
+                    && (offset | len).is_multiple_of(BLOCK_BYTES as u32)
+            }
+            StripMessage::Label { label, .. } => label.is_sound(),
+            StripMessage::Data { .. } | StripMessage::AskLabel { .. } => true,
+        }
+    }
+}
+
+/// A strip on a store, as it is reported to masters that are being recovered.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct ReportedStrip {
+    /// The strip.
+    pub strip: ChunkHandle,
+    /// The epoch of the job that has built it.
+    pub built: Epoch,
+    /// The stores that this job named for all strips.
+    pub stores: Vec<StoreId>,
+    /// The code.
+    pub code: ErasureCode,
+    /// Its label.
+    pub label: Epoch,
+    /// The length in that label, in bytes.
+    pub length: u32,
+}
+
+impl ReportedStrip {
+    /// Whether the numbers are consistent.
+    pub fn is_sound(&self) -> bool {
+        self.strip.position().is_some_and(|position| position < self.code.strips()) && is_length(self.length)
+    }
+}

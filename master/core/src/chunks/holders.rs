@@ -1,0 +1,58 @@
+//! The stores of a chunk. They have replicas or strips, and whoever uses them has to know which.
+
+use common::{ErasureCode, StoreId};
+
+/// The stores of a chunk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Holders<'a> {
+    /// Each has the whole chunk.
+    Replicas {
+        /// In chain order.
+        stores: &'a [StoreId],
+        /// The configured number of replicas.
+        want: usize,
+    },
+    /// Each has one strip. The list is never shortened or reordered.
+    Strips {
+        /// By the position of their strips.
+        stores: &'a [StoreId],
+        /// The code.
+        code: ErasureCode,
+    },
+}
+
+impl<'a> Holders<'a> {
+    /// The stores, whatever they have.
+    pub fn stores(self) -> &'a [StoreId] {
+        let (Holders::Replicas { stores, .. } | Holders::Strips { stores, .. }) = self;
+        stores
+    }
+
+    /// The stores that have the whole chunk: none if it is coded.
+    pub fn replicas(self) -> &'a [StoreId] {
+        if let Holders::Replicas { stores, .. } = self { stores } else { &[] }
+    }
+
+    /// Whether the chunk has as many stores as it should, whatever their state.
+    pub fn is_complete(self) -> bool {
+        !matches!(self, Holders::Replicas { stores, want } if stores.len() != want)
+    }
+
+    /// How many losses among the live stores make the chunk unreadable. For replicas that is their number, so `4+2` with all
+    /// its strips counts like three replicas.
+    pub fn live(self, is_live: impl Fn(StoreId) -> bool) -> usize {
+        let live = self.stores().iter().filter(|store| is_live(**store)).count();
+        match self {
+            Holders::Replicas { .. } => live,
+            Holders::Strips { code, .. } => (live + 1).saturating_sub(code.data()),
+        }
+    }
+
+    /// What `live` should be.
+    pub fn want(self) -> usize {
+        match self {
+            Holders::Replicas { want, .. } => want,
+            Holders::Strips { code, .. } => code.parity() + 1,
+        }
+    }
+}

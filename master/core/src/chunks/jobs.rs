@@ -1,0 +1,44 @@
+//! The jobs in progress that change how a chunk is stored. A chunk has one at a time. `strips` begins and completes them.
+
+use crate::{JobPlan, Metadata};
+use bincode::{Decode, Encode};
+use common::{ChunkHandle, Epoch};
+
+/// A job in progress.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Job {
+    /// Stores build strips or replicas. A new epoch ends this.
+    Building {
+        /// The epoch in which the job began.
+        epoch: Epoch,
+        /// What it does.
+        plan: JobPlan,
+        /// A bit for each of the plan's targets that has reported.
+        built: u16,
+    },
+    /// The chunk has replicas again, but they may not have recorded that. A recovery of the masters would not count them, so
+    /// the strips stay as old copies until the primary has taken over.
+    Settling {
+        /// The label of these strips, if they are known to have all that was acknowledged before that takeover.
+        label: Option<Epoch>,
+    },
+}
+
+impl Metadata {
+    /// The jobs in progress, by chunk.
+    pub fn jobs(&self) -> &imbl::OrdMap<ChunkHandle, Job> {
+        &self.jobs
+    }
+
+    /// Ends a job that is still building, and has all that it may have built deleted.
+    pub(crate) fn abandon_job(&mut self, handle: ChunkHandle) {
+        let Some(Job::Building { epoch, plan, .. }) = self.jobs.get(&handle).cloned() else { return };
+        self.jobs.remove(&handle);
+        for (store, built) in plan.targets(handle) {
+            // A strip that is built again on its own store is needed in any case.
+            if !self.chunks.copies(handle).contains(&(store, built)) && !self.is_declared_lost(store) {
+                self.removals.order_deletion(store, built, epoch.next());
+            }
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! The strips that stores report in a recovery of the masters, and whether a chunk continues with them or with replicas.
+//!
+//! A strip counts as soon as it is built, since its store may never have heard of the switch. What proves that it is
+//! outdated is a later epoch in which the chunk had replicas, or a later label: each was computed from replicas.
+
+use crate::chunks::table::Coding;
+use crate::{Chunk, Job, Metadata};
+use common::wire::strips::ReportedStrip;
+use common::{ChunkHandle, Epoch, ErasureCode, StoreId};
+use std::collections::BTreeSet;
+
+/// All strips of one chunk, with their stores.
+#[derive(Clone, Debug, Default)]
+pub(super) struct SurveyedStrips(Vec<(StoreId, ReportedStrip)>);
+
+/// Enough strips with one label to read a chunk.
+#[derive(Clone, Debug)]
+pub(super) struct Readable {
+    code: ErasureCode,
+    pub label: Epoch,
+    pub length: u32,
+    /// The store of each strip that is left.
+    stores: Vec<Option<StoreId>>,
+}
+
+impl SurveyedStrips {
+    pub fn add(&mut self, store: StoreId, strip: ReportedStrip) {
+        // A store repeats a report whose answer it has missed.
+        self.0.retain(|(other, known)| (*other, known.strip) != (store, strip.strip));
+        self.0.push((store, strip));
+    }
+
+    /// The stores, each with the handle of its strip.
+    pub fn all(&self) -> impl Iterator<Item = (StoreId, ChunkHandle)> {
+        self.0.iter().map(|(store, strip)| (*store, strip.strip))
+    }
+
+    fn last_built(&self) -> Option<&ReportedStrip> {
+        self.0.iter().map(|(_, strip)| strip).max_by_key(|strip| strip.built)
+    }
+
+    /// The stores that the last job has named.
+    pub fn named_stores(&self) -> impl Iterator<Item = StoreId> {
+        self.last_built().into_iter().flat_map(|strip| strip.stores.iter().copied())
+    }
+
+    /// How often the masters had been recovered when the last strip was built.
+    pub fn generation(&self) -> u16 {
+        self.last_built().map_or(0, |strip| strip.built.generation())
+    }
+
+    /// The latest label. All replicas had recorded its epoch, so one of an earlier epoch is outdated.
+    pub fn latest(&self) -> Option<Epoch> {
+        self.0.iter().map(|(_, strip)| strip.label).max()
+    }
+
+    /// The strips with the latest label of which enough are left.
+    pub fn readable(&self) -> Option<Readable> {
+        let labels: BTreeSet<Epoch> = self.0.iter().map(|(_, strip)| strip.label).collect();
+        labels.into_iter().rev().find_map(|label| {
+            let of_label = || self.0.iter().filter(|(_, strip)| strip.label == label);
+            let ReportedStrip { code, length, .. } = of_label().next()?.1;
+            // Of two copies of a strip, the later one has replaced the other.
+            let at = |position| {
+                of_label()
+                    .filter(|(_, strip)| strip.strip.position() == Some(position))
+                    .max_by_key(|(_, strip)| strip.built)
+            };
+            let stores: Vec<_> =
+                (0..code.strips()).map(|position| at(position).map(|(store, _)| *store)).collect();
+            (stores.iter().flatten().count() >= code.data()).then_some(Readable {
+                code,
+                label,
+                length,
+                stores,
+            })
+        })
+    }
+
+    /// Whether nothing shows that the chunk was written to after these strips were computed. `replicas` is the latest epoch
+    /// that a replica has recorded.
+    pub fn are_current(
+        &self,
+        label: Epoch,
+        replicas: Option<Epoch>,
+        state: &Metadata,
+        handle: ChunkHandle,
+    ) -> bool {
+        let chunk = &state.chunks[&handle];
+        if state.chunks.coding(handle).is_some_and(|coding| coding.label == label) {
+            // The masters chose these strips after all that happened before their epoch.
+            return self.latest().is_some_and(|latest| latest == label || latest < chunk.epoch)
+                && replicas < Some(chunk.epoch);
+        }
+        let is_named = match state.jobs.get(&handle) {
+            Some(Job::Building { epoch, .. }) => *epoch == label,
+            Some(Job::Settling { label: before }) => *before == Some(label),
+            None => false,
+        };
+        self.latest() == Some(label) && replicas <= Some(label) && (chunk.epoch < label || is_named)
+    }
+}
+
+impl Readable {
+    /// Makes the strips those of a chunk, which is sealed by that. `chunk.want` is its number of replicas.
+    pub fn adopt(self, state: &mut Metadata, handle: ChunkHandle, mut chunk: Chunk) {
+        let Readable { code, label, length, stores } = self;
+        chunk.epoch = Epoch::first(state.generation).next();
+        chunk.primary = *stores.iter().flatten().next().expect("enough strips are left");
+        let stores =
+            stores.into_iter().map(|store| store.unwrap_or_else(|| state.stores.nowhere(state.generation)));
+        let (stores, coding) = (stores.collect(), Coding { label, length, replicas: chunk.want });
+        state.chunks.put_coded(handle, chunk, (code, stores), coding);
+    }
+}

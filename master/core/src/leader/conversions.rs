@@ -1,0 +1,319 @@
+//! The schedule of conversions: finds the chunks that are not stored as their erasure policy says, begins their jobs, and
+//! ends jobs that take too long. Only the jobs are in the masters' log; a new leader searches anew.
+//!
+//! The caller goes through these steps in each round: `on_news`, `end_late_jobs`, `search`, and then `next` until there is
+//! nothing more to do.
+
+use super::StripNews;
+use crate::strips::placement::{self, Lack};
+use crate::strips::policy;
+use crate::{Chunk, Command, Holders, Job, JobPlan, Metadata};
+use common::erasure::CODED_BYTES_MIN;
+use common::limits::{CHUNK_BYTES_MAX, REPAIR_ATTEMPT_MS};
+use common::wire::erasure::{ErasurePolicy, WaitingChunks};
+use common::wire::strips::{JobFailure, JobReport};
+use common::{ChunkHandle, Epoch, ErasureCode, FileId, Span, StoreId, Time};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Number of chunks that one search examines.
+const SEARCHED_MAX: usize = 16_384;
+/// Maximum number of chunks that are remembered as due. The others are found again later.
+const QUEUE_MAX: usize = 4096;
+/// Maximum number of chunks that are considered in one round.
+const CONSIDERED_MAX: usize = 64;
+/// Conversions begin while there are fewer jobs than one for every two stores, or than this.
+const JOBS_MIN: usize = 4;
+/// A chunk whose job has failed waits for the time of its policy, but no longer than this.
+const AGAIN_MAX: Span = Span::from_ms(3_600_000);
+
+/// The limits of conversions. The simulator uses lower ones than the masters.
+#[derive(Clone, Copy, Debug)]
+pub struct ConversionLimits {
+    /// Shorter chunks keep their replicas. In bytes.
+    pub bytes_min: u64,
+    /// Time between two searches.
+    pub search_every: Span,
+    /// Least time between two jobs of a chunk, if the second one converts it.
+    pub again_min: Span,
+    /// A job that takes longer is ended.
+    pub attempt: Span,
+}
+
+impl Default for ConversionLimits {
+    fn default() -> Self {
+        ConversionLimits {
+            bytes_min: CODED_BYTES_MIN,
+            search_every: Span::from_ms(500),
+            again_min: Span::from_ms(2000),
+            attempt: Span::from_ms(REPAIR_ATTEMPT_MS),
+        }
+    }
+}
+
+/// Why a chunk is not stored as its policy says.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Wait {
+    Turn,
+    TurnForReplicas,
+    Young,
+    Repair,
+    Upgrade,
+    FewReplicas(ErasureCode),
+    Lacks(ErasureCode, Lack),
+    /// Its last job is recent, and has perhaps failed.
+    After(Option<JobFailure>),
+}
+
+impl Wait {
+    fn text(self) -> String {
+        match self {
+            Wait::Turn | Wait::Lacks(_, Lack::Turn) => "other chunks are coded first".into(),
+            Wait::TurnForReplicas => "they get replicas again, after other chunks".into(),
+            Wait::Young => "their files have changed recently".into(),
+            Wait::Repair => "repairs go first".into(),
+            Wait::Upgrade => "a chunkserver with a replica needs an upgrade".into(),
+            Wait::FewReplicas(code) => format!("{code} needs more space than their replicas, or as much"),
+            Wait::Lacks(code, Lack::Servers) => {
+                format!("{code} needs {} servers that are up, have space and know strips", code.strips())
+            }
+            Wait::Lacks(code, Lack::Racks) => {
+                format!(
+                    "{code} needs {} servers of which at most {} share a rack",
+                    code.strips(),
+                    code.parity()
+                )
+            }
+            Wait::After(None | Some(JobFailure::Written)) => {
+                "they were written to recently, or their stores have changed".into()
+            }
+            Wait::After(Some(JobFailure::NoSaving)) => {
+                "strips would save no space: the chunks are sparse, or share blocks with copies or snapshots"
+                    .into()
+            }
+            Wait::After(Some(JobFailure::ReplicasDiffer)) => {
+                "their replicas differ; run `cairn admin audit`".into()
+            }
+            Wait::After(Some(JobFailure::BadData)) => {
+                "their strips did not match their checksums; check the servers' memory and disks".into()
+            }
+            Wait::After(Some(JobFailure::Late)) => {
+                "a store went down or was too slow; they are tried again".into()
+            }
+        }
+    }
+}
+
+/// The policy of each directory that a search has met. Files without a name have none.
+type Policies = BTreeMap<FileId, Option<ErasurePolicy>>;
+
+/// The leader's knowledge about conversions. It is not in the log, and a new leader starts without it.
+#[derive(Clone, Debug, Default)]
+pub struct Conversions {
+    /// The limits that apply.
+    pub limits: ConversionLimits,
+    /// The stores that know strips.
+    able: BTreeSet<StoreId>,
+    /// The last chunk that was examined, and when.
+    searched: (ChunkHandle, Option<Time>),
+    /// Whether some chunk would not survive another loss. Its repair needs the disks.
+    is_paused: bool,
+    queue: BTreeSet<ChunkHandle>,
+    /// How many chunks may still be considered in this round.
+    considers: usize,
+    /// When each chunk last had a job, and why that failed.
+    tried: BTreeMap<ChunkHandle, (Time, Option<JobFailure>)>,
+    /// The jobs in progress, and when this leader first saw them.
+    began: BTreeMap<(ChunkHandle, Epoch), Time>,
+    /// Numbers and bytes of the waiting chunks: so far in this pass over all chunks, and in the last one.
+    counting: BTreeMap<Wait, (u64, u64)>,
+    counted: Option<BTreeMap<Wait, (u64, u64)>>,
+}
+
+impl Conversions {
+    /// Begins a round.
+    pub fn on_news(&mut self, now: Time, state: &Metadata, news: StripNews) {
+        (self.able, self.considers) = (news.able, CONSIDERED_MAX);
+        for handle in state.jobs.keys() {
+            self.tried.entry(*handle).or_insert((now, None)).0 = now;
+        }
+        self.tried.extend(news.failures.into_iter().map(|(handle, why)| (handle, (now, Some(why)))));
+    }
+
+    /// Commands that end the jobs that have taken too long, or one of whose stores is down.
+    pub fn end_late_jobs(&mut self, now: Time, state: &Metadata) -> Vec<Command> {
+        let (mut before, mut commands) = (std::mem::take(&mut self.began), vec![]);
+        for (&handle, job) in &state.jobs {
+            let Job::Building { epoch, plan, .. } = job else { continue };
+            let began = before.remove(&(handle, *epoch)).unwrap_or(now);
+            self.began.insert((handle, *epoch), began);
+            let chunk = &state.chunks[&handle];
+            let mut needed = plan
+                .targets(handle)
+                .into_iter()
+                .map(|(store, _)| store)
+                .chain(state.chunks.holders(chunk).replicas().iter().copied());
+            if now.since(began) > self.limits.attempt || needed.any(|store| !state.stores.is_up(store)) {
+                let report = JobReport::GaveUp(JobFailure::Late);
+                self.tried.insert(handle, (now, Some(JobFailure::Late)));
+                commands.push(Command::Recoded { handle, epoch: *epoch, store: chunk.primary, report });
+            }
+        }
+        commands
+    }
+
+    /// Examines the next chunks, if that is due. `wall_ns` is the time by which files get their change times.
+    pub fn search(&mut self, now: Time, wall_ns: i64, state: &Metadata) {
+        let (after, last) = self.searched;
+        if last.is_some_and(|last| now.since(last) < self.limits.search_every) {
+            return;
+        }
+        let limit = if state.erasure_policies.is_empty() { 0 } else { SEARCHED_MAX };
+        let is_at_risk = |(holders, _): (Holders, u64)| {
+            holders.want() > 1 && holders.live(|id| state.stores.is_up(id)) == 1
+        };
+        self.is_paused = limit > 0 && state.chunks.sets().any(is_at_risk);
+        let (mut policies, mut lacks, mut examined) = (Policies::new(), BTreeMap::new(), 0);
+        for (handle, chunk) in state.chunks.after(after).take(limit) {
+            (self.searched.0, examined) = (handle, examined + 1);
+            let Some(goal) = self.goal((now, wall_ns), state, (handle, chunk), &mut policies) else {
+                continue;
+            };
+            let can_place = |code: Option<ErasureCode>| {
+                let Some(code) = code else { return Ok(Wait::TurnForReplicas) };
+                let label = state.label_of(handle, chunk);
+                let lack = || {
+                    placement::for_strips(
+                        state,
+                        (code, label, CHUNK_BYTES_MAX.min(chunk.length)),
+                        0,
+                        &self.able,
+                    )
+                    .err()
+                };
+                lacks
+                    .entry((code, label))
+                    .or_insert_with(lack)
+                    .map_or(Ok(Wait::Turn), |lack| Err(Wait::Lacks(code, lack)))
+            };
+            let wait = goal.and_then(can_place);
+            if wait.is_ok() && self.queue.len() < QUEUE_MAX {
+                self.queue.insert(handle);
+            }
+            let (chunks, bytes) = self.counting.entry(wait.unwrap_or_else(|wait| wait)).or_default();
+            (*chunks, *bytes) = (*chunks + 1, *bytes + chunk.length);
+        }
+        self.searched.1 = Some(now);
+        if examined < SEARCHED_MAX {
+            self.searched.0 = ChunkHandle::HOLE;
+            self.counted = Some(std::mem::take(&mut self.counting));
+            self.tried.retain(|_, (at, _)| now.since(*at) < AGAIN_MAX);
+        }
+    }
+
+    /// The code that a chunk should get now, or `None` for replicas; or why it has to wait. Returns `None` if the chunk is
+    /// stored as it should be.
+    fn goal(
+        &self,
+        (now, wall_ns): (Time, i64),
+        state: &Metadata,
+        (handle, chunk): (ChunkHandle, &Chunk),
+        policies: &mut Policies,
+    ) -> Option<Result<Option<ErasureCode>, Wait>> {
+        if chunk.code().is_none() && chunk.length < self.limits.bytes_min {
+            return None;
+        }
+        let holders = state.chunks.holders(chunk);
+        let (policy, ctime_ns) = policy_of(state, handle, chunk, policies)?;
+        let (code, after_ms) = match (policy, holders) {
+            (ErasurePolicy::On { code, after_ms }, Holders::Replicas { .. }) => (code, after_ms),
+            (ErasurePolicy::Off, Holders::Strips { .. }) => {
+                return Some(if holders.live(|id| state.stores.is_up(id)) > 0 {
+                    Ok(None)
+                } else {
+                    Err(Wait::Repair)
+                });
+            }
+            _ => return None,
+        };
+        let pause = Span::from_ms(after_ms.min(AGAIN_MAX.ms_up())).max(self.limits.again_min);
+        let tried = self.tried.get(&handle).filter(|(at, _)| now.since(*at) < pause);
+        let is_well =
+            holders.stores().iter().all(|id| state.stores.is_up(*id)) && !state.needs_repair(handle);
+        Some(match tried {
+            _ if !policy::saves_space(code, holders.want()) => Err(Wait::FewReplicas(code)),
+            _ if matches!(state.jobs.get(&handle), Some(Job::Building { .. })) => Err(Wait::Turn),
+            _ if i128::from(wall_ns) - i128::from(ctime_ns) < i128::from(after_ms) * 1_000_000 => {
+                Err(Wait::Young)
+            }
+            Some((_, why)) => Err(Wait::After(*why)),
+            None if self.is_paused || !is_well => Err(Wait::Repair),
+            None if !holders.stores().iter().all(|id| self.able.contains(id)) => Err(Wait::Upgrade),
+            None => Ok(Some(code)),
+        })
+    }
+
+    /// The next job to begin.
+    pub fn next(&mut self, now: Time, wall_ns: i64, state: &Metadata) -> Option<Command> {
+        while self.considers > 0 && state.jobs.len() < JOBS_MIN.max(self.able.len() / 2) {
+            let handle = self.queue.pop_first()?;
+            self.considers -= 1;
+            let Some(chunk) = state.chunk(handle).filter(|_| !state.jobs.contains_key(&handle)) else {
+                continue;
+            };
+            let plan = match self.goal((now, wall_ns), state, (handle, chunk), &mut Policies::new()) {
+                Some(Ok(Some(code))) => {
+                    let witness = state
+                        .chunks
+                        .holders(chunk)
+                        .replicas()
+                        .iter()
+                        .copied()
+                        .find(|id| *id != chunk.primary);
+                    let wish = (code, state.label_of(handle, chunk), chunk.length);
+                    let stores = placement::for_strips(state, wish, chunk.set.into(), &self.able).ok();
+                    witness.zip(stores).map(|(witness, stores)| JobPlan::Encode { code, witness, stores })
+                }
+                Some(Ok(None)) => {
+                    let stores = placement::for_replicas(state, handle, &self.able).ok();
+                    stores.map(|stores| JobPlan::Decode { stores, is_urgent: false })
+                }
+                Some(Err(_)) | None => None,
+            };
+            if let Some(plan) = plan {
+                self.tried.insert(handle, (now, None));
+                return Some(Command::Recode { handle, epoch: chunk.epoch, plan });
+            }
+        }
+        None
+    }
+
+    /// The chunks that are not stored as their policy says, most bytes first. `None` until all chunks have been examined.
+    pub fn waiting(&self) -> Option<Vec<WaitingChunks>> {
+        let item = |(wait, (chunks, bytes)): (&Wait, &(u64, u64))| WaitingChunks {
+            why: wait.text(),
+            chunks: *chunks,
+            bytes: *bytes,
+        };
+        let mut waiting: Vec<_> = self.counted.as_ref()?.iter().map(item).collect();
+        waiting.sort_by_key(|item| std::cmp::Reverse(item.bytes));
+        Some(waiting)
+    }
+}
+
+/// The policy of a chunk's file, and the file's change time. A file without a name has none, since it may be an upload whose
+/// writer decides the length. If only a snapshot still has the file, that tells where it was.
+fn policy_of(
+    state: &Metadata,
+    handle: ChunkHandle,
+    chunk: &Chunk,
+    policies: &mut Policies,
+) -> Option<(ErasurePolicy, i64)> {
+    let Some(inode) = state.tree.inodes.get(&chunk.file) else {
+        let tree = &state.snapshots.get(&state.snapshots.kept_for(handle)?)?.tree;
+        return policy::of(state, tree, chunk.file)
+            .zip(tree.inodes.get(&chunk.file).map(|inode| inode.ctime_ns));
+    };
+    let of_directory =
+        || policy::of(state, &state.tree, chunk.file).filter(|_| state.tree.is_live(chunk.file));
+    Some(((*policies.entry(inode.parent).or_insert_with(of_directory))?, inode.ctime_ns))
+}

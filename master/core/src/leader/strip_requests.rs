@@ -1,0 +1,104 @@
+//! Requests of stores about coded chunks. The leader decides them, since only it knows which stores know strips.
+
+use super::Leadership;
+use crate::strips::{jobs, placement};
+use crate::{Answer, Command, Decision, Job, JobPlan, Metadata, require};
+use common::erasure::ERASURE_RULES;
+use common::wire::strips::{JobFailure, JobReport};
+use common::{ChunkHandle, Code, Epoch, Refusal, StoreId};
+use std::collections::BTreeSet;
+
+/// Maximum number of failures that are kept until the next round of conversions.
+const FAILURES_MAX: usize = 4096;
+
+/// What the leader has heard from stores, for a round of conversions.
+#[derive(Clone, Debug, Default)]
+pub struct StripNews {
+    /// The stores with a lease that know strips.
+    pub able: BTreeSet<StoreId>,
+    /// The jobs that stores have given up since the last round.
+    pub failures: Vec<(ChunkHandle, JobFailure)>,
+}
+
+impl Leadership {
+    /// What has been heard since the last call.
+    pub fn strip_news(&mut self, state: &Metadata) -> StripNews {
+        StripNews { able: self.leases.know_strips(state), failures: std::mem::take(&mut self.job_failures) }
+    }
+
+    /// A store reports how its part in a job has ended.
+    ///
+    /// # Errors
+    /// The chunk does not exist.
+    pub fn on_job_report(
+        &mut self,
+        state: &Metadata,
+        store: StoreId,
+        (handle, epoch): (ChunkHandle, Epoch),
+        report: JobReport,
+    ) -> Answer<Decision> {
+        let is_awaited = jobs::awaits(state, handle, epoch, store, report);
+        if let (JobReport::GaveUp(why), true) = (report, is_awaited && self.job_failures.len() < FAILURES_MAX)
+        {
+            self.job_failures.push((handle, why));
+        }
+        // Only the log entry may refuse a switch, so that the refusal is final.
+        let is_switch = matches!(report, JobReport::Switch { .. }) && state.rules >= ERASURE_RULES;
+        match is_awaited || is_switch {
+            true => Ok(Decision::Propose(Command::Recoded { handle, epoch, store, report })),
+            false => state.config_for_store(handle).map(Decision::Answer),
+        }
+    }
+
+    /// A client wants to write to a coded chunk, which gets replicas for that.
+    ///
+    /// # Errors
+    /// No file has the chunk any more, it cannot be read, or no stores have space for it.
+    pub fn on_uncode(
+        &self,
+        state: &Metadata,
+        store: StoreId,
+        handle: ChunkHandle,
+        epoch: Epoch,
+    ) -> Answer<Decision> {
+        let chunk = state.chunks.find(handle)?;
+        let has_begun = matches!(
+            state.jobs.get(&handle),
+            Some(Job::Building { plan: JobPlan::Decode { is_urgent: true, .. }, .. })
+        );
+        if (chunk.epoch, chunk.primary) != (epoch, store) || chunk.code().is_none() || has_begun {
+            return state.config_for_store(handle).map(Decision::Answer);
+        }
+        require(state.part_of(handle).is_some(), Code::NoSuchChunk, handle)?;
+        require(state.chunks.holders(chunk).live(|id| state.stores.is_up(id)) > 0, Code::Frozen, handle)?;
+        let Ok(stores) = placement::for_replicas(state, handle, &self.leases.know_strips(state)) else {
+            // A new leader has not heard yet which stores know strips.
+            let all = state.all_stores().map(|(id, _)| id).collect();
+            let code = if placement::for_replicas(state, handle, &all).is_ok() {
+                Code::Busy
+            } else {
+                Code::DiskFull
+            };
+            return Err(Refusal::new(
+                code,
+                format_args!("{handle} is coded, and needs replicas for a write"),
+            ));
+        };
+        Ok(Decision::Propose(Command::Recode {
+            handle,
+            epoch,
+            plan: JobPlan::Decode { stores, is_urgent: true },
+        }))
+    }
+}
+
+/// A store's strip is corrupt or missing, so the store builds it again. Until then the strip stays, since its other blocks
+/// may be needed.
+pub(super) fn on_damaged_strip(state: &Metadata, store: StoreId, strip: ChunkHandle) -> Answer<Decision> {
+    let handle = strip.chunk();
+    let epoch = state.chunks.find(handle)?.epoch;
+    require(state.chunks.copies(handle).contains(&(store, strip)), Code::StaleEpoch, strip)?;
+    require(!state.jobs.contains_key(&handle) && state.stores.is_up(store), Code::Busy, strip)?;
+    let position = strip.position().expect("it is a strip") as u8;
+    Ok(Decision::Propose(Command::Recode { handle, epoch, plan: JobPlan::Rebuild { position, store } }))
+}

@@ -1,0 +1,62 @@
+//! Which files are coded. Unlike other policies, this one also applies to files that exist already, and follows a file that
+//! is moved.
+
+use super::placement::spare_servers;
+use crate::tree::Tree;
+use crate::{Answer, Metadata, require, require_rules};
+use common::erasure::ERASURE_RULES;
+use common::wire::client_master::MasterReply;
+use common::wire::erasure::{ErasurePolicy, ErasureReport};
+use common::{Code, ErasureCode, FileId, Refusal};
+
+/// Sets the policy of a directory. It is refused if no file there could be coded.
+pub(crate) fn set(state: &mut Metadata, path: &[u8], policy: Option<ErasurePolicy>) -> Answer<MasterReply> {
+    require_rules(state.rules, ERASURE_RULES, "erasure coding")?;
+    let directory = state.tree.directory_at(path)?;
+    if let Some(ErasurePolicy::On { code, .. }) = policy {
+        let of_files = state.tree.policy_of(directory);
+        let replicas = of_files.replication.expect("an effective policy is complete");
+        let why =
+            format_args!("{code} needs more space than the {replicas} replicas of these files, or as much");
+        require(saves_space(code, replicas.into()), Code::BadArgument, why)?;
+        spare_servers(state, code, of_files.label.as_deref().unwrap_or("")).map_err(|lack| {
+            Refusal::new(Code::BadArgument, format!("{lack}; add servers, or choose a shorter code"))
+        })?;
+    }
+    match policy {
+        Some(policy) => state.erasure_policies.insert(directory, policy),
+        None => state.erasure_policies.remove(&directory),
+    };
+    Ok(MasterReply::Done)
+}
+
+/// Whether strips take less space than so many replicas.
+pub(crate) fn saves_space(code: ErasureCode, replicas: usize) -> bool {
+    code.strips() < code.data() * replicas
+}
+
+/// The policy of an inode in the live tree or that of a snapshot. It is that of the nearest directory that has one.
+pub(crate) fn of(state: &Metadata, tree: &Tree, inode: FileId) -> Option<ErasurePolicy> {
+    tree.upwards(inode).find_map(|directory| state.erasure_policies.get(&directory)).copied()
+}
+
+/// The policy of a path, and what is coded. Only the leading master knows what waits.
+pub fn erasure_report(state: &Metadata, path: &[u8]) -> Answer<ErasureReport> {
+    let inode = state.tree.resolve(path)?;
+    let policy = of(state, &state.tree, inode);
+    let spare = match policy {
+        Some(ErasurePolicy::On { code, .. }) => {
+            spare_servers(state, code, state.tree.policy_of(inode).label.as_deref().unwrap_or(""))
+                .unwrap_or(0)
+        }
+        _ => 0,
+    };
+    Ok(ErasureReport {
+        policy,
+        spare_servers: spare as u64,
+        policies: state.erasure_policies.len() as u64,
+        coded: state.chunks.coded_totals(),
+        jobs: state.jobs.len() as u64,
+        waiting: None,
+    })
+}

@@ -1,0 +1,25 @@
+//! Erasure coding, a background task of the leading master: writes to the log what `master_core::leader::Conversions`
+//! decides.
+
+use crate::leader::{Leader, wall_ns};
+use master_core::leader::{Conversions, StripNews};
+
+/// Goes through one round. It ends early if no majority of the masters accepts a command.
+pub async fn run_round(conversions: &mut Conversions, news: StripNews, leader: &Leader, term: u64) {
+    conversions.on_news(leader.now(), &leader.state(), news);
+    let late = conversions.end_late_jobs(leader.now(), &leader.state());
+    for command in late {
+        if leader.propose(command, Some(term)).await.is_err() {
+            return;
+        }
+    }
+    conversions.search(leader.now(), wall_ns(), &leader.state());
+    *leader.waiting_for_strips.lock().expect("never poisoned") = conversions.waiting();
+    loop {
+        let next = conversions.next(leader.now(), wall_ns(), &leader.state());
+        let Some(command) = next else { return };
+        if leader.propose(command, Some(term)).await.is_err() {
+            return;
+        }
+    }
+}
