@@ -67,6 +67,7 @@ pub fn run_with(plan: &Plan, fingerprint: bool) -> Result<RunStats, Failure> {
         world.check_clones();
         world.delete_snapshots();
         world.write_to_clones();
+        world.check_nothing_is_left_over();
         RunStats {
             acked: world.acked.len() as u64,
             lost,

@@ -21,6 +21,12 @@ pub struct RunStats {
     pub uploads: u64,
     /// Stores that were refused because they were set back to an earlier image.
     pub refused: u64,
+    /// Conversions of a chunk to strips.
+    pub coded: u64,
+    /// Conversions back to replicas.
+    pub decoded: u64,
+    /// Strips that were built again.
+    pub rebuilt: u64,
     /// Duration of the run in virtual milliseconds.
     pub ms: u64,
     /// Hash of the outputs of all stores, if requested.
@@ -40,6 +46,9 @@ impl std::ops::Add for RunStats {
             clones: self.clones + more.clones,
             uploads: self.uploads + more.uploads,
             refused: self.refused + more.refused,
+            coded: self.coded + more.coded,
+            decoded: self.decoded + more.decoded,
+            rebuilt: self.rebuilt + more.rebuilt,
             ms: self.ms + more.ms,
             fingerprint: self.fingerprint.wrapping_add(more.fingerprint),
         }

@@ -16,8 +16,10 @@ mod images;
 mod leases;
 mod masters;
 pub mod plan;
+mod range_reads;
 mod recovery;
 mod snapshots;
+mod strips;
 mod truncations;
 mod uploads;
 
@@ -133,6 +135,8 @@ enum Event {
     Client { client: usize },
     /// A reader asks for acknowledged data.
     Read,
+    /// A reader asks for a longer range.
+    RangeRead,
     /// A reader asks where data is on a store's disk.
     Locate,
     /// A client that knows where data is on a store's disk reads it directly.
@@ -141,6 +145,8 @@ enum Event {
     Register { store: usize, life: u64 },
     /// The next heartbeat of a store is due.
     SendHeartbeat { store: usize, life: u64, session: SessionId },
+    /// A store that has parts in jobs sends another one in between.
+    EarlyHeartbeat { store: usize, life: u64, session: SessionId },
     /// A heartbeat arrives at the masters.
     Heartbeat {
         store: usize,
@@ -156,6 +162,8 @@ enum Event {
     Lapsed { store: usize, life: u64, session: SessionId },
     /// A request to the masters, sent under this lease.
     Ask { store: usize, life: u64, session: SessionId, ask: MasterQuery, since: Time },
+    /// A request reaches the masters after its store has given it up.
+    GivenUp { store: usize, session: SessionId, ask: MasterQuery },
     /// The client that wanted a clone waits no longer.
     CloneOver { number: u64 },
     /// The client that truncates a file has waited for an answer.
@@ -184,6 +192,7 @@ impl Event {
             | Event::Register { store, life }
             | Event::SelfFence { store, life }
             | Event::SendHeartbeat { store, life, .. }
+            | Event::EarlyHeartbeat { store, life, .. }
             | Event::HeartbeatAnswer { store, life, .. }
             | Event::Lapsed { store, life, .. } => Some((*store, *life)),
             // `Heartbeat` and `Ask` name a process, but happen at the masters.
@@ -217,6 +226,8 @@ struct Server {
     validity_table: direct_reads::ValidityTable,
     /// The truncations of which it has heard.
     heard: TruncationCursor,
+    /// When it sends its next early heartbeat.
+    early_heartbeat: Time,
     /// The position of its log that the masters have.
     recorded: RecordedPosition,
     /// Whether it is starting from an earlier image of its disk.
@@ -291,6 +302,8 @@ struct Writer {
     left: u32,
     /// After a lost answer, the client does not ask again before this time.
     thinks_until: Time,
+    /// It begins no write before this time.
+    rests_until: Time,
     /// The last snapshot of which it has heard.
     stamp: u64,
 }
@@ -316,6 +329,7 @@ pub struct World {
     /// Reads in progress: offset, expected byte, chunk, and replica. The byte was acknowledged before the
     /// read began.
     reads: BTreeMap<u64, (u64, u8, ChunkHandle, StoreId)>,
+    range_reads: BTreeMap<u64, range_reads::RangeRead>,
     next_read: u64,
     /// Requests for the place of data on disk: chunk and first byte.
     locating: BTreeMap<u64, (ChunkHandle, u64)>,
@@ -386,6 +400,7 @@ impl World {
             truncations: vec![],
             damages: vec![],
             reads: BTreeMap::new(),
+            range_reads: BTreeMap::new(),
             next_read: READERS,
             locating: BTreeMap::new(),
             remembered: vec![],
@@ -428,7 +443,9 @@ impl World {
             world.handles.push(chunk.config.handle);
             configs.push(chunk.config);
         }
-        if options.append {
+        if world.has_policies() {
+            world.later(Event::RangeRead);
+        } else if options.append {
             world.later(Event::Read);
         }
         world.later(Event::Locate);
@@ -444,6 +461,7 @@ impl World {
                 wanted: None,
                 left: options.writes,
                 thinks_until: Time(0),
+                rests_until: Time(0),
                 stamp: 0,
             });
             // Most clients begin at once. The others begin later, so that chunks are also created later.
@@ -641,6 +659,7 @@ impl World {
             FaultKind::SetBack { store, after_ms } => self.take_image(store, Span::from_ms(after_ms)),
             FaultKind::Election { ms } => self.election(ms),
             FaultKind::LoseMasters { behind_ms, stores } => self.lose_masters(behind_ms, &stores),
+            FaultKind::Erasure { code } => self.set_policy(code.as_deref()),
             FaultKind::Snapshot => self.take_snapshot(),
             FaultKind::DeleteSnapshot => self.delete_snapshot(),
             FaultKind::Clone { chunk } => self.begin_clone(chunk),
@@ -668,6 +687,9 @@ impl World {
         if let Input::Master { handle, answer, .. } = &input {
             let said = answer.as_ref().map(|c| (c.epoch, c.primary, &c.members, c.sealed));
             self.trace.push(format!("{} masters->s{} {handle} {said:?}", self.now.0, n + 1));
+        }
+        if let Input::Coded { .. } | Input::StillCoded { .. } = &input {
+            self.trace.push(format!("{} masters->s{} {input:?}", self.now.0, n + 1));
         }
         let Some(node) = &mut self.servers[n].node else { return };
         let mut out = vec![];
@@ -709,6 +731,9 @@ impl World {
             }
             Output::Peer { to, msg, data } => {
                 let (from, to_n) = (self.servers[n].id, self.index(to));
+                if to_n >= self.servers.len() {
+                    return self.tell(n, Input::PeerUnreachable { peer: to });
+                }
                 if self.servers[to_n].node.is_none() {
                     return self.deliver(to_n, n, false, Input::PeerUnreachable { peer: to });
                 }
@@ -729,6 +754,9 @@ impl World {
             Output::Reply { conn: check::CHECKER, request, msg, data } => {
                 self.on_checker_reply(request, msg, data)
             }
+            Output::Reply { conn, msg, data, .. } if conn >= range_reads::RANGE_READERS => {
+                self.on_range_read(conn, msg, data)
+            }
             Output::Reply { conn, request, msg, .. } if conn >= TRUNCATORS => {
                 self.on_truncator_reply((conn - TRUNCATORS) as usize, request, msg)
             }
@@ -742,6 +770,9 @@ impl World {
                 self.on_write_reply(conn as usize, n, request, msg)
             }
             Output::Master(ask) => {
+                if self.disturb_job(n, ask) {
+                    return;
+                }
                 let slow = self.rng.random_bool(SLOW);
                 let delay = if slow { SLOW_MASTERS } else { (200_000, 2_000_000) };
                 let at = self.now + Span(self.rng.random_range(delay.0..delay.1));
@@ -783,6 +814,7 @@ impl World {
         let state = &self.masters.state;
         let (drained, moving): (Vec<_>, Vec<_>) = (state.draining().collect(), state.moving().collect());
         self.trace.push(format!("drained {drained:?} moving {moving:?}"));
+        self.trace.push(format!("jobs {:?}", state.jobs()));
         let total = self.plan.options.writers * self.plan.options.writes;
         panic!("stuck: {} of {total} writes are acknowledged at {}", self.acked.len(), self.now.0);
     }
@@ -829,6 +861,7 @@ impl World {
             && self.cuts.is_empty()
             && self.masters.state.draining().next().is_none()
             && self.masters.state.moving().next().is_none()
+            && self.masters.state.jobs().is_empty()
             && self.servers.iter().all(|s| gone(s) || well(s) && self.is_up(s.id))
             && self.handles.iter().all(|h| self.is_whole(*h))
             && self.masters.state.forks().all(|h| self.is_whole(h))
@@ -843,7 +876,11 @@ impl World {
         if self.is_lost(handle) || self.is_deleted(handle) {
             return true;
         }
-        let members = self.config(handle).members;
+        let config = self.config(handle);
+        if config.code().is_some() {
+            return self.has_all_strips(&config.members);
+        }
+        let members = config.members;
         members.len() == self.plan.options.replicas as usize
             && !members.iter().any(|m| self.has_lost(*m))
             && self.masters.state.repair(handle).is_none()
@@ -896,6 +933,7 @@ impl World {
             }
             Event::Client { client } => self.client(client),
             Event::Read => self.begin_read(),
+            Event::RangeRead => self.begin_range_read(),
             Event::Locate => self.begin_locate(),
             Event::DirectRead { store, life, told } => self.read_directly(store, life, *told),
             Event::Register { store, .. } => self.register(store),
@@ -918,6 +956,8 @@ impl World {
                     self.on_store_request(store, session, ask, since);
                 }
             }
+            Event::GivenUp { store, session, ask } => self.on_request_given_up(store, session, ask),
+            Event::EarlyHeartbeat { store, session, .. } => self.send_one_heartbeat(store, session),
             Event::CloneOver { number } => self.give_up_clone(number),
             Event::Truncator { number } => self.on_truncator_timeout(number),
             Event::Tend => self.tend(),

@@ -40,6 +40,8 @@ fn check(scenario: &str, default: u64) {
         let refuses = options.set_backs > 0 && !options.positions_unreported;
         assert!(all.refused > 0 || !refuses, "no store was ever refused");
         assert!(repairs > 0 || !options.positions_unreported, "no incomplete replica was ever replaced");
+        let jobs = [all.coded, all.decoded, all.rebuilt];
+        assert!(!jobs.contains(&0) || options.policies == 0, "a kind of job never succeeded: {jobs:?}");
         assert!(gathered > 0 || !options.small, "nothing was ever defragmented");
         assert!(options.kills == 0 || options.replicas == 1 || repairs > 0, "nothing was ever repaired");
     }
@@ -103,6 +105,11 @@ worlds! {
     uploads_are_completed_while_snapshots_are_taken_and_stores_die: "uploads-snapshots", 20;
     a_store_is_set_back_to_an_earlier_image: "images", 40;
     a_store_is_set_back_and_the_masters_do_not_notice: "recent-images", 40;
+    coded_files_are_used_in_every_way: "coded", 40;
+    chunks_are_coded_while_stores_lose_power_and_data: "coded-power", 30;
+    chunks_are_coded_while_the_network_fails: "coded-net", 30;
+    stores_with_strips_are_lost: "coded-losses", 30;
+    the_masters_of_coded_chunks_are_recovered: "coded-recovery", 30;
 }
 
 #[test]

@@ -280,7 +280,7 @@ impl Strips {
                     Some(own) => Some((own, Sources::Only(cx.id))),
                     None => converting
                         .filter(|own| own.epoch == label && strip.position() < Some(own.code.strips()))
-                        .map(|own| (own, Sources::OwnReplica { strip_bytes: own.strip_bytes() })),
+                        .map(|own| (own, Sources::own_replica(own))),
                 };
                 match found.filter(|(own, _)| offset + len <= own.strip_bytes()) {
                     Some((own, sources)) => {

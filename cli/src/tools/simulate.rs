@@ -103,16 +103,17 @@ fn one(name: &str, scenario: &Options, options: &Sim, jobs: usize, json: bool) -
     let wall = began.elapsed().as_secs_f64();
     match json {
         true => print(
-            &json!({"scenario": name, "first_seed": options.seed, "seeds": seeds, "failed": failures.len(), "acknowledged": done.acked, "reads": done.reads, "repairs": done.repairs, "lost": done.lost, "clones": done.clones, "virtual_ms": done.ms, "wall_s": wall, "fingerprint": options.fingerprint.then(|| format!("{:016x}", done.fingerprint))}),
+            &json!({"scenario": name, "first_seed": options.seed, "seeds": seeds, "failed": failures.len(), "acknowledged": done.acked, "reads": done.reads, "repairs": done.repairs, "lost": done.lost, "clones": done.clones, "coded": done.coded, "decoded": done.decoded, "rebuilt": done.rebuilt, "virtual_ms": done.ms, "wall_s": wall, "fingerprint": options.fingerprint.then(|| format!("{:016x}", done.fingerprint))}),
         ),
         false => println!(
-            "{name:<18} {seeds:>7} seeds {:>3} failed {:>9} acknowledged {:>9} reads {:>7} repairs {:>5} lost {:>6} clones {:>7.0} s virtual {wall:>6.1} s {:>7.0} seeds/min",
+            "{name:<18} {seeds:>7} seeds {:>3} failed {:>9} acknowledged {:>9} reads {:>7} repairs {:>5} lost {:>6} clones {:>6} coded {:>7.0} s virtual {wall:>6.1} s {:>7.0} seeds/min",
             failures.len(),
             done.acked,
             done.reads,
             done.repairs,
             done.lost,
             done.clones,
+            done.coded,
             done.ms as f64 / 1e3,
             seeds as f64 / wall * 60.0
         ),

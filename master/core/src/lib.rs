@@ -390,10 +390,10 @@ impl Metadata {
         self.check_objects();
         self.trash.check(&self.tree, self.rules);
         for (store, handle) in self.removals.tables().unconfirmed.keys() {
-            if let Some(chunk) = self.chunks.get(handle) {
+            if self.chunks.contains_key(&handle.chunk()) {
                 assert!(
-                    !self.chunks.holders(chunk).stores().contains(store),
-                    "{store} is a replica of {handle}, but shall give it up"
+                    !self.chunks.copies(handle.chunk()).contains(&(*store, *handle)),
+                    "{store} is needed for {handle}, but shall give it up"
                 );
             }
         }

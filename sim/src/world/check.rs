@@ -106,11 +106,11 @@ impl World {
     /// A chunk may only be lost if all stores with its last replicas are, which is beyond the fault model.
     /// The masters must report it as lost.
     fn check_lost(&mut self, handle: ChunkHandle) {
-        let members = self.config(handle).members;
-        assert!(
-            members.iter().all(|m| self.has_lost(*m)),
-            "{handle} is declared lost although a replica is left"
-        );
+        let config = self.config(handle);
+        let (members, left): (Vec<StoreId>, Vec<StoreId>) =
+            config.members.iter().partition(|m| self.has_lost(**m));
+        let needed = config.code().map_or(1, |code| code.data());
+        assert!(left.len() < needed, "{handle} is declared lost although {left:?} have it");
         let lost = self.servers.iter().filter(|s| s.lost).count();
         let least = MIN_REPLICAS.min(self.plan.options.replicas as usize);
         assert!(lost >= least, "{handle} is lost with {lost} stores");
@@ -124,14 +124,18 @@ impl World {
     pub(super) fn read_all(&mut self, handle: ChunkHandle, left: u64) -> Vec<u8> {
         for _ in 0..MEMBERS_CHANGE_MAX {
             self.run();
-            let members = self.config(handle).members;
-            let read: Vec<_> = members.iter().map(|m| (*m, self.read_from(handle, *m))).collect();
+            let (members, code) = (self.config(handle).members, self.config(handle).code());
+            let live: Vec<_> = members.iter().copied().filter(|m| !self.has_lost(*m)).collect();
+            let read: Vec<_> = live.iter().map(|m| (*m, self.read_from(handle, *m))).collect();
             if self.has_damage() && read.iter().any(|(_, read)| *read == Err(Code::Corrupt)) {
                 let is_replaced = |world: &World| world.config(handle).members != members;
                 self.run_until("a corrupt replica is not replaced", is_replaced);
             }
-            if self.config(handle).members != members {
+            if self.config(handle).members != members || self.config(handle).code() != code {
                 continue;
+            }
+            if let (Some(code), Some((_, Ok(whole)))) = (code, read.first()) {
+                self.check_strips(handle, code, whole);
             }
             // Nobody reads data beyond a truncation, so replicas may differ there.
             let mut served = read.into_iter().map(|(m, read)| {

@@ -27,6 +27,9 @@ impl World {
             if self.writers[c].left == 0 {
                 return;
             }
+            if self.now < self.writers[c].rests_until {
+                return;
+            }
             self.writers[c].left -= 1;
             self.writers[c].seq += 1;
             let len = match (self.rng.random_range(0..4), self.plan.options.small) {
@@ -42,9 +45,10 @@ impl World {
                 let n = self.rng.random_range(0..self.handles.len());
                 self.writers[c].config = self.remembered[n].clone();
             }
-            let mut data = vec![0u8; len];
+            let filled = self.first_write(c);
+            let mut data = vec![0u8; filled.unwrap_or(len)];
             self.rng.fill(&mut data[..]);
-            let offset = (!self.plan.options.append).then(|| self.rng.random_range(0..OVERWRITTEN));
+            let offset = (!self.plan.options.append).then(|| if filled.is_some() { 0 } else { self.rng.random_range(0..OVERWRITTEN) });
             self.begin_write(c, offset, data.into());
         } else {
             let sent = self.writers[c].wanted.as_ref().expect("checked").sent_at;
@@ -184,7 +188,7 @@ impl World {
                 };
                 self.check_not_behind(&acked);
                 self.acked.push(acked);
-                self.later(Event::Client { client: c });
+                self.begin_next_write(c);
             }
             ClientChunkReply::Refused(refusal) => {
                 if matches!(refusal.code, Code::PieceMissing | Code::ChainBroken) {
@@ -204,7 +208,7 @@ impl World {
                 // A real client does not see the answer to an attempt that it has given up. The new primary may
                 // have admitted the write that the old one refuses.
                 let is_awaited = store == self.index(self.writers[c].config.primary);
-                if for_good && is_awaited && self.is_truncated(handle) {
+                if for_good && is_awaited && (self.is_truncated(handle) || self.has_policies()) {
                     self.write_is_refused(c);
                 }
             }
@@ -212,7 +216,7 @@ impl World {
         }
     }
 
-    /// Gives up a write because the file was truncated. No read may return its data. Only a snapshot may
+    /// Gives up a write because the file was truncated, or the chunk was sealed by its conversion. No read may return its data. Only a snapshot may
     /// contain it, if the file still had the chunk when the write began.
     fn write_is_refused(&mut self, c: usize) {
         let handle = self.writers[c].config.handle;
@@ -220,7 +224,13 @@ impl World {
         if self.is_dropped(handle) && self.length_in_file(handle, write.begun_at) > 0 {
             self.unknown.push((handle, self.range_of(handle, &write)));
         }
-        self.later(Event::Client { client: c });
+        self.begin_next_write(c);
+    }
+
+    fn begin_next_write(&mut self, c: usize) {
+        self.writers[c].rests_until = self.end_of_rest();
+        let delay = self.link_delay();
+        self.at(self.writers[c].rests_until + delay, Event::Client { client: c });
     }
 
     /// The bytes of a chunk that writes without an answer may have changed: those that were given up after a truncation,
@@ -234,7 +244,7 @@ impl World {
             .collect()
     }
 
-    fn range_of(&self, handle: ChunkHandle, write: &PendingWrite) -> Range<usize> {
+    pub(super) fn range_of(&self, handle: ChunkHandle, write: &PendingWrite) -> Range<usize> {
         match write.offset {
             Some(offset) => offset as usize..offset as usize + write.data.len(),
             // An append can be anywhere behind what was acknowledged before it began.

@@ -4,7 +4,7 @@
 use super::{Event, World};
 use chunkserver_core::io::Input;
 use chunkserver_core::renewal::{HeartbeatAnswer, Renewed};
-use common::limits::HEARTBEAT_MS;
+use common::limits::{HEARTBEAT_COPYING_MS, HEARTBEAT_MS};
 use common::{SessionId, Span};
 use master_core::Command;
 use rand::RngExt;
@@ -19,6 +19,15 @@ impl World {
         let early = Span(self.rng.random_range(0..Span::from_ms(HEARTBEAT_MS).0 / 4));
         let next = self.now + Span::from_ms(HEARTBEAT_MS) - early;
         self.at(next, Event::SendHeartbeat { store: n, life, session });
+        self.send_one_heartbeat(n, session);
+    }
+
+    /// The same, without planning the next one.
+    pub(super) fn send_one_heartbeat(&mut self, n: usize, session: SessionId) {
+        let life = self.servers[n].life;
+        if self.servers[n].session != session {
+            return;
+        }
         let sent = self.local(n);
         let confirmed = self.servers[n].done.clone();
         let snapshot = self.servers[n].node.as_ref().map_or(0, |node| node.snapshot());
@@ -40,6 +49,17 @@ impl World {
     /// A renewal has taken effect. The next heartbeat reports it.
     pub(super) fn on_renewed(&mut self, n: usize, renewed: Renewed) {
         (self.servers[n].done, self.servers[n].heard) = (renewed.removals, renewed.heard);
+        // Jobs advance with heartbeats. Without them, early ones only make races rarer.
+        if let Some(after) = renewed.next_heartbeat.filter(|_| self.has_policies())
+            && self.servers[n].early_heartbeat <= self.now
+        {
+            let at = self.now + after.max(Span::from_ms(HEARTBEAT_COPYING_MS));
+            self.servers[n].early_heartbeat = at;
+            self.at(
+                at,
+                Event::EarlyHeartbeat { store: n, life: self.servers[n].life, session: renewed.session },
+            );
+        }
     }
 
     /// Takes a store with a hanging disk out of service until the disk works again. Whether other disks are

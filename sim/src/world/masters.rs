@@ -8,11 +8,11 @@ use chunkserver_core::io::{Input, MasterQuery, QueryKind};
 use chunkserver_core::renewal::HeartbeatAnswer;
 use common::limits::DEAD_MS;
 use common::wire::ChunkConfig;
-use common::wire::chunk_master::{ReplicaRemoval, StoreHeartbeat, StoreReply};
+use common::wire::chunk_master::{ReplicaRemoval, StoreHeartbeat, StoreReply, StoreRequest};
 use common::wire::client_master::{MasterReply, Mutation};
 use common::{ChunkHandle, ClientId, Code, Epoch, Refusal, RequestId, SessionId, Span, StoreId, Time};
 use master_core::leader::{
-    Heartbeat, Judgement, Leadership, NextRepair, Renewed, RepairTimes, Repairs, ReplicaReport,
+    Conversions, Heartbeat, Judgement, Leadership, NextRepair, Renewed, RepairTimes, Repairs, ReplicaReport,
 };
 use master_core::{Answer, Command, Decision, FailureReport, LogCommand, Metadata, Reply};
 use rand::RngExt;
@@ -48,6 +48,7 @@ pub(super) struct Masters {
     pub leader: Leadership,
     corrupt: CorruptCopies,
     pub repairs: Repairs,
+    pub conversions: Conversions,
     /// Earlier states, if the masters will be lost.
     pub kept: Kept,
 }
@@ -65,7 +66,7 @@ impl World {
     pub(super) fn apply(&mut self, command: Command) -> Reply {
         let salt = self.rng.random();
         let entry = LogCommand { stamp_ns: self.now.0, wall_ns: 0, salt, command };
-        let reply = self.masters.state.apply(&entry);
+        let reply = self.count_jobs(&entry.command, |world| world.masters.state.apply(&entry));
         self.masters.state.check();
         reply
     }
@@ -105,9 +106,9 @@ impl World {
     /// Leaves the masters without a leader for some time. The next one has heard from no store yet.
     pub(super) fn election(&mut self, ms: u64) {
         self.masters.away_until = self.masters.away_until.max(self.now + Span::from_ms(ms));
-        let Masters { state, away_until, leader, repairs, .. } = &mut self.masters;
+        let Masters { state, away_until, leader, repairs, conversions, .. } = &mut self.masters;
         leader.begin_if_new(leader.term() + 1, *away_until, state.clock_ns());
-        *repairs = Repairs::default();
+        (*repairs, *conversions) = Default::default();
     }
 
     /// Whether the masters consider a store alive.
@@ -198,26 +199,19 @@ impl World {
 
     /// Handles a request of a store to the masters. It is answered, lost or given up.
     pub(super) fn on_store_request(&mut self, n: usize, session: SessionId, ask: MasterQuery, since: Time) {
-        let (MasterQuery { handle, number, .. }, life) = (ask, self.servers[n].life);
-        let given_up = || Input::Master { handle, number, answer: Err(Code::Unavailable.into()) };
+        let life = self.servers[n].life;
         if self.now.since(since) > ASK_LIMIT {
-            return self.step(n, given_up());
+            return self.step(n, ask.unanswered());
         }
         let again = Event::Ask { store: n, life, session, ask, since };
         if !self.masters_lead() || self.is_deaf(n) {
             return self.at(self.now + ASK_AGAIN, again);
         }
-        let input = match self.answer(self.servers[n].id, session, ask) {
-            StoreReply::Config(config) => {
-                Input::Master { handle, number, answer: Ok(self.with_wait(config)) }
-            }
-            StoreReply::Fork { to, snapshot } => {
-                let QueryKind::Fork { epoch } = ask.kind else { panic!("{ask:?} is answered with a fork") };
-                Input::Fork { handle, number, epoch, to, snapshot }
-            }
-            StoreReply::Refused { refusal, .. } => Input::Master { handle, number, answer: Err(refusal) },
-            other => panic!("{ask:?} is answered with {other:?}"),
+        let reply = match self.answer(self.servers[n].id, session, ask) {
+            StoreReply::Config(config) => StoreReply::Config(self.with_wait(config)),
+            reply => reply,
         };
+        let input = ask.answer(reply, Span(0));
         if self.rng.random_bool(ANSWERS_LOST) {
             return self.at(self.now + ASK_AGAIN, again);
         }
@@ -225,17 +219,33 @@ impl World {
         if self.plan.options.late_answers && self.rng.random_bool(ANSWERS_LATE) {
             let late = self.now + Span(self.rng.random_range(LATE_BY.0..LATE_BY.1));
             return match late.since(since) > ASK_LIMIT {
-                true => self.at(since + ASK_LIMIT, answer(given_up())),
+                true => self.at(since + ASK_LIMIT, answer(ask.unanswered())),
                 false => self.at(late, answer(input)),
             };
         }
         self.later(answer(input));
     }
 
+    /// Handles a request whose answer nobody waits for.
+    pub(super) fn on_request_given_up(&mut self, n: usize, session: SessionId, ask: MasterQuery) {
+        if self.masters_lead() {
+            self.answer(self.servers[n].id, session, ask);
+        }
+    }
+
     fn answer(&mut self, store: StoreId, session: SessionId, ask: MasterQuery) -> StoreReply {
-        match self.masters.state.decide(&ask.request(store, session)) {
+        let Masters { state, leader, .. } = &mut self.masters;
+        let decision = match ask.request(store, session) {
+            StoreRequest::Job { store, handle, epoch, report } => {
+                leader.on_job_report(state, store, (handle, epoch), report)
+            }
+            StoreRequest::Uncode { store, handle, epoch } => leader.on_uncode(state, store, handle, epoch),
+            request => state.decide(&request),
+        };
+        match decision {
             Ok(Decision::Count) => match ask.kind {
                 QueryKind::Corrupt { epoch } => self.on_corruption(ask.handle, store, epoch),
+                QueryKind::StripMissing => self.on_missing_strip(ask.handle, store),
                 _ => self.on_failure_report(ask, store),
             },
             decision => {
@@ -268,6 +278,19 @@ impl World {
             StoreReply::Config(changed) => changed,
             _ => config,
         }
+    }
+
+    /// A store can also miss a strip because it has not heard yet that this has moved.
+    fn on_missing_strip(&mut self, strip: ChunkHandle, store: StoreId) -> StoreReply {
+        let Masters { state, leader, .. } = &mut self.masters;
+        let decision =
+            leader.on_corruption((self.now, state), (store, strip), Epoch(0), true, &Default::default());
+        let is_used = matches!(decision, Ok(Decision::Propose(_)));
+        assert!(
+            !is_used || self.plan.options.positions_unreported,
+            "{store} lacks {strip}, although it has reported it"
+        );
+        self.carry_out(decision)
     }
 
     fn on_corruption(&mut self, handle: ChunkHandle, store: StoreId, epoch: Epoch) -> StoreReply {
@@ -331,6 +354,9 @@ impl World {
         if self.plan.options.deletions > 0 {
             self.expire();
         }
+        if self.has_policies() {
+            self.convert();
+        }
         self.repair();
         self.disturb_repairs();
     }
@@ -341,6 +367,11 @@ impl World {
         let Masters { state, repairs, .. } = &mut self.masters;
         repairs.times = RepairTimes {
             dead_after: if is_dead_at_once { Span(0) } else { Span::from_ms(DEAD_MS) },
+            strips_dead_after: if is_dead_at_once {
+                Span(0)
+            } else {
+                RepairTimes::default().strips_dead_after
+            },
             search_every: Span(0),
             again: REPAIR_AGAIN,
             again_busy: REPAIR_AGAIN,

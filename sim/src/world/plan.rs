@@ -5,6 +5,7 @@
 //! `Options::draw`, and use it in `varied` and another one of the `scenarios`. `World::inject` carries it out. A new
 //! scenario also needs a line in `sim/tests/world.rs`.
 
+use common::ErasureCode;
 use common::limits::MIN_REPLICAS;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
@@ -16,6 +17,9 @@ use std::collections::BTreeSet;
 const DOUBLED_MAX: u32 = 8;
 /// How many times the time for the faults of a run is halved at most, if each seed draws it.
 const SPANS_HALVED: u32 = 6;
+
+/// Least time for the faults of a run in which chunks are converted, in milliseconds.
+const CODED_SPAN_MS: u64 = 1500;
 
 /// Size of the cluster, and number of faults of each kind.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -106,6 +110,9 @@ pub struct Options {
     /// ones.
     #[serde(skip)]
     pub varied: bool,
+    /// Whether the writers append with every third seed, whatever `append` says.
+    #[serde(skip)]
+    pub varied_writes: bool,
     /// How often all masters are lost. Another one continues with an older state.
     #[serde(default)]
     pub recoveries: u32,
@@ -125,6 +132,9 @@ pub struct Options {
     /// they ask all the same, since many more queries then meet the faults.
     #[serde(default)]
     pub young_chunks: bool,
+    /// How often the erasure policy is set. If at all, writers rest at times, and chunks are converted meanwhile.
+    #[serde(default)]
+    pub policies: u32,
 }
 
 /// A fault with its time.
@@ -261,6 +271,11 @@ pub enum FaultKind {
         /// The chunk, by its number among those of the writers.
         chunk: usize,
     },
+    /// The erasure policy of the root is set.
+    Erasure {
+        /// The code, such as `4+2`. Without one, coded chunks get replicas again.
+        code: Option<String>,
+    },
 }
 
 /// Everything that a run depends on.
@@ -309,6 +324,17 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
         drains: 1,
         ..repair.clone()
     };
+    let coded = Options {
+        stores: 8,
+        chunks: 3,
+        writes: 12,
+        append: false,
+        span_ms: 3000,
+        kills: 3,
+        policies: 3,
+        varied_writes: true,
+        ..calm.clone()
+    };
     vec![
         (
             "varied",
@@ -349,6 +375,7 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
                 varied: true,
                 young_chunks: true,
                 set_backs: 1,
+                policies: 3,
                 ..Options::default()
             },
         ),
@@ -620,6 +647,52 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
                 ..repair.clone()
             },
         ),
+        // Chunks get strips and replicas again, while their files are used in every way.
+        (
+            "coded",
+            Options {
+                snapshots: 3,
+                deletions: 2,
+                clones: 4,
+                truncations: 3,
+                emptyings: 1,
+                uploads: 3,
+                drains: 1,
+                ..coded.clone()
+            },
+        ),
+        (
+            "coded-power",
+            Options {
+                stores: 12,
+                chunks: 2,
+                kills: 14,
+                power: true,
+                checkpoints: 12,
+                hangs: 1,
+                damages: 6,
+                ..coded.clone()
+            },
+        ),
+        (
+            "coded-net",
+            Options {
+                cuts: 6,
+                deafs: 2,
+                islands: 2,
+                pauses: 2,
+                elections: 1,
+                truncations: 1,
+                late_answers: true,
+                late_writes: true,
+                ..coded.clone()
+            },
+        ),
+        (
+            "coded-losses",
+            Options { losses: 2, set_backs: 1, power: true, drains: 1, deafs: 1, ..coded.clone() },
+        ),
+        ("coded-recovery", Options { recoveries: 1, power: true, deafs: 2, islands: 1, ..coded.clone() }),
     ]
 }
 
@@ -683,6 +756,12 @@ impl Options {
             losses_max = losses_max.min(MIN_REPLICAS.min(self.replicas as usize) as u32 - 1);
         }
         self.set_backs = rng.random_range(0..=self.set_backs).min(losses_max - self.losses);
+        // These runs take longer, since their writers rest.
+        let can_code = self.replicas > 1 && self.stores >= 4 && rng.random_bool(0.3);
+        self.policies = if can_code { rng.random_range(0..=self.policies) } else { 0 };
+        if self.policies > 0 {
+            self.span_ms = self.span_ms.max(CODED_SPAN_MS);
+        }
         self
     }
 }
@@ -690,7 +769,10 @@ impl Options {
 impl Plan {
     /// The plan of a scenario and a seed.
     pub fn new(scenario: &str, options: Options, seed: u64) -> Plan {
-        let options = if options.varied { options.draw(seed) } else { options };
+        let mut options = if options.varied { options.draw(seed) } else { options };
+        if std::mem::take(&mut options.varied_writes) {
+            options.append = seed.is_multiple_of(3);
+        }
         // The faults have a random generator of their own, so that removing one from the plan does not change
         // the others.
         let mut rng = StdRng::seed_from_u64(seed ^ 0x5eed_fa17);
@@ -822,6 +904,14 @@ impl Plan {
             let (store, after_ms) = (rng.random_range(0..stores), rng.random_range(0..=options.span_ms));
             faults.push(Fault { at_us, what: FaultKind::SetBack { store, after_ms } });
         }
+        for n in 0..options.policies {
+            // The first policy comes early, and is never `off`.
+            let at_us = rng.random_range(1000..options.span_ms * if n == 0 { 200 } else { 1000 });
+            let fitting = ErasureCode::ALL.iter().filter(|code| code.strips() <= stores).count().max(1);
+            let code = ErasureCode::ALL[rng.random_range(0..fitting)].to_string();
+            let code = (n == 0 || rng.random_bool(0.7)).then_some(code);
+            faults.push(Fault { at_us, what: FaultKind::Erasure { code } });
+        }
         faults.sort_by_key(|f| f.at_us);
         Plan { scenario: scenario.into(), seed, rules: None, options, faults }
     }
@@ -853,6 +943,12 @@ impl Plan {
             return Err("`Complete` needs the option `uploads`".into());
         }
         for fault in &self.faults {
+            if let FaultKind::Erasure { code } = &fault.what {
+                code.as_deref().map(str::parse::<ErasureCode>).transpose()?;
+                if o.policies == 0 {
+                    return Err("`Erasure` needs the option `policies`".into());
+                }
+            }
             let there = match &fault.what {
                 FaultKind::Kill { store, .. }
                 | FaultKind::Pause { store, .. }
@@ -866,6 +962,7 @@ impl Plan {
                 FaultKind::LoseMasters { stores: lost, .. } => lost.iter().all(|store| *store < stores),
                 FaultKind::Cut { from, to, .. } => *from < stores && *to < stores && from != to,
                 FaultKind::Election { .. }
+                | FaultKind::Erasure { .. }
                 | FaultKind::Snapshot
                 | FaultKind::DeleteSnapshot
                 | FaultKind::Clone { .. }

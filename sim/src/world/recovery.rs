@@ -5,7 +5,6 @@ use super::masters::Masters;
 use super::{Event, World};
 use common::{ChunkHandle, Span, StoreId, Time};
 use master_core::Metadata;
-use master_core::leader::Repairs;
 use master_core::recovery::Survey;
 
 /// Until the stores are asked what they have. By then, everything has arrived that the lost masters had sent.
@@ -52,12 +51,12 @@ impl World {
         }
         let lost: Vec<StoreId> = self.servers.iter().filter(|s| s.lost).map(|s| s.id).collect();
         let survey = self.survey();
-        let Masters { state, away_until, leader, repairs, kept, .. } = &mut self.masters;
+        let Masters { state, away_until, leader, repairs, conversions, kept, .. } = &mut self.masters;
         let done = state.recover(survey, &lost, 0).expect("the lost stores are known");
         state.check();
         *away_until = self.now;
         leader.begin_if_new(leader.term() + 1, self.now, state.clock_ns());
-        (*repairs, *kept) = (Repairs::default(), vec![]);
+        (*repairs, *conversions, *kept) = Default::default();
         self.trace.push(format!("{} recovered {done:?}", self.now.0));
     }
 
@@ -68,6 +67,7 @@ impl World {
             let Some(node) = &server.node else { continue };
             survey.store(server.id, super::register(n, Some(server.id), server.life), None);
             node.chunks_after(ChunkHandle::HOLE).for_each(|copy| survey.add_copy(server.id, copy));
+            node.strips_after(ChunkHandle::HOLE).for_each(|strip| survey.add_strip(server.id, strip));
         }
         survey
     }

@@ -127,7 +127,7 @@ impl Build {
                 let label = self.label.as_ref().expect("the label comes first");
                 let sources = match &self.source {
                     BuildSource::Primary(primary) if *primary == env.cx.id => {
-                        Sources::OwnReplica { strip_bytes: label.strip_bytes() }
+                        Sources::own_replica(label)
                     }
                     BuildSource::Primary(primary) => Sources::Only(*primary),
                     BuildSource::Strips(coded) => {

@@ -119,7 +119,7 @@ impl Conversion {
                     // For parity, all data of the row is read.
                     let strip = self.handle.strip(code.data());
                     let range = StripRange { code, strip, label: self.epoch, offset, len };
-                    let sources = Sources::OwnReplica { strip_bytes };
+                    let sources = Sources::own_replica(label);
                     *row = Next::Reading(env.gathers.begin(
                         range,
                         sources,

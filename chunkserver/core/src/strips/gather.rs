@@ -8,8 +8,8 @@ use crate::store::read::{ReadResult, one_piece, parts_of};
 use crate::store::state::ChunkState;
 use bytes::Bytes;
 use common::wire::Piece;
-use common::wire::chunk_chunk::Peer;
-use common::wire::strips::StripMessage;
+use common::wire::chunk_chunk::{LogPoint, Peer};
+use common::wire::strips::{Label, StripMessage};
 use common::{ChunkHandle, Code, Epoch, ErasureCode, Mutant, Span, StoreId, Time};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -33,8 +33,15 @@ pub(super) enum Sources {
     Stores { stores: Vec<StoreId>, doubted: Option<usize> },
     /// This store has the strip, or computes it. Nothing is decoded.
     Only(StoreId),
-    /// The data strips are parts of this store's replica, and have this many bytes.
-    OwnReplica { strip_bytes: u32 },
+    /// The data strips are parts of this store's replica, and have this many bytes. That ends with the next write.
+    OwnReplica { strip_bytes: u32, last: LogPoint },
+}
+
+impl Sources {
+    /// The replica from which this label was computed.
+    pub fn own_replica(label: &Label) -> Sources {
+        Sources::OwnReplica { strip_bytes: label.strip_bytes(), last: label.last }
+    }
 }
 
 /// Who needs the data.
@@ -284,8 +291,8 @@ pub(super) fn own_strip(chunks: &Chunks, strip: ChunkHandle, label: Epoch) -> Op
 fn read_own(number: u64, position: usize, gather: &Gather, chunks: &Chunks, cx: &mut Context) -> bool {
     let StripRange { strip, label, offset, len, .. } = gather.range;
     let found = match gather.sources {
-        Sources::OwnReplica { strip_bytes } => {
-            let replica = chunks.get(strip.chunk()).filter(|replica| replica.epoch() == label);
+        Sources::OwnReplica { strip_bytes, last } => {
+            let replica = chunks.get(strip.chunk()).filter(|replica| (replica.epoch(), replica.state.last) == (label, last));
             replica.map(|replica| (&*replica.state, position as u32 * strip_bytes + offset))
         }
         _ => {

@@ -1,0 +1,97 @@
+//! Simulates readers of ranges that can span several strips. They remember the stores of a chunk for long. P2: an answer
+//! is whole, and contains everything that was acknowledged before the read began.
+
+use super::{Event, READERS_ASK, World};
+use bytes::Bytes;
+use chunkserver_core::io::Input;
+use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
+use common::{ChunkHandle, Span, StoreId, Time};
+use rand::RngExt;
+use std::ops::Range;
+
+/// Connections from this number on belong to these readers.
+pub(super) const RANGE_READERS: u64 = 1 << 54;
+/// Time between two reads.
+const READ_EVERY: Span = Span::from_ms(12);
+/// Maximum length of a read in bytes.
+const LENGTH_MAX: u64 = 12_000;
+/// A read begins in one of this many latest acknowledged writes of its chunk.
+const RECENT: usize = 6;
+
+/// A read in progress.
+pub(super) struct RangeRead {
+    handle: ChunkHandle,
+    store: StoreId,
+    range: Range<u64>,
+    begun_at: Time,
+}
+
+impl World {
+    pub(super) fn begin_range_read(&mut self) {
+        self.at(self.now + READ_EVERY, Event::RangeRead);
+        let n = self.rng.random_range(0..self.handles.len());
+        let handle = self.handles[n];
+        let recent: Vec<_> =
+            self.acked.iter().rev().filter(|acked| acked.handle == handle).take(RECENT).collect();
+        if recent.is_empty() {
+            return;
+        }
+        let acked = recent[self.rng.random_range(0..recent.len())];
+        let offset = self.rng.random_range(acked.offset..acked.end());
+        let range = offset..offset + self.rng.random_range(1..=LENGTH_MAX);
+        if self.rng.random_bool(3.0 * READERS_ASK) && !self.is_deleted(handle) {
+            self.remembered[n] = self.config(handle);
+        }
+        let config = &self.remembered[n];
+        let (store, epoch) = (config.members[self.rng.random_range(0..config.members.len())], config.epoch);
+        let msg = ClientChunk::Read { handle, offset, len: (range.end - offset) as u32, stale: false };
+        self.next_read += 1;
+        let conn = RANGE_READERS + self.next_read;
+        self.range_reads.insert(conn, RangeRead { handle, store, range, begun_at: self.now });
+        self.tell(
+            self.index(store),
+            Input::Client { conn, request: 0, epoch, snapshot: 0, msg, data: Bytes::new() },
+        );
+    }
+
+    pub(super) fn on_range_read(&mut self, conn: u64, msg: ClientChunkReply, data: Vec<Bytes>) {
+        let Some(RangeRead { handle, store, range, begun_at }) = self.range_reads.remove(&conn) else {
+            return;
+        };
+        if !matches!(msg, ClientChunkReply::Data { .. }) {
+            return;
+        }
+        let range = range.start..range.end.min(self.length_in_file(handle, self.now)).max(range.start);
+        let within = |at: u64| (at.clamp(range.start, range.end) - range.start) as usize;
+        let (before, since): (Vec<_>, Vec<_>) =
+            self.acked_in(handle).into_iter().partition(|acked| acked.acked_at < begun_at);
+        let length = before.iter().map(|acked| within(acked.end())).max().unwrap_or(0);
+        let (mut expected, mut got) = (vec![0; length], data.concat());
+        assert!(
+            got.len() >= length,
+            "a read of {handle} at {range:?} from {store} has only {} bytes",
+            got.len()
+        );
+        got.truncate(length);
+        for acked in &before {
+            let part = within(acked.offset)..within(acked.end());
+            if !part.is_empty() {
+                let from = (range.start + part.start as u64 - acked.offset) as usize;
+                expected[part.clone()].copy_from_slice(&acked.data[from..from + part.len()]);
+            }
+        }
+        // Later writes may be there already. Appends that have no answer yet can lie between the others.
+        let writers = self.writers.iter().filter(|writer| writer.config.handle == handle);
+        let under_way = writers.filter_map(|writer| Some(self.range_of(handle, writer.wanted.as_ref()?)));
+        let later = since.iter().map(|acked| acked.offset as usize..acked.end() as usize);
+        for open in under_way.chain(later).chain(self.unknown_ranges(handle)) {
+            let part = within(open.start as u64).min(length)..within(open.end as u64).min(length);
+            got[part.clone()].copy_from_slice(&expected[part]);
+        }
+        assert!(
+            got == expected,
+            "a read of {handle} at {range:?} from {store} is from before an acknowledgement"
+        );
+        self.stats.reads += 1;
+    }
+}

@@ -1,0 +1,213 @@
+//! Simulates erasure coding. The leader converts chunks as soon as a policy allows it, and writers rest for long enough that
+//! this succeeds at times. Writes and slow requests are aimed at the last steps of a conversion, which last only milliseconds.
+
+use super::masters::Masters;
+use super::{Event, SLOW_MASTERS, World};
+use chunkserver_core::io::{FileRef, MasterQuery, QueryKind};
+use chunkserver_core::strips_of;
+use common::limits::BLOCK_BYTES;
+use common::wire::client_master::Mutation;
+use common::wire::erasure::ErasurePolicy;
+use common::wire::strips::{JobFailure, JobReport};
+use common::{ChunkHandle, ErasureCode, Span, StoreId, Time};
+use master_core::leader::ConversionLimits;
+use master_core::{Command, Job, JobPlan};
+use rand::RngExt;
+
+/// Probability that a writer rests after a write, and the longest rest in milliseconds.
+const RESTS: f64 = 0.6;
+const REST_MS: u64 = 1500;
+/// Probabilities that a writer begins by filling its chunk, since sparse ones are not coded, and that the strips are then
+/// longer than one fragment.
+const FILLS: f64 = 0.8;
+const LONG: f64 = 0.02;
+/// Probabilities that the writers of a chunk end their rest when a strip is complete, and when the switch is requested.
+const WOKEN_BY_STRIP: f64 = 0.04;
+const WOKEN_BY_SWITCH: f64 = 0.3;
+/// Probabilities that a request about a job is slow, and that it fails at the store but reaches the masters later.
+const SLOW: f64 = 0.05;
+const SLOW_SWITCH: f64 = 0.2;
+const GIVEN_UP: f64 = 0.5;
+/// Conversions begin for this long after the last fault, in milliseconds. One that saves no space is tried again and again.
+const CONVERTED_FOR_MS: u64 = 1000;
+const LIMITS: ConversionLimits = ConversionLimits {
+    // The writers here do not tell the masters how long their chunks are.
+    bytes_min: 0,
+    search_every: Span::from_ms(20),
+    again_min: Span::from_ms(200),
+    attempt: Span::from_ms(10_000),
+};
+
+impl World {
+    /// Whether chunks may be coded in this run.
+    pub(super) fn has_policies(&self) -> bool {
+        self.plan.options.policies > 0
+    }
+
+    /// Sets the erasure policy of the root. The masters refuse a code that does not fit the cluster.
+    pub(super) fn set_policy(&mut self, code: Option<&str>) {
+        let on =
+            |code: &str| ErasurePolicy::On { code: code.parse().expect("the plan is valid"), after_ms: 0 };
+        if self.masters_lead() {
+            let policy = Some(code.map_or(ErasurePolicy::Off, on));
+            self.mutate(Mutation::SetErasure { path: b"/".to_vec(), policy });
+        }
+    }
+
+    /// One round of conversions, as the leader decides.
+    pub(super) fn convert(&mut self) {
+        let (now, goes_on) = (self.now, self.ms() < self.plan.options.span_ms + CONVERTED_FOR_MS);
+        let Masters { state, leader, repairs, conversions, .. } = &mut self.masters;
+        let news = leader.strip_news(state);
+        repairs.set_able(news.able.clone());
+        conversions.limits = LIMITS;
+        conversions.on_news(now, state, news);
+        for command in conversions.end_late_jobs(now, state) {
+            self.apply(command);
+        }
+        if goes_on {
+            self.masters.conversions.search(now, 0, &self.masters.state);
+            while let Some(command) = self.masters.conversions.next(now, 0, &self.masters.state) {
+                self.apply(command);
+            }
+        }
+    }
+
+    /// Applies a command that begins a job or reports on it, and counts the jobs that succeed.
+    pub(super) fn count_jobs<T>(&mut self, command: &Command, apply: impl FnOnce(&mut World) -> T) -> T {
+        let (Command::Recode { handle, .. } | Command::Recoded { handle, .. }) = *command else {
+            return apply(self);
+        };
+        self.trace.push(format!("{} {command:?}", self.now.0));
+        let state = &self.masters.state;
+        let (job, epoch) = (state.jobs().get(&handle).cloned(), state.chunk(handle).map(|chunk| chunk.epoch));
+        let reply = apply(self);
+        let has_switched = self.masters.state.chunk(handle).map(|chunk| chunk.epoch) != epoch;
+        if let (Command::Recoded { .. }, Some(Job::Building { plan, .. }), true) =
+            (command, job, has_switched)
+        {
+            match plan {
+                JobPlan::Encode { .. } => self.stats.coded += 1,
+                JobPlan::Rebuild { .. } => self.stats.rebuilt += 1,
+                JobPlan::Decode { .. } => self.stats.decoded += 1,
+            }
+        }
+        reply
+    }
+
+    /// The length of a writer's first write, if that fills the beginning of its chunk.
+    pub(super) fn first_write(&mut self, client: usize) -> Option<usize> {
+        let fills = self.has_policies() && self.writers[client].seq == 1 && self.rng.random_bool(FILLS);
+        let is_long = fills && self.rng.random_bool(LONG);
+        fills.then(|| self.rng.random_range(if is_long { 500_000..900_000 } else { 60_000..130_000 }))
+    }
+
+    /// The time at which a writer that has completed a write begins its next one.
+    pub(super) fn end_of_rest(&mut self) -> Time {
+        let rests =
+            self.has_policies() && self.ms() < self.plan.options.span_ms && self.rng.random_bool(RESTS);
+        if rests { self.now + Span::from_ms(self.rng.random_range(0..REST_MS)) } else { self.now }
+    }
+
+    /// A store sends a request about a job. Returns whether it is delayed here.
+    pub(super) fn disturb_job(&mut self, n: usize, ask: MasterQuery) -> bool {
+        let (wakes, slow) = match ask.kind {
+            QueryKind::Job {
+                report: JobReport::GaveUp(why @ (JobFailure::ReplicasDiffer | JobFailure::BadData)),
+                ..
+            } => {
+                panic!("{} gives up the job of {}: {why:?}", self.servers[n].id, ask.handle)
+            }
+            QueryKind::Job { report: JobReport::Built, .. } => (WOKEN_BY_STRIP, SLOW),
+            QueryKind::Switch { .. } => (WOKEN_BY_SWITCH, SLOW_SWITCH),
+            QueryKind::Job { .. } | QueryKind::Uncode { .. } | QueryKind::ConfirmCoded => (0.0, SLOW),
+            _ => return false,
+        };
+        if self.rng.random_bool(wakes) {
+            let within_us = 1000 << self.rng.random_range(0..10);
+            let at = self.now + Span(1000 * self.rng.random_range(0..within_us));
+            for client in 0..self.writers.len() {
+                if self.writers[client].config.handle == ask.handle {
+                    self.writers[client].rests_until = at;
+                    self.at(at, Event::Client { client });
+                }
+            }
+        }
+        if !self.rng.random_bool(slow) {
+            return false;
+        }
+        let at = self.now + Span(self.rng.random_range(SLOW_MASTERS.0..SLOW_MASTERS.1));
+        let (life, session) = (self.servers[n].life, self.servers[n].session);
+        if self.rng.random_bool(GIVEN_UP) {
+            self.tell(n, ask.unanswered());
+            self.at(at, Event::GivenUp { store: n, session, ask });
+        } else {
+            self.at(at, Event::Ask { store: n, life, session, ask, since: self.now });
+        }
+        true
+    }
+
+    /// Whether all strips of a chunk are on stores that are not lost, as far as there are enough of these.
+    pub(super) fn has_all_strips(&self, stores: &[StoreId]) -> bool {
+        let has_spare = self.servers.iter().any(|server| !server.lost && !stores.contains(&server.id));
+        !has_spare || !stores.iter().any(|store| self.has_lost(*store))
+    }
+
+    /// Checks that each strip on disk is the right one for these bytes of the whole chunk. Then every choice of enough strips
+    /// gives them back. A damaged strip must be found by the scrub, and built again.
+    pub(super) fn check_strips(&mut self, handle: ChunkHandle, code: ErasureCode, bytes: &[u8]) {
+        let expected = strips_of(code, bytes);
+        let wrong = |world: &World| {
+            let config = world.config(handle);
+            let is_wrong = |(position, store): &(usize, StoreId)| {
+                world
+                    .strip_on(*store, handle.strip(*position))
+                    .is_some_and(|strip| strip != expected[*position])
+            };
+            config.members.iter().copied().enumerate().find(is_wrong).filter(|_| config.code() == Some(code))
+        };
+        if self.has_damage() {
+            let limit = self.now + Span::from_ms(60_000);
+            while wrong(self).is_some() && self.now < limit {
+                let until = self.now + Span::from_ms(100);
+                self.run_until("time stands still", |world| world.now >= until);
+            }
+        }
+        assert_eq!(wrong(self), None, "a strip of {handle} does not contain its data");
+    }
+
+    /// The bytes of a strip on the disk of a store, or `None` if that is lost.
+    fn strip_on(&self, store: StoreId, strip: ChunkHandle) -> Option<Vec<u8>> {
+        let server = self.servers.get(self.index(store))?;
+        let read = server.node.as_ref()?.blocks_of(strip).into_iter().map(|blocks| {
+            let offset = u64::from(blocks.block) * BLOCK_BYTES as u64;
+            server.disk.read(FileRef::Extents(blocks.segment), offset, blocks.count * BLOCK_BYTES as u32)
+        });
+        Some(read.collect::<Vec<_>>().concat())
+    }
+
+    /// Checks that the stores delete all strips that no chunk uses, and all replicas of coded chunks.
+    pub fn check_nothing_is_left_over(&mut self) {
+        if !self.has_policies() {
+            return;
+        }
+        self.run_until("strips or replicas are left over", |world| {
+            world.servers.iter().all(|server| {
+                let Some(node) = &server.node else { return true };
+                let strips = node.strips_after(ChunkHandle::HOLE).map(|held| held.strip);
+                let replicas = node.chunks_after(ChunkHandle::HOLE).map(|held| held.config.handle);
+                strips.chain(replicas).all(|copy| world.may_stay(server.id, copy))
+            })
+        });
+    }
+
+    fn may_stay(&self, store: StoreId, copy: ChunkHandle) -> bool {
+        let Ok(config) = self.masters.state.config(copy.chunk()) else { return false };
+        let is_used = match copy.position() {
+            Some(position) => config.code().is_some() && config.members.get(position) == Some(&store),
+            None => config.code().is_none(),
+        };
+        // Old copies stay while a chunk lacks some of its stores.
+        is_used || config.members.iter().any(|member| self.has_lost(*member))
+    }
+}
