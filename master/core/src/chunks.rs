@@ -74,7 +74,7 @@ impl Metadata {
         let chunk = &self.chunks[&handle];
         let stay = self.staying(handle, chunk);
         Ok(ChunkReport {
-            want: chunk.want,
+            want: self.chunks.holders(chunk).want() as u8,
             length: chunk.length,
             file: chunk.file,
             path: self.tree.path_of(chunk.file),

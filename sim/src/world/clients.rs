@@ -48,7 +48,8 @@ impl World {
             let filled = self.first_write(c);
             let mut data = vec![0u8; filled.unwrap_or(len)];
             self.rng.fill(&mut data[..]);
-            let offset = (!self.plan.options.append).then(|| if filled.is_some() { 0 } else { self.rng.random_range(0..OVERWRITTEN) });
+            let offset = (!self.plan.options.append)
+                .then(|| if filled.is_some() { 0 } else { self.rng.random_range(0..OVERWRITTEN) });
             self.begin_write(c, offset, data.into());
         } else {
             let sent = self.writers[c].wanted.as_ref().expect("checked").sent_at;
@@ -85,6 +86,13 @@ impl World {
                 return self.write_is_refused(c);
             }
             self.writers[c].config = self.primary_is_silent(handle);
+        }
+        // A store that does not answer keeps its strip, so the chain would stay broken.
+        let writer = &mut self.writers[c];
+        if let Some(wanted) =
+            writer.wanted.as_mut().filter(|wanted| !wanted.pushed && writer.config.code().is_some())
+        {
+            wanted.alone = true;
         }
         self.send(c);
     }

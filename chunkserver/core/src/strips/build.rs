@@ -126,9 +126,7 @@ impl Build {
             Step::Fetch(_) => {
                 let label = self.label.as_ref().expect("the label comes first");
                 let sources = match &self.source {
-                    BuildSource::Primary(primary) if *primary == env.cx.id => {
-                        Sources::own_replica(label)
-                    }
+                    BuildSource::Primary(primary) if *primary == env.cx.id => Sources::own_replica(label),
                     BuildSource::Primary(primary) => Sources::Only(*primary),
                     BuildSource::Strips(coded) => {
                         Sources::Stores { stores: coded.stores.clone(), doubted: self.doubted }

@@ -292,7 +292,9 @@ fn read_own(number: u64, position: usize, gather: &Gather, chunks: &Chunks, cx: 
     let StripRange { strip, label, offset, len, .. } = gather.range;
     let found = match gather.sources {
         Sources::OwnReplica { strip_bytes, last } => {
-            let replica = chunks.get(strip.chunk()).filter(|replica| (replica.epoch(), replica.state.last) == (label, last));
+            let replica = chunks
+                .get(strip.chunk())
+                .filter(|replica| (replica.epoch(), replica.state.last) == (label, last));
             replica.map(|replica| (&*replica.state, position as u32 * strip_bytes + offset))
         }
         _ => {
