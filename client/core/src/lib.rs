@@ -11,6 +11,7 @@ mod read_ahead;
 pub mod replica_choice;
 mod request_counter;
 mod retry;
+pub mod strip_choice;
 mod timeout;
 pub mod write_behind;
 

@@ -165,6 +165,12 @@ impl Conns {
         self.peek(store, class, Conn::waiting).unwrap_or(0)
     }
 
+    /// Whether requests have waited for a store for this time without the arrival of any data.
+    pub fn is_late(&self, store: StoreId, class: Class, after: Duration) -> bool {
+        let is_late = |conn: &Conn| conn.silent_for() > conn.round_trip().for_transfer(after);
+        self.peek(store, class, is_late) == Some(true)
+    }
+
     /// Whether data has arrived from a store within this time.
     pub fn is_heard(&self, store: StoreId, class: Class, within: Duration) -> bool {
         self.peek(store, class, |conn| conn.receive_progress().quiet() < within) == Some(true)

@@ -86,7 +86,8 @@ impl ChunkIo {
         if local.knows(handle, offset, len) {
             return true;
         }
-        if local.are_away(order) {
+        // Stores do not locate strips.
+        if config.code().is_some() || local.are_away(order) {
             return false;
         }
         let Some(from) = local.wants(handle, offset, len) else { return false };

@@ -7,7 +7,7 @@ use crate::support::backoff::Backoff;
 use crate::{Error, Result};
 use bytes::Bytes;
 use client_core::replica_choice::{first_asked, in_turn};
-use client_core::{ChunkRange, InFlightLimit, Layout};
+use client_core::{ChunkRange, InFlightLimit, Layout, strip_choice};
 use common::limits::{INLINE_BYTES_MAX, PIECE_BYTES_MAX};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::wire::{ChunkConfig, Piece};
@@ -28,6 +28,27 @@ const READ: Patience = Patience { quiet: Duration::from_millis(1000), most: Dura
 const LARGE_READ_BYTES: u32 = INLINE_BYTES_MAX as u32;
 /// See `LARGE_READ_BYTES`.
 const SLOW_READ: Duration = Duration::from_millis(1000);
+
+/// Why no store has answered a read.
+struct ReadFailure {
+    code: Option<Code>,
+    why: String,
+}
+
+impl Default for ReadFailure {
+    fn default() -> Self {
+        ReadFailure { code: None, why: "no replica is known".into() }
+    }
+}
+
+impl ReadFailure {
+    /// The last failure counts, unless a store has said that too few strips are left: that explains the other ones.
+    fn add(&mut self, (code, why): (Option<Code>, String)) {
+        if self.code != Some(Code::Frozen) {
+            *self = ReadFailure { code, why };
+        }
+    }
+}
 
 impl ChunkIo {
     /// Reads a range in parts, or less at the end of the file.
@@ -109,7 +130,7 @@ impl ChunkIo {
                         return Ok(vec![data]);
                     }
                 }
-                let order = self.remote_order(&config, offset, tries);
+                let order = self.remote_order(&config, offset, len, tries);
                 let last = match self.read_hedged(&config, &order, offset, len).await {
                     Ok(data) => return Ok(data),
                     Err(failure) => failure,
@@ -129,8 +150,17 @@ impl ChunkIo {
         })
     }
 
-    /// The order in which replicas are asked over the network.
-    fn remote_order(&self, config: &ChunkConfig, offset: u64, tries: usize) -> Vec<StoreId> {
+    /// The time after which a read is also sent to another store.
+    fn hedge_after(&self) -> Duration {
+        Duration::from_micros(self.hedge.lock().expect("never poisoned").after_us())
+    }
+
+    /// The order in which stores are asked over the network.
+    fn remote_order(&self, config: &ChunkConfig, offset: u64, len: u32, tries: usize) -> Vec<StoreId> {
+        let is_late = |store| self.conns.is_late(store, Class::Bulk, self.hedge_after());
+        if let Some(order) = strip_choice::order(config, (offset, len), tries, is_late) {
+            return order;
+        }
         let mut order = self.own_rack_first(in_turn(
             (config.handle, &config.members),
             offset,
@@ -157,18 +187,18 @@ impl ChunkIo {
     ) -> std::result::Result<Vec<Bytes>, String> {
         let mut in_flight = FuturesUnordered::new();
         let mut rest = order.iter();
-        let mut last = String::from("no replica is known");
+        let mut last = ReadFailure::default();
         let mut asked = None;
         let began = Instant::now();
         let mut asked_at = began;
-        let hedge_after = Duration::from_micros(self.hedge.lock().expect("never poisoned").after_us());
+        let hedge_after = self.hedge_after();
         let mut wait = hedge_after;
         loop {
             if in_flight.is_empty() {
                 (asked, asked_at, wait) = (rest.next(), Instant::now(), hedge_after);
                 match asked {
                     Some(store) => in_flight.push(self.read_from(config, *store, offset, len)),
-                    None => return Err(last),
+                    None => return Err(last.why),
                 }
             }
             match tokio::time::timeout(wait, in_flight.next()).await {
@@ -177,7 +207,7 @@ impl ChunkIo {
                     self.hedge.lock().expect("never poisoned").answered(us);
                     return Ok(data);
                 }
-                Ok(Some(Err((_, why)))) => last = why,
+                Ok(Some(Err(failure))) => last.add(failure),
                 Ok(None) => {}
                 Err(_) => {
                     let round_trip = self.conns.round_trip(order);
@@ -197,7 +227,7 @@ impl ChunkIo {
                     } else if let Some(answer) = in_flight.next().await {
                         match answer {
                             Ok(data) => return Ok(data),
-                            Err((_, why)) => last = why,
+                            Err(failure) => last.add(failure),
                         }
                     }
                 }

@@ -228,9 +228,11 @@ impl ChunkIo {
     }
 
     /// The stores that forward the data, in order: those in the client's rack first, whether they are primary
-    /// or not. If a replica is suspected, only the primary gets the data, and forwards it to the others.
+    /// or not. If a replica is suspected, only the primary gets the data, and forwards it to the others. The
+    /// stores of a coded chunk are no chain either: its replicas will be elsewhere.
     fn chain(&self, config: &ChunkConfig) -> Vec<StoreId> {
-        if config.members.iter().any(|m| self.conns.is_suspect(self.masters.cluster(), *m)) {
+        let is_suspect = |store: &StoreId| self.conns.is_suspect(self.masters.cluster(), *store);
+        if config.code().is_some() || config.members.iter().any(is_suspect) {
             return vec![config.primary];
         }
         self.own_rack_first(config.members.clone())

@@ -1,0 +1,81 @@
+//! Decides which store of a coded chunk is asked first for a range.
+//!
+//! Each of them answers every read, so a wrong choice costs only a second transfer. A read that crosses the border of two
+//! strips is not split: the chunk may have replicas again by now, and then the read must be atomic.
+
+use crate::replica_choice::in_turn;
+use common::StoreId;
+use common::limits::PIECE_BYTES_MAX;
+use common::wire::ChunkConfig;
+
+/// The stores of a coded chunk in the order in which they are asked; `None` if the chunk has replicas.
+///
+/// The store with the middle of the range comes first, whatever its rack and load. The others have to fetch or decode the
+/// data, and take turns in that. Stores that are silent come last.
+pub fn order(
+    config: &ChunkConfig,
+    (offset, len): (u64, u32),
+    attempt: usize,
+    is_silent: impl Fn(StoreId) -> bool,
+) -> Option<Vec<StoreId>> {
+    let code = config.code()?;
+    // After a truncation the strips are longer than this.
+    let strip_bytes = code.strip_bytes(config.sealed?.try_into().ok()?).max(1);
+    let position = (offset + u64::from(len / 2)) / u64::from(strip_bytes);
+    let mut others = config.members.clone();
+    let first = others.remove((position as usize).min(code.data() - 1));
+    let mut order = in_turn((config.handle, &others), offset, PIECE_BYTES_MAX as u64, attempt);
+    order.insert(0, first);
+    order.sort_by_cached_key(|store| is_silent(*store));
+    Some(order)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use common::{ChunkHandle, Epoch};
+    use std::collections::BTreeSet;
+
+    const MIB: u64 = 1 << 20;
+
+    /// A chunk under `4+2` on the stores 10 to 15.
+    fn coded(length: u64) -> ChunkConfig {
+        let (handle, members) = (ChunkHandle(7), (10..16).map(StoreId).collect());
+        let wait_ms = "4+2".parse::<common::ErasureCode>().unwrap().number().into();
+        ChunkConfig { handle, epoch: Epoch(1), primary: StoreId(12), members, sealed: Some(length), wait_ms }
+    }
+
+    fn first(config: &ChunkConfig, offset: u64, len: u32) -> StoreId {
+        order(config, (offset, len), 0, |_| false).unwrap()[0]
+    }
+
+    #[test]
+    fn the_store_with_most_of_a_range_is_asked_first() {
+        let config = coded(4 * MIB);
+        let ranges =
+            [(0, 1), (MIB - 1, 1), (MIB, 1), (2 * MIB - 100, 110), (2 * MIB - 10, 110), (4 * MIB - 1, 1)];
+        assert_eq!(ranges.map(|(offset, len)| first(&config, offset, len).0), [10, 10, 11, 11, 12, 13]);
+    }
+
+    #[test]
+    fn a_range_behind_the_known_length_goes_to_the_last_data_strip() {
+        assert_eq!([first(&coded(0), 100, 1), first(&coded(MIB), 9 * MIB, 1)], [StoreId(13); 2]);
+    }
+
+    #[test]
+    fn all_others_take_turns_for_a_silent_store() {
+        let mut firsts = BTreeSet::new();
+        for fragment in 0..5 {
+            let range = (fragment * PIECE_BYTES_MAX as u64, 4096);
+            let order = order(&coded(64 * MIB), range, 0, |store| store == StoreId(10)).unwrap();
+            assert_eq!((order.iter().collect::<BTreeSet<_>>().len(), order[5]), (6, StoreId(10)));
+            firsts.insert(order[0]);
+        }
+        assert_eq!(firsts.len(), 5);
+    }
+
+    #[test]
+    fn replicas_have_no_such_order() {
+        assert_eq!(order(&ChunkConfig { wait_ms: 0, ..coded(MIB) }, (0, 1), 0, |_| false), None);
+    }
+}
