@@ -338,6 +338,16 @@ impl Cluster {
         Ok(id.map(|id| id.parse().map(StoreId)).transpose()?)
     }
 
+    /// The chunkserver with a store.
+    pub fn server_of(&self, store: StoreId) -> anyhow::Result<String> {
+        for name in self.chunkservers()? {
+            if self.store(&name)? == Some(store) {
+                return Ok(name);
+            }
+        }
+        bail!("nobody serves {store}")
+    }
+
     /// The file with which clients find the cluster.
     pub fn client_file(&self) -> anyhow::Result<ClientFile> {
         client::read_client_file(&self.dir.join(layout::CLIENT_FILE)).map_err(anyhow::Error::msg)

@@ -4,6 +4,7 @@
 mod away;
 mod clients;
 mod close;
+mod coded;
 mod crowd;
 mod disk;
 mod disk_faults;
@@ -23,6 +24,7 @@ use crate::cluster::{Cluster, Spec};
 use crate::net::{Links, Net};
 use anyhow::{Context, bail};
 use client::Client;
+use coded::CodedFault;
 use common::StoreId;
 pub use disk::{FileSystem, LoopDisk};
 use faults::{DrillKind, FaultContext, wait_until_repaired};
@@ -115,6 +117,26 @@ pub const DRILLS: &[Drill] = &[
     drill("disk-slow", DrillKind::SlowDisk, "a chunkserver's disk does 20 writes a second, for 10 s"),
     drill("disk-pulled", DrillKind::Pulled, "a chunkserver's disk answers every request with an error"),
     drill("store-lost", DrillKind::Lost, "a chunkserver is killed and never comes back"),
+    drill(
+        "coded-server-kill",
+        DrillKind::Coded(CodedFault::ServerKill),
+        "kill -9 of two of seven chunkservers while files under 4+2 are read",
+    ),
+    drill(
+        "coded-store-lost",
+        DrillKind::Coded(CodedFault::StoreLost),
+        "a store is declared lost while files under 4+2 are read, and its strips are rebuilt",
+    ),
+    drill(
+        "coded-rewrite",
+        DrillKind::Coded(CodedFault::Rewrite),
+        "files under 4+2 are overwritten and coded again and again, while chunkservers and leaders are killed",
+    ),
+    drill(
+        "coded-power-loss",
+        DrillKind::Coded(CodedFault::Power),
+        "as power-loss, while files are being coded and overwritten",
+    ),
     drill(
         "append-storm",
         DrillKind::Storm,
@@ -253,6 +275,7 @@ pub fn run<'a>(
             let setup = Setup { home: &home, binary, repeats, disks };
             match drill.kind {
                 DrillKind::FullDisk => full_disk::run(setup, &mut outcome).await,
+                DrillKind::Coded(fault) => coded::run(fault, setup, &mut outcome).await,
                 DrillKind::Away => away::run(setup, &mut outcome).await,
                 DrillKind::Snapshots => snapshots::run(setup, &mut outcome).await,
                 DrillKind::Files => files::run(setup, &mut outcome).await,
@@ -430,19 +453,17 @@ async fn kill_and_report(cluster: &mut Cluster, name: &str) -> anyhow::Result<()
     tokio::task::spawn_blocking(move || chunkserver::parent::report_exit(&config)).await?
 }
 
+/// The number in an environment variable.
+fn number(name: &str, default: impl FnOnce() -> u64) -> anyhow::Result<u64> {
+    match std::env::var(name) {
+        Ok(number) => number.parse().with_context(|| format!("{name} is a number")),
+        Err(_) => Ok(default()),
+    }
+}
+
 /// The name of the leading master.
 async fn leader(client: &Client) -> anyhow::Result<String> {
     Ok(format!("m{}", client.status().await?.leader.context("no master leads")?))
-}
-
-/// The chunkserver with a store.
-fn server_of(cluster: &Cluster, store: StoreId) -> anyhow::Result<String> {
-    for name in cluster.chunkservers()? {
-        if store_of(cluster, &name)? == store {
-            return Ok(name);
-        }
-    }
-    bail!("nobody serves {store}")
 }
 
 /// The store of a chunkserver.

@@ -3,6 +3,7 @@
 
 pub mod cluster;
 pub mod drill;
+pub mod erasure;
 pub mod files;
 pub mod linear;
 pub mod net;

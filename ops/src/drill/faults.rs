@@ -1,5 +1,6 @@
 //! Injects the faults of the drills.
 
+use super::coded::CodedFault;
 use super::load::Load;
 use super::{WHOLE_WITHIN, kill_and_report, leader, store_of};
 use crate::cluster::{Cluster, signal};
@@ -46,6 +47,7 @@ pub(super) enum DrillKind {
     Snapshots,
     Slow,
     Away,
+    Coded(CodedFault),
 }
 
 /// How long a process is paused, or a host disconnected.

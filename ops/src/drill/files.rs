@@ -7,7 +7,7 @@ mod program;
 use super::faults::wait_until_repaired;
 use super::mounted::DrillMount;
 use super::outcome::Outcome;
-use super::{Setup, kill_and_report, leader};
+use super::{Setup, kill_and_report, leader, number};
 use crate::cluster::{Cluster, Spec};
 use anyhow::Context;
 use client::{Client, Policy};
@@ -29,13 +29,6 @@ const CHUNK_BYTES: u64 = 1024 * 1024;
 const KILLS: usize = 4;
 const AWAY: Duration = Duration::from_secs(2);
 const BETWEEN: Duration = Duration::from_secs(3);
-
-fn number(name: &str, default: impl FnOnce() -> u64) -> anyhow::Result<u64> {
-    match std::env::var(name) {
-        Ok(number) => number.parse().with_context(|| format!("{name} is a number")),
-        Err(_) => Ok(default()),
-    }
-}
 
 /// Runs all repeats on one cluster. The environment variable `SEED` sets the seed of the first program, and
 /// the others use the next ones. `STRICT` sets the number of programs with strict mounts.

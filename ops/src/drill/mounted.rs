@@ -5,7 +5,7 @@
 use super::faults::wait_until_repaired;
 use super::load::{fill, noise};
 use super::outcome::Outcome;
-use super::{Setup, kill_and_report, leader, server_of};
+use super::{Setup, kill_and_report, leader};
 use crate::cluster::{Cluster, Spec, signal};
 use anyhow::{Context, bail, ensure};
 use client::Client;
@@ -302,5 +302,5 @@ async fn one(
 /// The chunkserver with the primary of a file's first chunk.
 async fn primary_of(cluster: &Cluster, client: &Client, path: &[u8]) -> anyhow::Result<String> {
     let layout = client.layout(client.lookup(path).await?.file).await?;
-    server_of(cluster, layout.chunks().first().context("the file has no chunk yet")?.config.primary)
+    cluster.server_of(layout.chunks().first().context("the file has no chunk yet")?.config.primary)
 }

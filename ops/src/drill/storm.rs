@@ -3,7 +3,7 @@
 
 use super::load::{key_of, record_of};
 use super::outcome::Outcome;
-use super::{Setup, kill_and_report, server_of};
+use super::{Setup, kill_and_report};
 use crate::cluster::{Cluster, Spec, signal};
 use anyhow::{Context, bail};
 use client::{Client, Config};
@@ -88,7 +88,7 @@ async fn kill_leader(cluster: &mut Cluster, client: &Client) -> anyhow::Result<(
 async fn kill_primary(cluster: &mut Cluster, client: &Client) -> anyhow::Result<()> {
     let layout = client.layout(client.lookup(LOG).await?.file).await?;
     let Some(chunk) = layout.chunks().last() else { return Ok(()) };
-    let name = server_of(cluster, chunk.config.primary)?;
+    let name = cluster.server_of(chunk.config.primary)?;
     match cluster.worker_pid(&name) {
         Some(pid) => signal(pid, "KILL")?,
         None => kill_and_report(cluster, &name).await?,

@@ -1,0 +1,79 @@
+//! Has files coded, and waits for that: what tests, drills and benchmarks of erasure coding share.
+
+use crate::cluster::{Cluster, Spec};
+use anyhow::{Context, ensure};
+use client::Client;
+use common::erasure::ERASURE_RULES;
+use common::wire::ChunkConfig;
+use common::wire::erasure::ErasurePolicy;
+use common::{ChunkHandle, StoreId};
+use std::time::{Duration, Instant};
+
+/// Time limit for each wait.
+const WITHIN: Duration = Duration::from_secs(120);
+/// Pause between two looks.
+const AGAIN: Duration = Duration::from_millis(20);
+
+/// A small cluster for `4+2`. Each of its seven chunkservers is a rack, so the spare one can replace any other.
+pub fn spec(masters: u32) -> Spec {
+    Spec { racks: 7, ..Spec::small(masters, 7) }
+}
+
+/// Has the files below a directory coded with `4+2`, however recently they have changed.
+pub async fn code_at_once(client: &Client, directory: &[u8]) -> anyhow::Result<()> {
+    let began = Instant::now();
+    // The masters switch to their latest state machine version a second after their first start.
+    while client.status().await?.rules.0 < ERASURE_RULES {
+        ensure!(began.elapsed() < WITHIN, "the masters keep a state machine version without strips");
+        tokio::time::sleep(AGAIN).await;
+    }
+    let policy = ErasurePolicy::On { code: "4+2".parse().map_err(anyhow::Error::msg)?, after_ms: 0 };
+    Ok(client.set_erasure(directory, Some(policy)).await?)
+}
+
+/// The configurations of a file's chunks, without its holes.
+pub async fn chunks(client: &Client, path: &[u8]) -> client::Result<Vec<ChunkConfig>> {
+    let layout = client.layout(client.lookup(path).await?.file).await?;
+    let configs = layout.chunks().iter().map(|chunk| chunk.config.clone());
+    Ok(configs.filter(|config| config.handle != ChunkHandle::HOLE).collect())
+}
+
+/// Waits until a condition holds for all chunks of a file, and returns their configurations.
+pub async fn wait_for_chunks(
+    client: &Client,
+    path: &[u8],
+    is_done: impl Fn(&ChunkConfig) -> bool,
+) -> anyhow::Result<Vec<ChunkConfig>> {
+    let began = Instant::now();
+    loop {
+        let chunks = chunks(client, path).await?;
+        let Some(late) = chunks.iter().find(|config| !is_done(config)) else { return Ok(chunks) };
+        ensure!(
+            began.elapsed() < WITHIN,
+            "{} still has {late:?}; {:?}",
+            String::from_utf8_lossy(path),
+            client.erasure(path).await?
+        );
+        tokio::time::sleep(AGAIN).await;
+    }
+}
+
+/// Waits until all chunks of a file are coded, and returns their configurations.
+pub async fn wait_until_coded(client: &Client, path: &[u8]) -> anyhow::Result<Vec<ChunkConfig>> {
+    wait_for_chunks(client, path, |config| config.code().is_some()).await.context("wait for a conversion")
+}
+
+/// Declares a store lost as soon as the masters have noticed that it is down.
+pub async fn declare_lost(client: &Client, store: StoreId) -> anyhow::Result<()> {
+    let began = Instant::now();
+    while client.stores().await?.iter().any(|info| info.store == store && info.up) {
+        ensure!(began.elapsed() < WITHIN, "{store} stays in service");
+        tokio::time::sleep(AGAIN).await;
+    }
+    Ok(client.give_up(store).await?)
+}
+
+/// The chunkservers of a coded chunk, in the order of its strips.
+pub fn servers(cluster: &Cluster, config: &ChunkConfig) -> anyhow::Result<Vec<String>> {
+    config.members.iter().map(|store| cluster.server_of(*store)).collect()
+}
