@@ -1,5 +1,6 @@
 //! Programs that use the client libraries.
 
+mod coded;
 mod object_store;
 mod object_versions;
 mod objects;

@@ -1,7 +1,9 @@
 //! What the test programs `servers` and `system` share. Each of them defines the constant `HANG` and the function
 //! `clusters_max`, which this module uses.
 
+pub mod coded;
 pub mod files;
+pub mod gateway;
 pub mod local_cluster;
 pub mod mounted_cluster;
 pub mod needs;

@@ -4,6 +4,7 @@
 //! One test runs at a time, so its time limits can be tight. If one fails, find the cause; do not widen the limit.
 
 mod certificates;
+mod coded;
 mod faults;
 mod hosts;
 mod mount;

@@ -1,0 +1,55 @@
+//! An S3 gateway in the process of a test, and requests to it.
+
+use super::cairn;
+use client::{Client, Config};
+use common::wire::s3_keys::NewS3Key;
+use common::{FileId, Secret};
+use data_encoding::BASE64;
+use ops::cluster::Cluster;
+use ring::hmac;
+use s3::{Gateway, Options};
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::process::Command;
+use std::time::{Duration, UNIX_EPOCH};
+use tokio::runtime::Runtime;
+
+const SECRET: &[u8] = b"not-very-secret";
+
+/// Starts a gateway in this process, with an S3 key.
+pub fn start_gateway(cluster: &Cluster, runtime: &Runtime, client: &Client) -> (Gateway, SocketAddr) {
+    let file = cluster.dir().join("gw.toml");
+    let mut add = Command::new(cairn());
+    add.current_dir(cluster.dir()).args("--cluster . admin client add gw --gateway".split(' '));
+    assert!(add.output().unwrap().status.success());
+    let config = Config::of_file(&client::read_client_file(&file).unwrap()).unwrap();
+    runtime.block_on(async {
+        let gateway =
+            Gateway::start(Client::connect(config).await.unwrap(), Options::default()).await.unwrap();
+        // The gateway has fetched its S3 keys already, and must ask again.
+        let (name, id, secret) = ("key".into(), "TESTKEYID".into(), Secret(SECRET.into()));
+        let key = NewS3Key { name, id, secret, root: FileId::ROOT, write: true, ms: None };
+        client.add_s3_key(key).await.unwrap();
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (addr, serving) = (listener.local_addr().unwrap(), gateway.clone());
+        tokio::spawn(async move { serving.serve(listener, std::future::pending()).await });
+        (gateway, addr)
+    })
+}
+
+/// All that arrives for a request with a signed URL, until the connection ends.
+pub fn request(addr: SocketAddr, method: &str, path: &str, body: &str) -> String {
+    let expires = UNIX_EPOCH.elapsed().unwrap().as_secs() + 3600;
+    let key = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, SECRET);
+    let signature = hmac::sign(&key, format!("{method}\n\n\n{expires}\n{path}").as_bytes());
+    let signature = BASE64.encode(signature.as_ref()).replace('+', "%2B");
+    let url = format!("{path}?AWSAccessKeyId=TESTKEYID&Expires={expires}&Signature={signature}");
+    let head = format!("{method} {url} HTTP/1.1\r\nHost: {addr}\r\nConnection: close\r\n");
+    let mut stream = TcpStream::connect(addr).unwrap();
+    stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+    stream.write_all(format!("{head}Content-Length: {}\r\n\r\n{body}", body.len()).as_bytes()).unwrap();
+    let mut answer = String::new();
+    // A reset ends it, too.
+    let _ = stream.read_to_string(&mut answer);
+    answer
+}

@@ -1,0 +1,5 @@
+//! Files under `4+2` on seven chunkservers, while servers, disks and masters fail.
+
+mod backups;
+mod reads;
+mod repairs;

@@ -1,0 +1,89 @@
+//! All masters are lost, and a new one starts from a backup that knows less of the strips than the stores.
+
+use crate::faults::recovered::{configure_new_master, recover_with};
+use crate::support::cairn;
+use crate::support::coded::{MIB, code, make_archive};
+use crate::support::files::seeded;
+use crate::support::test_cluster::TestCluster;
+use crate::support::wait::until;
+use ops::cluster::signal;
+use ops::erasure;
+
+#[derive(Clone, Copy, PartialEq)]
+enum Taken {
+    Before,
+    During,
+    After,
+}
+
+/// One file stays coded. The other one gets replicas again in one of its chunks.
+fn recover_from_backup(taken: Taken) {
+    let mut c = TestCluster::start_by(&cairn(), erasure::spec(1));
+    let backup = c.scratch().join("backup");
+    let back_up_if = |c: &TestCluster, now: Taken| {
+        if now == taken {
+            c.ok(&["admin", "backup", backup.to_str().unwrap()]);
+        }
+    };
+    let (kept, mut changed) = (seeded(3 * MIB + 17, 1), seeded(4 * MIB, 2));
+    c.runtime.block_on(async {
+        make_archive(&c.client).await;
+        c.client.write("/archive/kept", &kept).await.unwrap();
+        c.client.write("/archive/changed", &changed).await.unwrap();
+    });
+    back_up_if(&c, Taken::Before);
+
+    // No job can end while the stores are paused, and their leases last long enough for one to begin.
+    let workers =
+        c.cluster.chunkservers().unwrap().into_iter().map(|name| c.cluster.worker_pid(&name).unwrap());
+    let paused: Vec<u32> = workers.filter(|_| taken == Taken::During).collect();
+    c.runtime.block_on(erasure::code_at_once(&c.client, b"/archive")).unwrap();
+    paused.iter().for_each(|pid| signal(*pid, "STOP").unwrap());
+    if taken == Taken::During {
+        until("no job begins", || c.runtime.block_on(c.client.erasure(b"/")).unwrap().jobs > 0);
+    }
+    back_up_if(&c, Taken::During);
+    paused.iter().for_each(|pid| signal(*pid, "CONT").unwrap());
+
+    for path in ["/archive/kept", "/archive/changed"] {
+        c.runtime.block_on(code(&c.client, path));
+    }
+    back_up_if(&c, Taken::After);
+    c.runtime.block_on(async {
+        c.client.set_erasure(b"/archive", None).await.unwrap();
+        c.client.write_at(b"/archive/changed", 9, b"new").await.unwrap();
+    });
+    changed[9..12].copy_from_slice(b"new");
+
+    c.cluster.kill("m1").unwrap();
+    let credential = c.cluster.dir().join("m1/data/credential.toml");
+    let (done, said) = recover_with(&configure_new_master(&c, 0), &backup, Some(&credential));
+    assert!(done, "{said}");
+    c.cluster.start("m4").unwrap();
+    c.runtime.block_on(c.cluster.wait_until_healthy()).unwrap();
+    assert!(c.ok(&["cat", "/archive/changed"]) == changed, "{said}");
+    assert_eq!(c.cairn(&["ls", "/lost+found"]).stdout, b"", "{said}");
+
+    let chunks = c.runtime.block_on(erasure::chunks(&c.client, b"/archive/kept")).unwrap();
+    assert!(chunks.iter().all(|config| config.code().is_some()), "{chunks:?}");
+    c.ok(&["append", "/archive/changed", "more"]);
+    for name in &erasure::servers(&c.cluster, &chunks[0]).unwrap()[..2] {
+        c.cluster.kill(name).unwrap();
+    }
+    assert!(c.ok(&["cat", "/archive/kept"]) == kept, "{said}");
+}
+
+#[test]
+fn files_are_whole_after_a_recovery_from_before_their_conversion() {
+    recover_from_backup(Taken::Before);
+}
+
+#[test]
+fn files_are_whole_after_a_recovery_from_during_their_conversion() {
+    recover_from_backup(Taken::During);
+}
+
+#[test]
+fn files_are_whole_after_a_recovery_from_after_their_conversion() {
+    recover_from_backup(Taken::After);
+}

@@ -1,0 +1,117 @@
+//! Strips are rebuilt and moved.
+
+use crate::HANG;
+use crate::faults::corruption::damage_data;
+use crate::support::cairn;
+use crate::support::coded::{MIB, archive_with, code};
+use crate::support::files::seeded;
+use crate::support::test_cluster::TestCluster;
+use crate::support::wait::{ensure, until, within};
+use common::wire::ChunkConfig;
+use ops::erasure;
+
+/// The strips at these positions of the first chunk are not needed to read the file.
+fn read_without(c: &mut TestCluster, positions: [usize; 2], data: &[u8]) {
+    let chunks = c.runtime.block_on(erasure::wait_until_coded(&c.client, b"/archive/f")).unwrap();
+    let servers = erasure::servers(&c.cluster, &chunks[0]).unwrap();
+    for position in positions {
+        c.cluster.kill(&servers[position]).unwrap();
+    }
+    assert!(c.ok(&["cat", "/archive/f"]) == data);
+}
+
+#[test]
+fn strips_leave_a_drained_server_and_are_rebuilt_for_a_lost_one() {
+    let mut c = TestCluster::start_by(&cairn(), erasure::spec(1));
+    let data = seeded(7 * MIB + 5, 1);
+    let before = c.runtime.block_on(archive_with(&c.client, &data)).remove(0);
+    let (drained, lost) = (before.members[1], before.members[2]);
+    let server = c.cluster.server_of(drained).unwrap();
+    let number = server.strip_prefix("cs").unwrap();
+    c.ok(&["admin", "drain", number, "--wait"]);
+    let chunks = c.runtime.block_on(erasure::chunks(&c.client, b"/archive/f")).unwrap();
+    let has_left = |config: &ChunkConfig| config.code().is_some() && !config.members.contains(&drained);
+    assert!(chunks.iter().all(has_left), "{chunks:?}");
+    c.runtime.block_on(c.client.drain(common::ServerId(number.parse().unwrap()), false)).unwrap();
+
+    c.cluster.kill(&c.cluster.server_of(lost).unwrap()).unwrap();
+    c.runtime.block_on(async {
+        erasure::declare_lost(&c.client, lost).await.unwrap();
+        let is_rebuilt = |config: &ChunkConfig| !config.members.contains(&lost);
+        let after = erasure::wait_for_chunks(&c.client, b"/archive/f", is_rebuilt).await.unwrap().remove(0);
+        let changed = (0..6).filter(|position| after.members[*position] != before.members[*position]);
+        assert_eq!(changed.collect::<Vec<_>>(), [1, 2]);
+    });
+    read_without(&mut c, [0, 3], &data);
+}
+
+/// Damages the first strip of a new file.
+fn with_damaged_strip(lines: &str, data: &[u8]) -> (TestCluster, ChunkConfig) {
+    let mut spec = erasure::spec(1);
+    spec.chunkserver_extra += lines;
+    let mut c = TestCluster::start_by(&cairn(), spec);
+    let config = c.runtime.block_on(archive_with(&c.client, data)).remove(0);
+    let name = c.cluster.server_of(config.members[0]).unwrap();
+    c.stop(&name);
+    damage_data(&c.cluster.dir().join(&name).join("data"));
+    c.cluster.start(&name).unwrap();
+    c.runtime.block_on(c.cluster.wait_until_healthy()).unwrap();
+    (c, config)
+}
+
+/// Waits until the masters have heard of the damage and have repaired it. Then the strip is needed for a read.
+fn check_repair(mut c: TestCluster, damaged: &ChunkConfig, data: &[u8]) {
+    within(HANG, || {
+        let now = c.runtime.block_on(c.client.config(damaged.handle)).unwrap();
+        let problems = c.runtime.block_on(c.client.health_report()).unwrap().problems;
+        let repairs = c.runtime.block_on(c.client.repairs()).unwrap();
+        let jobs = c.runtime.block_on(c.client.erasure(b"/")).unwrap().jobs;
+        let is_known = problems.iter().any(|problem| problem.code == "CORRUPTION");
+        let is_repaired = now.epoch > damaged.epoch && repairs.1 + jobs == 0;
+        ensure(is_known && is_repaired, || format!("{now:?} {problems:?} {repairs:?}, {jobs} jobs"))
+    });
+    read_without(&mut c, [4, 5], data);
+}
+
+#[test]
+fn a_read_of_a_damaged_strip_is_decoded_and_has_it_rebuilt() {
+    let data = seeded(2 * MIB, 2);
+    let (c, damaged) = with_damaged_strip("", &data);
+    assert!(c.ok(&["cat", "/archive/f"]) == data);
+    check_repair(c, &damaged, &data);
+}
+
+#[test]
+fn the_scrub_finds_a_damaged_strip_and_has_it_rebuilt() {
+    let data = seeded(2 * MIB, 3);
+    let (c, damaged) = with_damaged_strip("scrub_period_s = 2\n", &data);
+    check_repair(c, &damaged, &data);
+}
+
+/// Stores are balanced only if their use differs by 512 MiB. A file with one replica fills the store of a strip, and a label
+/// keeps it there.
+#[test]
+fn the_balance_moves_strips_away_from_a_full_store() {
+    let mut spec = erasure::spec(1);
+    spec.chunkserver_extra += "capacity_bytes = 3221225472\n";
+    let mut c = TestCluster::start_by(&cairn(), spec);
+    let data = seeded(2 * MIB, 4);
+    let full = c.runtime.block_on(async {
+        let full = archive_with(&c.client, &data).await[0].members[0];
+        let stores = c.client.stores().await.unwrap();
+        let label = stores.into_iter().find(|info| info.store == full).map(|info| info.rack);
+        c.client.mkdir(b"/ballast", false, 0o755).await.unwrap();
+        let policy = client::Policy { replication: Some(1), label, ..client::Policy::default() };
+        c.client.set_policy(b"/ballast", policy).await.unwrap();
+        let mut ballast = c.client.put(b"/ballast/f");
+        for _ in 0..260 {
+            ballast.write(&data).await.unwrap();
+        }
+        ballast.finish(0o644, 0, false).await.unwrap();
+        full
+    });
+    until("the strip stays on the full store", || {
+        !c.runtime.block_on(code(&c.client, "/archive/f"))[0].members.contains(&full)
+    });
+    read_without(&mut c, [4, 5], &data);
+}
