@@ -9,6 +9,7 @@
 //! | Streamed writes, all clients | `servers * min(disk, link / 2) / 3` |
 //! | Metadata operations per second | `min(clients / (C + T), cores / cpu)`, with the time `C` of a batch, the time `T` until the same clients send again, and the CPU time `cpu` of an operation at the leading master |
 
+mod erasure;
 pub mod gfs;
 mod limits;
 mod load;
@@ -21,6 +22,7 @@ mod workloads;
 
 use anyhow::Context;
 use client::Config;
+pub use erasure::erasure;
 use futures::future::LocalBoxFuture;
 pub use load::LoadPlan;
 pub use memory::memory;

@@ -10,6 +10,10 @@ pub fn run(cluster: &Option<String>, args: Bench, json: bool) -> anyhow::Result<
     let (job, plan) = match args.what {
         BenchCommand::Memory { files } => return bench::memory(files, json),
         BenchCommand::Repair { chunks } => return bench::repair(chunks, json),
+        BenchCommand::Erasure { chunks, dir } => {
+            let dir = dir.unwrap_or_else(std::env::temp_dir);
+            return runtime()?.block_on(bench::erasure(chunks, &dir, &std::env::current_exe()?, json));
+        }
         BenchCommand::Gfs { servers, clients, seconds, link, trunk, unencrypted, dir } => {
             ops::net::enter_namespace()?;
             let links = ops::net::Links { host_mbit: link, trunk_mbit: trunk };

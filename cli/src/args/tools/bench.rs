@@ -110,6 +110,15 @@ pub enum BenchCommand {
         #[arg(long, default_value_t = 20_000_000, value_parser = clap::value_parser!(u64).range(1..))]
         chunks: u64,
     },
+    /// Files under 4+2 beside replicas, in a new cluster of seven chunkservers
+    Erasure {
+        /// Chunks of 64 MiB in each of the two files
+        #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u64).range(1..=64))]
+        chunks: u64,
+        /// Directory for the cluster [default: the temporary directory of the system]
+        #[arg(long)]
+        dir: Option<PathBuf>,
+    },
     /// The benchmark of the GFS paper, in a new cluster on hosts (network namespaces) with equal links; needs root
     Gfs {
         /// Chunkservers
@@ -218,6 +227,7 @@ impl BenchCommand {
             BenchCommand::All => (Job::All, whole(&1)),
             BenchCommand::Memory { .. }
             | BenchCommand::Repair { .. }
+            | BenchCommand::Erasure { .. }
             | BenchCommand::Gfs { .. }
             | BenchCommand::GfsPart { .. } => return None,
         })

@@ -1,0 +1,263 @@
+//! Compares a file under `4+2` with one that has three replicas, in a new cluster of seven chunkservers, and measures what
+//! conversions, moves and rebuilds ask of the disks.
+
+use anyhow::{Context, ensure};
+use client::{Client, Config, Policy};
+use common::StoreId;
+use common::limits::{CHUNK_BYTES_MAX, WRITE_BYTES_MAX};
+use common::wire::ChunkConfig;
+use futures::TryStreamExt;
+use ops::cluster::{Cluster, Spec};
+use ops::erasure;
+use rand::RngExt;
+use rustix::fs::{Advice, fadvise};
+use serde_json::json;
+use std::fs::File;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+const REPLICATED: &[u8] = b"/replicated";
+const ARCHIVE: &[u8] = b"/archive";
+const CODED: &[u8] = b"/archive/coded";
+/// Each time is the median of this many measurements.
+const ROUNDS: usize = 3;
+/// The disks are quiet if they have transferred less than this many bytes within this time.
+const QUIET: (u64, Duration) = (1 << 20, Duration::from_secs(2));
+const QUIET_WITHIN: Duration = Duration::from_secs(120);
+
+/// Measures with files of this many chunks of 64 MiB, in a cluster below `dir`.
+pub async fn erasure(chunks: u64, dir: &Path, binary: &Path, json: bool) -> anyhow::Result<()> {
+    let home = tempfile::Builder::new().prefix("cairn-bench-").tempdir_in(dir)?;
+    let spec = Spec { chunkserver_extra: String::new(), ..erasure::spec(1) };
+    let mut cluster = Cluster::open(&home.path().join("cluster"), &spec, binary)?;
+    cluster.set_stores_on_disk(spec.chunkservers)?;
+    cluster.start_all()?;
+    let direct = cluster.wait_until_healthy().await?;
+    let client = Client::connect(Config { reads_here: false, ..cluster.client_config()? }).await?;
+    let mut bench = Bench { cluster, client, bytes: chunks * CHUNK_BYTES_MAX, json };
+    let measured = async {
+        bench.print_heading();
+        bench.convert().await?;
+        bench.streams("stream, warm, MB/s", &bench.client, false).await?;
+        bench.streams("stream, cold, MB/s", &bench.client, true).await?;
+        bench.streams("stream with direct reads, warm, MB/s", &direct, false).await?;
+        bench.streams_with_a_store_down().await?;
+        bench.first_writes().await?;
+        // Otherwise the copies of its replicas would be counted, too.
+        bench.client.unlink(REPLICATED, false).await?;
+        bench.move_strips().await?;
+        bench.rebuild_strips().await?;
+        bench.cluster.stop_all()
+    };
+    let asked = ops::shutdown::shutdown_signal()?;
+    tokio::select! {
+        done = measured => done,
+        _ = asked => anyhow::bail!("interrupted"),
+    }
+}
+
+/// What the chunkservers have read from their disks and written to them, in bytes.
+#[derive(Clone, Copy, Default)]
+struct Transferred {
+    read: u64,
+    written: u64,
+}
+
+struct Bench {
+    cluster: Cluster,
+    /// It reads over the network, like a client on another host.
+    client: Client,
+    /// The length of each file.
+    bytes: u64,
+    json: bool,
+}
+
+impl Bench {
+    fn print_heading(&self) {
+        if !self.json {
+            println!("{:<56} {:>10} {:>10} {:>7}", "", "3 replicas", "4+2", "ratio");
+        }
+    }
+
+    fn print(&self, name: &str, replicas: Option<f64>, coded: f64) {
+        if self.json {
+            return println!("{}", json!({"kind": name, "replicas": replicas, "coded": coded}));
+        }
+        let cell = |value: Option<f64>| value.map_or("-".into(), |value| format!("{value:.2}"));
+        let ratio = cell(replicas.map(|replicas| coded / replicas));
+        println!("{name:<56} {:>10} {coded:>10.2} {ratio:>7}", cell(replicas));
+    }
+
+    /// Writes both files, and has one of them coded.
+    async fn convert(&self) -> anyhow::Result<()> {
+        self.client.set_policy(b"/", Policy { trash: Some(false), ..Policy::default() }).await?;
+        self.client.mkdir(ARCHIVE, false, 0o755).await?;
+        for path in [REPLICATED, CODED] {
+            let (mut file, mut block) = (self.client.put(path), vec![0; WRITE_BYTES_MAX]);
+            for _ in 0..self.bytes / WRITE_BYTES_MAX as u64 {
+                rand::rng().fill(&mut block[..]);
+                file.write(&block).await?;
+            }
+            file.finish(0o644, 0, false).await?;
+        }
+        let (before, began) = (self.wait_for_quiet_disks().await?, Instant::now());
+        erasure::code_at_once(&self.client, ARCHIVE).await?;
+        erasure::wait_until_coded(&self.client, CODED).await?;
+        self.print("conversion, MB/s", None, self.megabytes_per_s(began));
+        let written = self.wait_for_quiet_disks().await?.written - before.written;
+        self.print("bytes written per coded byte", None, written as f64 / self.bytes as f64);
+        Ok(())
+    }
+
+    fn megabytes_per_s(&self, began: Instant) -> f64 {
+        self.bytes as f64 / 1e6 / began.elapsed().as_secs_f64()
+    }
+
+    /// Reads a file. Returns the speed in MB/s, and the longest wait for data in milliseconds.
+    async fn stream(&self, client: &Client, path: &[u8]) -> anyhow::Result<(f64, f64)> {
+        let mut parts = std::pin::pin!(client.open(path).await?.stream(0, self.bytes));
+        let began = Instant::now();
+        let (mut last, mut longest, mut bytes) = (began, Duration::ZERO, 0);
+        while let Some(part) = parts.try_next().await? {
+            (longest, last) = (longest.max(last.elapsed()), Instant::now());
+            bytes += part.len() as u64;
+        }
+        ensure!(bytes == self.bytes, "a stream has ended after {bytes} bytes");
+        Ok((self.megabytes_per_s(began), longest.as_secs_f64() * 1e3))
+    }
+
+    /// Reads both files in turn. Returns the longest wait for each in milliseconds.
+    async fn streams(&self, name: &str, client: &Client, is_cold: bool) -> anyhow::Result<[f64; 2]> {
+        let (mut speeds, mut longest) = ([vec![], vec![]], [0f64; 2]);
+        // The first round fills the cache.
+        for round in usize::from(is_cold)..=ROUNDS {
+            for (n, path) in [REPLICATED, CODED].into_iter().enumerate() {
+                if is_cold {
+                    self.evict()?;
+                }
+                let (speed, wait) = self.stream(client, path).await?;
+                speeds[n].extend((round > 0).then_some(speed));
+                longest[n] = longest[n].max(wait);
+            }
+        }
+        let [replicas, coded] = speeds.map(median);
+        self.print(name, Some(replicas), coded);
+        Ok(longest)
+    }
+
+    async fn streams_with_a_store_down(&mut self) -> anyhow::Result<()> {
+        let name = self.cluster.server_of(self.store_with_most_data().await?.0)?;
+        self.cluster.kill(&name)?;
+        let [replicas, coded] =
+            self.streams("stream with one store down, warm, MB/s", &self.client, false).await?;
+        self.print("longest read with one store down, ms", Some(replicas), coded);
+        self.cluster.start(&name)?;
+        self.cluster.wait_until_healthy().await?;
+        self.wait_for_quiet_disks().await.map(drop)
+    }
+
+    async fn first_writes(&self) -> anyhow::Result<()> {
+        let mut times = [vec![], vec![]];
+        for round in 0..ROUNDS as u64 {
+            for (n, path) in [REPLICATED, CODED].into_iter().enumerate() {
+                let began = Instant::now();
+                self.client.write_at(path, round * CHUNK_BYTES_MAX % self.bytes, &[1; 4096]).await?;
+                times[n].push(began.elapsed().as_secs_f64() * 1e3);
+            }
+            erasure::wait_until_coded(&self.client, CODED).await?;
+        }
+        let [replicas, coded] = times.map(median);
+        self.print("first write of 4 KiB to a chunk of 64 MiB, ms", Some(replicas), coded);
+        Ok(())
+    }
+
+    async fn move_strips(&self) -> anyhow::Result<()> {
+        let (store, bytes) = self.store_with_most_data().await?;
+        let stores = self.client.stores().await?;
+        let server = stores.iter().find(|info| info.store == store).context("the store is unknown")?.server;
+        let before = self.wait_for_quiet_disks().await?;
+        self.evict()?;
+        self.client.drain(server, true).await?;
+        self.print_reads("moved", before, store, bytes).await?;
+        Ok(self.client.drain(server, false).await?)
+    }
+
+    async fn rebuild_strips(&mut self) -> anyhow::Result<()> {
+        let (store, bytes) = self.store_with_most_data().await?;
+        self.cluster.kill(&self.cluster.server_of(store)?)?;
+        let before = self.wait_for_quiet_disks().await?;
+        self.evict()?;
+        erasure::declare_lost(&self.client, store).await?;
+        self.print_reads("rebuilt", before, store, bytes).await
+    }
+
+    /// Waits until these bytes have left a store. Each new strip is read back from its disk once.
+    async fn print_reads(
+        &self,
+        how: &str,
+        before: Transferred,
+        from: StoreId,
+        bytes: u64,
+    ) -> anyhow::Result<()> {
+        erasure::wait_for_chunks(&self.client, CODED, |config| !config.members.contains(&from)).await?;
+        let read = (self.wait_for_quiet_disks().await?.read - before.read) as f64 / bytes as f64;
+        self.print(&format!("bytes read per {how} byte"), None, read);
+        self.print(&format!("bytes read per {how} byte, less 1 for reading back"), None, read - 1.0);
+        Ok(())
+    }
+
+    /// The store with most data strips, and the bytes of all its strips.
+    async fn store_with_most_data(&self) -> anyhow::Result<(StoreId, u64)> {
+        let chunks = erasure::wait_until_coded(&self.client, CODED).await?;
+        let code = chunks.first().and_then(ChunkConfig::code).context("the file is not coded")?;
+        let among = |first: usize, store: &StoreId| {
+            chunks.iter().filter(|config| config.members[..first].contains(store)).count() as u64
+        };
+        let stores = chunks.iter().flat_map(|config| &config.members);
+        let store = stores.max_by_key(|store| among(code.data(), store)).context("the file has no store")?;
+        Ok((*store, among(code.strips(), store) * u64::from(code.strip_bytes(CHUNK_BYTES_MAX as u32))))
+    }
+
+    /// Removes the data of all stores from the kernel's cache.
+    fn evict(&self) -> anyhow::Result<()> {
+        for name in self.cluster.chunkservers()? {
+            for entry in std::fs::read_dir(self.cluster.dir().join(name).join("data/extents"))? {
+                fadvise(File::open(entry?.path())?, 0, None, Advice::DontNeed)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// What the running chunkservers have transferred so far, according to the kernel.
+    fn transferred(&self) -> anyhow::Result<Transferred> {
+        let mut sum = Transferred::default();
+        for pid in self.cluster.chunkservers()?.iter().filter_map(|name| self.cluster.worker_pid(name)) {
+            let text = std::fs::read_to_string(format!("/proc/{pid}/io"))?;
+            let field = |name: &str| {
+                let value = text.lines().find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok());
+                value.context("the kernel does not count the disk transfers of processes")
+            };
+            sum.read += field("read_bytes: ")?;
+            sum.written += field("write_bytes: ")?;
+        }
+        Ok(sum)
+    }
+
+    async fn wait_for_quiet_disks(&self) -> anyhow::Result<Transferred> {
+        let (began, mut before) = (Instant::now(), self.transferred()?);
+        loop {
+            tokio::time::sleep(QUIET.1).await;
+            let now = self.transferred()?;
+            if now.read + now.written < before.read + before.written + QUIET.0 {
+                return Ok(now);
+            }
+            ensure!(began.elapsed() < QUIET_WITHIN, "the disks stay busy");
+            before = now;
+        }
+    }
+}
+
+fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values[values.len() / 2]
+}
