@@ -11,12 +11,14 @@ conda_tool() {
     "$prefix/bin/$name" "${@:3}"
 }
 
-# Runs programs on a mount, as `ops/suites/mount/programs.sh` does, except those that take minutes.
+# Runs programs on a mount, as `ops/suites/mount/programs.sh` does, except those that take minutes. With ERASURE=4+2, all
+# files are coded at once.
 programs() {
-    local dir strict remount rc=0 cairn=$PWD/target/debug/cairn
+    local dir strict remount servers=3 rc=0 cairn=$PWD/target/debug/cairn
     dir=$(mktemp -d)
     mkdir "$dir"/{mnt,other,spare,strict,strict.too}
-    "$cairn" up --detach --dir "$dir/c" --chunkservers 3 --s3 127.0.0.1:0 || return 1
+    [ -z "${ERASURE:-}" ] || servers=7
+    "$cairn" up --detach --dir "$dir/c" --chunkservers $servers --s3 127.0.0.1:0 || return 1
     local -x AWS_ENDPOINT_URL AWS_REGION AWS_DEFAULT_REGION AWS_ACCESS_KEY_ID AWS_SECRET_ACCESS_KEY
     # shellcheck source=/dev/null
     . "$dir/c/gateway/env" || return 1
@@ -27,9 +29,13 @@ programs() {
     done
     remount="'$cairn' --cluster '$dir/c' mount --detach --allow-other --log '$dir/log.spare' '$dir/spare'"
     bash -c "$remount" && mkdir "$dir/mnt/full" && "$cairn" --cluster "$dir/c" admin quota /full --bytes 4MiB || return 1
+    if [ -n "${ERASURE:-}" ]; then
+        local -x CODED="'$cairn' --cluster '$dir/c'"
+        "$cairn" --cluster "$dir/c" admin policy / --erasure "$ERASURE" --after 0 || return 1
+    fi
     chmod 755 "$dir" "$dir/mnt"
     S3=$AWS_ENDPOINT_URL FULL=$dir/mnt/full SPARE=$dir/spare REMOUNT="umount -l '$dir/spare'; $remount" \
-        ALIKE_SEEDS=1 SHARED_SEEDS=1 OTHER=$dir/other STRICT="$dir/strict $dir/strict.too" TOOLS=$PWD/target/tools/bin \
+        ALIKE_SEEDS=1 SHARED_SEEDS=${SHARED_SEEDS:-1} OTHER=$dir/other STRICT="$dir/strict $dir/strict.too" TOOLS=$PWD/target/tools/bin \
         ops/suites/mount/programs.sh "$dir/mnt" "$@" || rc=1
     umount "$dir"/{mnt,other,spare,strict,strict.too} && "$cairn" down --dir "$dir/c" && rm -rf "$dir" || rc=1
     return $rc

@@ -16,6 +16,8 @@
 #   S3             its address at an S3 gateway, whose key is in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
 #   FULL           a directory that accepts no more than 4 MiB, in one of the mounts
 #   SPARE          one more mount, which may be killed; REMOUNT is the command that then mounts it again
+#   CODED          the command `cairn` with its cluster, if an erasure policy codes the files at once. `shared` then
+#                  has its files converted again and again.
 #   CARGO_WHOLE=1  build REPO instead of a small package
 #   SHARED_SEEDS, SHARED_SECONDS, ALIKE_SEEDS, ALIKE_STEPS, FSX_SEEDS, FSX_STEPS
 #                  seeds and lengths of the tests `shared`, `alike` and `fsx`
@@ -399,6 +401,7 @@ run_shared() {
     local seed strict options=()
     read -ra strict <<< "${STRICT:-}"
     [ -z "${FULL:-}" ] || options+=(--full "$FULL")
+    [ -z "${CODED:-}" ] || options+=(--coded "$CODED")
     for seed in ${SHARED_SEEDS:-1 $RANDOM}; do
         mkdir "$work/$seed" "$logs/$seed"
         [ -z "${S3:-}" ] || options+=(--s3 "$S3/${work##*/}/$seed")

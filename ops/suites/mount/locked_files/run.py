@@ -34,6 +34,7 @@ from calls import (
     Slot,
     record,
 )
+from coded import CODED_BYTES_MIN, Conversions
 from races import RACES, Race
 
 PROGRAMS = 4
@@ -46,6 +47,8 @@ LOG = FILES - 1
 Range = tuple[int, int]
 # How often each kind of step is taken.
 STEPS = {"use": 80, "use anew": 8, "replace": 2, "rename": 3, "leave": 6, "drop caches": 3, "lose": 2, "crash": 1}
+# With `--coded`, the share of steps that have files coded first.
+CODED_SHARE = 0.02
 # Files longer than this do not grow any more.
 BYTES_MAX = 300 << 20
 # Seconds after which a call that has not returned is an error.
@@ -220,6 +223,8 @@ class Run:
     # --- steps -------------------------------------------------------------------------------------------------
 
     def step(self, rng: random.Random) -> None:
+        if self.options.coded and rng.random() < CODED_SHARE:
+            self.have_coded(rng, self.options.coded)
         worker, file = rng.randrange(PROGRAMS), self.files[rng.randrange(FILES)]
         kind = rng.choices(list(STEPS), list(STEPS.values()))[0]
         if kind == "leave":
@@ -244,6 +249,24 @@ class Run:
             old, file.is_renamed = file.name, not file.is_renamed
             self.call(worker, "rename", old, file.name)
             self.call(rng.randrange(PROGRAMS), "list")
+
+    def have_coded(self, rng: random.Random, conversions: Conversions) -> None:
+        """Fills the files with data, since short and sparse chunks are not coded. Handles and mappings stay. The next steps
+        meet either strips, or conversions in progress."""
+        files = self.files[:LOG]
+        for file in files:
+            worker, length = rng.randrange(PROGRAMS), rng.randrange(CODED_BYTES_MIN, 3 * CODED_BYTES_MIN)
+            slot = self.handle(file, worker, 0, os.O_RDWR)
+            self.lock(file, worker, slot, 0, FOREVER)
+            self.call(worker, "truncate", slot, rng.choice([0, min(length, file.length)]))
+            self.call(worker, "write", slot, 0, rng.randbytes(length))
+            self.call(worker, "sync", slot)
+            self.unlock(file, worker)
+        if rng.random() < 0.3:
+            time.sleep(rng.random())
+        else:
+            self.log.append("wait for conversions")
+            conversions.wait_for([os.path.join(self.roots[1], file.name) for file in files])
 
     def drop_caches(self, rng: random.Random) -> None:
         if os.access("/proc/sys/vm/drop_caches", os.W_OK):
@@ -535,6 +558,12 @@ def main() -> int:
         metavar=("MOUNT", "COMMAND"),
         help="another mount, which is killed, and the command that mounts it again",
     )
+    parser.add_argument(
+        "--coded",
+        type=Conversions,
+        metavar="CAIRN",
+        help="the command `cairn` with its cluster, if an erasure policy codes the files at once",
+    )
     args = parser.parse_args()
     test = Test(args)
     steps: list[int] = []
@@ -549,7 +578,11 @@ def main() -> int:
     if found:
         print(f"seed {args.seed}: race {found[0]}: {found[1]}; its calls:", *test.log[-PROGRAMS:], sep="\n")
         return 1
-    print(f"{len(steps)} steps and {len(races)} races, seed {args.seed}")
+    if args.coded and not args.coded.count:
+        print(f"seed {args.seed}: no chunk was coded in {len(steps)} steps")
+        return 1
+    conversions = f", {args.coded.count} conversions" if args.coded else ""
+    print(f"{len(steps)} steps and {len(races)} races{conversions}, seed {args.seed}")
     return 0
 
 

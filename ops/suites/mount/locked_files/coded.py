@@ -1,0 +1,39 @@
+"""Waits for the conversion of files to strips, and counts the conversions that it has seen."""
+
+import json
+import shlex
+import subprocess
+import time
+
+from calls import Differs
+
+# Shorter chunks keep their replicas.
+CODED_BYTES_MIN = 1 << 20
+# Seconds after which a chunk that still has replicas is an error.
+CODED_WITHIN = 120
+
+
+class Conversions:
+    def __init__(self, cairn: str) -> None:
+        self._cairn = shlex.split(cairn)
+        # Each conversion of a chunk ends in another epoch.
+        self._seen = set[tuple[str, str]]()
+
+    @property
+    def count(self) -> int:
+        return len(self._seen)
+
+    def wait_for(self, paths: list[str]) -> None:
+        """Returns when all chunks of these files that are long enough have been coded."""
+        end = time.monotonic() + CODED_WITHIN
+        for path in paths:
+            while waiting := self._with_replicas(path):
+                if time.monotonic() > end:
+                    raise Differs(f"{path}: {waiting} still have replicas after {CODED_WITHIN} s")
+                time.sleep(0.1)
+
+    def _with_replicas(self, path: str) -> list[str]:
+        said = subprocess.run([*self._cairn, "--json", "admin", "chunks", path], check=True, stdout=subprocess.PIPE)
+        chunks = [chunk for chunk in map(json.loads, said.stdout.splitlines()) if "handle" in chunk]
+        self._seen |= {(chunk["handle"], chunk["epoch"]) for chunk in chunks if chunk.get("code")}
+        return [chunk["handle"] for chunk in chunks if chunk["length"] >= CODED_BYTES_MIN and not chunk.get("code")]
