@@ -76,11 +76,12 @@ async fn run_connected(client: Client, command: Admin, json: bool) -> anyhow::Re
         Admin::Locate { path: p, offset } => {
             chunks::locate(&client, &follow(&client, &p).await?.0, offset, json).await
         }
-        Admin::Policy { path: p, replication, chunk_mib, label, trash, inherit } => {
+        Admin::Policy { path: p, replication, chunk_mib, label, trash, inherit, erasure, after } => {
             let chunk_bytes = chunk_mib.map(|m| m * 1024 * 1024);
             let given = Policy { replication, chunk_bytes, memory: None, label, trash };
             let (dir, _) = follow(&client, &p).await?;
-            policy::show_or_set(&client, &dir, given, inherit, json).await
+            let change = policy::Change { given, erasure, after_ms: after, inherit };
+            policy::show_or_set(&client, &dir, change, json).await
         }
         Admin::Quota { path: None, .. } => quotas::list(&client, json).await,
         Admin::Quota { path: Some(p), entries, bytes, remove } => {

@@ -8,6 +8,7 @@ mod mount;
 mod servers;
 mod tools;
 
+pub use admin::erasure::Erasure;
 pub use admin::security::{CertsCommand, ClientCommand, DAY_MS, NewClient, SecurityCommand};
 pub use admin::{Admin, MasterCommand};
 pub use files::{Fs, Snapshot};

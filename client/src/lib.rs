@@ -26,15 +26,16 @@ pub use client_core::ReadAhead;
 pub use client_core::file_view;
 pub use client_core::names::{KernelDrop, KernelTimes};
 pub use client_core::write_behind;
-pub use common::Code;
 pub use common::wire::chunk_master::StoreDetails;
 pub use common::wire::client_master::{
     Attr, ChangedFiles, ChunkInfo, ChunkReport, DrainItem, Entry, FileKind, HEALTH_RULES, Health, LockItem,
     Loss, MaintenanceItem, MasterChange, MasterIdentity, Owner, Policy, Quota, QuotaItem, Remaining,
     RepairItem, ReplicaCount, SetTime, SnapshotInfo, Space, Status, TrashEntry, Usage,
 };
+pub use common::wire::erasure::{CodedTotals, ErasurePolicy, ErasureReport, WaitingChunks};
 pub use common::wire::figures::StoreScrub;
 pub use common::wire::health::{HealthReport, Problem, Severity};
+pub use common::{Code, ErasureCode};
 pub use common_net::Credentials;
 pub use config::Config;
 pub use file::appender::Appender;

@@ -1,9 +1,11 @@
 //! The command lines of `cairn admin`.
 
+pub mod erasure;
 pub mod security;
 
 use super::{CertsCommand, ClientCommand, SecurityCommand, bytes, store_id};
 use clap::Subcommand;
+use erasure::{Erasure, erasure, time_ms};
 use std::ffi::OsString;
 use std::path::PathBuf;
 
@@ -165,12 +167,16 @@ pub enum Admin {
         #[arg(default_value_t = 0)]
         offset: u64,
     },
-    /// Show the policy for new files in a directory, or change the settings that are named
+    /// Show the policy for the files in a directory, or change the settings that are named
     ///
-    /// JSON: `path`, `replication`, `chunk_bytes`, `label`, `durability`, `trash`.
-    #[command(
-        after_help = "Examples:\n  cairn admin policy /scratch --replication 2 --trash off\n  cairn admin policy /scratch --inherit"
-    )]
+    /// Erasure coding also applies to the files that exist already, and to those that are moved there. The other
+    /// settings apply to new files.
+    ///
+    /// JSON: `path`, `replication`, `chunk_bytes`, `label`, `durability`, `trash`. For administrators also
+    /// `erasure` (a code, `off`, or null if no directory sets it), `erasure_after_ms` and `spare_servers`
+    /// (both null without a code).
+    #[command(after_help = "Examples:\n  cairn admin policy /scratch --replication 2 --trash off\n  \
+                      cairn admin policy /archive --erasure 4+2 --after 7d\n  cairn admin policy /scratch --inherit")]
     Policy {
         /// Directory
         path: OsString,
@@ -178,7 +184,7 @@ pub enum Admin {
         #[arg(long)]
         replication: Option<u8>,
         /// Remove the directory's own policy, so that it follows its parent again
-        #[arg(long, conflicts_with_all = ["replication", "chunk_mib", "label", "trash"])]
+        #[arg(long, conflicts_with_all = ["replication", "chunk_mib", "label", "trash", "erasure"])]
         inherit: bool,
         /// Maximum size of a chunk in MiB, 1 to 64
         #[arg(long)]
@@ -189,6 +195,15 @@ pub enum Admin {
         /// Keep deleted files in the trash for a day
         #[arg(long, value_name = "on|off", value_parser = on_or_off)]
         trash: Option<bool>,
+        /// Store cold data with an erasure code: 2+2, 3+2, 4+2 or 8+3; `off` turns it into replicas again
+        ///
+        /// The numbers are those of the data strips and parity strips of a chunk. Each strip needs a server of its
+        /// own, and the data survives the loss of as many as there are parity strips.
+        #[arg(long, value_name = "CODE|off", value_parser = erasure)]
+        erasure: Option<Erasure>,
+        /// Code a file when it has not changed for this time: 0, 90s, 30m, 12h, 7d [default: as before, or 7d]
+        #[arg(long, value_name = "TIME", value_parser = time_ms, requires = "erasure")]
+        after: Option<u64>,
     },
     /// Show or limit the entries and bytes below a directory, or list all quotas
     ///

@@ -4,6 +4,7 @@ use crate::masters::unpack;
 use crate::support::error::{if_supported, needs_upgrade};
 use crate::{Client, Error, Result};
 use common::FileId;
+use common::erasure::ERASURE_RULES;
 use common::limits::LIST_PAGE_MAX;
 use common::wire::client_master::{
     HEALTH_RULES, MasterReply, MasterRequest, Mutation, Policy, Quota, QuotaItem, SnapshotInfo, Space, Usage,
@@ -55,7 +56,11 @@ impl Client {
     }
 
     /// Sets whether the files below a directory are coded. With `None`, it inherits that.
+    ///
+    /// # Errors
+    /// The cluster has too few servers or racks for the code, or a master is of an earlier version.
     pub async fn set_erasure(&self, path: &[u8], policy: Option<ErasurePolicy>) -> Result<()> {
+        self.wait_for_rules(ERASURE_RULES, |what| tracing::info!("waiting for {what}")).await?;
         match self.mutate(Mutation::SetErasure { path: path.into(), policy }).await? {
             MasterReply::Done => Ok(()),
             _ => Err(Error::Unexpected("set erasure policy")),
@@ -63,8 +68,13 @@ impl Client {
     }
 
     /// The erasure policy of a path, and what is coded in the whole cluster or waits for that.
+    ///
+    /// # Errors
+    /// This client is no administrator. `Code::UnknownVersion`: the leading master is of an earlier build.
     pub async fn erasure(&self, path: &[u8]) -> Result<ErasureReport> {
-        unpack!(self.ask(MasterRequest::Erasure { path: path.into() }).await?, Erasure, "erasure coding")
+        let reply = if_supported(self.ask(MasterRequest::Erasure { path: path.into() }).await)?;
+        let why = "the masters are of an earlier build, which has no erasure coding: upgrade them";
+        unpack!(reply.ok_or_else(|| needs_upgrade(why))?, Erasure, "erasure coding")
     }
 
     /// Takes a snapshot of a directory. It contains everything that was acknowledged before this call, and
