@@ -150,7 +150,7 @@ impl OpenFile {
         error
     }
 
-    /// Has the masters carry out the truncation, with `again` as in `Client::empty`.
+    /// Has the masters carry out the truncation, with `again` as in `Layouts::empty`.
     async fn empty_if_unchanged(&self, state: &mut State, again: bool) -> Result<()> {
         let Some(emptied) = &mut state.emptied else { return Ok(()) };
         let now = self.client.stat_with_layout(&inode_path(self.file)).await?;
