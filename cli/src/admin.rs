@@ -20,6 +20,7 @@ pub(crate) mod security;
 pub(crate) mod slow;
 pub(crate) mod status;
 pub(crate) mod stores;
+pub(crate) mod strips;
 pub(crate) mod top;
 
 use crate::args::Admin;

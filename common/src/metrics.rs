@@ -76,7 +76,7 @@ metrics! {
     PROCESS_START = Gauge "process_start_time_seconds" [], "When the process was started, in seconds since 1970.";
 
     HEALTH_PROBLEMS = Gauge "cairn_health_problems" ["code", "severity"], "Affected items of each problem that `cairn admin health` lists. The value without a code is always 0.";
-    CLUSTER_CHUNKS = Gauge "cairn_cluster_chunks" ["wanted", "live"], "Chunks by wanted and live replicas. Those with fewer live than wanted replicas are at risk.";
+    CLUSTER_CHUNKS = Gauge "cairn_cluster_chunks" ["wanted", "live"], "Chunks by wanted and live replicas. Those with fewer live than wanted replicas are at risk. A coded chunk counts as one replica more than the strips that it can still lose.";
     CLUSTER_FILES = Gauge "cairn_cluster_files" [], "Files, directories and links, including those in the trash.";
     CLUSTER_CLIENTS = Gauge "cairn_cluster_clients" [], "Clients that have changed something within the last hour.";
     CLUSTER_STORES = Gauge "cairn_cluster_stores" ["state"], "Stores by state: up, suspected, draining, maintenance, down or lost.";
@@ -86,6 +86,12 @@ metrics! {
     CLUSTER_TRASH = Gauge "cairn_cluster_trash_files" [], "Files and directories that were deleted and can be restored.";
     CLUSTER_REPAIRS = Gauge "cairn_cluster_repairs_active" [], "Replicas that are being created.";
     CLUSTER_REPAIR_AGE = Gauge "cairn_cluster_repair_oldest_seconds" [], "For how long the leader has known the chunk that has lacked a replica for longest; 0 if none does.";
+    CLUSTER_CODED_CHUNKS = Gauge "cairn_cluster_coded_chunks" [], "Chunks that are stored as the strips of an erasure code.";
+    CLUSTER_CODED = Gauge "cairn_cluster_coded_bytes" [], "Bytes of data in coded chunks.";
+    CLUSTER_CODED_STORED = Gauge "cairn_cluster_coded_stored_bytes" [], "Bytes that the strips of coded chunks take on the disks.";
+    CLUSTER_CODED_SAVED = Gauge "cairn_cluster_coded_saved_bytes" [], "Bytes that the strips take less than the replicas of these chunks would.";
+    CLUSTER_CODING_JOBS = Gauge "cairn_cluster_coding_jobs_active" [], "Chunks that are being converted to strips or replicas, or of which a strip is being built.";
+    CLUSTER_CODING_WAITING = Gauge "cairn_cluster_coding_waiting_bytes" ["why"], "Bytes of chunks that are not stored as their erasure policy says, by reason. The line without a reason is always 0.";
 
     MASTER_LEADER = Gauge "cairn_master_leader" [], "1 on the master that a majority follows, 0 on the others.";
     MASTER_TERM = Gauge "cairn_master_term" [], "The Raft term.";

@@ -8,10 +8,11 @@ use common::StoreId;
 use common::limits::{DISK_HUNG_MS, ELECTION_MS_MAX};
 use common::metrics::*;
 use common::wire::client_master::ReplicaCount;
+use common::wire::erasure::WaitingChunks;
 use common::wire::health::{HealthReport, Severity};
 use common_net::http::{self, Routes};
 use dashboard::Dashboard;
-use master_core::{Metadata, StoreState};
+use master_core::{Metadata, StoreState, erasure_report};
 use openraft::async_runtime::watch::WatchReceiver;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -97,6 +98,8 @@ fn export(master: &Master, page: &mut Page) {
     if leads {
         let state = master.leader.state().clone();
         export_cluster(page, &state, &master.leader.live_stores(&state), master.leader.stamp_ns());
+        let waiting = master.leader.waiting_for_strips.lock().expect("never poisoned").clone();
+        export_erasure(page, &state, &waiting.unwrap_or_default());
         page.add(&OLD_CERTIFICATES, &[], master.outdated_members(&state, master.rotates_to()).len());
         let (repairs, _) = &*master.leader.repairs.lock().expect("never poisoned");
         let oldest_ms = repairs.iter().map(|item| item.ms).max().unwrap_or(0);
@@ -138,6 +141,23 @@ fn export_cluster(page: &mut Page, state: &Metadata, live: &BTreeSet<StoreId>, n
         page.add(&CLUSTER_FREE, &[], space.free);
     }
     page.add(&CLUSTER_REPAIRS, &[], state.repairs().count());
+}
+
+fn export_erasure(page: &mut Page, state: &Metadata, waiting: &[WaitingChunks]) {
+    let Ok(report) = erasure_report(state, b"/") else { return };
+    page.add(&CLUSTER_CODED_CHUNKS, &[], report.coded.chunks);
+    page.add(&CLUSTER_CODED, &[], report.coded.bytes);
+    page.add(&CLUSTER_CODED_STORED, &[], report.coded.stored_bytes);
+    page.add(&CLUSTER_CODED_SAVED, &[], report.coded.saved_bytes());
+    page.add(&CLUSTER_CODING_JOBS, &[], report.jobs);
+    // The empty reason gives a sum also when nothing waits. Several entries can have the same text.
+    let mut bytes = BTreeMap::from([("", 0)]);
+    for item in waiting {
+        *bytes.entry(&item.why).or_default() += item.bytes;
+    }
+    for (why, bytes) in bytes {
+        page.add(&CLUSTER_CODING_WAITING, &[why], bytes);
+    }
 }
 
 /// The number of stores in each state. Each store counts once, in the first state that fits.

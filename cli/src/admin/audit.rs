@@ -1,4 +1,6 @@
-//! `cairn admin audit`: compares the replicas of chunks with each other.
+//! `cairn admin audit`: compares the replicas of chunks with each other, and checks the strips of coded ones.
+
+mod coded;
 
 use crate::admin::replicas;
 use crate::support::output::{format_bytes, plural, print, print_as, printable};
@@ -48,6 +50,7 @@ pub struct Options {
 struct AuditCounts {
     files: u64,
     chunks: u64,
+    coded: u64,
     bytes: u64,
     differ: u64,
     damaged: u64,
@@ -67,6 +70,7 @@ enum Comparison {
 struct Compared {
     handle: ChunkHandle,
     bytes: u64,
+    is_coded: bool,
     /// Stores whose data does not match its checksums, and the number of others.
     damaged: Vec<StoreId>,
     sound: usize,
@@ -140,12 +144,12 @@ pub async fn run(client: &Client, root: &[u8], options: Options) -> anyhow::Resu
         _ = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted")),
     };
     bar.finish_and_clear();
-    let AuditCounts { files, chunks, bytes, differ, damaged, unread } = found;
+    let AuditCounts { files, chunks, coded, bytes, differ, damaged, unread } = found;
     if options.json {
         let at = done.is_err().then(|| printable(&at));
         print(
             &json!({"files": files, "chunks": chunks, "bytes": bytes, "differ": differ, "damaged": damaged,
-            "unread": unread, "stopped_at": at}),
+            "unread": unread, "coded": coded, "stopped_at": at}),
         );
     } else {
         println!(
@@ -154,6 +158,12 @@ pub async fn run(client: &Client, root: &[u8], options: Options) -> anyhow::Resu
             replicas::chunks(chunks),
             format_bytes(bytes)
         );
+        if coded > 0 {
+            println!(
+                "{} coded: all stores have their strips, and the data strips were read; the scrub checks the parity strips",
+                plural(coded, "sound chunk is", "sound chunks are")
+            );
+        }
     }
     if let Err(e) = done {
         bail!("{e}; continue with --from {}", printable(&at));
@@ -165,7 +175,7 @@ pub async fn run(client: &Client, root: &[u8], options: Options) -> anyhow::Resu
         }
         (0, ..) => {
             let chunks = replicas::chunks(damaged);
-            bail!("{chunks} had damaged replicas: audit again after `cairn admin repair --wait`")
+            bail!("{chunks} had damaged replicas or strips: audit again after `cairn admin repair --wait`")
         }
         _ => bail!(
             "{} replicas that differ: docs/operate.md, \"Replicas that differ\", says what to do",
@@ -223,6 +233,7 @@ async fn walk(
             match verdict {
                 Comparison::Gone => continue,
                 Comparison::Done(compared) => {
+                    found.coded += u64::from(compared.is_coded && compared.damaged.is_empty());
                     if !compared.damaged.is_empty() {
                         found.damaged += 1;
                         tell_damage(&path, &compared, &places, options.json);
@@ -280,6 +291,9 @@ async fn compare_once(
     pace: &ReadThrottle,
 ) -> Result<Option<Comparison>, Error> {
     let config = client.config(handle).await?;
+    if let Some(code) = config.code() {
+        return coded::check_once(client, (code, &config), pace).await;
+    }
     let before = client.replica(&config, config.primary).await?;
     let mut served: BTreeMap<StoreId, Vec<u8>> = config.members.iter().map(|m| (*m, vec![])).collect();
     let mut damaged = vec![];
@@ -316,7 +330,14 @@ async fn compare_once(
     }
     // A replica that differed may have turned out to be damaged.
     let Some(at) = differ_at.filter(|_| camps.len() > 1) else {
-        return Ok(Some(Comparison::Done(Compared { handle, bytes, damaged, sound, difference: None })));
+        return Ok(Some(Comparison::Done(Compared {
+            handle,
+            bytes,
+            is_coded: false,
+            damaged,
+            sound,
+            difference: None,
+        })));
     };
     let after = client.replica(&config, config.primary).await?;
     if after.committed != before.committed || client.config(handle).await?.epoch != config.epoch {
@@ -324,7 +345,7 @@ async fn compare_once(
     }
     let camps = camps.into_values().collect();
     let difference = Some(Difference { config, length: bytes, at, camps });
-    Ok(Some(Comparison::Done(Compared { handle, bytes, damaged, sound, difference })))
+    Ok(Some(Comparison::Done(Compared { handle, bytes, is_coded: false, damaged, sound, difference })))
 }
 
 /// Writes each version of a chunk to a file that is named after the chunk and the stores with this version.
@@ -362,7 +383,7 @@ fn tell_unread(path: &[u8], handle: ChunkHandle, why: &str, json: bool) {
 }
 
 fn tell_damage(path: &[u8], found: &Compared, places: &Places, json: bool) {
-    let Compared { handle, damaged, sound, .. } = found;
+    let Compared { handle, is_coded, damaged, sound, .. } = found;
     let path = printable(path);
     if json {
         let damaged: Vec<_> = damaged.iter().map(|s| s.0).collect();
@@ -370,6 +391,9 @@ fn tell_damage(path: &[u8], found: &Compared, places: &Places, json: bool) {
     }
     println!("{path}: {handle} does not match its checksums on {}", places.list(damaged));
     match sound {
+        _ if *is_coded => {
+            println!("  Cairn rebuilds this strip from the others: `cairn admin explain {handle}` shows that")
+        }
         0 => println!("  no other replica is left: restore the file from a snapshot or its source"),
         _ => println!("  Cairn replaces it: `cairn admin repair --wait` waits for that"),
     }

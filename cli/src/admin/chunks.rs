@@ -1,9 +1,10 @@
 //! `cairn admin chunks` and `cairn admin locate`: where the data of a file is.
 
 use crate::admin::replicas::view_json;
+use crate::admin::strips;
 use crate::files::regular;
 use crate::support::output::{eprint_line, print, print_as};
-use client::Client;
+use client::{Client, ErasureCode};
 use common::wire::client_master::ChunkInfo;
 use common::wire::{ChunkConfig, StoreInfo};
 use common::{ChunkHandle, StoreId};
@@ -41,22 +42,37 @@ pub async fn list(client: &Client, file: &[u8], json: bool) -> anyhow::Result<()
             replicas.push((*store, client.replica(config, *store).await));
         }
         if json {
-            let with_rack = |(store, view): &(StoreId, _)| {
-                let mut replica = view_json(*store, view);
-                replica["rack"] = rack(&stores, *store).into();
-                replica
+            let mut list = match config.code() {
+                Some(code) => strips::views_json(code, &replicas),
+                None => replicas.iter().map(|(store, view)| view_json(*store, view)).collect(),
             };
-            let list: Vec<_> = replicas.iter().map(with_rack).collect();
+            for (object, store) in list.iter_mut().zip(&config.members) {
+                object["rack"] = rack(&stores, *store).into();
+            }
+            let (list, strips) = if config.code().is_some() { (vec![], list) } else { (list, vec![]) };
             print(&json!({"index": index, "handle": config.handle.to_string(), "epoch": config.epoch.0,
                 "start": start, "length": length, "sealed": config.sealed.is_some(),
-                "primary": config.primary.0, "replicas": list}));
+                "primary": config.primary.0, "replicas": list,
+                "code": config.code().map(|code| code.to_string()), "strips": strips}));
             continue;
         }
-        let state = if config.sealed.is_some() { "sealed" } else { "open" };
+        let state = match (config.code(), config.sealed) {
+            (Some(code), _) => format!("coded {code}"),
+            (None, Some(_)) => "sealed".into(),
+            (None, None) => "open".into(),
+        };
         let ChunkConfig { handle, epoch, primary, .. } = config;
         println!("{index:>5} {handle} {epoch} start {start} length {length} {state} primary {primary}");
-        for (store, view) in replicas {
+        for (position, (store, view)) in replicas.into_iter().enumerate() {
             let place = format!("{store} on rack {}", rack(&stores, store));
+            if let Some(code) = config.code() {
+                println!(
+                    "      {place}: {}, {}",
+                    strips::name(code, position),
+                    strips::view_text(code, &view)
+                );
+                continue;
+            }
             match view {
                 Ok(v) => println!(
                     "      {place}: {}, serials committed {} applied {}, {} bytes",
@@ -78,10 +94,14 @@ pub async fn locate(client: &Client, file: &[u8], offset: u64, json: bool) -> an
         anyhow::bail!("offset {offset} is beyond the end of the file ({} bytes)", layout.len());
     };
     let config = &layout.chunks()[span.chunk].config;
-    for store in &config.members {
+    let role = |store: &StoreId| if *store == config.primary { "primary" } else { "secondary" };
+    let holders = match config.code() {
+        Some(code) => strips_for(client, (code, config), span.offset).await?,
+        None => config.members.iter().map(|store| (*store, role(store))).collect(),
+    };
+    for (store, role) in &holders {
         let info = stores.iter().find(|s| s.store == *store);
         let (rack, addr) = info.map_or(("?".into(), "?".into()), |s| (s.rack.clone(), s.addr.to_string()));
-        let role = if *store == config.primary { "primary" } else { "secondary" };
         if json {
             print(
                 &json!({"handle": config.handle.to_string(), "offset_in_chunk": span.offset, "store": store.0,
@@ -92,4 +112,19 @@ pub async fn locate(client: &Client, file: &[u8], offset: u64, json: bool) -> an
         }
     }
     Ok(())
+}
+
+/// The stores of the data strip that contains a byte of a coded chunk and of the parity strips, with their roles.
+async fn strips_for(
+    client: &Client,
+    (code, config): (ErasureCode, &ChunkConfig),
+    offset: u64,
+) -> anyhow::Result<Vec<(StoreId, &'static str)>> {
+    // Only the stores know where strips begin, since a truncation does not change that.
+    let asked = config.members.iter().map(|store| Box::pin(client.replica(config, *store)));
+    let (view, _) = futures::future::select_ok(asked).await?;
+    let data = (offset / strips::strip_bytes(code, &view).max(1)) as usize;
+    let all = config.members.iter().enumerate();
+    let meant = all.filter(|(position, _)| *position == data || *position >= code.data());
+    Ok(meant.map(|(position, store)| (*store, strips::role(code, position))).collect())
 }

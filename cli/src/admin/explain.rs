@@ -1,9 +1,10 @@
 //! `cairn admin explain`: describes the state of a chunk in sentences.
 
 use crate::admin::replicas::{names, view_json};
+use crate::admin::strips;
 use crate::support::failures::refusal;
 use crate::support::output::{format_bytes, print, printable};
-use client::{ChunkReport, Client};
+use client::{ChunkReport, Client, ErasureCode, ReplicaView};
 use common::wire::StoreInfo;
 use common::{ChunkHandle, Code, StoreId};
 use serde_json::json;
@@ -26,7 +27,13 @@ pub async fn run(client: &Client, handle: ChunkHandle, json: bool) -> anyhow::Re
     let (config, live) = (&story.config, views.iter().filter(|(_, view)| view.is_ok()).count());
     if json {
         let ids = |list: &[StoreId]| list.iter().map(|s| s.0).collect::<Vec<_>>();
-        let replicas: Vec<_> = views.iter().map(|(store, view)| view_json(*store, view)).collect();
+        let code = config.code();
+        let (replicas, strips): (Vec<_>, _) = match code {
+            Some(code) => (vec![], strips::views_json(code, &views)),
+            None => (views.iter().map(|(store, view)| view_json(*store, view)).collect(), vec![]),
+        };
+        let live = code.map_or(live, |code| (live + 1).saturating_sub(code.data()));
+        let wait_ms = if code.is_some() { 0 } else { config.wait_ms };
         let forks: Vec<_> =
             story.forks.iter().map(|(h, n)| json!({"handle": h.to_string(), "upto": n})).collect();
         print(&json!({"handle": handle.to_string(), "epoch": config.epoch.0, "primary": config.primary.0,
@@ -34,12 +41,17 @@ pub async fn run(client: &Client, handle: ChunkHandle, json: bool) -> anyhow::Re
             "path": story.path.as_ref().map(|p| printable(p)), "kept_for": story.kept,
             "fork_of": story.fork_of.map(|(h, n)| json!({"handle": h.to_string(), "upto": n})), "forks": forks,
             "leaving": ids(&story.leaving), "target": story.target.map(|s| s.0), "old_copies": ids(&story.old),
-            "unconfirmed": ids(&story.unconfirmed), "wait_ms": config.wait_ms,
+            "unconfirmed": ids(&story.unconfirmed), "wait_ms": wait_ms,
+            "code": code.map(|code| code.to_string()), "strips": strips,
             "lacking_ms": story.lacking.as_ref().map(|(ms, _)| *ms),
             "why": story.lacking.as_ref().map(|(_, why)| why.clone()), "replicas": replicas}));
         return Ok(());
     }
     println!("{}", belongs(handle, &story));
+    if let Some(code) = config.code() {
+        show_strips(code, &story, &views, &stores);
+        return Ok(());
+    }
     let state = match config.sealed {
         Some(length) => format!("sealed at {} ({length} bytes)", format_bytes(length)),
         None => format!("open, {} as last reported", format_bytes(story.length)),
@@ -58,6 +70,27 @@ pub async fn run(client: &Client, handle: ChunkHandle, json: bool) -> anyhow::Re
     }
     println!("{}", doings(&story, &stores).join("\n"));
     Ok(())
+}
+
+fn show_strips(
+    code: ErasureCode,
+    story: &ChunkReport,
+    views: &[(StoreId, client::Result<ReplicaView>)],
+    stores: &[StoreInfo],
+) {
+    let (length, live) = (story.length, views.iter().filter(|(_, view)| view.is_ok()).count());
+    println!(
+        "It has {} ({length} bytes), coded with {code}, at {}; {live} of {} strips are live, and any {} suffice.",
+        format_bytes(length),
+        story.config.epoch,
+        code.strips(),
+        code.data()
+    );
+    for (position, (store, view)) in views.iter().enumerate() {
+        let (name, place) = (strips::name(code, position), place(stores, *store));
+        println!("  {store} ({name}) {place}: {}", strips::view_text(code, view));
+    }
+    println!("{}", doings(story, stores).join("\n"));
 }
 
 fn place(stores: &[StoreInfo], id: StoreId) -> String {
@@ -89,18 +122,33 @@ fn belongs(handle: ChunkHandle, story: &ChunkReport) -> String {
 
 /// What is being done about the chunk, and what that waits for.
 fn doings(story: &ChunkReport, stores: &[StoreInfo]) -> Vec<String> {
-    let mut lines = vec![];
+    let (mut lines, code) = (vec![], story.config.code());
     for (fork, number) in &story.forks {
         lines.push(format!("{fork} is its copy for snapshots up to number {number}."));
     }
     if !story.leaving.is_empty() {
         let leaving = names(&story.leaving);
-        lines.push(format!("{leaving} will be removed from it when there are enough other replicas."));
+        lines.push(match code {
+            Some(_) => format!("{leaving} will be removed from it when another store has the strip."),
+            None => format!("{leaving} will be removed from it when there are enough other replicas."),
+        });
     }
     if let Some(target) = story.target {
-        lines.push(format!("It is being copied to {target} {}.", place(stores, target)));
+        let place = place(stores, target);
+        lines.push(match code {
+            Some(_) if story.config.members.contains(&target) => {
+                format!("The strip on {target} was found damaged or missing, and is rebuilt there.")
+            }
+            Some(_) => format!("A strip is being built on {target} {place}."),
+            None => format!("It is being copied to {target} {place}."),
+        });
     }
-    if !story.unconfirmed.is_empty() {
+    if !story.unconfirmed.is_empty() && code.is_some() {
+        lines.push(format!(
+            "{} was removed from it, and has not confirmed that yet.",
+            names(&story.unconfirmed)
+        ));
+    } else if !story.unconfirmed.is_empty() {
         lines.push(format!(
             "{} was removed from it, and may still serve it: writes wait for at most {} ms.",
             names(&story.unconfirmed),
@@ -113,9 +161,11 @@ fn doings(story: &ChunkReport, stores: &[StoreInfo]) -> Vec<String> {
     let is_down = |id: &&StoreId| stores.iter().any(|s| s.store == **id && !s.up && !s.given_up);
     let down: Vec<StoreId> = story.config.members.iter().filter(is_down).copied().collect();
     let is_live = |id: &StoreId| stores.iter().any(|s| s.store == *id && s.up);
-    if !down.is_empty() && !story.config.members.iter().any(is_live) {
+    let live = story.config.members.iter().filter(|id| is_live(id)).count();
+    if !down.is_empty() && live < code.map_or(1, ErasureCode::data) {
+        let lack = if code.is_some() { "Too few strips are live" } else { "No replica is live" };
         lines.push(format!(
-            "No replica is live: start the server of {}. If a store is lost for good, run `cairn admin accept-loss {}`.",
+            "{lack}: start the server of {}. If a store is lost for good, run `cairn admin accept-loss {}`.",
             names(&down),
             down[0]
         ));
@@ -123,7 +173,8 @@ fn doings(story: &ChunkReport, stores: &[StoreInfo]) -> Vec<String> {
         lines.push(format!("{} is down: start its server, or wait until it is replaced.", names(&down)));
     }
     if let Some((ms, why)) = &story.lacking {
-        let since = format!("It has had too few replicas for {:.1} s", *ms as f64 / 1e3);
+        let what = if code.is_some() { "strips" } else { "replicas" };
+        let since = format!("It has had too few {what} for {:.1} s", *ms as f64 / 1e3);
         lines.push(match why.is_empty() {
             true => format!("{since}, and is repaired next."),
             false => format!("{since}. The repair waits: {why}."),

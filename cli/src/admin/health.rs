@@ -1,5 +1,6 @@
 //! `cairn admin health`: one line for each problem of the cluster, with what to do about it.
 
+use crate::admin::strips;
 use crate::support::failures::AlreadyPrinted;
 use crate::support::output::{format_age, format_bytes, print, print_as, printable};
 use client::{Client, Config, HealthReport, Problem};
@@ -78,6 +79,9 @@ pub async fn run(config: Config, lasting: u64, json: bool) -> anyhow::Result<()>
     }
     if let Some(line) = possible_replicas(&client).await {
         println!("{line}");
+    }
+    if let Ok(report) = client.erasure(b"/").await {
+        strips::lines(&report).iter().for_each(|line| println!("{line}"));
     }
     Ok(())
 }

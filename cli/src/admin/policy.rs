@@ -1,9 +1,10 @@
 //! `cairn admin policy`.
 
+use crate::admin::strips;
 use crate::args::{DAY_MS, Erasure};
 use crate::support::output::{format_age, format_bytes, notice, print, printable};
 use anyhow::Context;
-use client::{Client, Code, ErasurePolicy, ErasureReport, Policy};
+use client::{Client, ErasurePolicy, ErasureReport, Policy};
 use serde_json::json;
 
 /// A file is coded when it has not changed for this time, unless the administrator names another.
@@ -33,14 +34,14 @@ pub async fn show_or_set(client: &Client, dir: &[u8], change: Change, json: bool
         true => client.set_policy(dir, given).await?,
         false => client.policy(dir).await?,
     };
-    let mut report = erasure_report(client, dir).await?;
+    let mut report = strips::report(client, dir).await?;
     let before = report.as_ref().and_then(|report| report.policy);
     if erasure.is_some() || (inherit && before.is_some()) {
         let wanted = erasure.map(|erasure| erasure_policy(erasure, after_ms, before));
         let others = if changes_files { " (the other settings were changed)" } else { "" };
         let set = client.set_erasure(dir, wanted).await;
         set.with_context(|| format!("set erasure coding for {}{others}", printable(dir)))?;
-        report = erasure_report(client, dir).await?;
+        report = strips::report(client, dir).await?;
     }
     if (changes_files || erasure.is_some()) && !json {
         println!("changed the policy of {}", printable(dir));
@@ -54,14 +55,6 @@ pub async fn show_or_set(client: &Client, dir: &[u8], change: Change, json: bool
         ));
     }
     Ok(())
-}
-
-/// `None` if the masters are of an earlier build, or this client is no administrator.
-async fn erasure_report(client: &Client, dir: &[u8]) -> client::Result<Option<ErasureReport>> {
-    match client.erasure(dir).await {
-        Err(error) if matches!(error.code(), Some(Code::UnknownVersion | Code::NoRight)) => Ok(None),
-        report => report.map(Some),
-    }
 }
 
 /// The new policy of a directory. It keeps the time of the policy `before`, unless another one is named.

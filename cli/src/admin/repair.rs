@@ -1,9 +1,10 @@
 //! Commands about replicas: repair, drain, maintenance, and stores declared lost.
 
 use crate::admin::replicas;
+use crate::admin::strips::{self, CodedRepairs};
 use crate::support::failures::refusal;
 use crate::support::output::{eprint_line, format_bytes, plural, print, printable};
-use client::{Client, DrainItem, HEALTH_RULES, Health, MaintenanceItem, Remaining};
+use client::{Client, DrainItem, HEALTH_RULES, Health, MaintenanceItem, Remaining, RepairItem};
 use common::limits::DEAD_MS;
 use common::wire::StoreInfo;
 use common::{Code, ServerId, StoreId};
@@ -77,6 +78,17 @@ fn cannot_be_repaired(health: &Health, servers: usize) -> Option<String> {
     })
 }
 
+/// The same if all these chunks are coded, and have more strips than there are servers.
+fn cannot_be_rebuilt(items: &[RepairItem], coded: &CodedRepairs, servers: usize) -> Option<String> {
+    let lacking = items.iter().filter(|item| item.live < item.want);
+    let codes = lacking.map(|item| coded.code(item.handle).filter(|code| code.strips() > servers));
+    let code = codes.collect::<Option<Vec<_>>>()?.into_iter().max_by_key(|code| code.strips())?;
+    Some(format!(
+        "{code} has {} strips, each on a server of its own, and there are {servers} servers: add one",
+        code.strips()
+    ))
+}
+
 /// Number of chunks for which `repair --wait` waits: those with too few live replicas. Chunks that are only
 /// moved to balance stores do not count, but masters of an earlier version do not distinguish the two.
 fn waited_for(health: Option<&Health>, lacking: u64, copied: u64) -> u64 {
@@ -92,15 +104,17 @@ pub async fn repair(client: &Client, wait: bool, all: bool, json: bool) -> anyho
             None => client.status().await?.degraded,
         };
         let (items, count) = client.repairs().await?;
+        let coded = CodedRepairs::among(client, &items).await?;
         let in_vain = match &health {
             Some(health) if wait && lacking > 0 => {
                 let drained = client.drains().await?.iter().map(|d| d.server).collect();
-                cannot_be_repaired(health, usable_servers(&client.stores().await?, &drained))
+                let servers = usable_servers(&client.stores().await?, &drained);
+                cannot_be_repaired(health, servers).or_else(|| cannot_be_rebuilt(&items, &coded, servers))
             }
             _ => None,
         };
         if !wait || waited_for(health.as_ref(), lacking, count) == 0 || in_vain.is_some() {
-            show_repairs(health.as_ref(), &items, count, all, json);
+            show_repairs(health.as_ref(), (&items, count), &coded, all, json);
             if let Some(why) = in_vain {
                 anyhow::bail!("waiting does not help: {why}");
             }
@@ -119,6 +133,9 @@ pub async fn repair(client: &Client, wait: bool, all: bool, json: bool) -> anyho
                 let want = health.replicas.iter().filter(|c| c.live < c.want).map(|c| c.want).max();
                 if want.is_some_and(|want| usize::from(want) > up.len()) {
                     lines.push(format!("only {} servers are up: start the others, or add one", up.len()));
+                }
+                if !coded.is_empty() {
+                    lines.push(strips::COUNTED_AS.into());
                 }
                 lines.join("; ")
             }
@@ -163,6 +180,14 @@ pub async fn drain(
             anyhow::ensure!(
                 others >= fewest,
                 "waiting does not help: chunks want {fewest} replicas or more, each on a server of its own, and {others} other servers are there; add one, or take the drain back with --undo"
+            );
+        }
+        let is_left = |id| stores.iter().any(|s| s.store == id && left.iter().any(|i| i.server == s.server));
+        let coded = CodedRepairs::among(client, &client.repairs().await?.0).await?;
+        if let Some(code) = coded.longest_on(is_left).filter(|code| code.strips() > others) {
+            anyhow::bail!(
+                "waiting does not help: {code} has {} strips, each on a server of its own, and {others} other servers are there; add one, or take the drain back with --undo",
+                code.strips()
             );
         }
         let too_few = match most > others {
@@ -335,6 +360,9 @@ pub async fn accept_loss(client: &Client, store: StoreId, yes: bool, json: bool)
     if loss.lost > loss.items.len() as u64 {
         println!("    and {} more", loss.lost - loss.items.len() as u64);
     }
+    if strips::are_used(client).await? {
+        println!("In these numbers, {}.", strips::COUNTED_AS);
+    }
     if !down.is_empty() {
         println!("Other stores of these chunks are down: {}", replicas::names(&down));
     }
@@ -375,11 +403,18 @@ fn show_drains(items: &[client::DrainItem], stores: &[StoreInfo], json: bool) {
     }
 }
 
-fn show_repairs(health: Option<&Health>, items: &[client::RepairItem], count: u64, all: bool, json: bool) {
+fn show_repairs(
+    health: Option<&Health>,
+    (items, count): (&[RepairItem], u64),
+    coded: &CodedRepairs,
+    all: bool,
+    json: bool,
+) {
     if json {
         for i in items {
             print(&json!({"handle": i.handle.to_string(), "live": i.live, "want": i.want,
-                "target": i.target.map(|t| t.0), "ms": i.ms, "why": i.why}));
+                "target": i.target.map(|t| t.0), "ms": i.ms, "why": i.why,
+                "code": coded.code(i.handle).map(|code| code.to_string())}));
         }
         let mut last = json!({});
         if let Some(health) = health {
@@ -398,6 +433,9 @@ fn show_repairs(health: Option<&Health>, items: &[client::RepairItem], count: u6
             let s = DEAD_MS / 1000;
             println!("a store that is down for {s} s is replaced, unless its server is in maintenance");
         }
+        if lacking > 0 && !coded.is_empty() {
+            println!("{}; strips wait longer for their store, unless none can be spared", strips::COUNTED_AS);
+        }
     }
     if items.is_empty() {
         return;
@@ -411,7 +449,11 @@ fn show_repairs(health: Option<&Health>, items: &[client::RepairItem], count: u6
             (None, "") => "next".into(),
             (None, why) => format!("waits: {why}"),
         };
-        println!("{}  {} of {} replicas  {:>6.1} s  {state}", i.handle, i.live, i.want, i.ms as f64 / 1e3);
+        let live = match coded.code(i.handle) {
+            Some(code) => strips::live_strips(code, i.live),
+            None => format!("{} of {} replicas", i.live, i.want),
+        };
+        println!("{}  {live}  {:>6.1} s  {state}", i.handle, i.ms as f64 / 1e3);
     }
     let more = count.saturating_sub(shown.min(items.len()) as u64);
     if more > 0 {

@@ -4,8 +4,9 @@
 use crate::admin::masters::Findings;
 use crate::admin::replicas;
 use crate::admin::security::{advice, name};
+use crate::admin::strips;
 use crate::support::output::{plural, print, printable};
-use client::{Client, Config, HEALTH_RULES, Health, Security, Status};
+use client::{Client, Config, ErasureReport, HEALTH_RULES, Health, Security, Status};
 use common::limits::ELECTION_MS_MAX;
 use common::no_leader::has_majority;
 use futures::StreamExt;
@@ -33,6 +34,8 @@ struct MasterAnswers {
     health: Option<Health>,
     /// The same.
     security: Option<Security>,
+    /// The same.
+    erasure: Option<ErasureReport>,
     /// Why the masters refuse this caller.
     refusal: Option<String>,
 }
@@ -102,7 +105,11 @@ impl MasterAnswers {
             Some(_) => client.within(LEADER_WITHIN, client.security()).await.and_then(Result::ok),
             None => None,
         };
-        Ok(MasterAnswers { answers, versions, findings, health, security, refusal })
+        let erasure = match &health {
+            Some(_) => client.within(LEADER_WITHIN, client.erasure(b"/")).await.and_then(Result::ok),
+            None => None,
+        };
+        Ok(MasterAnswers { answers, versions, findings, health, security, erasure, refusal })
     }
 
     fn rows(&self, config: &Config) -> Vec<Row<'_>> {
@@ -199,7 +206,8 @@ pub async fn run(config: Config, json: bool) -> anyhow::Result<()> {
             "degraded": latest.map(|s| s.degraded), "stores": latest.map(|s| s.stores.0),
             "stores_up": latest.map(|s| s.stores.1), "digests_agree": !differ,
             "rules": latest.map(|s| s.rules.0), "majority": headless.is_none(), "healthy": problems.is_empty(),
-            "problems": all_problems, "security": seen.security.map(name)});
+            "problems": all_problems, "security": seen.security.map(name),
+            "erasure": seen.erasure.as_ref().map(strips::report_json)});
         if let Some(health) = &seen.health {
             all["degraded"] = health.lacking().into();
             replicas::add_to(&mut all, health);
@@ -224,8 +232,11 @@ pub async fn run(config: Config, json: bool) -> anyhow::Result<()> {
             replicas::lines(health).iter().for_each(|line| println!("{line}"));
             if replicas::problem(health).is_none() {
                 println!("every chunk has all its live replicas");
+            } else if seen.erasure.as_ref().is_some_and(|report| report.coded.chunks > 0) {
+                println!("{}", strips::COUNTED_AS);
             }
         }
+        seen.erasure.iter().flat_map(strips::lines).for_each(|line| println!("{line}"));
         if let Some(line) = seen.security.and_then(advice) {
             println!("{line}");
         }
@@ -288,6 +299,7 @@ mod tests {
             findings: Findings { problems: vec![], notes: vec!["something to know".into()] },
             health: None,
             security: None,
+            erasure: None,
             refusal: None,
         };
         let (problems, notes) = seen(&leader).find_problems(None);

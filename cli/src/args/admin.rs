@@ -27,7 +27,12 @@ pub enum Admin {
     ///
     /// State of the replicas: `replicas` (`want`, `live`, `chunks`: how many chunks want and have so many), `lacking`
     /// (chunks with too few live replicas), `lost` (chunks without any store left), `crowded` (chunks with several
-    /// replicas in one rack although another has space), `down` (stores).
+    /// replicas in one rack although another has space), `down` (stores). A coded chunk counts as one replica more than
+    /// the strips that it can still lose, so 4+2 counts like three replicas.
+    ///
+    /// `erasure` (null: unknown) has `policies` (directories with one), `chunks` and `bytes` (what is coded),
+    /// `stored_bytes`, `saved_bytes` (compared with replicas), `jobs` (chunks that are being converted or rebuilt), and
+    /// `waiting` (`why`, `chunks`, `bytes`; null until the leader has looked at all chunks).
     Status,
     /// Show problems of the cluster, and what to do about each; exits with 1 if there are any
     ///
@@ -108,11 +113,12 @@ pub enum Admin {
         /// Show only this request: c12345678/9
         request: Option<String>,
     },
-    /// Show the chunks of a file, and the state of each replica
+    /// Show the chunks of a file, and the state of each replica or strip
     ///
     /// JSON, one object per chunk: `index`, `handle`, `epoch`, `start`, `length`, `sealed`, `primary`, `replicas`
     /// (`store`, `rack`, and `epoch`, `length`, `committed`, `applied` or `error`). For a hole: `index`, `hole`,
-    /// `start`, `length`.
+    /// `start`, `length`. A coded chunk has no replicas, but a `code` and `strips` (`store`, `rack`, `strip`: its number,
+    /// `role`: `data` or `parity`, and `epoch`, `length` or `error`).
     Chunks {
         /// File
         path: OsString,
@@ -123,7 +129,8 @@ pub enum Admin {
     /// (receives a copy), `leaving` (stores to be removed from it), `old_copies` (stores with an outdated copy),
     /// `unconfirmed` (removed stores that may still serve it: writes wait for at most `wait_ms`), `lacking_ms` (how
     /// long it has had too few replicas), `why` (what its repair waits for), `kept_for`, `fork_of` and `forks`
-    /// (snapshots and copies that share its data).
+    /// (snapshots and copies that share its data). A coded chunk has `code` and `strips` as in `admin chunks`; its `want`
+    /// and `live` count as in `admin status`.
     Explain {
         /// Chunk, as in `admin chunks`: ch_00042
         #[arg(value_parser = chunk_handle)]
@@ -134,12 +141,15 @@ pub enum Admin {
     /// The background scrub finds a replica that does not match its own checksums. This finds replicas that
     /// match theirs, and differ.
     ///
+    /// Of a coded chunk, it checks that each store has its strip, and reads the data strips against their checksums. Only
+    /// the scrub reads the parity strips.
+    ///
     /// Exits with 1 if replicas differ or are damaged, or if a chunk could not be compared.
     ///
     /// JSON, one object per problem: `path`, `handle`, and `unread` (the reason) or `damaged` (stores whose data does
     /// not match its checksums) or `at` (the first offset), `camps` (stores that agree), `wrong`, `made_anew` (the
     /// store that gets a new copy). The last object: `files`, `chunks`, `bytes`, `differ`, `damaged`, `unread`,
-    /// `stopped_at` (for --from).
+    /// `coded` (sound chunks that are coded), `stopped_at` (for --from).
     Audit {
         /// File or directory. Files that exist only in snapshots are left out
         #[arg(default_value = "/")]
@@ -159,7 +169,8 @@ pub enum Admin {
     },
     /// Show which stores hold a byte of a file
     ///
-    /// JSON, one object per replica: `handle`, `offset_in_chunk`, `store`, `rack`, `addr`, `role`.
+    /// JSON, one object per replica: `handle`, `offset_in_chunk`, `store`, `rack`, `addr`, `role`. For a coded chunk, these
+    /// are the strip with the byte (`data`) and the parity strips (`parity`).
     Locate {
         /// File
         path: OsString,

@@ -6,6 +6,7 @@ mod clients;
 mod copies;
 pub mod corruption;
 mod dashboard;
+mod erasure_reports;
 mod failed_transfers;
 mod full_disks;
 mod hang_ups;

@@ -3,7 +3,7 @@
 //! leader knows which masters are silent, and what stores report to it.
 
 use crate::leader::Leader;
-use common::{ChunkHandle, StoreId};
+use common::{ChunkHandle, Epoch, StoreId};
 use master_core::members::Member;
 use master_core::{CORRUPTION_MS, LeaderView, MasterView, Metadata};
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +16,8 @@ const WELL_AFTER: Duration = Duration::from_secs(30);
 const CORRUPT_WITHIN: Duration = Duration::from_secs(5);
 /// Maximum number of corrupt copies that are remembered of a store.
 const CORRUPT_MAX: usize = 1000;
+/// Maximum number of chunks with different replicas that are remembered.
+const DIFFERENT_MAX: usize = 1000;
 
 /// Since when something is the case for each of these items.
 type Since<T> = BTreeMap<T, Instant>;
@@ -73,6 +75,8 @@ struct Observed {
     out_of_service: BTreeSet<StoreId>,
     /// Copies that did not match their checksums.
     corrupt: BTreeMap<StoreId, BTreeMap<ChunkHandle, CorruptCopy>>,
+    /// Chunks whose conversion has found that replicas differ: since when that is known, and the epoch of the last attempt.
+    different_replicas: BTreeMap<ChunkHandle, (Instant, Epoch)>,
 }
 
 /// A copy that does not match its checksums, or did not.
@@ -115,6 +119,20 @@ impl Observations {
         let codes = state.health().cost_of_next_failure(&view).into_iter().map(|problem| problem.code);
         update(&mut observed.next_failure, codes.collect());
         observed.forget_corruption(&state);
+        // The replacement of a replica begins a new epoch. So does the next conversion, whose result is awaited.
+        observed.different_replicas.retain(|handle, (_, epoch)| {
+            let chunk = state.chunk(*handle).filter(|chunk| chunk.code().is_none());
+            chunk.is_some_and(|chunk| chunk.epoch == *epoch || state.jobs().contains_key(handle))
+        });
+    }
+
+    /// The conversion of a chunk in this epoch has found that two replicas have different data.
+    pub fn on_different_replicas(&self, handle: ChunkHandle, epoch: Epoch) {
+        let known = &mut self.0.lock().expect("never poisoned").different_replicas;
+        if known.len() < DIFFERENT_MAX || known.contains_key(&handle) {
+            let (_, last) = known.entry(handle).or_insert((Instant::now(), epoch));
+            *last = epoch.max(*last);
+        }
     }
 
     /// A store has ended its lease because its disk has failed or is stalled.
@@ -185,6 +203,11 @@ impl Observations {
             suspected: ages(&observed.suspected),
             corrupt: observed.corrupt.iter().map(corrupt).collect(),
             still_corrupt: observed.still_corrupt(Instant::now()),
+            different_replicas: observed
+                .different_replicas
+                .iter()
+                .map(|(id, (at, _))| (*id, ms(at)))
+                .collect(),
             scrubs,
             masters: observed.voters(masters),
             repairs,

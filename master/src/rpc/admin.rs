@@ -24,8 +24,16 @@ impl Rpc {
     /// Everything that is known about a chunk.
     pub(super) async fn explain(&self, handle: ChunkHandle) -> Served {
         let mut report = self.query_clone(move |state, _| state.explain(handle)).await?;
-        if report.config.code().is_none() {
-            report.config.wait_ms = self.wait_ms(handle);
+        match report.config.code() {
+            None => report.config.wait_ms = self.wait_ms(handle),
+            Some(code) => {
+                report.want = code.parity() as u8 + 1;
+                // A damaged strip is rebuilt on its store. An audit asks for that before the job is in the log.
+                let observations = &self.leader.observations;
+                let mut strips = report.config.members.iter().zip(handle.strips());
+                let damaged = strips.find(|(id, strip)| observations.corrupt_copies_of(*strip).contains(id));
+                report.target = damaged.map(|(id, _)| *id).or(report.target);
+            }
         }
         let (items, _) = &*self.leader.repairs.lock().expect("never poisoned");
         report.lacking = items.iter().find(|i| i.handle == handle).map(|i| (i.ms, i.why.clone()));

@@ -142,6 +142,9 @@ impl Rpc {
                 if let JobReport::GaveUp(why @ (JobFailure::ReplicasDiffer | JobFailure::BadData)) = report {
                     tracing::error!(%store, %handle, ?why, "a job for a coded chunk has met wrong data, and changes nothing: run `cairn admin audit`");
                 }
+                if report == JobReport::GaveUp(JobFailure::ReplicasDiffer) {
+                    self.leader.observations.on_different_replicas(handle, epoch);
+                }
                 self.decide(|leadership, state| {
                     leadership.on_job_report(state, store, (handle, epoch), report)
                 })

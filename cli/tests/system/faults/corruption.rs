@@ -116,7 +116,7 @@ fn a_corrupt_replica_of_two_is_replaced() {
 
 /// Changes the data of a write in a store's log, together with every checksum, so that no scrub can detect
 /// it.
-fn forge(log: &Path, bytes: &[u8]) {
+pub fn forge(log: &Path, bytes: &[u8]) {
     let mut all = std::fs::read(log).unwrap();
     let at = all.windows(bytes.len()).position(|w| w == bytes).expect("the write is in the log");
     let group =

@@ -17,8 +17,14 @@ use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
 /// These stay as they are, or need a fault that other tests (`rare_problems`, `stores`) or drills (`disk-slow`) inject,
-/// or change only for a moment.
-const NOT_MOVED: [&str; 10] = [
+/// or change only for a moment. Those of erasure coding need more servers (`erasure_reports`).
+const NOT_MOVED: [&str; 16] = [
+    "cairn_cluster_coded_chunks",
+    "cairn_cluster_coded_bytes",
+    "cairn_cluster_coded_stored_bytes",
+    "cairn_cluster_coded_saved_bytes",
+    "cairn_cluster_coding_jobs_active",
+    "cairn_cluster_coding_waiting_bytes",
     "cairn_master_snapshot_timestamp_seconds",
     "cairn_build_info",
     "cairn_store_engine_info",

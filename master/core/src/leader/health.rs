@@ -63,6 +63,8 @@ pub struct LeaderView {
     pub corrupt: BTreeMap<StoreId, (u64, u64)>,
     /// Copies that their stores still report as corrupt, and for how long they have done so.
     pub still_corrupt: BTreeMap<(StoreId, ChunkHandle), u64>,
+    /// Ages of chunks whose conversion to strips has found that their replicas differ.
+    pub different_replicas: BTreeMap<ChunkHandle, u64>,
     /// For each store that has reported it: the age of its last complete scrub, and the time in which a scrub should
     /// read all data.
     pub scrubs: BTreeMap<StoreId, (u64, u64)>,
@@ -106,11 +108,15 @@ struct Affected {
     files: Vec<String>,
     /// Their stores that are not live.
     down: BTreeSet<StoreId>,
+    /// Whether some of them are coded.
+    has_strips: bool,
 }
 
 impl Affected {
     fn problem(self, code: &str, remedy: String) -> Option<Problem> {
-        let Affected { chunks, ms, files, .. } = self;
+        let Affected { chunks, ms, files, has_strips, .. } = self;
+        let strips = " A coded chunk counts as one replica more than the strips that it can still lose.";
+        let remedy = remedy + if has_strips { strips } else { "" };
         (chunks > 0).then(|| problem(code, Severity::Critical, (chunks, ms), files, remedy))
     }
 }
@@ -223,6 +229,7 @@ impl HealthCheck<'_> {
         problems.extend(self.stalled_repair(view));
         problems.extend(self.corruption(view));
         problems.extend(self.lasting_corruption(view));
+        problems.extend(self.different_replicas(view));
         problems.extend(master_problems(view));
         problems.extend(self.store_problems(view));
         problems.extend(match self.too_few_servers() {
@@ -285,6 +292,7 @@ impl HealthCheck<'_> {
             affected.chunks += chunks;
             affected.ms = affected.ms.max(ms);
             affected.down.extend(down);
+            affected.has_strips |= matches!(holders, Holders::Strips { .. });
             self.name_files(of, &mut affected.files);
         }
         let lost_store = lost.down.first().map_or(String::new(), StoreId::to_string);
@@ -460,6 +468,16 @@ impl HealthCheck<'_> {
         let remedy = "Cairn cannot replace these damaged copies. Start the servers that are down, or add one. Files with a single replica are damaged for good: restore them from a backup, and empty the trash with `cairn admin empty-trash`.";
         let about = (copies.len() as u64, ages.into_iter().max()?);
         Some(problem("CORRUPTION_STAYS", Severity::Critical, about, items, remedy))
+    }
+
+    /// Replicas that match their checksums, but not each other. Only an audit can tell which of them is wrong.
+    fn different_replicas(&self, view: &LeaderView) -> Option<Problem> {
+        let chunks = &view.different_replicas;
+        let about = (chunks.len() as u64, *chunks.values().max()?);
+        let files: BTreeSet<String> =
+            chunks.keys().take(PROBLEM_ITEMS_MAX).map(|handle| self.name_of_file(*handle)).collect();
+        let remedy = "Replicas of these files have different data, so they are not coded, and a read may return either. Run `cairn admin audit PATH` for each; with `--repair` it replaces a replica that the majority disagrees with.";
+        Some(problem("REPLICAS_DIFFER", Severity::Critical, about, files.into_iter().collect(), remedy))
     }
 
     /// Stores that are down or slow. An administrator knows of those that are in maintenance or declared

@@ -2,8 +2,8 @@
 
 use super::page::{Tab, document};
 use super::text::{bytes, counted, name, whole};
-use super::view::{Files, FilesView};
-use common::{ChunkHandle, StoreId};
+use super::view::{ChunkRow, Files, FilesView};
+use common::StoreId;
 use maud::{Markup, html};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
@@ -67,7 +67,7 @@ fn directory(path: &[u8], entries: &[(Vec<u8>, bool, u64)], more: bool) -> Marku
     }
 }
 
-fn file(length: u64, chunks: &[(ChunkHandle, u64, u64, Vec<StoreId>)], count: u32) -> Markup {
+fn file(length: u64, chunks: &[ChunkRow], count: u32) -> Markup {
     let names = |stores: &[StoreId]| stores.iter().map(StoreId::to_string).collect::<Vec<_>>().join(", ");
     html! {
         p { (bytes(length)) " in " (counted(count.into(), "chunk", "chunks")) }
@@ -76,12 +76,12 @@ fn file(length: u64, chunks: &[(ChunkHandle, u64, u64, Vec<StoreId>)], count: u3
                 thead {
                     tr { th { "Chunk" } th.number { "Begins at" } th.number { "Length" } th { "Stores, primary first" } }
                 }
-                @for (handle, start, length, stores) in chunks {
+                @for ChunkRow { handle, start, length, code, stores } in chunks {
                     tr {
                         td { @if stores.is_empty() { "hole" } @else { (handle.to_string()) } }
                         td.number { (whole(*start)) }
                         td.number { (bytes(*length)) }
-                        td.item { (names(stores)) }
+                        td.item { @if let Some(code) = code { "strips of " (code.to_string()) ", in order: " } (names(stores)) }
                     }
                 }
             }
@@ -112,6 +112,7 @@ pub fn path_in(query: &str) -> Option<Vec<u8>> {
 mod tests {
     use super::super::page::is_harmless;
     use super::*;
+    use common::ChunkHandle;
 
     const EVIL: &str = "<script>alert(1)</script>";
 
@@ -127,7 +128,8 @@ mod tests {
         assert!(shown.contains(&address) && !address.contains(['<', '"', ' ']), "{address}");
         let (_, query) = address.split_once('?').unwrap();
         assert_eq!(path_in(query), Some(below(&path, b"a b")));
-        let chunks = vec![(ChunkHandle(7), 0, 10, vec![StoreId(3), StoreId(1)])];
+        let stores = vec![StoreId(3), StoreId(1)];
+        let chunks = vec![ChunkRow { handle: ChunkHandle(7), start: 0, length: 10, code: None, stores }];
         let found = Ok(Files::File { length: 10, chunks, count: 1 });
         let shown = files_page(&FilesView { path, found });
         assert!(shown.contains("ch_00007") && shown.contains("s3, s1") && is_harmless(&shown), "{shown}");

@@ -6,6 +6,7 @@ use super::view::{Found, MINUTES, Safety, Unknown, View, safety, title_of};
 use common::load::Load;
 use common::wire::StoreInfo;
 use common::wire::client_master::RepairItem;
+use common::wire::erasure::ErasureReport;
 use common::wire::health::{Problem, Severity};
 use maud::{DOCTYPE, Markup, html};
 
@@ -111,6 +112,9 @@ fn data(found: &Found) -> Markup {
                 p.answer { (answer) }
                 @if level == Safety::Reduced && found.health.problems.is_empty() && !found.lacks_servers() {
                     p { "Cairn makes new replicas by itself. There is nothing to do for now." }
+                }
+                @if found.erasure.coded.chunks > 0 {
+                    p.note { "A coded chunk counts as one replica more than the strips that it can still lose." }
                 }
             }
             @if !chunks.is_empty() { (matrix(chunks)) }
@@ -276,6 +280,24 @@ fn fill(used: u64, capacity: u64) -> Markup {
     }
 }
 
+/// How much is coded, and what waits for which reason. It is empty if erasure coding is not used.
+fn erasure(ErasureReport { coded, waiting, .. }: &ErasureReport) -> Markup {
+    html! {
+        @if coded.chunks > 0 {
+            p {
+                "Erasure coding stores " (bytes(coded.bytes)) " in " (bytes(coded.stored_bytes))
+                ", which saves " (bytes(coded.saved_bytes()))
+            }
+        }
+        @for item in waiting.iter().flatten() {
+            p.note {
+                (bytes(item.bytes)) " in " (counted(item.chunks, "chunk", "chunks")) " wait for conversion: "
+                (with_commands(&item.why))
+            }
+        }
+    }
+}
+
 fn space(found: &Found) -> Markup {
     let ((capacity, used), (servers, racks)) = (found.capacity_and_used(), found.servers_and_racks());
     html! {
@@ -287,6 +309,7 @@ fn space(found: &Found) -> Markup {
                 @if found.lacks_servers() { ", with fewer copies than wanted" }
             }
             p { (fill(used, capacity)) " of " (bytes(capacity)) " on all disks is used" }
+            (erasure(&found.erasure))
             @if let Some((rack, free)) = found.smallest_rack() {
                 p { "Rack " (rack) " has only " (bytes(free)) " left. When it is full, new chunks use fewer racks" }
             }

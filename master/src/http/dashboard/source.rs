@@ -1,10 +1,11 @@
 //! Asks the leading master for what the dashboard shows, as any client does. So every master shows the same.
 
-use super::view::{Files, FilesView, Found, HOUR_ANSWERS_MAX, Unknown, View, Work, add_page};
+use super::view::{ChunkRow, Files, FilesView, Found, HOUR_ANSWERS_MAX, Unknown, View, Work, add_page};
 use crate::server::Master;
 use common::limits::{LAYOUT_PAGE_MAX, LIST_PAGE_MAX};
 use common::wire::Caller;
 use common::wire::client_master::{FileKind, MasterReply, MasterRequest, Status};
+use common::wire::erasure::ErasureReport;
 use common::wire::figures::{FIGURES_MS, StoreHistory};
 use common::{ChunkHandle, Refusal, ServerId, StoreId, no_leader};
 use common_net::{Masters, Wait};
@@ -145,6 +146,11 @@ impl Source {
             // Not all masters know them yet.
             _ => vec![],
         };
+        let erasure = match self.ask(MasterRequest::Erasure { path: b"/".to_vec() }).await {
+            Ok(MasterReply::Erasure(report)) => report,
+            // The leading master is of an earlier build, so nothing is coded.
+            _ => ErasureReport::default(),
+        };
         stores.retain(|store| !store.given_up);
         Ok(Found {
             leader: status.leader,
@@ -156,6 +162,7 @@ impl Source {
             latest: self.latest(&mut last.latest).await?,
             hour: self.hour(&mut last.hour).await?,
             repairs: (items, count),
+            erasure,
         })
     }
 
@@ -237,10 +244,10 @@ impl Source {
                     return unexpected();
                 };
                 let chunks = chunks.into_iter().map(|chunk| {
-                    let config = chunk.config;
+                    let (code, config) = (chunk.config.code(), chunk.config);
                     let mut stores = if config.handle == ChunkHandle::HOLE { vec![] } else { config.members };
-                    stores.sort_by_key(|store| *store != config.primary);
-                    (config.handle, chunk.start, chunk.length, stores)
+                    stores.sort_by_key(|store| code.is_none() && *store != config.primary);
+                    ChunkRow { handle: config.handle, start: chunk.start, length: chunk.length, code, stores }
                 });
                 Ok(Files::File { length: attr.length, chunks: chunks.collect(), count })
             }

@@ -4,9 +4,10 @@ use super::text::{counted, whole};
 use common::load::Load;
 use common::wire::StoreInfo;
 use common::wire::client_master::RepairItem;
+use common::wire::erasure::ErasureReport;
 use common::wire::figures::{FIGURES_MS, StoreHistory};
 use common::wire::health::{HealthReport, Problem};
-use common::{ChunkHandle, ServerId, StoreId};
+use common::{ChunkHandle, ErasureCode, ServerId, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Number of points in a plot, one for each minute.
@@ -73,6 +74,23 @@ pub struct Found {
     pub hour: Vec<StoreHistory>,
     /// Under-replicated chunks: the first ones, and their number.
     pub repairs: (Vec<RepairItem>, u64),
+    /// What is coded, and what waits for that.
+    pub erasure: ErasureReport,
+}
+
+/// A chunk of a file.
+#[derive(Clone, Debug)]
+pub struct ChunkRow {
+    /// The chunk.
+    pub handle: ChunkHandle,
+    /// Where it begins in the file.
+    pub start: u64,
+    /// Its length in bytes.
+    pub length: u64,
+    /// Its code, if it is coded.
+    pub code: Option<ErasureCode>,
+    /// Its stores: in the order of their strips if it is coded, otherwise with the primary first. A hole has none.
+    pub stores: Vec<StoreId>,
 }
 
 /// A page of a directory, or the chunks of a file.
@@ -98,8 +116,8 @@ pub enum Files {
     File {
         /// Its length in bytes.
         length: u64,
-        /// The first chunks: where each begins, its length, and its stores with the primary first. A hole has none.
-        chunks: Vec<(ChunkHandle, u64, u64, Vec<StoreId>)>,
+        /// The first chunks.
+        chunks: Vec<ChunkRow>,
         /// The number of all chunks.
         count: u32,
     },
