@@ -121,9 +121,18 @@ fn cases() -> u64 {
 
 /// Whether bytes after this message would be a late field that this build knows.
 fn lacks_late_field(message: &dyn Any) -> bool {
+    if let Some(StoreReply::RenewedSince { jobs, .. } | StoreReply::RenewedAccess { jobs, .. }) =
+        message.downcast_ref()
+    {
+        return jobs.0.is_empty();
+    }
     matches!(
-        message.downcast_ref::<StoreRequest>(),
-        Some(StoreRequest::Figures { scrub_per_mille: Late(None), .. })
+        message.downcast_ref(),
+        Some(
+            StoreRequest::Figures { scrub_per_mille: Late(None), .. }
+                | StoreRequest::HeartbeatSince { knows_strips: Late(false), .. }
+                | StoreRequest::HeartbeatAccess { knows_strips: Late(false), .. }
+        )
     )
 }
 
