@@ -82,10 +82,7 @@ impl Metadata {
             fork_of: self.snapshots.origin_of(handle),
             forks: self.snapshots.forks_of(handle),
             leaving: config.members.iter().copied().filter(|m| !stay.contains(m)).collect(),
-            target: self
-                .repair(handle)
-                .map(|r| r.target)
-                .or_else(|| crate::strips::jobs::rebuilder(self, handle)),
+            target: self.repair(handle).map(|r| r.target).or_else(|| self.jobs.get(&handle)?.rebuilder()),
             old: self.removals.old_copies_of(handle),
             unconfirmed: self.removals.removed_from(handle).into_iter().map(|(store, _)| store).collect(),
             lacking: None,

@@ -26,8 +26,7 @@ impl Rpc {
         let mut report = self.query_clone(move |state, _| state.explain(handle)).await?;
         match report.config.code() {
             None => report.config.wait_ms = self.wait_ms(handle),
-            Some(code) => {
-                report.want = code.parity() as u8 + 1;
+            Some(_) => {
                 // A damaged strip is rebuilt on its store. An audit asks for that before the job is in the log.
                 let observations = &self.leader.observations;
                 let mut strips = report.config.members.iter().zip(handle.strips());

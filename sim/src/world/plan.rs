@@ -692,6 +692,11 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
             "coded-losses",
             Options { losses: 2, set_backs: 1, power: true, drains: 1, deafs: 1, ..coded.clone() },
         ),
+        // A store may return with a strip of an earlier conversion.
+        (
+            "coded-images",
+            Options { stores: 4, kills: 0, set_backs: 1, positions_unreported: true, ..coded.clone() },
+        ),
         ("coded-recovery", Options { recoveries: 1, power: true, deafs: 2, islands: 1, ..coded.clone() }),
     ]
 }
@@ -911,6 +916,19 @@ impl Plan {
             let code = ErasureCode::ALL[rng.random_range(0..fitting)].to_string();
             let code = (n == 0 || rng.random_bool(0.7)).then_some(code);
             faults.push(Fault { at_us, what: FaultKind::Erasure { code } });
+        }
+        // A store is away from before a conversion until the masters are lost, whose old state may still name it.
+        for n in 0..if options.policies > 0 { faults.len() } else { 0 } {
+            let Fault { at_us: lost_us, what: FaultKind::LoseMasters { stores: lost, .. } } = &faults[n]
+            else {
+                continue;
+            };
+            if lost.is_empty() && rng.random() {
+                let (at_us, store) = (rng.random_range(0..*lost_us), rng.random_range(0..stores));
+                let back_ms = (lost_us - at_us) / 1000 + 100;
+                faults[n].what = FaultKind::LoseMasters { behind_ms: back_ms, stores: vec![] };
+                faults.push(Fault { at_us, what: FaultKind::Kill { store, power, told: true, back_ms } });
+            }
         }
         faults.sort_by_key(|f| f.at_us);
         Plan { scenario: scenario.into(), seed, rules: None, options, faults }

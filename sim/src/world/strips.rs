@@ -27,6 +27,7 @@ const WOKEN_BY_SWITCH: f64 = 0.3;
 /// Probabilities that a request about a job is slow, and that it fails at the store but reaches the masters later.
 const SLOW: f64 = 0.05;
 const SLOW_SWITCH: f64 = 0.2;
+const SLOW_END: f64 = 0.7;
 const GIVEN_UP: f64 = 0.5;
 /// Conversions begin for this long after the last fault, in milliseconds. One that saves no space is tried again and again.
 const CONVERTED_FOR_MS: u64 = 1000;
@@ -119,6 +120,8 @@ impl World {
                 panic!("{} gives up the job of {}: {why:?}", self.servers[n].id, ask.handle)
             }
             QueryKind::Job { report: JobReport::Built, .. } => (WOKEN_BY_STRIP, SLOW),
+            // A request for the switch that is still on its way may overtake this.
+            QueryKind::Job { report: JobReport::GaveUp(_), .. } => (0.0, SLOW_END),
             QueryKind::Switch { .. } => (WOKEN_BY_SWITCH, SLOW_SWITCH),
             QueryKind::Job { .. } | QueryKind::Uncode { .. } | QueryKind::ConfirmCoded => (0.0, SLOW),
             _ => return false,

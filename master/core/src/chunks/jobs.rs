@@ -2,7 +2,7 @@
 
 use crate::{JobPlan, Metadata};
 use bincode::{Decode, Encode};
-use common::{ChunkHandle, Epoch};
+use common::{ChunkHandle, Epoch, StoreId};
 
 /// A job in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -22,6 +22,16 @@ pub enum Job {
         /// The label of these strips, if they are known to have all that was acknowledged before that takeover.
         label: Option<Epoch>,
     },
+}
+
+impl Job {
+    /// The store on which this job rebuilds a strip.
+    pub(crate) fn rebuilder(&self) -> Option<StoreId> {
+        match self {
+            Job::Building { plan: JobPlan::Rebuild { store, .. }, .. } => Some(*store),
+            _ => None,
+        }
+    }
 }
 
 impl Metadata {

@@ -6,7 +6,6 @@
 //! until there is nothing more to do.
 
 use super::repair_step::{KnownStores, Step, next_step};
-use crate::strips::jobs::rebuilder;
 use crate::{Chunk, Command, Metadata, Repair, RepairCursor, Reply};
 use common::limits::{COPIES_TO_STORE_MAX, DEAD_MS, REPAIR_ATTEMPT_MS};
 use common::wire::chunk_master::StoreReply;
@@ -242,7 +241,7 @@ impl Repairs {
             handle,
             live,
             want: state.chunk(handle).map_or(0, |chunk| state.chunks.holders(chunk).want() as u8),
-            target: state.repair(handle).map(|r| r.target).or_else(|| rebuilder(state, handle)),
+            target: state.repair(handle).map(|r| r.target).or_else(|| state.jobs.get(&handle)?.rebuilder()),
             ms: now.since(since).0 / 1_000_000,
             why: why.into(),
         };
@@ -282,7 +281,7 @@ impl Repairs {
         // are in `under_replicated`, too.
         let is_moved = |handle| state.moving().any(|(moved, _)| moved == handle);
         let mut waiting = self.under_replicated.iter();
-        let is_rebuilding = state.jobs.keys().any(|handle| rebuilder(state, *handle).is_some());
+        let is_rebuilding = state.jobs.values().any(|job| job.rebuilder().is_some());
         if is_rebuilding || waiting.any(|(handle, waiting)| waiting.turn != usize::MAX && !is_moved(*handle))
         {
             return None;

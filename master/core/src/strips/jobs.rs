@@ -175,14 +175,6 @@ fn switch(state: &mut Metadata, handle: ChunkHandle, plan: JobPlan, coding: Codi
     state.discard_old_copies(handle);
 }
 
-/// The store on which a strip of a chunk is being rebuilt.
-pub(crate) fn rebuilder(state: &Metadata, handle: ChunkHandle) -> Option<StoreId> {
-    match state.jobs.get(&handle)? {
-        Job::Building { plan: JobPlan::Rebuild { store, .. }, .. } => Some(*store),
-        _ => None,
-    }
-}
-
 /// What a store has to do in all jobs.
 pub(crate) fn parts_of(state: &Metadata, store: StoreId) -> Vec<JobPart> {
     let mut parts = vec![];

@@ -13,3 +13,4 @@ mod requests;
 mod rules;
 mod snapshots;
 mod state;
+mod strips;
