@@ -88,6 +88,10 @@ pub struct Meta {
     /// number are outdated, and the store ignores them.
     #[serde(default, skip_serializing_if = "is_first")]
     pub generation: u16,
+    /// From `FORMAT_WITH_STRIPS` on, the stores of the cluster. A recovery of the masters waits for them, since strips do
+    /// not record where the others of their chunk have moved.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stores: Vec<u32>,
 }
 
 fn is_first(generation: &u16) -> bool {
@@ -335,6 +339,7 @@ fn format(path: &Path, config: &Config) -> anyhow::Result<Meta> {
         segment_bytes: config.segment_bytes,
         log_segment_bytes: config.log_segment_bytes,
         generation: 0,
+        stores: vec![],
     };
     for slot in 0..LOG_SEGMENTS as u32 {
         allocate(path, FileRef::Log(slot), meta.log_segment_bytes).context("make the log")?;

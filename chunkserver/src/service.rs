@@ -230,6 +230,7 @@ mod tests {
             segment_bytes: 0,
             log_segment_bytes: 0,
             generation: 0,
+            stores: vec![],
         };
         toml::to_string(&meta).unwrap()
     }

@@ -32,7 +32,7 @@ use common::wire::chunk_master::{ReportedChunk, StoreRequest, TruncationCursor};
 use common::wire::client_chunk::ClientChunkReply;
 use common::wire::local::FileTicket;
 use common::wire::slow::SLOW_MS;
-use common::wire::strips::ReportedStrip;
+use common::wire::strips::{RememberedCluster, ReportedStrip};
 use common::wire::{self, Message, StoreInfo};
 use common::{ChunkHandle, ClusterId, PeerIdentity, PublicKey, ServerId, SessionId, Span, StoreId, Time};
 use common_net::{Credentials, Newcomers};
@@ -71,7 +71,7 @@ pub enum ToShard {
     /// Requests a report.
     Probe(oneshot::Sender<Report>),
     /// Requests the report of the next chunks or strips that the store with this uuid holds after this one.
-    ListChunks(u128, ChunkHandle, oneshot::Sender<StoreRequest>),
+    ListChunks((u128, RememberedCluster), ChunkHandle, oneshot::Sender<StoreRequest>),
     /// Write a checkpoint and end.
     Stop,
 }
@@ -275,12 +275,12 @@ async fn run(
                     engine,
                 });
             }
-            Some(ToShard::ListChunks(uuid, after, answer)) => {
+            Some(ToShard::ListChunks(store, after, answer)) => {
                 let from = |after| recovered.chunks.range((Bound::Excluded(after), Bound::Unbounded));
                 let chunks = from(after).take_while(|(handle, _)| !handle.is_strip());
                 let strips = from(after.max(ChunkHandle::HOLE.strip(0)));
                 let _ = answer.send(report(
-                    uuid,
+                    store,
                     chunks.map(|(_, state)| state.reported()),
                     strips.filter_map(|(_, state)| state.reported_strip()),
                 ));
@@ -352,9 +352,9 @@ async fn run(
                 let _ = answer.send(shard.report());
                 crate::io::buffers::free_unused(std::time::Instant::now());
             }
-            ToShard::ListChunks(uuid, after, answer) => {
+            ToShard::ListChunks(store, after, answer) => {
                 let node = shard.node.borrow();
-                let _ = answer.send(report(uuid, node.chunks_after(after), node.strips_after(after)));
+                let _ = answer.send(report(store, node.chunks_after(after), node.strips_after(after)));
             }
             ToShard::Stop => break,
         }
@@ -365,13 +365,13 @@ async fn run(
 
 /// The next report for masters that are being recovered. Only a store that has strips names them.
 fn report(
-    uuid: u128,
+    (uuid, cluster): (u128, RememberedCluster),
     chunks: impl Iterator<Item = ReportedChunk>,
     strips: impl Iterator<Item = ReportedStrip>,
 ) -> StoreRequest {
     let ((chunks, is_all), (strips, last)) = (some_of(chunks), some_of(strips));
     match chunks.is_empty() && !strips.is_empty() {
-        true => StoreRequest::ReportStrips { uuid, strips, last },
+        true => StoreRequest::ReportStrips { uuid, strips, cluster, last },
         false => StoreRequest::ReportChunks { uuid, chunks, last: is_all && strips.is_empty() },
     }
 }

@@ -61,8 +61,8 @@ pub async fn run(master: Arc<Master>) {
             continue;
         };
         end_lapsed(leader, term, &mut lapsed).await;
-        let news = leader.decide(|leadership, state, _| leadership.strip_news(state));
-        repairs.set_able(news.able.clone());
+        let news = leader.decide(|leadership, state, now| leadership.strip_news(now, state));
+        repairs.on_news(&news);
         repair::run_round(&mut repairs, leader, term).await;
         conversion::run_round(&mut conversions, news, leader, term).await;
         reported.extend(master.usage.take());

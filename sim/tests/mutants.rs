@@ -65,7 +65,6 @@ fn made_for(mutant: Mutant) -> Option<(&'static str, u64)> {
         Mutant::RefusalNotFinal => Some(("coded-net", 0)),
         Mutant::AnswersDropped => Some(("coded-net", 0)),
         Mutant::CodedMadeEmpty => Some(("coded", 0)),
-        Mutant::StripsMixed => Some(("coded-net", 0)),
         Mutant::StripsNotAwaited => Some(("coded-power", 0)),
         Mutant::ReplicasDroppedEarly => Some(("coded-net", 0)),
         Mutant::StripsDroppedEarly => Some(("coded-recovery", 0)),
@@ -82,6 +81,7 @@ fn plan_for(mutant: Mutant) -> Option<&'static str> {
         Mutant::CopyStays => Some(include_str!("plans/copied-twice.json")),
         Mutant::CutAtOtherStore => Some(include_str!("plans/truncation-at-a-new-primary.json")),
         Mutant::CutWithOldEpoch => Some(include_str!("plans/truncation-at-a-primary-that-was-down.json")),
+        Mutant::StripsMixed => Some(include_str!("plans/strip-of-an-earlier-conversion.json")),
         Mutant::TakenOverUnasked => Some(include_str!("plans/gone-taken-over.json")),
         _ => None,
     }

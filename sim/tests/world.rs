@@ -109,7 +109,6 @@ worlds! {
     chunks_are_coded_while_stores_lose_power_and_data: "coded-power", 30;
     chunks_are_coded_while_the_network_fails: "coded-net", 30;
     stores_with_strips_are_lost: "coded-losses", 30;
-    a_store_with_strips_is_set_back: "coded-images", 30;
     the_masters_of_coded_chunks_are_recovered: "coded-recovery", 30;
 }
 

@@ -103,14 +103,14 @@ impl Strips {
         let (handle, range) = (ended.range.strip.chunk(), ended.range);
         match ended.purpose {
             GatherFor::Client(number) => {
-                if ended.result.is_none() {
+                if ended.result.is_err() {
                     // Strips may have moved to other stores.
                     self.memberships.end_before(handle, Epoch::DELETED);
                 }
                 self.reads.on_gathered(number, ended, &mut self.gathers, chunks, cx)
             }
             GatherFor::Peer(to, nonce) => {
-                let read = ended.result.map(|parts| parts.wanted(range)).ok_or(Code::Corrupt);
+                let read = ended.result.map(|parts| parts.wanted(range));
                 send_range((to, nonce, range.strip), read, cx)
             }
             GatherFor::Label => self.with_job((handle, chunks, cx), |conversion, _, env| {
@@ -282,6 +282,11 @@ impl Strips {
                         .filter(|own| own.epoch == label && strip.position() < Some(own.code.strips()))
                         .map(|own| (own, Sources::own_replica(own))),
                 };
+                let own = chunks.get(strip).and_then(|own| own.state.label.as_ref());
+                if found.is_none() && own.is_none_or(|own| own.epoch < label) {
+                    // Clients never ask for parity. The masters know whether this store should have the strip.
+                    self.reports.missing(strip, cx);
+                }
                 match found.filter(|(own, _)| offset + len <= own.strip_bytes()) {
                     Some((own, sources)) => {
                         let range = StripRange { code: own.code, strip, label, offset, len };

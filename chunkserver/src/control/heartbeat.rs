@@ -48,6 +48,8 @@ pub struct Lease<'a> {
 /// The parts of a heartbeat that earlier answers determine.
 #[derive(Default)]
 struct Known {
+    /// The stores in the store table that are not declared lost.
+    stores: Vec<u32>,
     /// Versions of the table of stores and of the list of callers.
     table: u64,
     access: u64,
@@ -106,12 +108,7 @@ impl Lease<'_> {
             if !self.newest.accept_renewal(self.session, answer.renewal.next_chunk) {
                 return Ok(());
             }
-            if !answer.jobs.is_empty() && self.shard.meta.format < FORMAT_WITH_STRIPS {
-                // Earlier builds would take a strip in the log for damage, so they must refuse the directory from now on.
-                let meta = Meta { format: FORMAT_WITH_STRIPS, ..self.shard.meta.clone() };
-                write_meta(&self.shard.path, &meta)?;
-                self.shard.meta = meta;
-            }
+            self.prepare_for_strips(!answer.jobs.is_empty(), &known.stores)?;
             self.send(Input::HeartbeatAnswered(answer));
             let Some(renewed) = self.renewed().await? else { return Ok(()) };
             self.server.monitor.on_renewed(self.shard.index, renewed.until);
@@ -176,9 +173,23 @@ impl Lease<'_> {
         };
         if let Some(stores) = renewal.stores.take() {
             known.table = renewal.table;
+            known.stores = stores.iter().filter(|info| !info.given_up).map(|info| info.store.0).collect();
             let _ = self.shard.to.send(ToShard::Table(stores));
         }
         Ok(Some(HeartbeatAnswer { session: self.session, sent, renewal, truncated, heard, jobs }))
+    }
+
+    /// Keeps `meta.toml` current if the store has strips or may get some. Earlier builds would take a strip in the log for
+    /// damage, so they must refuse the directory from then on.
+    fn prepare_for_strips(&mut self, has_jobs: bool, stores: &[u32]) -> anyhow::Result<()> {
+        let meta = &self.shard.meta;
+        let is_due = if meta.format < FORMAT_WITH_STRIPS { has_jobs } else { meta.stores != stores };
+        if is_due {
+            let meta = Meta { format: FORMAT_WITH_STRIPS, stores: stores.to_vec(), ..meta.clone() };
+            write_meta(&self.shard.path, &meta)?;
+            self.shard.meta = meta;
+        }
+        Ok(())
     }
 
     fn on_access_list(&self, list: AccessList) {

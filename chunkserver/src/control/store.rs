@@ -15,6 +15,7 @@ use anyhow::Context;
 use chunkserver_core::io::Input;
 use chunkserver_core::registration::{Next, Obstacle, Registration};
 use common::wire::chunk_master::{Register, StoreReply, StoreRequest};
+use common::wire::strips::RememberedCluster;
 use common::{ChunkHandle, Code, Refusal, SessionId, Span, StoreId};
 use common_net::Masters;
 use std::convert::Infallible;
@@ -302,7 +303,9 @@ async fn report_chunks(
     }
     while let Some(from) = after {
         let (answer, told) = oneshot::channel();
-        let _ = shard.to.send(ToShard::ListChunks(uuid, from, answer));
+        let stores = shard.meta.stores.iter().copied().map(StoreId).collect();
+        let cluster = RememberedCluster { generation: shard.meta.generation, stores };
+        let _ = shard.to.send(ToShard::ListChunks((uuid, cluster), from, answer));
         let request = told.await.context("the shard has ended")?;
         after = match ask(&server.sessions, &request, BEAT_LIMIT).await {
             Ok(StoreReply::RequestChunks { after }) => after,

@@ -172,7 +172,7 @@ fn recover_master(
     }
     if done.uncertain > 0 {
         println!(
-            "chunks of which one copy is left, which may lack later changes if its store was away before the loss: {}",
+            "chunks whose only copy or whose strips may lack later changes, if their stores were away before the loss: {}",
             done.uncertain
         );
     }

@@ -4,7 +4,7 @@ use super::access::AccessList;
 use super::figures::StoreFigures;
 use super::frame::Kind;
 use super::slow::SlowRequest;
-use super::strips::{CodedConfig, JobPart, JobReport, ReportedStrip};
+use super::strips::{CodedConfig, JobPart, JobReport, RememberedCluster, ReportedStrip};
 use super::{ChunkConfig, FromMaster, Late, Message, StoreInfo};
 use crate::limits::{NAME_BYTES_MAX, TEXT_BYTES_MAX};
 use crate::{ChunkHandle, ClientNumber, Epoch, Refusal, Serial, ServerId, SessionId, StoreId};
@@ -416,6 +416,8 @@ pub enum StoreRequest {
         uuid: u128,
         /// The strips that follow the handle named in `RequestChunks`.
         strips: Vec<ReportedStrip>,
+        /// What the store remembers of the cluster.
+        cluster: RememberedCluster,
         /// Whether there are no more.
         last: bool,
     },

@@ -152,10 +152,14 @@ pub enum JobFailure {
     NoSaving,
     /// Two replicas have the same last record, but different data.
     ReplicasDiffer,
-    /// The data cannot be read, or does not match its label.
+    /// The data does not match its label.
     BadData,
     /// A store has lost its lease, or the job has taken too long.
     Late,
+    /// A block is damaged in too many of the strips that can be reached.
+    Damaged,
+    /// The store's disk is full.
+    NoSpace,
 }
 
 /// Messages between stores about strips. Only stores that the masters have named for a coded chunk get them.
@@ -226,6 +230,16 @@ impl StripMessage {
     }
 }
 
+/// What a store with strips remembers of the cluster, for masters that are being recovered. Replicas tell the same by
+/// their configurations.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct RememberedCluster {
+    /// The generation of the masters that gave the store its last lease.
+    pub generation: u16,
+    /// The stores that were not declared lost then.
+    pub stores: Vec<StoreId>,
+}
+
 /// A strip on a store, as it is reported to masters that are being recovered.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ReportedStrip {
@@ -233,8 +247,6 @@ pub struct ReportedStrip {
     pub strip: ChunkHandle,
     /// The epoch of the job that has built it.
     pub built: Epoch,
-    /// The stores that this job named for all strips.
-    pub stores: Vec<StoreId>,
     /// The code.
     pub code: ErasureCode,
     /// Its label.

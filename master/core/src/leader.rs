@@ -36,8 +36,7 @@ pub use strip_requests::StripNews;
 pub use suspicions::{PROPOSAL_LIMIT, Suspicions};
 
 use common::limits::ORPHAN_MS;
-use common::wire::strips::JobFailure;
-use common::{ChunkHandle, ClientId, Time};
+use common::{ClientId, Time};
 use std::collections::BTreeMap;
 
 /// Start of the log's time, in nanoseconds. It is not 0, so that a point in time `ORPHAN_MS` ago exists in a
@@ -59,8 +58,7 @@ pub struct Leadership {
     pub caches: CacheLeases,
     /// When each client with lock delegations was last heard of.
     holders: BTreeMap<ClientId, Time>,
-    /// The jobs that stores have given up since the last round of conversions.
-    job_failures: Vec<(ChunkHandle, JobFailure)>,
+    failed_jobs: strip_requests::FailedJobs,
 }
 
 impl Default for Leadership {
@@ -81,7 +79,7 @@ impl Leadership {
             suspicions,
             caches,
             holders: BTreeMap::new(),
-            job_failures: vec![],
+            failed_jobs: strip_requests::FailedJobs::default(),
         }
     }
 

@@ -18,7 +18,7 @@ use common::wire::access::{
 use common::wire::chunk_master::{Register, ReportedChunk, StoreReply, StoreRequest};
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common::wire::frame::Kind;
-use common::wire::strips::ReportedStrip;
+use common::wire::strips::{RememberedCluster, ReportedStrip};
 use common::{
     ChunkHandle, ClusterId, Code, PeerIdentity, Principal, PublicKey, Refusal, Secret, ServerId, StoreId,
 };
@@ -311,7 +311,7 @@ impl SurveyServer {
     fn holds(
         &self,
         uuid: u128,
-        (chunks, strips): (Vec<ReportedChunk>, Vec<ReportedStrip>),
+        (chunks, strips, cluster): (Vec<ReportedChunk>, Vec<ReportedStrip>, RememberedCluster),
         last: bool,
         by: Option<ServerId>,
     ) -> StoreReply {
@@ -328,6 +328,7 @@ impl SurveyServer {
             .map(|held| held.strip)
             .or(chunks.last().map(|held| held.config.handle))
             .filter(|_| !last);
+        told.survey.add_remembered(cluster, &self.state);
         strips.into_iter().for_each(|held| told.survey.add_strip(id, held));
         for held in chunks {
             told.survey.add_copy(id, held);
@@ -378,11 +379,14 @@ impl Handler for SurveyServer {
                 }
                 Ok(StoreRequest::ReportChunks { uuid, chunks, last }) => {
                     let by = by.map(|(server, _)| server);
-                    Reply::new(self.holds(uuid, (chunks, vec![]), last, by), vec![])
+                    Reply::new(
+                        self.holds(uuid, (chunks, vec![], RememberedCluster::default()), last, by),
+                        vec![],
+                    )
                 }
-                Ok(StoreRequest::ReportStrips { uuid, strips, last }) => {
+                Ok(StoreRequest::ReportStrips { uuid, strips, cluster, last }) => {
                     let by = by.map(|(server, _)| server);
-                    Reply::new(self.holds(uuid, (vec![], strips), last, by), vec![])
+                    Reply::new(self.holds(uuid, (vec![], strips, cluster), last, by), vec![])
                 }
                 Ok(StoreRequest::ReportAccess { uuid, version, clients, removed, last }) => {
                     let clients = clients.into_iter().map(|id| (id, StoreRight::Read)).collect();

@@ -10,7 +10,7 @@ use common::wire::chunk_master::{
 };
 use common::wire::slow::SlowRequest;
 use common::wire::strips::{JobFailure, JobReport};
-use common::{ChunkHandle, Code, Epoch, PeerIdentity, Refusal, ServerId, SessionId, Span, StoreId};
+use common::{ChunkHandle, Code, Epoch, PeerIdentity, Refusal, ServerId, SessionId, Span, StoreId, Time};
 use master_core::leader::{Heartbeat, Judgement, KnownAccess, Leadership, Renewed, ReplicaReport};
 use master_core::{Answer, Command, Decision, FailureReport, Metadata, Reply};
 use std::time::Instant;
@@ -145,13 +145,13 @@ impl Rpc {
                 if report == JobReport::GaveUp(JobFailure::ReplicasDiffer) {
                     self.leader.observations.on_different_replicas(handle, epoch);
                 }
-                self.decide(|leadership, state| {
-                    leadership.on_job_report(state, store, (handle, epoch), report)
+                self.decide(|leadership, state, now| {
+                    leadership.on_job_report((now, state), store, (handle, epoch), report)
                 })
                 .await?
             }
             StoreRequest::Uncode { store, handle, epoch } => {
-                self.decide(|leadership, state| leadership.on_uncode(state, store, handle, epoch)).await?
+                self.decide(|leadership, state, _| leadership.on_uncode(state, store, handle, epoch)).await?
             }
             // Stores send this only during a recovery.
             StoreRequest::ReportChunks { .. }
@@ -182,11 +182,13 @@ impl Rpc {
     }
 
     /// Decides a request by the state and by what this leader knows, and carries the decision out.
-    async fn decide(&self, decide: impl FnOnce(&mut Leadership, &Metadata) -> Answer<Decision>) -> Outcome {
+    async fn decide(
+        &self,
+        decide: impl FnOnce(&mut Leadership, &Metadata, Time) -> Answer<Decision>,
+    ) -> Outcome {
         let term = self.leader.begin_if_new();
         self.leader.ensure_linearizable().await.map_err(not_serving)?;
-        let decision =
-            self.leader.decide(|leadership, state, _| decide(leadership, state)).map_err(refused)?;
+        let decision = self.leader.decide(decide).map_err(refused)?;
         Ok(self.carry_out(decision, term).await)
     }
 

@@ -237,7 +237,7 @@ impl World {
         let Masters { state, leader, .. } = &mut self.masters;
         let decision = match ask.request(store, session) {
             StoreRequest::Job { store, handle, epoch, report } => {
-                leader.on_job_report(state, store, (handle, epoch), report)
+                leader.on_job_report((self.now, state), store, (handle, epoch), report)
             }
             StoreRequest::Uncode { store, handle, epoch } => leader.on_uncode(state, store, handle, epoch),
             request => state.decide(&request),

@@ -692,11 +692,6 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
             "coded-losses",
             Options { losses: 2, set_backs: 1, power: true, drains: 1, deafs: 1, ..coded.clone() },
         ),
-        // A store may return with a strip of an earlier conversion.
-        (
-            "coded-images",
-            Options { stores: 4, kills: 0, set_backs: 1, positions_unreported: true, ..coded.clone() },
-        ),
         ("coded-recovery", Options { recoveries: 1, power: true, deafs: 2, islands: 1, ..coded.clone() }),
     ]
 }

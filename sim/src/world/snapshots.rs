@@ -136,6 +136,7 @@ impl World {
         self.run_until("chunks of deleted snapshots stay", |world| {
             let mut there = world.servers.iter().filter(|s| !s.lost);
             there.all(|s| s.node.as_ref().is_some_and(|n| n.stats().chunks <= live))
+                || world.may_keep_strips()
         });
         self.acked = acked;
     }

@@ -59,8 +59,8 @@ impl World {
     pub(super) fn convert(&mut self) {
         let (now, goes_on) = (self.now, self.ms() < self.plan.options.span_ms + CONVERTED_FOR_MS);
         let Masters { state, leader, repairs, conversions, .. } = &mut self.masters;
-        let news = leader.strip_news(state);
-        repairs.set_able(news.able.clone());
+        let news = leader.strip_news(now, state);
+        repairs.on_news(&news);
         conversions.limits = LIMITS;
         conversions.on_news(now, state, news);
         for command in conversions.end_late_jobs(now, state) {
@@ -157,7 +157,7 @@ impl World {
     }
 
     /// Checks that each strip on disk is the right one for these bytes of the whole chunk. Then every choice of enough strips
-    /// gives them back. A damaged strip must be found by the scrub, and built again.
+    /// gives them back. A damaged or outdated strip must be found by the scrub or a read, and built again.
     pub(super) fn check_strips(&mut self, handle: ChunkHandle, code: ErasureCode, bytes: &[u8]) {
         let expected = strips_of(code, bytes);
         let wrong = |world: &World| {
@@ -169,7 +169,7 @@ impl World {
             };
             config.members.iter().copied().enumerate().find(is_wrong).filter(|_| config.code() == Some(code))
         };
-        if self.has_damage() {
+        if self.has_damage() || self.plan.options.positions_unreported {
             let limit = self.now + Span::from_ms(60_000);
             while wrong(self).is_some() && self.now < limit {
                 let until = self.now + Span::from_ms(100);
@@ -189,9 +189,14 @@ impl World {
         Some(read.collect::<Vec<_>>().concat())
     }
 
+    /// Whether a store may have strips or replicas again that it had deleted. Nobody tells it to delete them a second time.
+    pub(super) fn may_keep_strips(&self) -> bool {
+        self.has_policies() && self.plan.options.positions_unreported
+    }
+
     /// Checks that the stores delete all strips that no chunk uses, and all replicas of coded chunks.
     pub fn check_nothing_is_left_over(&mut self) {
-        if !self.has_policies() {
+        if !self.has_policies() || self.may_keep_strips() {
             return;
         }
         self.run_until("strips or replicas are left over", |world| {

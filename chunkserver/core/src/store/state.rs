@@ -94,8 +94,8 @@ impl ChunkState {
     /// The same for a strip.
     pub fn reported_strip(&self) -> Option<ReportedStrip> {
         let (Label { code, length, epoch: label, .. }, config) = (self.label.as_deref()?, &self.config);
-        let (strip, built, stores) = (config.handle, config.epoch, config.members.clone());
-        Some(ReportedStrip { strip, built, stores, code: *code, label: *label, length: *length })
+        let (strip, built) = (config.handle, config.epoch);
+        Some(ReportedStrip { strip, built, code: *code, label: *label, length: *length })
     }
 
     /// The uncommitted record with this sequence number.

@@ -175,13 +175,18 @@ impl Build {
         if *awaited != number {
             return;
         }
-        let (_, len) = self.next_range(label);
-        let fetched =
-            result.and_then(|parts| Some((parts, env.cx.store.take(len, SpaceClass::Normal).ok()?)));
-        let Some((parts, blocks)) = fetched else {
-            // Strips or space are missing now. If that lasts, the masters end the job.
-            self.step = Step::Fetch(env.cx.now + Span::from_ms(POLL_MS));
-            return self.advance(env);
+        let len = self.next_range(label).1.min(range.len);
+        let fetched = result.and_then(|parts| Ok((parts, env.cx.store.take(len, SpaceClass::Normal)?)));
+        let (parts, blocks) = match (fetched, &self.source) {
+            (Ok(fetched), _) => fetched,
+            // These last, and other jobs would wait for this one.
+            (Err(Code::Corrupt), BuildSource::Strips(_)) => return self.give_up(JobFailure::Damaged, env),
+            (Err(Code::DiskFull), _) => return self.give_up(JobFailure::NoSpace, env),
+            (Err(_), _) => {
+                // If a store stays away, the masters end the job.
+                self.step = Step::Fetch(env.cx.now + Span::from_ms(POLL_MS));
+                return self.advance(env);
+            }
         };
         let (mut piece, mut data) = parts.wanted(range);
         if len < range.len {
@@ -225,7 +230,7 @@ impl Build {
         if *awaited != number {
             return;
         }
-        let (range, len) = self.next_range(label);
+        let ((range, _), len) = (self.next_range(label), self.runs.last().expect("it was written").len);
         let position = range.strip.position().expect("it is a strip");
         let data = match read {
             Ok((_, data)) => data,
@@ -254,7 +259,12 @@ impl Build {
         if self.mismatches <= strips && matches!(self.source, BuildSource::Strips(_)) {
             return self.fetch(0, env);
         }
-        self.step = Step::Ended(JobReport::GaveUp(JobFailure::BadData));
+        self.give_up(JobFailure::BadData, env);
+    }
+
+    fn give_up(&mut self, why: JobFailure, env: &mut Env) {
+        self.free_blocks(env.cx);
+        self.step = Step::Ended(JobReport::GaveUp(why));
         self.advance(env);
     }
 

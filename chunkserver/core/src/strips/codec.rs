@@ -84,7 +84,15 @@ mod tests {
                 strips[code.data()..].iter().map(|strip| format!("{:016x}", crc(strip))).collect();
             format!("{code}: {}", crcs.join(" "))
         };
-        assert_eq!(ErasureCode::ALL.map(parity), ["", "", "", ""]);
+        assert_eq!(
+            ErasureCode::ALL.map(parity),
+            [
+                "2+2: ac8d253cf4fe22c6 90f8e57930d827cb",
+                "3+2: 9c38d06613b0b133 d4d7aae06668f821",
+                "4+2: f07fd9718e267cb1 2ff4fed374debf6e",
+                "8+3: 7aa2b923dca79ded b70dc632a64e71f6 8de3e0f50fa0f02e"
+            ]
+        );
     }
 
     #[test]

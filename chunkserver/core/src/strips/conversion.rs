@@ -184,7 +184,7 @@ impl Conversion {
         if !matches!(row, Next::Reading(awaited) if *awaited == number) {
             return;
         }
-        let Some(parts) = result else {
+        let Ok(parts) = result else {
             // The disk may be slow. If the replica is corrupt, its replacement ends the job.
             *row = Next::At(env.cx.now + Span::from_ms(POLL_MS));
             return self.advance(env);

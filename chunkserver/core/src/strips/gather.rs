@@ -1,5 +1,8 @@
 //! Gets a range of one strip. It is read from the strip itself if that is possible, and otherwise decoded from the same
 //! range of others. All data of coded chunks goes this way: to clients, into new strips, and into new replicas.
+//!
+//! A store refuses a whole range if one of its blocks is damaged. If too few strips are left for that reason, the request
+//! continues with the first half of its range, down to one block. So only a block that too many strips lack is lost.
 
 use super::codec::{self, Row};
 use crate::chunks::Chunks;
@@ -7,6 +10,7 @@ use crate::context::{Context, ReadFor, Timer};
 use crate::store::read::{ReadResult, one_piece, parts_of};
 use crate::store::state::ChunkState;
 use bytes::Bytes;
+use common::limits::BLOCK_BYTES;
 use common::wire::Piece;
 use common::wire::chunk_chunk::{LogPoint, Peer};
 use common::wire::strips::{Label, StripMessage};
@@ -67,10 +71,11 @@ impl GatherFor {
 #[derive(Clone, Debug)]
 pub(super) struct Gathered {
     pub number: u64,
+    /// The beginning of the requested range, or all of it.
     pub range: StripRange,
     pub purpose: GatherFor,
-    /// `None` if too few strips could be read.
-    pub result: Option<Parts>,
+    /// Fails with `Corrupt` if damage has left too few strips, and otherwise with `Unavailable`.
+    pub result: Result<Parts, Code>,
 }
 
 /// The wanted range, or enough others to decode it.
@@ -101,6 +106,8 @@ fn position_of(strip: ChunkHandle) -> usize {
 
 #[derive(Clone, Debug)]
 struct Gather {
+    /// The number that `begin` has returned. Messages carry another one for each length, so that no late answer counts.
+    first: u64,
     range: StripRange,
     sources: Sources,
     purpose: GatherFor,
@@ -109,6 +116,7 @@ struct Gather {
     /// The positions that were asked, and until when their answer is expected.
     asked: BTreeMap<usize, Time>,
     parts: Parts,
+    has_met_damage: bool,
     until: Time,
 }
 
@@ -130,6 +138,13 @@ impl Gather {
         let in_time = || self.asked.iter().filter(|(_, until)| now < **until).map(|(position, _)| *position);
         in_time().any(|position| position == position_of(self.range.strip))
             || self.parts.row.len() + in_time().count() >= self.range.code.data()
+    }
+
+    /// Whether a shorter range may avoid damaged blocks.
+    fn may_be_halved(&self) -> bool {
+        self.has_met_damage
+            && self.range.len > BLOCK_BYTES as u32
+            && matches!(self.sources, Sources::Stores { .. })
     }
 
     /// Whether the strips that have not failed can still suffice.
@@ -159,6 +174,19 @@ impl Gathers {
         chunks: &Chunks,
         cx: &mut Context,
     ) -> u64 {
+        let number = cx.store.next_nonce();
+        self.attempt((number, number), range, (sources, purpose), chunks, cx);
+        number
+    }
+
+    fn attempt(
+        &mut self,
+        (first, number): (u64, u64),
+        range: StripRange,
+        (sources, purpose): (Sources, GatherFor),
+        chunks: &Chunks,
+        cx: &mut Context,
+    ) {
         let (wanted, code) = (position_of(range.strip), range.code);
         let unasked = match &sources {
             Sources::Stores { stores, doubted } => {
@@ -172,11 +200,10 @@ impl Gathers {
             Sources::OwnReplica { .. } if wanted >= code.data() => (0..code.data()).collect(),
             Sources::OwnReplica { .. } | Sources::Only(_) => [wanted].into(),
         };
-        let (number, until) = (cx.store.next_nonce(), cx.now + LIMIT);
-        let (asked, parts) = Default::default();
-        self.open.insert(number, Gather { range, sources, purpose, unasked, asked, parts, until });
+        let ((asked, parts, has_met_damage), until) = (Default::default(), cx.now + LIMIT);
+        let gather = Gather { first, range, sources, purpose, unasked, asked, parts, has_met_damage, until };
+        self.open.insert(number, gather);
         self.advance(number, chunks, cx);
-        number
     }
 
     pub fn take_ended(&mut self) -> Option<Gathered> {
@@ -214,16 +241,24 @@ impl Gathers {
             };
             gather.asked.insert(position, expected);
         }
-        if !gather.is_complete() && gather.has_hope() && cx.now < gather.until {
+        let is_complete = gather.is_complete();
+        // Answers that are late are not waited for if a shorter range may do without them.
+        let is_halved = !is_complete && gather.may_be_halved() && !gather.expects_enough(cx.now);
+        if !is_complete && !is_halved && gather.has_hope() && cx.now < gather.until {
             let next = gather.asked.values().copied().filter(|at| *at > cx.now).min();
             cx.timers.set(next.unwrap_or(gather.until).min(gather.until), Timer::Gather(number));
             self.open.insert(number, gather);
             return;
         }
         cx.timers.cancel(Timer::Gather(number));
-        let (is_complete, Gather { range, purpose, parts, .. }) = (gather.is_complete(), gather);
-        let result = is_complete.then_some(parts);
-        self.ended.push_back(Gathered { number, range, purpose, result });
+        let Gather { first, range, sources, purpose, parts, has_met_damage, .. } = gather;
+        if is_halved {
+            let range = StripRange { len: (range.len / 2).next_multiple_of(BLOCK_BYTES as u32), ..range };
+            return self.attempt((first, cx.store.next_nonce()), range, (sources, purpose), chunks, cx);
+        }
+        let why = if has_met_damage { Code::Corrupt } else { Code::Unavailable };
+        let result = if is_complete { Ok(parts) } else { Err(why) };
+        self.ended.push_back(Gathered { number: first, range, purpose, result });
     }
 
     /// An answer is late, or the time of the request is over.
@@ -261,6 +296,7 @@ impl Gathers {
             |g: &&mut Gather| g.asked.contains_key(&position) && g.store_of(position, cx.id) == from;
         let Some(gather) = self.open.get_mut(&number).filter(is_awaited) else { return };
         gather.asked.remove(&position);
+        gather.has_met_damage |= matches!(read, Err(Code::Corrupt));
         if let Some((piece, data)) = read.ok().filter(|(_, data)| data.len() == gather.range.len as usize) {
             gather.parts.row.insert(position, data);
             if position == position_of(gather.range.strip) {

@@ -84,8 +84,8 @@ impl ClientReads {
     ) {
         let mut read = self.0.remove(&number).expect("a read waits for one range");
         let (piece, data) = match result {
-            Some(parts) => parts.wanted(range),
-            None => {
+            Ok(parts) => parts.wanted(range),
+            Err(_) => {
                 let (handle, code) = (read.config.handle, range.code);
                 let (parity, strips) = (code.parity(), code.strips());
                 let why = format!(

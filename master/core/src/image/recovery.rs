@@ -17,7 +17,7 @@ use common::wire::chunk_master::{Register, ReportedChunk};
 use common::wire::client_master::{MasterReply, Mutation, Owner};
 use common::wire::objects::{UPLOAD_KEY_XATTR, UPLOADS};
 use common::wire::path::{entry_path, inode_path};
-use common::wire::strips::ReportedStrip;
+use common::wire::strips::{RememberedCluster, ReportedStrip};
 use common::{ChunkHandle, Epoch, FileId, Mutant, PublicKey, Refusal, ServerId, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -87,6 +87,10 @@ pub struct Survey {
     stores: BTreeMap<StoreId, (Register, Option<(ServerId, PublicKey)>)>,
     chunks: BTreeMap<ChunkHandle, Copies>,
     accepts_outdated: bool,
+    /// The latest generation of the masters that a store with strips has heard of.
+    generation: u16,
+    /// The stores that such a store has heard of, and that are newer than the recovered state.
+    newer: BTreeSet<StoreId>,
 }
 
 impl Survey {
@@ -136,16 +140,21 @@ impl Survey {
         }
     }
 
+    /// Adds what a store with strips remembers of the cluster. `state` is the one that is being recovered.
+    pub fn add_remembered(&mut self, cluster: RememberedCluster, state: &Metadata) {
+        self.generation = self.generation.max(cluster.generation);
+        self.newer.extend(cluster.stores.into_iter().filter(|id| id.0 >= state.stores.tables().next_store));
+    }
+
     /// Adds a strip on a store.
     pub fn add_strip(&mut self, by: StoreId, strip: ReportedStrip) {
         self.chunks.entry(strip.strip.chunk()).or_default().strips.add(by, strip);
     }
 
-    /// All stores that have a replica or a strip of a chunk, as far as is known.
+    /// All stores that have a replica of a chunk, as far as is known, and the new ones that may have strips.
     pub fn members(&self) -> BTreeSet<StoreId> {
         let configs = self.chunks.values().filter_map(|copies| copies.config.as_ref());
-        let of_strips = self.chunks.values().flat_map(|copies| copies.strips.named_stores());
-        configs.flat_map(|config| config.members.iter().copied()).chain(of_strips).collect()
+        configs.flat_map(|config| config.members.iter().copied()).chain(self.newer.iter().copied()).collect()
     }
 }
 
@@ -176,8 +185,8 @@ pub struct Recovered {
     /// Files with a chunk of which only outdated copies are left. They are used if the survey accepts them.
     /// Otherwise the files are in `missing`, too.
     pub outdated: Vec<Vec<u8>>,
-    /// Chunks with a single copy, which was current when this master last heard of the chunk. Stores that are
-    /// lost may have had later changes.
+    /// Chunks with a single copy, which was current when this master last heard of the chunk, or with strips that may
+    /// have been replaced. Stores that are lost may have had later changes.
     pub uncertain: u64,
     /// Files whose last chunk was sealed since. They may have had more chunks, which are in `FOUND` then.
     pub maybe_longer: Vec<Vec<u8>>,
@@ -190,7 +199,7 @@ impl Metadata {
     /// A lost store is unknown.
     pub fn recover(&mut self, survey: Survey, lost: &[StoreId], wall_ns: i64) -> Answer<Recovered> {
         let access = survey.latest_access();
-        let Survey { access: _, stores, mut chunks, accepts_outdated } = survey;
+        let Survey { access: _, stores, mut chunks, accepts_outdated, generation, newer: _ } = survey;
         // Chunkservers that were admitted after the last change that this master has heard of.
         let by = stores.values().filter_map(|(_, by)| *by);
         let next = self.stores.next_server();
@@ -201,13 +210,8 @@ impl Metadata {
         self.access.version = self.access.version.max(access.version);
         // The state may be older than the last recovery, which the stores have heard of.
         let configs = chunks.values().filter_map(|copies| copies.config.as_ref());
-        let of_strips = chunks.values().map(|copies| copies.strips.generation());
-        let last = configs
-            .map(|config| config.epoch.generation())
-            .chain(of_strips)
-            .max()
-            .unwrap_or(0)
-            .max(self.generation);
+        let last =
+            configs.map(|config| config.epoch.generation()).fold(generation.max(self.generation), u16::max);
         if chunks.values().any(|copies| copies.strips.latest().is_some()) {
             // Earlier builds could not read the next Raft snapshot, so they must not become masters.
             self.rules = self.rules.max(ERASURE_RULES);
@@ -313,10 +317,11 @@ impl Metadata {
         }
         self.jobs.remove(&handle);
         if let Some(strips) = strips.filter(|_| are_current || accepts_outdated) {
-            // Replicas that were lost with the masters may have been written to.
-            done.uncertain += u64::from(
-                self.stores.declared_lost().next().is_some() && self.chunks[&handle].code().is_none(),
-            );
+            // The lost stores may have had replicas that were written to: after a conversion that failed, or after a way back
+            // during which the stores of all these strips were away.
+            let may_have_replicas = self.chunks[&handle].code().is_none() || strips.are_dispensable();
+            done.uncertain +=
+                u64::from(may_have_replicas && self.stores.declared_lost().count() >= MIN_REPLICAS);
             let (length, was_sealed) = (strips.length, chunk.sealed);
             strips.adopt(self, handle, chunk);
             if !was_sealed {

@@ -35,20 +35,6 @@ impl SurveyedStrips {
         self.0.iter().map(|(store, strip)| (*store, strip.strip))
     }
 
-    fn last_built(&self) -> Option<&ReportedStrip> {
-        self.0.iter().map(|(_, strip)| strip).max_by_key(|strip| strip.built)
-    }
-
-    /// The stores that the last job has named.
-    pub fn named_stores(&self) -> impl Iterator<Item = StoreId> {
-        self.last_built().into_iter().flat_map(|strip| strip.stores.iter().copied())
-    }
-
-    /// How often the masters had been recovered when the last strip was built.
-    pub fn generation(&self) -> u16 {
-        self.last_built().map_or(0, |strip| strip.built.generation())
-    }
-
     /// The latest label. All replicas had recorded its epoch, so one of an earlier epoch is outdated.
     pub fn latest(&self) -> Option<Epoch> {
         self.0.iter().map(|(_, strip)| strip.label).max()
@@ -102,6 +88,11 @@ impl SurveyedStrips {
 }
 
 impl Readable {
+    /// Whether the chunk could be read without all of these strips.
+    pub fn are_dispensable(&self) -> bool {
+        self.stores.iter().flatten().count() <= self.code.parity()
+    }
+
     /// Makes the strips those of a chunk, which is sealed by that. `chunk.want` is its number of replicas.
     pub fn adopt(self, state: &mut Metadata, handle: ChunkHandle, mut chunk: Chunk) {
         let Readable { code, label, length, stores } = self;

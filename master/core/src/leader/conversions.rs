@@ -23,7 +23,8 @@ const QUEUE_MAX: usize = 4096;
 const CONSIDERED_MAX: usize = 64;
 /// Conversions begin while there are fewer jobs than one for every two stores, or than this.
 const JOBS_MIN: usize = 4;
-/// A chunk whose job has failed waits for the time of its policy, but no longer than this.
+/// A chunk whose job has failed waits for the time of its policy, but no longer than this. If the cause is likely to last,
+/// it waits twice as long each time.
 const AGAIN_MAX: Span = Span::from_ms(3_600_000);
 
 /// The limits of conversions. The simulator uses lower ones than the masters.
@@ -96,10 +97,32 @@ impl Wait {
             Wait::After(Some(JobFailure::BadData)) => {
                 "their strips did not match their checksums; check the servers' memory and disks".into()
             }
+            Wait::After(Some(JobFailure::Damaged)) => {
+                "too many strips are damaged; start all servers that have one".into()
+            }
+            Wait::After(Some(JobFailure::NoSpace)) => "a store was full; they are tried again".into(),
             Wait::After(Some(JobFailure::Late)) => {
                 "a store went down or was too slow; they are tried again".into()
             }
         }
+    }
+}
+
+/// The last job of a chunk.
+#[derive(Clone, Copy, Debug, Default)]
+struct Tried {
+    /// When it was last seen.
+    at: Time,
+    failure: Option<JobFailure>,
+    /// How many jobs in a row have failed for a cause that is likely to last.
+    in_vain: u32,
+}
+
+impl Tried {
+    /// Whether the next job has to wait, if the usual pause is this long.
+    fn is_recent(&self, now: Time, pause: Span) -> bool {
+        let doubled = pause.0.saturating_mul(1 << self.in_vain.saturating_sub(1).min(32));
+        now.since(self.at) < Span(doubled).min(AGAIN_MAX)
     }
 }
 
@@ -118,10 +141,11 @@ pub struct Conversions {
     /// Whether some chunk would not survive another loss. Its repair needs the disks.
     is_paused: bool,
     queue: BTreeSet<ChunkHandle>,
+    /// The chunk that was last taken from the queue. The next one follows it, so that each has its turn.
+    taken: ChunkHandle,
     /// How many chunks may still be considered in this round.
     considers: usize,
-    /// When each chunk last had a job, and why that failed.
-    tried: BTreeMap<ChunkHandle, (Time, Option<JobFailure>)>,
+    tried: BTreeMap<ChunkHandle, Tried>,
     /// The jobs in progress, and when this leader first saw them.
     began: BTreeMap<(ChunkHandle, Epoch), Time>,
     /// Numbers and bytes of the waiting chunks: so far in this pass over all chunks, and in the last one.
@@ -134,9 +158,16 @@ impl Conversions {
     pub fn on_news(&mut self, now: Time, state: &Metadata, news: StripNews) {
         (self.able, self.considers) = (news.able, CONSIDERED_MAX);
         for handle in state.jobs.keys() {
-            self.tried.entry(*handle).or_insert((now, None)).0 = now;
+            self.tried.entry(*handle).or_default().at = now;
         }
-        self.tried.extend(news.failures.into_iter().map(|(handle, why)| (handle, (now, Some(why)))));
+        news.failures.into_iter().for_each(|(handle, why)| self.on_failure(now, handle, why));
+    }
+
+    fn on_failure(&mut self, now: Time, handle: ChunkHandle, why: JobFailure) {
+        let tried = self.tried.entry(handle).or_default();
+        let in_vain =
+            if matches!(why, JobFailure::Written | JobFailure::Late) { 0 } else { tried.in_vain + 1 };
+        *tried = Tried { at: now, failure: Some(why), in_vain };
     }
 
     /// Commands that end the jobs that have taken too long, or one of whose stores is down.
@@ -154,7 +185,7 @@ impl Conversions {
                 .chain(state.chunks.holders(chunk).replicas().iter().copied());
             if now.since(began) > self.limits.attempt || needed.any(|store| !state.stores.is_up(store)) {
                 let report = JobReport::GaveUp(JobFailure::Late);
-                self.tried.insert(handle, (now, Some(JobFailure::Late)));
+                self.on_failure(now, handle, JobFailure::Late);
                 commands.push(Command::Recoded { handle, epoch: *epoch, store: chunk.primary, report });
             }
         }
@@ -206,7 +237,8 @@ impl Conversions {
         if examined < SEARCHED_MAX {
             self.searched.0 = ChunkHandle::HOLE;
             self.counted = Some(std::mem::take(&mut self.counting));
-            self.tried.retain(|_, (at, _)| now.since(*at) < AGAIN_MAX);
+            // A pause of the greatest length must end before the failures are forgotten.
+            self.tried.retain(|_, tried| now.since(tried.at).0 < 2 * AGAIN_MAX.0);
         }
     }
 
@@ -224,28 +256,28 @@ impl Conversions {
         }
         let holders = state.chunks.holders(chunk);
         let (policy, ctime_ns) = policy_of(state, handle, chunk, policies)?;
+        let recent = |pause| self.tried.get(&handle).filter(|tried| tried.is_recent(now, pause));
         let (code, after_ms) = match (policy, holders) {
             (ErasurePolicy::On { code, after_ms }, Holders::Replicas { .. }) => (code, after_ms),
             (ErasurePolicy::Off, Holders::Strips { .. }) => {
-                return Some(if holders.live(|id| state.stores.is_up(id)) > 0 {
-                    Ok(None)
-                } else {
-                    Err(Wait::Repair)
+                return Some(match recent(self.limits.again_min).and_then(|tried| tried.failure) {
+                    _ if holders.live(|id| state.stores.is_up(id)) == 0 => Err(Wait::Repair),
+                    Some(why) => Err(Wait::After(Some(why))),
+                    None => Ok(None),
                 });
             }
             _ => return None,
         };
         let pause = Span::from_ms(after_ms.min(AGAIN_MAX.ms_up())).max(self.limits.again_min);
-        let tried = self.tried.get(&handle).filter(|(at, _)| now.since(*at) < pause);
         let is_well =
             holders.stores().iter().all(|id| state.stores.is_up(*id)) && !state.needs_repair(handle);
-        Some(match tried {
+        Some(match recent(pause) {
             _ if !policy::saves_space(code, holders.want()) => Err(Wait::FewReplicas(code)),
             _ if matches!(state.jobs.get(&handle), Some(Job::Building { .. })) => Err(Wait::Turn),
             _ if i128::from(wall_ns) - i128::from(ctime_ns) < i128::from(after_ms) * 1_000_000 => {
                 Err(Wait::Young)
             }
-            Some((_, why)) => Err(Wait::After(*why)),
+            Some(tried) => Err(Wait::After(tried.failure)),
             None if self.is_paused || !is_well => Err(Wait::Repair),
             None if !holders.stores().iter().all(|id| self.able.contains(id)) => Err(Wait::Upgrade),
             None => Ok(Some(code)),
@@ -255,8 +287,9 @@ impl Conversions {
     /// The next job to begin.
     pub fn next(&mut self, now: Time, wall_ns: i64, state: &Metadata) -> Option<Command> {
         while self.considers > 0 && state.jobs.len() < JOBS_MIN.max(self.able.len() / 2) {
-            let handle = self.queue.pop_first()?;
-            self.considers -= 1;
+            let handle = *self.queue.range(self.taken..).next().or(self.queue.first())?;
+            self.queue.remove(&handle);
+            (self.taken, self.considers) = (handle, self.considers - 1);
             let Some(chunk) = state.chunk(handle).filter(|_| !state.jobs.contains_key(&handle)) else {
                 continue;
             };
@@ -280,7 +313,10 @@ impl Conversions {
                 Some(Err(_)) | None => None,
             };
             if let Some(plan) = plan {
-                self.tried.insert(handle, (now, None));
+                // A job that has not failed ends the series.
+                let failed = self.tried.get(&handle).filter(|tried| tried.failure.is_some());
+                let in_vain = failed.map_or(0, |tried| tried.in_vain);
+                self.tried.insert(handle, Tried { at: now, failure: None, in_vain });
                 return Some(Command::Recode { handle, epoch: chunk.epoch, plan });
             }
         }

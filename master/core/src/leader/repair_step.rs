@@ -27,6 +27,8 @@ pub(super) struct KnownStores {
     pub long_dead: BTreeSet<StoreId>,
     /// They know strips.
     pub able: BTreeSet<StoreId>,
+    /// The chunks whose last job they have recently given up.
+    pub paused: BTreeSet<ChunkHandle>,
 }
 
 /// Determines what a chunk needs now. Dead replicas are removed first, then those that have to leave, and then a new
@@ -99,6 +101,9 @@ fn next_for_strips(
         None => return Step::Wait(REPLICA_DOWN),
         Some(_) if live == 0 => {
             return Step::Wait("too few strips are live: a server that has one must be started");
+        }
+        Some(_) if known.paused.contains(&handle) => {
+            return Step::Wait("its last rebuild found too many strips damaged, or a full disk");
         }
         Some(position) => position,
     };

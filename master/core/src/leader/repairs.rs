@@ -5,6 +5,7 @@
 //! The caller goes through these steps in each round: `find`, `list`, `end_late_attempts`, `next_move`, and then `next`
 //! until there is nothing more to do.
 
+use super::StripNews;
 use super::repair_step::{KnownStores, Step, next_step};
 use crate::{Chunk, Command, Metadata, Repair, RepairCursor, Reply};
 use common::limits::{COPIES_TO_STORE_MAX, DEAD_MS, REPAIR_ATTEMPT_MS};
@@ -196,9 +197,10 @@ impl Repairs {
         }
     }
 
-    /// Only these stores get strips.
-    pub fn set_able(&mut self, able: BTreeSet<StoreId>) {
-        self.stores.able = able;
+    /// Learns which stores can get strips, and which chunks have to wait.
+    pub fn on_news(&mut self, news: &StripNews) {
+        self.stores.able.clone_from(&news.able);
+        self.stores.paused.clone_from(&news.paused);
     }
 
     /// Adds a chunk to the queue. If that is full, the chunk replaces one whose turn comes later. Returns

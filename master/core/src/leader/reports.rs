@@ -2,7 +2,6 @@
 //! and the leading master compares that with what it has heard itself.
 
 use super::Leadership;
-use super::strip_requests::on_damaged_strip;
 use crate::{Answer, Command, Decision, FailureReport, Metadata, StoreLiveness, require};
 use common::limits::MIN_REPLICAS;
 use common::wire::chunk_master::StoreReply;
@@ -99,7 +98,7 @@ impl Leadership {
         corrupt: &BTreeSet<StoreId>,
     ) -> Answer<Decision> {
         if handle.is_strip() {
-            return on_damaged_strip(state, store, handle);
+            return self.on_damaged_strip(state, store, handle);
         }
         let config = state.config(handle)?;
         if config.epoch != epoch {
@@ -108,7 +107,7 @@ impl Leadership {
         if config.code().is_some() {
             let position =
                 config.members.iter().position(|member| *member == store).ok_or(Code::NoSuchStore)?;
-            return on_damaged_strip(state, store, handle.strip(position));
+            return self.on_damaged_strip(state, store, handle.strip(position));
         }
         let is_live = |id: &StoreId| self.leases.liveness(now, state, *id) == StoreLiveness::Live;
         let live: Vec<StoreId> =

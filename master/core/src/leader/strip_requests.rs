@@ -1,29 +1,58 @@
 //! Requests of stores about coded chunks. The leader decides them, since only it knows which stores know strips.
 
 use super::Leadership;
-use crate::strips::{jobs, placement};
+use crate::strips::jobs;
+use crate::strips::placement::{self, Lack};
 use crate::{Answer, Command, Decision, Job, JobPlan, Metadata, require};
 use common::erasure::ERASURE_RULES;
 use common::wire::strips::{JobFailure, JobReport};
-use common::{ChunkHandle, Code, Epoch, Refusal, StoreId};
-use std::collections::BTreeSet;
+use common::{ChunkHandle, Code, Epoch, Refusal, Span, StoreId, Time};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of failures that are kept until the next round of conversions.
 const FAILURES_MAX: usize = 4096;
 
-/// What the leader has heard from stores, for a round of conversions.
+/// Time without a rebuild after one that lacked the right data or the space. Another store may have returned by then.
+const REBUILD_PAUSE: Span = Span::from_ms(10_000);
+
+/// The jobs that stores have given up.
+#[derive(Clone, Debug, Default)]
+pub(super) struct FailedJobs {
+    /// Those since the last round of conversions.
+    news: Vec<(ChunkHandle, JobFailure)>,
+    /// The chunks whose strips are not rebuilt, and until when.
+    paused: BTreeMap<ChunkHandle, Time>,
+}
+
+impl FailedJobs {
+    fn add(&mut self, now: Time, handle: ChunkHandle, why: JobFailure) {
+        if self.news.len() < FAILURES_MAX {
+            self.news.push((handle, why));
+        }
+        if matches!(why, JobFailure::Damaged | JobFailure::BadData | JobFailure::NoSpace) {
+            self.paused.insert(handle, now + REBUILD_PAUSE);
+        }
+    }
+}
+
+/// What the leader has heard from stores, for a round of repairs and conversions.
 #[derive(Clone, Debug, Default)]
 pub struct StripNews {
     /// The stores with a lease that know strips.
     pub able: BTreeSet<StoreId>,
     /// The jobs that stores have given up since the last round.
     pub failures: Vec<(ChunkHandle, JobFailure)>,
+    /// The chunks whose last job has recently failed for lack of sound strips or of space.
+    pub paused: BTreeSet<ChunkHandle>,
 }
 
 impl Leadership {
     /// What has been heard since the last call.
-    pub fn strip_news(&mut self, state: &Metadata) -> StripNews {
-        StripNews { able: self.leases.know_strips(state), failures: std::mem::take(&mut self.job_failures) }
+    pub fn strip_news(&mut self, now: Time, state: &Metadata) -> StripNews {
+        let FailedJobs { news, paused } = &mut self.failed_jobs;
+        paused.retain(|_, until| now < *until);
+        let (failures, paused) = (std::mem::take(news), paused.keys().copied().collect());
+        StripNews { able: self.leases.know_strips(state), failures, paused }
     }
 
     /// A store reports how its part in a job has ended.
@@ -32,15 +61,14 @@ impl Leadership {
     /// The chunk does not exist.
     pub fn on_job_report(
         &mut self,
-        state: &Metadata,
+        (now, state): (Time, &Metadata),
         store: StoreId,
         (handle, epoch): (ChunkHandle, Epoch),
         report: JobReport,
     ) -> Answer<Decision> {
         let is_awaited = jobs::awaits(state, handle, epoch, store, report);
-        if let (JobReport::GaveUp(why), true) = (report, is_awaited && self.job_failures.len() < FAILURES_MAX)
-        {
-            self.job_failures.push((handle, why));
+        if let (JobReport::GaveUp(why), true) = (report, is_awaited) {
+            self.failed_jobs.add(now, handle, why);
         }
         // Only the log entry may refuse a switch, so that the refusal is final.
         let is_switch = matches!(report, JobReport::Switch { .. }) && state.rules >= ERASURE_RULES;
@@ -74,10 +102,9 @@ impl Leadership {
         let Ok(stores) = placement::for_replicas(state, handle, &self.leases.know_strips(state)) else {
             // A new leader has not heard yet which stores know strips.
             let all = state.all_stores().map(|(id, _)| id).collect();
-            let code = if placement::for_replicas(state, handle, &all).is_ok() {
-                Code::Busy
-            } else {
-                Code::DiskFull
+            let code = match placement::for_replicas(state, handle, &all) {
+                Ok(_) | Err(Lack::Turn) => Code::Busy,
+                Err(Lack::Servers | Lack::Racks) => Code::DiskFull,
             };
             return Err(Refusal::new(
                 code,
@@ -90,15 +117,26 @@ impl Leadership {
             plan: JobPlan::Decode { stores, is_urgent: true },
         }))
     }
-}
 
-/// A store's strip is corrupt or missing, so the store builds it again. Until then the strip stays, since its other blocks
-/// may be needed.
-pub(super) fn on_damaged_strip(state: &Metadata, store: StoreId, strip: ChunkHandle) -> Answer<Decision> {
-    let handle = strip.chunk();
-    let epoch = state.chunks.find(handle)?.epoch;
-    require(state.chunks.copies(handle).contains(&(store, strip)), Code::StaleEpoch, strip)?;
-    require(!state.jobs.contains_key(&handle) && state.stores.is_up(store), Code::Busy, strip)?;
-    let position = strip.position().expect("it is a strip") as u8;
-    Ok(Decision::Propose(Command::Recode { handle, epoch, plan: JobPlan::Rebuild { position, store } }))
+    /// A store's strip is corrupt or missing, so the store builds it again, or another one if it lacks the space. Until then
+    /// the strip stays, since its other blocks may be needed.
+    pub(super) fn on_damaged_strip(
+        &self,
+        state: &Metadata,
+        store: StoreId,
+        strip: ChunkHandle,
+    ) -> Answer<Decision> {
+        let handle = strip.chunk();
+        let epoch = state.chunks.find(handle)?.epoch;
+        require(state.chunks.copies(handle).contains(&(store, strip)), Code::StaleEpoch, strip)?;
+        let waits = state.jobs.contains_key(&handle) || self.failed_jobs.paused.contains_key(&handle);
+        require(!waits && state.stores.is_up(store), Code::Busy, strip)?;
+        let position = strip.position().expect("it is a strip");
+        let store = placement::for_damaged(state, (handle, position), &self.leases.know_strips(state));
+        let plan = JobPlan::Rebuild {
+            position: position as u8,
+            store: store.map_err(|_| Refusal::new(Code::Busy, strip))?,
+        };
+        Ok(Decision::Propose(Command::Recode { handle, epoch, plan }))
+    }
 }

@@ -7,6 +7,7 @@
 use crate::chunks::placement::mix;
 use crate::{Chunk, Command, Holders, Job, JobPlan, Metadata, StoreRecord};
 use common::limits::{MIN_REPLICAS, has_space};
+use common::wire::chunk_master::Register;
 use common::{ChunkHandle, ErasureCode, ServerId, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,6 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const FULLER_PERMILLE: u64 = 20;
 /// Maximum number of strips that are rebuilt on a store at a time.
 const REBUILDS_MAX: usize = 4;
+/// The same for the replicas of coded chunks.
+const DECODES_MAX: usize = 8;
 
 /// Why a job finds no stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -131,7 +134,24 @@ pub(crate) fn for_replicas(
     let wish = (state.label_of(handle, chunk), coding.length.into());
     let candidates = Candidates::new(state, wish, chunk.set.into(), |id| able.contains(&id));
     (1..=want).for_each(|rack_max| candidates.fill(&mut chosen, want, rack_max));
-    if chosen.len() < MIN_REPLICAS.min(want) { Err(Lack::Servers) } else { Ok(chosen) }
+    match chosen.len() < MIN_REPLICAS.min(want) {
+        true => Err(Lack::Servers),
+        false if chosen.iter().all(|store| can_decode(state, *store, handle)) => Ok(chosen),
+        false => Err(Lack::Turn),
+    }
+}
+
+/// Whether a store can build a replica beside those of other jobs. Jobs take their space bit by bit, so too many could fill
+/// the disk without any of them ending.
+fn can_decode(state: &Metadata, store: StoreId, handle: ChunkHandle) -> bool {
+    let is_there = |(other, job): &(&ChunkHandle, &Job)| {
+        **other != handle
+            && matches!(job, Job::Building { plan: JobPlan::Decode { stores, .. }, .. } if stores.contains(&store))
+    };
+    let length = |handle| state.chunks.coding(handle).map_or(0, |coding| u64::from(coding.length));
+    let others: Vec<u64> = state.jobs.iter().filter(is_there).map(|(other, _)| length(*other)).collect();
+    let Register { capacity, used, .. } = state.stores[&store].register;
+    others.len() < DECODES_MAX && has_space(capacity, used + others.iter().sum::<u64>(), length(handle))
 }
 
 /// Another store for the strip at a position. Unless the move `is_optional`, the wrong rack is better than none.
@@ -168,6 +188,26 @@ pub(crate) fn for_rebuild(
     let store = choose(label, rack_max(state, code, label)).or_else(anywhere).ok_or(Lack::Servers)?;
     let is_there = |job: &&Job| matches!(job, Job::Building { plan: JobPlan::Rebuild { store: other, .. }, .. } if *other == store);
     if state.jobs.values().filter(is_there).count() < REBUILDS_MAX { Ok(store) } else { Err(Lack::Turn) }
+}
+
+/// The store that replaces a damaged strip: its own, if that has space for a second copy.
+pub(crate) fn for_damaged(
+    state: &Metadata,
+    (handle, position): (ChunkHandle, usize),
+    able: &BTreeSet<StoreId>,
+) -> Result<StoreId, Lack> {
+    let chunk = &state.chunks[&handle];
+    let (code, coding) = chunk.code().zip(state.chunks.coding(handle)).expect("it is coded");
+    let own = state.chunks.holders(chunk).stores()[position];
+    let Register { capacity, used, .. } = state.stores[&own].register;
+    match has_space(capacity, used, code.strip_bytes(coding.length).into()) {
+        true => Ok(own),
+        // The store itself knows best whether the strip still fits.
+        false => match for_rebuild(state, (handle, position), false, |id| able.contains(&id)) {
+            Err(Lack::Servers | Lack::Racks) => Ok(own),
+            other => other,
+        },
+    }
 }
 
 /// Whether the strip on a store could move to one of these now.

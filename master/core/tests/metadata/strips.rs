@@ -1,27 +1,25 @@
 //! Erasure coding as the masters see it: which chunks are converted, when they are switched, and what a recovery keeps.
 
-use crate::driver::{Driver, code, create, image, register};
+use crate::driver::{CAPACITY, Driver, code, create, image, register};
+use common::limits::has_space;
 use common::wire::ChunkConfig;
 use common::wire::chunk_master::{ReportedChunk, StoreReply};
 use common::wire::client_master::{MasterReply, Mutation};
 use common::wire::erasure::ErasurePolicy;
-use common::wire::strips::{JobReport, ReportedStrip};
+use common::wire::strips::{JobFailure, JobReport, RememberedCluster, ReportedStrip};
 use common::{ChunkHandle, Code, Epoch, ErasureCode, StoreId, Time};
 use master_core::leader::{Conversions, StripNews};
 use master_core::recovery::Survey;
 use master_core::{Command, JobPlan, Metadata, RULES, Reply};
+use std::collections::BTreeSet;
 
 const LENGTH: u32 = 4 << 20;
 const AFTER_MS: u64 = 1000;
 /// A time at which the files of a `Driver` are old enough, in nanoseconds.
 const OLD: i64 = 2_000_000_000;
 
-fn four_plus_two() -> ErasureCode {
-    "4+2".parse().expect("it is a code")
-}
-
-fn set_policy(d: &mut Driver, path: &str) -> MasterReply {
-    let policy = Some(ErasurePolicy::On { code: four_plus_two(), after_ms: AFTER_MS });
+fn set_policy(d: &mut Driver, path: &str, code: &str) -> MasterReply {
+    let policy = Some(ErasurePolicy::On { code: code.parse().expect("it is a code"), after_ms: AFTER_MS });
     d.mutate(Mutation::SetErasure { path: path.into(), policy })
 }
 
@@ -45,7 +43,7 @@ fn add_file(d: &mut Driver, path: &str, length: u32) -> ChunkConfig {
 fn search(state: &Metadata, wall_ns: i64) -> (Vec<Command>, Vec<String>) {
     let mut conversions = Conversions::default();
     let able = state.all_stores().map(|(id, _)| id).collect();
-    conversions.on_news(Time(0), state, StripNews { able, failures: vec![] });
+    conversions.on_news(Time(0), state, StripNews { able, ..StripNews::default() });
     conversions.search(Time(0), wall_ns, state);
     let jobs = std::iter::from_fn(|| conversions.next(Time(0), wall_ns, state)).collect();
     (jobs, conversions.waiting().expect("there are few chunks").into_iter().map(|w| w.why).collect())
@@ -61,8 +59,8 @@ struct Converting {
 }
 
 impl Converting {
-    fn begin(mut d: Driver, replicas: ChunkConfig) -> Converting {
-        assert_eq!(set_policy(&mut d, "/"), MasterReply::Done);
+    fn begin(mut d: Driver, replicas: ChunkConfig, code: &str) -> Converting {
+        assert_eq!(set_policy(&mut d, "/", code), MasterReply::Done);
         let command = search(&d.state, OLD).0.pop().expect("the chunk is due");
         let Command::Recode { plan: JobPlan::Encode { stores, .. }, .. } = command.clone() else { panic!() };
         d.apply(command);
@@ -73,7 +71,7 @@ impl Converting {
     fn new() -> Converting {
         let mut d = with_racks(&["r"; 7]);
         let replicas = add_file(&mut d, "/f", LENGTH);
-        Converting::begin(d, replicas)
+        Converting::begin(d, replicas, "4+2")
     }
 
     fn report(&mut self, store: StoreId, report: JobReport) -> Reply {
@@ -86,7 +84,7 @@ impl Converting {
 
     fn ask_for_switch(&mut self) -> Result<StoreReply, Code> {
         match self.report(self.replicas.primary, JobReport::Switch { length: LENGTH }) {
-            Reply::Store(StoreReply::Refused { code, .. }) => Err(code),
+            Reply::Store(StoreReply::Refused { refusal, .. }) => Err(refusal.code),
             Reply::Store(reply) => Ok(reply),
             Reply::Client(_) => unreachable!(),
         }
@@ -108,7 +106,7 @@ fn only_large_old_chunks_below_a_policy_are_converted() {
     add_file(&mut d, "/archive/small", (1 << 20) - 1);
     add_file(&mut d, "/other/large", LENGTH);
     assert_eq!(search(&d.state, OLD), (vec![], vec![]));
-    assert_eq!(set_policy(&mut d, "/archive"), MasterReply::Done);
+    assert_eq!(set_policy(&mut d, "/archive", "4+2"), MasterReply::Done);
     assert_eq!(search(&d.state, OLD / 4), (vec![], vec!["their files have changed recently".into()]));
     let (jobs, _) = search(&d.state, OLD);
     assert!(matches!(jobs[..], [Command::Recode { handle, .. }] if handle == due), "{jobs:?}");
@@ -117,10 +115,10 @@ fn only_large_old_chunks_below_a_policy_are_converted() {
 #[test]
 fn strips_survive_the_loss_of_a_rack_or_the_policy_is_refused() {
     let mut two = with_racks(&["a", "a", "a", "a", "b", "b", "b"]);
-    assert_eq!(code(&set_policy(&mut two, "/")), Some(Code::BadArgument));
+    assert_eq!(code(&set_policy(&mut two, "/", "4+2")), Some(Code::BadArgument));
     let mut d = with_racks(&["a", "a", "a", "a", "b", "b", "c", "c"]);
     let replicas = add_file(&mut d, "/f", LENGTH);
-    let Converting { d, stores, .. } = Converting::begin(d, replicas);
+    let Converting { d, stores, .. } = Converting::begin(d, replicas, "4+2");
     let mut racks: Vec<_> = stores.iter().map(|id| &d.state.store(*id).unwrap().register.rack).collect();
     racks.sort();
     assert_eq!(racks, ["a", "a", "b", "b", "c", "c"]);
@@ -146,31 +144,105 @@ fn a_conversion_continues_from_a_saved_state() {
     assert!(matches!(c.ask_for_switch(), Ok(StoreReply::Coded(_))));
     let (saved, handle) = (c.d.reread(), c.replicas.handle);
     assert_eq!(saved.config(handle).unwrap().members, c.stores);
-    assert_eq!(code_of(&saved, handle), Some(four_plus_two()));
+    assert_eq!(code_of(&saved, handle), "4+2".parse().ok());
     assert_eq!(image(&saved), image(&c.d.state));
+}
+
+#[test]
+fn chunks_that_cannot_be_coded_wait_ever_longer_and_keep_no_other_waiting() {
+    let mut d = with_racks(&["r"; 7]);
+    let handles: Vec<_> = (0..20).map(|n| add_file(&mut d, &format!("/f{n}"), LENGTH).handle).collect();
+    assert_eq!(set_policy(&mut d, "/", "4+2"), MasterReply::Done);
+    let able: BTreeSet<_> = d.state.all_stores().map(|(id, _)| id).collect();
+    let (mut conversions, mut failures, mut begun) = (Conversions::default(), vec![], vec![]);
+    // One job begins and fails in each second.
+    for second in 0..600 {
+        let now = Time(second * 1_000_000_000);
+        let news =
+            StripNews { able: able.clone(), failures: std::mem::take(&mut failures), ..StripNews::default() };
+        conversions.on_news(now, &d.state, news);
+        conversions.search(now, OLD, &d.state);
+        if let Some(Command::Recode { handle, .. }) = conversions.next(now, OLD, &d.state) {
+            failures.push((handle, JobFailure::NoSaving));
+            begun.push(handle);
+        }
+    }
+    assert_eq!(begun[..20], handles);
+    assert!(begun.len() <= 20 * 9, "{} jobs in ten minutes", begun.len());
+}
+
+#[test]
+fn chunks_get_replicas_again_only_as_far_as_all_of_them_fit() {
+    let mut d = with_racks(&["r"; 4]);
+    for n in 0..4 {
+        let config = add_file(&mut d, &format!("/f{n}"), LENGTH);
+        let mut c = Converting::begin(d, config, "2+2");
+        c.build(0..4);
+        assert!(c.ask_for_switch().is_ok());
+        d = c.d;
+    }
+    // Each store has space for one more chunk, and two chunks always share a store.
+    let used =
+        (0..CAPACITY >> 20).rev().map(|mib| mib << 20).find(|used| has_space(CAPACITY, *used, LENGTH.into()));
+    d.servers(&["r"; 4], |_| used.expect("an empty store has space"));
+    d.mutate(Mutation::SetErasure { path: b"/".into(), policy: Some(ErasurePolicy::Off) });
+    let first = search(&d.state, OLD).0.pop().expect("one chunk fits");
+    d.apply(first);
+    assert_eq!((d.state.jobs().len(), search(&d.state, OLD).0), (1, vec![]));
+}
+
+/// What the stores report after a conversion, if those in `lost` are lost.
+fn survey(c: &Converting, lost: &[StoreId]) -> Survey {
+    let mut survey = Survey::default();
+    for (n, (id, _)) in c.d.state.all_stores().enumerate().filter(|(_, (id, _))| !lost.contains(id)) {
+        survey.store(id, register(n, "r", 0), None);
+    }
+    let code = ErasureCode::ALL.into_iter().find(|code| code.strips() == c.stores.len()).expect("it exists");
+    for (store, strip) in c.stores.iter().zip(c.replicas.handle.strips()).filter(|(id, _)| !lost.contains(id))
+    {
+        survey
+            .add_strip(*store, ReportedStrip { strip, built: c.epoch, code, label: c.epoch, length: LENGTH });
+    }
+    survey
 }
 
 #[test]
 fn a_recovery_prefers_strips_to_the_replica_of_a_store_that_was_away() {
     let mut d = with_racks(&["r"; 7]);
-    let replicas = add_file(&mut d, "/f", LENGTH);
+    let config = add_file(&mut d, "/f", LENGTH);
     let mut backup = d.state.clone();
-    let Converting { replicas, epoch, stores, .. } = Converting::begin(d, replicas);
-    let (handle, mut survey) = (replicas.handle, Survey::default());
-    for (n, (id, _)) in backup.all_stores().enumerate() {
-        survey.store(id, register(n, "r", 0), None);
-    }
-    let (away, length) = (replicas.members[2], LENGTH.into());
-    survey.add_copy(away, ReportedChunk { config: replicas, length, removed: false });
-    for (store, strip) in stores.iter().zip(handle.strips()) {
-        let (code, stores) = (four_plus_two(), stores.clone());
-        survey.add_strip(
-            *store,
-            ReportedStrip { strip, built: epoch, stores, code, label: epoch, length: LENGTH },
-        );
-    }
+    let c = Converting::begin(d, config.clone(), "4+2");
+    let (mut survey, handle) = (survey(&c, &[]), config.handle);
+    survey.add_copy(config.members[2], ReportedChunk { config, length: LENGTH.into(), removed: false });
     let done = backup.recover(survey, &[], 0).expect("no store is lost");
     backup.check();
     assert_eq!((done.missing, done.outdated), (vec![], vec![]));
-    assert_eq!(backup.config(handle).unwrap().members, stores);
+    assert_eq!(backup.config(handle).unwrap().members, c.stores);
+}
+
+#[test]
+fn a_recovery_goes_by_the_generation_and_the_new_stores_that_the_stores_of_strips_remember() {
+    let mut c = Converting::new();
+    let mut survey = survey(&c, &[]);
+    survey.add_remembered(
+        RememberedCluster { generation: 1, stores: vec![StoreId(1), StoreId(8)] },
+        &c.d.state,
+    );
+    assert_eq!(survey.members(), [StoreId(8)].into());
+    c.d.state.recover(survey, &[], 0).expect("no store is lost");
+    assert_eq!(c.d.state.config(c.replicas.handle).unwrap().epoch.generation(), 2);
+}
+
+#[test]
+fn a_recovery_warns_of_strips_without_which_the_chunk_could_have_got_replicas() {
+    for (code, lost, uncertain) in [("2+2", 2, 1), ("2+2", 1, 0), ("4+2", 2, 0)] {
+        let mut d = with_racks(&["r"; 7]);
+        let config = add_file(&mut d, "/f", LENGTH);
+        let mut c = Converting::begin(d, config, code);
+        c.build(0..c.stores.len());
+        assert!(c.ask_for_switch().is_ok());
+        let survey = survey(&c, &c.stores[..lost]);
+        let done = c.d.state.recover(survey, &c.stores[..lost], 0).expect("the stores are known");
+        assert_eq!((done.uncertain, done.missing), (uncertain, vec![]), "{code} without {lost}");
+    }
 }
