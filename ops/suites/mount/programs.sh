@@ -402,6 +402,7 @@ run_shared() {
     read -ra strict <<< "${STRICT:-}"
     [ -z "${FULL:-}" ] || options+=(--full "$FULL")
     [ -z "${CODED:-}" ] || options+=(--coded "$CODED")
+    python3 "$(dirname "$0")/emptied.py" "$work/emptied" "${EMPTIED_ROUNDS:-200}" || return 1
     for seed in ${SHARED_SEEDS:-1 $RANDOM}; do
         mkdir "$work/$seed" "$logs/$seed"
         [ -z "${S3:-}" ] || options+=(--s3 "$S3/${work##*/}/$seed")
@@ -409,7 +410,6 @@ run_shared() {
         "$(dirname "$0")/locked_files/run.py" "${options[@]}" "$seed" "${SHARED_SECONDS:-25}" "$logs/$seed" "$work/$seed" \
             "$(other "$seed")/$seed" "${strict[@]/%//${work##*/}/$seed}" || return 1
     done
-    python3 "$(dirname "$0")/emptied.py" "$work/emptied" "${EMPTIED_ROUNDS:-200}"
 }
 
 # Runs random calls, and compares the results with those of the file system of temporary files (ext4 or XFS):

@@ -48,7 +48,7 @@ Range = tuple[int, int]
 # How often each kind of step is taken.
 STEPS = {"use": 80, "use anew": 8, "replace": 2, "rename": 3, "leave": 6, "drop caches": 3, "lose": 2, "crash": 1}
 # With `--coded`, the share of steps that have files coded first.
-CODED_SHARE = 0.02
+CODED_SHARE = 0.05
 # Files longer than this do not grow any more.
 BYTES_MAX = 300 << 20
 # Seconds after which a call that has not returned is an error.
@@ -224,7 +224,7 @@ class Run:
 
     def step(self, rng: random.Random) -> None:
         if self.options.coded and rng.random() < CODED_SHARE:
-            self.have_coded(rng, self.options.coded)
+            self.have_coded(rng, self.options.coded, waits=rng.random() < 0.7)
         worker, file = rng.randrange(PROGRAMS), self.files[rng.randrange(FILES)]
         kind = rng.choices(list(STEPS), list(STEPS.values()))[0]
         if kind == "leave":
@@ -250,7 +250,7 @@ class Run:
             self.call(worker, "rename", old, file.name)
             self.call(rng.randrange(PROGRAMS), "list")
 
-    def have_coded(self, rng: random.Random, conversions: Conversions) -> None:
+    def have_coded(self, rng: random.Random, conversions: Conversions, waits: bool) -> None:
         """Fills the files with data, since short and sparse chunks are not coded. Handles and mappings stay. The next steps
         meet either strips, or conversions in progress."""
         files = self.files[:LOG]
@@ -262,11 +262,11 @@ class Run:
             self.call(worker, "write", slot, 0, rng.randbytes(length))
             self.call(worker, "sync", slot)
             self.unlock(file, worker)
-        if rng.random() < 0.3:
-            time.sleep(rng.random())
-        else:
+        if waits:
             self.log.append("wait for conversions")
             conversions.wait_for([os.path.join(self.roots[1], file.name) for file in files])
+        else:
+            time.sleep(rng.random())
 
     def drop_caches(self, rng: random.Random) -> None:
         if os.access("/proc/sys/vm/drop_caches", os.W_OK):
@@ -508,6 +508,9 @@ class Test:
         self.log = run.log
         try:
             run.make_files()
+            # So even a short run meets strips.
+            if self.options.coded and not races:
+                run.have_coded(random.Random(self.options.seed), self.options.coded, waits=True)
             for n in steps:
                 rng = random.Random(f"{self.options.seed} {n}")
                 run.race(rng) if races else run.step(rng)
