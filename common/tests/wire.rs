@@ -51,6 +51,8 @@ fn messages_have_just_these_bytes() {
     assert_eq!(wire::encode(&read), [2, 7, 251, 0, 16, 100, 0]);
     let locate = ClientChunk::Locate { handle: ChunkHandle(7), offset: 4096, len: 100 };
     assert_eq!(wire::encode(&locate), [5, 7, 251, 0, 16, 100]);
+    let strip = ClientChunk::ReadStrip { handle: ChunkHandle(7), offset: 4096, len: 100 };
+    assert_eq!(wire::encode(&strip), [8, 7, 251, 0, 16, 100]);
     let place = SegmentRange { offset: 1, len: 2, segment: 3, block: 4, skip: 5, run: 7, crcs: vec![6] };
     let located = ClientChunkReply::Located { session: SessionId(8), token: 9, len: 2, places: vec![place] };
     assert_eq!(wire::encode(&located), [6, 8, 9, 2, 1, 1, 2, 3, 4, 5, 7, 1, 6]);

@@ -150,6 +150,9 @@ impl Strips {
             ClientChunk::Read { offset, len, .. } => {
                 self.reads.begin((request.reply_to, offset, len), config, &mut self.gathers, chunks, cx)
             }
+            ClientChunk::ReadStrip { offset, len, .. } => {
+                self.reads.begin_own((request.reply_to, offset, len), config, &mut self.gathers, chunks, cx)
+            }
             _ => self.memberships.answer(&config.clone(), request, chunks, cx),
         }
         None

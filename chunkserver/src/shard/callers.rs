@@ -41,7 +41,9 @@ impl Needed {
     /// There is no wildcard here, so that each new request is judged.
     fn of(msg: &ClientChunk) -> Needed {
         let (handle, write, limited) = match msg {
-            ClientChunk::Read { handle, .. } | ClientChunk::Stat { handle } => (handle, false, true),
+            ClientChunk::Read { handle, .. }
+            | ClientChunk::ReadStrip { handle, .. }
+            | ClientChunk::Stat { handle } => (handle, false, true),
             // The segment files contain data of all clients.
             ClientChunk::Locate { handle, .. } => (handle, false, false),
             ClientChunk::Push { handle, .. }
@@ -243,24 +245,25 @@ mod tests {
             ClientChunk::Truncated { handle, within: true },
             ClientChunk::Locate { handle, offset: 0, len: 1 },
             ClientChunk::Fork { handle, to: config },
+            ClientChunk::ReadStrip { handle, offset: 0, len: 4096 },
         ]
     }
 
     /// `yes`: it is served. `right`: `NoRight`. `cap`: `NoCapability`.
     const EXPECTED: &str = "
-                      read stat push  write seal  truncated locate fork
-        reader:none   yes  yes  right right right right     yes    right
-        reader:write  yes  yes  right right right right     yes    right
-        writer:none   yes  yes  yes   yes   yes   yes       yes    yes
-        writer:read   yes  yes  yes   yes   yes   yes       yes    yes
-        limited:none  cap  cap  cap   cap   cap   cap       right  right
-        limited:read  yes  yes  cap   cap   cap   cap       right  right
-        limited:write yes  yes  yes   yes   yes   yes       right  right
-        limited:other cap  cap  cap   cap   cap   cap       right  right
-        limited:chunk cap  cap  cap   cap   cap   cap       right  right
-        limited:store cap  cap  cap   cap   cap   cap       right  right
-        limited:old   cap  cap  cap   cap   cap   cap       right  right
-        limited:any   cap  cap  cap   cap   cap   cap       right  right
+                      read stat push  write seal  truncated locate fork  strip
+        reader:none   yes  yes  right right right right     yes    right yes
+        reader:write  yes  yes  right right right right     yes    right yes
+        writer:none   yes  yes  yes   yes   yes   yes       yes    yes   yes
+        writer:read   yes  yes  yes   yes   yes   yes       yes    yes   yes
+        limited:none  cap  cap  cap   cap   cap   cap       right  right cap
+        limited:read  yes  yes  cap   cap   cap   cap       right  right yes
+        limited:write yes  yes  yes   yes   yes   yes       right  right yes
+        limited:other cap  cap  cap   cap   cap   cap       right  right cap
+        limited:chunk cap  cap  cap   cap   cap   cap       right  right cap
+        limited:store cap  cap  cap   cap   cap   cap       right  right cap
+        limited:old   cap  cap  cap   cap   cap   cap       right  right cap
+        limited:any   cap  cap  cap   cap   cap   cap       right  right cap
     ";
 
     #[test]

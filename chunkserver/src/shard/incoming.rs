@@ -264,7 +264,9 @@ async fn frames(
                 let checked = caller.check(shard, epoch, &msg, capability.as_ref());
                 match checked.and_then(|()| verify_client(&msg, &frame.payload)) {
                     Ok(()) => {
-                        if let ClientChunk::Read { handle, len, .. } = msg {
+                        if let ClientChunk::Read { handle, len, .. }
+                        | ClientChunk::ReadStrip { handle, len, .. } = msg
+                        {
                             if !shard.owed.room(len as usize).await {
                                 shard.conns.borrow().values().for_each(|queue| queue.make_room());
                             }

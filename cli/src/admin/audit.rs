@@ -61,6 +61,8 @@ struct AuditCounts {
 enum Comparison {
     /// All replicas were read.
     Done(Compared),
+    /// The strips of a coded chunk match their checksums, but not each other.
+    WrongParity(coded::WrongParity),
     /// The chunk was deleted meanwhile.
     Gone,
     /// It could not be compared, for this reason.
@@ -160,7 +162,7 @@ pub async fn run(client: &Client, root: &[u8], options: Options) -> anyhow::Resu
         );
         if coded > 0 {
             println!(
-                "{} coded: all stores have their strips, and the data strips were read; the scrub checks the parity strips",
+                "{} coded: all strips were read, and the parity matches the data",
                 plural(coded, "sound chunk is", "sound chunks are")
             );
         }
@@ -251,6 +253,10 @@ async fn walk(
                         }
                     }
                 }
+                Comparison::WrongParity(wrong) => {
+                    found.differ += 1;
+                    wrong.tell(&path, handle, &places, options.json);
+                }
                 Comparison::Unread(why) => {
                     found.unread += 1;
                     tell_unread(&path, handle, &why, options.json);
@@ -292,7 +298,7 @@ async fn compare_once(
 ) -> Result<Option<Comparison>, Error> {
     let config = client.config(handle).await?;
     if let Some(code) = config.code() {
-        return coded::check_once(client, (code, &config), pace).await;
+        return coded::check_once(client, (code, &config), pace).await.map(Some);
     }
     let before = client.replica(&config, config.primary).await?;
     let mut served: BTreeMap<StoreId, Vec<u8>> = config.members.iter().map(|m| (*m, vec![])).collect();

@@ -175,7 +175,7 @@ impl Hostile {
     pub fn client_chunk(&mut self) -> Vec<u8> {
         let payload = self.payload();
         let (handle, request, piece) = (self.handle(), self.request(), self.piece(&payload));
-        let msg = match self.rng.random_range(0..8) {
+        let msg = match self.rng.random_range(0..9) {
             0 => ClientChunk::Push {
                 request,
                 handle,
@@ -203,6 +203,7 @@ impl Hostile {
             4 => ClientChunk::Locate { handle, offset: self.number(), len: self.number() as u32 },
             5 => ClientChunk::Fork { handle, to: self.config() },
             6 => ClientChunk::Truncated { handle, within: self.flag() },
+            7 => ClientChunk::ReadStrip { handle, offset: self.number(), len: self.number() as u32 },
             _ => ClientChunk::Seal { handle },
         };
         let id = self.rng.random_range(1000..u64::MAX);

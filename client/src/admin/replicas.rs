@@ -4,6 +4,7 @@ use crate::chunk::control::ReplicaView;
 use crate::masters::unpack;
 use crate::{Client, Error, Result};
 use common::wire::ChunkConfig;
+use common::wire::client_chunk::ClientChunk;
 use common::wire::client_master::{ChunkReport, Health, MasterReply, MasterRequest, RepairItem};
 use common::{ChunkHandle, Code, StoreId};
 
@@ -49,15 +50,33 @@ impl Client {
         len: u32,
     ) -> Result<Vec<bytes::Bytes>> {
         let read = self.inner.io.read_from(config, store, offset, len).await;
-        let what = format!("{} on {store}", config.handle);
-        read.map_err(|(code, last)| match code {
-            Some(Code::Corrupt) => common::Refusal::new(Code::Corrupt, what).into(),
-            _ => Error::Unreadable { what, last },
-        })
+        read.map_err(|failure| read_error(config.handle, store, failure))
+    }
+
+    /// Reads whole blocks of the strip that a store has of a coded chunk: at most `PIECE_BYTES_MAX`. The data is verified,
+    /// and never decoded. `Code::Corrupt` means that the strip is damaged or missing.
+    pub async fn read_strip(
+        &self,
+        config: &ChunkConfig,
+        store: StoreId,
+        offset: u64,
+        len: u32,
+    ) -> Result<Vec<bytes::Bytes>> {
+        let msg = ClientChunk::ReadStrip { handle: config.handle, offset, len };
+        let read = self.inner.io.ask_for_data(config, store, msg, len).await;
+        read.map_err(|failure| read_error(config.handle, store, failure))
     }
 
     /// Reports a replica that differs from the others. The masters remove it and add a new one.
     pub async fn condemn(&self, handle: ChunkHandle, epoch: common::Epoch, store: StoreId) -> Result<()> {
         self.ask(MasterRequest::Condemn { handle, epoch, store }).await.map(drop)
+    }
+}
+
+fn read_error(handle: ChunkHandle, store: StoreId, (code, last): (Option<Code>, String)) -> Error {
+    let what = format!("{handle} on {store}");
+    match code {
+        Some(Code::Corrupt) => common::Refusal::new(Code::Corrupt, what).into(),
+        _ => Error::Unreadable { what, last },
     }
 }

@@ -243,9 +243,20 @@ impl ChunkIo {
         offset: u64,
         len: u32,
     ) -> std::result::Result<Vec<Bytes>, (Option<Code>, String)> {
+        let msg = ClientChunk::Read { handle: config.handle, offset, len, stale: false };
+        self.ask_for_data(config, store, msg, len).await
+    }
+
+    /// Sends a request that is answered with at most `len` bytes of data.
+    pub async fn ask_for_data(
+        &self,
+        config: &ChunkConfig,
+        store: StoreId,
+        msg: ClientChunk,
+        len: u32,
+    ) -> std::result::Result<Vec<Bytes>, (Option<Code>, String)> {
         let failed = |error: NetError| (None, error.to_string());
         let conn = self.conn(store, Class::Bulk).await.map_err(failed)?;
-        let msg = ClientChunk::Read { handle: config.handle, offset, len, stale: false };
         let answer = self.send_to_store(&conn, (config, store), msg, vec![], None).await.map_err(failed)?;
         let answer = conn.answer_patiently(answer, self.patience_on(&conn, READ), conn.receive_progress());
         let (reply, frame) = answer.await.map_err(failed)?;

@@ -51,7 +51,7 @@ impl RequestCounts {
 
     pub fn add_to_store(&self, request: &ClientChunk) {
         self.add(match request {
-            ClientChunk::Read { .. } => Kind::Read,
+            ClientChunk::Read { .. } | ClientChunk::ReadStrip { .. } => Kind::Read,
             ClientChunk::Write { .. } => Kind::Write,
             ClientChunk::Stat { .. } => Kind::Stat,
             _ => Kind::OtherToStore,

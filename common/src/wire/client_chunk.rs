@@ -92,6 +92,16 @@ pub enum ClientChunk {
         /// Whether a part of the chunk remains.
         within: bool,
     },
+    /// Reads whole blocks of the store's own strip of a coded chunk; at most `PIECE_BYTES_MAX`. Nothing is decoded, so a
+    /// damaged or missing strip is refused with `Corrupt`.
+    ReadStrip {
+        /// The chunk.
+        handle: ChunkHandle,
+        /// First byte in the strip.
+        offset: u64,
+        /// Bytes.
+        len: u32,
+    },
 }
 
 impl Message for ClientChunk {

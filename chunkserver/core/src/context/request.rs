@@ -30,6 +30,7 @@ impl ClientRequest {
             ClientChunk::Push { handle, .. }
             | ClientChunk::Write { handle, .. }
             | ClientChunk::Read { handle, .. }
+            | ClientChunk::ReadStrip { handle, .. }
             | ClientChunk::Stat { handle }
             | ClientChunk::Seal { handle }
             | ClientChunk::Locate { handle, .. }
@@ -50,7 +51,9 @@ impl ClientRequest {
                     && inline.as_ref().is_none_or(inline_fits)
                     && offset.is_none_or(|o| o <= CHUNK_BYTES_MAX && o + len as u64 <= CHUNK_BYTES_MAX)
             }
-            ClientChunk::Read { len, .. } => len > 0 && len as usize <= PIECE_BYTES_MAX,
+            ClientChunk::Read { len, .. } | ClientChunk::ReadStrip { len, .. } => {
+                len > 0 && len as usize <= PIECE_BYTES_MAX
+            }
             ClientChunk::Locate { offset, len, .. } => {
                 len > 0 && len <= LOCATED_BYTES_MAX && offset <= u64::from(u32::MAX)
             }

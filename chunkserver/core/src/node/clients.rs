@@ -31,6 +31,7 @@ impl Node {
         match request.msg {
             ClientChunk::Push { .. } => unreachable!("it needs no chunk"),
             ClientChunk::Read { .. } => replica.read(request, cx),
+            ClientChunk::ReadStrip { .. } => replica.refuse_strip_read(request, cx),
             ClientChunk::Stat { .. } => replica.stat(request, cx),
             ClientChunk::Locate { .. } => replica.locate(request, cx),
             ClientChunk::Write { .. } => replica.as_primary(request, cx, Primary::admit),

@@ -34,6 +34,14 @@ impl ReplicaMut<'_> {
         }
     }
 
+    /// A replica has no strip. But the chunk may have been coded without this store's knowledge, so it asks the masters as
+    /// for a read.
+    pub fn refuse_strip_read(&mut self, request: ClientRequest, cx: &mut Context) {
+        if let Some(request) = self.may_serve(request, cx) {
+            cx.refuse(&request, Code::BadArgument);
+        }
+    }
+
     /// Returns the exact length of the chunk and its state on this store.
     pub fn stat(&mut self, request: ClientRequest, cx: &mut Context) {
         let Some(request) = self.may_serve(request, cx) else { return };

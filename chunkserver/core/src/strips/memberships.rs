@@ -81,7 +81,7 @@ impl Memberships {
     ) {
         let (is_primary, length) = (config.primary == cx.id, config.length);
         let reply = match (&request.msg, own_member_strip(config, chunks, cx)) {
-            (ClientChunk::Push { .. } | ClientChunk::Read { .. }, _) => {
+            (ClientChunk::Push { .. } | ClientChunk::Read { .. } | ClientChunk::ReadStrip { .. }, _) => {
                 unreachable!("they are answered elsewhere")
             }
             // Clients on this host read over the network instead.

@@ -1,7 +1,9 @@
 //! Reads of clients in coded chunks. Any store of a chunk answers any of them. An answer is whole or a refusal: clients
 //! take a short one for the end of the chunk, and fill it up with zeros.
+//!
+//! An audit reads the strips themselves, each from its own store.
 
-use super::gather::{GatherFor, Gathered, Gathers, Sources, StripRange};
+use super::gather::{GatherFor, Gathered, Gathers, LIMIT, Sources, StripRange};
 use crate::chunks::Chunks;
 use crate::context::{Context, ReplyTo, refused};
 use crate::io::Output;
@@ -10,7 +12,7 @@ use common::limits::{BLOCK_BYTES, PIECE_BYTES_MAX};
 use common::wire::Piece;
 use common::wire::client_chunk::ClientChunkReply;
 use common::wire::strips::CodedConfig;
-use common::{Code, Mutant, Refusal};
+use common::{Code, Mutant, Refusal, Time};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -29,9 +31,34 @@ struct Read {
     data: Vec<Bytes>,
 }
 
+/// A read that waits for this store's own strip.
+#[derive(Clone, Debug)]
+struct OwnRead {
+    reply_to: ReplyTo,
+    began: Time,
+}
+
+impl OwnRead {
+    fn answer(self, Gathered { range, result, .. }: Gathered, cx: &mut Context) {
+        let Some((piece, data)) = result.map(|parts| parts.wanted(range)) else {
+            // A slow disk is not taken for a damaged strip.
+            let code = if cx.now < self.began + LIMIT { Code::Corrupt } else { Code::Busy };
+            return cx.reply(self.reply_to, refused(code, range.strip.chunk()));
+        };
+        let (ReplyTo(conn, request), msg) = (self.reply_to, ClientChunkReply::Data { pieces: vec![piece] });
+        cx.out.push(Output::Reply { conn, request, msg, data: vec![data] });
+    }
+}
+
+#[derive(Clone, Debug)]
+enum Waiting {
+    Chunk(Read),
+    OwnStrip(OwnRead),
+}
+
 /// The reads in progress.
 #[derive(Clone, Debug, Default)]
-pub(super) struct ClientReads(BTreeMap<u64, Read>);
+pub(super) struct ClientReads(BTreeMap<u64, Waiting>);
 
 impl ClientReads {
     pub fn begin(
@@ -49,6 +76,30 @@ impl ClientReads {
         let left = within(offset)..within(offset.saturating_add(len.into()));
         let read = Read { reply_to, config: config.clone(), left, pieces: vec![], data: vec![] };
         self.advance(cx.store.next_nonce(), read, gathers, chunks, cx);
+    }
+
+    /// Begins a read of this store's strip.
+    pub fn begin_own(
+        &mut self,
+        (reply_to, offset, len): (ReplyTo, u64, u32),
+        config: &CodedConfig,
+        gathers: &mut Gathers,
+        chunks: &Chunks,
+        cx: &mut Context,
+    ) {
+        let CodedConfig { handle, code, label, coded_length, ref stores, .. } = *config;
+        let is_within = offset.saturating_add(len.into()) <= code.strip_bytes(coded_length).into();
+        if !is_within || !offset.is_multiple_of(BLOCK.into()) || !len.is_multiple_of(BLOCK) {
+            return cx.reply(reply_to, refused(Code::BadArgument, handle));
+        }
+        if self.0.len() >= READS_MAX {
+            return cx.reply(reply_to, refused(Code::Busy, handle));
+        }
+        let position = stores.iter().position(|store| *store == cx.id).expect("it is a member");
+        let range = StripRange { code, strip: handle.strip(position), label, offset: offset as u32, len };
+        let number = cx.store.next_nonce();
+        gathers.begin(range, Sources::Only(cx.id), GatherFor::Client(number), chunks, cx);
+        self.0.insert(number, Waiting::OwnStrip(OwnRead { reply_to, began: cx.now }));
     }
 
     /// Requests the next range, or answers the client.
@@ -71,18 +122,22 @@ impl ClientReads {
         let range = StripRange { code, strip: handle.strip(position as usize), label, offset, len };
         let sources = Sources::Stores { stores: stores.clone(), doubted: None };
         gathers.begin(range, sources, GatherFor::Client(number), chunks, cx);
-        self.0.insert(number, read);
+        self.0.insert(number, Waiting::Chunk(read));
     }
 
     pub fn on_gathered(
         &mut self,
         number: u64,
-        Gathered { range, result, .. }: Gathered,
+        gathered: Gathered,
         gathers: &mut Gathers,
         chunks: &Chunks,
         cx: &mut Context,
     ) {
-        let mut read = self.0.remove(&number).expect("a read waits for one range");
+        let mut read = match self.0.remove(&number).expect("a read waits for one range") {
+            Waiting::Chunk(read) => read,
+            Waiting::OwnStrip(read) => return read.answer(gathered, cx),
+        };
+        let Gathered { range, result, .. } = gathered;
         let (piece, data) = match result {
             Ok(parts) => parts.wanted(range),
             Err(_) => {

@@ -1,14 +1,18 @@
 //! What administrators set and see of erasure coding: commands, metrics and the dashboard.
 
 use crate::HANG;
-use crate::faults::corruption::{damage_data, forge};
+use crate::faults::corruption::forge;
 use crate::faults::health::problems;
 use crate::faults::metrics::get;
 use crate::faults::replicas::wait_for_replicas;
 use crate::support::files::seeded;
 use crate::support::test_cluster::TestCluster;
 use crate::support::wait::{ensure, within};
+use common::limits::BLOCK_BYTES;
+use common::{Code, Refusal};
 use serde_json::{Value, json};
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 
 /// The length of the coded file: with `2+2`, its strips have 1 MiB each.
 const LENGTH: u64 = 2 << 20;
@@ -151,22 +155,64 @@ fn strips_are_not_taken_for_replicas() {
     says(&c, &explain, &["1 of 4 strips are live", "Too few strips are live"]);
 }
 
+/// Flips these bits in the last block of a strip of `/d/f`, if that block is intact.
+fn flip(c: &TestCluster, chunk: &Value, position: usize, bits: &[u8]) {
+    let strip = &chunkserver::strips_of("2+2".parse().unwrap(), &seeded(LENGTH as usize, 5))[position];
+    let block = &strip[strip.len() - BLOCK_BYTES..];
+    let flipped: Vec<u8> = block.iter().zip(bits).map(|(byte, bits)| byte ^ bits).collect();
+    let path = c.cluster.dir().join(server_of(chunk, position)).join("data/extents/000000");
+    let (file, all) = (File::options().write(true).open(&path).unwrap(), std::fs::read(&path).unwrap());
+    for (number, _) in all.chunks(BLOCK_BYTES).enumerate().filter(|(_, found)| *found == block) {
+        file.write_all_at(&flipped, (number * BLOCK_BYTES) as u64).unwrap();
+    }
+}
+
 #[test]
-fn an_audit_passes_sound_strips_and_names_a_damaged_one() {
-    let mut c = with_file();
+fn an_audit_passes_sound_strips_and_names_wrong_ones() {
+    /// The polynomial of CRC-32C: a block with these bits flipped keeps its checksum.
+    const UNNOTICED: &[u8] = &[0xf1, 0x76, 0xec, 0x05, 0x01];
+    let c = with_file();
     let chunk = code(&c);
     let sum: Value = serde_json::from_slice(&c.ok(&["--json", "admin", "audit"])).unwrap();
     assert_eq!(json!([sum["coded"], sum["bytes"], sum["differ"]]), json!([1, LENGTH, 0]));
 
-    let server = server_of(&chunk, 1);
-    c.stop(&server);
-    damage_data(&c.cluster.dir().join(&server).join("data"));
-    c.cluster.start(&server).unwrap();
-    within(HANG, || {
-        let found = objects(&c, "admin audit");
-        ensure(found[0]["damaged"] == json!([chunk["strips"][1]["store"]]), || format!("{found:?}"))
-    });
-    says(&c, "admin audit", &["0 differ, 0 damaged, 0 could not be compared"]);
+    for (position, bits, finding, count) in [
+        (1, &[4][..], "damaged", "damaged"),
+        (3, &[4], "damaged", "damaged"),
+        (2, UNNOTICED, "parity", "differ"),
+    ] {
+        // If the scrub comes first, the strip is rebuilt before the audit reads it, and has to be damaged again.
+        within(HANG, || {
+            flip(&c, &chunk, position, bits);
+            let found = objects(&c, "admin audit");
+            let is_named = found[0][finding] == json!([chunk["strips"][position]["store"]]);
+            ensure(is_named && found[1][count] == 1, || format!("strip {position}: {found:?}"))
+        });
+        says(&c, "admin audit", &["0 differ, 0 damaged, 0 could not be compared"]);
+    }
+}
+
+#[test]
+fn only_whole_blocks_of_a_strip_can_be_read() {
+    let c = with_file();
+    let config = || c.runtime.block_on(ops::erasure::chunks(&c.client, b"/d/f")).unwrap().remove(0);
+    let read = |offset: u64, len: u32| {
+        let config = config();
+        let read = c.runtime.block_on(c.client.read_strip(&config, config.members[1], offset, len));
+        read.map(|parts| parts.concat()).map_err(|error| error.to_string())
+    };
+    let is_refused = |offset, len| {
+        read(offset, len).is_err_and(|why| why.contains(&Refusal::from(Code::BadArgument).to_string()))
+    };
+    assert!(is_refused(0, 4096), "a chunk with replicas: {:?}", read(0, 4096));
+    code(&c);
+    let end = LENGTH / 2;
+    assert!(read(end - 4096, 4096).unwrap() == seeded(LENGTH as usize, 5)[LENGTH as usize - 4096..]);
+    for (offset, len) in
+        [(0, 0), (1, 4096), (0, 100), (0, 1 << 19), (end - 4096, 8192), (1 << 32, 4096), (!4095, 4096)]
+    {
+        assert!(is_refused(offset, len), "{len} bytes at {offset}: {:?}", read(offset, len));
+    }
 }
 
 #[test]
