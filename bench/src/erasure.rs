@@ -5,6 +5,7 @@ use anyhow::{Context, ensure};
 use client::{Client, Config, Policy};
 use common::StoreId;
 use common::limits::{CHUNK_BYTES_MAX, WRITE_BYTES_MAX};
+use common::metrics::STORE_SCRUBBED;
 use common::wire::ChunkConfig;
 use futures::TryStreamExt;
 use ops::cluster::{Cluster, Spec};
@@ -21,16 +22,12 @@ const ARCHIVE: &[u8] = b"/archive";
 const CODED: &[u8] = b"/archive/coded";
 /// Each time is the median of this many measurements.
 const ROUNDS: usize = 3;
-/// The disks are quiet if they have transferred less than this many bytes within this time.
-const QUIET: (u64, Duration) = (1 << 20, Duration::from_secs(2));
-const QUIET_WITHIN: Duration = Duration::from_secs(120);
 
 /// Measures with files of this many chunks of 64 MiB, in a cluster below `dir`.
 pub async fn erasure(chunks: u64, dir: &Path, binary: &Path, json: bool) -> anyhow::Result<()> {
     let home = tempfile::Builder::new().prefix("cairn-bench-").tempdir_in(dir)?;
     let spec = Spec { chunkserver_extra: String::new(), ..erasure::spec(1) };
     let mut cluster = Cluster::open(&home.path().join("cluster"), &spec, binary)?;
-    cluster.set_stores_on_disk(spec.chunkservers)?;
     cluster.start_all()?;
     let direct = cluster.wait_until_healthy().await?;
     let client = Client::connect(Config { reads_here: false, ..cluster.client_config()? }).await?;
@@ -61,6 +58,8 @@ pub async fn erasure(chunks: u64, dir: &Path, binary: &Path, json: bool) -> anyh
 struct Transferred {
     read: u64,
     written: u64,
+    /// What the scrub has read, from the disks or the kernel's cache.
+    scrubbed: u64,
 }
 
 struct Bench {
@@ -100,11 +99,11 @@ impl Bench {
             }
             file.finish(0o644, 0, false).await?;
         }
-        let (before, began) = (self.wait_for_quiet_disks().await?, Instant::now());
+        let (before, began) = (self.transferred_when_settled().await?, Instant::now());
         erasure::code_at_once(&self.client, ARCHIVE).await?;
         erasure::wait_until_coded(&self.client, CODED).await?;
         self.print("conversion, MB/s", None, self.megabytes_per_s(began));
-        let written = self.wait_for_quiet_disks().await?.written - before.written;
+        let written = self.transferred_when_settled().await?.written - before.written;
         self.print("bytes written per coded byte", None, written as f64 / self.bytes as f64);
         Ok(())
     }
@@ -153,7 +152,7 @@ impl Bench {
         self.print("longest read with one store down, ms", Some(replicas), coded);
         self.cluster.start(&name)?;
         self.cluster.wait_until_healthy().await?;
-        self.wait_for_quiet_disks().await.map(drop)
+        erasure::wait_until_settled(&self.client).await
     }
 
     async fn first_writes(&self) -> anyhow::Result<()> {
@@ -175,8 +174,8 @@ impl Bench {
         let (store, bytes) = self.store_with_most_data().await?;
         let stores = self.client.stores().await?;
         let server = stores.iter().find(|info| info.store == store).context("the store is unknown")?.server;
-        let before = self.wait_for_quiet_disks().await?;
         self.evict()?;
+        let before = self.transferred_when_settled().await?;
         self.client.drain(server, true).await?;
         self.print_reads("moved", before, store, bytes).await?;
         Ok(self.client.drain(server, false).await?)
@@ -184,9 +183,10 @@ impl Bench {
 
     async fn rebuild_strips(&mut self) -> anyhow::Result<()> {
         let (store, bytes) = self.store_with_most_data().await?;
+        erasure::wait_until_settled(&self.client).await?;
         self.cluster.kill(&self.cluster.server_of(store)?)?;
-        let before = self.wait_for_quiet_disks().await?;
         self.evict()?;
+        let before = self.transferred()?;
         erasure::declare_lost(&self.client, store).await?;
         self.print_reads("rebuilt", before, store, bytes).await
     }
@@ -200,9 +200,13 @@ impl Bench {
         bytes: u64,
     ) -> anyhow::Result<()> {
         erasure::wait_for_chunks(&self.client, CODED, |config| !config.members.contains(&from)).await?;
-        let read = (self.wait_for_quiet_disks().await?.read - before.read) as f64 / bytes as f64;
+        let after = self.transferred_when_settled().await?;
+        let per_byte = |total: u64| total as f64 / bytes as f64;
+        let scrubbed = per_byte(after.scrubbed - before.scrubbed);
+        let read = per_byte(after.read - before.read) - scrubbed;
         self.print(&format!("bytes read per {how} byte"), None, read);
         self.print(&format!("bytes read per {how} byte, less 1 for reading back"), None, read - 1.0);
+        self.print("  not included: what the scrub has read meanwhile", None, scrubbed);
         Ok(())
     }
 
@@ -230,7 +234,8 @@ impl Bench {
 
     /// What the running chunkservers have transferred so far, according to the kernel.
     fn transferred(&self) -> anyhow::Result<Transferred> {
-        let mut sum = Transferred::default();
+        let scrubbed = erasure::sum_of_stores(&self.cluster, &STORE_SCRUBBED)?;
+        let mut sum = Transferred { scrubbed, ..Transferred::default() };
         for pid in self.cluster.chunkservers()?.iter().filter_map(|name| self.cluster.worker_pid(name)) {
             let text = std::fs::read_to_string(format!("/proc/{pid}/io"))?;
             let field = |name: &str| {
@@ -243,17 +248,10 @@ impl Bench {
         Ok(sum)
     }
 
-    async fn wait_for_quiet_disks(&self) -> anyhow::Result<Transferred> {
-        let (began, mut before) = (Instant::now(), self.transferred()?);
-        loop {
-            tokio::time::sleep(QUIET.1).await;
-            let now = self.transferred()?;
-            if now.read + now.written < before.read + before.written + QUIET.0 {
-                return Ok(now);
-            }
-            ensure!(began.elapsed() < QUIET_WITHIN, "the disks stay busy");
-            before = now;
-        }
+    /// The same when no copy is in progress any more. The disks are never quiet, since the scrub goes on.
+    async fn transferred_when_settled(&self) -> anyhow::Result<Transferred> {
+        erasure::wait_until_settled(&self.client).await?;
+        self.transferred()
     }
 }
 

@@ -4,9 +4,12 @@ use crate::cluster::{Cluster, Spec};
 use anyhow::{Context, ensure};
 use client::Client;
 use common::erasure::ERASURE_RULES;
+use common::metrics::Metric;
 use common::wire::ChunkConfig;
 use common::wire::erasure::ErasurePolicy;
 use common::{ChunkHandle, StoreId};
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 /// Time limit for each wait.
@@ -61,6 +64,37 @@ pub async fn wait_for_chunks(
 /// Waits until all chunks of a file are coded, and returns their configurations.
 pub async fn wait_until_coded(client: &Client, path: &[u8]) -> anyhow::Result<Vec<ChunkConfig>> {
     wait_for_chunks(client, path, |config| config.code().is_some()).await.context("wait for a conversion")
+}
+
+/// Waits until no chunk is being converted, repaired or moved.
+pub async fn wait_until_settled(client: &Client) -> anyhow::Result<()> {
+    let began = Instant::now();
+    loop {
+        let (jobs, (_, repairs)) = (client.erasure(b"/").await?.jobs, client.repairs().await?);
+        if jobs + repairs == 0 {
+            return Ok(());
+        }
+        ensure!(began.elapsed() < WITHIN, "{jobs} jobs and {repairs} repairs do not end");
+        tokio::time::sleep(AGAIN).await;
+    }
+}
+
+/// The sum of a metric over the stores of all running chunkservers.
+pub fn sum_of_stores(cluster: &Cluster, metric: &Metric) -> anyhow::Result<u64> {
+    let mut sum = 0;
+    for name in cluster.chunkservers()?.iter().filter(|name| cluster.worker_pid(name).is_some()) {
+        let addr =
+            cluster.chunkserver_config(name)?.http.with_context(|| format!("{name} has no metrics"))?;
+        let (mut stream, mut page) = (TcpStream::connect(&addr)?, String::new());
+        stream.set_read_timeout(Some(WITHIN))?;
+        stream.write_all(format!("GET /metrics HTTP/1.1\r\nHost: {addr}\r\n\r\n").as_bytes())?;
+        stream.read_to_string(&mut page)?;
+        let values = page
+            .lines()
+            .filter_map(|line| line.strip_prefix(metric.name)?.strip_prefix('{')?.split_once("} "));
+        sum += values.map(|(_, value)| value.parse::<u64>()).sum::<Result<u64, _>>()?;
+    }
+    Ok(sum)
 }
 
 /// Declares a store lost as soon as the masters have noticed that it is down.
