@@ -18,7 +18,7 @@ use common::{ChunkHandle, Code, Epoch, ErasureCode, Mutant, Span, StoreId, Time}
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// A range that is not there after this time has failed.
-pub(super) const LIMIT: Span = Span::from_ms(1500);
+const LIMIT: Span = Span::from_ms(1500);
 
 /// Whole blocks of a strip.
 #[derive(Clone, Copy, Debug)]

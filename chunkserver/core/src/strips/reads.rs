@@ -3,7 +3,7 @@
 //!
 //! An audit reads the strips themselves, each from its own store.
 
-use super::gather::{GatherFor, Gathered, Gathers, LIMIT, Sources, StripRange};
+use super::gather::{GatherFor, Gathered, Gathers, Sources, StripRange, own_strip};
 use crate::chunks::Chunks;
 use crate::context::{Context, ReplyTo, refused};
 use crate::io::Output;
@@ -12,7 +12,7 @@ use common::limits::{BLOCK_BYTES, PIECE_BYTES_MAX};
 use common::wire::Piece;
 use common::wire::client_chunk::ClientChunkReply;
 use common::wire::strips::CodedConfig;
-use common::{Code, Mutant, Refusal, Time};
+use common::{Code, Mutant, Refusal};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -35,15 +35,17 @@ struct Read {
 #[derive(Clone, Debug)]
 struct OwnRead {
     reply_to: ReplyTo,
-    began: Time,
 }
 
 impl OwnRead {
     fn answer(self, Gathered { range, result, .. }: Gathered, cx: &mut Context) {
-        let Some((piece, data)) = result.map(|parts| parts.wanted(range)) else {
-            // A slow disk is not taken for a damaged strip.
-            let code = if cx.now < self.began + LIMIT { Code::Corrupt } else { Code::Busy };
-            return cx.reply(self.reply_to, refused(code, range.strip.chunk()));
+        let (piece, data) = match result {
+            Ok(parts) => parts.wanted(range),
+            Err(code) => {
+                // A slow disk is not taken for a damaged strip.
+                let code = if code == Code::Corrupt { code } else { Code::Busy };
+                return cx.reply(self.reply_to, refused(code, range.strip.chunk()));
+            }
         };
         let (ReplyTo(conn, request), msg) = (self.reply_to, ClientChunkReply::Data { pieces: vec![piece] });
         cx.out.push(Output::Reply { conn, request, msg, data: vec![data] });
@@ -97,9 +99,12 @@ impl ClientReads {
         }
         let position = stores.iter().position(|store| *store == cx.id).expect("it is a member");
         let range = StripRange { code, strip: handle.strip(position), label, offset: offset as u32, len };
+        if own_strip(chunks, range.strip, label).is_none() {
+            return cx.reply(reply_to, refused(Code::Corrupt, handle));
+        }
         let number = cx.store.next_nonce();
         gathers.begin(range, Sources::Only(cx.id), GatherFor::Client(number), chunks, cx);
-        self.0.insert(number, Waiting::OwnStrip(OwnRead { reply_to, began: cx.now }));
+        self.0.insert(number, Waiting::OwnStrip(OwnRead { reply_to }));
     }
 
     /// Requests the next range, or answers the client.
