@@ -69,7 +69,7 @@ impl Wait {
     fn text(self) -> String {
         match self {
             Wait::Turn | Wait::Lacks(_, Lack::Turn) => "other chunks are coded first".into(),
-            Wait::TurnForReplicas => "they get replicas again, after other chunks".into(),
+            Wait::TurnForReplicas => "they get replicas again in turn, if stores have space for them".into(),
             Wait::Young => "their files have changed recently".into(),
             Wait::Repair => "repairs go first".into(),
             Wait::Upgrade => "a chunkserver with a replica needs an upgrade".into(),
@@ -286,7 +286,9 @@ impl Conversions {
 
     /// The next job to begin.
     pub fn next(&mut self, now: Time, wall_ns: i64, state: &Metadata) -> Option<Command> {
-        while self.considers > 0 && state.jobs.len() < JOBS_MIN.max(self.able.len() / 2) {
+        // A job that waits for a takeover uses no disk, and never ends if its replicas are lost.
+        let building = state.jobs.values().filter(|job| matches!(job, Job::Building { .. })).count();
+        while self.considers > 0 && building < JOBS_MIN.max(self.able.len() / 2) {
             let handle = *self.queue.range(self.taken..).next().or(self.queue.first())?;
             self.queue.remove(&handle);
             (self.taken, self.considers) = (handle, self.considers - 1);

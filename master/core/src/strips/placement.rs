@@ -132,7 +132,9 @@ pub(crate) fn for_replicas(
     let (chunk, coding) = (&state.chunks[&handle], state.chunks.coding(handle).expect("it is coded"));
     let (want, mut chosen) = (usize::from(coding.replicas), vec![]);
     let wish = (state.label_of(handle, chunk), coding.length.into());
-    let candidates = Candidates::new(state, wish, chunk.set.into(), |id| able.contains(&id));
+    // Sets are never forgotten. With the number of the present one, each round of conversions would add two.
+    let salt = state.chunks.holders(chunk).stores()[0].0.into();
+    let candidates = Candidates::new(state, wish, salt, |id| able.contains(&id));
     (1..=want).for_each(|rack_max| candidates.fill(&mut chosen, want, rack_max));
     match chosen.len() < MIN_REPLICAS.min(want) {
         true => Err(Lack::Servers),
