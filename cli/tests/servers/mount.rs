@@ -1,7 +1,6 @@
 //! Programs of an ordinary user on one or two mounts.
 
 mod cached_names;
-mod coded;
 mod coherence;
 mod coherent_names;
 mod commands_in_mounts;

@@ -31,8 +31,3 @@ pub async fn archive_with(client: &Client, data: &[u8]) -> Vec<ChunkConfig> {
     client.write("/archive/f", data).await.unwrap();
     code(client, "/archive/f").await
 }
-
-/// The bytes that all stores use, as far as the masters know.
-pub async fn used_bytes(client: &Client) -> usize {
-    client.stores().await.unwrap().iter().map(|store| store.used as usize).sum()
-}

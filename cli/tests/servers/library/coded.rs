@@ -1,62 +1,13 @@
-//! Files under `4+2`: their space, and what changes them.
+//! What changes files under `4+2`.
 
 use crate::HANG;
 use crate::support::cairn;
-use crate::support::coded::{MIB, code, make_archive, used_bytes};
+use crate::support::coded::{MIB, code, make_archive};
 use crate::support::files::seeded;
 use crate::support::test_cluster::TestCluster;
 use crate::support::wait::{ensure, within};
-use common::wire::erasure::ErasurePolicy;
+use common::metrics::{STORE_CHUNKS, STORE_STAGED, STORE_USED};
 use ops::erasure;
-use std::collections::BTreeSet;
-
-/// The formats of the stores' directories.
-fn formats(c: &TestCluster) -> BTreeSet<i64> {
-    let format = |name: String| {
-        let text = std::fs::read_to_string(c.cluster.dir().join(name).join("data/meta.toml")).unwrap();
-        text.parse::<toml::Table>().unwrap()["format"].as_integer().unwrap()
-    };
-    c.cluster.chunkservers().unwrap().into_iter().map(format).collect()
-}
-
-#[track_caller]
-fn wait_for_use(c: &TestCluster, bytes: usize) {
-    within(HANG, || {
-        let used = c.runtime.block_on(used_bytes(&c.client));
-        ensure(used.abs_diff(bytes) <= bytes / 20, || format!("the stores use {used} bytes, not {bytes}"))
-    });
-}
-
-#[test]
-fn strips_take_half_the_space_and_a_new_format_only_under_a_policy() {
-    let c = TestCluster::start_by(&cairn(), erasure::spec(1));
-    let (client, data) = (&c.client, seeded(7 * MIB + 12_345, 1));
-    c.runtime.block_on(async {
-        make_archive(client).await;
-        client.write("/archive/f", &data).await.unwrap();
-    });
-    wait_for_use(&c, 3 * data.len());
-    assert_eq!(formats(&c), [2].into());
-
-    let chunks = c.runtime.block_on(code(client, "/archive/f"));
-    wait_for_use(&c, 3 * data.len() / 2);
-    assert!(formats(&c).contains(&3));
-    assert!(c.ok(&["cat", "/archive/f"]) == data);
-    c.runtime.block_on(async {
-        // Each store answers for all strips, also across their borders.
-        let (at, len) = (MIB / 2 - 1001, 70_000);
-        for store in &chunks[0].members {
-            let found = client.read_replica(&chunks[0], *store, at as u64, len as u32).await.unwrap();
-            assert!(found.concat() == data[at..at + len], "{store}");
-        }
-
-        client.set_erasure(b"/archive", Some(ErasurePolicy::Off)).await.unwrap();
-        let has_replicas = |config: &common::wire::ChunkConfig| config.members.len() == 3;
-        erasure::wait_for_chunks(client, b"/archive/f", has_replicas).await.unwrap();
-    });
-    wait_for_use(&c, 3 * data.len());
-    assert!(c.ok(&["cat", "/archive/f"]) == data);
-}
 
 #[test]
 fn coded_files_are_changed_copied_and_deleted_like_others() {
@@ -82,9 +33,9 @@ fn coded_files_are_changed_copied_and_deleted_like_others() {
         let opened_coded = client.open(overwritten).await.unwrap();
 
         // This is too much to go with the request, and crosses the border of two chunks.
-        let (mut changed, at) = (data.clone(), 2 * MIB - 300_000);
-        changed[at..at + 600_000].fill(7);
-        client.write_at(overwritten, at as u64, &changed[at..at + 600_000]).await.unwrap();
+        let (mut changed, at) = (data.clone(), 2 * MIB - 300 * 1024);
+        changed[at..at + 600 * 1024].fill(7);
+        client.write_at(overwritten, at as u64, &changed[at..at + 600 * 1024]).await.unwrap();
         for file in [opened_before, opened_coded] {
             assert!(file.read_at(0, u64::MAX).await.unwrap() == changed);
         }
@@ -120,5 +71,12 @@ fn coded_files_are_changed_copied_and_deleted_like_others() {
         }
         client.empty_trash().await.unwrap();
     });
-    wait_for_use(&c, 0);
+    // The large overwrite has left its data on the stores that refused it, which keep that for `STAGED_MS`.
+    within(HANG, || {
+        let [chunks, used, staged] = [STORE_CHUNKS, STORE_USED, STORE_STAGED]
+            .map(|metric| erasure::sum_of_stores(&c.cluster, &metric).unwrap());
+        ensure((chunks, used) == (0, staged), || {
+            format!("{chunks} chunks, {used} bytes used, {staged} staged")
+        })
+    });
 }

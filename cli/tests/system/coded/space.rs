@@ -1,0 +1,61 @@
+//! The space and the format of the stores follow the policy.
+
+use crate::HANG;
+use crate::support::cairn;
+use crate::support::coded::{MIB, code, make_archive};
+use crate::support::files::seeded;
+use crate::support::test_cluster::TestCluster;
+use crate::support::wait::{ensure, within};
+use common::wire::erasure::ErasurePolicy;
+use ops::erasure;
+use std::collections::BTreeSet;
+
+/// The formats of the stores' directories.
+fn formats(c: &TestCluster) -> BTreeSet<i64> {
+    let format = |name: String| {
+        let text = std::fs::read_to_string(c.cluster.dir().join(name).join("data/meta.toml")).unwrap();
+        text.parse::<toml::Table>().unwrap()["format"].as_integer().unwrap()
+    };
+    c.cluster.chunkservers().unwrap().into_iter().map(format).collect()
+}
+
+/// Waits until the masters know that all stores together use about this much.
+#[track_caller]
+fn wait_for_use(c: &TestCluster, bytes: usize) {
+    within(HANG, || {
+        let stores = c.runtime.block_on(c.client.stores()).unwrap();
+        let used: usize = stores.iter().map(|store| store.used as usize).sum();
+        ensure(used.abs_diff(bytes) <= bytes / 20, || format!("the stores use {used} bytes, not {bytes}"))
+    });
+}
+
+#[test]
+fn strips_take_half_the_space_and_a_new_format_only_under_a_policy() {
+    let c = TestCluster::start_by(&cairn(), erasure::spec(1));
+    let (client, data) = (&c.client, seeded(7 * MIB + 12_345, 1));
+    c.runtime.block_on(async {
+        make_archive(client).await;
+        client.write("/archive/f", &data).await.unwrap();
+    });
+    wait_for_use(&c, 3 * data.len());
+    assert_eq!(formats(&c), [2].into());
+
+    let chunks = c.runtime.block_on(code(client, "/archive/f"));
+    wait_for_use(&c, 3 * data.len() / 2);
+    assert!(formats(&c).contains(&3));
+    assert!(c.ok(&["cat", "/archive/f"]) == data);
+    c.runtime.block_on(async {
+        // Each store answers for all strips, also across their borders.
+        let (at, len) = (MIB / 2 - 1001, 70_000);
+        for store in &chunks[0].members {
+            let found = client.read_replica(&chunks[0], *store, at as u64, len as u32).await.unwrap();
+            assert!(found.concat() == data[at..at + len], "{store}");
+        }
+
+        client.set_erasure(b"/archive", Some(ErasurePolicy::Off)).await.unwrap();
+        let has_replicas = |config: &common::wire::ChunkConfig| config.members.len() == 3;
+        erasure::wait_for_chunks(client, b"/archive/f", has_replicas).await.unwrap();
+    });
+    wait_for_use(&c, 3 * data.len());
+    assert!(c.ok(&["cat", "/archive/f"]) == data);
+}
