@@ -22,6 +22,7 @@ const ARCHIVE: &[u8] = b"/archive";
 const CODED: &[u8] = b"/archive/coded";
 /// Each time is the median of this many measurements.
 const ROUNDS: usize = 3;
+const DELETED_WITHIN: Duration = Duration::from_secs(120);
 
 /// Measures with files of this many chunks of 64 MiB, in a cluster below `dir`.
 pub async fn erasure(chunks: u64, dir: &Path, binary: &Path, json: bool) -> anyhow::Result<()> {
@@ -40,8 +41,7 @@ pub async fn erasure(chunks: u64, dir: &Path, binary: &Path, json: bool) -> anyh
         bench.streams("stream with direct reads, warm, MB/s", &direct, false).await?;
         bench.streams_with_a_store_down().await?;
         bench.first_writes().await?;
-        // Otherwise the copies of its replicas would be counted, too.
-        bench.client.unlink(REPLICATED, false).await?;
+        bench.delete_replicas().await?;
         bench.move_strips().await?;
         bench.rebuild_strips().await?;
         bench.cluster.stop_all()
@@ -167,6 +167,17 @@ impl Bench {
         }
         let [replicas, coded] = times.map(median);
         self.print("first write of 4 KiB to a chunk of 64 MiB, ms", Some(replicas), coded);
+        Ok(())
+    }
+
+    /// Deletes the replicas, whose copies would be counted with those of the strips.
+    async fn delete_replicas(&self) -> anyhow::Result<()> {
+        self.client.truncate(REPLICATED, 0).await?;
+        let began = Instant::now();
+        while self.client.status().await?.chunks > self.bytes / CHUNK_BYTES_MAX {
+            ensure!(began.elapsed() < DELETED_WITHIN, "the masters keep the chunks of an empty file");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
         Ok(())
     }
 
