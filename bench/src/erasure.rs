@@ -213,11 +213,12 @@ impl Bench {
         erasure::wait_for_chunks(&self.client, CODED, |config| !config.members.contains(&from)).await?;
         let after = self.transferred_when_settled().await?;
         let per_byte = |total: u64| total as f64 / bytes as f64;
+        // This is not subtracted: what the scrub brings into the cache, a job does not read from the disk again.
         let scrubbed = per_byte(after.scrubbed - before.scrubbed);
-        let read = per_byte(after.read - before.read) - scrubbed;
+        let read = per_byte(after.read - before.read);
         self.print(&format!("bytes read per {how} byte"), None, read);
         self.print(&format!("bytes read per {how} byte, less 1 for reading back"), None, read - 1.0);
-        self.print("  not included: what the scrub has read meanwhile", None, scrubbed);
+        self.print("  of which the scrub has read at most", None, scrubbed);
         Ok(())
     }
 
