@@ -415,6 +415,7 @@ impl State {
             | QueryKind::ConfirmCoded
             | QueryKind::Uncode { .. }
             | QueryKind::StripMissing => panic!("{store} asks about strips, and there are none"),
+            QueryKind::Overwritten => panic!("{store} reports an overwrite, although clients only append"),
             QueryKind::Corrupt { .. } => panic!("{store} reports corrupt data, although there is none"),
             QueryKind::Join { epoch, replica: learner, attempt } => {
                 self.config_of(Command::Join { handle, epoch, replica: learner, attempt })

@@ -8,6 +8,7 @@ mod chain;
 mod comparison;
 pub(crate) mod copy_throttle;
 mod idle_clients;
+mod overwrites;
 mod queries;
 mod reads;
 mod request;
@@ -20,6 +21,7 @@ mod validity;
 mod young_chunks;
 
 pub(crate) use comparison::Completeness;
+pub(crate) use overwrites::Writer;
 pub(crate) use reads::{CopyRequestId, ReadFor};
 pub(crate) use request::{ClientRequest, ReplyTo, refused};
 pub(crate) use staging::{Upstream, piece_len};
@@ -36,6 +38,7 @@ use common::{ChunkHandle, Code, Epoch, Mutant, Serial, SessionId, Span, StoreId,
 use comparison::Comparisons;
 use copy_throttle::CopyThrottle;
 use idle_clients::IdleClients;
+use overwrites::Overwrites;
 use queries::QueryNumbers;
 use reads::Reads;
 use staging::StagedPieces;
@@ -70,6 +73,7 @@ pub(crate) struct Context {
     pub counters: Counters,
     comparisons: Comparisons,
     idle_clients: IdleClients,
+    overwrites: Overwrites,
     reads: Reads,
     pub tasks: VecDeque<Task>,
     /// The outputs of the present step. It is empty between steps.
@@ -144,6 +148,7 @@ impl Context {
             counters: Counters::default(),
             comparisons: Comparisons::default(),
             idle_clients: IdleClients::default(),
+            overwrites: Overwrites::default(),
             reads: Reads::default(),
             tasks: VecDeque::new(),
             out: vec![],

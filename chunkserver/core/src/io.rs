@@ -82,6 +82,13 @@ pub enum Input {
         /// The chunk's configuration, or a refusal. `StaleEpoch` means that the chunk has replicas.
         answer: Result<CodedConfig, Refusal>,
     },
+    /// The masters' response to `QueryKind::Overwritten`.
+    OverwritesReported {
+        /// The chunk.
+        handle: ChunkHandle,
+        /// Whether the masters have done what their version can. If not, the report has to be repeated.
+        is_done: bool,
+    },
     /// The masters have registered the store, and given it a lease, which the code calls a session. The
     /// store serves when they have renewed it for the first time.
     Registered {
@@ -193,6 +200,7 @@ impl MasterQuery {
             }
             QueryKind::Job { epoch, report } => StoreRequest::Job { store, handle, epoch, report },
             QueryKind::Uncode { epoch } => StoreRequest::Uncode { store, handle, epoch },
+            QueryKind::Overwritten => StoreRequest::Overwritten { store, handle },
             QueryKind::StripMissing => StoreRequest::Corrupt { store, handle, epoch: Epoch(0) },
             QueryKind::Slow { epoch, suspect } => StoreRequest::Slow { store, handle, epoch, suspect },
             QueryKind::Fork { epoch } => StoreRequest::Fork { store, handle, epoch },
@@ -210,6 +218,9 @@ impl MasterQuery {
         let MasterQuery { handle, number, kind } = self;
         let answer = match (reply, kind) {
             (_, QueryKind::Job { .. } | QueryKind::StripMissing) => return Input::Wake,
+            (reply, QueryKind::Overwritten) => {
+                return Input::OverwritesReported { handle, is_done: reply == StoreReply::Done };
+            }
             (reply, QueryKind::ConfirmCoded | QueryKind::Uncode { .. }) => {
                 let answer = match reply {
                     StoreReply::Coded(config) => Ok(config),
@@ -233,6 +244,14 @@ impl MasterQuery {
             (other, _) => Err(Refusal::new(Code::Unexpected, format!("{other:?}"))),
         };
         Input::Master { handle, number, answer }
+    }
+
+    /// The masters are of an earlier build, which does not know the request.
+    pub fn unknown(self) -> Input {
+        match self.kind {
+            QueryKind::Overwritten => self.answer(StoreReply::Done, Span(0)),
+            _ => self.unanswered(),
+        }
     }
 
     /// The masters did not respond.
@@ -328,6 +347,8 @@ pub enum QueryKind {
     },
     /// This store lacks the strip with this handle. The response is ignored.
     StripMissing,
+    /// The primary has committed writes to a sealed chunk that their client may not report.
+    Overwritten,
 }
 
 /// A file in the store's directory.

@@ -104,6 +104,7 @@ impl Node {
             Input::StillCoded { handle, number, answer } => {
                 self.strips.on_answer((handle, number), answer, &mut self.cx)
             }
+            Input::OverwritesReported { handle, is_done } => self.cx.on_overwrites_reported(handle, is_done),
             Input::Registered { session, next_chunk } => self.on_registered(session, next_chunk),
             Input::HeartbeatAnswered(answer) => self.on_heartbeat_answer(answer),
             Input::EndSession => self.leave_session(),

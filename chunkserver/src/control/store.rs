@@ -17,7 +17,7 @@ use chunkserver_core::registration::{Next, Obstacle, Registration};
 use common::wire::chunk_master::{Register, StoreReply, StoreRequest};
 use common::wire::strips::RememberedCluster;
 use common::{ChunkHandle, Code, Refusal, SessionId, Span, StoreId};
-use common_net::Masters;
+use common_net::{Masters, Unanswered};
 use std::convert::Infallible;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
@@ -129,6 +129,7 @@ async fn answer_shard(
                     let began = Instant::now();
                     let answer = match ask(&masters, &request, ASK_LIMIT).await {
                         Ok(reply) => asked.answer(reply, Span(began.elapsed().as_nanos() as u64)),
+                        Err(Unanswered::Refused(refusal)) if refusal.code == Code::BadBody => asked.unknown(),
                         Err(_) => asked.unanswered(),
                     };
                     let _ = to.send(ToShard::Node(answer));

@@ -305,7 +305,8 @@ impl ChunkIo {
     async fn commit(&self, write: &Write<'_>, config: &ChunkConfig, limit: Duration) -> Attempt<Result<u64>> {
         let (Ticket { request, lowest }, inline) = (write.open.ticket(), write.inline.clone());
         let payload = if inline.is_some() { vec![write.data.clone()] } else { vec![] };
-        let create = config.sealed.is_none().then(|| config.clone());
+        // Without it, the primary takes this for a client that does not report overwrites, and waits for the masters.
+        let create = Some(config.clone());
         let (handle, offset, len) = (config.handle, write.offset, write.data.len() as u32);
         let msg = ClientChunk::Write { request, lowest, handle, offset, len, inline, create };
         match self.call_store((config, config.primary), msg, payload, limit).await? {

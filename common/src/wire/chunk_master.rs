@@ -421,7 +421,18 @@ pub enum StoreRequest {
         /// Whether there are no more.
         last: bool,
     },
+    /// The primary has committed writes to a sealed chunk that their client may not report. The masters change the file's
+    /// times from state machine version `OVERWRITTEN_RULES` on. Masters of earlier builds answer `BadBody`.
+    Overwritten {
+        /// The primary.
+        store: StoreId,
+        /// The chunk.
+        handle: ChunkHandle,
+    },
 }
+
+/// First state machine version with which `StoreRequest::Overwritten` has an effect.
+pub const OVERWRITTEN_RULES: u16 = 13;
 
 /// Master to chunkserver.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

@@ -58,7 +58,7 @@ use common::limits::PAGE_BYTES_MAX;
 use common::wire::chunk_master::StoreReply;
 use common::wire::client_master::{MasterReply, Quota};
 use common::wire::erasure::ErasurePolicy;
-use common::{ChunkHandle, ClientId, Code, FileId, Refusal};
+use common::{ChunkHandle, Code, FileId, Refusal};
 use imbl::OrdMap;
 use namespace::trash::Trash;
 use namespace::unnamed::Unnamed;
@@ -197,10 +197,10 @@ impl Metadata {
         self.clock_ns = (self.clock_ns + 1).max(entry.stamp_ns);
         let next = self.next_file;
         if self.end_overwriting() {
-            self.remember_changes(Some(ClientId(0)), next);
+            self.remember_changes(Some(requests::command::NO_CLIENT), next);
         }
         let reply = self.dispatch(entry);
-        self.remember_changes(entry.command.request().map(|request| request.client), next);
+        self.remember_changes(entry.command.author(), next);
         self.applied += 1;
         self.digest = mix(self.digest, &reply);
         if self.applied.is_multiple_of(DIGEST_EVERY) {
@@ -256,6 +256,10 @@ impl Metadata {
             }
             Command::Recoded { handle, epoch, store: id, report } => {
                 store(strips::jobs::on_report(self, (*handle, *epoch), *id, *report))
+            }
+            Command::Overwritten { handle } => {
+                self.on_overwritten(*handle);
+                store(Ok(StoreReply::Done))
             }
             Command::Fork { handle, epoch } => store(self.begin_fork(*handle, *epoch)),
             Command::Forked { handle, epoch, to, length } => {

@@ -8,8 +8,8 @@ use crate::leader::cache_waits::CacheMark;
 use common::wire::cache::{
     CACHE_POLL_MS, CachePoll, CacheReply, CacheRequest, CachedReply, CachedRequest, ChangeSeen, MayCache,
 };
-use common::wire::client_master::{MasterReply, MasterRequest, Mutation};
-use common::{Code, RequestId, Time};
+use common::wire::client_master::{MasterReply, MasterRequest};
+use common::{Code, Time};
 use master_core::leader::{Author, CacheLeases};
 use master_core::{CachedPlace, Command, Limits, Metadata};
 use std::time::{Duration, Instant};
@@ -119,12 +119,12 @@ impl Rpc {
         reply
     }
 
-    /// Has mounts drop what a change concerns, and waits until they have, or their leases are over.
+    /// Has mounts drop what a change concerns, and waits until they have, or their leases are over. `places` returns
+    /// `None` if the change was carried out before.
     pub(super) async fn drop_from_caches(
         &self,
         by: Option<&ForCache>,
-        request: RequestId,
-        mutation: &Mutation,
+        places: impl Fn(&Metadata) -> Option<Vec<CachedPlace>>,
         command: impl Fn() -> Command,
     ) -> Result<Dropped, NotServing> {
         let Some(term) = self.leader.begin_if_new() else { return Err(self.leader.elsewhere()) };
@@ -142,8 +142,7 @@ impl Rpc {
                 if leadership.term() != term {
                     return (Default::default(), Err(()), None);
                 }
-                let is_repeated = state.is_answered(request);
-                let places = (!is_repeated).then(|| state.places(mutation));
+                let places = places(state);
                 let is_harmless = || state.is_harmless(&command());
                 let concerned = places.clone().unwrap_or_default();
                 let wait = leadership.caches.advance(now, number, state, concerned, is_harmless);

@@ -1,6 +1,7 @@
 //! Requests of chunkservers: leases, reports, and requests of primaries.
 
 use super::Rpc;
+use super::caches::Dropped;
 use super::capabilities::list_for;
 use super::denied::Denied;
 use crate::leader::NotServing;
@@ -153,6 +154,19 @@ impl Rpc {
             StoreRequest::Uncode { store, handle, epoch } => {
                 self.decide(|leadership, state, _| leadership.on_uncode(state, store, handle, epoch)).await?
             }
+            StoreRequest::Overwritten { handle, .. } => match self
+                .read(|state| state.decide(&request))
+                .await?
+            {
+                Decision::Propose(command) => {
+                    let places = |state: &Metadata| Some(state.places_of_chunk(handle));
+                    let dropped = self.drop_from_caches(None, places, || command.clone()).await;
+                    let Dropped { term, mark, .. } = dropped.map_err(not_serving)?;
+                    self.leader.propose_marked(command, Some(term), Some(mark)).await.map_err(not_serving)?;
+                    StoreReply::Done
+                }
+                decision => self.carry_out(decision, None).await,
+            },
             // Stores send this only during a recovery.
             StoreRequest::ReportChunks { .. }
             | StoreRequest::ReportStrips { .. }

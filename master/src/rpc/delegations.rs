@@ -78,7 +78,8 @@ impl Rpc {
                 return Ok(Reply::Client(refusal(why)));
             }
             let again = || command(mutation.clone());
-            let dropped = self.drop_from_caches(cache.as_deref(), request, &mutation, again).await?;
+            let places = |state: &Metadata| (!state.is_answered(request)).then(|| state.places(&mutation));
+            let dropped = self.drop_from_caches(cache.as_deref(), places, again).await?;
             let Dropped { term, mark, places } = dropped;
             // The copy is needed only if a directory is delegated meanwhile.
             let may_conflict = self.leader.state().has_delegations();

@@ -127,7 +127,7 @@ impl World {
             small && self.writers[c].wanted.as_ref().is_some_and(|w| w.push_left.is_empty() && !w.alone);
         let inline = inline_now.then(|| Piece::of(&data));
         let payload = if inline_now { data.clone() } else { Bytes::new() };
-        let create = (config.epoch.number() == 1).then(|| config.clone());
+        let create = Some(config.clone());
         let msg = ClientChunk::Write {
             request,
             lowest: request.seq,

@@ -18,7 +18,7 @@ mod writes;
 pub(crate) use joining::CopyRequest;
 pub(crate) use writes::remembered_answer;
 
-use crate::context::{Context, ReplyTo, refused};
+use crate::context::{Context, Writer, refused};
 use crate::replica::{Chunk, ReplicaMut};
 use common::{Code, Mutant, RequestId, Serial, StoreId, Time};
 use followers::Followers;
@@ -37,7 +37,7 @@ pub(crate) struct Primary {
     /// epoch.
     safe_after: Time,
     /// The requests of clients that wait for each write.
-    replies: BTreeMap<RequestId, Vec<ReplyTo>>,
+    replies: BTreeMap<RequestId, Vec<Writer>>,
     /// The last record that was adopted in the takeover. Some of the adopted records may have been
     /// acknowledged to clients before, and the primary cannot tell which. So until all of them are committed,
     /// it serves no reads and answers no request for the commit point.
@@ -100,7 +100,7 @@ impl ReplicaMut<'_> {
         self.chunk.touch();
         let Pauses { sealing, forking, .. } = primary.pauses;
         let cloning = forking.into_iter().flat_map(|forking| forking.into_clients());
-        let writing = primary.replies.into_values().flatten();
+        let writing = primary.replies.into_values().flatten().map(Writer::reply_to);
         let clients = writing.chain(sealing).chain(primary.truncations.into_clients()).chain(cloning);
         cx.reply_all(clients, refused(code, self.chunk.handle()));
     }

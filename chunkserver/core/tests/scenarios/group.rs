@@ -267,6 +267,13 @@ impl Group {
         self.late_answers.extend(answers);
     }
 
+    /// All queries end without an answer, in this way.
+    pub fn fail_queries(&mut self, how: fn(MasterQuery) -> Input) {
+        for (from, ask) in std::mem::take(&mut self.queries) {
+            self.step(from, how(ask));
+        }
+    }
+
     pub fn deliver_late_answers(&mut self) {
         for (to, answer) in std::mem::take(&mut self.late_answers) {
             self.tell(to, answer);

@@ -33,6 +33,9 @@ impl Masters {
             let to = self.forks.get(&handle).cloned();
             return Input::Fork { handle, number, epoch, to, snapshot: self.snapshot };
         }
+        if what == QueryKind::Overwritten {
+            return Input::OverwritesReported { handle, is_done: true };
+        }
         let config = self.chunks.get(&handle).filter(|_| !self.deleted.contains(&handle)).cloned();
         Input::Master { handle, number, answer: config.ok_or(Refusal::new(Code::NoSuchChunk, handle)) }
     }

@@ -128,6 +128,7 @@ pub fn query(handle: ChunkHandle, what: &QueryKind) -> String {
         QueryKind::Silent { suspect: accused, .. } => format!("{accused} does not answer"),
         QueryKind::Slow { suspect: accused, .. } => format!("{accused} is slow"),
         QueryKind::Seal { length, .. } => format!("seal at {length} bytes"),
+        QueryKind::Overwritten => "the chunk was overwritten".to_owned(),
         QueryKind::Corrupt { .. } => "this replica is corrupt".to_owned(),
         QueryKind::Join { replica: learner, .. } => format!("{learner} holds everything: add it"),
         QueryKind::Switch { .. }
@@ -152,6 +153,7 @@ pub fn from_masters(input: &Input) -> String {
             format!("snapshot {snapshot} needs it: clone it into {}", chunk(new.handle))
         }
         Input::Fork { to: None, .. } => "no snapshot needs it".to_owned(),
+        Input::OverwritesReported { is_done: true, .. } => "the file has new times".to_owned(),
         other => panic!("the masters do not send {other:?}"),
     }
 }

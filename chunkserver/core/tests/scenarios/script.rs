@@ -20,7 +20,8 @@
 //! - `masters: seal 10`: the chunk is sealed at 10 bytes, or truncated to them.
 //! - `masters: delete`: the file is emptied, and loses the chunk.
 //! - `masters: answer`: nothing changes. `masters: answer late`: the answers stay on their way until
-//!   `deliver masters`.
+//!   `deliver masters`. `masters: silent`: the stores give up waiting. `masters: unknown`: the masters are of a
+//!   build that does not know what was asked.
 //! - `masters: snapshot c2`: a snapshot was taken. When the chunk is written to, `c2` is to become its copy.
 //! - `masters: add s4`: s4 is to become a replica. `masters: remove s3`: s3 is none any more, and deletes its
 //!   data.
@@ -28,7 +29,7 @@
 //! - `masters: ignore s3`: the lease of s3 is not renewed any more. `masters: register s3`: s3 gets a new one.
 //!
 //! Clients. `A1` is request 1 of client A:
-//! - `A1: append "x"`, `A1: write "x" at 5`
+//! - `A1: append "x"`, `A1: write "x" at 5`. With `unreported` at its end, the client is of an earlier build.
 //! - `A1: push 100000 via s2 s1`: sends 100,000 bytes to the stores in this order. `A1: append 100000`
 //!   then appends them.
 //! - `A1: read`, `A1: seal`, `A1: truncate`, `A1: clone c2`
@@ -38,7 +39,7 @@
 
 use crate::group::Group;
 use crate::print;
-use chunkserver_core::io::Input;
+use chunkserver_core::io::{Input, MasterQuery};
 use common::limits::PIECE_BYTES_MAX;
 use common::wire::chunk_master::ReplicaRemoval;
 use common::wire::client_chunk::ClientChunk;
@@ -172,6 +173,8 @@ impl Script {
                     group.renew_with(id, news, vec![]);
                 }
             }
+            ["silent"] => group.fail_queries(MasterQuery::unanswered),
+            ["unknown"] => group.fail_queries(MasterQuery::unknown),
             ["answer", "late"] => group.answer_late(),
             ["answer", ..] => {
                 if !group.answer(handle) {
@@ -229,7 +232,8 @@ impl Script {
                 let at = || number(after(&words, "at").expect("a write has an offset"));
                 let offset = (before == "write").then(at);
                 let first = self.first.get(&handle).filter(|_| config.epoch != epoch).cloned();
-                let create = (epoch == Epoch::first(0)).then(|| first.unwrap_or(config));
+                let known = first.filter(|_| epoch == Epoch::first(0)).unwrap_or(config);
+                let create = (!words.contains(&"unreported")).then_some(known);
                 ClientChunk::Write { request, lowest: 1, handle, offset, len, inline, create }
             }
             (_, Some("push")) => {

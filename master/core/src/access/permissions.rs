@@ -43,6 +43,7 @@ impl Metadata {
             | StoreRequest::Late { store, .. }
             | StoreRequest::Job { store, .. }
             | StoreRequest::Uncode { store, .. }
+            | StoreRequest::Overwritten { store, .. }
             | StoreRequest::Figures { store, .. }
             | StoreRequest::SlowRequests { store, .. }
             | StoreRequest::RecordPosition { store, .. }

@@ -1,7 +1,7 @@
 //! Decides requests of stores, as far as the masters' state is sufficient.
 
 use crate::{Answer, Command, Metadata, require};
-use common::wire::chunk_master::{StoreReply, StoreRequest};
+use common::wire::chunk_master::{OVERWRITTEN_RULES, StoreReply, StoreRequest};
 use common::{ChunkHandle, Code, Epoch, StoreId};
 
 /// How a request is decided.
@@ -42,6 +42,13 @@ impl Metadata {
             StoreRequest::Seal { store, handle, epoch, length, .. } => {
                 require(self.config(handle)?.primary == store, Code::NotPrimary, handle)?;
                 Ok(Decision::Propose(Command::Seal { handle, epoch, length }))
+            }
+            StoreRequest::Overwritten { store, handle } => {
+                let Some(chunk) = self.chunks.get(&handle).filter(|_| self.rules >= OVERWRITTEN_RULES) else {
+                    return Ok(Decision::Answer(StoreReply::Done));
+                };
+                require(chunk.primary == store, Code::NotPrimary, handle)?;
+                Ok(Decision::Propose(Command::Overwritten { handle }))
             }
             // Only the log entry decides this, so that a refusal is final.
             StoreRequest::Join { handle, epoch, replica, attempt, .. } => {

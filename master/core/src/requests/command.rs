@@ -238,6 +238,12 @@ pub enum Command {
         /// The result.
         report: JobReport,
     },
+    /// A sealed chunk was overwritten, so the times of its file change. Masters accept it from state machine version
+    /// `OVERWRITTEN_RULES` on.
+    Overwritten {
+        /// The chunk.
+        handle: ChunkHandle,
+    },
 }
 
 /// What a job does with a chunk.
@@ -405,7 +411,18 @@ impl Command {
             _ => None,
         }
     }
+
+    /// The client whose change this is, if mounts have to hear of it.
+    pub(crate) fn author(&self) -> Option<ClientId> {
+        match self {
+            Command::Overwritten { .. } => Some(NO_CLIENT),
+            _ => self.request().map(|request| request.client),
+        }
+    }
 }
+
+/// The author of a change that all mounts have to hear of.
+pub(crate) const NO_CLIENT: ClientId = ClientId(0);
 
 /// The answer to an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

@@ -219,6 +219,13 @@ impl Metadata {
         places.list
     }
 
+    /// The same for `Command::Overwritten`.
+    pub fn places_of_chunk(&self, handle: ChunkHandle) -> Vec<CachedPlace> {
+        let mut places = Places { state: self, tree: &self.tree, list: vec![] };
+        places.attr(self.chunks.get(&handle).map(|chunk| chunk.file), false);
+        places.list
+    }
+
     /// Whether a change would change nothing, or the names that it uses do not allow it. Then nobody has to drop anything
     /// for it.
     pub fn is_harmless(&self, command: &Command) -> bool {

@@ -3,7 +3,7 @@
 use crate::Metadata;
 use bincode::{Decode, Encode};
 use common::wire::client_master::OVERWRITING_MS;
-use common::{ClientId, FileId};
+use common::{ChunkHandle, ClientId, FileId};
 use imbl::OrdMap;
 
 /// These files, and until when nobody may take data of them for current that was read before.
@@ -90,6 +90,22 @@ impl Metadata {
             }
         }
         any
+    }
+
+    /// A primary reports writes to a sealed chunk in place of their client. Both times advance by the least step: mounts of
+    /// build 7d5ff7c compare only the modification time, and the client's own report brings the time of the write.
+    pub(crate) fn on_overwritten(&mut self, handle: ChunkHandle) {
+        let Some(file) = self.chunks.get(&handle).map(|chunk| chunk.file) else { return };
+        // The file can be deleted, and a snapshot still have the chunk.
+        let Some(inode) = self.tree.inodes.get(&file) else { return };
+        let (before, ctime_ns) = (inode.mtime_ns, inode.ctime_ns);
+        let mtime_ns = before.saturating_add(1);
+        self.drop_description_of_put(file);
+        self.tree.touch(file, mtime_ns, ctime_ns.saturating_add(1));
+        if let Some(mark) = self.overwriting.files.get_mut(&file).filter(|mark| mark.mtime_ns == Some(before))
+        {
+            mark.mtime_ns = Some(mtime_ns);
+        }
     }
 
     /// Whether a file's data can change without a change of its times.

@@ -271,7 +271,8 @@ impl Primary {
         // again.
         let adopted: BTreeSet<_> = chunk.state.tail.iter().map(|r| r.op.request).collect();
         let lost = self.replies.extract_if(.., |request, _| !adopted.contains(request));
-        cx.reply_all(lost.flat_map(|(_, clients)| clients), refused(Code::Reconfiguring, chunk.handle()));
+        let clients = lost.flat_map(|(_, writers)| writers).map(|writer| writer.reply_to());
+        cx.reply_all(clients, refused(Code::Reconfiguring, chunk.handle()));
         for follower in self.followers.iter() {
             self.send_again(chunk, follower.store, cx);
         }

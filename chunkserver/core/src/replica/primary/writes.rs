@@ -1,7 +1,7 @@
 //! The way of a write through the primary: admission, replication and commit.
 
 use super::followers::Follower;
-use crate::context::{ClientRequest, Context, Timer};
+use crate::context::{ClientRequest, Context, Timer, Writer};
 use crate::replica::{Chunk, ChunkMut, Primary};
 use crate::store::format::{Inline, RecordPlace};
 use crate::store::state::ChunkState;
@@ -25,17 +25,18 @@ impl Primary {
         else {
             unreachable!()
         };
+        let writer = Writer::of(&request, chunk.config());
         match remembered_answer(&chunk.state, id, chunk.config().members.len())
             .filter(|_| !Mutant::NoAnswers.on())
         {
-            Some(Ok(msg)) => return cx.reply(request.reply_to, msg),
+            Some(Ok(msg)) => return cx.answer_write(handle, writer, msg),
             Some(Err(code)) => return cx.refuse(&request, code),
             None => {}
         }
         if chunk.state.tail.iter().any(|r| r.op.request == id) && !Mutant::NoDedupInTail.on() {
             // The write is in progress, perhaps since an earlier primary admitted it. The client gets the
             // answer when it is committed.
-            return self.replies.entry(id).or_default().push(request.reply_to);
+            return self.replies.entry(id).or_default().push(writer);
         }
         if self.pauses.delays_write() && !Mutant::AdmitWhileJoining.on()
             || !self.is_after_snapshot(chunk, request.snapshot, cx)
@@ -80,7 +81,7 @@ impl Primary {
         };
         let origin = Origin { epoch: chunk.epoch(), incarnation: cx.store.config().incarnation };
         let serial = chunk.state.last_point().1.next();
-        self.replies.insert(id, vec![request.reply_to]);
+        self.replies.insert(id, vec![writer]);
         if chunk.state.tail.is_empty() {
             self.progress = cx.now;
             self.await_answers(chunk, cx);
@@ -145,8 +146,10 @@ impl Primary {
             let replicas = chunk.config().members.len() as u8;
             for record in chunk.state.tail.iter().take_while(|r| r.op.serial <= held) {
                 let WriteOp { request, offset, len, serial, .. } = record.op;
-                let clients = self.replies.remove(&request).unwrap_or_default();
-                cx.reply_all(clients, ClientChunkReply::Written { offset, len, serial, replicas });
+                let written = ClientChunkReply::Written { offset, len, serial, replicas };
+                for writer in self.replies.remove(&request).unwrap_or_default() {
+                    cx.answer_write(chunk.handle(), writer, written.clone());
+                }
             }
             self.progress = cx.now;
             self.followers.on_commit();

@@ -1,14 +1,15 @@
 //! Names, times and attributes as POSIX specifies them. Random tests print their seed.
 
 use crate::driver::{Driver, Queries, code, create};
-use common::wire::chunk_master::TruncationCursor;
+use common::wire::chunk_master::{OVERWRITTEN_RULES, StoreReply, StoreRequest, TruncationCursor};
 use common::wire::client_master::{
-    ACL_RULES, ACL_XATTRS, Attr, ChunkInfo, Condition, ExpectedKind, FileKind, MasterReply, Mutation,
-    NameChange, OVERWRITING, OVERWRITING_MS, Owner, Policy, Quota, SNAPSHOT_DIR, SetTime, WriteReport,
+    ACL_RULES, ACL_XATTRS, Attr, ChunkInfo, Condition, ExpectedKind, FileKind, MasterReply, MasterRequest,
+    Mutation, NameChange, OVERWRITING, OVERWRITING_MS, Owner, Policy, Quota, SNAPSHOT_DIR, SetTime,
+    WriteReport,
 };
 use common::wire::path::{entry_path, inode_path};
 use common::*;
-use master_core::{Command, ExpiredBefore, Metadata, RULES, open_before};
+use master_core::{Command, Decision, ExpiredBefore, Metadata, RULES, open_before};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
@@ -671,6 +672,38 @@ fn attributes_tell_that_a_file_is_being_overwritten() {
     d.ahead_ns += 2 * OVERWRITING_MS * 1_000_000;
     d.mutate(create("/e", false));
     assert_eq!((d.state.attr(a).mtime_ns, d.state.attr(b).mtime_ns), (103, 50));
+}
+
+#[test]
+fn an_overwrite_that_a_primary_reports_changes_the_times_for_all_mounts() {
+    let mut d = Driver::new();
+    d.servers(&["r1", "r2", "r3"], |_| 0);
+    d.apply(Command::Rules { number: OVERWRITTEN_RULES - 1 });
+    let MasterReply::AttrAndChunk { attr: Attr { file, .. }, chunk } = d.mutate(create("/a", true)) else {
+        panic!("a chunk was requested")
+    };
+    let config = chunk.expect("a chunk was requested").config;
+    let handle = config.handle;
+    d.apply(Command::Seal { handle, epoch: config.epoch, length: 8 });
+    let report = |d: &Driver, store, handle| d.state.decide(&StoreRequest::Overwritten { store, handle });
+    let nothing = Ok(Decision::Answer(StoreReply::Done));
+    assert_eq!(report(&d, config.primary, handle), nothing, "earlier masters cannot read the entry");
+
+    d.apply(Command::Rules { number: OVERWRITTEN_RULES });
+    assert_eq!(report(&d, config.primary, ChunkHandle(99)), nothing, "the chunk is deleted");
+    let secondary = *config.members.iter().find(|store| **store != config.primary).expect("there are three");
+    assert_eq!(report(&d, secondary, handle).map_err(|refusal| refusal.code), Err(Code::NotPrimary));
+    let Ok(Decision::Propose(command)) = report(&d, config.primary, handle) else { panic!("no entry") };
+    let places = d.state.places_of_chunk(handle);
+    assert!(places.iter().any(|place| place.inode == Some(file) && place.kind.is_dropped()));
+    assert!(!d.state.is_harmless(&command));
+    let (before, since_ns) = (d.state.attr(file), d.state.clock_ns());
+    d.apply(command);
+    let after = d.state.attr(file);
+    assert_eq!((after.mtime_ns, after.ctime_ns), (before.mtime_ns + 1, before.ctime_ns + 1));
+    let changed = d.state.answer(None, MasterRequest::ChangedByOthers { client: ClientId(1), since_ns });
+    let Ok(MasterReply::ChangedByOthers(changed)) = changed else { panic!("{changed:?}") };
+    assert_eq!(changed.files, Some(vec![(file, false)]));
 }
 
 #[test]

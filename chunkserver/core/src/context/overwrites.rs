@@ -1,0 +1,84 @@
+//! Reports overwrites to the masters in place of clients of earlier builds.
+//!
+//! Mounts keep the pages of a sealed chunk as long as the times of its file stay the same. Mounts of earlier builds do not
+//! change them at `fsync`. So the primary holds back its answer to their writes until the masters have done so. It asks them
+//! after the commit: otherwise a reader could keep the old data under the new times.
+
+use crate::context::{ClientRequest, Context, ReplyTo, refused};
+use crate::io::{MasterQuery, Output, QueryKind};
+use common::limits::CHUNK_WAITING_MAX;
+use common::wire::ChunkConfig;
+use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
+use common::{ChunkHandle, Code};
+use std::collections::BTreeMap;
+
+/// A client that waits for the answer to a write.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Writer {
+    reply_to: ReplyTo,
+    needs_report: bool,
+}
+
+impl Writer {
+    /// The sender of a write to the chunk with this configuration. Only earlier builds leave out `create`.
+    pub fn of(request: &ClientRequest, config: &ChunkConfig) -> Writer {
+        let is_unreported = matches!(request.msg, ClientChunk::Write { offset: Some(_), create: None, .. });
+        Writer { reply_to: request.reply_to, needs_report: is_unreported && config.sealed.is_some() }
+    }
+
+    pub fn reply_to(self) -> ReplyTo {
+        self.reply_to
+    }
+}
+
+/// The answers to committed writes of a chunk that wait for the masters.
+#[derive(Clone, Debug, Default)]
+pub(super) struct HeldAnswers {
+    /// The report that is on its way covers these.
+    reported: Vec<(ReplyTo, ClientChunkReply)>,
+    /// These came after it was sent, and need the next one.
+    postponed: Vec<(ReplyTo, ClientChunkReply)>,
+}
+
+/// The chunks for which a report is on its way.
+pub(super) type Overwrites = BTreeMap<ChunkHandle, HeldAnswers>;
+
+impl Context {
+    /// Answers a committed write: at once, or after a report to the masters.
+    pub fn answer_write(&mut self, handle: ChunkHandle, writer: Writer, written: ClientChunkReply) {
+        let Writer { reply_to, needs_report } = writer;
+        if !needs_report {
+            return self.reply(reply_to, written);
+        }
+        match self.overwrites.get_mut(&handle) {
+            None => self.report_overwrites(handle, vec![(reply_to, written)]),
+            Some(held) if held.postponed.len() < CHUNK_WAITING_MAX => {
+                held.postponed.push((reply_to, written))
+            }
+            Some(_) => self.have_write_repeated(handle, reply_to),
+        }
+    }
+
+    /// The masters have responded to a report, or have not done so in time.
+    pub fn on_overwrites_reported(&mut self, handle: ChunkHandle, is_done: bool) {
+        let Some(HeldAnswers { reported, postponed }) = self.overwrites.remove(&handle) else { return };
+        for (reply_to, written) in reported {
+            if is_done { self.reply(reply_to, written) } else { self.have_write_repeated(handle, reply_to) }
+        }
+        if !postponed.is_empty() {
+            self.report_overwrites(handle, postponed);
+        }
+    }
+
+    fn report_overwrites(&mut self, handle: ChunkHandle, reported: Vec<(ReplyTo, ClientChunkReply)>) {
+        let (number, kind) = (self.query_numbers.current(), QueryKind::Overwritten);
+        self.out.push(Output::Master(MasterQuery { handle, number, kind }));
+        self.overwrites.insert(handle, HeldAnswers { reported, postponed: vec![] });
+    }
+
+    /// After this code, all builds repeat the write, and do not assume that it has had no effect. The remembered answer
+    /// then waits for a report again.
+    fn have_write_repeated(&mut self, handle: ChunkHandle, reply_to: ReplyTo) {
+        self.reply(reply_to, refused(Code::Reconfiguring, handle));
+    }
+}
