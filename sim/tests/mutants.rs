@@ -61,7 +61,7 @@ fn made_for(mutant: Mutant) -> Option<(&'static str, u64)> {
         Mutant::SameNameTogether => Some(("cached names", 1577)),
         Mutant::NeededPartsMoved => Some(("uploads-snapshots", 0)),
         Mutant::RecodedWithWrite => Some(("coded-net", 0)),
-        Mutant::RecodedGoesOn => Some(("coded-net", 0)),
+        Mutant::RecodedGoesOn => Some(("coded-net", 8)),
         Mutant::RefusalNotFinal => Some(("coded-net", 0)),
         Mutant::AnswersDropped => Some(("coded-net", 0)),
         Mutant::CodedMadeEmpty => Some(("coded", 0)),
@@ -69,7 +69,7 @@ fn made_for(mutant: Mutant) -> Option<(&'static str, u64)> {
         Mutant::ReplicasDroppedEarly => Some(("coded-net", 0)),
         Mutant::StripsDroppedEarly => Some(("coded-recovery", 0)),
         Mutant::StripReadShort => Some(("coded", 0)),
-        Mutant::OldReplicaRecovered => Some(("coded-recovery", 0)),
+        Mutant::OldReplicaRecovered => Some(("coded-recovery", 182)),
         Mutant::StripsStillServe => Some(("coded-net", 0)),
         _ => None,
     }

@@ -7,6 +7,10 @@ use crate::replica_choice::in_turn;
 use common::StoreId;
 use common::limits::PIECE_BYTES_MAX;
 use common::wire::ChunkConfig;
+use std::time::Duration;
+
+/// Least time before another store is asked. The first one may be decoding, and the next would do the same work again.
+pub const HEDGE_MIN: Duration = Duration::from_millis(50);
 
 /// The stores of a coded chunk in the order in which they are asked; `None` if the chunk has replicas.
 ///

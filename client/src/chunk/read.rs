@@ -151,13 +151,14 @@ impl ChunkIo {
     }
 
     /// The time after which a read is also sent to another store.
-    fn hedge_after(&self) -> Duration {
-        Duration::from_micros(self.hedge.lock().expect("never poisoned").after_us())
+    fn hedge_after(&self, config: &ChunkConfig) -> Duration {
+        let usual = Duration::from_micros(self.hedge.lock().expect("never poisoned").after_us());
+        if config.code().is_some() { usual.max(strip_choice::HEDGE_MIN) } else { usual }
     }
 
     /// The order in which stores are asked over the network.
     fn remote_order(&self, config: &ChunkConfig, offset: u64, len: u32, tries: usize) -> Vec<StoreId> {
-        let is_late = |store| self.conns.is_late(store, Class::Bulk, self.hedge_after());
+        let is_late = |store| self.conns.is_late(store, Class::Bulk, self.hedge_after(config));
         if let Some(order) = strip_choice::order(config, (offset, len), tries, is_late) {
             return order;
         }
@@ -191,7 +192,7 @@ impl ChunkIo {
         let mut asked = None;
         let began = Instant::now();
         let mut asked_at = began;
-        let hedge_after = self.hedge_after();
+        let hedge_after = self.hedge_after(config);
         let mut wait = hedge_after;
         loop {
             if in_flight.is_empty() {

@@ -7,8 +7,12 @@ use crate::support::coded::{MIB, archive_with, code};
 use crate::support::files::seeded;
 use crate::support::test_cluster::TestCluster;
 use crate::support::wait::{ensure, until, within};
+use common::limits::BLOCK_BYTES;
 use common::wire::ChunkConfig;
 use ops::erasure;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
 
 /// The strips at these positions of the first chunk are not needed to read the file.
 fn read_without(c: &mut TestCluster, positions: [usize; 2], data: &[u8]) {
@@ -86,6 +90,38 @@ fn the_scrub_finds_a_damaged_strip_and_has_it_rebuilt() {
     let data = seeded(2 * MIB, 3);
     let (c, damaged) = with_damaged_strip("scrub_period_s = 2\n", &data);
     check_repair(c, &damaged, &data);
+}
+
+/// Changes a byte in each block on a chunkserver's disk that has this content.
+fn damage_block(dir: &Path, content: &[u8]) {
+    let extents = File::options().read(true).write(true).open(dir.join("data/extents/000000")).unwrap();
+    let (mut block, mut damaged) = (vec![0; content.len()], 0);
+    for at in (0..32 * MIB as u64).step_by(content.len()) {
+        extents.read_exact_at(&mut block, at).unwrap();
+        if block == content {
+            extents.write_all_at(&[!block[0]], at).unwrap();
+            damaged += 1;
+        }
+    }
+    extents.sync_all().unwrap();
+    assert!(damaged > 0, "{} does not have the block", dir.display());
+}
+
+#[test]
+fn three_strips_that_are_damaged_in_neighbouring_blocks_are_read_and_rebuilt() {
+    let mut c = TestCluster::start_by(&cairn(), erasure::spec(1));
+    let data = seeded(2 * MIB, 5);
+    let config = c.runtime.block_on(archive_with(&c.client, &data)).remove(0);
+    for (position, strip) in data.chunks(data.len() / 4).enumerate().take(3) {
+        let name = c.cluster.server_of(config.members[position]).unwrap();
+        damage_block(&c.cluster.dir().join(name), strip.chunks(BLOCK_BYTES).nth(position).unwrap());
+    }
+    assert!(c.ok(&["cat", "/archive/f"]) == data);
+    // Each rebuild takes two epochs.
+    until("the strips are not rebuilt", || {
+        c.runtime.block_on(c.client.config(config.handle)).unwrap().epoch.0 >= config.epoch.0 + 6
+    });
+    read_without(&mut c, [4, 5], &data);
 }
 
 /// Stores are balanced only if their use differs by 512 MiB. A file with one replica fills the store of a strip, and a label
