@@ -861,7 +861,7 @@ impl World {
             && self.cuts.is_empty()
             && self.masters.state.draining().next().is_none()
             && self.masters.state.moving().next().is_none()
-            && self.masters.state.jobs().is_empty()
+            && self.masters.state.jobs().keys().all(|h| self.is_lost(*h))
             && self.servers.iter().all(|s| gone(s) || well(s) && self.is_up(s.id))
             && self.handles.iter().all(|h| self.is_whole(*h))
             && self.masters.state.forks().all(|h| self.is_whole(h))

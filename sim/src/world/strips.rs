@@ -139,10 +139,14 @@ impl World {
         if !self.rng.random_bool(slow) {
             return false;
         }
-        let at = self.now + Span(self.rng.random_range(SLOW_MASTERS.0..SLOW_MASTERS.1));
+        let delay = self.rng.random_range(SLOW_MASTERS.0..SLOW_MASTERS.1);
+        let at = self.now + Span(delay);
         let (life, session) = (self.servers[n].life, self.servers[n].session);
         if self.rng.random_bool(GIVEN_UP) {
-            self.tell(n, ask.unanswered());
+            self.at(
+                self.now + Span(delay / 2),
+                Event::Step { store: n, life, input: Box::new(ask.unanswered()) },
+            );
             self.at(at, Event::GivenUp { store: n, session, ask });
         } else {
             self.at(at, Event::Ask { store: n, life, session, ask, since: self.now });

@@ -116,12 +116,19 @@ struct Tried {
     failure: Option<JobFailure>,
     /// How many jobs in a row have failed for a cause that is likely to last.
     in_vain: u32,
+    /// The change time of its file when the job began. A change may remove that cause.
+    ctime_ns: i64,
 }
 
 impl Tried {
+    /// The failures that count, if the file now has this change time.
+    fn in_vain(&self, ctime_ns: i64) -> u32 {
+        if self.failure.is_some() && self.ctime_ns == ctime_ns { self.in_vain } else { 0 }
+    }
+
     /// Whether the next job has to wait, if the usual pause is this long.
-    fn is_recent(&self, now: Time, pause: Span) -> bool {
-        let doubled = pause.0.saturating_mul(1 << self.in_vain.saturating_sub(1).min(32));
+    fn is_recent(&self, now: Time, pause: Span, ctime_ns: i64) -> bool {
+        let doubled = pause.0.saturating_mul(1 << self.in_vain(ctime_ns).saturating_sub(1).min(32));
         now.since(self.at) < Span(doubled).min(AGAIN_MAX)
     }
 }
@@ -167,7 +174,7 @@ impl Conversions {
         let tried = self.tried.entry(handle).or_default();
         let in_vain =
             if matches!(why, JobFailure::Written | JobFailure::Late) { 0 } else { tried.in_vain + 1 };
-        *tried = Tried { at: now, failure: Some(why), in_vain };
+        *tried = Tried { at: now, failure: Some(why), in_vain, ..*tried };
     }
 
     /// Commands that end the jobs that have taken too long, or one of whose stores is down.
@@ -256,7 +263,7 @@ impl Conversions {
         }
         let holders = state.chunks.holders(chunk);
         let (policy, ctime_ns) = policy_of(state, handle, chunk, policies)?;
-        let recent = |pause| self.tried.get(&handle).filter(|tried| tried.is_recent(now, pause));
+        let recent = |pause| self.tried.get(&handle).filter(|tried| tried.is_recent(now, pause, ctime_ns));
         let (code, after_ms) = match (policy, holders) {
             (ErasurePolicy::On { code, after_ms }, Holders::Replicas { .. }) => (code, after_ms),
             (ErasurePolicy::Off, Holders::Strips { .. }) => {
@@ -315,10 +322,9 @@ impl Conversions {
                 Some(Err(_)) | None => None,
             };
             if let Some(plan) = plan {
-                // A job that has not failed ends the series.
-                let failed = self.tried.get(&handle).filter(|tried| tried.failure.is_some());
-                let in_vain = failed.map_or(0, |tried| tried.in_vain);
-                self.tried.insert(handle, Tried { at: now, failure: None, in_vain });
+                let ctime_ns = policy_of(state, handle, chunk, &mut Policies::new()).map_or(0, |(_, ns)| ns);
+                let in_vain = self.tried.get(&handle).map_or(0, |tried| tried.in_vain(ctime_ns));
+                self.tried.insert(handle, Tried { at: now, failure: None, in_vain, ctime_ns });
                 return Some(Command::Recode { handle, epoch: chunk.epoch, plan });
             }
         }

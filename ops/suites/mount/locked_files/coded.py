@@ -29,7 +29,8 @@ class Conversions:
         for path in paths:
             while waiting := self._with_replicas(path):
                 if time.monotonic() > end:
-                    raise Differs(f"{path}: {waiting} still have replicas after {CODED_WITHIN} s")
+                    status = subprocess.check_output([*self._cairn, "admin", "status"], text=True)
+                    raise Differs(f"{path}: {waiting} still have replicas after {CODED_WITHIN} s\n{status}")
                 time.sleep(0.1)
 
     def _with_replicas(self, path: str) -> list[str]:
