@@ -40,8 +40,8 @@ pub enum ClientChunk {
         len: u32,
         /// Checksums of the payload, if it contains the data. If not, the data was pushed.
         inline: Option<Piece>,
-        /// The configuration, if the writer takes the chunk for open: it may not exist on its replicas yet. A primary that
-        /// has sealed it refuses with `Sealed`.
+        /// The configuration that the writer knows. If that is open, the chunk may not exist on its replicas yet, and a
+        /// primary that has sealed it refuses with `Sealed`. Earlier builds send none for a sealed chunk.
         create: Option<ChunkConfig>,
     },
     /// Reads a range; at most `PIECE_BYTES_MAX`.
