@@ -44,6 +44,11 @@ impl Primary {
         if !cx.lists.busy.contains(&handle) {
             return;
         }
+        let is_idle = self.is_serving() && chunk.state.tail.is_empty() && self.pauses.forking.is_none();
+        if is_idle && now >= self.safe_after {
+            // A fork has ended without a write, whose commit would have brought the chunk to rest.
+            return self.try_commit(chunk, cx);
+        }
         let is_awaited = |member: &StoreId| match &self.phase {
             TakeoverPhase::Serving => self.followers.acked(*member) < chunk.state.last_point().1,
             phase => phase.awaits(*member),
