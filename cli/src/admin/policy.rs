@@ -28,7 +28,6 @@ pub async fn show_or_set(client: &Client, dir: &[u8], change: Change, json: bool
         erasure != Some(Erasure::Off) || after_ms.is_none(),
         "`--erasure off` takes effect at once: leave out --after"
     );
-    // These come first, since the masters check a code against the replicas and the racks of the directory.
     let changes_files = given != Policy::default() || inherit;
     let policy = match changes_files {
         true => client.set_policy(dir, given).await?,
@@ -38,9 +37,8 @@ pub async fn show_or_set(client: &Client, dir: &[u8], change: Change, json: bool
     let before = report.as_ref().and_then(|report| report.policy);
     if erasure.is_some() || (inherit && before.is_some()) {
         let wanted = erasure.map(|erasure| erasure_policy(erasure, after_ms, before));
-        let others = if changes_files { " (the other settings were changed)" } else { "" };
         let set = client.set_erasure(dir, wanted).await;
-        set.with_context(|| format!("set erasure coding for {}{others}", printable(dir)))?;
+        set.with_context(|| format!("set erasure coding for {}", printable(dir)))?;
         report = strips::report(client, dir).await?;
     }
     if (changes_files || erasure.is_some()) && !json {
@@ -94,7 +92,7 @@ fn show(dir: &[u8], policy: &Policy, erasure: Option<&ErasureReport>, json: bool
         if trash { "deleted files stay in the trash for a day" } else { "deleted files are not kept" }
     );
     match erasure.and_then(|report| report.policy) {
-        Some(ErasurePolicy::On { code, after_ms: 0 }) => println!("erasure code {code} for all files"),
+        Some(ErasurePolicy::On { code, after_ms: 0 }) => println!("erasure code {code}, without a wait"),
         Some(ErasurePolicy::On { code, after_ms }) => {
             println!("erasure code {code} for files that have not changed for {}", format_age(after_ms));
         }

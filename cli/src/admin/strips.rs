@@ -38,7 +38,7 @@ pub fn lines(report: &ErasureReport) -> Vec<String> {
     let mut first = match coded.chunks {
         0 => "erasure coding: no chunk is coded".into(),
         count => format!(
-            "erasure coding: {} in {} take {} on the disks, which saves {}",
+            "erasure coding: {} in {}, stored in {}, which saves {}",
             format_bytes(coded.bytes),
             chunks(count),
             format_bytes(coded.stored_bytes),
@@ -52,7 +52,7 @@ pub fn lines(report: &ErasureReport) -> Vec<String> {
     match waiting {
         None => lines.push("  the leading master has not yet looked at all chunks".into()),
         Some(waiting) => lines.extend(waiting.iter().map(|item| {
-            format!("  {} in {} wait: {}", format_bytes(item.bytes), chunks(item.chunks), item.why)
+            format!("  {} in {} waiting: {}", format_bytes(item.bytes), chunks(item.chunks), item.why)
         })),
     }
     lines

@@ -141,8 +141,7 @@ pub enum Admin {
     /// The background scrub finds a replica that does not match its own checksums. This finds replicas that
     /// match theirs, and differ.
     ///
-    /// Of a coded chunk, it checks that each store has its strip, and reads the data strips against their checksums. Only
-    /// the scrub reads the parity strips.
+    /// Of a coded chunk, it reads all strips, and compares the parity with the data.
     ///
     /// Exits with 1 if replicas differ or are damaged, or if a chunk could not be compared.
     ///
@@ -209,10 +208,12 @@ pub enum Admin {
         /// Store cold data with an erasure code: 2+2, 3+2, 4+2 or 8+3; `off` turns it into replicas again
         ///
         /// The numbers are those of the data strips and parity strips of a chunk. Each strip needs a server of its
-        /// own, and the data survives the loss of as many as there are parity strips.
+        /// own, and the data survives the loss of as many as there are parity strips. Change other settings by a command
+        /// of their own, since the code is checked against them.
         #[arg(long, value_name = "CODE|off", value_parser = erasure)]
+        #[arg(conflicts_with_all = ["replication", "chunk_mib", "label", "trash"])]
         erasure: Option<Erasure>,
-        /// Code a file when it has not changed for this time: 0, 90s, 30m, 12h, 7d [default: as before, or 7d]
+        /// With --erasure: code a file when it has not changed for this time: 0, 90s, 30m, 12h, 7d [default: as before, or 7d]
         #[arg(long, value_name = "TIME", value_parser = time_ms, requires = "erasure")]
         after: Option<u64>,
     },

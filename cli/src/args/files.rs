@@ -196,7 +196,8 @@ pub enum Fs {
     },
     /// Show how much can still be stored in a directory
     ///
-    /// The figures are bytes of files: they allow for the directory's number of replicas, and for quotas.
+    /// The figures are bytes of files: they allow for the directory's number of replicas, and for quotas. A coded file
+    /// counts as less, by the space that it saves.
     ///
     /// JSON: `path`, `total`, `used`, `free`.
     #[command(disable_help_flag = true)]

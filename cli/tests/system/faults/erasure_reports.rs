@@ -108,7 +108,7 @@ fn an_erasure_policy_is_checked_shown_and_inherited() {
     assert_eq!(policy("/d/e --inherit"), json!(["2+2", 604_800_000, 3]));
 
     let why = "their files have changed recently";
-    says(&c, "admin status", &["no chunk is coded", &format!("2.0 MiB in 1 chunk wait: {why}")]);
+    says(&c, "admin status", &["no chunk is coded", &format!("2.0 MiB in 1 chunk waiting: {why}")]);
     let waiting = json!([{"why": why, "chunks": 1, "bytes": LENGTH}]);
     assert_eq!(object(&c, "admin status")["erasure"]["waiting"], waiting);
     serves(&c, "/metrics", &[&format!("cairn_cluster_coding_waiting_bytes{{why=\"{why}\"}} {LENGTH}\n")]);
@@ -127,7 +127,7 @@ fn strips_are_not_taken_for_replicas() {
     let found = objects(&c, &format!("admin locate /d/f {}", LENGTH / 2));
     assert!(found.iter().map(|at| &at["store"]).eq(strips[1..].iter().map(|at| &at["store"])), "{found:?}");
 
-    let saved = "2.0 MiB in 1 chunk take 4.0 MiB on the disks, which saves 2.0 MiB";
+    let saved = "2.0 MiB in 1 chunk, stored in 4.0 MiB, which saves 2.0 MiB";
     says(&c, "admin status", &["every chunk has all its live replicas", saved]);
     says(&c, "admin health", &["no problems", saved]);
     let gauge = |name: &str, value: u64| format!("\ncairn_cluster_{name} {value}\n");

@@ -75,7 +75,7 @@ impl Wait {
             Wait::Upgrade => "a chunkserver with a replica needs an upgrade".into(),
             Wait::FewReplicas(code) => format!("{code} needs more space than their replicas, or as much"),
             Wait::Lacks(code, Lack::Servers) => {
-                format!("{code} needs {} servers that are up, have space and know strips", code.strips())
+                format!("{code} needs {} servers that are up, with space and a current build", code.strips())
             }
             Wait::Lacks(code, Lack::Racks) => {
                 format!(

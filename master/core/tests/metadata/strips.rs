@@ -10,7 +10,7 @@ use common::wire::strips::{JobFailure, JobReport, RememberedCluster, ReportedStr
 use common::{ChunkHandle, Code, Epoch, ErasureCode, StoreId, Time};
 use master_core::leader::{Conversions, StripNews};
 use master_core::recovery::Survey;
-use master_core::{Command, JobPlan, Metadata, RULES, Reply};
+use master_core::{Command, JobPlan, LeaderView, Metadata, RULES, Reply};
 use std::collections::BTreeSet;
 
 const LENGTH: u32 = 4 << 20;
@@ -122,6 +122,27 @@ fn strips_survive_the_loss_of_a_rack_or_the_policy_is_refused() {
     let mut racks: Vec<_> = stores.iter().map(|id| &d.state.store(*id).unwrap().register.rack).collect();
     racks.sort();
     assert_eq!(racks, ["a", "a", "b", "b", "c", "c"]);
+}
+
+#[test]
+fn health_warns_if_a_strip_had_to_move_to_a_rack_that_has_enough() {
+    let mut d = with_racks(&["a", "a", "a", "b", "b", "c", "c"]);
+    let replicas = add_file(&mut d, "/f", LENGTH);
+    let mut c = Converting::begin(d, replicas, "4+2");
+    c.build(0..6);
+    assert!(c.ask_for_switch().is_ok());
+    let crowded = |state: &Metadata| {
+        let problems = state.health().cost_of_next_failure(&LeaderView::default());
+        problems.into_iter().find(|problem| problem.code == "RACK_CROWDED").map(|problem| problem.items)
+    };
+    assert_eq!(crowded(&c.d.state), None);
+    let spare = (1..=3).map(StoreId).find(|id| !c.stores.contains(id)).expect("one of the first rack");
+    let position = c.stores.iter().position(|id| *id == StoreId(7)).expect("it has a strip") as u8;
+    let (handle, plan) = (c.replicas.handle, JobPlan::Rebuild { position, store: spare });
+    c.d.apply(Command::Recode { handle, epoch: c.epoch.next(), plan });
+    c.epoch = c.epoch.next().next();
+    c.report(spare, JobReport::Built);
+    assert_eq!(crowded(&c.d.state), Some(vec!["a".into()]));
 }
 
 #[test]

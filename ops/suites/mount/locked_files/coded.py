@@ -24,14 +24,21 @@ class Conversions:
         return len(self._seen)
 
     def wait_for(self, paths: list[str]) -> None:
-        """Returns when all chunks of these files that are long enough have been coded."""
+        """Returns when all chunks of these files that are long enough have been coded, or would gain nothing by that."""
         end = time.monotonic() + CODED_WITHIN
         for path in paths:
-            while waiting := self._with_replicas(path):
+            while (waiting := self._with_replicas(path)) and len(waiting) > self._without_gain():
                 if time.monotonic() > end:
                     status = subprocess.check_output([*self._cairn, "admin", "status"], text=True)
                     raise Differs(f"{path}: {waiting} still have replicas after {CODED_WITHIN} s\n{status}")
                 time.sleep(0.1)
+
+    def _without_gain(self) -> int:
+        """The number of chunks whose strips would save no space, if no others wait. A sparse chunk stays sparse on the disks
+        when it is truncated and filled."""
+        said = subprocess.run([*self._cairn, "--json", "admin", "status"], check=False, stdout=subprocess.PIPE)
+        waiting = json.loads(said.stdout or "{}").get("erasure", {}).get("waiting") or []
+        return sum(item["chunks"] for item in waiting) if all("save no space" in item["why"] for item in waiting) else 0
 
     def _with_replicas(self, path: str) -> list[str]:
         said = subprocess.run([*self._cairn, "--json", "admin", "chunks", path], check=True, stdout=subprocess.PIPE)

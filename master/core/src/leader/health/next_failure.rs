@@ -2,11 +2,12 @@
 //! servers have addresses that only their own machine reaches. An administrator can accept the size of a small cluster.
 
 use super::{HealthCheck, LeaderView, first_of, is_low, problem};
+use crate::Holders;
 use crate::stores::AcceptedSize;
 use common::ServerId;
 use common::limits::MIN_REPLICAS;
 use common::wire::health::{Problem, Severity};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 /// The last sentence of the remedies for a small cluster.
@@ -38,8 +39,13 @@ impl HealthCheck<'_> {
     /// The problems that make the next failure cost more than a pause. Servers that are down count as present here,
     /// because they are problems of their own.
     pub fn cost_of_next_failure(&self, view: &LeaderView) -> Vec<Problem> {
-        let all =
-            [self.few_masters(view), self.few_replicas(), self.full_racks(), self.local_addresses(view)];
+        let all = [
+            self.few_masters(view),
+            self.few_replicas(),
+            self.full_racks(),
+            self.crowded_racks(),
+            self.local_addresses(view),
+        ];
         let with_age = |found: Problem| {
             let ms = view.next_failure_ms.get(&found.code).copied().unwrap_or(0);
             Problem { ms, ..found }
@@ -153,6 +159,29 @@ impl HealthCheck<'_> {
             "New chunks will {when} have several replicas in one rack, so the failure of that rack would make writes wait. In this way, {mib} MiB can still be stored. Add a server or a disk to the full racks, or delete files."
         );
         Some(problem("RACK_FULL", Severity::Warning, (racks.len().max(1) as u64, 0), racks, remedy))
+    }
+
+    /// A repair or drain has found no other rack for a strip, or racks were renamed.
+    fn crowded_racks(&self) -> Option<Problem> {
+        let mut crowded = BTreeMap::<&str, u64>::new();
+        for (holders, chunks) in self.chunks.sets() {
+            let Holders::Strips { stores, code } = holders else { continue };
+            let kept = stores.iter().filter(|id| !self.stores.is_declared_lost(**id));
+            let racks: Vec<&str> =
+                kept.filter_map(|id| Some(self.stores.get(id)?.register.rack.as_str())).collect();
+            // If all strips share a rack, the cluster or a label allows no other one.
+            let too_many = code.parity() + 1..racks.len();
+            let is_crowded =
+                |rack: &&&str| too_many.contains(&racks.iter().filter(|other| other == rack).count());
+            if let Some(rack) = racks.iter().find(is_crowded) {
+                *crowded.entry(rack).or_default() += chunks;
+            }
+        }
+        let remedy = "Coded chunks have so many strips in these racks that they could not be read without one of them. \
+            Start or add a server in another rack, and the strips move there.";
+        let (chunks, racks) =
+            (crowded.values().sum::<u64>(), crowded.keys().map(|rack| rack.to_string()).collect::<Vec<_>>());
+        (chunks > 0).then(|| problem("RACK_CROWDED", Severity::Warning, (chunks, 0), racks, remedy.into()))
     }
 
     /// Servers with a loopback address, in a cluster that other machines are meant to reach.
