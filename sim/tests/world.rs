@@ -143,6 +143,7 @@ fn runs_with_the_same_seed_are_equal() {
 /// - An old primary that took a chunk for deleted did not let the new one take over, although a snapshot needed it.
 /// - A snapshot was deleted while one of its chunks was cloned. The clone got a later write to the live file.
 /// - A primary stayed busy after a fork that was not needed, and so never reported that its replica was corrupt.
+/// - A coded chunk was truncated while a snapshot needed it. The next primary missed the answer with the new length.
 /// - A store is set back to a strip of an earlier conversion. Only its label keeps it from being read.
 #[test]
 fn plans_that_failed_once() {
@@ -174,6 +175,7 @@ fn plans_that_failed_once() {
         include_str!("plans/old-copy-ahead-of-its-primary.json"),
         include_str!("plans/clone-of-a-deleted-snapshot.json"),
         include_str!("plans/corrupt-after-a-needless-fork.json"),
+        include_str!("plans/truncation-of-strips-in-a-snapshot.json"),
         include_str!("plans/strip-of-an-earlier-conversion.json"),
     ] {
         let plan: Plan = serde_json::from_str(text).unwrap();

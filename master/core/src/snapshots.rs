@@ -14,6 +14,7 @@ pub(crate) mod table;
 use crate::tree::inode::{Body, FilePart, Inode};
 use crate::tree::{Tree, or_not_found, refuse, require_at, route};
 use crate::{Answer, Chunk, Limits, Metadata, page};
+use common::erasure::ERASURE_RULES;
 use common::limits::NAME_BYTES_MAX;
 use common::wire::ChunkConfig;
 use common::wire::chunk_master::StoreReply;
@@ -208,6 +209,13 @@ impl Metadata {
             // chunk. The primary has to learn that before it asks again.
             if let Some(length) = self.truncated_length(handle) {
                 self.chunks.change(handle, |chunk| chunk.length = length);
+                if self.rules >= ERASURE_RULES {
+                    // A truncation of strips is answered before this. If this answer is lost, the primary must not hear
+                    // next that it can go on, so its epoch ends.
+                    self.repairs.cancel(handle);
+                    self.abandon_job(handle);
+                    self.chunks.change(handle, |chunk| chunk.epoch = epoch.next());
+                }
                 return self.config_for_store(handle);
             }
             return Ok(StoreReply::Fork { to: None, snapshot });

@@ -106,6 +106,10 @@ impl World {
     /// A chunk may only be lost if all stores with its last replicas are, which is beyond the fault model.
     /// The masters must report it as lost.
     fn check_lost(&mut self, handle: ChunkHandle) {
+        if self.plan.options.recoveries > 0 && self.acked_in(handle).is_empty() {
+            // After a change of epoch that no store has heard of, a recovery cannot know that nothing was written.
+            return;
+        }
         let config = self.config(handle);
         let (members, left): (Vec<StoreId>, Vec<StoreId>) =
             config.members.iter().partition(|m| self.has_lost(**m));

@@ -280,14 +280,16 @@ impl World {
         }
     }
 
-    /// A store can also miss a strip because it has not heard yet that this has moved.
+    /// A store can also miss a strip because it has not heard yet that this has moved, and it may have got one since.
     fn on_missing_strip(&mut self, strip: ChunkHandle, store: StoreId) -> StoreReply {
         let Masters { state, leader, .. } = &mut self.masters;
         let decision =
             leader.on_corruption((self.now, state), (store, strip), Epoch(0), true, &Default::default());
         let is_used = matches!(decision, Ok(Decision::Propose(_)));
+        let node = self.servers[self.index(store)].node.as_ref();
+        let lacks_it = node.is_some_and(|node| node.blocks_of(strip).is_empty());
         assert!(
-            !is_used || self.plan.options.positions_unreported,
+            !(is_used && lacks_it) || self.plan.options.positions_unreported,
             "{store} lacks {strip}, although it has reported it"
         );
         self.carry_out(decision)
