@@ -181,7 +181,7 @@ impl HealthCheck<'_> {
             Start or add a server in another rack, and the strips move there.";
         let (chunks, racks) =
             (crowded.values().sum::<u64>(), crowded.keys().map(|rack| rack.to_string()).collect::<Vec<_>>());
-        (chunks > 0).then(|| problem("RACK_CROWDED", Severity::Warning, (chunks, 0), racks, remedy.into()))
+        (chunks > 0).then(|| problem("RACK_CROWDED", Severity::Warning, (chunks, 0), racks, remedy))
     }
 
     /// Servers with a loopback address, in a cluster that other machines are meant to reach.
