@@ -144,6 +144,7 @@ fn runs_with_the_same_seed_are_equal() {
 /// - A snapshot was deleted while one of its chunks was cloned. The clone got a later write to the live file.
 /// - A primary stayed busy after a fork that was not needed, and so never reported that its replica was corrupt.
 /// - A coded chunk was truncated while a snapshot needed it. The next primary missed the answer with the new length.
+/// - The end of a way back made the masters forget the copy of a repair in progress, which was then never deleted.
 /// - A store is set back to a strip of an earlier conversion. Only its label keeps it from being read.
 #[test]
 fn plans_that_failed_once() {
@@ -176,6 +177,7 @@ fn plans_that_failed_once() {
         include_str!("plans/clone-of-a-deleted-snapshot.json"),
         include_str!("plans/corrupt-after-a-needless-fork.json"),
         include_str!("plans/truncation-of-strips-in-a-snapshot.json"),
+        include_str!("plans/copy-begun-before-a-takeover.json"),
         include_str!("plans/strip-of-an-earlier-conversion.json"),
     ] {
         let plan: Plan = serde_json::from_str(text).unwrap();

@@ -229,7 +229,10 @@ impl Metadata {
         if lacks_some || matches!(self.jobs.get(&handle), Some(Job::Settling { .. })) {
             return;
         }
-        for (store, copy) in self.removals.old_copies_and_strips(handle) {
+        // A repair can have begun before the takeover that ends a job. Its copy must stay known.
+        let joining = self.repair(handle).map(|repair| (repair.target, handle));
+        let old = self.removals.old_copies_and_strips(handle);
+        for (store, copy) in old.into_iter().filter(|old| Some(*old) != joining) {
             self.removals.forget_old_copy(copy, store);
             if !self.is_declared_lost(store) {
                 self.removals.order_deletion(store, copy, epoch);
