@@ -6,14 +6,33 @@ use crate::support::coded::{MIB, code, make_archive};
 use crate::support::files::seeded;
 use crate::support::test_cluster::TestCluster;
 use crate::support::wait::until;
+use client::Client;
 use ops::cluster::signal;
 use ops::erasure;
+use std::collections::BTreeSet;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Taken {
     Before,
     During,
     After,
+}
+
+/// Converts files until each store has taken part. Soon after their start, the masters do not know that they can.
+async fn involve_all_stores(client: &Client) {
+    client.mkdir(b"/first", false, 0o755).await.unwrap();
+    let mut stores = BTreeSet::new();
+    for n in 0..50 {
+        let path = format!("/first/{n}");
+        client.write(&path, &seeded(MIB, n)).await.unwrap();
+        stores.extend(erasure::chunks(client, path.as_bytes()).await.unwrap().remove(0).members);
+        erasure::code_at_once(client, b"/first").await.unwrap();
+        stores.extend(erasure::wait_until_coded(client, path.as_bytes()).await.unwrap().remove(0).members);
+        if stores.len() == 7 {
+            return;
+        }
+    }
+    panic!("only {stores:?} get data");
 }
 
 /// One file stays coded. The other one gets replicas again in one of its chunks.
@@ -27,6 +46,9 @@ fn recover_from_backup(taken: Taken) {
     };
     let (kept, mut changed) = (seeded(3 * MIB + 17, 1), seeded(4 * MIB, 2));
     c.runtime.block_on(async {
+        if taken == Taken::During {
+            involve_all_stores(&c.client).await;
+        }
         make_archive(&c.client).await;
         c.client.write("/archive/kept", &kept).await.unwrap();
         c.client.write("/archive/changed", &changed).await.unwrap();
