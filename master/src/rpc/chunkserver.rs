@@ -163,7 +163,6 @@ impl Rpc {
                     let dropped = self.drop_from_caches(None, places, || command.clone()).await;
                     let Dropped { term, mark, .. } = dropped.map_err(not_serving)?;
                     self.leader.propose_marked(command, Some(term), Some(mark)).await.map_err(not_serving)?;
-                    self.recall_file_of(handle).await.map_err(refused)?;
                     StoreReply::Done
                 }
                 decision => self.carry_out(decision, None).await,

@@ -7,10 +7,8 @@ use crate::leader::NotServing;
 use common::limits::LOCK_WAIT_MS;
 use common::wire::client_master::{MasterReply, MasterRequest, Mutation};
 use common::wire::delegation::DelegationRequest;
-use common::{ChunkHandle, ClientId, Code, PeerIdentity, RequestId};
-use master_core::{
-    Answer, Asker, Command, DelegationConflict, Metadata, Reply, describe, describe_mutation, require,
-};
+use common::{ClientId, Code, PeerIdentity, RequestId};
+use master_core::{Asker, Command, DelegationConflict, Metadata, Reply, describe, describe_mutation};
 use std::time::{Duration, Instant};
 
 /// Longest time that a request waits for the return of a delegation. Clients give up an attempt a little later.
@@ -103,22 +101,6 @@ impl Rpc {
                 }
                 (reply, _) => return Ok(reply),
             }
-        }
-    }
-
-    /// Has the directories of a chunk's file returned, after the times of that file have changed without their holder.
-    pub(super) async fn recall_file_of(&self, handle: ChunkHandle) -> Answer<()> {
-        let until = Instant::now() + RETURN_WAIT;
-        loop {
-            let conflict = {
-                let state = self.leader.state();
-                let change = state
-                    .chunk(handle)
-                    .map(|chunk| Mutation::Overwriting { file: chunk.file, mtime_ns: None });
-                change.and_then(|change| state.mutation_conflict(Asker::Other, &change))
-            };
-            let Some(conflict) = conflict else { return Ok(()) };
-            require(self.delegations.wait_for_return(conflict, until).await, Code::Busy, handle)?;
         }
     }
 
