@@ -688,7 +688,7 @@ impl World {
             let said = answer.as_ref().map(|c| (c.epoch, c.primary, &c.members, c.sealed));
             self.trace.push(format!("{} masters->s{} {handle} {said:?}", self.now.0, n + 1));
         }
-        if let Input::Coded { .. } | Input::StillCoded { .. } = &input {
+        if let Input::Coded { .. } | Input::StillCoded { .. } | Input::WithoutFile { .. } = &input {
             self.trace.push(format!("{} masters->s{} {input:?}", self.now.0, n + 1));
         }
         let Some(node) = &mut self.servers[n].node else { return };

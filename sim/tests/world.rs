@@ -146,6 +146,7 @@ fn runs_with_the_same_seed_are_equal() {
 /// - A coded chunk was truncated while a snapshot needed it. The next primary missed the answer with the new length.
 /// - The end of a way back made the masters forget the copy of a repair in progress, which was then never deleted.
 /// - A store is set back to a strip of an earlier conversion. Only its label keeps it from being read.
+/// - A late refusal of a fork told the reader of a snapshot that the chunk does not exist.
 #[test]
 fn plans_that_failed_once() {
     for text in [
@@ -162,6 +163,7 @@ fn plans_that_failed_once() {
         include_str!("plans/fork-of-a-replaced-primary.json"),
         include_str!("plans/fork-of-an-earlier-epoch.json"),
         include_str!("plans/read-behind-a-late-fork.json"),
+        include_str!("plans/read-behind-a-refused-fork.json"),
         include_str!("plans/read-behind-a-refused-join.json"),
         include_str!("plans/read-behind-a-late-join.json"),
         include_str!("plans/read-behind-a-refused-report.json"),

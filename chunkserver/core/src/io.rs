@@ -118,6 +118,13 @@ pub enum Input {
         /// The response holds for snapshots up to this number.
         snapshot: u64,
     },
+    /// The masters have refused a fork, because no file has the chunk any more. Snapshots can still have it.
+    WithoutFile {
+        /// The chunk.
+        handle: ChunkHandle,
+        /// Number of the request.
+        number: NonZeroU32,
+    },
     /// A file of the store is no longer in its directory, as this text says. The store fails as if its disk had.
     FileLost(String),
     /// A disk operation is complete.
@@ -232,6 +239,11 @@ impl MasterQuery {
             (StoreReply::Coded(config), _) => return Input::Coded { handle, number, config },
             (StoreReply::Fork { to, snapshot }, QueryKind::Fork { epoch }) => {
                 return Input::Fork { handle, number, epoch, to, snapshot };
+            }
+            (StoreReply::Refused { refusal, .. }, QueryKind::Fork { .. } | QueryKind::Forked { .. })
+                if refusal.code == Code::NoSuchChunk =>
+            {
+                return Input::WithoutFile { handle, number };
             }
             (StoreReply::Config(mut config), _) => {
                 // How long removed replicas may still serve the chunk. The wait begins only when the response

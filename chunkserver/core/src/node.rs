@@ -113,6 +113,7 @@ impl Node {
             Input::Fork { handle, number, epoch, to, snapshot } => {
                 self.on_fork_answer(handle, number, epoch, to, snapshot)
             }
+            Input::WithoutFile { handle, number } => self.on_without_file(handle, number),
             Input::Disk(done) => {
                 for event in self.cx.store.done(self.cx.now, done, &mut self.cx.out) {
                     self.on_store_event(event);

@@ -79,6 +79,14 @@ impl Node {
         }
     }
 
+    /// No file has a chunk any more. That refuses its changes, but those who wait to read it may do so for a snapshot.
+    pub(super) fn on_without_file(&mut self, handle: ChunkHandle, number: NonZeroU32) {
+        let Some(mut replica) = self.chunks.open(handle) else { return };
+        let reads = replica.chunk.take_waiting_reads();
+        self.on_master_answer(handle, number, Err(Refusal::new(Code::NoSuchChunk, handle)));
+        reads.into_iter().for_each(|request| self.client(request));
+    }
+
     pub(super) fn on_fork_answer(
         &mut self,
         handle: ChunkHandle,

@@ -10,7 +10,7 @@ use crate::store::state::ChunkState;
 use common::limits::CHUNK_WAITING_MAX;
 use common::wire::ChunkConfig;
 use common::wire::chunk_chunk::LogPoint;
-use common::wire::client_chunk::ClientChunkReply;
+use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::{ChunkHandle, Code, Epoch, Mutant, Serial, SessionId, StoreId};
 use std::collections::VecDeque;
 use std::num::NonZeroU32;
@@ -219,6 +219,14 @@ impl<'a> ChunkMut<'a> {
 
     pub fn take_waiting(&mut self) -> Vec<ClientRequest> {
         std::mem::take(&mut self.waiting)
+    }
+
+    /// Takes the waiting requests that change nothing.
+    pub fn take_waiting_reads(&mut self) -> Vec<ClientRequest> {
+        use ClientChunk::{Locate, Read, Stat};
+        self.waiting
+            .extract_if(.., |request| matches!(request.msg, Read { .. } | Stat { .. } | Locate { .. }))
+            .collect()
     }
 
     pub fn refuse_waiting(&mut self, refusal: ClientChunkReply, cx: &mut Context) {
