@@ -9,7 +9,7 @@ mod settings;
 use crate::Options;
 use crate::kernel::attr::{KernelAttr, dot_attr, exact_nanos, file_type, kind_of};
 use crate::kernel::identity::{IDENTITY_XATTR, Identity};
-use crate::kernel::{CallingProcess, EntryName, Errno, LockKind};
+use crate::kernel::{CallingProcess, EntryName, Errno, Interrupts};
 use crate::locks::table::LockRequest;
 use crate::operations::Mount;
 use crate::operations::names::NewInode;
@@ -19,13 +19,13 @@ use crate::view::replies::EntryRequest;
 use call::{Call, Reply};
 use client::file_view::{Age, WritePath};
 use client::{Changes, FileKind, Owner, SetTime, boot_time};
-use common::LockRange;
 use common::wire::client_master::ACL_XATTRS;
+use common::{LockRange, Lockable};
 use fuser::{
     BsdFileFlags, CopyFileRangeFlags, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo,
     KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
     ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite,
-    ReplyXattr, Request, TimeOrNow, WriteFlags,
+    ReplyXattr, Request, RequestId, TimeOrNow, WriteFlags,
 };
 use metrics::{Op, Requests, Timing};
 use read_dispatch::{ReadRequest, Reads};
@@ -62,6 +62,7 @@ pub struct Dispatcher {
     requests: Option<Arc<Requests>>,
     identity: Identity,
     settings: Settings,
+    interrupts: Arc<Interrupts>,
 }
 
 /// The user of a program; none for root, who may remove other users' files. If the kernel does not say (only
@@ -98,7 +99,8 @@ impl Dispatcher {
     pub fn new(mount: Arc<Mount>, identity: Identity, options: &Options) -> io::Result<Dispatcher> {
         let (view, reads) = (mount.view().clone(), Reads::new(mount.clone())?);
         let (requests, settings) = (options.requests.clone(), Settings::new(options));
-        Ok(Dispatcher { mount, view, runtime: Handle::current(), reads, requests, identity, settings })
+        let (runtime, interrupts) = (Handle::current(), Arc::default());
+        Ok(Dispatcher { mount, view, runtime, reads, requests, identity, settings, interrupts })
     }
 
     /// Begins to answer a request, and to measure it.
@@ -123,6 +125,22 @@ impl Dispatcher {
         Ok(self.mount.locks().table().check(handle.0)?)
     }
 
+    /// Locks a range, or unlocks it if `typ` says so.
+    fn change_lock(&self, req: &Request, wanted: LockRequest, typ: i32, reply: ReplyEmpty) {
+        let (call, LockRequest { of, owner, range, .. }) = (self.call(req, Op::Setlk), wanted);
+        let unlock = move |mount: Arc<Mount>| async move {
+            mount.locks().unlock(of, owner, range.first, range.last).await
+        };
+        if typ == libc::F_UNLCK {
+            return call.run_empty(reply, unlock);
+        }
+        let (mount, unlocked) = (self.mount.clone(), unlock(self.mount.clone()));
+        let locked = self.interrupts.watch(req.request_id().0, async move { mount.lock(wanted).await });
+        // A program that has ended must not hold the lock.
+        let locked = call.caller.finish(locked, |()| drop(tokio::spawn(unlocked)));
+        call.answer(reply, locked, |reply, _, ()| reply.ok());
+    }
+
     /// Whether files can have an extended attribute of this name.
     fn supports_xattr(&self, name: &[u8]) -> bool {
         let is_known = name != CAPABILITY && XATTRS.iter().any(|kind| name.starts_with(kind));
@@ -133,6 +151,11 @@ impl Dispatcher {
 impl Filesystem for Dispatcher {
     fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
         self.settings.negotiate(config, self.view.has_acls());
+        Ok(())
+    }
+
+    fn interrupt(&self, _req: &Request, request: RequestId) -> Result<(), fuser::Errno> {
+        self.interrupts.interrupt(request.0);
         Ok(())
     }
 
@@ -415,11 +438,12 @@ impl Filesystem for Dispatcher {
         pid: u32,
         reply: ReplyLock,
     ) {
-        let (call, file, kind) = (self.call(req, Op::Getlk), self.view.id(ino), LockKind::Fcntl);
+        let (call, of) = (self.call(req, Op::Getlk), Lockable { file: self.view.id(ino), flock: false });
         let range = LockRange { first: start, last: end, exclusive: typ == libc::F_WRLCK };
-        let (owner, caller) = (lock_owner.0, call.caller);
-        let wanted = LockRequest { file, kind, range, owner, handle: fh.0, pid, waits: false, caller };
-        let conflict = call.run(async move |mount| mount.find_conflict(wanted).await);
+        let wanted = LockRequest { of, range, owner: lock_owner.0, handle: fh.0, pid, waits: false };
+        let (mount, request) = (self.mount.clone(), req.request_id().0);
+        let conflict = self.interrupts.watch(request, async move { mount.find_conflict(wanted).await });
+        let conflict = call.caller.finish(conflict, drop);
         call.answer(reply, conflict, move |reply, _, conflict| {
             let Some((range, pid)) = conflict else { return reply.locked(start, end, libc::F_UNLCK, 0) };
             let kind = if range.exclusive { libc::F_WRLCK } else { libc::F_RDLCK };
@@ -441,20 +465,27 @@ impl Filesystem for Dispatcher {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        let (call, file, owner) = (self.call(req, Op::Setlk), self.view.id(ino), lock_owner.0);
-        let (caller, kind) = (call.caller, call.caller.kind_of_lock(start, end));
-        let unlock =
-            move |mount: Arc<Mount>| async move { mount.locks().unlock(file, kind, owner, start, end).await };
-        if typ == libc::F_UNLCK {
-            return call.run_empty(reply, unlock);
-        }
+        let of = Lockable { file: self.view.id(ino), flock: false };
         let range = LockRange { first: start, last: end, exclusive: typ == libc::F_WRLCK };
-        let wanted = LockRequest { file, kind, range, owner, handle: fh.0, pid, waits: sleep, caller };
-        let (mount, unlocked) = (self.mount.clone(), unlock(self.mount.clone()));
-        // A program that has ended must not hold the lock.
-        let locked =
-            caller.finish(async move { mount.lock(wanted).await }, |()| drop(tokio::spawn(unlocked)));
-        call.answer(reply, locked, |reply, _, ()| reply.ok());
+        let wanted = LockRequest { of, range, owner: lock_owner.0, handle: fh.0, pid, waits: sleep };
+        self.change_lock(req, wanted, typ, reply);
+    }
+
+    fn flock(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        lock_owner: LockOwner,
+        typ: i32,
+        pid: u32,
+        sleep: bool,
+        reply: ReplyEmpty,
+    ) {
+        let of = Lockable { file: self.view.id(ino), flock: true };
+        let range = LockRange { first: 0, last: i64::MAX as u64, exclusive: typ == libc::F_WRLCK };
+        let wanted = LockRequest { of, range, owner: lock_owner.0, handle: fh.0, pid, waits: sleep };
+        self.change_lock(req, wanted, typ, reply);
     }
 
     fn fsync(&self, req: &Request, ino: INodeNo, fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {

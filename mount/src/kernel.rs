@@ -4,11 +4,13 @@
 pub(crate) mod attr;
 mod errno;
 pub(crate) mod identity;
+mod interrupts;
 mod process;
 pub(crate) mod unmounter;
 
 pub(crate) use errno::{Errno, Outcome};
-pub(crate) use process::{CallingProcess, LockKind, check_wanted, while_wanted};
+pub(crate) use interrupts::{Interrupts, interruptible};
+pub(crate) use process::{CallingProcess, check_wanted, while_wanted};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;

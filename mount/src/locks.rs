@@ -6,7 +6,7 @@
 pub(crate) mod table;
 
 use crate::handles::Handles;
-use crate::kernel::{Errno, LockKind, Outcome};
+use crate::kernel::{Errno, Outcome, interruptible};
 use client::{Client, Error, boot_time};
 use common::{ClientId, Code, FileId, LockRange, Lockable};
 use futures::future::BoxFuture;
@@ -57,21 +57,17 @@ impl Locks {
         self.table.mark_used();
         let locked = self.try_lock(&wanted, catch_up).await;
         // More may be claimed than the locks need, since a request or an earlier lock was larger.
-        locked.and(self.trim_both(wanted.file).await)
+        locked.and(self.trim(wanted.of).await)
     }
 
     async fn try_lock(self: &Arc<Self>, wanted: &LockRequest, catch_up: CatchUp<'_>) -> Outcome<()> {
         let table = &self.table;
-        if wanted.kind == LockKind::Flock {
-            // Like Linux, releases a `flock` lock before waiting for another one of the same owner. So they
-            // cannot deadlock.
-            let of = Lockable { file: wanted.file, flock: true };
-            let step = table.step(wanted)?;
-            if let Step::Conflict(_) | Step::Unclaimed(_) = step
-                && table.has_locked(of, wanted.owner)
-            {
-                self.unlock(wanted.file, wanted.kind, wanted.owner, 0, u64::MAX).await?;
-            }
+        // Like Linux, releases a `flock` lock before waiting for another one of the same owner. So they cannot deadlock.
+        if wanted.of.flock
+            && !matches!(table.step(wanted)?, Step::Locked)
+            && table.has_locked(wanted.of, wanted.owner)
+        {
+            self.unlock(wanted.of, wanted.owner, 0, u64::MAX).await?;
         }
         loop {
             let changed = table.changed();
@@ -82,12 +78,12 @@ impl Locks {
                 Step::Conflict(_) if !wanted.waits => return Err(Errno::EAGAIN),
                 Step::Conflict(others) => {
                     table.begin_wait(wanted, others)?;
-                    let waited = wanted.caller.wait(changed).await;
+                    let waited = interruptible(changed).await;
                     table.end_wait(wanted.owner);
                     waited?;
                 }
-                Step::Unclaimed(of) => {
-                    if self.claim(of, wanted, catch_up).await? {
+                Step::Unclaimed => {
+                    if self.claim(wanted, catch_up).await? {
                         return Ok(());
                     }
                 }
@@ -97,18 +93,14 @@ impl Locks {
 
     /// Claims what a program wants to lock. Whether the program has its lock now; if not, the caller tries
     /// again.
-    async fn claim(
-        self: &Arc<Self>,
-        of: Lockable,
-        wanted: &LockRequest,
-        catch_up: CatchUp<'_>,
-    ) -> Outcome<bool> {
-        let (gate, LockRequest { waits, caller, .. }) = (self.table.gate(of), *wanted);
+    async fn claim(self: &Arc<Self>, wanted: &LockRequest, catch_up: CatchUp<'_>) -> Outcome<bool> {
+        let LockRequest { of, waits, .. } = *wanted;
+        let gate = self.table.gate(of);
         let changing = gate.lock().await;
         match self.table.step(wanted)? {
             Step::Locked => return Ok(true),
-            Step::Unclaimed(unclaimed) if unclaimed == of => {}
-            Step::Conflict(_) | Step::Unclaimed(_) => return Ok(false),
+            Step::Unclaimed => {}
+            Step::Conflict(_) => return Ok(false),
         }
         let holder = self.holder().await?;
         match self.client.claim(holder, of, wanted.range, waits).await {
@@ -121,12 +113,10 @@ impl Locks {
                 // gate.
                 let step = seen.and_then(|()| self.table.step(wanted))?;
                 drop(changing);
-                match step {
-                    Step::Locked => return Ok(true),
-                    // The caller claims the other kind next.
-                    step if step.keeps(of) => {}
-                    _ => self.trim(of).await?,
+                if matches!(step, Step::Locked) {
+                    return Ok(true);
                 }
+                self.trim(of).await?;
                 return Ok(false);
             }
             Err(e) if e.code() == Some(Code::TooManyLocks) => {
@@ -136,8 +126,8 @@ impl Locks {
             Err(e) => self.not_claimed(holder, e, waits)?,
         }
         drop(changing);
-        let permit = caller.wait(self.waits.acquire()).await?.expect("it is never closed");
-        let other = caller.wait(self.client.in_the_way(holder, of, wanted.range, waits)).await?;
+        let permit = interruptible(self.waits.acquire()).await?.expect("it is never closed");
+        let other = interruptible(self.client.in_the_way(holder, of, wanted.range, waits)).await?;
         drop(permit);
         match other {
             Ok(Some(_)) if !waits => Err(Errno::EAGAIN),
@@ -259,42 +249,30 @@ impl Locks {
         written
     }
 
-    async fn trim_both(&self, file: FileId) -> Outcome<()> {
-        let [fcntl, flock] = both(file);
-        self.trim(fcntl).await.and(self.trim(flock).await)
-    }
-
     /// Unlocks a range.
-    pub async fn unlock(
-        &self,
-        file: FileId,
-        kind: LockKind,
-        owner: u64,
-        first: u64,
-        last: u64,
-    ) -> Outcome<()> {
-        self.table.unlock(file, kind, owner, first, last);
-        self.trim_both(file).await
+    pub async fn unlock(&self, of: Lockable, owner: u64, first: u64, last: u64) -> Outcome<()> {
+        self.table.unlock(of, owner, first, last);
+        self.trim(of).await
     }
 
     /// Releases all locks held through a handle.
     pub async fn unlock_handle(&self, file: FileId, handle: u64) {
         self.table.unlock_handle(file, handle);
-        // No program is left to which an error could be reported.
-        let _ = self.trim_both(file).await;
+        for of in both(file) {
+            // No program is left to which an error could be reported.
+            let _ = self.trim(of).await;
+        }
     }
 
     /// A lock that conflicts with the wanted one, and its process if that is on this machine.
     pub async fn find_conflict(self: &Arc<Self>, wanted: LockRequest) -> Outcome<Option<(LockRange, u32)>> {
         self.table.mark_used();
-        // `flock` has no such query.
-        let of = Lockable { file: wanted.file, flock: false };
         loop {
-            if let Some(conflict) = self.table.conflict(of, &wanted) {
+            if let Some(conflict) = self.table.conflict(&wanted) {
                 return Ok(conflict);
             }
             let holder = self.holder().await?;
-            match wanted.caller.wait(self.client.in_the_way(holder, of, wanted.range, false)).await? {
+            match interruptible(self.client.in_the_way(holder, wanted.of, wanted.range, false)).await? {
                 Ok(other) => return Ok(other.map(|range| (range, 0))),
                 Err(e) => self.not_claimed(holder, e, true)?,
             }

@@ -1,6 +1,5 @@
-//! What the mount needs to know about the program that made a request. The library fuser tells neither
-//! whether a lock comes from `flock` or `fcntl`, nor that a program got a signal while it waits. The mount
-//! reads both in `/proc`, if it can see the program there.
+//! What the mount needs to know about the program that made a request, and the kernel does not tell: whether a signal
+//! kills it, and by which system call it asks. The mount reads both in `/proc`, if it can see the program there.
 
 use crate::kernel::errno::{Errno, Outcome};
 use std::future::{Future, pending};
@@ -11,10 +10,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
-/// The signals of a program that waits for a lock are read this often ...
-const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// ... and those of one that waits for any other request this often, from the second time on. Most requests
-/// take less time.
+/// The signals of a program that waits for a request are read this often, from the second time on. Most requests take
+/// less time.
 const TICK: Duration = Duration::from_millis(100);
 /// A program that was killed still waits this long for each file with unwritten data that the kernel closes
 /// for it: mostly that is written by then, and other machines see it.
@@ -42,25 +39,6 @@ const LOOKS_APART: Duration = Duration::from_micros(50);
 #[derive(Clone, Copy, Debug)]
 pub struct CallingProcess(pub u32);
 
-/// The system call that a lock comes from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LockKind {
-    Flock,
-    Fcntl,
-    /// One of the two. Such a lock conflicts with both kinds.
-    Unknown,
-}
-
-impl LockKind {
-    pub fn may_be(self, flock: bool) -> bool {
-        match self {
-            LockKind::Flock => flock,
-            LockKind::Fcntl => !flock,
-            LockKind::Unknown => true,
-        }
-    }
-}
-
 /// Whether `/proc` belongs to this process's own PID namespace. If not, its numbers are not those in FUSE
 /// requests.
 fn is_proc_ours() -> bool {
@@ -85,19 +63,6 @@ impl CallingProcess {
     fn look(self, file: &str) -> Option<String> {
         let is_seen = self.0 != 0 && is_proc_ours();
         is_seen.then(|| std::fs::read_to_string(format!("/proc/{}/{file}", self.0)).ok()).flatten()
-    }
-
-    /// The system call by which it locks or unlocks a range.
-    pub fn kind_of_lock(self, first: u64, last: u64) -> LockKind {
-        // `flock` always locks the whole file.
-        if first > 0 || last < i64::MAX as u64 {
-            return LockKind::Fcntl;
-        }
-        match self.system_call() {
-            Some(libc::SYS_flock) => LockKind::Flock,
-            Some(libc::SYS_fcntl) => LockKind::Fcntl,
-            _ => LockKind::Unknown,
-        }
     }
 
     /// Whether it renames something; `None` if that is not known.
@@ -157,16 +122,6 @@ impl CallingProcess {
         }
     }
 
-    /// Returns when the program has a signal that is neither blocked nor ignored.
-    async fn is_interrupted(self) {
-        loop {
-            tokio::time::sleep(LOOK_EVERY).await;
-            if self.looks(|signals, _| signals.has_any(), Duration::ZERO).await {
-                return;
-            }
-        }
-    }
-
     /// Returns when `is_over` is true for the program's signals and its time of waiting.
     async fn becomes(self, is_over: fn(&Signals, Duration) -> bool) {
         TICKS.next().await;
@@ -176,15 +131,6 @@ impl CallingProcess {
             if self.looks(is_over, began.elapsed()).await {
                 return;
             }
-        }
-    }
-
-    /// Waits for something, unless the program is interrupted.
-    pub async fn wait<T>(self, what: impl Future<Output = T>) -> Outcome<T> {
-        tokio::select! {
-            done = what => Ok(done),
-            () = self.is_interrupted() => Err(Errno::EINTR),
-            () = abandoned() => Err(Errno::EINTR),
         }
     }
 
@@ -303,10 +249,6 @@ impl Signals {
         }
     }
 
-    fn has_any(&self) -> bool {
-        self.pending != 0
-    }
-
     /// Whether they end the program. It does not hear of those that it handles before its call returns, as on
     /// other file systems: programs do not expect `EINTR` from a file.
     fn kill(&self) -> bool {
@@ -389,16 +331,14 @@ mod tests {
         });
         let caller = CallingProcess(on_abandoned.recv().unwrap());
         let end = std::time::Instant::now() + Duration::from_secs(10);
-        while caller.kind_of_lock(0, i64::MAX as u64) != LockKind::Flock {
+        while caller.system_call() != Some(libc::SYS_flock) {
             assert!(std::time::Instant::now() < end, "the thread is never seen in flock");
         }
-        assert_eq!(caller.kind_of_lock(0, 9), LockKind::Fcntl);
         let signals = caller.signals().unwrap();
-        assert!(!signals.has_any() && !signals.kill() && !signals.exits);
+        assert!(!signals.kill() && !signals.exits);
         held.unlock().unwrap();
         waits.join().unwrap();
-        assert_eq!(caller.kind_of_lock(0, i64::MAX as u64), LockKind::Unknown, "the thread has ended");
-        assert_eq!(CallingProcess(0).kind_of_lock(0, i64::MAX as u64), LockKind::Unknown);
+        assert_eq!(CallingProcess(0).system_call(), None);
         std::fs::remove_file(path).unwrap();
     }
 
@@ -456,7 +396,6 @@ mod tests {
             let changed = while_wanted(pending::<client::Result<()>>()).await;
             assert!(changed.is_err() && check_wanted().is_err());
             assert!(while_wanted(async { Ok(()) }).await.is_err(), "the change would come too late");
-            assert!(CallingProcess(0).wait(pending::<()>()).await.is_err());
             gone.await.map_err(|_| Errno::EIO)
         };
         let done = tokio::spawn(caller.finish(what, |()| tell.send(()).unwrap()));

@@ -1,7 +1,7 @@
 //! Decides which program locks which range. It sends no requests.
 
 use crate::handles::Handles;
-use crate::kernel::{CallingProcess, Errno, LockKind, Outcome};
+use crate::kernel::{Errno, Outcome};
 use client::boot_time;
 use common::limits::{DRIFT_PERCENT, LOCK_LEASE_MS};
 use common::{ClientId, FileId, LockRange, LockRanges, Lockable, Span, Time};
@@ -20,8 +20,7 @@ const UNUSED_MAX: usize = 64;
 /// A lock that a program requests.
 #[derive(Clone, Copy, Debug)]
 pub struct LockRequest {
-    pub file: FileId,
-    pub kind: LockKind,
+    pub of: Lockable,
     pub range: LockRange,
     /// The owner of the lock, as the kernel identifies it.
     pub owner: u64,
@@ -30,15 +29,6 @@ pub struct LockRequest {
     pub pid: u32,
     /// Whether the program waits until it can have the lock.
     pub waits: bool,
-    pub caller: CallingProcess,
-}
-
-impl LockRequest {
-    /// The kinds of lock that it counts as.
-    fn all(&self) -> impl Iterator<Item = Lockable> + use<> {
-        let kind = self.kind;
-        both(self.file).into_iter().filter(move |of| kind.may_be(of.flock))
-    }
 }
 
 /// The result of an attempt to lock, without requests to the masters.
@@ -48,16 +38,7 @@ pub(super) enum Step {
     /// These owners on this mount hold conflicting locks.
     Conflict(Vec<u64>),
     /// This mount has not claimed the range.
-    Unclaimed(Lockable),
-}
-
-impl Step {
-    /// Whether the mount keeps its claim of the kind `of` while it waits for the other kind. It needs both if
-    /// the kind of a lock is unknown. The masters do not recall a claim that covers only the requested range,
-    /// so all mounts must wait in the same order: first get `fcntl`, then wait for `flock`.
-    pub(super) fn keeps(&self, of: Lockable) -> bool {
-        matches!(self, Step::Unclaimed(next) if next.flock && !of.flock)
-    }
+    Unclaimed,
 }
 
 /// Which owner holds which range, and what the mount has claimed for that.
@@ -98,8 +79,6 @@ struct FileLocks {
 #[derive(Default)]
 struct Held {
     ranges: LockRanges,
-    /// Whether the lock's kind is unknown, so that it counts as both.
-    is_guess: bool,
     pid: u32,
     handles: BTreeSet<u64>,
 }
@@ -124,13 +103,7 @@ impl FileLocks {
 
     /// The conflicting locks of other owners.
     fn others(&self, wanted: &LockRequest) -> Vec<(u64, LockRange, u32)> {
-        // If one process locks one open file as two owners, one lock is of `flock` and the other of `fcntl`:
-        // no conflict.
-        let is_itself = |held: &Held| {
-            let is_guess = held.is_guess || wanted.kind == LockKind::Unknown;
-            is_guess && wanted.pid != 0 && held.pid == wanted.pid && held.handles.contains(&wanted.handle)
-        };
-        let others = self.owners.iter().filter(|(other, held)| **other != wanted.owner && !is_itself(held));
+        let others = self.owners.iter().filter(|(other, _)| **other != wanted.owner);
         let in_the_way =
             others.filter_map(|(other, held)| Some((*other, held.ranges.conflict(&wanted.range)?, held.pid)));
         in_the_way.collect()
@@ -155,26 +128,19 @@ impl State {
         if self.lost.contains(&wanted.handle) {
             return Err(Errno::EIO);
         }
-        for of in wanted.all() {
-            let file = self.files.entry(of).or_default();
-            file.used = Instant::now();
-            let others = file.others(wanted);
-            if !others.is_empty() {
-                return Ok(Step::Conflict(others.into_iter().map(|(owner, ..)| owner).collect()));
-            }
+        let file = self.files.entry(wanted.of).or_default();
+        file.used = Instant::now();
+        let others = file.others(wanted);
+        if !others.is_empty() {
+            return Ok(Step::Conflict(others.into_iter().map(|(owner, ..)| owner).collect()));
         }
-        for of in wanted.all() {
-            if !self.files.entry(of).or_default().claimed.covers(&wanted.range) {
-                return Ok(Step::Unclaimed(of));
-            }
+        if !file.claimed.covers(&wanted.range) {
+            return Ok(Step::Unclaimed);
         }
-        for of in wanted.all() {
-            let held = self.files.entry(of).or_default().owners.entry(wanted.owner).or_default();
-            held.ranges.lock(wanted.range);
-            held.is_guess = wanted.kind == LockKind::Unknown;
-            held.pid = wanted.pid;
-            held.handles.insert(wanted.handle);
-        }
+        let held = file.owners.entry(wanted.owner).or_default();
+        held.ranges.lock(wanted.range);
+        held.pid = wanted.pid;
+        held.handles.insert(wanted.handle);
         Ok(Step::Locked)
     }
 
@@ -235,7 +201,7 @@ impl LockTable {
     /// An owner begins to wait for others, unless that would be a deadlock.
     pub(super) fn begin_wait(&self, wanted: &LockRequest, others: Vec<u64>) -> Outcome<()> {
         let mut state = self.state();
-        if wanted.kind != LockKind::Flock && state.is_deadlock(wanted.owner, &others) {
+        if !wanted.of.flock && state.is_deadlock(wanted.owner, &others) {
             return Err(Errno::EDEADLK);
         }
         state.waiting.insert(wanted.owner, others);
@@ -248,9 +214,9 @@ impl LockTable {
 
     /// A conflicting lock and its process, if there is one. The outer `None` means that only the masters
     /// know.
-    pub(super) fn conflict(&self, of: Lockable, wanted: &LockRequest) -> Option<Option<(LockRange, u32)>> {
+    pub(super) fn conflict(&self, wanted: &LockRequest) -> Option<Option<(LockRange, u32)>> {
         let state = self.state();
-        let file = state.files.get(&of)?;
+        let file = state.files.get(&wanted.of)?;
         let conflict = file.others(wanted).pop().map(|(_, range, pid)| (range, pid));
         (conflict.is_some() || file.claimed.covers(&wanted.range)).then_some(conflict)
     }
@@ -333,20 +299,16 @@ impl LockTable {
         }
     }
 
-    /// Unlocks a range, in both kinds if the kind of the lock or of the request is unknown.
-    pub(super) fn unlock(&self, file: FileId, kind: LockKind, owner: u64, first: u64, last: u64) {
+    pub(super) fn unlock(&self, of: Lockable, owner: u64, first: u64, last: u64) {
         let mut state = self.state();
-        for of in both(file) {
-            if let Some(file) = state.files.get_mut(&of)
-                && let Some(held) = file.owners.get_mut(&owner)
-                && (held.is_guess || kind.may_be(of.flock))
-            {
-                held.ranges.unlock(first, last);
-                if held.ranges.is_empty() {
-                    file.owners.remove(&owner);
-                }
-                file.used = Instant::now();
+        if let Some(file) = state.files.get_mut(&of)
+            && let Some(held) = file.owners.get_mut(&owner)
+        {
+            held.ranges.unlock(first, last);
+            if held.ranges.is_empty() {
+                file.owners.remove(&owner);
             }
+            file.used = Instant::now();
         }
         self.changed.notify_waiters();
     }
@@ -408,14 +370,12 @@ mod tests {
 
     fn wanted(owner: u64, first: u64, last: u64, exclusive: bool) -> LockRequest {
         LockRequest {
-            file: FILE.file,
-            kind: LockKind::Fcntl,
+            of: FILE,
             range: LockRange { first, last, exclusive },
             owner,
             handle: owner * 10,
             pid: owner as u32,
             waits: false,
-            caller: CallingProcess(0),
         }
     }
 
@@ -439,7 +399,7 @@ mod tests {
         assert!(is_locked(wanted(2, 10, 15, false)) && is_locked(wanted(3, 12, 20, false)));
         assert!(is_locked(wanted(1, 0, 9, false)), "a weaker lock replaces its own");
         assert!(is_locked(wanted(2, 5, 15, false)));
-        locks.unlock(FILE.file, LockKind::Fcntl, 2, 0, u64::MAX);
+        locks.unlock(FILE, 2, 0, u64::MAX);
         assert!(is_locked(wanted(1, 0, 11, true)));
         assert!(!locks.has_more(FILE, false), "no other mount has requested the rest");
 
@@ -450,7 +410,7 @@ mod tests {
         let needed: Vec<LockRange> =
             [wanted(1, 0, 11, true), wanted(3, 12, 20, false)].map(|w| w.range).into();
         assert_eq!(kept.iter().copied().collect::<Vec<_>>(), needed);
-        assert!(matches!(locks.step(&wanted(2, 30, 31, false)).unwrap(), Step::Unclaimed(_)));
+        assert!(matches!(locks.step(&wanted(2, 30, 31, false)).unwrap(), Step::Unclaimed));
         assert!(!locks.has_more(FILE, true));
         locks.unlock_handle(FILE.file, 30);
         assert!(locks.has_more(FILE, false), "after a recall, unlocked ranges are returned at once");
@@ -463,51 +423,13 @@ mod tests {
         locks.state.lock().unwrap().lease.as_mut().unwrap().until = boot_time();
         assert!(locks.check(10).is_err() && locks.check(20).is_ok(), "the lease is over");
         assert!(locks.step(&wanted(1, 0, 9, true)).is_err());
-        assert!(matches!(locks.step(&wanted(2, 0, 9, true)).unwrap(), Step::Unclaimed(_)));
+        assert!(matches!(locks.step(&wanted(2, 0, 9, true)).unwrap(), Step::Unclaimed));
         locks.claimed(ClientId(1), FILE, [LockRange::ALL].into_iter().collect(), true);
         let late = locks.step(&wanted(2, 0, 9, true)).unwrap();
-        assert!(matches!(late, Step::Unclaimed(_)), "the answer belongs to the lease that is over");
+        assert!(matches!(late, Step::Unclaimed), "the answer belongs to the lease that is over");
         assert!(locks.knows(FILE.file, 10));
         locks.unlock_handle(FILE.file, 10);
         assert!(locks.check(10).is_ok() && !locks.knows(FILE.file, 10));
-    }
-
-    #[test]
-    fn a_lock_of_unknown_kind_conflicts_with_both_kinds() {
-        let locks = locks();
-        locks.unlock(FILE.file, LockKind::Fcntl, 1, 0, u64::MAX);
-        let flock = Lockable { flock: true, ..FILE };
-        let of = |kind, owner| LockRequest { kind, ..wanted(owner, 0, u64::MAX, true) };
-        let step = locks.step(&of(LockKind::Unknown, 2)).unwrap();
-        assert!(matches!(step, Step::Unclaimed(of) if of == flock), "{step:?}");
-        locks.claimed(ClientId(1), flock, [LockRange::ALL].into_iter().collect(), true);
-        let is_locked = |wanted: LockRequest| matches!(locks.step(&wanted).unwrap(), Step::Locked);
-
-        assert!(is_locked(of(LockKind::Flock, 1)) && !is_locked(of(LockKind::Unknown, 2)));
-        locks.unlock(FILE.file, LockKind::Flock, 1, 0, u64::MAX);
-        assert!(is_locked(of(LockKind::Unknown, 2)));
-        assert!(!is_locked(of(LockKind::Flock, 1)) && !is_locked(of(LockKind::Fcntl, 1)));
-        // A program that locks by both calls does not conflict with itself.
-        assert!(is_locked(LockRequest { handle: 20, pid: 2, ..of(LockKind::Fcntl, 3) }));
-        assert!(
-            !is_locked(LockRequest { handle: 20, pid: 0, ..of(LockKind::Flock, 4) }),
-            "the process is not known"
-        );
-        locks.unlock(FILE.file, LockKind::Fcntl, 3, 0, u64::MAX);
-        // The kind of a lock may be known only when it is released.
-        locks.unlock(FILE.file, LockKind::Flock, 2, 0, u64::MAX);
-        assert!(is_locked(of(LockKind::Fcntl, 1)) && is_locked(of(LockKind::Flock, 4)));
-    }
-
-    #[test]
-    fn mounts_that_need_both_kinds_wait_in_the_same_order() {
-        let flock = Lockable { flock: true, ..FILE };
-        assert!(Step::Unclaimed(flock).keeps(FILE));
-        assert!(
-            !Step::Unclaimed(FILE).keeps(flock),
-            "it was recalled meanwhile, and another mount may have it"
-        );
-        assert!(!Step::Unclaimed(FILE).keeps(FILE) && !Step::Conflict(vec![]).keeps(FILE));
     }
 
     #[test]

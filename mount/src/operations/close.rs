@@ -2,7 +2,7 @@
 
 use crate::Cache;
 use crate::handles::is_writer;
-use crate::kernel::{Errno, LockKind, Outcome};
+use crate::kernel::{Errno, Outcome};
 use crate::operations::Mount;
 use client::{KnownErrors, OpenFile};
 use common::{FileId, Lockable};
@@ -22,7 +22,8 @@ impl Mount {
     ) -> Option<impl Future<Output = Outcome<()>> + Send + use<>> {
         // Checked before anything is sent: if locks were lost, this discards what was written under them.
         let checked = self.locks.table().check(handle.0);
-        let locked = self.locks.table().has_locked(Lockable { file: id, flock: false }, owner);
+        let of = Lockable { file: id, flock: false };
+        let locked = self.locks.table().has_locked(of, owner);
         // `close` need not return the errors that `fsync` has returned. A program that only reads would not
         // know what to do with any.
         let known =
@@ -36,7 +37,7 @@ impl Mount {
             // A close releases all `fcntl` locks of its process on the file, whichever handle they were
             // requested through.
             let unlocked = match locked {
-                true => mount.locks.unlock(id, LockKind::Fcntl, owner, 0, u64::MAX).await,
+                true => mount.locks.unlock(of, owner, 0, u64::MAX).await,
                 false => Ok(()),
             };
             flushed.and(unlocked)

@@ -10,10 +10,10 @@ impl Mount {
     pub async fn lock(&self, wanted: LockRequest) -> Outcome<()> {
         // Ends the deferral of attributes: others must see changes made under this lock as soon as they get
         // it.
-        self.pending.send_deferred(wanted.file).await;
+        self.pending.send_deferred(wanted.of.file).await;
         // The masters must know the file, and programs compare its name with what others see.
         self.pending.flush_all().await?;
-        self.locks.lock(wanted, &|| Box::pin(self.catch_up(wanted.file))).await
+        self.locks.lock(wanted, &|| Box::pin(self.catch_up(wanted.of.file))).await
     }
 
     /// A lock that conflicts with the wanted one, and its process if that is on this machine.

@@ -1,5 +1,5 @@
-//! Tests of locks if a mount cannot see by which call a program locks: the program is in another PID
-//! namespace, or belongs to another user while the mount has no right to trace it.
+//! Tests of locks if a mount cannot see a program in `/proc`: the program is in another PID namespace, or belongs to
+//! another user while the mount has no right to trace it.
 
 use crate::support::mounted_cluster::{MountedCluster, unmount};
 use crate::support::needs::{Need, require};
@@ -39,7 +39,7 @@ fn count(path: &Path, times: u64, lock: impl Fn(&File, bool)) {
 }
 
 #[test]
-fn locks_hold_between_programs_of_unknown_kind() {
+fn locks_hold_between_programs_that_a_mount_cannot_see() {
     if !require(&[Need::Root, Need::Fuse]) {
         return;
     }
@@ -63,11 +63,20 @@ fn locks_hold_between_programs_of_unknown_kind() {
         }
     }
 
-    // One program may lock a file by both calls.
-    let both = open(&blind.point.join("f"));
-    both.lock().unwrap();
-    fcntl_lock(&both, FlockOperation::NonBlockingLockExclusive).unwrap();
-    drop(both);
+    // The two kinds of lock do not conflict.
+    let by_fcntl = open(&elsewhere.point.join("f"));
+    fcntl_lock(&by_fcntl, FlockOperation::NonBlockingLockExclusive).unwrap();
+    assert!(points.iter().all(|point| !is_locked(&point.join("f"))));
+    drop(by_fcntl);
+
+    // A signal ends a wait. `flock` sends itself one when its time is over.
+    let held = open(&m.at("f"));
+    held.lock().unwrap();
+    let mut waits =
+        Command::new("flock").args(["-w", "0.2"]).arg(elsewhere.point.join("f")).arg("true").spawn().unwrap();
+    until("a signal does not end the wait for a lock", || waits.try_wait().unwrap().is_some());
+    assert_eq!(waits.wait().unwrap().code(), Some(1));
+    drop(held);
 
     // Waiting programs get the lock, and never two at a time.
     const TIMES: u64 = 60;

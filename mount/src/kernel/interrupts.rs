@@ -1,0 +1,80 @@
+//! Ends the wait for a lock when the kernel says that the program has got a signal.
+
+use crate::kernel::errno::{Errno, Outcome};
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+use tokio::sync::Semaphore;
+
+/// It has no permits, and is closed when the program gets a signal.
+type Signal = Arc<Semaphore>;
+
+tokio::task_local! {
+    static SIGNAL: Signal;
+}
+
+/// The requests that a signal ends, by their ids.
+#[derive(Default)]
+pub struct Interrupts(Mutex<HashMap<u64, Signal>>);
+
+struct Watched {
+    interrupts: Arc<Interrupts>,
+    request: u64,
+}
+
+impl Drop for Watched {
+    fn drop(&mut self) {
+        self.interrupts.signals().remove(&self.request);
+    }
+}
+
+impl Interrupts {
+    fn signals(&self) -> MutexGuard<'_, HashMap<u64, Signal>> {
+        self.0.lock().expect("never poisoned")
+    }
+
+    /// Wraps the operation for a request, so that it can call `interruptible`. Signals count from now on.
+    pub fn watch<F: Future>(
+        self: &Arc<Self>,
+        request: u64,
+        operation: F,
+    ) -> impl Future<Output = F::Output> + use<F> {
+        let signal = Arc::new(Semaphore::new(0));
+        self.signals().insert(request, signal.clone());
+        let watched = Watched { interrupts: self.clone(), request };
+        SIGNAL.scope(signal, async move {
+            let _watched = watched;
+            operation.await
+        })
+    }
+
+    /// The program that waits for a request has got a signal.
+    pub fn interrupt(&self, request: u64) {
+        self.signals().get(&request).inspect(|signal| signal.close());
+    }
+}
+
+/// Waits for something, unless the program is interrupted. The kernel begins the call anew if the program wants that.
+pub async fn interruptible<T>(what: impl Future<Output = T>) -> Outcome<T> {
+    let signal = SIGNAL.get();
+    tokio::select! {
+        biased;
+        done = what => Ok(done),
+        _ = signal.acquire() => Err(Errno::EINTR),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::future::pending;
+
+    #[tokio::test]
+    async fn a_signal_ends_only_its_own_request_also_before_that_waits() {
+        let interrupts = Arc::<Interrupts>::default();
+        let interrupted = interrupts.watch(2, interruptible(pending::<()>()));
+        let other = interrupts.watch(4, interruptible(tokio::task::yield_now()));
+        interrupts.interrupt(2);
+        assert_eq!((interrupted.await, other.await), (Err(Errno::EINTR), Ok(())));
+        assert!(interrupts.signals().is_empty());
+    }
+}
