@@ -55,7 +55,7 @@ prefix() {
         mount="'$cairn' --cluster '$dir/c' mount --detach --log '$dir/log' $option '$dir/mnt'"
         bash -c "$mount" || return 1
         for seed in $RANDOM $RANDOM $RANDOM; do
-            ops/suites/mount/crash_order/run.py "$dir/mnt" --seed "$seed" "${check[@]}" --pid "$(pgrep -f "mount .*--log $dir/log")" \
+            ops/suites/mount/crash_order/run.py "$dir/mnt" --seed "$seed" "${check[@]}" --pid "$(pgrep --oldest -f "mount .*--log $dir/log")" \
                 --remount "umount -l '$dir/mnt'; $mount" || { rc=1; break; }
         done
         umount "$dir/mnt" && rmdir "$dir/mnt" || rc=1

@@ -32,8 +32,7 @@ fn main() -> ExitCode {
         return ExitCode::from(2);
     }
     let args = args::parse();
-    let has_own_log =
-        matches!(&args.command, Command::Mount(mount) if mount.in_background && !mount.names_log());
+    let has_own_log = matches!(&args.command, Command::Mount(mount) if mount.in_background && !mount.names_log() && mount.worker_of.is_none());
     match begin(&args.command).and_then(|_log| run(args)) {
         Ok(()) => {
             if has_own_log {
@@ -77,7 +76,11 @@ fn begin(command: &Command) -> anyhow::Result<Option<Log>> {
     };
     // A mount in the background limits its own log. `cairn up` limits those of its servers.
     let is_own = matches!(command, Command::Mount(mount) if mount.in_background);
-    Log::start(level, if is_own { Bound::Own } else { Bound::None }).context("start the log").map(Some)
+    let log = Log::start(level, if is_own { Bound::Own } else { Bound::None }).context("start the log")?;
+    if matches!(command, Command::Mount(mount) if mount.worker_of.is_some()) {
+        log.ends_with_a_panic();
+    }
+    Ok(Some(log))
 }
 
 /// Lets a service without a terminal ignore SIGHUP. That signal then comes from a program such as logrotate, and not from a

@@ -1,26 +1,25 @@
 //! `cairn mount`: mounts the cluster in a directory of this machine. This folder owns the options, the
-//! process and its signals; the crate `mount` answers the kernel. It imports `args` and `support`.
+//! processes and their signals; the crate `mount` keeps the mount and answers the kernel. It imports `args` and `support`.
 
 pub(crate) mod dev_fuse;
 pub(crate) mod helper;
 pub mod options;
+mod restart;
+mod worker;
 
 use crate::args::Mount;
 use crate::support::background;
 use crate::support::find_cluster;
 use crate::support::output::{eprint_line, print_line};
 use anyhow::{Context, bail, ensure};
-use client::{Client, RepeatedRequests};
-use common::metrics::{CLIENT_HEDGED_READS, CLIENT_REQUESTS, CLIENT_RETRIES, Page};
-use common_net::http::{self, Routes};
-use mount::Requests;
+use client::Client;
+use mount::{Mounted, Plan};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::runtime::Handle;
 use tokio::signal::unix::SignalKind;
-use tokio::sync::Notify;
+use tokio::sync::oneshot;
 
 /// How long `cairn mount` waits for an answer of the masters ...
 const ANSWERED_WITHIN: Duration = Duration::from_secs(30);
@@ -28,11 +27,6 @@ const ANSWERED_WITHIN: Duration = Duration::from_secs(30);
 const SAID_AFTER: Duration = Duration::from_secs(1);
 /// How long the background process may take to mount. It asks the masters, too.
 const MOUNTED_WITHIN: Duration = Duration::from_secs(40);
-/// After the first signal, written data is sent this often: the process can be killed at any time.
-const SENT_EVERY: Duration = Duration::from_secs(1);
-
-/// Masters that do not answer a mount within this time count as unreachable.
-const READY_WITHIN: Duration = Duration::from_secs(2);
 
 /// Maximum of bytes in a log's name that come from the mount point's path: the last ones. File names have up
 /// to 255 bytes.
@@ -43,25 +37,21 @@ const HIDDEN_MAX: usize = 1000;
 
 /// Mounts the cluster, and serves until it is unmounted or the process is interrupted.
 pub fn run(mut args: Mount, cluster: &Option<String>) -> anyhow::Result<()> {
+    if let Some(keeper) = args.worker_of {
+        return worker::run(args, cluster, keeper);
+    }
     if let Some(parent) = args.die_with_parent {
         chunkserver::parent::die_with_parent(parent);
     }
-    let (mut options, wait) = options::apply(&mut args)?;
+    if restart::is_wanted(&args) {
+        return restart::run(args);
+    }
+    let (_, wait) = options::apply(&mut args)?;
     let point = clean(&args.point)?;
-    if let Some(dir) = find_cluster::running_dir(cluster).filter(|_| args.source.is_none()) {
-        // `cairn down` finds the mount by it.
-        options.source = dir.display().to_string();
-    }
-    let mut config = client::Config { reads_here: !args.no_local_reads, ..find_cluster::find(cluster)? };
-    // In the background, the process leaves its working directory.
-    config.credential_file = config.credential_file.map(std::path::absolute).transpose()?;
-    // To free memory, the kernel may have to write to this mount, which must not wait for that memory then. Threads
-    // inherit this setting.
-    if let Err(error) = rustix::process::configure_io_flusher_behavior(true) {
-        tracing::debug!(%error, "the kernel gives this only to root");
-    }
-    let runtime = mount::runtime()?;
-    runtime.block_on(wait_for_masters(&config))?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(wait_for_masters(&find_cluster::find(cluster)?))?;
+    // This ends the connections to the masters.
+    runtime.shutdown_background();
     // Only mount(8) names a source. It is silent when it succeeds.
     let is_silent = args.in_background || args.source.is_some();
     if !is_silent && let Some(warning) = warning_of_hidden_entries(&point) {
@@ -70,70 +60,37 @@ pub fn run(mut args: Mount, cluster: &Option<String>) -> anyhow::Result<()> {
     if args.detach {
         return detach(&args, &point);
     }
-    let served = runtime.block_on(async {
-        let client = Client::connect(client::Config { deadline: wait, ..config }).await?;
-        if options.root.is_empty() {
-            options.root = client.directory().to_vec();
-        }
-        if let Some(addr) = args.http {
-            let requests = Arc::new(Requests::default());
-            options.requests = Some(requests.clone());
-            http::start(addr, routes(client.clone(), requests, Handle::current()))?;
-        }
-        let stop = Arc::new(Notify::new());
-        let (shown, stops) = (point.clone(), stop.clone());
-        let signals = ops::shutdown::service_signal()?;
-        let (sender, in_background) = (client.clone(), args.in_background);
-        let mounted = move |unmounter| {
-            // In the background, only errors are logged.
-            if !in_background {
-                let (shown, word) = (shown.display(), ops::shell::word(&shown));
-                print_line(format_args!("mounted on {shown}; `umount {word}` or Ctrl-C ends it"));
-            }
-            if in_background && let Err(error) = background::leave_starter() {
-                tracing::warn!(%error, "the mount still belongs to the session in which it was started");
-            }
-            if let Err(error) = background::tell_systemd() {
-                tracing::warn!(%error, "cannot tell systemd that the cluster is mounted");
-            }
-            tokio::spawn(end(signals, sender, unmounter, shown, stops));
-        };
-        let served = mount::mount(client.clone(), &point, options, mounted, stop.notified()).await;
-        client.close().await;
-        let about = || format!("mount on {}", point.display());
-        match crate::mount::dev_fuse::remedy().filter(|_| served.is_err()) {
-            Some(remedy) => Err(anyhow::anyhow!("{}: {remedy}", about())),
-            None => served.with_context(about),
-        }
-    });
-    // This does not wait for threads: after a second signal, one is still blocked on `/dev/fuse`.
-    runtime.shutdown_background();
-    served
+    keep(point, wait, args.in_background)
 }
 
-/// The routes of the mount's HTTP server. The mount is ready if the masters answer.
-fn routes(client: Client, requests: Arc<Requests>, runtime: Handle) -> Routes {
-    Arc::new(move |request| {
-        let is_ready = || {
-            // Unlike `status`, this needs a leader with a majority.
-            let asked = async { tokio::time::timeout(READY_WITHIN, client.stores()).await };
-            match runtime.block_on(asked) {
-                Ok(Ok(_)) => Ok(()),
-                Ok(Err(error)) => Err(format!("the masters do not answer: {error}")),
-                Err(_) => Err("the masters do not answer".into()),
-            }
-        };
-        let export = |page: &mut Page| {
-            requests.export(page);
-            let RepeatedRequests { retries, hedged_reads } = client.repeated_requests();
-            client
-                .request_counts()
-                .for_each(|((to, op), count)| page.add(&CLIENT_REQUESTS, &[to, op], count));
-            page.add(&CLIENT_RETRIES, &[], retries);
-            page.add(&CLIENT_HEDGED_READS, &[], hedged_reads);
-        };
-        http::answer(request, is_ready, export).unwrap_or_else(http::not_found)
-    })
+/// Makes this process the keeper of the mount. Its workers get the same arguments.
+fn keep(point: PathBuf, wait: Duration, in_background: bool) -> anyhow::Result<()> {
+    let mut arguments: Vec<_> = std::env::args_os().collect();
+    let end_of_options = arguments.iter().position(|word| word == "--").unwrap_or(arguments.len());
+    arguments.insert(end_of_options, format!("--worker-of={}", std::process::id()).into());
+    let (tell, told) = oneshot::channel();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let (signals, shown) =
+        (runtime.block_on(async { ops::shutdown::service_signal().map(Box::pin) })?, point.clone());
+    std::thread::Builder::new()
+        .name("signals".into())
+        .spawn(move || runtime.block_on(end(signals, told, shown)))?;
+    let announce = |mounted| {
+        // In the background, only errors are logged.
+        if !in_background {
+            let (shown, word) = (point.display(), ops::shell::word(&point));
+            print_line(format_args!("mounted on {shown}; `umount {word}` or Ctrl-C ends it"));
+        }
+        if in_background && let Err(error) = background::leave_starter() {
+            tracing::warn!(%error, "the mount still belongs to the session in which it was started");
+        }
+        if let Err(error) = background::tell_systemd() {
+            tracing::warn!(%error, "cannot tell systemd that the cluster is mounted");
+        }
+        let _ = tell.send(mounted);
+    };
+    let kept = mount::keep(Plan { point: point.clone(), arguments, wait }, announce);
+    kept.with_context(|| format!("mount on {}", point.display()))
 }
 
 /// Waits until the masters answer. After a second it tells the user that it waits, and why.
@@ -160,21 +117,19 @@ async fn wait_for_masters(config: &client::Config) -> anyhow::Result<()> {
 /// ends that, after written data is flushed. The third one ends the process at once.
 async fn end(
     mut signals: impl Future<Output = SignalKind> + Unpin,
-    client: Client,
-    mut unmounter: mount::Unmounter,
+    mounted: oneshot::Receiver<Mounted>,
     point: PathBuf,
-    stop: Arc<Notify>,
 ) {
     (&mut signals).await;
-    tokio::spawn(async move {
-        loop {
-            client.send_open_files();
-            tokio::time::sleep(SENT_EVERY).await;
-        }
-    });
-    let unmounted = tokio::task::spawn_blocking(move || unmounter.unmount()).await;
     // The shell and the kernel can both report that the terminal is closed.
     let mut again = async || while (&mut signals).await == SignalKind::hangup() {};
+    let mounted = tokio::select! {
+        biased;
+        Ok(mounted) = mounted => Arc::new(mounted),
+        () = again() => std::process::exit(1),
+    };
+    let unmounter = mounted.clone();
+    let unmounted = tokio::task::spawn_blocking(move || unmounter.unmount()).await;
     let point = point.display();
     match unmounted.map_err(std::io::Error::other).flatten() {
         Ok(()) if tokio::time::timeout(SAID_AFTER, again()).await.is_ok() => {}
@@ -192,28 +147,34 @@ async fn end(
         }
     }
     eprint_line(format_args!("cairn: writing cached data; Ctrl-C again discards it"));
-    stop.notify_one();
+    mounted.stop();
     again().await;
     std::process::exit(1);
 }
 
-/// The mount point as the kernel names it: without symbolic links, `..`, or a slash at its end. If it is
-/// still occupied by a mount of Cairn whose process has died, that is unmounted first.
-fn clean(point: &Path) -> anyhow::Result<PathBuf> {
+/// The mount point as the kernel names it: without symbolic links, `..`, or a slash at its end.
+fn resolve(point: &Path) -> anyhow::Result<PathBuf> {
     // The path of a dead mount can be resolved only without a slash at its end, which would access the file
     // system.
     let without_slash: PathBuf = point.components().collect();
-    let point = match without_slash.canonicalize() {
+    match without_slash.canonicalize() {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
             bail!("{} does not exist: create the directory first", point.display())
         }
-        found => found.with_context(|| format!("look at {}", point.display()))?,
-    };
+        found => found.with_context(|| format!("look at {}", point.display())),
+    }
+}
+
+/// The same for a new mount. If the mount point is still occupied by a mount of Cairn whose process has died, that is
+/// unmounted first.
+fn clean(point: &Path) -> anyhow::Result<PathBuf> {
+    let point = resolve(point)?;
     match std::fs::metadata(&point) {
         Ok(_) if mount::is_mounted(&point)? => bail!("{} is already mounted", point.display()),
         Ok(meta) if meta.is_dir() => Ok(point),
         Ok(_) => bail!("{} is not a directory", point.display()),
-        Err(e) if e.raw_os_error() == Some(libc::ENOTCONN) => {
+        // The second comes while its worker is still ending.
+        Err(e) if matches!(e.raw_os_error(), Some(libc::ENOTCONN | libc::ECONNABORTED)) => {
             if !mount::mounts()?.iter().any(|(mounted, _)| *mounted == point) {
                 let point = point.display();
                 bail!("{point} belongs to another mount, whose process has ended: unmount that first");

@@ -39,7 +39,7 @@ pub use common::{Code, ErasureCode};
 pub use common_net::Credentials;
 pub use config::Config;
 pub use file::appender::Appender;
-pub use file::open::{Gathered, KnownErrors, OpenFile, PersistentWrites, StateVersion};
+pub use file::open::{Gathered, KnownErrors, OpenFile, PersistentWrites, StateVersion, Unsaved};
 pub use file::reader::FileReader;
 pub use file::tokio_file::File;
 pub use file::whole_files::Copied;

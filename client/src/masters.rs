@@ -366,6 +366,11 @@ impl Masters {
         self.requests.client()
     }
 
+    /// See `Client::watch_id`.
+    pub fn watch_client(&self, watcher: Box<dyn Fn(ClientId) + Send + Sync>) {
+        self.requests.watch(watcher);
+    }
+
     /// Carries out a change exactly once, however often the request has to be repeated.
     pub fn mutate_until(&self, mutation: Mutation, deadline: Instant) -> BoxFuture<'_, Result<MasterReply>> {
         Box::pin(async move {

@@ -12,4 +12,5 @@ pub(crate) mod open_lengths;
 pub(crate) mod posix;
 pub(crate) mod remote_changes;
 pub(crate) mod seals;
+pub(crate) mod succession;
 pub(crate) mod version;

@@ -5,9 +5,10 @@
 //! The first request gets all names of a small directory, and the listing keeps them. So a program that renames the
 //! entries while it reads them meets each one once, as on a local disk.
 //!
-//! This module may import `pending` and `kernel`.
+//! This module may import `pending`, `kernel` and `journal`.
 
-use crate::kernel::Outcome;
+use crate::journal::{Inherited, Journal, Kind};
+use crate::kernel::{Errno, Outcome};
 use crate::pending::Pending;
 use client::{Client, DirEntry};
 use common::FileId;
@@ -15,7 +16,7 @@ use common::limits::LIST_PAGE_MAX;
 use common::wire::path::inode_path;
 use fuser::FileHandle;
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard};
 use tokio::sync::Mutex;
 
 /// A name is remembered after each so many entries, to continue from there.
@@ -26,23 +27,70 @@ const FITS: u32 = 128;
 const FIRST_ENTRIES: u32 = 32 * 1024 / 24;
 
 /// The open directories, by their handles.
-#[derive(Default)]
-pub struct Directories(std::sync::Mutex<HashMap<FileHandle, Arc<Listing>>>);
+pub struct Directories {
+    client: Client,
+    pending: Arc<Pending>,
+    listings: std::sync::Mutex<HashMap<FileHandle, Arc<Listing>>>,
+}
 
 impl Directories {
-    pub fn open(&self, handle: FileHandle, client: Client, pending: Arc<Pending>, directory: FileId) {
-        let (page, marks) = (Arc::new(Page { more: true, ..Page::default() }), BTreeMap::from([(0, vec![])]));
-        let state = Mutex::new(State { page, marks, fits: FITS });
-        let listing = Arc::new(Listing { client, pending, directory, state });
-        self.0.lock().expect("never poisoned").insert(handle, listing);
+    pub fn new(client: Client, pending: Arc<Pending>) -> Directories {
+        Directories { client, pending, listings: Default::default() }
     }
 
-    pub fn get(&self, handle: FileHandle) -> Option<Arc<Listing>> {
-        self.0.lock().expect("never poisoned").get(&handle).cloned()
+    fn listings(&self) -> MutexGuard<'_, HashMap<FileHandle, Arc<Listing>>> {
+        self.listings.lock().expect("never poisoned")
+    }
+
+    fn listing(&self, directory: FileId, marks: BTreeMap<u64, Vec<u8>>) -> Arc<Listing> {
+        let state =
+            Mutex::new(State { page: Arc::new(Page { more: true, ..Page::default() }), marks, fits: FITS });
+        Arc::new(Listing { client: self.client.clone(), pending: self.pending.clone(), directory, state })
+    }
+
+    pub fn open(&self, handle: FileHandle, directory: FileId) {
+        self.listings().insert(handle, self.listing(directory, BTreeMap::from([(0, vec![])])));
+    }
+
+    /// If the handle is that of a worker that has crashed, its positions are unknown.
+    pub fn get(&self, handle: FileHandle, directory: FileId) -> Arc<Listing> {
+        self.listings().entry(handle).or_insert_with(|| self.listing(directory, BTreeMap::new())).clone()
     }
 
     pub fn close(&self, handle: FileHandle) {
-        self.0.lock().expect("never poisoned").remove(&handle);
+        self.listings().remove(&handle);
+    }
+
+    /// Leaves the positions in the journal, for the next worker. To count anew would skip names while a program removes them.
+    pub fn hand_over(&self, journal: &Arc<Journal>) {
+        for (handle, listing) in self.listings().iter() {
+            // Only a request of a program that was killed can still use it.
+            let Ok(state) = listing.state.try_lock() else { continue };
+            let leave = |position, is_end: bool, name: &[u8]| {
+                let words = [handle.0, listing.directory.0, position, is_end.into()];
+                std::mem::forget(journal.add(Kind::Position, &words, name));
+            };
+            state.marks.iter().for_each(|(position, name)| leave(*position, false, name));
+            state
+                .rest(state.page.first)
+                .iter()
+                .for_each(|(position, entry)| leave(position, false, &entry.name));
+            if !state.page.more {
+                leave(state.page.end(), true, &[]);
+            }
+        }
+    }
+
+    /// Continues with the positions that the last worker has left.
+    pub fn resume(&self, inherited: &mut Inherited) {
+        for (_, [handle, directory, position, is_end], name) in inherited.take(Kind::Position) {
+            let listing = self.get(FileHandle(handle), FileId(directory));
+            let mut state = listing.state.try_lock().expect("no request has come yet");
+            match is_end {
+                0 => drop(state.marks.insert(position, name)),
+                _ => state.page = Arc::new(Page { first: position, ..Page::default() }),
+            }
+        }
     }
 }
 
@@ -58,7 +106,7 @@ struct State {
     /// The entries requested last.
     page: Arc<Page>,
     /// The name before some of the positions that were reached. A position is the number of entries before
-    /// it.
+    /// it. After a crash there are none, until the directory is read from its beginning.
     marks: BTreeMap<u64, Vec<u8>>,
     /// Number of entries with attributes that fitted into the last answer, or might have.
     fits: u32,
@@ -196,7 +244,7 @@ impl Listing {
         limit: u32,
         detail: ListingDetail,
     ) -> Outcome<()> {
-        let (mut from, mut after) = state.before(position);
+        let (mut from, mut after) = state.before(position)?;
         loop {
             // After a seek back, the entries between the closest remembered name and the position are
             // skipped.
@@ -227,7 +275,7 @@ impl State {
     }
 
     /// The closest known position up to `position`, and the name before it.
-    fn before(&mut self, position: u64) -> (u64, Vec<u8>) {
+    fn before(&mut self, position: u64) -> Outcome<(u64, Vec<u8>)> {
         if position == 0 {
             self.marks = BTreeMap::from([(0, vec![])]);
         }
@@ -235,15 +283,14 @@ impl State {
         if position > page.first && position <= page.end() {
             let name = &page.entries[(position - page.first) as usize - 1].name;
             self.mark(position, name);
-            return (position, name.clone());
+            return Ok((position, name.clone()));
         }
-        let (from, name) = self.marks.range(..=position).next_back().expect("there is one before all");
-        (*from, name.clone())
+        let (from, name) = self.marks.range(..=position).next_back().ok_or(Errno::EIO)?;
+        Ok((*from, name.clone()))
     }
 
     fn mark(&mut self, position: u64, before: &[u8]) {
-        let (last, _) = self.marks.last_key_value().expect("there is one before all");
-        if position >= last + MARK_EVERY {
+        if self.marks.last_key_value().is_some_and(|(last, _)| position >= last + MARK_EVERY) {
             self.marks.insert(position, before.to_vec());
         }
     }

@@ -1,13 +1,16 @@
 //! Receives the kernel's requests, translates them into operations of `Mount`, and answers with the results.
 //! It has no state of files or names, and sends nothing to a server itself. It may import all other folders.
 
+pub(crate) mod admission;
 mod call;
 pub(crate) mod metrics;
 mod read_dispatch;
-mod settings;
+pub(crate) mod settings;
 
 use crate::Options;
+use crate::handles::new_handle;
 use crate::kernel::attr::{KernelAttr, dot_attr, exact_nanos, file_type, kind_of};
+use crate::kernel::connection::request_id;
 use crate::kernel::identity::{IDENTITY_XATTR, Identity};
 use crate::kernel::{CallingProcess, EntryName, Errno, Interrupts};
 use crate::locks::table::LockRequest;
@@ -16,6 +19,7 @@ use crate::operations::names::NewInode;
 use crate::operations::writes::WriteRequest;
 use crate::view::KernelView;
 use crate::view::replies::EntryRequest;
+use admission::{Admission, Repeat};
 use call::{Call, Reply};
 use client::file_view::{Age, WritePath};
 use client::{Changes, FileKind, Owner, SetTime, boot_time};
@@ -63,6 +67,7 @@ pub struct Dispatcher {
     identity: Identity,
     settings: Settings,
     interrupts: Arc<Interrupts>,
+    admission: Arc<Admission>,
 }
 
 /// The user of a program; none for root, who may remove other users' files. If the kernel does not say (only
@@ -86,6 +91,19 @@ fn set_time(time: Option<TimeOrNow>) -> Option<SetTime> {
     }
 }
 
+/// What becomes of a request if its worker ends before the answer. A write that appends is not repeated, either.
+fn repeat_of(op: Op) -> Repeat {
+    use Op::*;
+    match op {
+        Setattr | Mknod | Mkdir | Unlink | Rmdir | Symlink | Rename | Link | Create | Setxattr
+        | Removexattr | Fallocate | CopyFileRange => Repeat::Never,
+        Getlk | Setlk => Repeat::Unawaited,
+        Release | Releasedir => Repeat::Always,
+        Lookup | Getattr | Readlink | Open | Read | Write | Flush | Fsync | Opendir | Readdir
+        | Readdirplus | Statfs | Getxattr | Listxattr | Lseek => Repeat::Safe,
+    }
+}
+
 fn reply_xattr(reply: ReplyXattr, size: u32, value: &[u8]) {
     match size as usize {
         0 => reply.size(value.len() as u32),
@@ -96,38 +114,64 @@ fn reply_xattr(reply: ReplyXattr, size: u32, value: &[u8]) {
 
 impl Dispatcher {
     /// Must be called within a runtime, which carries out what has to wait.
-    pub fn new(mount: Arc<Mount>, identity: Identity, options: &Options) -> io::Result<Dispatcher> {
+    pub fn new(
+        mount: Arc<Mount>,
+        admission: Arc<Admission>,
+        identity: Identity,
+        options: &Options,
+    ) -> io::Result<Dispatcher> {
         let (view, reads) = (mount.view().clone(), Reads::new(mount.clone())?);
         let (requests, settings) = (options.requests.clone(), Settings::new(options));
         let (runtime, interrupts) = (Handle::current(), Arc::default());
-        Ok(Dispatcher { mount, view, runtime, reads, requests, identity, settings, interrupts })
+        Ok(Dispatcher { mount, view, runtime, reads, requests, identity, settings, interrupts, admission })
     }
 
-    /// Begins to answer a request, and to measure it.
-    fn call(&self, req: &Request, op: Op) -> Call<'_> {
+    /// Begins to answer a request, and to measure it. Returns `None` if it was refused.
+    fn call<R: Reply>(&self, req: &Request, op: Op, reply: R) -> Option<(Call<'_>, R)> {
+        self.call_as(req, (op, repeat_of(op)), reply)
+    }
+
+    fn call_as<R: Reply>(
+        &self,
+        req: &Request,
+        (op, repeat): (Op, Repeat),
+        reply: R,
+    ) -> Option<(Call<'_>, R)> {
         if Handle::try_current().is_err() {
             // The threads that take requests belong to the runtime from then on: an answer may begin tasks.
             std::mem::forget(self.runtime.enter());
         }
-        if op != Op::Getattr {
+        if !matches!(op, Op::Getattr | Op::Releasedir) {
             self.view.repeated_getattr().next(req.pid(), None);
         }
-        let (timing, caller) = (Timing::begin(&self.requests, op), CallingProcess(req.pid()));
-        Call { mount: &self.mount, runtime: &self.runtime, timing, caller }
+        let (id, is_resent) = request_id(req);
+        let admitted = self.admission.admit((id, is_resent), repeat, Timing::begin(&self.requests, op));
+        if is_resent && matches!(op, Op::Open | Op::Create) {
+            (0..=libc::O_ACCMODE).for_each(|mode| self.mount.close_unanswered(new_handle(id, mode)));
+        }
+        let Ok(ticket) = admitted else {
+            reply.fail(Errno::EIO);
+            return None;
+        };
+        Some((
+            Call { mount: &self.mount, runtime: &self.runtime, ticket, caller: CallingProcess(req.pid()) },
+            reply,
+        ))
     }
 
     fn place(&self, parent: INodeNo, name: &OsStr) -> EntryName {
         (self.view.id(parent), name.as_bytes().to_vec())
     }
 
-    /// Fails if a lock was held through this handle, and is lost.
-    fn check_locks(&self, handle: FileHandle) -> Result<(), fuser::Errno> {
-        Ok(self.mount.locks().table().check(handle.0)?)
+    /// Fails if a handle has lost data or a lock.
+    fn check_handle(&self, ino: INodeNo, handle: FileHandle) -> Result<(), fuser::Errno> {
+        Ok(self.mount.check_handle(self.view.id(ino), handle)?)
     }
 
     /// Locks a range, or unlocks it if `typ` says so.
     fn change_lock(&self, req: &Request, wanted: LockRequest, typ: i32, reply: ReplyEmpty) {
-        let (call, LockRequest { of, owner, range, .. }) = (self.call(req, Op::Setlk), wanted);
+        let Some((call, reply)) = self.call(req, Op::Setlk, reply) else { return };
+        let LockRequest { of, owner, range, .. } = wanted;
         let unlock = move |mount: Arc<Mount>| async move {
             mount.locks().unlock(of, owner, range.first, range.last).await
         };
@@ -160,7 +204,7 @@ impl Filesystem for Dispatcher {
     }
 
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let call = self.call(req, Op::Lookup);
+        let Some((call, reply)) = self.call(req, Op::Lookup, reply) else { return };
         let request = EntryRequest::new(self.place(parent, name), call.caller);
         if let Some(found) = self.mount.known_name(&request) {
             return self.view.reply_found(reply, &request, found);
@@ -175,7 +219,8 @@ impl Filesystem for Dispatcher {
     }
 
     fn getattr(&self, req: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
-        let (call, id) = (self.call(req, Op::Getattr), self.view.id(ino));
+        let Some((call, reply)) = self.call(req, Op::Getattr, reply) else { return };
+        let id = self.view.id(ino);
         if let Some(stat) = self.mount.known_attr(id, req.pid()) {
             return self.view.reply_attr(reply, &stat);
         }
@@ -203,7 +248,7 @@ impl Filesystem for Dispatcher {
         atime: Option<TimeOrNow>,
         mtime: Option<TimeOrNow>,
         _ctime: Option<SystemTime>,
-        _fh: Option<FileHandle>,
+        fh: Option<FileHandle>,
         _crtime: Option<SystemTime>,
         _chgtime: Option<SystemTime>,
         _bkuptime: Option<SystemTime>,
@@ -211,7 +256,11 @@ impl Filesystem for Dispatcher {
         kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
-        let (call, id) = (self.call(req, Op::Setattr), self.view.id(ino));
+        let Some((call, reply)) = self.call(req, Op::Setattr, reply) else { return };
+        let id = self.view.id(ino);
+        if let Some(Err(e)) = fh.map(|fh| self.check_handle(ino, fh)) {
+            return reply.error(e);
+        }
         let (Some(atime), Some(mtime)) = (set_time(atime), set_time(mtime)) else {
             return reply.error(fuser::Errno::EINVAL);
         };
@@ -222,7 +271,8 @@ impl Filesystem for Dispatcher {
     }
 
     fn readlink(&self, req: &Request, ino: INodeNo, reply: ReplyData) {
-        let (call, id) = (self.call(req, Op::Readlink), self.view.id(ino));
+        let Some((call, reply)) = self.call(req, Op::Readlink, reply) else { return };
+        let id = self.view.id(ino);
         let target = call.run(async move |mount| mount.link_target(id).await);
         call.answer(reply, target, |reply, _, target| reply.data(&target));
     }
@@ -238,7 +288,8 @@ impl Filesystem for Dispatcher {
         maker: fuser::Owner,
         reply: ReplyEntry,
     ) {
-        let (call, place) = (self.call(req, Op::Mknod), self.place(parent, name));
+        let Some((call, reply)) = self.call(req, Op::Mknod, reply) else { return };
+        let place = self.place(parent, name);
         let new = match kind_of(mode) {
             Some(FileKind::File) => NewInode::Empty,
             Some(kind) => NewInode::Special(kind, rdev),
@@ -258,19 +309,22 @@ impl Filesystem for Dispatcher {
         maker: fuser::Owner,
         reply: ReplyEntry,
     ) {
-        let (call, place) = (self.call(req, Op::Mkdir), self.place(parent, name));
+        let Some((call, reply)) = self.call(req, Op::Mkdir, reply) else { return };
+        let place = self.place(parent, name);
         let mode = self.view.new_mode(place.0, mode, umask);
         call.make(reply, place, NewInode::Directory, mode, maker);
     }
 
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let (call, place, user) = (self.call(req, Op::Unlink), self.place(parent, name), user(req));
+        let Some((call, reply)) = self.call(req, Op::Unlink, reply) else { return };
+        let (place, user) = (self.place(parent, name), user(req));
         let thread = call.caller.0;
         call.run_empty(reply, async move |mount| mount.remove(&place, false, user, thread).await);
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let (call, place, user) = (self.call(req, Op::Rmdir), self.place(parent, name), user(req));
+        let Some((call, reply)) = self.call(req, Op::Rmdir, reply) else { return };
+        let (place, user) = (self.place(parent, name), user(req));
         let thread = call.caller.0;
         call.run_empty(reply, async move |mount| mount.remove(&place, true, user, thread).await);
     }
@@ -284,7 +338,8 @@ impl Filesystem for Dispatcher {
         maker: fuser::Owner,
         reply: ReplyEntry,
     ) {
-        let (call, place) = (self.call(req, Op::Symlink), self.place(parent, name));
+        let Some((call, reply)) = self.call(req, Op::Symlink, reply) else { return };
+        let place = self.place(parent, name);
         call.make(reply, place, NewInode::Symlink(target.as_os_str().as_bytes().to_vec()), 0o777, maker);
     }
 
@@ -299,7 +354,8 @@ impl Filesystem for Dispatcher {
         _maker: Option<fuser::Owner>,
         reply: ReplyEmpty,
     ) {
-        let (call, user) = (self.call(req, Op::Rename), user(req));
+        let Some((call, reply)) = self.call(req, Op::Rename, reply) else { return };
+        let user = user(req);
         let places = (self.place(parent, name), self.place(newparent, newname));
         let ((old, new), exchanges) = (places.clone(), flags.contains(RenameFlags::RENAME_EXCHANGE));
         let renamed = call.run(async move |mount| mount.rename(old, new, flags, user).await);
@@ -310,7 +366,8 @@ impl Filesystem for Dispatcher {
     }
 
     fn link(&self, req: &Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
-        let (call, id, place) = (self.call(req, Op::Link), self.view.id(ino), self.place(newparent, newname));
+        let Some((call, reply)) = self.call(req, Op::Link, reply) else { return };
+        let (id, place) = (self.view.id(ino), self.place(newparent, newname));
         let (request, age) = (EntryRequest::new(place.clone(), call.caller), Age::Fresh(boot_time()));
         // The kernel would keep attributes from here although others have changed them since.
         let stat =
@@ -319,9 +376,10 @@ impl Filesystem for Dispatcher {
     }
 
     fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
-        let (call, id) = (self.call(req, Op::Open), self.view.id(ino));
+        let Some((call, reply)) = self.call(req, Op::Open, reply) else { return };
+        let id = self.view.id(ino);
         let (handle, open_flags) =
-            (self.mount.handles().new_handle(flags.0), self.settings.open_flags(flags.0));
+            (new_handle(request_id(req).0, flags.0), self.settings.open_flags(flags.0));
         let opened = self.mount.clone().open(id, handle, flags.0, call.caller);
         call.answer(reply, opened, move |reply, _, ()| reply.opened(handle, open_flags));
     }
@@ -338,10 +396,11 @@ impl Filesystem for Dispatcher {
         maker: fuser::Owner,
         reply: ReplyCreate,
     ) {
-        let (call, place) = (self.call(req, Op::Create), self.place(parent, name));
+        let Some((call, reply)) = self.call(req, Op::Create, reply) else { return };
+        let place = self.place(parent, name);
         let rights = (self.view.new_mode(place.0, mode, umask), Owner { uid: maker.uid, gid: maker.gid });
         let (request, began) = (EntryRequest::new(place.clone(), call.caller), boot_time());
-        let (handle, exclusive) = (self.mount.handles().new_handle(flags), flags & libc::O_EXCL != 0);
+        let (handle, exclusive) = (new_handle(request_id(req).0, flags), flags & libc::O_EXCL != 0);
         let opened = (handle, self.settings.page_flags(flags, true));
         let made = self.mount.clone().create(place, rights, handle, exclusive, call.caller);
         call.answer(reply, made, move |reply, view, attr| {
@@ -360,8 +419,9 @@ impl Filesystem for Dispatcher {
         lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let (call, id) = (self.call(req, Op::Read), self.view.id(ino));
-        if let Err(e) = self.check_locks(fh) {
+        let Some((call, reply)) = self.call(req, Op::Read, reply) else { return };
+        let id = self.view.id(ino);
+        if let Err(e) = self.check_handle(ino, fh) {
             return reply.error(e);
         }
         // The kernel names a lock owner only if the data goes straight to a program.
@@ -369,7 +429,7 @@ impl Filesystem for Dispatcher {
             let range = offset..offset.saturating_add(size.into());
             self.view.inodes().view(id, |view| view.begin_fill(boot_time(), range, req.pid()));
         }
-        self.reads.answer(ReadRequest { id, offset, size, caller: call.caller }, (reply, call.timing));
+        self.reads.answer(ReadRequest { id, offset, size, caller: call.caller }, (reply, call.ticket));
     }
 
     fn write(
@@ -384,8 +444,10 @@ impl Filesystem for Dispatcher {
         lock_owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let (call, id) = (self.call(req, Op::Write), self.view.id(ino));
-        if let Err(e) = self.check_locks(fh) {
+        let repeat = if flags.0 & libc::O_APPEND == 0 { Repeat::Safe } else { Repeat::Never };
+        let Some((call, reply)) = self.call_as(req, (Op::Write, repeat), reply) else { return };
+        let id = self.view.id(ino);
+        if let Err(e) = self.check_handle(ino, fh) {
             return reply.error(e);
         }
         let request = WriteRequest {
@@ -405,7 +467,8 @@ impl Filesystem for Dispatcher {
     }
 
     fn flush(&self, req: &Request, ino: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
-        let (call, id) = (self.call(req, Op::Flush), self.view.id(ino));
+        let Some((call, reply)) = self.call(req, Op::Flush, reply) else { return };
+        let id = self.view.id(ino);
         let Some(rest) = self.mount.close_descriptor(id, fh, owner.0) else { return reply.ok() };
         let closed = call.caller.finish_close(rest);
         call.answer(reply, closed, |reply, _, ()| reply.ok());
@@ -421,7 +484,8 @@ impl Filesystem for Dispatcher {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
-        let (call, id) = (self.call(req, Op::Release), self.view.id(ino));
+        let Some((call, reply)) = self.call(req, Op::Release, reply) else { return };
+        let id = self.view.id(ino);
         let Some(rest) = self.mount.release(id, fh) else { return reply.ok() };
         call.answer(reply, rest, |reply, _, ()| reply.ok());
     }
@@ -438,7 +502,8 @@ impl Filesystem for Dispatcher {
         pid: u32,
         reply: ReplyLock,
     ) {
-        let (call, of) = (self.call(req, Op::Getlk), Lockable { file: self.view.id(ino), flock: false });
+        let Some((call, reply)) = self.call(req, Op::Getlk, reply) else { return };
+        let of = Lockable { file: self.view.id(ino), flock: false };
         let range = LockRange { first: start, last: end, exclusive: typ == libc::F_WRLCK };
         let wanted = LockRequest { of, range, owner: lock_owner.0, handle: fh.0, pid, waits: false };
         let (mount, request) = (self.mount.clone(), req.request_id().0);
@@ -489,21 +554,25 @@ impl Filesystem for Dispatcher {
     }
 
     fn fsync(&self, req: &Request, ino: INodeNo, fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
-        let (call, id) = (self.call(req, Op::Fsync), self.view.id(ino));
-        if let Err(e) = self.check_locks(fh) {
+        let Some((call, reply)) = self.call(req, Op::Fsync, reply) else { return };
+        let id = self.view.id(ino);
+        if let Err(e) = self.check_handle(ino, fh) {
             return reply.error(e);
         }
         call.run_empty(reply, async move |mount| mount.fsync(id, fh).await);
     }
 
     fn opendir(&self, req: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
-        let _call = self.call(req, Op::Opendir);
-        reply.opened(self.mount.open_directory(self.view.id(ino)), FopenFlags::empty());
+        let Some((_call, reply)) = self.call(req, Op::Opendir, reply) else { return };
+        let handle = new_handle(request_id(req).0, libc::O_RDONLY);
+        self.mount.directories().open(handle, self.view.id(ino));
+        reply.opened(handle, FopenFlags::empty());
     }
 
-    fn readdir(&self, req: &Request, ino: INodeNo, fh: FileHandle, offset: u64, mut reply: ReplyDirectory) {
-        let (call, id) = (self.call(req, Op::Readdir), self.view.id(ino));
-        let Some(listing) = self.mount.directories().get(fh) else { return reply.error(fuser::Errno::EBADF) };
+    fn readdir(&self, req: &Request, ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory) {
+        let Some((call, mut reply)) = self.call(req, Op::Readdir, reply) else { return };
+        let id = self.view.id(ino);
+        let listing = self.mount.directories().get(fh, id);
         for (next, ino, name) in self.view.dots(id, offset) {
             if reply.add(ino, next, FileType::Directory, name) {
                 return reply.ok();
@@ -527,10 +596,11 @@ impl Filesystem for Dispatcher {
         ino: INodeNo,
         fh: FileHandle,
         offset: u64,
-        mut reply: ReplyDirectoryPlus,
+        reply: ReplyDirectoryPlus,
     ) {
-        let (call, id) = (self.call(req, Op::Readdirplus), self.view.id(ino));
-        let Some(listing) = self.mount.directories().get(fh) else { return reply.error(fuser::Errno::EBADF) };
+        let Some((call, mut reply)) = self.call(req, Op::Readdirplus, reply) else { return };
+        let id = self.view.id(ino);
+        let listing = self.mount.directories().get(fh, id);
         for (next, ino, name) in self.view.dots(id, offset) {
             if reply.add(ino, next, name, &Duration::ZERO, &dot_attr(ino), Generation(0)) {
                 return reply.ok();
@@ -551,28 +621,24 @@ impl Filesystem for Dispatcher {
         });
     }
 
-    fn releasedir(
-        &self,
-        _req: &Request,
-        _ino: INodeNo,
-        fh: FileHandle,
-        _flags: OpenFlags,
-        reply: ReplyEmpty,
-    ) {
+    fn releasedir(&self, req: &Request, _ino: INodeNo, fh: FileHandle, _flags: OpenFlags, reply: ReplyEmpty) {
+        let Some((_call, reply)) = self.call(req, Op::Releasedir, reply) else { return };
         self.mount.directories().close(fh);
         reply.ok();
     }
 
     fn fsyncdir(&self, req: &Request, _ino: INodeNo, _fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
+        let Some((call, reply)) = self.call(req, Op::Fsync, reply) else { return };
         if !self.mount.pending().has_write_behind() {
             // Metadata changes are durable at a majority of the masters before they are answered.
             return reply.ok();
         }
-        self.call(req, Op::Fsync).run_empty(reply, async |mount| mount.pending().flush_all().await);
+        call.run_empty(reply, async |mount| mount.pending().flush_all().await);
     }
 
     fn statfs(&self, req: &Request, _ino: INodeNo, reply: ReplyStatfs) {
-        let (call, root) = (self.call(req, Op::Statfs), self.identity.root_id);
+        let Some((call, reply)) = self.call(req, Op::Statfs, reply) else { return };
+        let root = self.identity.root_id;
         let space = call.run(async move |mount| mount.space(root).await);
         call.spawn(async move |mount| {
             let space = timeout(ROOT_WAIT, space).await;
@@ -590,7 +656,8 @@ impl Filesystem for Dispatcher {
         _position: u32,
         reply: ReplyEmpty,
     ) {
-        let (call, id) = (self.call(req, Op::Setxattr), self.view.id(ino));
+        let Some((call, reply)) = self.call(req, Op::Setxattr, reply) else { return };
+        let id = self.view.id(ino);
         let (name, value) = (name.as_bytes().to_vec(), value.to_vec());
         if !self.supports_xattr(&name) {
             return reply.error(fuser::Errno::EOPNOTSUPP);
@@ -607,7 +674,8 @@ impl Filesystem for Dispatcher {
     }
 
     fn getxattr(&self, req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
-        let (call, id, name) = (self.call(req, Op::Getxattr), self.view.id(ino), name.as_bytes().to_vec());
+        let Some((call, reply)) = self.call(req, Op::Getxattr, reply) else { return };
+        let (id, name) = (self.view.id(ino), name.as_bytes().to_vec());
         if name == IDENTITY_XATTR.as_bytes() {
             return reply_xattr(reply, size, &self.identity.encode());
         }
@@ -631,7 +699,8 @@ impl Filesystem for Dispatcher {
     }
 
     fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
-        let (call, id, is_root) = (self.call(req, Op::Listxattr), self.view.id(ino), user(req).is_none());
+        let Some((call, reply)) = self.call(req, Op::Listxattr, reply) else { return };
+        let (id, is_root) = (self.view.id(ino), user(req).is_none());
         let names = call.run(async move |mount| {
             let names = mount.xattrs(id).await?.into_iter().map(|(name, _)| name);
             let visible = names.filter(|name| is_root || !name.starts_with(b"trusted."));
@@ -641,7 +710,8 @@ impl Filesystem for Dispatcher {
     }
 
     fn removexattr(&self, req: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let (call, id, name) = (self.call(req, Op::Removexattr), self.view.id(ino), name.as_bytes().to_vec());
+        let Some((call, reply)) = self.call(req, Op::Removexattr, reply) else { return };
+        let (id, name) = (self.view.id(ino), name.as_bytes().to_vec());
         if !self.supports_xattr(&name) {
             return reply.error(fuser::Errno::EOPNOTSUPP);
         }
@@ -658,8 +728,9 @@ impl Filesystem for Dispatcher {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        let (call, id) = (self.call(req, Op::Fallocate), self.view.id(ino));
-        if let Err(e) = self.check_locks(fh) {
+        let Some((call, reply)) = self.call(req, Op::Fallocate, reply) else { return };
+        let id = self.view.id(ino);
+        if let Err(e) = self.check_handle(ino, fh) {
             return reply.error(e);
         }
         let Some(end) = offset.checked_add(length) else { return reply.fail(Errno::EFBIG) };
@@ -680,8 +751,8 @@ impl Filesystem for Dispatcher {
         _flags: CopyFileRangeFlags,
         reply: ReplyWrite,
     ) {
-        let call = self.call(req, Op::CopyFileRange);
-        if let Err(e) = self.check_locks(fh_in).and(self.check_locks(fh_out)) {
+        let Some((call, reply)) = self.call(req, Op::CopyFileRange, reply) else { return };
+        if let Err(e) = self.check_handle(ino_in, fh_in).and(self.check_handle(ino_out, fh_out)) {
             return reply.error(e);
         }
         let (from, to) = ((self.view.id(ino_in), offset_in), (self.view.id(ino_out), offset_out));
@@ -698,7 +769,8 @@ impl Filesystem for Dispatcher {
         whence: i32,
         reply: ReplyLseek,
     ) {
-        let (call, id) = (self.call(req, Op::Lseek), self.view.id(ino));
+        let Some((call, reply)) = self.call(req, Op::Lseek, reply) else { return };
+        let id = self.view.id(ino);
         let data = match whence {
             libc::SEEK_DATA => true,
             libc::SEEK_HOLE => false,

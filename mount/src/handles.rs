@@ -1,38 +1,50 @@
-//! `Handles` owns the open files, each shared by all handles of its inode, and their first reads. It changes
-//! no names, and imports only `kernel`.
+//! `Handles` owns the open files, each shared by all handles of its inode, their first reads, and which handles are lost. It
+//! changes no names, and imports only `kernel` and `journal`.
 
 pub(crate) mod early_reads;
 pub(crate) mod small_files;
+pub(crate) mod unsaved;
 
-use client::{Client, ExactStat, KnownErrors, OpenFile};
+use crate::journal::{Inherited, Journal, Kind, Record};
+use crate::kernel::{Errno, Outcome};
+use client::{Client, ExactStat, KnownErrors, OpenFile, Unsaved};
 use common::FileId;
 use early_reads::{EarlyReads, FirstRead};
 use fuser::FileHandle;
 use small_files::SmallFiles;
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicI32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::{AtomicI32, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use unsaved::UnsavedMark;
 
 /// Bound of `Handles::data_votes`: after this many new files of the other kind, the prediction changes.
 const VOTES_MAX: i32 = 4;
 
 /// All open files.
-#[derive(Default)]
 pub struct Handles {
+    journal: Arc<Journal>,
     files: Mutex<HashMap<FileId, Open>>,
-    /// How many handles of files and directories there have been.
-    issued: AtomicU64,
+    /// How many handles are lost. It is mostly 0, and then `check` need not take the lock.
+    lost: AtomicUsize,
     early_reads: EarlyReads,
     small_files: SmallFiles,
     /// How many more of the last new files got data than stayed empty.
     data_votes: AtomicI32,
 }
 
+struct Handle {
+    record: Record,
+    /// The errors of writes that it knows.
+    known_errors: KnownErrors,
+    /// Whether data or a lock of its program is lost. Nothing more may be done through it: a further write would leave a hole,
+    /// or not be under the lock.
+    is_lost: bool,
+}
+
 struct Open {
     file: Arc<OpenFile>,
-    handles: usize,
-    /// The errors of writes that each handle knows, if there are any.
-    known_errors: HashMap<u64, KnownErrors>,
+    handles: HashMap<u64, Handle>,
+    unsaved: Arc<UnsavedMark>,
     /// Whether the mount itself needs the file.
     is_pinned: bool,
     /// Whether the first handle created the file.
@@ -44,6 +56,24 @@ struct Open {
 }
 
 impl Open {
+    fn new(journal: &Arc<Journal>, file: OpenFile, is_new: bool) -> Open {
+        Open {
+            unsaved: UnsavedMark::new(journal.clone(), file.file()),
+            file: Arc::new(file),
+            handles: HashMap::new(),
+            is_pinned: false,
+            is_new,
+            must_seal: false,
+            can_be_mapped: false,
+        }
+    }
+
+    fn add(&mut self, handle: FileHandle, record: Record) {
+        self.handles
+            .insert(handle.0, Handle { record, known_errors: KnownErrors::default(), is_lost: false });
+        self.can_be_mapped |= access_mode(handle) == libc::O_RDWR;
+    }
+
     fn end(&self) {
         if self.must_seal {
             self.file.seal_later();
@@ -60,10 +90,94 @@ fn access_mode(handle: FileHandle) -> i32 {
     handle.0 as i32 & libc::O_ACCMODE
 }
 
+/// The handle that a request opens. Its lowest two bits are the access mode. The kernel never uses the id of a request for
+/// another one, so no worker gives the same handle out twice.
+pub fn new_handle(request: u64, flags: i32) -> FileHandle {
+    FileHandle(4 * request + (flags & libc::O_ACCMODE) as u64)
+}
+
 impl Handles {
-    /// A number for a new handle. Its lowest two bits are the access mode.
-    pub fn new_handle(&self, flags: i32) -> FileHandle {
-        FileHandle(4 * (self.issued.fetch_add(1, Ordering::Relaxed) + 1) + (flags & libc::O_ACCMODE) as u64)
+    pub fn new(journal: Arc<Journal>) -> Arc<Handles> {
+        Arc::new(Handles {
+            journal,
+            files: Mutex::default(),
+            lost: AtomicUsize::new(0),
+            early_reads: EarlyReads::default(),
+            small_files: SmallFiles::default(),
+            data_votes: AtomicI32::new(0),
+        })
+    }
+
+    fn table(&self) -> MutexGuard<'_, HashMap<FileId, Open>> {
+        self.files.lock().expect("never poisoned")
+    }
+
+    /// Continues with the handles of the last worker, and returns them. `open` gets a file and the size of its chunks.
+    pub fn resume(
+        &self,
+        inherited: &mut Inherited,
+        open: impl Fn(FileId, u64) -> OpenFile,
+    ) -> Vec<(FileId, FileHandle)> {
+        let resume = |(record, [file, handle, is_lost, chunk_bytes], _): (Record, [u64; 4], _)| {
+            let (file, handle) = (FileId(file), FileHandle(handle));
+            let fresh = || Open::new(&self.journal, open(file, chunk_bytes), false);
+            self.table().entry(file).or_insert_with(fresh).add(handle, record);
+            if is_lost != 0 {
+                self.lose(file, |number| number == handle.0);
+            }
+            (file, handle)
+        };
+        inherited.take(Kind::Handle).map(resume).collect()
+    }
+
+    /// These handles of a file fail until they are closed.
+    pub fn lose(&self, file: FileId, is_lost: impl Fn(u64) -> bool) {
+        for (number, handle) in self.table().get_mut(&file).into_iter().flat_map(|open| &mut open.handles) {
+            if is_lost(*number) && !std::mem::replace(&mut handle.is_lost, true) {
+                handle.record.set(2, 1);
+                self.lost.fetch_add(1, Ordering::Release);
+            }
+        }
+    }
+
+    /// Fails if a handle is lost.
+    pub fn check(&self, file: FileId, handle: u64) -> Outcome<()> {
+        let is_lost = || self.with_handle(file, handle, |handle| handle.is_lost) == Some(true);
+        if self.lost.load(Ordering::Acquire) > 0 && is_lost() { Err(Errno::EIO) } else { Ok(()) }
+    }
+
+    fn with_handle<T>(&self, file: FileId, handle: u64, how: impl FnOnce(&Handle) -> T) -> Option<T> {
+        self.table().get(&file)?.handles.get(&handle).map(how)
+    }
+
+    /// Whether a handle is open. The kernel can release it twice, if a worker has ended before its answer.
+    pub fn contains(&self, file: FileId, handle: u64) -> bool {
+        self.with_handle(file, handle, |_| ()).is_some()
+    }
+
+    /// The file of a handle. This looks at all open files.
+    pub fn file_of(&self, handle: u64) -> Option<FileId> {
+        self.table().iter().find(|(_, open)| open.handles.contains_key(&handle)).map(|(file, _)| *file)
+    }
+
+    /// An open file, and what the journal says of its unsaved changes.
+    pub fn unsaved(&self, file: FileId) -> Option<(Arc<OpenFile>, Arc<UnsavedMark>)> {
+        self.table().get(&file).map(|open| (open.file.clone(), open.unsaved.clone()))
+    }
+
+    /// The files of which the journal says that something is unsaved.
+    pub fn unsaved_files(&self) -> Vec<FileId> {
+        // A mark is locked while others are asked, which may need the table.
+        let marks: Vec<_> = self.table().iter().map(|(file, open)| (*file, open.unsaved.clone())).collect();
+        marks.into_iter().filter(|(_, mark)| mark.get() != Unsaved::Nothing).map(|(file, _)| file).collect()
+    }
+
+    /// The errors of writes that all writers of a file know.
+    pub fn errors_known_to_all(&self, file: FileId) -> KnownErrors {
+        let files = self.table();
+        let handles = files.get(&file).into_iter().flat_map(|open| &open.handles);
+        let writers = handles.filter(|(number, _)| is_writer(FileHandle(**number)));
+        writers.map(|(_, handle)| handle.known_errors).min().unwrap_or(KnownErrors::ALL)
     }
 
     pub fn early_reads(&self) -> &EarlyReads {
@@ -83,65 +197,55 @@ impl Handles {
         is_new: bool,
         early: Option<FirstRead>,
     ) -> Option<Arc<OpenFile>> {
-        let mut files = self.files.lock().expect("never poisoned");
+        let mut files = self.table();
         let open = if is_new { OpenFile::made } else { OpenFile::new };
-        let fresh = || Open {
-            file: Arc::new(open(client, seen)),
-            handles: 0,
-            known_errors: HashMap::new(),
-            is_pinned: false,
-            is_new,
-            must_seal: false,
-            can_be_mapped: false,
-        };
+        let fresh = || Open::new(&self.journal, open(client, seen), is_new);
         let open = files.entry(seen.attr.file).or_insert_with(fresh);
-        open.handles += 1;
+        let words = [seen.attr.file.0, handle.0, 0, seen.attr.chunk_bytes];
+        open.add(handle, self.journal.add(Kind::Handle, &words, &[]));
         if is_writer(handle) {
             client.cancel_seal(seen.attr.file);
             self.small_files.forget(seen.attr.file);
         }
-        open.can_be_mapped |= access_mode(handle) == libc::O_RDWR;
-        let was_open = open.handles > 1 || open.is_pinned;
-        self.early_reads.replace(&seen.attr, early.filter(|_| open.handles == 1));
+        let was_open = open.handles.len() > 1 || open.is_pinned;
+        self.early_reads.replace(&seen.attr, early.filter(|_| open.handles.len() == 1));
         was_open.then(|| open.file.clone())
     }
 
     /// The errors of writes that a handle knows.
     pub fn known_errors(&self, file: FileId, handle: u64) -> KnownErrors {
-        let files = self.files.lock().expect("never poisoned");
-        files.get(&file).and_then(|open| open.known_errors.get(&handle).copied()).unwrap_or_default()
+        self.with_handle(file, handle, |handle| handle.known_errors).unwrap_or_default()
     }
 
     /// A handle is new, or was told of an error: it knows the errors up to now.
     pub fn mark_errors_known(&self, file: FileId, handle: u64) {
-        if let Some(open) = self.files.lock().expect("never poisoned").get_mut(&file) {
-            let known = open.file.known_errors();
-            if known != KnownErrors::default() {
-                open.known_errors.insert(handle, known);
-            }
+        if let Some(open) = self.table().get_mut(&file)
+            && let Some(handle) = open.handles.get_mut(&handle)
+        {
+            handle.known_errors = open.file.known_errors();
         }
     }
 
     /// Sets whether the last chunk of an open file is sealed after its last close.
     pub fn set_must_seal(&self, file: FileId, must_seal: bool) {
-        if let Some(open) = self.files.lock().expect("never poisoned").get_mut(&file) {
+        if let Some(open) = self.table().get_mut(&file) {
             open.must_seal = must_seal;
         }
     }
 
     /// Keeps a file open until `unpin`, also when no program uses it any more.
     pub fn pin(&self, file: FileId) {
-        if let Some(open) = self.files.lock().expect("never poisoned").get_mut(&file) {
+        if let Some(open) = self.table().get_mut(&file) {
             open.is_pinned = true;
         }
     }
 
     /// The mount does not need a file any more.
     pub fn unpin(&self, file: FileId) {
-        let mut files = self.files.lock().expect("never poisoned");
+        let mut files = self.table();
         if let Some(open) = files.get_mut(&file) {
             open.is_pinned = false;
-            if open.handles == 0 {
+            if open.handles.is_empty() {
                 files.remove(&file).inspect(Open::end);
             }
         }
@@ -149,17 +253,17 @@ impl Handles {
 
     /// Whether a program has a file open.
     pub fn is_used(&self, file: FileId) -> bool {
-        self.files.lock().expect("never poisoned").get(&file).is_some_and(|open| open.handles > 0)
+        self.table().get(&file).is_some_and(|open| !open.handles.is_empty())
     }
 
     /// Whether programs have written to a file that is open here.
     pub fn is_written(&self, file: FileId) -> bool {
-        self.files.lock().expect("never poisoned").get(&file).is_some_and(|open| open.file.has_bytes())
+        self.table().get(&file).is_some_and(|open| open.file.has_bytes())
     }
 
     /// Whether programs may be changing a file through a mapping.
     pub fn can_be_mapped(&self, file: FileId) -> bool {
-        self.files.lock().expect("never poisoned").get(&file).is_some_and(|open| open.can_be_mapped)
+        self.table().get(&file).is_some_and(|open| open.can_be_mapped)
     }
 
     /// Predicts whether a new file will soon get data, as most of the last ones did.
@@ -169,22 +273,23 @@ impl Handles {
 
     /// The file, if it is open.
     pub fn get(&self, file: FileId) -> Option<Arc<OpenFile>> {
-        self.files.lock().expect("never poisoned").get(&file).map(|open| open.file.clone())
+        self.table().get(&file).map(|open| open.file.clone())
     }
 
     /// The file, if it has been open since a program here created it.
     pub fn get_new(&self, file: FileId) -> Option<Arc<OpenFile>> {
-        let files = self.files.lock().expect("never poisoned");
+        let files = self.table();
         files.get(&file).filter(|open| open.is_new).map(|open| open.file.clone())
     }
 
     /// Removes a handle, and with the last one the file.
     pub fn close(&self, file: FileId, handle: u64) {
-        let mut files = self.files.lock().expect("never poisoned");
+        let mut files = self.table();
         let Some(open) = files.get_mut(&file) else { return };
-        open.known_errors.remove(&handle);
-        open.handles = open.handles.saturating_sub(1);
-        if open.handles > 0 {
+        if open.handles.remove(&handle).is_some_and(|handle| handle.is_lost) {
+            self.lost.fetch_sub(1, Ordering::Release);
+        }
+        if !open.handles.is_empty() {
             return;
         }
         self.early_reads.forget(file);
@@ -200,6 +305,6 @@ impl Handles {
 
     /// All open files.
     pub fn files(&self) -> Vec<FileId> {
-        self.files.lock().expect("never poisoned").keys().copied().collect()
+        self.table().keys().copied().collect()
     }
 }

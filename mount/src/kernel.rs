@@ -2,6 +2,7 @@
 //! settings, and its list of mounts. It holds no state of files or names, and imports no other folder.
 
 pub(crate) mod attr;
+pub(crate) mod connection;
 mod errno;
 pub(crate) mod identity;
 mod interrupts;
@@ -52,8 +53,10 @@ pub(crate) struct MountEntry {
     pub id: String,
     pub device: String,
     pub point: PathBuf,
-    kind: String,
+    pub kind: String,
     source: String,
+    /// The user who has mounted it, if it is of FUSE.
+    pub owner: Option<u32>,
 }
 
 /// Where clusters are mounted on this machine, and the source of each mount.
@@ -81,15 +84,17 @@ fn entries_in(mounts: &str) -> Vec<MountEntry> {
         let (before, after) = line.split_once(" - ")?;
         let field = |part: &str, n| part.split(' ').nth(n).map(plain);
         let (id, device, point) = (field(before, 0)?, field(before, 2)?, field(before, 4)?.into());
-        Some(MountEntry { id, device, point, kind: field(after, 0)?, source: field(after, 1)? })
+        let options = field(after, 2).unwrap_or_default();
+        let owner = options.split(',').find_map(|option| option.strip_prefix("user_id=")?.parse().ok());
+        Some(MountEntry { id, device, point, kind: field(after, 0)?, source: field(after, 1)?, owner })
     };
     mounts.lines().filter_map(entry).collect()
 }
 
-/// The name of this mount in lists of locks: machine, process, directory.
+/// The name of this mount in lists of locks: machine, keeper, directory.
 pub(crate) fn name(point: &Path) -> String {
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    let name = format!("{} {} {}", host.trim(), std::process::id(), point.display());
+    let name = format!("{} {} {}", host.trim(), std::os::unix::process::parent_id(), point.display());
     name.chars().take(NAME_CHARS).collect()
 }
 

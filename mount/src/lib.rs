@@ -7,24 +7,25 @@
 //! By default (`Cache::CloseToOpen`), a program that opens a file sees everything written by programs that
 //! had closed it before, on any machine. `fsync` returns when the data is durable on every replica. `fsync`
 //! and `close` report errors of earlier writes.
+//!
+//! A mount has two processes. The *keeper* holds the connection to the kernel and a journal. The *worker* answers the kernel,
+//! and continues from the journal where the last one has ended.
 
 mod directories;
 mod fuse;
 mod handles;
+mod journal;
+mod keeper;
 mod kernel;
+mod link;
 mod locks;
 mod operations;
 mod pending;
 mod view;
+mod worker;
 
-use client::{Client, FileKind};
-use fuse::Dispatcher;
-use fuser::{Config, MountOption, SessionACL};
-use futures::future::LocalBoxFuture;
-use operations::Mount;
-use std::future::Future;
+use fuser::MountOption;
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 use tokio::runtime::Runtime;
 
@@ -68,9 +69,11 @@ pub enum Cache {
 
 pub use fuse::SYNC_XATTR;
 pub use fuse::metrics::Requests;
+pub use keeper::control::KeeperConnection;
+pub use keeper::{Mounted, Plan, keep};
 pub use kernel::identity::Identity;
-pub use kernel::unmounter::Unmounter;
 pub use kernel::{is_mounted, mounts};
+pub use worker::Worker;
 
 /// Options of a mount.
 #[derive(Clone, Debug)]
@@ -96,73 +99,6 @@ pub struct Options {
     /// Whether programs need not wait until the masters have their changes of names, and the stores the data of small
     /// new files. A crash of this machine can lose the last second of them.
     pub write_behind: bool,
-}
-
-/// Mounts, and serves requests until the file system is unmounted or `stop` completes. Calls `mounted` with
-/// the means to unmount once the file system is mounted. After `stop`, the caller must not wait for the
-/// runtime's threads: one of them can still be blocked on `/dev/fuse`.
-pub async fn mount(
-    client: Client,
-    point: &Path,
-    options: Options,
-    mounted: impl FnOnce(Unmounter),
-    stop: impl Future<Output = ()>,
-) -> io::Result<()> {
-    serve(client, point, options, Box::new(mounted), Box::pin(stop)).await
-}
-
-/// Without generics, so that the mount is compiled in this crate and not in its caller.
-fn serve<'a>(
-    client: Client,
-    point: &'a Path,
-    options: Options,
-    mounted: Box<dyn FnOnce(Unmounter) + 'a>,
-    stop: LocalBoxFuture<'a, ()>,
-) -> LocalBoxFuture<'a, io::Result<()>> {
-    Box::pin(async move {
-        let root = client.lookup(&options.root).await.map_err(io::Error::other)?;
-        if root.kind != FileKind::Directory {
-            return Err(io::Error::new(
-                io::ErrorKind::NotADirectory,
-                "what is to be mounted is no directory",
-            ));
-        }
-        let root_id = root.file;
-        let mount = Arc::new(Mount::start(client.clone(), root, &options, kernel::name(point)).await?);
-        // By now the client has found its credential file.
-        let identity = Identity::new(&client, root_id, &options.root);
-        let holding = tokio::spawn(mount.clone().keep_orphans());
-        let watching =
-            (options.cache == Cache::Strict).then(|| tokio::spawn(mount.clone().watch_paged_files()));
-        let dispatcher = Dispatcher::new(mount.clone(), identity, &options)?;
-        let mut config = Config::default();
-        config.mount_options = vec![MountOption::FSName(options.source), MountOption::DefaultPermissions];
-        if kernel::takes_subtype() {
-            // `fuser` passes `MountOption::Subtype` to `fusermount3` only.
-            config.mount_options.push(MountOption::CUSTOM("subtype=cairn".into()));
-        }
-        config.mount_options.extend(options.mount);
-        config.acl = if options.allow_other { SessionACL::All } else { SessionACL::Owner };
-        config.n_threads = Some(options.threads);
-        config.clone_fd = options.threads > 1;
-        // Afterwards, this would be a request that nobody answers yet.
-        let resolved = point.canonicalize()?;
-        let mut session = fuser::Session::new(dispatcher, point, &config)?;
-        if let Err(error) = kernel::read_ahead(&resolved, options.read_ahead_kib) {
-            tracing::warn!(%error, "cannot set the read-ahead of the kernel; sequential reads are slower");
-        }
-        mount.view().connect(session.notifier(), &session)?;
-        mounted(Unmounter::new(session.unmount_callable(), &resolved)?);
-        let served = tokio::select! {
-            served = tokio::task::spawn_blocking(move || session.run()) => served,
-            () = stop => Ok(Ok(())),
-        };
-        holding.abort();
-        watching.inspect(|watching| watching.abort());
-        let ended = mount.end().await;
-        served.map_err(io::Error::other)??;
-        ended
-    })
 }
 
 /// Parses an option of mount(8); none if it is unknown.

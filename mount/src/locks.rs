@@ -1,14 +1,15 @@
 //! `Locks` owns the file locks of programs on this machine. The mount decides which program locks which
 //! range, within what the masters have delegated to it (its *claims*). Mostly that is the whole file, and
-//! locks need no request. This module requests, renews and returns the claims. It may import `handles` and
-//! `kernel`.
+//! locks need no request. This module requests, renews and returns the claims. It may import `handles`,
+//! `kernel` and `journal`.
 
 pub(crate) mod table;
 
 use crate::handles::Handles;
+use crate::journal::{Inherited, Journal};
 use crate::kernel::{Errno, Outcome, interruptible};
 use client::{Client, Error, boot_time};
-use common::{ClientId, Code, FileId, LockRange, Lockable};
+use common::{ClientId, Code, FileId, LockRange, LockRanges, Lockable};
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -39,13 +40,29 @@ pub struct Locks {
 impl Locks {
     /// The locks of these open files. From now on, the client sends nothing that was written under a lost
     /// one.
-    pub fn new(client: &Client, handles: Arc<Handles>, name: String) -> Arc<Locks> {
-        let (table, waits) = (LockTable::new(handles.clone()), Semaphore::new(WAITS_MAX));
+    pub fn new(client: &Client, journal: Arc<Journal>, handles: Arc<Handles>, name: String) -> Arc<Locks> {
+        let (table, waits) = (LockTable::new(journal, handles.clone()), Semaphore::new(WAITS_MAX));
         let beginning = Default::default();
         let locks = Arc::new(Locks { client: client.clone(), handles, name, table, waits, beginning });
         let weak = Arc::downgrade(&locks);
         client.look_before_sending(move || weak.upgrade().iter().for_each(|locks| locks.table.check_lease()));
         locks
+    }
+
+    /// Continues with the locks of the last worker, and returns what it has claimed beyond them.
+    pub fn resume(self: &Arc<Self>, inherited: &mut Inherited) {
+        let claims = self.table.resume(inherited);
+        let Some(holder) = self.table.holder() else { return };
+        tokio::spawn(self.clone().renew(holder));
+        for (of, keep) in claims {
+            let changing = self.table.gate(of).try_lock_owned().expect("no request has come yet");
+            let locks = self.clone();
+            tokio::spawn(async move {
+                locks.unclaim(holder, of, keep, false).await;
+                drop(changing);
+                locks.table.forget(of);
+            });
+        }
     }
 
     pub fn table(&self) -> &LockTable {
@@ -235,18 +252,22 @@ impl Locks {
             }
             _ => Ok(()),
         };
-        if let Some((holder, keep)) = kept
-            && let Err(e) = self.client.unclaim(holder, of, keep, recalled).await
-        {
-            if e.code() != Some(Code::ClientEnded) {
-                tracing::warn!(error = %e, "cannot return file locks to the masters; giving up all of them");
-            }
-            self.table.lose(holder);
+        if let Some((holder, keep)) = kept {
+            self.unclaim(holder, of, keep, recalled).await;
         }
         drop(changing);
         drop(gate);
         self.table.forget(of);
         written
+    }
+
+    async fn unclaim(&self, holder: ClientId, of: Lockable, keep: LockRanges, recalled: bool) {
+        if let Err(e) = self.client.unclaim(holder, of, keep, recalled).await {
+            if e.code() != Some(Code::ClientEnded) {
+                tracing::warn!(error = %e, "cannot return file locks to the masters; giving up all of them");
+            }
+            self.table.lose(holder);
+        }
     }
 
     /// Unlocks a range.

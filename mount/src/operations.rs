@@ -14,11 +14,14 @@ pub(crate) mod names;
 mod open;
 mod orphans;
 mod reads;
+mod saving;
+mod succession;
 pub(crate) mod writes;
 mod xattrs;
 
 use crate::directories::Directories;
 use crate::handles::Handles;
+use crate::journal::Journal;
 use crate::kernel::{EntryName, Errno, Outcome};
 use crate::locks::Locks;
 use crate::pending::Pending;
@@ -27,18 +30,14 @@ use crate::{Cache, Options};
 use client::{Attr, Client, OpenFile};
 use common::FileId;
 use common::limits::NAME_BYTES_MAX;
-use common::wire::client_master::ACL_RULES;
 use common::wire::path::{entry_path, inode_path};
 use create::CreateRetries;
+use fuser::FileHandle;
 use futures::future::join_all;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::timeout;
 
-/// How long a mount waits for masters that have not agreed on their version yet. After that, it does without access
-/// control lists.
-const AGREED_WITHIN: Duration = Duration::from_secs(5);
 /// How long a mount that ends waits for its last seals.
 const SEALED_WITHIN: Duration = Duration::from_millis(500);
 
@@ -54,18 +53,30 @@ pub struct Mount {
 }
 
 impl Mount {
-    /// Prepares to serve the directory `root`. `name` stands for the mount in the masters' lists.
-    pub async fn start(client: Client, root: Attr, options: &Options, name: String) -> io::Result<Mount> {
-        // Masters of an earlier build refuse this at once. After a start they may need a moment to agree.
-        let agreed = timeout(AGREED_WITHIN, client.wait_for_rules(ACL_RULES, |_| {})).await;
-        let (has_acls, cache, handles) =
-            (matches!(agreed, Ok(Ok(_))), options.cache, Arc::<Handles>::default());
+    /// Prepares to serve the directory `root`. `name` stands for the mount in the masters' lists. Call `resume` before the first
+    /// request.
+    pub async fn start(
+        client: Client,
+        journal: &Arc<Journal>,
+        (root, has_acls): (Attr, bool),
+        options: &Options,
+        name: String,
+    ) -> io::Result<Mount> {
+        let (cache, handles) = (options.cache, Handles::new(journal.clone()));
         let write_behind = options.write_behind.then(|| name.clone());
         let pending = Arc::new(Pending::start(client.clone(), handles.clone(), write_behind).await?);
         Ok(Mount {
-            view: KernelView::new(&client, handles.clone(), pending.clone(), root, cache, has_acls),
-            locks: Locks::new(&client, handles.clone(), name),
-            directories: Directories::default(),
+            view: KernelView::new(
+                &client,
+                journal.clone(),
+                handles.clone(),
+                pending.clone(),
+                root,
+                cache,
+                has_acls,
+            ),
+            locks: Locks::new(&client, journal.clone(), handles.clone(), name),
+            directories: Directories::new(client.clone(), pending.clone()),
             create_retries: CreateRetries::default(),
             client,
             cache,
@@ -87,7 +98,7 @@ impl Mount {
             });
         let flushed: client::Result<()> = join_all(flush).await.into_iter().collect();
         let flushed = flushed.and(self.client.send_reports().await);
-        let _ = timeout(SEALED_WITHIN, self.client.send_seals()).await;
+        self.send_seals().await;
         self.locks.end().await;
         sent.and(flushed.map_err(io::Error::other))
     }
@@ -108,8 +119,10 @@ impl Mount {
         &self.pending
     }
 
-    pub fn handles(&self) -> &Handles {
-        &self.handles
+    /// Fails if a handle has lost data or a lock.
+    pub fn check_handle(&self, file: FileId, handle: FileHandle) -> Outcome<()> {
+        self.locks.table().check_lease();
+        self.handles.check(file, handle.0)
     }
 
     fn open_file(&self, id: FileId) -> Outcome<Arc<OpenFile>> {

@@ -1,6 +1,6 @@
 //! `Pending` owns the changes that programs have made and the masters do not have yet: the attributes of new
 //! files, and with write-behind everything in delegated directories. It sends them, and never answers the
-//! kernel. It may import `handles` and `kernel`.
+//! kernel. It may import `handles`, `kernel` and `journal`.
 
 mod delegate_ahead;
 mod new_contents;
@@ -10,6 +10,7 @@ mod tree_removal;
 mod write_behind;
 
 use crate::handles::Handles;
+use crate::journal::{Inherited, Journal};
 use crate::kernel::{EntryName, Outcome};
 use client::{Client, Error};
 use common::FileId;
@@ -65,6 +66,18 @@ impl Pending {
             None => None,
         };
         Ok(Pending { client, handles, new_files: DeferredAttrs::default(), sender })
+    }
+
+    /// Continues after the last worker, which may have lost changes.
+    pub fn resume(&self, journal: &Arc<Journal>, inherited: &mut Inherited) {
+        self.sender.iter().for_each(|sender| sender.resume(journal, inherited));
+    }
+
+    /// Ends the delegations for the next worker. Call `flush_all` first.
+    pub async fn hand_over(&self) {
+        if let Some(sender) = &self.sender {
+            sender.hand_over().await;
+        }
     }
 
     pub fn has_write_behind(&self) -> bool {

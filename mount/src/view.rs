@@ -1,6 +1,6 @@
 //! `KernelView` owns what the kernel has in its caches, as far as this mount's answers tell: inodes, names,
 //! lengths and rights. Each answer with attributes and each invalidation goes through it. It never sends a
-//! request to a server. It may import `pending`, `handles` and `kernel`.
+//! request to a server. It may import `pending`, `handles`, `kernel` and `journal`.
 
 pub(crate) mod file_views;
 mod inodes;
@@ -10,17 +10,19 @@ mod repeated_getattr;
 pub(crate) mod replies;
 
 use crate::Cache;
-use crate::handles::Handles;
+use crate::handles::{Handles, is_writer};
+use crate::journal::{Inherited, Journal};
 use crate::pending::Pending;
 use client::{Attr, Client};
 use common::FileId;
 use common::wire::client_master::ACL_XATTRS;
-use fuser::INodeNo;
+use fuser::{FileHandle, INodeNo};
 use futures::future::{FutureExt, OptionFuture};
 use inodes::KernelInodes;
 use invalidation::Kernel;
 use rename_race::MovedNames;
 use repeated_getattr::RepeatedGetattr;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock};
 
 pub struct KernelView {
@@ -40,6 +42,8 @@ pub struct KernelView {
     has_acls: bool,
     moved_names: MovedNames,
     repeated_getattr: RepeatedGetattr,
+    /// Whether the kernel may cache no answer, since this worker is about to end.
+    is_paused: AtomicBool,
     /// Set once the file system is mounted.
     kernel: OnceLock<Kernel>,
 }
@@ -48,6 +52,7 @@ impl KernelView {
     /// From now on, the client caches names, and invalidates them here.
     pub fn new(
         client: &Client,
+        journal: Arc<Journal>,
         handles: Arc<Handles>,
         pending: Arc<Pending>,
         root_attr: Attr,
@@ -62,20 +67,26 @@ impl KernelView {
             root: root_attr.file,
             root_attr: Mutex::new(root_attr),
             last_space: Mutex::default(),
-            inodes: KernelInodes::default(),
+            inodes: KernelInodes::new(journal),
             has_acls,
             moved_names: MovedNames::default(),
             repeated_getattr: RepeatedGetattr::default(),
+            is_paused: AtomicBool::new(false),
             kernel: OnceLock::new(),
         });
-        // The kernel knows the mounted directory without a lookup.
-        view.inodes.count_answer(view.root);
         let weak = Arc::downgrade(&view);
         client.cache_names(Box::new(move |what| {
             let dropped = OptionFuture::from(weak.upgrade().map(|view| view.invalidate(what)));
             Box::pin(dropped.map(drop))
         }));
         view
+    }
+
+    /// Continues with what the last worker has told the kernel, and with its handles.
+    pub fn resume(&self, inherited: &mut Inherited, handles: &[(FileId, FileHandle)]) {
+        self.inodes.resume(inherited, handles.iter().map(|(file, handle)| (*file, is_writer(*handle))));
+        // The kernel knows the mounted directory without a lookup.
+        self.inodes.count_answer(self.root);
     }
 
     pub fn id(&self, ino: INodeNo) -> FileId {

@@ -119,7 +119,7 @@ const LAYERS: &[Layers] = &[
     },
     Layers {
         krate: "mount",
-        order: "fuse operations view locks directories pending handles kernel",
+        order: "keeper worker link fuse operations view locks directories pending handles kernel journal",
         exceptions: &[],
     },
     Layers { krate: "s3", order: "server dispatch sweep ops web model body auth http edit", exceptions: &[] },
@@ -244,7 +244,7 @@ fn cores_name_no_clock_file_socket_or_unordered_map() {
 }
 
 #[test]
-fn unsafe_code_is_in_the_chunkservers_shell_and_in_one_checksum() {
+fn unsafe_code_is_in_the_chunkservers_shell_and_in_three_files() {
     let mut files = vec![];
     for dir in
         ["common", "master", "client", "sim", "bench", "ops/src", "cli/src", "mount", "s3", "chunkserver"]
@@ -254,8 +254,10 @@ fn unsafe_code_is_in_the_chunkservers_shell_and_in_one_checksum() {
     let word = ["unsafe", " "].concat();
     for file in files {
         let text = std::fs::read_to_string(&file).unwrap();
-        let may =
-            file.starts_with(root().join("chunkserver/src")) || file.ends_with("common/src/wide_crc.rs");
+        let others =
+            ["common/src/wide_crc.rs", "mount/src/journal/memory.rs", "mount/src/kernel/connection.rs"];
+        let may = file.starts_with(root().join("chunkserver/src"))
+            || others.iter().any(|other| file.ends_with(other));
         assert!(may || !text.contains(&format!("{word}{{")), "{}: not here", file.display());
     }
 }

@@ -9,6 +9,12 @@ use std::path::PathBuf;
 pub struct Mount {
     /// Existing directory to mount at
     pub point: PathBuf,
+    /// Have the installed program take over the mount in this directory, for example after an upgrade
+    ///
+    /// Programs keep their open files and locks, and the mount keeps its options. If the command fails, the mount goes on as
+    /// before. It needs Linux 6.9.
+    #[arg(long, conflicts_with_all = ["root", "detach", "log"])]
+    pub restart: bool,
     /// Directory of the cluster to mount [default: the one to which this client is limited, else /]
     #[arg(long)]
     pub root: Option<OsString>,
@@ -39,7 +45,7 @@ pub struct Mount {
     ///
     /// The default is `nosuid,nodev`. Options for mount(8) and systemd, such as `nofail` and `_netdev`, are accepted, and so
     /// are those that ask for what a mount does anyway, such as `acl`. With `sloppy`, unknown options are ignored. No
-    /// option changes an existing mount: `remount` is refused.
+    /// option changes an existing mount: `remount` only restarts it, like --restart.
     #[arg(short = 'o', value_name = "OPTIONS")]
     pub options: Vec<String>,
     /// Make `flock` and `fcntl` locks known to programs on this machine only
@@ -67,6 +73,9 @@ pub struct Mount {
     /// End when the process with this id, the parent, ends.
     #[arg(long, hide = true)]
     pub die_with_parent: Option<u32>,
+    /// Be a worker of the keeper with this process id, the parent. Keepers of earlier builds use this, too.
+    #[arg(long, hide = true)]
+    pub worker_of: Option<u32>,
     /// What tables of mounts show as its source.
     #[arg(long, hide = true)]
     pub source: Option<String>,

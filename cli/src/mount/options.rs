@@ -15,8 +15,7 @@ const WITHOUT_EFFECT: &str = "defaults auto noauto user nouser users nousers own
     big_writes use_ino nonempty fg soft intr";
 
 /// Options of other file systems that Cairn cannot follow, and why.
-const IMPOSSIBLE: [(&str, &str); 7] = [
-    ("remount", "unmount and mount again to change options"),
+const IMPOSSIBLE: [(&str, &str); 6] = [
     ("noacl nouser_xattr", "a mount always has access control lists and extended attributes"),
     ("hard timeo retrans", "`wait=SECONDS` sets how long calls wait for servers"),
     ("bg", "with `nofail,x-systemd.automount` the machine does not wait for the mount"),
@@ -46,7 +45,7 @@ pub fn apply(args: &mut Mount) -> anyhow::Result<(Options, Duration)> {
         let name = word.split_once('=').map_or(word, |(name, _)| name);
         let is_in = |names: &str| names.split_whitespace().any(|known| known == name);
         if let Some((_, why)) = IMPOSSIBLE.iter().find(|(names, _)| is_in(names)) {
-            ensure!(is_sloppy && name != "remount", "-o {word}: not supported; {why}");
+            ensure!(is_sloppy, "-o {word}: not supported; {why}");
         } else if mount::mount_option(word).is_some() || is_in(LABELS) {
             // As with mount(8), the last of two opposites counts.
             flags.retain(|earlier| subject(earlier) != subject(word));
@@ -150,13 +149,11 @@ mod tests {
             "ro,x-systemd.automount,X-a=\"b,c\",comment=disk,user=ann,wait=7,allow_other,acl,user_xattr";
         let (_, options, wait) = parsed(list).unwrap();
         assert!(options.mount.len() == 1 && options.allow_other && wait == Duration::from_secs(7));
-        for bad in
-            ["nonsense", "wait=long", "wait", "relatimes", "threads=0", "strict=no", "noacl", "remount"]
-        {
+        for bad in ["nonsense", "wait=long", "wait", "relatimes", "threads=0", "strict=no", "noacl"] {
             let Err(error) = parsed(bad) else { panic!("{bad} is accepted") };
             assert!(error.to_string().contains(&format!("-o {bad}: ")), "{error}");
         }
-        assert!(parsed("nonsense,noacl,sloppy").is_ok() && parsed("remount,sloppy").is_err());
+        assert!(parsed("nonsense,noacl,sloppy").is_ok());
     }
 
     #[test]

@@ -61,6 +61,11 @@ pub fn is_mounted(point: &Path) -> bool {
     mounts.lines().any(|line| line.split(' ').nth(1) == point.to_str())
 }
 
+/// The process that answers the kernel for this keeper.
+pub fn worker_of(keeper: &Child) -> u32 {
+    ops::cluster::child_of(keeper.id()).expect("a mount has a worker")
+}
+
 /// Mounts at a new directory.
 fn mount(source: &impl Source, point: &Path, args: &[&str]) -> Child {
     fs::create_dir(point).unwrap();

@@ -160,6 +160,22 @@ impl FileView {
         }
     }
 
+    /// For a file that the kernel has got from an earlier process, which had these results of `visible_length` and `has_pages`.
+    /// The kernel may have ignored any answer, and its pages can be of any version.
+    pub fn resumed(now: Time, length: u64, has_pages: bool) -> FileView {
+        let mut view =
+            FileView { measured: now..now, least: 0, cached: Cached::Several, ..FileView::new(length) };
+        if has_pages {
+            view.pages.fill();
+        }
+        view
+    }
+
+    /// The length in answers.
+    pub fn visible_length(&self) -> u64 {
+        self.visible
+    }
+
     /// The latest known length.
     pub fn length(&self) -> u64 {
         self.length

@@ -113,6 +113,8 @@ pub struct Names {
     /// The masters grant no lease before.
     refused_until: Time,
     used: Time,
+    /// Whether the lease runs out although programs use the cache.
+    is_paused: bool,
     /// The log time until which all changes of others are known here.
     known_ns: u64,
     directories_max: usize,
@@ -144,7 +146,17 @@ impl Names {
 
     /// Whether a program has used the cache lately.
     pub fn is_used(&self, now: Time) -> bool {
-        now.since(self.used) < IN_USE
+        !self.is_paused && now.since(self.used) < IN_USE
+    }
+
+    /// Lets the lease run out and requests no other, or ends such a pause.
+    pub fn pause(&mut self, is_paused: bool) {
+        self.is_paused = is_paused;
+    }
+
+    /// Until when the lease lasts, if it is not extended.
+    pub fn valid_until(&self) -> Time {
+        self.until
     }
 
     /// How often the masters were asked what to drop.

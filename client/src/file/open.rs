@@ -146,6 +146,17 @@ pub enum Gathered {
     Not,
 }
 
+/// What would be lost of an open file if its process ended now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Unsaved {
+    /// Nothing.
+    Nothing,
+    /// The time of a write whose data is durable.
+    Time,
+    /// Data, or a truncation.
+    Data,
+}
+
 impl OpenFile {
     /// Opens a file that was just looked up.
     pub fn new(client: &Client, seen: &ExactStat) -> OpenFile {
@@ -157,33 +168,23 @@ impl OpenFile {
         OpenFile::opened(client, seen, Some(Instant::now()))
     }
 
+    /// Opens a file that an earlier process had open, without a lookup. `may_be_described` tells whether the masters know
+    /// `BeginWrite`.
+    pub fn resumed(client: &Client, file: FileId, chunk_bytes: u64, may_be_described: bool) -> OpenFile {
+        OpenFile::with(client, file, State { was_described: may_be_described, ..State::new(chunk_bytes) })
+    }
+
     fn opened(client: &Client, seen: &ExactStat, made: Option<Instant>) -> OpenFile {
-        let state = State {
-            version: StateVersion::default(),
-            layout: seen.layout.clone().map(Arc::new),
-            as_of: Instant::now(),
-            times: seen.version(),
-            chunk_bytes: seen.attr.chunk_bytes,
-            gathered: BytesMut::new(),
-            at: 0,
-            gathered_cancel: Arc::default(),
-            in_flight: FuturesUnordered::new(),
-            ranges: vec![],
-            window: InFlightLimit::of_writes(),
-            written: None,
-            keeps_time: false,
-            made,
-            was_described: is_described(&seen.attr),
-            overwrote: false,
-            overwrites_synced: None,
-            has_announcement_failed: false,
-            appender: None,
-            emptied: None,
-            due: None,
-        };
+        let (layout, was_described) = (seen.layout.clone().map(Arc::new), is_described(&seen.attr));
+        let state =
+            State { layout, times: seen.version(), made, was_described, ..State::new(seen.attr.chunk_bytes) };
+        OpenFile::with(client, seen.attr.file, state)
+    }
+
+    fn with(client: &Client, file: FileId, state: State) -> OpenFile {
         OpenFile(Arc::new(Shared {
             client: client.clone(),
-            file: seen.attr.file,
+            file,
             has_bytes: AtomicBool::new(false),
             persistent: Arc::default(),
             cancel: Default::default(),
@@ -216,6 +217,27 @@ impl OpenFile {
         let Ok(state) = self.state.try_lock() else { return false };
         let at_rest = state.gathered.is_empty() && state.ranges.is_empty();
         at_rest && state.written.is_none() && state.emptied.is_none() && !self.failures.has_new(known)
+    }
+
+    /// What would be lost now, for a user who knows these errors. An error that gets lost counts as data, and so does a file
+    /// that is busy.
+    pub fn unsaved(&self, known: KnownErrors) -> Unsaved {
+        let Ok(state) = self.state.try_lock() else { return Unsaved::Data };
+        let is_durable = state.gathered.is_empty() && state.ranges.is_empty() && state.emptied.is_none();
+        match state.time_written() {
+            _ if !is_durable || self.failures.has_new(known) => Unsaved::Data,
+            Some(_) => Unsaved::Time,
+            // Only a report makes others drop the old data, and it must not change the time.
+            None if state.overwrote => Unsaved::Data,
+            None => Unsaved::Nothing,
+        }
+    }
+
+    /// Whether a change cannot be saved: a write has failed with another error than these, or the file was emptied and has no
+    /// space for new data.
+    pub fn has_failed(&self, known: KnownErrors) -> bool {
+        let lacks_room = |state: &State| state.emptied.as_ref().is_some_and(|emptied| emptied.is_refused);
+        self.failures.has_new(known) || self.state.try_lock().is_ok_and(|state| lacks_room(&state))
     }
 
     /// The file's id.
@@ -382,6 +404,33 @@ impl Drop for Shared {
 }
 
 impl State {
+    /// For a file of which nothing else is known.
+    fn new(chunk_bytes: u64) -> State {
+        State {
+            version: StateVersion::default(),
+            layout: None,
+            as_of: Instant::now(),
+            times: None,
+            chunk_bytes,
+            gathered: BytesMut::new(),
+            at: 0,
+            gathered_cancel: Arc::default(),
+            in_flight: FuturesUnordered::new(),
+            ranges: vec![],
+            window: InFlightLimit::of_writes(),
+            written: None,
+            keeps_time: false,
+            made: None,
+            was_described: false,
+            overwrote: false,
+            overwrites_synced: None,
+            has_announcement_failed: false,
+            appender: None,
+            emptied: None,
+            due: None,
+        }
+    }
+
     /// Whether the masters still have a description of the old data. A truncation drops it, too.
     fn is_described(&self) -> bool {
         self.was_described && self.made.is_none()

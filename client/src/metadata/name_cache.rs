@@ -24,6 +24,17 @@ impl Client {
         self.inner.masters.cache_names(drop_in_kernel);
     }
 
+    /// Lets the lease of the cache run out and requests no other, or ends such a pause. Without a lease, changes need not wait
+    /// for this client when it has ended.
+    pub fn pause_cache(&self, is_paused: bool) {
+        self.name_cache().inspect(|cache| cache.names().pause(is_paused));
+    }
+
+    /// Until when names are cached, unless the lease is extended.
+    pub fn cached_until(&self) -> Time {
+        self.name_cache().map_or(Time(0), |cache| cache.names().valid_until())
+    }
+
     /// Looks up a name in a directory.
     ///
     /// # Errors

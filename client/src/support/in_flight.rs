@@ -2,7 +2,7 @@
 
 use client_core::{RequestCounter, Ticket};
 use common::{ClientId, RequestId};
-use std::sync::Mutex;
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -13,6 +13,8 @@ const LOOK_AGAIN: Duration = Duration::from_millis(20);
 pub(crate) struct Requests {
     counter: Mutex<RequestCounter>,
     ended: Notify,
+    /// Gets each new id before a request uses it.
+    watcher: OnceLock<Box<dyn Fn(ClientId) + Send + Sync>>,
 }
 
 /// An unanswered request. It ends when this is dropped, because it was answered or given up.
@@ -25,7 +27,7 @@ impl Requests {
     /// A new client.
     pub fn new() -> Requests {
         let counter = Mutex::new(RequestCounter::new(ClientId(rand::random())));
-        Requests { counter, ended: Notify::new() }
+        Requests { counter, ended: Notify::new(), watcher: OnceLock::new() }
     }
 
     /// The id under which this client currently changes metadata.
@@ -37,6 +39,13 @@ impl Requests {
     pub fn forgotten(&self, request: RequestId) {
         let mut session = self.counter.lock().expect("never poisoned");
         session.begin_anew(request.client, ClientId(rand::random()));
+        self.watcher.get().inspect(|watcher| watcher(session.client()));
+    }
+
+    /// Tells the first such watcher the present id, and each later one.
+    pub fn watch(&self, watcher: Box<dyn Fn(ClientId) + Send + Sync>) {
+        let session = self.counter.lock().expect("never poisoned");
+        self.watcher.get_or_init(|| watcher)(session.client());
     }
 
     /// Begins the next request as soon as there is space for it. `window` limits the range from the lowest

@@ -1,6 +1,6 @@
 //! Runs the operation for a request, and hands its result to what answers the kernel.
 
-use crate::fuse::metrics::Timing;
+use crate::fuse::admission::Ticket;
 use crate::kernel::{CallingProcess, EntryName, Errno, Outcome};
 use crate::operations::Mount;
 use crate::operations::names::NewInode;
@@ -8,8 +8,8 @@ use crate::view::KernelView;
 use crate::view::replies::EntryRequest;
 use client::{Owner, begin};
 use fuser::{
-    ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen,
-    ReplyWrite, ReplyXattr,
+    ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock,
+    ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr,
 };
 use std::sync::Arc;
 use tokio::runtime::Handle;
@@ -25,13 +25,14 @@ macro_rules! replies {
     };
 }
 
-replies!(ReplyCreate ReplyData ReplyDirectory ReplyEmpty ReplyEntry ReplyLock ReplyLseek ReplyOpen ReplyWrite ReplyXattr);
+replies!(ReplyAttr ReplyCreate ReplyData ReplyDirectory ReplyDirectoryPlus ReplyEmpty ReplyEntry ReplyLock ReplyLseek);
+replies!(ReplyOpen ReplyStatfs ReplyWrite ReplyXattr);
 
 /// A request of the kernel that is not answered yet.
 pub struct Call<'a> {
     pub mount: &'a Arc<Mount>,
     pub runtime: &'a Handle,
-    pub timing: Timing,
+    pub ticket: Ticket,
     pub caller: CallingProcess,
 }
 
@@ -41,10 +42,10 @@ impl Call<'_> {
         self,
         answer: impl FnOnce(Arc<Mount>) -> F + Send + 'static,
     ) {
-        let (mount, timing) = (self.mount.clone(), self.timing);
+        let (mount, ticket) = (self.mount.clone(), self.ticket);
         begin(self.runtime, async move {
             answer(mount).await;
-            drop(timing);
+            drop(ticket);
         });
     }
 

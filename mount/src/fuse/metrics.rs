@@ -21,7 +21,7 @@ ops! {
     Read "read" Write "write" Flush "flush" Release "release" Getlk "getlk" Setlk "setlk" Fsync "fsync"
     Opendir "opendir" Readdir "readdir" Readdirplus "readdirplus" Statfs "statfs" Setxattr "setxattr"
     Getxattr "getxattr" Listxattr "listxattr" Removexattr "removexattr" Fallocate "fallocate"
-    CopyFileRange "copy_file_range" Lseek "lseek"
+    CopyFileRange "copy_file_range" Lseek "lseek" Releasedir "releasedir"
 }
 
 /// Times of the kernel's requests by kind.

@@ -5,7 +5,7 @@
 //! threads, almost each request would wake a sleeping one. So these threads never wait for a disk, and copy
 //! only short data.
 
-use crate::fuse::metrics::Timing;
+use crate::fuse::admission::Ticket;
 use crate::kernel::CallingProcess;
 use crate::operations::Mount;
 use client::{LARGE_BYTES, LocalRead, Uncached, begin};
@@ -27,8 +27,8 @@ thread_local! {
     static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(vec![]) };
 }
 
-/// The answer to a read, and its measurement, which ends when it is dropped.
-type TimedReply = (ReplyData, Timing);
+/// The answer to a read, and its ticket, which must be dropped after it.
+type OpenRead = (ReplyData, Ticket);
 
 /// A read request of the kernel.
 #[derive(Clone, Copy)]
@@ -59,7 +59,7 @@ impl Reads {
     }
 
     /// Answers a read, on this thread if that needs neither a disk nor a server.
-    pub fn answer(self: &Arc<Reads>, wanted: ReadRequest, reply: TimedReply) {
+    pub fn answer(self: &Arc<Reads>, wanted: ReadRequest, reply: OpenRead) {
         let quick = match wanted.size > QUICK_BYTES_MAX {
             true => Err((reply, LocalRead::Not)),
             false => self.read_local(wanted, Uncached::Leave, reply),
@@ -77,8 +77,8 @@ impl Reads {
         &self,
         wanted: ReadRequest,
         uncached: Uncached,
-        reply: TimedReply,
-    ) -> Result<(), (TimedReply, LocalRead)> {
+        reply: OpenRead,
+    ) -> Result<(), (OpenRead, LocalRead)> {
         BUFFER.with_borrow_mut(|buffer| {
             buffer.resize(buffer.len().max(wanted.size as usize), 0);
             let out = &mut buffer[..wanted.size as usize];
@@ -93,7 +93,7 @@ impl Reads {
     }
 
     /// Answers on a thread that may wait for the disk.
-    fn read_local_blocking(self: Arc<Reads>, wanted: ReadRequest, reply: TimedReply) {
+    fn read_local_blocking(self: Arc<Reads>, wanted: ReadRequest, reply: OpenRead) {
         let reads = self.clone();
         self.readers.as_ref().expect("dropped only with `Reads`").spawn_blocking(move || {
             if let Err((reply, _)) = reads.read_local(wanted, Uncached::Wait, reply) {
@@ -105,7 +105,7 @@ impl Reads {
 
     /// Asks a server where the data is on a local disk, and reads it there if possible. Otherwise servers
     /// send the data.
-    async fn locate_and_read(self: Arc<Reads>, wanted: ReadRequest, reply: TimedReply) {
+    async fn locate_and_read(self: Arc<Reads>, wanted: ReadRequest, reply: OpenRead) {
         // For small reads the client library asks for the location itself, after the first one.
         let is_large = wanted.size as usize >= LARGE_BYTES;
         if is_large {
@@ -121,7 +121,7 @@ impl Reads {
     }
 
     /// Answers with data that servers send.
-    async fn read_remote(self: Arc<Reads>, wanted: ReadRequest, reply: TimedReply) {
+    async fn read_remote(self: Arc<Reads>, wanted: ReadRequest, reply: OpenRead) {
         let ReadRequest { id, offset, size, caller } = wanted;
         let mount = self.mount.clone();
         match caller.finish(async move { mount.read(id, offset, size).await }, drop).await {

@@ -3,6 +3,7 @@
 use crate::{BACKGROUND_MAX, Cache, Options, REQUEST_BYTES_MAX};
 use fuser::{FopenFlags, InitFlags, KernelConfig};
 
+#[derive(Clone, Copy)]
 pub struct Settings {
     cache: Cache,
     /// Whether the kernel manages locks, since they hold only among programs of this machine.

@@ -57,7 +57,7 @@ impl Identity {
             .join(&0)
     }
 
-    fn decode(value: &[u8]) -> Option<Identity> {
+    pub(crate) fn decode(value: &[u8]) -> Option<Identity> {
         let fields: Vec<&[u8]> = value.split(|b| *b == 0).collect();
         let [cluster, root_id, root, masters, file, ..] = fields[..] else { return None };
         Some(Identity {

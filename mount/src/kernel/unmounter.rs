@@ -2,31 +2,35 @@
 //! another file system: after `umount -l` and a new mount, or because one was mounted on top.
 
 use crate::kernel::{self, MountEntry};
-use fuser::SessionUnmounter;
 use rustix::fs::{AtFlags, CWD, StatxFlags};
+use rustix::mount::UnmountFlags;
 use std::io;
 use std::path::Path;
 use std::process::Command;
 
-/// Unmounts from outside of `mount`.
-pub struct Unmounter {
-    session: SessionUnmounter,
+/// Unmounts without a request to the file system.
+pub(crate) struct Unmounter {
     /// As it was mounted.
     own: MountEntry,
 }
 
 impl Unmounter {
     /// For a file system that was just mounted on this directory.
-    pub(crate) fn new(session: SessionUnmounter, point: &Path) -> io::Result<Unmounter> {
+    pub(crate) fn new(point: &Path) -> io::Result<Unmounter> {
         let own = kernel::fuse_mount_at(point)?;
-        Ok(Unmounter { session, own: own.ok_or_else(kernel::not_listed)? })
+        Ok(Unmounter { own: own.ok_or_else(kernel::not_listed)? })
+    }
+
+    /// The device of the file system, as in `mountinfo`.
+    pub(crate) fn device(&self) -> &str {
+        &self.own.device
     }
 
     /// Frees the directory. Programs can go on with the files that they have open.
     ///
     /// # Errors
     /// Another file system hides this one, or the kernel refuses.
-    pub fn unmount(&mut self) -> io::Result<()> {
+    pub fn unmount(&self) -> io::Result<()> {
         let is_own = |entry: &MountEntry| entry.id == self.own.id && entry.device == self.own.device;
         let Some(MountEntry { point, .. }) = kernel::mount_entries()?.into_iter().find(is_own) else {
             return Ok(());
@@ -34,16 +38,28 @@ impl Unmounter {
         if device_at(&point)? != self.own.device {
             return Err(io::Error::other("another file system is mounted over it; unmount that first"));
         }
-        if point == self.own.point {
-            return self.session.unmount();
-        }
-        // It was moved, or a directory above it was renamed. `fuser` knows only the old path.
-        let status = Command::new("umount").arg("-l").arg(&point).status()?;
-        match status.success() {
-            true => Ok(()),
-            false => Err(io::Error::other(format!("it is at {} now, and umount failed", point.display()))),
+        match rustix::mount::unmount(&point, UnmountFlags::DETACH) {
+            Err(rustix::io::Errno::PERM) => unmount_as_user(&point),
+            unmounted => Ok(unmounted?),
         }
     }
+}
+
+/// Has the program unmount that lets ordinary users mount. The library fuser chooses it in the same way.
+fn unmount_as_user(point: &Path) -> io::Result<()> {
+    let named = std::env::var_os("FUSERMOUNT_PATH");
+    for program in named.into_iter().chain(["fusermount3", "fusermount", "/bin/fusermount3"].map(Into::into))
+    {
+        match Command::new(program).args(["-u", "-z", "--"]).arg(point).output() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+            Ok(output) if output.status.success() => return Ok(()),
+            Ok(output) => {
+                return Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
+            }
+        }
+    }
+    Err(io::Error::other("fusermount3 is not installed"))
 }
 
 /// The device to which a path leads, as in `mountinfo`. This sends no request to a FUSE file system.

@@ -1,6 +1,9 @@
 //! Decides which program locks which range. It sends no requests.
 
+mod records;
+
 use crate::handles::Handles;
+use crate::journal::{Journal, Record};
 use crate::kernel::{Errno, Outcome};
 use client::boot_time;
 use common::limits::{DRIFT_PERCENT, LOCK_LEASE_MS};
@@ -43,6 +46,7 @@ pub(super) enum Step {
 
 /// Which owner holds which range, and what the mount has claimed for that.
 pub struct LockTable {
+    journal: Arc<Journal>,
     handles: Arc<Handles>,
     state: Mutex<State>,
     /// Notified when locks are released or lost.
@@ -55,8 +59,6 @@ pub struct LockTable {
 struct State {
     lease: Option<Lease>,
     files: HashMap<Lockable, FileLocks>,
-    /// Handles through which locks were held that are lost.
-    lost: HashSet<u64>,
     /// For each waiting owner, those for whom it waits.
     waiting: HashMap<u64, Vec<u64>>,
 }
@@ -64,6 +66,7 @@ struct State {
 struct Lease {
     holder: ClientId,
     until: Time,
+    record: Record,
 }
 
 struct FileLocks {
@@ -74,6 +77,8 @@ struct FileLocks {
     /// Must be held to change the claim.
     gate: Arc<tokio::sync::Mutex<()>>,
     used: Instant,
+    /// Says that something may be claimed.
+    _record: Record,
 }
 
 #[derive(Default)]
@@ -81,21 +86,21 @@ struct Held {
     ranges: LockRanges,
     pid: u32,
     handles: BTreeSet<u64>,
+    record: Option<Record>,
 }
 
-impl Default for FileLocks {
-    fn default() -> FileLocks {
+impl FileLocks {
+    fn new(record: Record) -> FileLocks {
         FileLocks {
             owners: HashMap::new(),
             claimed: LockRanges::default(),
             wide: false,
             gate: Arc::default(),
             used: Instant::now(),
+            _record: record,
         }
     }
-}
 
-impl FileLocks {
     /// What must stay claimed for the locks that programs hold.
     fn needed(&self) -> LockRanges {
         self.owners.values().flat_map(|held| held.ranges.iter().copied()).collect()
@@ -116,7 +121,7 @@ impl State {
         self.lease = None;
         for (of, file) in self.files.drain().filter(|(_, file)| !file.owners.is_empty()) {
             tracing::error!(file = %of.file, "file locks are lost: the masters did not hear from this mount for too long");
-            self.lost.extend(file.owners.into_values().flat_map(|held| held.handles));
+            handles.lose(of.file, |handle| file.owners.values().any(|held| held.handles.contains(&handle)));
             if let Some(open) = handles.get(of.file) {
                 // Another machine may have locked the file, and written to it.
                 open.abandon();
@@ -124,24 +129,26 @@ impl State {
         }
     }
 
-    fn step(&mut self, wanted: &LockRequest) -> Outcome<Step> {
-        if self.lost.contains(&wanted.handle) {
-            return Err(Errno::EIO);
-        }
-        let file = self.files.entry(wanted.of).or_default();
+    fn file(&mut self, journal: &Arc<Journal>, of: Lockable) -> &mut FileLocks {
+        self.files.entry(of).or_insert_with(|| FileLocks::new(records::of_claim(journal, of)))
+    }
+
+    fn step(&mut self, journal: &Arc<Journal>, wanted: &LockRequest) -> Step {
+        let file = self.file(journal, wanted.of);
         file.used = Instant::now();
         let others = file.others(wanted);
         if !others.is_empty() {
-            return Ok(Step::Conflict(others.into_iter().map(|(owner, ..)| owner).collect()));
+            return Step::Conflict(others.into_iter().map(|(owner, ..)| owner).collect());
         }
         if !file.claimed.covers(&wanted.range) {
-            return Ok(Step::Unclaimed);
+            return Step::Unclaimed;
         }
         let held = file.owners.entry(wanted.owner).or_default();
         held.ranges.lock(wanted.range);
         held.pid = wanted.pid;
         held.handles.insert(wanted.handle);
-        Ok(Step::Locked)
+        held.save(journal, wanted.of, wanted.owner);
+        Step::Locked
     }
 
     /// Whether one of `others` waits for `owner`, directly or not: to wait for them would be a deadlock.
@@ -161,8 +168,14 @@ impl State {
 
 impl LockTable {
     /// The locks of these open files.
-    pub(super) fn new(handles: Arc<Handles>) -> LockTable {
-        LockTable { handles, state: Mutex::default(), changed: Notify::new(), used: AtomicBool::new(false) }
+    pub(super) fn new(journal: Arc<Journal>, handles: Arc<Handles>) -> LockTable {
+        LockTable {
+            journal,
+            handles,
+            state: Mutex::default(),
+            changed: Notify::new(),
+            used: AtomicBool::new(false),
+        }
     }
 
     /// The current state. If the lease has ended, all locks are lost now.
@@ -191,7 +204,7 @@ impl LockTable {
     }
 
     pub(super) fn begin_lease(&self, holder: ClientId, asked: Time) {
-        self.state().lease = Some(Lease { holder, until: asked + LEASE });
+        self.state().lease = Some(Lease::new(&self.journal, holder, asked + LEASE));
     }
 
     pub(super) fn end_lease(&self) -> Option<ClientId> {
@@ -228,41 +241,37 @@ impl LockTable {
         }
     }
 
-    /// Fails if a lock was held through this handle and is lost. Nothing more may be done through it.
-    pub fn check(&self, handle: u64) -> Outcome<()> {
-        let is_lost = self.used.load(Ordering::Relaxed) && self.state().lost.contains(&handle);
-        if is_lost { Err(Errno::EIO) } else { Ok(()) }
-    }
-
     /// Whether an owner has locked something.
     pub fn has_locked(&self, of: Lockable, owner: u64) -> bool {
         let used = self.used.load(Ordering::Relaxed);
         used && self.state().files.get(&of).is_some_and(|file| file.owners.contains_key(&owner))
     }
 
-    /// Whether a lock is held through this handle, or was and is lost.
+    /// Whether a lock is held through this handle.
     pub fn knows(&self, file: FileId, handle: u64) -> bool {
         if !self.used.load(Ordering::Relaxed) {
             return false;
         }
         let state = self.state();
         let locked = |file: &FileLocks| file.owners.values().any(|held| held.handles.contains(&handle));
-        state.lost.contains(&handle) || both(file).iter().any(|of| state.files.get(of).is_some_and(locked))
+        both(file).iter().any(|of| state.files.get(of).is_some_and(locked))
     }
 
     pub(super) fn step(&self, wanted: &LockRequest) -> Outcome<Step> {
-        self.state().step(wanted)
+        let mut state = self.state();
+        self.handles.check(wanted.of.file, wanted.handle)?;
+        Ok(state.step(&self.journal, wanted))
     }
 
     pub(super) fn gate(&self, of: Lockable) -> Arc<tokio::sync::Mutex<()>> {
-        self.state().files.entry(of).or_default().gate.clone()
+        self.state().file(&self.journal, of).gate.clone()
     }
 
     /// Stores what is claimed according to the masters, unless the lease has changed.
     pub(super) fn claimed(&self, holder: ClientId, of: Lockable, ranges: LockRanges, wide: bool) {
         let mut state = self.state();
         if state.lease.as_ref().is_some_and(|lease| lease.holder == holder) {
-            let file = state.files.entry(of).or_default();
+            let file = state.file(&self.journal, of);
             (file.claimed, file.wide) = (ranges, wide);
         }
     }
@@ -305,8 +314,9 @@ impl LockTable {
             && let Some(held) = file.owners.get_mut(&owner)
         {
             held.ranges.unlock(first, last);
-            if held.ranges.is_empty() {
-                file.owners.remove(&owner);
+            match held.ranges.is_empty() {
+                true => drop(file.owners.remove(&owner)),
+                false => held.save(&self.journal, of, owner),
             }
             file.used = Instant::now();
         }
@@ -316,7 +326,6 @@ impl LockTable {
     /// A handle was closed: releases all locks held through it, of both kinds.
     pub(super) fn unlock_handle(&self, file: FileId, handle: u64) {
         let mut state = self.state();
-        state.lost.remove(&handle);
         for of in both(file) {
             if let Some(file) = state.files.get_mut(&of) {
                 file.owners.retain(|_, held| !held.handles.contains(&handle));
@@ -343,7 +352,7 @@ impl LockTable {
     pub(super) fn renew(&self, holder: ClientId, asked: Time) {
         let mut state = self.state();
         if let Some(lease) = state.lease.as_mut().filter(|lease| lease.holder == holder) {
-            lease.until = lease.until.max(asked + LEASE);
+            lease.extend(asked + LEASE);
         }
     }
 
@@ -365,6 +374,8 @@ pub(super) fn both(file: FileId) -> [Lockable; 2] {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::journal::Kind;
+    use client::{Client, Config, OpenFile};
 
     const FILE: Lockable = Lockable { file: FileId(7), flock: false };
 
@@ -379,12 +390,32 @@ mod tests {
         }
     }
 
+    /// The table of the next worker, and the ranges that it keeps claimed.
+    fn resumed(journal: &Journal) -> (LockTable, Vec<LockRanges>) {
+        let (journal, mut inherited) = journal.after_crash();
+        let handles = Handles::new(journal.clone());
+        let client = Client::new(Config::new(vec!["127.0.0.1:1".into()])).unwrap();
+        handles
+            .resume(&mut inherited, |file, chunk_bytes| OpenFile::resumed(&client, file, chunk_bytes, false));
+        let locks = LockTable::new(journal, handles);
+        let kept = locks.resume(&mut inherited).into_iter().map(|(_, kept)| kept).collect();
+        (locks, kept)
+    }
+
+    fn is_lost(locks: &LockTable, handle: u64) -> bool {
+        locks.check_lease();
+        locks.handles.check(FILE.file, handle).is_err()
+    }
+
     /// The whole file is claimed.
     fn locks() -> LockTable {
-        let locks = LockTable::new(Arc::default());
-        locks.used.store(true, Ordering::Relaxed);
-        let lease = Lease { holder: ClientId(1), until: boot_time() + Span::from_ms(60_000) };
-        locks.state().lease = Some(lease);
+        let journal = Journal::empty();
+        for owner in 1..=3 {
+            std::mem::forget(journal.add(Kind::Handle, &[FILE.file.0, owner * 10, 0, 1], &[]));
+        }
+        let (locks, _) = resumed(&journal);
+        locks.mark_used();
+        locks.begin_lease(ClientId(1), boot_time() + Span::from_ms(60_000));
         let all = [LockRange::ALL].into_iter().collect();
         locks.claimed(ClientId(1), FILE, all, true);
         assert!(matches!(locks.step(&wanted(1, 0, 9, true)).unwrap(), Step::Locked));
@@ -419,17 +450,35 @@ mod tests {
     #[test]
     fn a_handle_that_lost_its_lock_fails_until_it_is_closed() {
         let locks = locks();
-        assert!(locks.check(10).is_ok() && locks.knows(FILE.file, 10));
+        assert!(!is_lost(&locks, 10) && locks.knows(FILE.file, 10));
         locks.state.lock().unwrap().lease.as_mut().unwrap().until = boot_time();
-        assert!(locks.check(10).is_err() && locks.check(20).is_ok(), "the lease is over");
+        assert!(is_lost(&locks, 10) && !is_lost(&locks, 20), "the lease is over");
         assert!(locks.step(&wanted(1, 0, 9, true)).is_err());
         assert!(matches!(locks.step(&wanted(2, 0, 9, true)).unwrap(), Step::Unclaimed));
         locks.claimed(ClientId(1), FILE, [LockRange::ALL].into_iter().collect(), true);
         let late = locks.step(&wanted(2, 0, 9, true)).unwrap();
         assert!(matches!(late, Step::Unclaimed), "the answer belongs to the lease that is over");
-        assert!(locks.knows(FILE.file, 10));
-        locks.unlock_handle(FILE.file, 10);
-        assert!(locks.check(10).is_ok() && !locks.knows(FILE.file, 10));
+        assert!(is_lost(&resumed(&locks.journal).0, 10), "also for the next worker");
+    }
+
+    #[test]
+    fn the_next_worker_has_the_locks_until_the_lease_ends() {
+        let locks = locks();
+        let is_locked = |locks: &LockTable, wanted| matches!(locks.step(&wanted).unwrap(), Step::Locked);
+        assert!(is_locked(&locks, wanted(2, 20, 29, false)) && is_locked(&locks, wanted(3, 40, 49, true)));
+        locks.unlock(FILE, 1, 3, 5);
+        locks.unlock_handle(FILE.file, 30);
+        let (next, kept) = resumed(&locks.journal);
+        let needed = [wanted(1, 0, 2, true), wanted(1, 6, 9, true), wanted(2, 20, 29, false)];
+        assert_eq!(kept, [needed.iter().map(|wanted| wanted.range).collect()]);
+        assert_eq!(next.conflict(&wanted(2, 7, 7, false)), Some(Some((needed[1].range, 1))));
+        assert!(is_locked(&next, wanted(3, 20, 21, false)) && !is_locked(&next, wanted(3, 40, 49, true)));
+        assert!(next.holder() == Some(ClientId(1)) && next.knows(FILE.file, 10) && !is_lost(&next, 10));
+
+        next.state().lease = Some(Lease::new(&next.journal, ClientId(1), boot_time()));
+        assert!(is_lost(&resumed(&next.journal).0, 10), "the lease is over");
+        locks.end_lease();
+        assert!(is_lost(&resumed(&locks.journal).0, 10), "the lease was returned");
     }
 
     #[test]

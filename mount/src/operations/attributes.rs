@@ -13,6 +13,17 @@ impl Mount {
         &self,
         id: FileId,
         size: Option<u64>,
+        changes: Changes,
+        has_right: bool,
+        thread: u32,
+    ) -> Outcome<Attr> {
+        self.change(id, Box::pin(self.apply_attr(id, size, changes, has_right, thread))).await
+    }
+
+    async fn apply_attr(
+        &self,
+        id: FileId,
+        size: Option<u64>,
         mut changes: Changes,
         has_right: bool,
         thread: u32,

@@ -21,7 +21,7 @@ impl Mount {
         owner: u64,
     ) -> Option<impl Future<Output = Outcome<()>> + Send + use<>> {
         // Checked before anything is sent: if locks were lost, this discards what was written under them.
-        let checked = self.locks.table().check(handle.0);
+        let checked = self.check_handle(id, handle);
         let of = Lockable { file: id, flock: false };
         let locked = self.locks.table().has_locked(of, owner);
         // `close` need not return the errors that `fsync` has returned. A program that only reads would not
@@ -52,6 +52,9 @@ impl Mount {
         id: FileId,
         handle: FileHandle,
     ) -> Option<impl Future<Output = Outcome<()>> + Send + use<>> {
+        if !self.handles.contains(id, handle.0) {
+            return None;
+        }
         let has_locks = || self.locks.table().knows(id, handle.0);
         let is_delayed = !has_locks() && self.pending.has_unsent_name(id);
         let is_done = match is_delayed {
@@ -88,7 +91,9 @@ impl Mount {
     pub async fn fsync(&self, id: FileId, handle: FileHandle) -> Outcome<()> {
         let file = self.sync(id, handle).await?;
         file.end_emptying().await?;
-        self.pending.flush_all().await
+        self.pending.flush_all().await?;
+        self.settle(id);
+        Ok(())
     }
 
     /// Removes a handle of a file.
@@ -136,6 +141,7 @@ impl Mount {
         // With write-behind, a large new file has its name when `close` returns.
         self.pending.flush_all().await?;
         file.report().await?;
+        self.settle(id);
         match self.cache {
             Cache::Strict => self.client.send_reports().await.map_err(Errno::from),
             Cache::CloseToOpen => Ok(()),

@@ -4,7 +4,7 @@ use crate::Cache;
 use crate::kernel::{CallingProcess, EntryName, Errno, Outcome, while_wanted};
 use crate::operations::{Mount, path_of};
 use crate::pending::Name;
-use client::{Attr, Error, ExactStat, Owner};
+use client::{Attr, Error, ExactStat, Owner, Unsaved};
 use common::Code;
 use fuser::FileHandle;
 use std::collections::HashMap;
@@ -72,6 +72,8 @@ impl Mount {
             };
             let Some(seen) = seen else { return Ok(None) };
             mount.open_new(&seen, handle).await;
+            // Only this mount knows the file.
+            mount.begin_change(seen.attr.file, Unsaved::Data);
             if with_chunk {
                 mount.pending.pin_until_named(seen.attr.file);
             }

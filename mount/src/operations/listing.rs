@@ -9,7 +9,6 @@ use crate::view::replies::Listed;
 use client::file_view::Age;
 use client::{DirEntry, boot_time};
 use common::FileId;
-use fuser::FileHandle;
 use futures::stream::{self, StreamExt};
 use std::time::{Duration, Instant};
 use tokio::time::timeout_at;
@@ -20,12 +19,6 @@ const LENGTHS_AT_ONCE: usize = 64;
 const LENGTHS_WAIT: Duration = Duration::from_millis(200);
 
 impl Mount {
-    pub fn open_directory(&self, directory: FileId) -> FileHandle {
-        let handle = self.handles.new_handle(libc::O_RDONLY);
-        self.directories.open(handle, self.client.clone(), self.pending.clone(), directory);
-        handle
-    }
-
     /// Entries of a directory from a position on, and the attributes of each.
     pub async fn entries(&self, directory: FileId, listing: &Listing, position: u64) -> Outcome<Vec<Listed>> {
         let (asked, since) = (Instant::now(), boot_time());

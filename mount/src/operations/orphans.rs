@@ -24,15 +24,21 @@ impl Mount {
     }
 
     async fn extend_orphans(&self) {
+        let mut before = vec![];
         loop {
-            tokio::time::sleep(EXTEND_EVERY).await;
+            // The last worker may have been gone for a while, so the first turn comes at once.
             let mut files = self.handles.files();
-            files.extend(self.view.inodes().unnamed_files());
+            let unnamed = self.view.inodes().unnamed_files();
+            files.extend(&unnamed);
             files.sort();
             files.dedup();
             if let Err(error) = self.client.hold(&files).await {
                 tracing::warn!(%error, "cannot keep deleted files that are in use; the masters delete them after one to ten minutes");
             }
+            // After a whole turn, no answer with such a file is on its way any more.
+            before.retain(|file| unnamed.binary_search(file).is_ok() && !self.handles.is_used(*file));
+            self.view.forget_unknown(std::mem::replace(&mut before, unnamed)).await;
+            tokio::time::sleep(EXTEND_EVERY).await;
         }
     }
 

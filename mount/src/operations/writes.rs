@@ -5,8 +5,8 @@ use crate::kernel::{CallingProcess, Errno, Outcome, check_wanted};
 use crate::operations::Mount;
 use crate::view::file_views::{Overwriting, Writing};
 use bytes::Bytes;
-use client::Gathered;
 use client::file_view::WritePath;
+use client::{Gathered, Unsaved};
 use common::FileId;
 use fuser::FileHandle;
 use futures::future::{Either, FutureExt};
@@ -47,6 +47,8 @@ impl Mount {
     ) -> Option<impl Future<Output = Outcome<()>> + Send + use<>> {
         let WriteRequest { id, offset, flags, path, is_write_back, has_right, caller, .. } = request;
         let (end, appends) = (offset.saturating_add(data.len() as u64), flags & libc::O_APPEND != 0);
+        // A record is durable before the kernel gets the answer.
+        let changing = self.begin_change(id, if appends { Unsaved::Time } else { Unsaved::Data });
         let data = &*if is_write_back { self.view.written_back(id, offset, data) } else { data.into() };
         if let Some(contents) = self.pending.contents() {
             // The masters choose the place of what is appended.
@@ -78,6 +80,8 @@ impl Mount {
                 Some((mut overwriting, None)) => overwriting.drop_pages().await,
                 None => {}
             }
+            drop(changing);
+            mount.settle(id);
             Ok(())
         };
         Some(Either::Right(async move { Writing::finish(writing, caller.finish(rest, drop).await).await }))
@@ -172,7 +176,7 @@ impl Mount {
             self.view.begin_write(to, at.saturating_add(range.end - range.start), WritePath::Direct);
         let cloned = async move {
             self.clear_set_ids(to, has_right).await?;
-            self.clone_range(from, range, to, at).await
+            self.change(to, self.clone_range(from, range, to, at)).await
         };
         // After `EOPNOTSUPP` the kernel copies the data itself, through its page cache.
         let len = caller.finish(cloned, drop).await;
@@ -220,7 +224,8 @@ impl Mount {
             self.clear_set_ids(id, has_right).await?;
             let overwriting =
                 (mode & ZEROING != 0).then(|| self.view.begin_overwrite(id, range.clone(), None)).flatten();
-            Overwriting::around(overwriting, self.zero_or_extend(id, handle, range, mode)).await
+            Overwriting::around(overwriting, self.change(id, self.zero_or_extend(id, handle, range, mode)))
+                .await
         };
         Writing::finish(writing, caller.finish(allocated, drop).await).await
     }

@@ -3,6 +3,7 @@
 //! the changes, renews the delegations, and returns those that other clients need.
 
 mod delegations;
+mod mark;
 mod reserved;
 
 use crate::handles::Handles;
@@ -14,6 +15,7 @@ use client::write_behind::{AfterFailure, Change, DelegationRequest, Named, Reser
 use client::{ChunkInfo, Client, Error, Policy, boot_time};
 use common::wire::delegation::{DELEGATION_RULES, DelegationReply, WIDE_DELEGATION_RULES};
 use common::{ClientId, Code, FileId, Time};
+use mark::{Core, CoreGuard};
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -41,7 +43,7 @@ pub struct WriteBehindSender {
     handles: Arc<Handles>,
     /// The name of this mount in the masters' lists.
     name: String,
-    core: Mutex<WriteBehind>,
+    core: Mutex<Core>,
     /// Whether the masters knew `WIDE_DELEGATION_RULES` when the mount began.
     is_wide: bool,
     /// The id for delegations.
@@ -142,8 +144,8 @@ impl WriteBehindSender {
     }
 
     /// The tables and the queue.
-    pub fn core(&self) -> MutexGuard<'_, WriteBehind> {
-        self.core.lock().expect("never poisoned")
+    pub fn core(&self) -> CoreGuard<'_> {
+        CoreGuard::lock(self)
     }
 
     /// Predicts which directories to request.

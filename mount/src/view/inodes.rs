@@ -7,7 +7,12 @@
 //!   before each write. If another machine has set such a bit while the file was open here, it can stay.
 //! - **Access control lists.** The kernel asks for one each time that it checks the permissions of anybody
 //!   but the owner, and hardly any inode has one. So the mount answers from the attributes that it has sent.
+//!
+//! The kernel keeps all of this when the worker ends, so it is in the journal, too.
 
+mod records;
+
+use crate::journal::{Journal, Kind, Record};
 use crate::kernel::EntryName;
 use client::file_view::FileView;
 use client::{Attr, FileKind};
@@ -23,36 +28,45 @@ use std::sync::{Arc, Mutex, MutexGuard};
 pub type Turn = Arc<tokio::sync::Mutex<()>>;
 
 /// An inode stays until the kernel has forgotten it, and has released its handles.
-#[derive(Default)]
 pub struct KernelInodes {
     table: Mutex<Table>,
     /// How many inodes have set-id bits to remove. It is mostly 0, and then writes need not take the lock.
     set_id_files: AtomicUsize,
 }
 
-#[derive(Default)]
 struct Table {
+    journal: Arc<Journal>,
     inodes: HashMap<FileId, Inode>,
-    names: HashMap<Arc<EntryName>, FileId>,
+    names: HashMap<Arc<EntryName>, (FileId, Record)>,
     /// The regular files with a name, and those that the kernel keeps although they have lost the last one.
     named: BTreeSet<FileId>,
     unnamed: BTreeSet<FileId>,
 }
 
-#[derive(Default)]
 struct Inode {
+    /// Call `save` after each change.
+    record: Record,
     /// How many answers with it the kernel has got since it last forgot all of them.
     answers: u64,
     view: Option<Box<FileView>>,
     /// For an open file.
     turn: Option<Turn>,
     names: Vec<Arc<EntryName>>,
+    /// Known from its first name on.
+    class: Option<Class>,
     /// The last attributes, unless it is a regular file.
     attr: Option<Box<FileAttr>>,
     /// The mode without set-id bits, if there are any to remove.
     cleared_mode: Option<u32>,
     /// A bit for each of `ACL_XATTRS` that it has, as in `Attr::device`.
     acls: u32,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Class {
+    Regular = 1,
+    Directory = 2,
+    Other = 3,
 }
 
 /// The mode of a file after a write by a program without `CAP_FSETID`, or after a change of its owner; none
@@ -69,26 +83,33 @@ fn acl_bit(name: &[u8]) -> u32 {
 }
 
 impl Table {
+    fn inode(&mut self, id: FileId) -> &mut Inode {
+        self.inodes.entry(id).or_insert_with(|| Inode::new(&self.journal, id))
+    }
+
     fn add_name(&mut self, place: &EntryName, id: FileId) {
-        if self.names.get(place) == Some(&id) {
-            return;
+        if self.names.get(place).is_none_or(|(known, _)| *known != id) {
+            self.remove_name(place);
+            self.insert_name(place, id, self.journal.add(Kind::Name, &[place.0.0, id.0], &place.1));
         }
-        self.remove_name(place);
+    }
+
+    fn insert_name(&mut self, place: &EntryName, id: FileId, record: Record) {
         let Some(inode) = self.inodes.get_mut(&id) else { return };
-        if inode.attr.is_none() {
+        if inode.class == Some(Class::Regular) {
             self.unnamed.remove(&id);
             self.named.insert(id);
-        } else if inode.attr.as_ref().is_some_and(|attr| attr.kind == FileType::Directory) {
+        } else if inode.class == Some(Class::Directory) {
             // The kernel moves a directory that it finds under another name.
             inode.names.drain(..).for_each(|old| _ = self.names.remove(&old));
         }
         let place = Arc::new(place.clone());
         inode.names.push(place.clone());
-        self.names.insert(place, id);
+        self.names.insert(place, (id, record));
     }
 
     fn remove_name(&mut self, place: &EntryName) -> Option<FileId> {
-        let (place, id) = self.names.remove_entry(place)?;
+        let (place, (id, _)) = self.names.remove_entry(place)?;
         let inode = self.inodes.get_mut(&id).expect("names go with their inode");
         inode.names.retain(|name| !Arc::ptr_eq(name, &place));
         if inode.names.is_empty() && self.named.remove(&id) {
@@ -99,13 +120,31 @@ impl Table {
 }
 
 impl KernelInodes {
+    pub fn new(journal: Arc<Journal>) -> KernelInodes {
+        let (inodes, names) = (HashMap::new(), HashMap::new());
+        let table = Table { journal, inodes, names, named: BTreeSet::new(), unnamed: BTreeSet::new() };
+        KernelInodes { table: Mutex::new(table), set_id_files: AtomicUsize::new(0) }
+    }
+
+    /// Changes an inode, if the kernel knows it.
+    fn change<T>(&self, id: FileId, how: impl FnOnce(&mut Inode) -> T) -> Option<T> {
+        let mut table = self.table();
+        let inode = table.inodes.get_mut(&id)?;
+        let changed = how(inode);
+        inode.save();
+        Some(changed)
+    }
+
     fn table(&self) -> MutexGuard<'_, Table> {
         self.table.lock().expect("never poisoned")
     }
 
     /// The kernel is about to get an answer with this inode.
     pub fn count_answer(&self, id: FileId) {
-        self.table().inodes.entry(id).or_default().answers += 1;
+        let mut table = self.table();
+        let inode = table.inode(id);
+        inode.answers += 1;
+        inode.save();
     }
 
     /// The kernel has forgotten so many of these answers.
@@ -120,26 +159,22 @@ impl KernelInodes {
 
     /// Uses the view of a file, if the kernel knows it.
     pub fn view<T>(&self, id: FileId, how: impl FnOnce(&mut FileView) -> T) -> Option<T> {
-        self.table().inodes.get_mut(&id)?.view.as_deref_mut().map(how)
+        self.change(id, |inode| inode.view.as_deref_mut().map(how))?
     }
 
     /// The same for a file that the kernel gets with this length if it does not know it yet. Call
     /// `count_answer` first.
     pub fn view_or_new<T>(&self, id: FileId, length: u64, how: impl FnOnce(&mut FileView) -> T) -> Option<T> {
-        Some(how(self
-            .table()
-            .inodes
-            .get_mut(&id)?
-            .view
-            .get_or_insert_with(|| Box::new(FileView::new(length)))))
+        self.change(id, |inode| how(inode.view.get_or_insert_with(|| Box::new(FileView::new(length)))))
     }
 
     /// A program opens a file. If it has just created it, the kernel will get it with this length.
     pub fn add_handle(&self, id: FileId, length: u64) {
         let mut table = self.table();
-        let inode = table.inodes.entry(id).or_default();
+        let inode = table.inode(id);
         inode.view.get_or_insert_with(|| Box::new(FileView::new(length))).add_handle();
         inode.turn.get_or_insert_default();
+        inode.save();
     }
 
     pub fn remove_handle(&self, id: FileId, is_writer: bool) {
@@ -156,6 +191,7 @@ impl KernelInodes {
         let table = &mut *self.table();
         let Some(inode) = table.inodes.get_mut(&id) else { return };
         how(inode);
+        inode.save();
         if inode.answers == 0 {
             inode.names.drain(..).for_each(|name| _ = table.names.remove(&name));
             table.named.remove(&id);
@@ -177,13 +213,20 @@ impl KernelInodes {
         let mut table = self.table();
         let Some(inode) = table.inodes.get_mut(&id) else { return };
         inode.attr = (attr.kind != FileType::RegularFile).then(|| Box::new(*attr));
+        inode.class = Some(match attr.kind {
+            FileType::RegularFile => Class::Regular,
+            FileType::Directory => Class::Directory,
+            _ => Class::Other,
+        });
+        inode.save();
         table.add_name(place, id);
     }
 
     /// The kernel gets attributes without a name.
     pub fn record_attr(&self, id: FileId, attr: &FileAttr) {
-        if let Some(last) = self.table().inodes.get_mut(&id).and_then(|inode| inode.attr.as_mut()) {
-            **last = *attr;
+        let has_attr = |inode: &&mut Inode| matches!(inode.class, Some(Class::Directory | Class::Other));
+        if let Some(inode) = self.table().inodes.get_mut(&id).filter(has_attr) {
+            **inode.attr.get_or_insert_with(|| Box::new(*attr)) = *attr;
         }
     }
 
@@ -236,11 +279,12 @@ impl KernelInodes {
         if acls == 0 || matches!(attr.kind, FileKind::File | FileKind::Directory) {
             inode.acls = acls;
         }
+        inode.save();
     }
 
     /// The mount has changed the mode of a file by itself.
     pub fn record_mode(&self, id: FileId, mode: u32) {
-        self.table().inodes.get_mut(&id).into_iter().for_each(|inode| self.set_mode(inode, mode));
+        self.change(id, |inode| self.set_mode(inode, mode));
     }
 
     fn set_mode(&self, inode: &mut Inode, mode: u32) {
@@ -259,7 +303,7 @@ impl KernelInodes {
 
     /// An extended attribute was set. The kernel can ask for it before it gets new attributes.
     pub fn record_xattr(&self, id: FileId, name: &[u8]) {
-        self.table().inodes.entry(id).and_modify(|inode| inode.acls |= acl_bit(name));
+        self.change(id, |inode| inode.acls |= acl_bit(name));
     }
 
     /// Whether this is the extended attribute of a list that an inode does not have.

@@ -4,7 +4,8 @@ use crate::kernel::EntryName;
 use crate::kernel::attr::duration;
 use crate::view::KernelView;
 use client::{Attr, FileKind, KernelDrop, boot_time};
-use common::{FileId, Time};
+use common::limits::CACHE_MS;
+use common::{FileId, Span, Time};
 use fuser::{INodeNo, Notifier};
 use futures::future::join_all;
 use std::ffi::OsStr;
@@ -12,6 +13,7 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// If an answer has taken longer than this to reach the kernel, it drops what the answer contains: it would keep that for
@@ -53,6 +55,35 @@ impl KernelView {
         let kernel = Kernel { notifier, device: device.as_fd().try_clone_to_owned()? };
         self.kernel.get_or_init(|| kernel);
         Ok(())
+    }
+
+    /// Lets the kernel cache no more names and attributes, and waits until it uses none. The next worker could not drop them.
+    pub async fn pause_caching(&self) {
+        self.is_paused.store(true, Ordering::Release);
+        self.client.pause_cache(true);
+        // Names in delegated directories do not depend on the lease.
+        let delegated = boot_time() + Span::from_ms(CACHE_MS);
+        let left = || duration(delegated.max(self.client.cached_until()).since(boot_time()));
+        while !left().is_zero() {
+            tokio::time::sleep(left()).await;
+        }
+    }
+
+    pub fn resume_caching(&self) {
+        self.client.pause_cache(false);
+        self.is_paused.store(false, Ordering::Release);
+    }
+
+    /// Forgets those of these deleted files that the kernel does not know. A worker that has crashed may have counted an
+    /// answer and not sent it, or taken the kernel's last word about a file with it.
+    pub async fn forget_unknown(self: &Arc<Self>, files: Vec<FileId>) {
+        let view = self.clone();
+        let _ = tokio::task::spawn_blocking(move || {
+            let Some(kernel) = view.kernel.get() else { return };
+            let unknown = files.into_iter().filter(|file| !kernel.drop_attr(view.ino(*file)));
+            unknown.for_each(|file| view.inodes.forget(file, u64::MAX));
+        })
+        .await;
     }
 
     /// Carries out an invalidation that the client has received.

@@ -16,6 +16,7 @@ use fuser::{
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// What is in a snapshot never changes.
@@ -68,7 +69,7 @@ impl KernelView {
 
     fn ttls(&self, place: Option<&EntryName>, stat: &KernelAttr) -> Ttls {
         let Attr { file, kind, .. } = stat.attr;
-        if place.is_none() && !stat.is_exact {
+        if place.is_none() && !stat.is_exact || self.is_paused.load(Ordering::Acquire) {
             return Ttls::default();
         }
         let directory = place.map(|(directory, name)| (*directory, &name[..]));

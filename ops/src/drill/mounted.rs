@@ -103,8 +103,9 @@ impl DrillMount {
         &self.point
     }
 
+    /// The process that answers the kernel.
     pub(super) fn pid(&self) -> u32 {
-        self.process.id()
+        crate::cluster::child_of(self.process.id()).unwrap_or(self.process.id())
     }
 
     fn stands(&self) -> anyhow::Result<bool> {

@@ -1,7 +1,7 @@
 //! Locks whose masters or mounts fail.
 
 use crate::faults::masters::leader_of;
-use crate::support::mounted_cluster::MountedCluster;
+use crate::support::mounted_cluster::{MountedCluster, worker_of};
 use crate::support::needs::{Need, require};
 use crate::support::own_process::has_run_in_own_process;
 use rustix::process::{Pid, Signal, kill_process};
@@ -72,7 +72,7 @@ fn locks_outlive_a_leader_and_end_with_their_machine() {
     let began = Instant::now();
     dies.process.kill().unwrap();
     dies.process.wait().unwrap();
-    let stopped = Stopped::new(Pid::from_child(&sleeps.process));
+    let stopped = Stopped::new(Pid::from_raw(worker_of(&sleeps.process) as i32).unwrap());
     assert!(is_locked(here_d.try_lock()) && is_locked(here_s.try_lock()), "the masters do not know yet");
     here_d.lock().unwrap();
     here_s.lock().unwrap();

@@ -4,7 +4,7 @@ use fuser::INodeNo;
 
 #[test]
 fn a_view_stays_while_the_kernel_knows_the_file_or_has_it_open() {
-    let (inodes, id) = (KernelInodes::default(), FileId(7));
+    let (inodes, id) = (KernelInodes::new(Journal::empty()), FileId(7));
     let length = || inodes.view(id, |view| view.length());
     inodes.add_handle(id, 5);
     inodes.count_answer(id);
@@ -28,7 +28,7 @@ fn file(id: u64) -> FileAttr {
 
 #[test]
 fn a_file_is_unnamed_from_the_loss_of_its_last_name_until_it_is_forgotten() {
-    let known = KernelInodes::default();
+    let known = KernelInodes::new(Journal::empty());
     for (name, id) in [("a", 7), ("b", 7), ("new", 8), ("other", 9)] {
         known.count_answer(FileId(id));
         known.record_name(&place(1, name), FileId(id), &file(id));
@@ -57,7 +57,7 @@ fn a_file_is_unnamed_from_the_loss_of_its_last_name_until_it_is_forgotten() {
 
 #[test]
 fn a_directory_has_one_name() {
-    let (known, id) = (KernelInodes::default(), FileId(7));
+    let (known, id) = (KernelInodes::new(Journal::empty()), FileId(7));
     known.count_answer(id);
     known.record_name(&place(1, "d"), id, &dot_attr(INodeNo(7)));
     known.record_name(&place(2, "d"), id, &dot_attr(INodeNo(7)));
@@ -69,7 +69,7 @@ fn a_directory_has_one_name() {
 
 #[test]
 fn a_file_loses_the_bits_that_the_kernel_was_told_last() {
-    let (ids, file) = (KernelInodes::default(), FileId(7));
+    let (ids, file) = (KernelInodes::new(Journal::empty()), FileId(7));
     ids.count_answer(file);
     assert_eq!(ids.mode_without_set_ids(file), None);
     ids.record_mode(file, 0o6755);
@@ -86,7 +86,7 @@ fn a_file_loses_the_bits_that_the_kernel_was_told_last() {
 
 #[test]
 fn a_file_that_was_looked_up_again_before_it_was_let_go_loses_its_bits() {
-    let (inodes, attr) = (KernelInodes::default(), Attr { mode: 0o4755, ..ATTR });
+    let (inodes, attr) = (KernelInodes::new(Journal::empty()), Attr { mode: 0o4755, ..ATTR });
     for _ in 0..2 {
         inodes.count_answer(attr.file);
         inodes.record_rights(&attr);
@@ -99,7 +99,7 @@ fn a_file_that_was_looked_up_again_before_it_was_let_go_loses_its_bits() {
 
 #[test]
 fn only_inodes_with_lists_are_asked_for() {
-    let (inodes, file) = (KernelInodes::default(), ATTR.file);
+    let (inodes, file) = (KernelInodes::new(Journal::empty()), ATTR.file);
     let [access, default] = ACL_XATTRS;
     let lacks = |name| inodes.lacks_acl(file, name);
     inodes.count_answer(file);
@@ -119,4 +119,32 @@ fn only_inodes_with_lists_are_asked_for() {
         inodes.forget(other, 1);
     }
     assert!(!lacks(access) && inodes.table().inodes.len() == 1);
+}
+
+#[test]
+fn the_next_worker_knows_what_the_kernel_was_told() {
+    let journal = Journal::empty();
+    let (known, attr) = (KernelInodes::new(journal.clone()), Attr { mode: 0o4755, device: 1, ..ATTR });
+    let (id, deleted, forgotten) = (attr.file, FileId(1008), FileId(1009));
+    for (name, id) in [("a", id), ("b", id), ("deleted", deleted), ("forgotten", forgotten)] {
+        known.count_answer(id);
+        known.record_name(&place(1, name), id, &file(id.0));
+    }
+    known.record_rights(&attr);
+    known.view_or_new(id, 5, |view| view.begin_fill(client::boot_time(), 0..5, 1));
+    known.remove_name(&place(1, "a"));
+    known.remove_name(&place(1, "deleted"));
+    known.forget(forgotten, 1);
+
+    let (journal, mut inherited) = journal.after_crash();
+    let next = KernelInodes::new(journal);
+    next.resume(&mut inherited, [(id, true)].into_iter());
+    assert_eq!((next.names_of(id), next.unnamed_files()), (vec![place(1, "b")], vec![deleted]));
+    assert_eq!((next.mode_without_set_ids(id), next.lacks_acl(id, ACL_XATTRS[0])), (Some(0o755), false));
+    assert_eq!(
+        next.view(id, |view| (view.length(), view.has_pages(), view.is_open())),
+        Some((5, true, true))
+    );
+    next.forget(id, 1);
+    assert!(next.contains(id) && !next.contains(forgotten));
 }

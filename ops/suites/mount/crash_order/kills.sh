@@ -29,7 +29,7 @@ for ((n = 1; n <= count; n++)); do
     seconds=0.$((n % 8 + 2))
     case $((n % 4)) in
         0) what=mount
-           check=(--pid "$(of "mount .*--log $dir/log")" --remount "umount -l '$dir/mnt'; $mount") ;;
+           check=(--pid "$(pgrep --oldest --full "mount .*--log $dir/log")" --remount "umount -l '$dir/mnt'; $mount") ;;
         1) what=leader
            check=(--kill "$(server master "m$(leader)")") ;;
         2) what=chunkserver

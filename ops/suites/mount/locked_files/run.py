@@ -109,7 +109,7 @@ class Worker:
 
 
 def mount_process(directory: str) -> int:
-    """The process that serves the mount with this directory."""
+    """The keeper of the mount with this directory. Its worker ends with it."""
     point = os.path.realpath(directory)
     while not os.path.ismount(point):
         point = os.path.dirname(point)
@@ -119,7 +119,7 @@ def mount_process(directory: str) -> int:
                 args = file.read().split(b"\0")
         except OSError:
             continue
-        if b"mount" in args and os.fsencode(point) in args:
+        if b"mount" in args and os.fsencode(point) in args and not any(arg.startswith(b"--worker-of") for arg in args):
             return int(pid)
     raise Differs(f"no process serves {point}")
 

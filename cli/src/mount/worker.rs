@@ -1,0 +1,130 @@
+//! The process that the keeper of a mount starts to answer the kernel. It gets the keeper's arguments.
+
+use crate::args::Mount;
+use crate::mount::{dev_fuse, options, resolve};
+use crate::support::failures::AlreadyPrinted;
+use crate::support::{background, find_cluster};
+use client::{Client, Config, RepeatedRequests};
+use common::metrics::{CLIENT_HEDGED_READS, CLIENT_REQUESTS, CLIENT_RETRIES, Page};
+use common_net::http::{self, Routes};
+use mount::{Identity, Requests, Worker};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::Handle;
+
+/// Masters that do not answer a mount within this time count as unreachable.
+const READY_WITHIN: Duration = Duration::from_secs(2);
+/// How often a worker tries to get the port of the last one, which can take a moment to end, and at which interval.
+const LISTEN_ATTEMPTS: (u32, Duration) = (100, Duration::from_millis(100));
+
+pub fn run(args: Mount, cluster: &Option<String>, keeper: u32) -> anyhow::Result<()> {
+    chunkserver::parent::die_with_parent(keeper);
+    // The keeper may have started it through a descriptor, whose number would be its name.
+    let _ = rustix::thread::set_name(c"cairn");
+    // To free memory, the kernel may have to write to this mount, which must not wait for that memory then. Threads
+    // inherit this setting.
+    if let Err(error) = rustix::process::configure_io_flusher_behavior(true) {
+        tracing::debug!(%error, "the kernel gives this only to root");
+    }
+    let (worker, runtime) = (Worker::attach()?, mount::runtime()?);
+    let served = runtime.block_on(serve(&worker, args, cluster));
+    // This does not wait for threads: after a second signal, one is still blocked on `/dev/fuse`.
+    runtime.shutdown_background();
+    served.map_err(|error| {
+        worker.report(&format!("{error:#}"));
+        AlreadyPrinted.into()
+    })
+}
+
+async fn serve(worker: &Worker, mut args: Mount, cluster: &Option<String>) -> anyhow::Result<()> {
+    // Terminals and systemd send signals to both processes. Only the keeper counts them.
+    let _ignored = ops::shutdown::service_signal()?;
+    let (mut options, wait) = options::apply(&mut args)?;
+    let mounted = worker.mounted()?;
+    let (config, point) = match &mounted {
+        Some(identity) => (config_of(identity)?, PathBuf::new()),
+        None => {
+            if let Some(dir) = find_cluster::running_dir(cluster).filter(|_| args.source.is_none()) {
+                // `cairn down` finds the mount by it.
+                options.source = dir.display().to_string();
+            }
+            let mut config = find_cluster::find_silently(cluster)?;
+            // In the background, the process leaves its working directory.
+            config.credential_file = config.credential_file.map(std::path::absolute).transpose()?;
+            (config, resolve(&args.point)?)
+        }
+    };
+    let client =
+        Client::connect(Config { deadline: wait, reads_here: !args.no_local_reads, ..config }).await?;
+    if options.root.is_empty() {
+        options.root = client.directory().to_vec();
+    }
+    let mut metrics = args.http.map(|addr| {
+        let requests = options.requests.insert(Arc::default()).clone();
+        (addr, routes(client.clone(), requests, Handle::current()))
+    });
+    if let Some((addr, routes)) = metrics.take_if(|_| mounted.is_none()) {
+        http::start(addr, routes)?;
+    }
+    let serving = || {
+        if args.in_background
+            && let Err(error) = background::leave_starter()
+        {
+            tracing::warn!(%error, "the mount still belongs to the session in which it was started");
+        }
+        metrics.into_iter().for_each(|(addr, routes)| drop(tokio::spawn(listen_again(addr, routes))));
+    };
+    let served = worker.serve(client.clone(), &point, options, Box::new(serving)).await;
+    client.close().await;
+    match dev_fuse::remedy().filter(|_| served.is_err() && mounted.is_none()) {
+        Some(remedy) => Err(anyhow::anyhow!(remedy)),
+        None => Ok(served?),
+    }
+}
+
+/// How to reach the cluster of an existing mount. The arguments may name it by a relative path.
+fn config_of(identity: &Identity) -> anyhow::Result<Config> {
+    let config = match &identity.credential_file {
+        Some(path) => Config::of_file(&find_cluster::read_file(path)?).map_err(anyhow::Error::msg)?,
+        None => Config::new(identity.masters.split(',').map(String::from).collect()),
+    };
+    let (cluster, credential_file) = (Some(identity.cluster), identity.credential_file.clone());
+    Ok(Config { cluster, credential_file, owner: find_cluster::owner()?, ..config })
+}
+
+async fn listen_again(addr: SocketAddr, routes: Routes) {
+    for left in (0..LISTEN_ATTEMPTS.0).rev() {
+        match http::start(addr, routes.clone()) {
+            Ok(_) => return,
+            Err(error) if left == 0 => tracing::warn!(%error, "this mount serves no metrics any more"),
+            Err(_) => tokio::time::sleep(LISTEN_ATTEMPTS.1).await,
+        }
+    }
+}
+
+/// The routes of the mount's HTTP server. The mount is ready if the masters answer.
+fn routes(client: Client, requests: Arc<Requests>, runtime: Handle) -> Routes {
+    Arc::new(move |request| {
+        let is_ready = || {
+            // Unlike `status`, this needs a leader with a majority.
+            let asked = async { tokio::time::timeout(READY_WITHIN, client.stores()).await };
+            match runtime.block_on(asked) {
+                Ok(Ok(_)) => Ok(()),
+                Ok(Err(error)) => Err(format!("the masters do not answer: {error}")),
+                Err(_) => Err("the masters do not answer".into()),
+            }
+        };
+        let export = |page: &mut Page| {
+            requests.export(page);
+            let RepeatedRequests { retries, hedged_reads } = client.repeated_requests();
+            client
+                .request_counts()
+                .for_each(|((to, op), count)| page.add(&CLIENT_REQUESTS, &[to, op], count));
+            page.add(&CLIENT_RETRIES, &[], retries);
+            page.add(&CLIENT_HEDGED_READS, &[], hedged_reads);
+        };
+        http::answer(request, is_ready, export).unwrap_or_else(http::not_found)
+    })
+}

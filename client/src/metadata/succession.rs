@@ -1,0 +1,44 @@
+//! Lets a client take the place of one whose process has ended.
+
+use crate::metadata::length_reports::nanos;
+use crate::{Client, Result};
+use common::wire::client_master::{MasterRequest, Mutation, WriteReport};
+use common::{ClientId, Code, FileId, RequestId};
+use std::time::SystemTime;
+
+/// No client sends this many requests.
+const BEYOND_ALL: u64 = 1 << 62;
+
+impl Client {
+    /// Tells the watcher under which id this client changes metadata: now, and before it uses a new one.
+    pub fn watch_id(&self, watcher: impl Fn(ClientId) + Send + Sync + 'static) {
+        self.inner.masters.watch_client(Box::new(watcher));
+    }
+
+    /// Makes the masters refuse each change of an ended client that is still on its way to them.
+    pub async fn fence(&self, ended: ClientId) -> Result<()> {
+        // An empty change in its name says that all before it were answered.
+        let skip_to = |seq| {
+            let (request, mutation) =
+                (RequestId { client: ended, seq }, Mutation::ReportWrites { files: vec![] });
+            self.ask(MasterRequest::Mutate { request, lowest: seq, mutation })
+        };
+        match skip_to(BEYOND_ALL).await {
+            // The masters would take its first change for that of a new client.
+            Err(error) if error.code() == Some(Code::Forgotten) => {
+                skip_to(1).await?;
+                skip_to(BEYOND_ALL).await.map(drop)
+            }
+            fenced => fenced.map(drop),
+        }
+    }
+
+    /// Gives files the present modification time. An ended client has written to them, and has not reported that.
+    pub async fn report_written(&self, files: &[FileId]) -> Result<()> {
+        let mtime_ns = Some(nanos(SystemTime::now()));
+        for &file in files {
+            self.inner.reports.queue(WriteReport { file, open: None, mtime_ns }).await;
+        }
+        self.send_reports().await
+    }
+}

@@ -1,0 +1,184 @@
+//! Decides whether a request is carried out now. None begins while the mount is handed over. And a change that an earlier
+//! worker has begun is refused: nobody knows whether it has taken effect, and it must not do so twice.
+
+use crate::fuse::metrics::Timing;
+use crate::journal::{Inherited, Journal, Kind, Record};
+use std::collections::HashMap;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::{Arc, Condvar, Mutex};
+use std::time::{Duration, Instant};
+
+/// How often a closed gate looks whether requests are still in progress.
+const LOOK_EVERY: Duration = Duration::from_millis(1);
+
+/// What becomes of a request if its worker ends before the answer.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Repeat {
+    /// The next worker carries it out, but a hand-over waits for it.
+    Safe,
+    /// The same, and a hand-over does not wait: it can be a wait for a lock.
+    Unawaited,
+    /// The next worker refuses it, and a hand-over waits for it.
+    Never,
+    /// Like `Safe`, and it is never refused: it frees something, and no program gets the answer.
+    Always,
+}
+
+pub struct Admission {
+    journal: Arc<Journal>,
+    /// The requests that earlier workers have begun. A few were answered, and stay here.
+    begun: Mutex<HashMap<u64, Record>>,
+    /// Whether each request is refused that an earlier worker has got: one of them may cause the crashes.
+    refuses_resent: AtomicBool,
+    in_progress: AtomicUsize,
+    is_closed: AtomicBool,
+    opened: (Mutex<()>, Condvar),
+}
+
+/// Counts a request as in progress.
+struct InProgress(Arc<Admission>);
+
+impl Drop for InProgress {
+    fn drop(&mut self) {
+        self.0.in_progress.fetch_sub(1, SeqCst);
+    }
+}
+
+/// Drop it when the kernel has its answer.
+pub struct Ticket {
+    _timing: Timing,
+    _begun: Option<Record>,
+    _in_progress: Option<InProgress>,
+}
+
+/// No request is in progress or begins, until this is dropped.
+pub struct ClosedGate<'a>(&'a Admission);
+
+impl Drop for ClosedGate<'_> {
+    fn drop(&mut self) {
+        let _waiting = self.0.opened.0.lock().expect("never poisoned");
+        self.0.is_closed.store(false, SeqCst);
+        self.0.opened.1.notify_all();
+    }
+}
+
+impl Admission {
+    pub fn new(journal: Arc<Journal>) -> Arc<Admission> {
+        Arc::new(Admission {
+            journal,
+            begun: Mutex::default(),
+            refuses_resent: AtomicBool::new(false),
+            in_progress: AtomicUsize::new(0),
+            is_closed: AtomicBool::new(false),
+            opened: Default::default(),
+        })
+    }
+
+    pub fn resume(&self, inherited: &mut Inherited, refuses_resent: bool) {
+        let begun = inherited.take(Kind::Begun).map(|(record, [request], _)| (request, record));
+        self.begun.lock().expect("never poisoned").extend(begun);
+        self.refuses_resent.store(refuses_resent, SeqCst);
+    }
+
+    /// Blocks while the gate is closed. Returns `Err` if the request must be answered with `EIO`.
+    pub fn admit(
+        self: &Arc<Self>,
+        (request, is_resent): (u64, bool),
+        repeat: Repeat,
+        timing: Timing,
+    ) -> Result<Ticket, Ticket> {
+        let in_progress = Some(self.pass_gate()).filter(|_| repeat != Repeat::Unawaited);
+        let ticket = |begun| Ticket { _timing: timing, _begun: begun, _in_progress: in_progress };
+        if is_resent && repeat != Repeat::Always {
+            let begun = self.begun.lock().expect("never poisoned").remove(&request);
+            if begun.is_some() || self.refuses_resent.load(SeqCst) {
+                return Err(ticket(begun));
+            }
+        }
+        Ok(ticket((repeat == Repeat::Never).then(|| self.journal.add(Kind::Begun, &[request], &[]))))
+    }
+
+    fn pass_gate(self: &Arc<Self>) -> InProgress {
+        loop {
+            // `close` accesses the two in the opposite order, so at least one of the threads sees what the other did.
+            self.in_progress.fetch_add(1, SeqCst);
+            let in_progress = InProgress(self.clone());
+            if !self.is_closed.load(SeqCst) {
+                return in_progress;
+            }
+            drop(in_progress);
+            let waiting = self.opened.0.lock().expect("never poisoned");
+            drop(self.opened.1.wait_while(waiting, |()| self.is_closed.load(SeqCst)));
+        }
+    }
+
+    /// Stops new requests, and waits for those in progress. If that takes too long, the gate opens again: one of them may
+    /// wait for a page whose read stands there.
+    pub async fn close(&self, within: Duration) -> Option<ClosedGate<'_>> {
+        self.is_closed.store(true, SeqCst);
+        let (closed, began) = (ClosedGate(self), Instant::now());
+        while self.in_progress.load(SeqCst) > 0 {
+            if began.elapsed() > within {
+                return None;
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+        Some(closed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fuse::metrics::Op;
+
+    fn admit(admission: &Arc<Admission>, request: (u64, bool), repeat: Repeat) -> Result<Ticket, Ticket> {
+        admission.admit(request, repeat, Timing::begin(&None, Op::Mkdir))
+    }
+
+    fn next(admission: &Admission, refuses_resent: bool) -> Arc<Admission> {
+        let (journal, mut inherited) = admission.journal.after_crash();
+        let next = Admission::new(journal);
+        next.resume(&mut inherited, refuses_resent);
+        next
+    }
+
+    #[test]
+    fn a_begun_change_is_refused_by_each_later_worker_until_it_is_answered() {
+        let first = Admission::new(Journal::empty());
+        let _begun = [admit(&first, (2, false), Repeat::Never), admit(&first, (4, false), Repeat::Safe)];
+        let second = next(&first, false);
+        let _unanswered = admit(&second, (2, true), Repeat::Never).err().expect("it was begun");
+        assert!(
+            admit(&second, (4, true), Repeat::Safe).is_ok()
+                && admit(&second, (6, true), Repeat::Never).is_ok()
+        );
+        assert!(admit(&next(&second, false), (2, true), Repeat::Never).is_err());
+
+        let wary = next(&second, true);
+        assert!(admit(&wary, (4, true), Repeat::Safe).is_err());
+        assert!(
+            admit(&wary, (8, true), Repeat::Always).is_ok()
+                && admit(&wary, (10, false), Repeat::Safe).is_ok()
+        );
+    }
+
+    #[tokio::test]
+    async fn the_gate_closes_only_when_awaited_requests_are_answered() {
+        let admission = Admission::new(Journal::empty());
+        let (_waits, read) =
+            (admit(&admission, (2, false), Repeat::Unawaited), admit(&admission, (4, false), Repeat::Safe));
+        assert!(admission.close(Duration::ZERO).await.is_none());
+        assert!(admit(&admission, (6, false), Repeat::Safe).is_ok(), "it is open again");
+        drop(read);
+        let closed = admission.close(Duration::ZERO).await.unwrap();
+        std::thread::scope(|scope| {
+            let stopped = scope.spawn(|| {
+                (admit(&admission, (8, false), Repeat::Safe).is_ok(), admission.is_closed.load(SeqCst))
+            });
+            drop(closed);
+            assert_eq!(stopped.join().unwrap(), (true, false));
+        });
+    }
+}

@@ -1,0 +1,108 @@
+//! Keeps in the journal what a crash of the worker would lose of an open file. The mark rises before each change, and falls
+//! only when no change is in progress, so it never says too little.
+
+use crate::journal::{Inherited, Journal, Kind, Record};
+use client::Unsaved;
+use common::FileId;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+pub struct UnsavedMark {
+    journal: Arc<Journal>,
+    file: FileId,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// `None` stands for `Unsaved::Nothing`.
+    mark: Option<(Unsaved, Record)>,
+    /// Changes in progress.
+    changes: u32,
+}
+
+/// A change of a file, until this is dropped.
+pub struct Changing(Arc<UnsavedMark>);
+
+impl Drop for Changing {
+    fn drop(&mut self) {
+        self.0.state().changes -= 1;
+    }
+}
+
+/// The files of which the last worker has not saved something. Drop each record when its consequences are in the journal.
+pub fn inherit(inherited: &mut Inherited) -> impl Iterator<Item = (FileId, Unsaved, Record)> + use<> {
+    let what = |is_data| if is_data == 0 { Unsaved::Time } else { Unsaved::Data };
+    inherited
+        .take(Kind::Unsaved)
+        .map(move |(record, [file, is_data], _)| (FileId(file), what(is_data), record))
+}
+
+impl State {
+    fn get(&self) -> Unsaved {
+        self.mark.as_ref().map_or(Unsaved::Nothing, |(unsaved, _)| *unsaved)
+    }
+}
+
+impl UnsavedMark {
+    pub(super) fn new(journal: Arc<Journal>, file: FileId) -> Arc<UnsavedMark> {
+        Arc::new(UnsavedMark { journal, file, state: Mutex::default() })
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("never poisoned")
+    }
+
+    pub fn get(&self) -> Unsaved {
+        self.state().get()
+    }
+
+    fn set(&self, state: &mut State, unsaved: Unsaved) {
+        if unsaved != state.get() {
+            let record =
+                || self.journal.add(Kind::Unsaved, &[self.file.0, u64::from(unsaved == Unsaved::Data)], &[]);
+            state.mark = (unsaved != Unsaved::Nothing).then(|| (unsaved, record()));
+        }
+    }
+
+    /// A change begins that can leave this much unsaved.
+    pub fn begin(self: &Arc<Self>, unsaved: Unsaved) -> Changing {
+        let mut state = self.state();
+        state.changes += 1;
+        let highest = state.get().max(unsaved);
+        self.set(&mut state, highest);
+        Changing(self.clone())
+    }
+
+    /// Lowers the mark to what `look` finds. Returns `false` if a change is in progress.
+    pub fn settle(&self, look: impl FnOnce() -> Unsaved) -> bool {
+        let mut state = self.state();
+        if state.changes == 0 && state.mark.is_some() {
+            let lowest = state.get().min(look());
+            self.set(&mut state, lowest);
+        }
+        state.changes == 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_mark_falls_only_between_changes() {
+        let journal = Journal::empty();
+        let found = || {
+            inherit(&mut journal.after_crash().1).map(|(file, what, _)| (file.0, what)).collect::<Vec<_>>()
+        };
+        let mark = UnsavedMark::new(journal.clone(), FileId(7));
+        let (write, append) = (mark.begin(Unsaved::Data), mark.begin(Unsaved::Time));
+        drop(write);
+        assert!(!mark.settle(|| Unsaved::Nothing));
+        assert_eq!(found(), [(7, Unsaved::Data)]);
+        drop(append);
+        assert!(mark.settle(|| Unsaved::Time) && mark.settle(|| Unsaved::Data));
+        assert_eq!(found(), [(7, Unsaved::Time)], "a file that is only busy has no new changes");
+        mark.settle(|| Unsaved::Nothing);
+        assert_eq!(found(), []);
+    }
+}

@@ -1,0 +1,351 @@
+//! The journal: what the next worker of a mount must know, in memory that the keeper holds. It survives the process that
+//! writes it, but not the machine. It imports no other folder.
+//!
+//! The owner of a fact keeps a `Record` of it, which leaves the journal when it is dropped. **Write a record before the
+//! kernel gets the answer that depends on it.** A worker can be killed between any two stores, so a record appears, changes
+//! one of its words, or disappears by a single store.
+//!
+//! The file begins with `HEADER_BYTES` for the version and the origin of the mount. Slots of eight words follow. The first word
+//! of a slot has the kind (8 bits), the length of the record in bytes (24 bits), and the number of its next slot (32 bits). A
+//! record consists of words, and then a text.
+
+mod memory;
+
+use memory::Slot;
+use std::collections::HashMap;
+use std::fs::File;
+use std::io;
+use std::mem::ManuallyDrop;
+use std::os::unix::fs::FileExt;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+/// A worker takes over only a journal of this version. Each change of the table at `Kind` needs a new one.
+const VERSION: u64 = 1;
+/// A multiple of every page size.
+const HEADER_BYTES: u64 = 64 * 1024;
+/// The journal grows by this many slots (1 MiB), and never shrinks.
+const SEGMENT_SLOTS: usize = 16 * 1024;
+const SEGMENT_BYTES: u64 = (SEGMENT_SLOTS * size_of::<Slot>()) as u64;
+/// What a slot holds of a record.
+const SLOT_WORDS: usize = 7;
+/// The kind of a slot that continues a record. It is free unless one leads there.
+const CONTINUED: u64 = 1;
+
+/// What a record is about.
+///
+/// | Kind | Words | Text |
+/// |---|---|---|
+/// | `Client` | The two halves of the id under which the worker changes metadata | |
+/// | `Inode` | File, answers, flags, length, mode without set-id bits, access control lists | |
+/// | `Name` | Directory, file | The name |
+/// | `Handle` | File, handle, whether it is lost, size of a chunk | |
+/// | `Unsaved` | File, whether data or only a time is unsaved | |
+/// | `Begun` | Id of a request that must not be carried out twice | |
+/// | `Lease` | The two halves of the holder of locks, the end of its lease | |
+/// | `Claim` | File, whether it is for `flock` | |
+/// | `Lock` | File, whether it is of `flock`, owner, process, number of handles | Words: the handles, then three for each range |
+/// | `Delayed` | Whether write-behind has unsent or lost changes | |
+/// | `Position` | Handle, directory, position, whether the directory ends there | The name before it |
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    Client = 2,
+    Inode = 3,
+    Name = 4,
+    Handle = 5,
+    Unsaved = 6,
+    Begun = 7,
+    Lease = 8,
+    Claim = 9,
+    Lock = 10,
+    Delayed = 11,
+    Position = 12,
+}
+
+pub struct Journal {
+    file: File,
+    /// `None` until this worker takes the journal over: another one may still write to it.
+    slots: Mutex<Option<Slots>>,
+}
+
+#[derive(Default)]
+struct Slots {
+    segments: Vec<&'static [Slot]>,
+    free: Vec<u32>,
+}
+
+/// The first word of a slot.
+#[derive(Clone, Copy)]
+struct Head {
+    kind: u64,
+    bytes: usize,
+    /// 0 if there is none: the first slot is never used.
+    next: u32,
+}
+
+impl Head {
+    fn of(slot: &Slot) -> Head {
+        let word = slot[0].load(Acquire);
+        Head { kind: word & 0xff, bytes: (word >> 8 & 0xff_ffff) as usize, next: (word >> 32) as u32 }
+    }
+
+    fn store(self, slot: &Slot) {
+        slot[0].store(self.kind | (self.bytes as u64) << 8 | u64::from(self.next) << 32, Release);
+    }
+}
+
+impl Slots {
+    fn get(&self, number: u32) -> &'static Slot {
+        &self.segments[number as usize / SEGMENT_SLOTS][number as usize % SEGMENT_SLOTS]
+    }
+
+    /// The numbers of the slots of a record.
+    fn chain(&self, first: u32) -> impl Iterator<Item = u32> {
+        std::iter::successors(Some(first), |number| {
+            Some(Head::of(self.get(*number)).next).filter(|next| *next != 0)
+        })
+    }
+
+    fn map_next(&mut self, file: &File) -> io::Result<()> {
+        let offset = HEADER_BYTES + self.segments.len() as u64 * SEGMENT_BYTES;
+        if file.metadata()?.len() < offset + SEGMENT_BYTES {
+            file.set_len(offset + SEGMENT_BYTES)?;
+        }
+        self.segments.push(memory::map(file, offset, SEGMENT_SLOTS)?);
+        Ok(())
+    }
+
+    fn take_free(&mut self, file: &File) -> u32 {
+        if self.free.is_empty() {
+            let first = (self.segments.len() * SEGMENT_SLOTS) as u32;
+            self.map_next(file).expect("the journal of the mount needs more memory");
+            self.free.extend((first.max(1)..first + SEGMENT_SLOTS as u32).rev());
+        }
+        self.free.pop().expect("it has just grown")
+    }
+}
+
+/// An empty journal, for a keeper to hold.
+pub fn new_file() -> io::Result<File> {
+    Ok(rustix::fs::memfd_create("cairn-journal", rustix::fs::MemfdFlags::CLOEXEC)?.into())
+}
+
+/// The words in a text.
+pub fn words_of(text: &[u8]) -> impl Iterator<Item = u64> {
+    text.as_chunks().0.iter().map(|word| u64::from_le_bytes(*word))
+}
+
+impl Journal {
+    pub fn new(file: File) -> Arc<Journal> {
+        Arc::new(Journal { file, slots: Mutex::default() })
+    }
+
+    fn slots(&self) -> MutexGuard<'_, Option<Slots>> {
+        self.slots.lock().expect("never poisoned")
+    }
+
+    /// Writes what never changes. The first worker does that before the keeper gets the mount.
+    pub fn write_origin(&self, origin: &[u8]) -> io::Result<()> {
+        let header = [&VERSION.to_le_bytes(), &(origin.len() as u64).to_le_bytes(), origin].concat();
+        if header.len() as u64 > HEADER_BYTES {
+            return Err(io::Error::other("the list of masters and the mounted path are longer than 64 KiB"));
+        }
+        self.file.write_all_at(&header, 0)
+    }
+
+    /// # Errors
+    /// The journal is of another version.
+    pub fn read_origin(&self) -> io::Result<Vec<u8>> {
+        let word = |offset| {
+            let mut word = [0; 8];
+            self.file.read_exact_at(&mut word, offset).map(|()| u64::from_le_bytes(word))
+        };
+        let version = word(0)?;
+        if version != VERSION {
+            return Err(io::Error::other(format!(
+                "the mount has a journal of version {version}, and this build needs {VERSION}: unmount and mount again"
+            )));
+        }
+        let mut origin = vec![0; word(8)? as usize];
+        self.file.read_exact_at(&mut origin, 16).map(|()| origin)
+    }
+
+    /// Reads what earlier workers have left. None of them may run any more.
+    pub fn take_over(self: &Arc<Self>) -> io::Result<Inherited> {
+        let mut slots = Slots::default();
+        for _ in 0..self.file.metadata()?.len().saturating_sub(HEADER_BYTES) / SEGMENT_BYTES {
+            slots.map_next(&self.file)?;
+        }
+        let count = (slots.segments.len() * SEGMENT_SLOTS) as u32;
+        let (mut is_used, mut inherited) = (vec![false; count as usize], Inherited::default());
+        for number in 1..count {
+            let (first, head) = (slots.get(number), Head::of(slots.get(number)));
+            if head.kind <= CONTINUED {
+                continue;
+            }
+            let mut bytes = Vec::with_capacity(head.bytes.next_multiple_of(8 * SLOT_WORDS));
+            for part in slots.chain(number) {
+                is_used[part as usize] = true;
+                slots.get(part)[1..].iter().for_each(|word| bytes.extend(word.load(Relaxed).to_le_bytes()));
+            }
+            bytes.truncate(head.bytes);
+            let record = ManuallyDrop::new(Record { journal: self.clone(), first, number });
+            inherited.0.entry(head.kind).or_default().push((record, bytes));
+        }
+        slots.free = (1..count).rev().filter(|number| !is_used[*number as usize]).collect();
+        *self.slots() = Some(slots);
+        Ok(inherited)
+    }
+
+    /// Adds a record. Only after `take_over`.
+    pub fn add(self: &Arc<Self>, kind: Kind, words: &[u64], text: &[u8]) -> Record {
+        let bytes = 8 * words.len() + text.len();
+        assert!((1..1 << 24).contains(&bytes), "a record of {bytes} bytes");
+        let word_at = |at: usize| match at.checked_sub(words.len()) {
+            None => words[at],
+            Some(at) => {
+                let (mut word, rest) = ([0; 8], text.get(8 * at..).unwrap_or_default());
+                let len = rest.len().min(8);
+                word[..len].copy_from_slice(&rest[..len]);
+                u64::from_le_bytes(word)
+            }
+        };
+        let mut slots = self.slots();
+        let (slots, mut next) = (slots.as_mut().expect("the journal was taken over"), 0);
+        // The first slot comes last, and makes the record appear.
+        for part in (0..bytes.div_ceil(8 * SLOT_WORDS)).rev() {
+            let number = slots.take_free(&self.file);
+            let slot = slots.get(number);
+            (0..SLOT_WORDS).for_each(|at| slot[1 + at].store(word_at(part * SLOT_WORDS + at), Relaxed));
+            Head { kind: if part == 0 { kind as u64 } else { CONTINUED }, bytes, next }.store(slot);
+            next = number;
+        }
+        Record { journal: self.clone(), first: slots.get(next), number: next }
+    }
+
+    /// A journal that no other worker will read.
+    #[cfg(test)]
+    pub fn empty() -> Arc<Journal> {
+        let journal = Journal::new(new_file().unwrap());
+        journal.take_over().unwrap();
+        journal
+    }
+
+    /// What the next worker would find if this one were killed now.
+    #[cfg(test)]
+    pub fn after_crash(&self) -> (Arc<Journal>, Inherited) {
+        let (file, mut bytes) = (new_file().unwrap(), vec![0; self.file.metadata().unwrap().len() as usize]);
+        self.file.read_exact_at(&mut bytes, 0).and_then(|()| file.write_all_at(&bytes, 0)).unwrap();
+        let journal = Journal::new(file);
+        let inherited = journal.take_over().unwrap();
+        (journal, inherited)
+    }
+}
+
+/// A fact in the journal, until this is dropped.
+pub struct Record {
+    journal: Arc<Journal>,
+    first: &'static Slot,
+    number: u32,
+}
+
+impl Record {
+    /// Changes one of the first seven words.
+    pub fn set(&self, at: usize, word: u64) {
+        self.first[1 + at].store(word, Release);
+    }
+}
+
+impl Drop for Record {
+    fn drop(&mut self) {
+        let mut slots = self.journal.slots();
+        let slots = slots.as_mut().expect("it has a record");
+        let mut next = Head::of(self.first).next;
+        self.first[0].store(0, Release);
+        slots.free.push(self.number);
+        while next != 0 {
+            slots.free.push(next);
+            next = Head::of(slots.get(next)).next;
+        }
+    }
+}
+
+/// The records of earlier workers, by their kinds. Those that nobody takes stay in the journal.
+#[derive(Default)]
+pub struct Inherited(HashMap<u64, Vec<(ManuallyDrop<Record>, Vec<u8>)>>);
+
+impl Inherited {
+    /// The words of the records of a kind.
+    pub fn look<const N: usize>(&self, kind: Kind) -> Vec<[u64; N]> {
+        self.0.get(&(kind as u64)).into_iter().flatten().map(|(_, bytes)| first_words(bytes)).collect()
+    }
+
+    /// The records of a kind, each with its words and its text.
+    pub fn take<const N: usize>(
+        &mut self,
+        kind: Kind,
+    ) -> impl Iterator<Item = (Record, [u64; N], Vec<u8>)> + use<N> {
+        let records = self.0.remove(&(kind as u64)).unwrap_or_default().into_iter();
+        records.map(|(record, bytes)| {
+            (ManuallyDrop::into_inner(record), first_words(&bytes), bytes[8 * N..].to_vec())
+        })
+    }
+}
+
+fn first_words<const N: usize>(bytes: &[u8]) -> [u64; N] {
+    let mut words = words_of(bytes);
+    std::array::from_fn(|_| words.next().expect("each kind has its number of words"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn names(journal: &Journal) -> Vec<([u64; 2], Vec<u8>)> {
+        let mut names: Vec<_> =
+            journal.after_crash().1.take(Kind::Name).map(|(_, words, text)| (words, text)).collect();
+        names.sort();
+        names
+    }
+
+    #[test]
+    fn the_next_worker_finds_the_records_that_were_not_dropped() {
+        let journal = Journal::empty();
+        let text = |n: u64| (0..n % 256).map(|byte| byte as u8).collect::<Vec<u8>>();
+        let mut records: Vec<_> =
+            (0..20_000).map(|n| (n, journal.add(Kind::Name, &[n, 0], &text(n)))).collect();
+        let length = journal.file.metadata().unwrap().len();
+        records.retain(|(n, _)| n % 3 == 0);
+        records.extend((30_000..40_000).map(|n| (n, journal.add(Kind::Name, &[n, 0], &text(n)))));
+        records.iter().for_each(|(n, record)| record.set(1, !n));
+        let expected: Vec<_> = records.iter().map(|(n, _)| ([*n, !n], text(*n))).collect();
+        assert!(names(&journal) == expected);
+        assert_eq!(journal.file.metadata().unwrap().len(), length, "free slots are used again");
+
+        // A worker that fails before it has taken the records leaves them, and its own replace none.
+        let (next, inherited) = journal.after_crash();
+        drop(inherited);
+        let _others: Vec<_> = (0..50_000).map(|n| next.add(Kind::Begun, &[n], &[])).collect();
+        assert!(names(&next) == expected);
+    }
+
+    #[test]
+    fn the_journal_keeps_its_format() {
+        let journal = Journal::empty();
+        journal.write_origin(b"origin").unwrap();
+        let _record = journal.add(Kind::Name, &[7, 9], &[b'a'; 41]);
+        let words_at = |offset| {
+            let mut bytes = [0; 128];
+            journal.file.read_exact_at(&mut bytes, offset).unwrap();
+            words_of(&bytes).collect::<Vec<u64>>()
+        };
+        assert_eq!(words_at(0)[..3], [1, 6, u64::from_le_bytes(*b"origin\0\0")]);
+        let a = u64::from_le_bytes([b'a'; 8]);
+        let slots = [[0x3901, 0x61, 0, 0, 0, 0, 0, 0], [0x1_0000_3904, 7, 9, a, a, a, a, a]];
+        assert_eq!(words_at(HEADER_BYTES + 64), slots.concat());
+
+        assert_eq!(journal.read_origin().unwrap(), b"origin");
+        journal.file.write_all_at(&[2], 0).unwrap();
+        assert!(journal.read_origin().unwrap_err().to_string().contains("version 2"));
+    }
+}

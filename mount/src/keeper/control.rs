@@ -1,0 +1,140 @@
+//! The socket by which `cairn mount --restart` reaches a keeper. Only root and the user who has mounted are served.
+//!
+//! It has an abstract name, so that nothing is left behind. Anybody can take such a name, so it has a part that nobody can
+//! guess. The command finds it in `/proc/net/unix`, and checks who listens. It sends `RESTART`, and the keeper answers with `DONE`,
+//! or with `FAILED` and the reason.
+
+use crate::kernel;
+use rustix::net::sockopt::socket_peercred;
+use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::io::{self, Read, Write};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::ffi::OsStringExt;
+use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
+use std::path::Path;
+use std::time::Duration;
+
+const RESTART: u8 = b'R';
+const DONE: u8 = b'+';
+const FAILED: u8 = b'-';
+/// How long a keeper waits for the request of a command that has connected.
+const ASKED_WITHIN: Duration = Duration::from_secs(5);
+/// Pause after an error of the socket, such as a lack of descriptors.
+const AGAIN: Duration = Duration::from_millis(100);
+/// A keeper answers earlier, unless it is stopped.
+const ANSWERED_WITHIN: Duration = Duration::from_secs(90);
+const ANSWER_BYTES_MAX: u64 = 8192;
+
+fn prefix(device: &str) -> String {
+    format!("cairn-mount/{device}/")
+}
+
+/// A command that waits for the result of a restart.
+pub struct Asker(UnixStream);
+
+impl Asker {
+    pub fn answer(mut self, outcome: Result<(), String>) {
+        let answer = outcome.map_or_else(|why| [&[FAILED], why.as_bytes()].concat(), |()| vec![DONE]);
+        // It may have been interrupted.
+        let _ = self.0.write_all(&answer);
+    }
+}
+
+/// Listens for the file system with this device, until the process ends.
+pub fn listen(device: &str, asked: impl Fn(Asker) + Send + 'static) -> io::Result<()> {
+    let name = format!("{}{:x}", prefix(device), client::boot_time().0);
+    let listener = UnixListener::bind_addr(&SocketAddr::from_abstract_name(name)?)?;
+    let asks = |stream: &mut UnixStream| -> io::Result<bool> {
+        let (user, mut request) = (socket_peercred(&*stream)?.uid, [0]);
+        if !user.is_root() && user != rustix::process::geteuid() {
+            return Ok(false);
+        }
+        stream.set_read_timeout(Some(ASKED_WITHIN))?;
+        stream.read_exact(&mut request).map(|()| request == [RESTART])
+    };
+    let serve = move || {
+        for stream in listener.incoming() {
+            match stream {
+                Ok(mut stream) => {
+                    asks(&mut stream).unwrap_or(false).then(|| asked(Asker(stream))).unwrap_or_default()
+                }
+                Err(_) => std::thread::sleep(AGAIN),
+            }
+        }
+    };
+    std::thread::Builder::new().name("control".into()).spawn(serve).map(drop)
+}
+
+/// A connection to the keeper of a mount.
+pub struct KeeperConnection(UnixStream);
+
+impl KeeperConnection {
+    /// Connects to the keeper of the mount at an absolute path without links.
+    ///
+    /// # Errors
+    /// No cluster is mounted there, the mount has no keeper, or it belongs to another user.
+    pub fn open(point: &Path) -> io::Result<KeeperConnection> {
+        let entry = kernel::fuse_mount_at(point)?;
+        let entry = entry.filter(|entry| ["fuse", "fuse.cairn"].contains(&&*entry.kind));
+        let entry = entry.ok_or_else(|| io::Error::other("no cluster is mounted there"))?;
+        let user = rustix::process::geteuid();
+        if !user.is_root() && entry.owner != Some(user.as_raw()) {
+            return Err(io::Error::other(
+                "another user has mounted it; only that user and root can restart it",
+            ));
+        }
+        let (sockets, prefix) = (std::fs::read("/proc/net/unix")?, prefix(&entry.device));
+        let sockets = String::from_utf8_lossy(&sockets);
+        let names = sockets.lines().filter_map(|line| line.split_once(" @")).map(|(_, name)| name);
+        let names: BTreeSet<&str> = names.filter(|name| name.starts_with(&prefix)).collect();
+        let is_owners = |stream: &UnixStream| {
+            socket_peercred(stream).is_ok_and(|peer| Some(peer.uid.as_raw()) == entry.owner)
+        };
+        let keeper = names.into_iter().rev().filter_map(|name| connect(name).ok()).find(is_owners);
+        keeper.map(KeeperConnection).ok_or_else(|| {
+            io::Error::other(
+                "its process is of an earlier build, has ended, or is in another network namespace: unmount and mount again",
+            )
+        })
+    }
+
+    /// The command line with which the mount was made.
+    pub fn command_line(&self) -> io::Result<Vec<OsString>> {
+        let line =
+            std::fs::read(format!("/proc/{}/cmdline", socket_peercred(&self.0)?.pid.as_raw_nonzero()))?;
+        let words = line.strip_suffix(&[0]).unwrap_or(&line).split(|byte| *byte == 0);
+        Ok(words.map(|word| OsString::from_vec(word.into())).collect())
+    }
+
+    /// Returns when a new worker serves the mount.
+    ///
+    /// # Errors
+    /// The keeper's reason why it does not.
+    pub fn restart(mut self) -> io::Result<()> {
+        self.0.set_read_timeout(Some(ANSWERED_WITHIN))?;
+        self.0.write_all(&[RESTART])?;
+        let mut answer = vec![];
+        if let Err(error) = self.0.take(ANSWER_BYTES_MAX).read_to_end(&mut answer) {
+            return Err(io::Error::other(format!("its process does not answer ({error})")));
+        }
+        match answer.split_first() {
+            Some((&DONE, _)) => Ok(()),
+            // Root reads this, and any user can have mounted.
+            Some((_, why)) => {
+                Err(io::Error::other(String::from_utf8_lossy(why).replace(char::is_control, " ")))
+            }
+            None => Err(io::Error::other("the mount has ended")),
+        }
+    }
+}
+
+/// Does not wait for a listener that accepts nobody.
+fn connect(name: &str) -> io::Result<UnixStream> {
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    let socket = rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
+    rustix::net::connect(&socket, &SocketAddrUnix::new_abstract_name(name.as_bytes())?)?;
+    let stream = UnixStream::from(socket);
+    stream.set_nonblocking(false).map(|()| stream)
+}

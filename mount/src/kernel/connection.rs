@@ -1,0 +1,145 @@
+//! The connection to the kernel, which outlives each worker. The library fuser knows only sessions that begin with the
+//! kernel's first request, `INIT`. So each worker plays that request to its session through a socket, and then puts the real
+//! connection in the socket's place.
+
+use fuser::{Config, Filesystem, InitFlags, KernelConfig, Session};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
+use std::io;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+
+/// In the id of a request: the kernel has sent it to an earlier worker.
+const RESENT: u64 = 1 << 63;
+/// Numbers of the protocol: requests, and the notification that has the kernel send unanswered ones again.
+const INIT: u32 = 26;
+const WITHOUT_ANSWER: [u32; 3] = [2, 36, 42];
+const NOTIFY_RESEND: i32 = 7;
+/// Lengths of the two headers and of the arguments of `INIT`, in bytes.
+const REQUEST_HEADER: usize = 40;
+const ANSWER_HEADER: usize = 16;
+const INIT_BYTES: usize = 64;
+/// How long `refuse_all` waits for a further request, and how many it answers at most.
+const LAST_REQUEST_WITHIN: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
+const REFUSED_MAX: usize = 100_000;
+
+/// The id of a request, the same each time that it is sent, and whether it was sent before.
+pub fn request_id(request: &fuser::Request) -> (u64, bool) {
+    let id = request.request_id().0;
+    (id & !RESENT, id & RESENT != 0)
+}
+
+/// What the kernel says in `INIT`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Offer {
+    pub version: (u32, u32),
+    pub features: u64,
+}
+
+/// What counts for later workers of the answer to `INIT`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Terms {
+    pub features: u64,
+    pub write_bytes_max: u32,
+}
+
+impl Offer {
+    pub fn of(config: &KernelConfig) -> Offer {
+        let (version, features) = (config.kernel_abi(), config.capabilities());
+        // The library hides this flag, which says that there are more than 32.
+        let extended = if features.bits() >> 32 == 0 { InitFlags::empty() } else { InitFlags::FUSE_INIT_EXT };
+        Offer { version: (version.0, version.1), features: (features | extended).bits() }
+    }
+
+    /// Whether the kernel can send the requests of a worker that has ended to another one: since Linux 6.9.
+    pub fn can_resend(&self) -> bool {
+        self.features & InitFlags::FUSE_HAS_RESEND.bits() != 0
+    }
+
+    /// The offer for a later worker, which may want features that the kernel was not asked for.
+    pub fn limited_to(self, terms: Terms) -> Offer {
+        let unasked = InitFlags::FUSE_INIT_EXT | InitFlags::FUSE_HAS_EXPIRE_ONLY | InitFlags::FUSE_HAS_RESEND;
+        Offer { features: self.features & (terms.features | unasked.bits()), ..self }
+    }
+
+    fn request(&self) -> Vec<u8> {
+        let length = REQUEST_HEADER + INIT_BYTES;
+        let (read_ahead, low, high) = (u32::MAX, self.features as u32, (self.features >> 32) as u32);
+        let mut request: Vec<u8> = [length as u32, INIT].into_iter().flat_map(u32::to_ne_bytes).collect();
+        request.resize(REQUEST_HEADER, 0);
+        request.extend(
+            [self.version.0, self.version.1, read_ahead, low, high].into_iter().flat_map(u32::to_ne_bytes),
+        );
+        request.resize(length, 0);
+        request
+    }
+}
+
+fn number_at(message: &[u8], offset: usize) -> u32 {
+    u32::from_ne_bytes(message[offset..][..4].try_into().expect("four bytes"))
+}
+
+/// A session on a connection whose `INIT` was answered before, and what the file system would answer to this offer.
+pub fn join<F: Filesystem>(
+    file_system: F,
+    device: BorrowedFd,
+    offer: Offer,
+    config: Config,
+) -> io::Result<(Session<F>, Terms)> {
+    let (kernel, socket) =
+        socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
+    rustix::io::write(&kernel, &offer.request())?;
+    let session = Session::from_fd(file_system, socket, config.acl, config)?;
+    let mut answer = [0; ANSWER_HEADER + INIT_BYTES];
+    rustix::io::read(&kernel, &mut answer)?;
+    let field = |offset| number_at(&answer, ANSWER_HEADER + offset);
+    let terms =
+        Terms { features: u64::from(field(12)) | u64::from(field(32)) << 32, write_bytes_max: field(20) };
+    #[expect(unsafe_code, reason = "the session owns the descriptor, and has no means to replace it")]
+    // SAFETY: both descriptors are open. The call replaces one in a single step, so its number is never free, and the session
+    // still owns an open file. It has no threads yet.
+    let done = unsafe { libc::dup3(device.as_raw_fd(), session.as_fd().as_raw_fd(), libc::O_CLOEXEC) };
+    if done < 0 { Err(io::Error::last_os_error()) } else { Ok((session, terms)) }
+}
+
+/// The keeper's end of the connection.
+pub struct Device(pub OwnedFd);
+
+impl Device {
+    fn poll(&self, wanted: PollFlags, within: &Timespec) -> PollFlags {
+        let mut polled = [PollFd::new(&self.0, wanted)];
+        poll(&mut polled, Some(within)).map_or(PollFlags::empty(), |_| polled[0].revents())
+    }
+
+    /// Whether the file system was unmounted, and no program uses it any more.
+    pub fn has_ended(&self) -> bool {
+        self.poll(PollFlags::empty(), &Timespec::default()).contains(PollFlags::ERR)
+    }
+
+    fn write_header(&self, code: i32, request: &[u8]) -> io::Result<()> {
+        let header = [&(ANSWER_HEADER as u32).to_ne_bytes(), &code.to_ne_bytes(), request].concat();
+        Ok(rustix::io::write(&self.0, &header).map(drop)?)
+    }
+
+    /// Has the kernel queue all unanswered requests again. No worker may take or answer any meanwhile.
+    pub fn resend(&self) -> io::Result<()> {
+        self.write_header(NOTIFY_RESEND, &[0; 8])
+    }
+
+    /// Answers the waiting requests with `EIO`. A dead worker may need that to end, and the connection lasts as long as it does.
+    pub fn refuse_all(&self) -> io::Result<()> {
+        rustix::io::ioctl_fionbio(&self.0, true)?;
+        let mut request = vec![0; 2 * crate::REQUEST_BYTES_MAX as usize];
+        for _ in 0..REFUSED_MAX {
+            if self.poll(PollFlags::IN, &LAST_REQUEST_WITHIN) != PollFlags::IN {
+                break;
+            }
+            if rustix::io::read(&self.0, &mut request).is_ok()
+                && !WITHOUT_ANSWER.contains(&number_at(&request, 4))
+            {
+                // Its program may have been killed.
+                let _ = self.write_header(-libc::EIO, &request[8..16]);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,65 @@
+//! The locks in the journal. The masters tie no holder to a process, so the next worker continues as the same one.
+
+use super::{FileLocks, Held, Lease, LockTable};
+use crate::journal::{Inherited, Journal, Kind, Record, words_of};
+use common::{ClientId, FileId, LockRange, LockRanges, Lockable, Time};
+use std::sync::Arc;
+
+pub(super) fn of_claim(journal: &Arc<Journal>, of: Lockable) -> Record {
+    journal.add(Kind::Claim, &[of.file.0, of.flock.into()], &[])
+}
+
+impl Lease {
+    pub(super) fn new(journal: &Arc<Journal>, holder: ClientId, until: Time) -> Lease {
+        let record = journal.add(Kind::Lease, &[holder.0 as u64, (holder.0 >> 64) as u64, until.0], &[]);
+        Lease { holder, until, record }
+    }
+
+    pub(super) fn extend(&mut self, until: Time) {
+        self.until = self.until.max(until);
+        self.record.set(2, self.until.0);
+    }
+}
+
+impl Held {
+    /// Replaces the record. If a crash leaves both, either is right: the kernel sends the request again that made the
+    /// difference.
+    pub(super) fn save(&mut self, journal: &Arc<Journal>, of: Lockable, owner: u64) {
+        let ranges = self.ranges.iter().flat_map(|range| [range.first, range.last, range.exclusive.into()]);
+        let text: Vec<u8> = self.handles.iter().copied().chain(ranges).flat_map(u64::to_le_bytes).collect();
+        let words = [of.file.0, of.flock.into(), owner, self.pid.into(), self.handles.len() as u64];
+        self.record = Some(journal.add(Kind::Lock, &words, &text));
+    }
+}
+
+impl LockTable {
+    /// Continues with the locks of the last worker. Only what they need counts as claimed. Returns that for each file, since the
+    /// masters may think that more is.
+    pub fn resume(&self, inherited: &mut Inherited) -> Vec<(Lockable, LockRanges)> {
+        let mut state = self.state();
+        let lockable = |file, flock| Lockable { file: FileId(file), flock: flock != 0 };
+        for (record, [low, high, until], _) in inherited.take(Kind::Lease) {
+            let holder = ClientId(u128::from(high) << 64 | u128::from(low));
+            state.lease = Some(Lease { holder, until: Time(until), record });
+            self.mark_used();
+        }
+        for (record, [file, flock], _) in inherited.take(Kind::Claim) {
+            state.files.insert(lockable(file, flock), FileLocks::new(record));
+        }
+        for (record, [file, flock, owner, pid, handles], text) in inherited.take(Kind::Lock) {
+            let words: Vec<u64> = words_of(&text).collect();
+            let (handles, ranges) = words.split_at(handles as usize);
+            let range =
+                |&[first, last, exclusive]: &[u64; 3]| LockRange { first, last, exclusive: exclusive != 0 };
+            let (ranges, handles) =
+                (ranges.as_chunks().0.iter().map(range).collect(), handles.iter().copied().collect());
+            let held = Held { ranges, pid: pid as u32, handles, record: Some(record) };
+            state.file(&self.journal, lockable(file, flock)).owners.insert(owner, held);
+        }
+        if state.lease.is_none() {
+            state.lose(&self.handles);
+        }
+        state.files.values_mut().for_each(|file| file.claimed = file.needed());
+        state.files.iter().map(|(of, file)| (*of, file.claimed.clone())).collect()
+    }
+}

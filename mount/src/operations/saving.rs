@@ -1,0 +1,49 @@
+//! Keeps the mark of each open file up to date, by which the next worker knows what a crash has lost.
+
+use crate::handles::unsaved::Changing;
+use crate::operations::Mount;
+use client::{KnownErrors, Unsaved};
+use common::FileId;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Files are saved in the background, too. Their marks follow within this time.
+const SETTLE_EVERY: Duration = Duration::from_secs(1);
+
+impl Mount {
+    /// A change of a file begins. Returns `None` if the file is not open, and so nothing is deferred.
+    pub(super) fn begin_change(&self, id: FileId, unsaved: Unsaved) -> Option<Changing> {
+        self.handles.unsaved(id).map(|(_, mark)| mark.begin(unsaved))
+    }
+
+    /// Carries out a change of a file that may defer something.
+    pub(super) async fn change<T>(&self, id: FileId, change: impl Future<Output = T>) -> T {
+        let changing = self.begin_change(id, Unsaved::Data);
+        let changed = change.await;
+        drop(changing);
+        self.settle(id);
+        changed
+    }
+
+    /// Lowers the mark of a file. It stays after a failed write: the answer with that error may not reach the kernel.
+    pub(super) fn settle(&self, id: FileId) {
+        self.settle_for(id, KnownErrors::default());
+    }
+
+    /// The same if programs know these errors for certain. Returns `false` if a change is in progress.
+    pub(super) fn settle_for(&self, id: FileId, known: KnownErrors) -> bool {
+        let Some((file, mark)) = self.handles.unsaved(id) else { return true };
+        mark.settle(|| match self.pending.new_files().has_unsent(id) || self.pending.has_unsent_name(id) {
+            true => Unsaved::Data,
+            false => file.unsaved(known),
+        })
+    }
+
+    /// Runs until the mount ends.
+    pub async fn settle_files(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(SETTLE_EVERY).await;
+            self.handles.unsaved_files().into_iter().for_each(|file| self.settle(file));
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! Continues where the last worker has ended, and prepares for the next one.
+
+use crate::handles::unsaved;
+use crate::journal::{Inherited, Journal, Kind};
+use crate::operations::{Mount, SEALED_WITHIN};
+use client::{Error, KnownErrors, OpenFile, Unsaved};
+use common::wire::client_master::DESCRIBED_RULES;
+use common::{ClientId, FileId};
+use fuser::FileHandle;
+use futures::future::join_all;
+use std::sync::Arc;
+use tokio::time::timeout;
+
+impl Mount {
+    /// Takes over what earlier workers have left in the journal.
+    ///
+    /// # Errors
+    /// The masters do not answer. Nothing has left the journal then.
+    pub async fn resume(&self, journal: &Arc<Journal>, inherited: &mut Inherited) -> client::Result<()> {
+        // A late request of the last worker could return a claim that this one has got anew.
+        for [low, high] in inherited.look(Kind::Client) {
+            self.client.fence(ClientId(u128::from(high) << 64 | u128::from(low))).await?;
+        }
+        let has_files = !inherited.look::<0>(Kind::Handle).is_empty();
+        let may_be_described = has_files && self.client.status().await?.rules.0 >= DESCRIBED_RULES;
+
+        inherited.take::<2>(Kind::Client).for_each(drop);
+        let record = journal.add(Kind::Client, &[0, 0], &[]);
+        self.client.watch_id(move |id| {
+            record.set(0, id.0 as u64);
+            record.set(1, (id.0 >> 64) as u64);
+        });
+        let open = |file, chunk_bytes| OpenFile::resumed(&self.client, file, chunk_bytes, may_be_described);
+        let handles = self.handles.resume(inherited, open);
+        self.view.resume(inherited, &handles);
+        self.pending.resume(journal, inherited);
+        self.directories.resume(inherited);
+        // Others must find the new times of files when they get their locks.
+        self.resume_unsaved(inherited).await;
+        self.locks.resume(inherited);
+        Ok(())
+    }
+
+    async fn resume_unsaved(&self, inherited: &mut Inherited) {
+        let (lost, written): (Vec<_>, Vec<_>) =
+            unsaved::inherit(inherited).partition(|(_, unsaved, _)| *unsaved == Unsaved::Data);
+        for (file, _, _record) in lost {
+            self.handles.lose(file, |_| true);
+            let name = self.view.inodes().names_of(file).pop().map(|(_, name)| name).unwrap_or_default();
+            let name = String::from_utf8_lossy(&name);
+            tracing::error!(%file, ?name, "changes of a file may be lost, because a worker has ended before it had saved them: programs get I/O errors until they open it again");
+            let view = self.view.clone();
+            tokio::spawn(async move { view.drop_pages(file, 0, 0).await });
+        }
+        let files: Vec<FileId> = written.iter().map(|(file, ..)| *file).collect();
+        if let Err(error) = self.client.report_written(&files).await {
+            tracing::warn!(%error, "cannot report the times of written files to the masters; trying again");
+        }
+    }
+
+    /// Closes a handle that an earlier worker has opened, and the kernel has not got.
+    pub fn close_unanswered(&self, handle: FileHandle) {
+        self.handles.file_of(handle.0).inspect(|file| self.close(*file, handle));
+    }
+
+    /// Sends all that programs have changed so far. Errors of writes stay with their files.
+    ///
+    /// # Errors
+    /// Servers do not answer.
+    pub async fn save_all(&self) -> Result<(), String> {
+        let save = async |id| {
+            let Some(file) = self.handles.get(id) else { return Ok(()) };
+            self.pending.send_deferred(id).await;
+            file.sync_for(KnownErrors::ALL).await?;
+            // The masters refuse a report for a file without a name.
+            let _ = self.pending.flush_inode(id).await;
+            file.report().await.and(file.end_emptying().await)
+        };
+        let mut saved = join_all(self.handles.unsaved_files().into_iter().map(save)).await;
+        if self.pending.flush_all().await.is_err() && self.pending.check_lost().is_ok() {
+            return Err("the masters do not take delayed changes".into());
+        }
+        saved.push(self.client.send_reports().await);
+        let unanswered =
+            saved.into_iter().filter_map(Result::err).find(|error| !matches!(error, Error::Refused(_)));
+        unanswered.map_or(Ok(()), |error| Err(error.to_string()))
+    }
+
+    /// Sends the seals that wait. A file that stays open is only slower.
+    pub async fn send_seals(&self) {
+        let _ = timeout(SEALED_WITHIN, self.client.send_seals()).await;
+    }
+
+    /// Lowers the marks of all files after `save_all`, while no request is in progress. Returns whether only files with errors
+    /// have unsaved data.
+    pub fn settle_all(&self) -> bool {
+        self.handles.unsaved_files().into_iter().all(|id| {
+            let Some((file, mark)) = self.handles.unsaved(id) else { return true };
+            let known = self.handles.errors_known_to_all(id);
+            self.settle_for(id, known)
+                && (mark.get() < Unsaved::Data
+                    || file.has_failed(known)
+                    || self.pending.check_lost().is_err())
+        })
+    }
+
+    /// The last step of this worker. It keeps its locks.
+    pub async fn hand_over(&self, journal: &Arc<Journal>) {
+        self.pending.hand_over().await;
+        self.directories.hand_over(journal);
+    }
+}

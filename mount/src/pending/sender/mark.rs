@@ -1,0 +1,73 @@
+//! Keeps in the journal whether the masters lack changes of write-behind. If a worker crashes then, they are lost, and the next
+//! one takes no more: programs would go on as if they were there.
+
+use crate::journal::{Inherited, Journal, Kind, Record};
+use crate::pending::sender::WriteBehindSender;
+use client::write_behind::WriteBehind;
+use std::ops::{Deref, DerefMut};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, MutexGuard};
+
+#[derive(Default)]
+pub struct Core {
+    state: WriteBehind,
+    /// Set while this worker serves.
+    record: Option<Record>,
+}
+
+/// Access to the tables and the queue. The journal follows when it ends.
+pub struct CoreGuard<'a> {
+    core: MutexGuard<'a, Core>,
+    is_lost: &'a AtomicBool,
+}
+
+impl CoreGuard<'_> {
+    pub(super) fn lock(sender: &WriteBehindSender) -> CoreGuard<'_> {
+        CoreGuard { core: sender.core.lock().expect("never poisoned"), is_lost: &sender.is_lost }
+    }
+}
+
+impl Deref for CoreGuard<'_> {
+    type Target = WriteBehind;
+
+    fn deref(&self) -> &WriteBehind {
+        &self.core.state
+    }
+}
+
+impl DerefMut for CoreGuard<'_> {
+    fn deref_mut(&mut self) -> &mut WriteBehind {
+        &mut self.core.state
+    }
+}
+
+impl Drop for CoreGuard<'_> {
+    fn drop(&mut self) {
+        let is_lacking = self.is_lost.load(Ordering::Acquire) || !self.is_sent(self.last_change());
+        self.core.record.iter().for_each(|record| record.set(0, is_lacking.into()));
+    }
+}
+
+impl WriteBehindSender {
+    pub fn resume(&self, journal: &Arc<Journal>, inherited: &mut Inherited) {
+        let mut guard = self.core();
+        let (record, [is_lacking], _) = inherited
+            .take(Kind::Delayed)
+            .next()
+            .unwrap_or_else(|| (journal.add(Kind::Delayed, &[0], &[]), [0], vec![]));
+        guard.core.record = Some(record);
+        if is_lacking != 0 {
+            self.is_lost.store(true, Ordering::Release);
+            tracing::error!(mount = %self.name, "delayed changes are lost, because a worker has ended before it had sent them: unmount, mount again, and repeat the last changes");
+        }
+    }
+
+    /// Ends the delegations when all changes of programs are sent or lost.
+    pub async fn hand_over(&self) {
+        if self.check().is_ok() {
+            // What follows only returns reserved files.
+            self.core().core.record = None;
+            let _ = self.end().await;
+        }
+    }
+}

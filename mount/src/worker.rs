@@ -1,0 +1,228 @@
+//! The process that answers the kernel. Its keeper has started it, and says when it may take the mount over, and when it has to
+//! hand it over. It may import all folders except `keeper`.
+
+mod hand_over;
+mod origin;
+
+use crate::fuse::Dispatcher;
+use crate::fuse::admission::Admission;
+use crate::journal::Journal;
+use crate::kernel::connection;
+use crate::kernel::identity::Identity;
+use crate::link::{self, Link};
+use crate::operations::Mount;
+use crate::{Cache, Options};
+use client::{Client, FileKind};
+use common::wire::path::inode_path;
+use fuser::Session;
+use futures::future::LocalBoxFuture;
+use origin::{Origin, session_config};
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+
+/// When the mount is about to end, written data is sent this often.
+const SENT_EVERY: Duration = Duration::from_secs(1);
+
+/// This process, as a worker.
+pub struct Worker {
+    link: Arc<Link>,
+    journal: Arc<Journal>,
+    /// The connection to the kernel, unless this is the first worker.
+    device: Option<OwnedFd>,
+}
+
+/// A worker that only waits for its turn.
+struct Ready {
+    client: Client,
+    mount: Arc<Mount>,
+    admission: Arc<Admission>,
+    session: Session<Dispatcher>,
+}
+
+impl Worker {
+    /// # Errors
+    /// No keeper has started this process.
+    pub fn attach() -> io::Result<Worker> {
+        let (link, no_keeper) =
+            (Link::to_keeper()?, || io::Error::other("only `cairn mount` itself starts workers"));
+        let mut files = link
+            .receive()
+            .filter(|message| message.code == link::BEGIN)
+            .ok_or_else(no_keeper)?
+            .files
+            .into_iter();
+        let journal = Journal::new(files.next().ok_or_else(no_keeper)?.into());
+        Ok(Worker { link: Arc::new(link), journal, device: files.next() })
+    }
+
+    /// What is mounted; `None` if this worker has to mount.
+    ///
+    /// # Errors
+    /// This build cannot read the journal.
+    pub fn mounted(&self) -> io::Result<Option<Identity>> {
+        Ok(self.origin()?.map(|origin| origin.identity))
+    }
+
+    fn origin(&self) -> io::Result<Option<Origin>> {
+        let decode =
+            |bytes: Vec<u8>| Origin::decode(&bytes).ok_or_else(|| io::Error::other("the journal is damaged"));
+        self.device.as_ref().map(|_| decode(self.journal.read_origin()?)).transpose()
+    }
+
+    /// Tells the keeper why this process ends.
+    pub fn report(&self, error: &str) {
+        // The keeper may have ended.
+        let _ = self.link.send(link::FAILED, error, &[]);
+    }
+
+    /// Mounts at `point`, an absolute path without links, or takes the mount over. Calls `serving` when it answers the kernel, and
+    /// returns when the mount has ended. The caller must not wait for the runtime's threads then: one of them can still be
+    /// blocked on `/dev/fuse`. After a hand-over, it ends the process instead.
+    pub fn serve<'a>(
+        &'a self,
+        client: Client,
+        point: &'a Path,
+        options: Options,
+        serving: Box<dyn FnOnce() + 'a>,
+    ) -> LocalBoxFuture<'a, io::Result<()>> {
+        // Without generics, so that the mount is compiled in this crate and not in its caller.
+        Box::pin(async move {
+            let mut orders = self.orders()?;
+            let ready = self.prepare(client, point, &options).await?;
+            let refuses_resent = loop {
+                match orders.recv().await.unwrap_or(link::STOP) {
+                    link::STOP => return ready.mount.end().await,
+                    order @ (link::SERVE | link::SERVE_ONLY_NEW) => break order == link::SERVE_ONLY_NEW,
+                    _ => {}
+                }
+            };
+            let mut inherited = self.journal.take_over()?;
+            ready.mount.resume(&self.journal, &mut inherited).await.map_err(io::Error::other)?;
+            ready.admission.resume(&mut inherited, refuses_resent);
+            serving();
+            self.run(ready, options.cache, orders).await
+        })
+    }
+
+    /// The codes of the keeper's messages.
+    fn orders(&self) -> io::Result<UnboundedReceiver<u8>> {
+        let ((sender, orders), link) = (unbounded_channel(), self.link.clone());
+        let forward =
+            move || while link.receive().is_some_and(|message| sender.send(message.code).is_ok()) {};
+        std::thread::Builder::new().name("keeper".into()).spawn(forward)?;
+        Ok(orders)
+    }
+
+    /// Does all that can fail while another worker still serves, and tells the keeper.
+    async fn prepare(&self, client: Client, point: &Path, options: &Options) -> io::Result<Ready> {
+        let known = self.origin()?;
+        let path =
+            known.as_ref().map_or_else(|| options.root.clone(), |origin| inode_path(origin.identity.root_id));
+        let root = client.lookup(&path).await.map_err(io::Error::other)?;
+        if root.kind != FileKind::Directory {
+            return Err(io::Error::new(
+                io::ErrorKind::NotADirectory,
+                "what is to be mounted is no directory",
+            ));
+        }
+        let mut origin = match known {
+            Some(origin) => origin,
+            // By now the client has found its credential file.
+            None => Origin::new(&client, Identity::new(&client, root.file, &options.root), point).await,
+        };
+        let mount = Mount::start(
+            client.clone(),
+            &self.journal,
+            (root, origin.has_acls),
+            options,
+            origin.name.clone(),
+        );
+        let (mount, admission) = (Arc::new(mount.await?), Admission::new(self.journal.clone()));
+        let dispatcher = Dispatcher::new(mount.clone(), admission.clone(), origin.identity.clone(), options)?;
+        let (session, new_mount) = match &self.device {
+            Some(device) => {
+                let offer = origin.offer.limited_to(origin.terms);
+                let (session, terms) =
+                    connection::join(dispatcher, device.as_fd(), offer, session_config(options))?;
+                if terms != origin.terms {
+                    return Err(io::Error::other(
+                        "this build uses other features of FUSE: unmount and mount again",
+                    ));
+                }
+                (session, None)
+            }
+            None => {
+                let new_mount = origin.mount(point, options)?;
+                let (session, terms) =
+                    connection::join(dispatcher, new_mount.as_fd(), origin.offer, session_config(options))?;
+                origin.terms = terms;
+                self.journal.write_origin(&origin.encode())?;
+                (session, Some(new_mount))
+            }
+        };
+        mount.view().connect(session.notifier(), &session)?;
+        let device = new_mount.as_ref().filter(|_| origin.offer.can_resend()).map(AsFd::as_fd);
+        self.link.send(link::READY, "", device.as_slice())?;
+        // From now on only the keeper unmounts.
+        std::mem::forget(new_mount);
+        Ok(Ready { client, mount, admission, session })
+    }
+
+    async fn run(&self, ready: Ready, cache: Cache, mut orders: UnboundedReceiver<u8>) -> io::Result<()> {
+        let Ready { client, mount, admission, session } = ready;
+        let mut tasks = tokio::task::JoinSet::new();
+        tasks.spawn(mount.clone().keep_orphans());
+        tasks.spawn(mount.clone().settle_files());
+        if cache == Cache::Strict {
+            tasks.spawn(mount.clone().watch_paged_files());
+        }
+        let mut served = tokio::task::spawn_blocking(move || session.run());
+        self.link.send(link::SERVING, "", &[]).unwrap_or_else(|error| self.leave(Err(error)));
+        loop {
+            let order = tokio::select! {
+                served = &mut served => match served.map_err(io::Error::other).flatten() {
+                    Ok(()) => break,
+                    failed => self.leave(failed),
+                },
+                order = orders.recv() => order.unwrap_or(link::STOP),
+            };
+            match order {
+                link::STOP => break,
+                link::SEND_FILES => _ = tasks.spawn(send_files(client.clone())),
+                link::HAND_OVER => match hand_over::come_to_rest(&mount, &admission).await {
+                    Ok(_closed) => {
+                        mount.hand_over(&self.journal).await;
+                        self.leave(Ok(()));
+                    }
+                    Err(why) => self
+                        .link
+                        .send(link::REFUSED, &why, &[])
+                        .unwrap_or_else(|error| self.leave(Err(error))),
+                },
+                _ => {}
+            }
+        }
+        drop(tasks);
+        mount.end().await
+    }
+
+    /// Ends the process, and leaves the mount to the next worker. Nothing may be dropped: records would leave the journal, and
+    /// waiting requests would be answered with errors.
+    fn leave(&self, outcome: io::Result<()>) -> ! {
+        if let Err(error) = &outcome {
+            self.report(&error.to_string());
+        }
+        std::process::exit(outcome.is_err().into())
+    }
+}
+
+async fn send_files(client: Client) {
+    loop {
+        client.send_open_files();
+        tokio::time::sleep(SENT_EVERY).await;
+    }
+}

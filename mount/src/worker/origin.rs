@@ -1,0 +1,133 @@
+//! How a mount was made. The first worker mounts, and writes that into the journal. Later workers need no path: directories may
+//! have been renamed since.
+
+use crate::fuse::settings::Settings;
+use crate::journal::words_of;
+use crate::kernel::connection::{Offer, Terms};
+use crate::kernel::identity::Identity;
+use crate::{Options, kernel};
+use client::Client;
+use common::wire::client_master::ACL_RULES;
+use fuser::{Config, Filesystem, KernelConfig, MountOption, Request, Session, SessionACL};
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+/// How long a mount waits for masters that have not agreed on their version yet. After that, it does without access
+/// control lists.
+const AGREED_WITHIN: Duration = Duration::from_secs(5);
+/// The words before the texts.
+const WORDS: usize = 7;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Origin {
+    pub identity: Identity,
+    /// Stands for the mount in the masters' lists.
+    pub name: String,
+    pub has_acls: bool,
+    pub offer: Offer,
+    pub terms: Terms,
+}
+
+/// Answers only the kernel's first request.
+pub struct Negotiator {
+    settings: Settings,
+    has_acls: bool,
+    offer: Arc<OnceLock<Offer>>,
+}
+
+impl Filesystem for Negotiator {
+    fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        self.offer.get_or_init(|| Offer::of(config));
+        self.settings.negotiate(config, self.has_acls);
+        Ok(())
+    }
+}
+
+pub fn session_config(options: &Options) -> Config {
+    let mut config = Config::default();
+    config.mount_options = vec![MountOption::FSName(options.source.clone()), MountOption::DefaultPermissions];
+    if kernel::takes_subtype() {
+        // `fuser` passes `MountOption::Subtype` to `fusermount3` only.
+        config.mount_options.push(MountOption::CUSTOM("subtype=cairn".into()));
+    }
+    config.mount_options.extend(options.mount.iter().cloned());
+    config.acl = if options.allow_other { SessionACL::All } else { SessionACL::Owner };
+    config.n_threads = Some(options.threads);
+    // The kernel would fail the requests that were read from a clone when the worker ends.
+    config.clone_fd = false;
+    config
+}
+
+impl Origin {
+    /// For a mount that is about to be made.
+    pub async fn new(client: &Client, identity: Identity, point: &Path) -> Origin {
+        // Masters of an earlier build refuse this at once. After a start they may need a moment to agree.
+        let agreed = tokio::time::timeout(AGREED_WITHIN, client.wait_for_rules(ACL_RULES, |_| {})).await;
+        let (name, has_acls) = (kernel::name(point), matches!(agreed, Ok(Ok(_))));
+        Origin { identity, name, has_acls, offer: Offer::default(), terms: Terms::default() }
+    }
+
+    /// Mounts, and learns what the kernel offers. The result unmounts when it is dropped.
+    pub fn mount(&mut self, point: &Path, options: &Options) -> io::Result<Session<Negotiator>> {
+        let offer = Arc::new(OnceLock::new());
+        let negotiator =
+            Negotiator { settings: Settings::new(options), has_acls: self.has_acls, offer: offer.clone() };
+        let session = Session::new(negotiator, point, &session_config(options))?;
+        self.offer = *offer.get().expect("a session begins with it");
+        if let Err(error) = kernel::read_ahead(point, options.read_ahead_kib) {
+            tracing::warn!(%error, "cannot set the read-ahead of the kernel; sequential reads are slower");
+        }
+        Ok(session)
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        let Origin { offer: Offer { version: (major, minor), features }, terms, .. } = *self;
+        let words: [u64; WORDS] = [
+            major.into(),
+            minor.into(),
+            features,
+            terms.features,
+            terms.write_bytes_max.into(),
+            self.has_acls.into(),
+            self.name.len() as u64,
+        ];
+        [words.map(u64::to_le_bytes).as_flattened(), self.name.as_bytes(), &self.identity.encode()].concat()
+    }
+
+    pub fn decode(bytes: &[u8]) -> Option<Origin> {
+        let (words, texts) = bytes.split_at_checked(8 * WORDS)?;
+        let [major, minor, offered, agreed, write_bytes_max, has_acls, name_bytes] =
+            words_of(words).collect::<Vec<u64>>().try_into().ok()?;
+        let (name, identity) = texts.split_at_checked(name_bytes as usize)?;
+        Some(Origin {
+            identity: Identity::decode(identity)?,
+            name: str::from_utf8(name).ok()?.into(),
+            has_acls: has_acls != 0,
+            offer: Offer { version: (major as u32, minor as u32), features: offered },
+            terms: Terms { features: agreed, write_bytes_max: write_bytes_max as u32 },
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_origin_keeps_its_format() {
+        let identity = b"00000000000000ab\x007\0/home\0a:1\0";
+        let bytes =
+            [[7u64, 45, 0xff, 0x0f, 4096, 1, 4].map(u64::to_le_bytes).as_flattened(), b"name", identity]
+                .concat();
+        let origin = Origin {
+            identity: Identity::decode(identity).unwrap(),
+            name: "name".into(),
+            has_acls: true,
+            offer: Offer { version: (7, 45), features: 0xff },
+            terms: Terms { features: 0x0f, write_bytes_max: 4096 },
+        };
+        assert_eq!((origin.encode(), Origin::decode(&bytes)), (bytes.clone(), Some(origin)));
+    }
+}
