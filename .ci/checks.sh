@@ -64,10 +64,26 @@ prefix() {
     return $rc
 }
 
+# Restarts the worker of a mount, or kills it, while programs use it. COUNT and NAMES make the runs longer.
+restarts() {
+    local dir run rc=0 cairn=${CAIRN:-$PWD/target/debug/cairn}
+    dir=$(mktemp -d)
+    mkdir "$dir"/{mnt,other}
+    "$cairn" up --detach --dir "$dir/c" --chunkservers 3 || return 1
+    "$cairn" --cluster "$dir/c" mount --detach --log "$dir/log.other" "$dir/other" || return 1
+    for run in "restart --threads=2" "restart --write-behind" "kill --threads=1"; do
+        "$cairn" --cluster "$dir/c" mount --detach --log "$dir/log" "${run#* }" "$dir/mnt" || return 1
+        ops/suites/mount/restarts/run.py "${run% *}" "${COUNT:-8}" "$dir/mnt" "$dir/other" --cairn "$cairn" --names "${NAMES:-1500}" || rc=1
+        umount "$dir/mnt" || rc=1
+    done
+    umount "$dir/other" && "$cairn" down --dir "$dir/c" && rm -rf "$dir" || rc=1
+    return $rc
+}
+
 # Checks the Python programs that have types. Earlier ones have none.
 typed_python() {
     local tools=$PWD/target/tools/python
-    local folder folders=(ops/suites/mount/{crash_order,locked_files}) peers=(bench/peers/{objects,trees,shared_tree}.py)
+    local folder folders=(ops/suites/mount/{crash_order,locked_files,restarts}) peers=(bench/peers/{objects,trees,shared_tree}.py)
     [ -x "$tools/bin/mypy" ] || { python3 -m venv "$tools" && "$tools/bin/pip" install -q ruff==0.17.8 mypy==2.5.0; } || return 1
     "$tools/bin/ruff" check "${folders[@]}" "${peers[@]}" ops/suites/s3 client/python && "$tools/bin/mypy" --strict "${peers[@]}" || return 1
     # One folder at a time, since their modules have the same names.

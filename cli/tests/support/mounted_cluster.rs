@@ -63,7 +63,10 @@ pub fn is_mounted(point: &Path) -> bool {
 
 /// The process that answers the kernel for this keeper.
 pub fn worker_of(keeper: &Child) -> u32 {
-    ops::cluster::child_of(keeper.id()).expect("a mount has a worker")
+    let children = fs::read_to_string(format!("/proc/{0}/task/{0}/children", keeper.id())).unwrap();
+    // One that has ended may still be listed.
+    let runs = |pid: &&str| fs::read_link(format!("/proc/{pid}/exe")).is_ok();
+    children.split_whitespace().find(runs).expect("a mount has a worker").parse().unwrap()
 }
 
 /// Mounts at a new directory.

@@ -2,6 +2,7 @@
 
 mod bound;
 mod clones;
+mod crashes;
 mod ending;
 mod failures;
 mod full_cluster;
@@ -15,6 +16,8 @@ mod mount_table;
 mod new_file_attributes;
 mod references;
 mod request_counts;
+mod restarts;
 mod strangers;
 mod users;
+mod workers;
 mod write_errors;

@@ -1,0 +1,191 @@
+//! `cairn mount --restart`, and the locks that outlive a worker.
+
+use super::workers::{blocked_in, crash, open, restart, small_cluster};
+use crate::support::cairn;
+use crate::support::mounted_cluster::{SecondMount, Source, is_mounted, worker_of};
+use crate::support::needs::{Need, require};
+use crate::support::own_process::has_run_in_own_process;
+use crate::support::wait::until;
+use rustix::fs::{FlockOperation, fcntl_lock};
+use std::fs::{self, Permissions, TryLockError};
+use std::io::{Read, Write};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
+use std::os::unix::net::{SocketAddr, UnixStream};
+use std::process::{Command, Stdio};
+
+#[test]
+fn programs_notice_no_restart() {
+    if !require(&[Need::Fuse]) || has_run_in_own_process() {
+        return;
+    }
+    let m = small_cluster(&[]);
+    for (name, args) in
+        [("plain", &[][..]), ("behind", &["--write-behind"]), ("strict", &["--strict", "--threads", "3"])]
+    {
+        let mount = m.again(name, args);
+        let at = |path: &str| mount.point.join(name).join(path);
+        fs::create_dir_all(at("many")).unwrap();
+        (0..2000).for_each(|n| fs::write(at(&format!("many/{n:0100}")), "").unwrap());
+        let (mut listing, worker) = (fs::read_dir(at("many")).unwrap(), worker_of(&mount.process));
+        let (mut file, mut deleted) = (open(&at("file")), open(&at("deleted")));
+        fs::remove_file(at("deleted")).unwrap();
+        for round in 0..3 {
+            listing.by_ref().take(600).for_each(|entry| fs::remove_file(entry.unwrap().path()).unwrap());
+            file.write_all(&[round; 10]).and_then(|()| deleted.write_all(&[round; 10])).unwrap();
+            fs::write(at(&round.to_string()), [round]).unwrap();
+            restart(&mount.point).unwrap();
+        }
+        assert_ne!(worker_of(&mount.process), worker);
+        listing.for_each(|entry| fs::remove_file(entry.unwrap().path()).unwrap());
+        fs::remove_dir(at("many")).expect("no name was skipped");
+        let (expected, mut found) = ([[0; 10], [1; 10], [2; 10]].concat(), vec![9; 30]);
+        file.sync_all().and_then(|()| deleted.read_exact_at(&mut found, 0)).unwrap();
+        assert_eq!(
+            (fs::read(m.at(name).join("file")).unwrap(), found),
+            (expected.clone(), expected),
+            "{name}"
+        );
+        (0..3).for_each(|round| assert_eq!(fs::read(m.at(name).join(round.to_string())).unwrap(), [round]));
+    }
+}
+
+#[test]
+fn a_lock_excludes_throughout_and_its_waiters_get_it_afterwards() {
+    if !require(&[Need::Fuse]) || has_run_in_own_process() {
+        return;
+    }
+    let m = small_cluster(&[]);
+    let other = m.again("other", &[]);
+    let (held, here, there) = (open(&m.at("f")), open(&m.at("f")), open(&other.point.join("f")));
+    let (ranges, unused) = (open(&m.at("ranges")), open(&m.at("unused")));
+    held.lock().unwrap();
+    fcntl_lock(&ranges, FlockOperation::LockExclusive).unwrap();
+    // The mount keeps its claim.
+    unused.lock().and_then(|()| unused.unlock()).unwrap();
+    std::thread::scope(|scope| {
+        let waiters = [&here, &there].map(|file| {
+            blocked_in(scope, "request_wait_answer", move || file.lock().and_then(|()| file.unlock()))
+        });
+        for round in 0..4 {
+            if round % 2 == 0 {
+                restart(&m.point).unwrap()
+            } else {
+                crash(&m.process)
+            }
+            for point in [&other.point, &m.point] {
+                assert!(matches!(open(&point.join("f")).try_lock(), Err(TryLockError::WouldBlock)));
+            }
+            let refused =
+                fcntl_lock(open(&other.point.join("ranges")), FlockOperation::NonBlockingLockShared);
+            assert_eq!(refused, Err(rustix::io::Errno::AGAIN));
+            assert!(waiters.iter().all(|waiter| !waiter.is_finished()));
+        }
+        open(&other.point.join("unused")).lock().unwrap();
+        held.write_all_at(b"still mine", 0).and_then(|()| held.unlock()).unwrap();
+        waiters.into_iter().for_each(|waiter| waiter.join().unwrap().unwrap());
+    });
+    drop(ranges);
+    fcntl_lock(open(&other.point.join("ranges")), FlockOperation::LockExclusive).unwrap();
+}
+
+#[test]
+fn a_mount_goes_on_if_its_restart_fails() {
+    if !require(&[Need::Fuse]) || has_run_in_own_process() {
+        return;
+    }
+    let (mut m, dir) = (small_cluster(&[]), tempfile::tempdir().unwrap());
+    let (installed, point) = (dir.path().join("cairn"), m.point.with_extension("installed"));
+    let install = |program: &[u8]| {
+        let new = installed.with_extension("new");
+        fs::write(&new, program)
+            .and_then(|()| fs::set_permissions(&new, Permissions::from_mode(0o755)))
+            .unwrap();
+        fs::rename(new, &installed).unwrap();
+    };
+    let binary = fs::read(cairn()).unwrap();
+    install(&binary);
+    fs::create_dir(&point).unwrap();
+    let process = Command::new(&installed)
+        .args(m.cluster.mount_args())
+        .arg(&point)
+        .stdout(Stdio::null())
+        .spawn()
+        .unwrap();
+    let mount = SecondMount { point, process };
+    until("the cluster is not mounted", || is_mounted(&mount.point));
+    let mut file = open(&mount.point.join("f"));
+    let worker = worker_of(&mount.process);
+    let mut fails = |with: &str| {
+        file.write_all(b"x").unwrap();
+        let error = restart(&mount.point).unwrap_err().to_string();
+        assert!(error.contains(with) && worker_of(&mount.process) == worker, "{error}");
+    };
+    install(b"#!/bin/sh\nexit 3\n");
+    fails("exit status: 3");
+    fs::remove_file(&installed).unwrap();
+    fails("cannot run");
+    install(&binary);
+    m.cluster.kill("m1").unwrap();
+    fails("has not reached the masters");
+    m.cluster.start("m1").unwrap();
+    file.sync_all().unwrap();
+
+    // After a crash, the program that has served goes on.
+    install(b"broken");
+    crash(&mount.process);
+    file.write_all(b"y").and_then(|()| file.sync_all()).unwrap();
+    assert_eq!(fs::read(m.at("f")).unwrap(), b"xxxy");
+    install(&binary);
+    restart(&mount.point).unwrap();
+    let program = fs::metadata(format!("/proc/{}/exe", worker_of(&mount.process))).unwrap();
+    assert_eq!(program.ino(), fs::metadata(&installed).unwrap().ino());
+}
+
+#[test]
+fn the_command_changes_no_option() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let m = small_cluster(&["--wait", "30", "-o", "noexec"]);
+    fs::write(m.at("f"), "").unwrap();
+    let run = |args: &[&str], point: &std::path::Path| {
+        let out = Command::new(cairn()).arg("mount").args(args).arg(point).output().unwrap();
+        (out.status.success(), String::from_utf8([out.stdout, out.stderr].concat()).unwrap())
+    };
+    assert_eq!(
+        run(&["--restart"], &m.point),
+        (true, format!("restarted the mount on {}\n", m.point.display()))
+    );
+    assert_eq!(run(&["-o", "remount,rw,nosuid,noexec,wait=30,_netdev"], &m.point), (true, String::new()));
+    for (args, point, reason) in [
+        (&["-o", "remount,ro,noexec,wait=30"][..], &*m.point, "to change options (ro)"),
+        (&["--restart", "--strict"], &m.point, "strict"),
+        (&["--restart"], m.point.parent().unwrap(), "no cluster is mounted there"),
+    ] {
+        let (is_done, said) = run(args, point);
+        assert!(!is_done && said.contains(reason), "{args:?}: {said}");
+    }
+}
+
+#[test]
+fn a_keeper_serves_no_other_user() {
+    if !require(&[Need::Root, Need::Fuse]) {
+        return;
+    }
+    let m = small_cluster(&["--allow-other"]);
+    let (device, worker) = (fs::metadata(&m.point).unwrap().dev(), worker_of(&m.process));
+    let prefix = format!("@cairn-mount/{}:{}/", rustix::fs::major(device), rustix::fs::minor(device));
+    let sockets = fs::read_to_string("/proc/net/unix").unwrap();
+    let name = sockets.split_whitespace().find(|word| word.starts_with(&prefix)).unwrap()[1..].to_owned();
+    let asks = move || {
+        let nobody = rustix::process::Uid::from_raw(65534);
+        rustix::thread::set_thread_res_uid(nobody, nobody, nobody).unwrap();
+        let (mut stream, mut answer) =
+            (UnixStream::connect_addr(&SocketAddr::from_abstract_name(name).unwrap()).unwrap(), vec![]);
+        // The keeper may have closed the connection by now.
+        let _ = stream.write_all(b"R").and_then(|()| stream.read_to_end(&mut answer));
+        answer
+    };
+    assert_eq!((std::thread::spawn(asks).join().unwrap(), worker_of(&m.process)), (vec![], worker));
+}
