@@ -10,10 +10,10 @@
 use crate::journal::{Inherited, Journal, Kind};
 use crate::kernel::{Errno, Outcome};
 use crate::pending::Pending;
-use client::{Client, DirEntry};
-use common::FileId;
+use client::{Attr, Client, DirEntry, Entry};
 use common::limits::LIST_PAGE_MAX;
 use common::wire::path::inode_path;
+use common::{FileId, wire};
 use fuser::FileHandle;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, MutexGuard};
@@ -42,19 +42,22 @@ impl Directories {
         self.listings.lock().expect("never poisoned")
     }
 
-    fn listing(&self, directory: FileId, marks: BTreeMap<u64, Vec<u8>>) -> Arc<Listing> {
-        let state =
-            Mutex::new(State { page: Arc::new(Page { more: true, ..Page::default() }), marks, fits: FITS });
+    fn listing(&self, directory: FileId, page: Page, marks: BTreeMap<u64, Vec<u8>>) -> Arc<Listing> {
+        let state = Mutex::new(State { page: Arc::new(page), marks, fits: FITS });
         Arc::new(Listing { client: self.client.clone(), pending: self.pending.clone(), directory, state })
     }
 
     pub fn open(&self, handle: FileHandle, directory: FileId) {
-        self.listings().insert(handle, self.listing(directory, BTreeMap::from([(0, vec![])])));
+        self.listings()
+            .insert(handle, self.listing(directory, Page::before_all(), BTreeMap::from([(0, vec![])])));
     }
 
     /// If the handle is that of a worker that has crashed, its positions are unknown.
     pub fn get(&self, handle: FileHandle, directory: FileId) -> Arc<Listing> {
-        self.listings().entry(handle).or_insert_with(|| self.listing(directory, BTreeMap::new())).clone()
+        self.listings()
+            .entry(handle)
+            .or_insert_with(|| self.listing(directory, Page::before_all(), BTreeMap::new()))
+            .clone()
     }
 
     pub fn close(&self, handle: FileHandle) {
@@ -66,30 +69,37 @@ impl Directories {
         for (handle, listing) in self.listings().iter() {
             // Only a request of a program that was killed can still use it.
             let Ok(state) = listing.state.try_lock() else { continue };
-            let leave = |position, is_end: bool, name: &[u8]| {
-                let words = [handle.0, listing.directory.0, position, is_end.into()];
-                std::mem::forget(journal.add(Kind::Position, &words, name));
-            };
-            state.marks.iter().for_each(|(position, name)| leave(*position, false, name));
-            state
-                .rest(state.page.first)
-                .iter()
-                .for_each(|(position, entry)| leave(position, false, &entry.name));
-            if !state.page.more {
-                leave(state.page.end(), true, &[]);
+            let (handle, directory, page) = (handle.0, listing.directory.0, &state.page);
+            for (position, name) in &state.marks {
+                std::mem::forget(journal.add(Kind::Position, &[handle, *position], name));
             }
+            // Of kept entries, only names, inodes and kinds are used.
+            let entry = |entry: &DirEntry| Entry {
+                name: entry.name.clone(),
+                attr: Attr { target: vec![], ..entry.known.attr.clone() },
+            };
+            let entries = wire::to_vec(&page.entries.iter().map(entry).collect::<Vec<_>>());
+            std::mem::forget(journal.add(
+                Kind::Page,
+                &[handle, directory, page.first, page.more.into()],
+                &entries,
+            ));
         }
     }
 
     /// Continues with the positions that the last worker has left.
     pub fn resume(&self, inherited: &mut Inherited) {
-        for (_, [handle, directory, position, is_end], name) in inherited.take(Kind::Position) {
-            let listing = self.get(FileHandle(handle), FileId(directory));
-            let mut state = listing.state.try_lock().expect("no request has come yet");
-            match is_end {
-                0 => drop(state.marks.insert(position, name)),
-                _ => state.page = Arc::new(Page { first: position, ..Page::default() }),
-            }
+        let mut marks: HashMap<u64, BTreeMap<u64, Vec<u8>>> = HashMap::new();
+        for (_, [handle, position], name) in inherited.take(Kind::Position) {
+            marks.entry(handle).or_default().insert(position, name);
+        }
+        // A page is written last, so a listing that has one is complete.
+        for (_, [handle, directory, first, more], entries) in inherited.take(Kind::Page) {
+            let entries: Vec<Entry> = wire::from_slice(&entries).expect("the journal has this version");
+            let page =
+                Page { first, entries: entries.into_iter().map(DirEntry::from).collect(), more: more != 0 };
+            let listing = self.listing(FileId(directory), page, marks.remove(&handle).unwrap_or_default());
+            self.listings().insert(FileHandle(handle), listing);
         }
     }
 }
@@ -122,7 +132,6 @@ enum ListingDetail {
 }
 
 /// Consecutive entries of a directory.
-#[derive(Default)]
 struct Page {
     /// The position of the first entry.
     first: u64,
@@ -132,6 +141,10 @@ struct Page {
 }
 
 impl Page {
+    fn before_all() -> Page {
+        Page { first: 0, entries: vec![], more: true }
+    }
+
     fn end(&self) -> u64 {
         self.first + self.entries.len() as u64
     }

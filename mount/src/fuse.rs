@@ -221,6 +221,9 @@ impl Filesystem for Dispatcher {
     fn getattr(&self, req: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
         let Some((call, reply)) = self.call(req, Op::Getattr, reply) else { return };
         let id = self.view.id(ino);
+        if let Some(Err(e)) = fh.map(|fh| self.check_handle(ino, fh)) {
+            return reply.error(e);
+        }
         if let Some(stat) = self.mount.known_attr(id, req.pid()) {
             return self.view.reply_attr(reply, &stat);
         }

@@ -2,10 +2,11 @@
 //! changes no names, and imports only `kernel` and `journal`.
 
 pub(crate) mod early_reads;
+mod records;
 pub(crate) mod small_files;
 pub(crate) mod unsaved;
 
-use crate::journal::{Inherited, Journal, Kind, Record};
+use crate::journal::{Journal, Kind, Record};
 use crate::kernel::{Errno, Outcome};
 use client::{Client, ExactStat, KnownErrors, OpenFile, Unsaved};
 use common::FileId;
@@ -41,6 +42,16 @@ struct Handle {
     is_lost: bool,
 }
 
+impl Handle {
+    /// `count` is the number of lost handles.
+    fn lose(&mut self, count: &AtomicUsize) {
+        if !std::mem::replace(&mut self.is_lost, true) {
+            self.record.set(2, 1);
+            count.fetch_add(1, Ordering::Release);
+        }
+    }
+}
+
 struct Open {
     file: Arc<OpenFile>,
     handles: HashMap<u64, Handle>,
@@ -68,10 +79,10 @@ impl Open {
         }
     }
 
-    fn add(&mut self, handle: FileHandle, record: Record) {
-        self.handles
-            .insert(handle.0, Handle { record, known_errors: KnownErrors::default(), is_lost: false });
+    fn add(&mut self, handle: FileHandle, record: Record) -> &mut Handle {
         self.can_be_mapped |= access_mode(handle) == libc::O_RDWR;
+        let added = Handle { record, known_errors: KnownErrors::default(), is_lost: false };
+        self.handles.entry(handle.0).insert_entry(added).into_mut()
     }
 
     fn end(&self) {
@@ -112,32 +123,19 @@ impl Handles {
         self.files.lock().expect("never poisoned")
     }
 
-    /// Continues with the handles of the last worker, and returns them. `open` gets a file and the size of its chunks.
-    pub fn resume(
-        &self,
-        inherited: &mut Inherited,
-        open: impl Fn(FileId, u64) -> OpenFile,
-    ) -> Vec<(FileId, FileHandle)> {
-        let resume = |(record, [file, handle, is_lost, chunk_bytes], _): (Record, [u64; 4], _)| {
-            let (file, handle) = (FileId(file), FileHandle(handle));
-            let fresh = || Open::new(&self.journal, open(file, chunk_bytes), false);
-            self.table().entry(file).or_insert_with(fresh).add(handle, record);
-            if is_lost != 0 {
-                self.lose(file, |number| number == handle.0);
-            }
-            (file, handle)
-        };
-        inherited.take(Kind::Handle).map(resume).collect()
-    }
-
     /// These handles of a file fail until they are closed.
     pub fn lose(&self, file: FileId, is_lost: impl Fn(u64) -> bool) {
         for (number, handle) in self.table().get_mut(&file).into_iter().flat_map(|open| &mut open.handles) {
-            if is_lost(*number) && !std::mem::replace(&mut handle.is_lost, true) {
-                handle.record.set(2, 1);
-                self.lost.fetch_add(1, Ordering::Release);
+            if is_lost(*number) {
+                handle.lose(&self.lost);
             }
         }
+    }
+
+    /// Whether a file has a handle that is lost.
+    pub fn has_lost(&self, file: FileId) -> bool {
+        let has_any = |open: &Open| open.handles.values().any(|handle| handle.is_lost);
+        self.lost.load(Ordering::Acquire) > 0 && self.table().get(&file).is_some_and(has_any)
     }
 
     /// Fails if a handle is lost.
@@ -172,14 +170,6 @@ impl Handles {
         marks.into_iter().filter(|(_, mark)| mark.get() != Unsaved::Nothing).map(|(file, _)| file).collect()
     }
 
-    /// The errors of writes that all writers of a file know.
-    pub fn errors_known_to_all(&self, file: FileId) -> KnownErrors {
-        let files = self.table();
-        let handles = files.get(&file).into_iter().flat_map(|open| &open.handles);
-        let writers = handles.filter(|(number, _)| is_writer(FileHandle(**number)));
-        writers.map(|(_, handle)| handle.known_errors).min().unwrap_or(KnownErrors::ALL)
-    }
-
     pub fn early_reads(&self) -> &EarlyReads {
         &self.early_reads
     }
@@ -201,7 +191,7 @@ impl Handles {
         let open = if is_new { OpenFile::made } else { OpenFile::new };
         let fresh = || Open::new(&self.journal, open(client, seen), is_new);
         let open = files.entry(seen.attr.file).or_insert_with(fresh);
-        let words = [seen.attr.file.0, handle.0, 0, seen.attr.chunk_bytes];
+        let words = [seen.attr.file.0, handle.0, 0, seen.attr.chunk_bytes, 0];
         open.add(handle, self.journal.add(Kind::Handle, &words, &[]));
         if is_writer(handle) {
             client.cancel_seal(seen.attr.file);

@@ -39,14 +39,15 @@ const CONTINUED: u64 = 1;
 /// | `Client` | The two halves of the id under which the worker changes metadata | |
 /// | `Inode` | File, answers, flags, length, mode without set-id bits, access control lists | |
 /// | `Name` | Directory, file | The name |
-/// | `Handle` | File, handle, whether it is lost, size of a chunk | |
+/// | `Handle` | File, handle, whether it is lost, size of a chunk, an error that it has not returned yet | |
 /// | `Unsaved` | File, whether data or only a time is unsaved | |
 /// | `Begun` | Id of a request that must not be carried out twice | |
 /// | `Lease` | The two halves of the holder of locks, the end of its lease | |
 /// | `Claim` | File, whether it is for `flock` | |
 /// | `Lock` | File, whether it is of `flock`, owner, process, number of handles | Words: the handles, then three for each range |
 /// | `Delayed` | Whether write-behind has unsent or lost changes | |
-/// | `Position` | Handle, directory, position, whether the directory ends there | The name before it |
+/// | `Position` | Handle of a directory, position | The name before it |
+/// | `Page` | Handle, directory, position of the first entry, whether more follow | Names and attributes, as on the wire |
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Client = 2,
@@ -60,6 +61,7 @@ pub enum Kind {
     Lock = 10,
     Delayed = 11,
     Position = 12,
+    Page = 13,
 }
 
 pub struct Journal {
@@ -148,7 +150,7 @@ impl Journal {
     pub fn write_origin(&self, origin: &[u8]) -> io::Result<()> {
         let header = [&VERSION.to_le_bytes(), &(origin.len() as u64).to_le_bytes(), origin].concat();
         if header.len() as u64 > HEADER_BYTES {
-            return Err(io::Error::other("the list of masters and the mounted path are longer than 64 KiB"));
+            return Err(io::Error::other("the credential file and the mounted path are longer than 64 KiB"));
         }
         self.file.write_all_at(&header, 0)
     }

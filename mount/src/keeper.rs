@@ -102,6 +102,8 @@ struct Keeper {
     /// Since when no worker has served.
     vacant_since: Option<Instant>,
     crashes: VecDeque<Instant>,
+    /// Whether a waiting request may have caused the last crashes.
+    suspects_requests: bool,
     sends_files: bool,
     is_stopping: bool,
 }
@@ -127,6 +129,7 @@ pub fn keep(plan: Plan, mounted: impl FnOnce(Mounted)) -> io::Result<()> {
         restart: None,
         vacant_since: None,
         crashes: VecDeque::new(),
+        suspects_requests: false,
         sends_files: false,
         is_stopping: false,
     };
@@ -322,7 +325,9 @@ impl Keeper {
         if end.status.is_none_or(|status| !status.success()) {
             tracing::error!(why = %end.why, "the worker of this mount has ended; another one takes over");
         }
-        self.count_failure(id, end).map(|()| false)
+        self.count_failure(id, end)?;
+        self.suspects_requests = end.is_crash() && self.recent_crashes() >= CRASHES_TO_REFUSE;
+        Ok(false)
     }
 
     fn on_failed_start(&mut self, id: u32, end: End) -> io::Result<()> {
@@ -367,10 +372,7 @@ impl Keeper {
             ));
         }
         if let Some(Next { process, .. }) = self.next.take_if(|next| next.is_ready) {
-            process.tell(
-                if self.recent_crashes() < CRASHES_TO_REFUSE { link::SERVE } else { link::SERVE_ONLY_NEW },
-                &[],
-            );
+            process.tell(if self.suspects_requests { link::SERVE_ONLY_NEW } else { link::SERVE }, &[]);
             self.serving = Some(process);
         } else if self.next.is_none()
             && let Err(error) = self.start_next(false)

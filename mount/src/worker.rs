@@ -59,12 +59,12 @@ impl Worker {
         Ok(Worker { link: Arc::new(link), journal, device: files.next() })
     }
 
-    /// What is mounted; `None` if this worker has to mount.
+    /// How to reach the cluster that is mounted; `None` if this worker has to mount.
     ///
     /// # Errors
     /// This build cannot read the journal.
-    pub fn mounted(&self) -> io::Result<Option<Identity>> {
-        Ok(self.origin()?.map(|origin| origin.identity))
+    pub fn mounted(&self) -> io::Result<Option<client::Config>> {
+        self.origin()?.map(|origin| origin.config()).transpose()
     }
 
     fn origin(&self) -> io::Result<Option<Origin>> {
@@ -132,7 +132,7 @@ impl Worker {
         let mut origin = match known {
             Some(origin) => origin,
             // By now the client has found its credential file.
-            None => Origin::new(&client, Identity::new(&client, root.file, &options.root), point).await,
+            None => Origin::new(&client, Identity::new(&client, root.file, &options.root), point).await?,
         };
         let mount = Mount::start(
             client.clone(),

@@ -7,7 +7,7 @@ use crate::support::{background, find_cluster};
 use client::{Client, Config, RepeatedRequests};
 use common::metrics::{CLIENT_HEDGED_READS, CLIENT_REQUESTS, CLIENT_RETRIES, Page};
 use common_net::http::{self, Routes};
-use mount::{Identity, Requests, Worker};
+use mount::{Requests, Worker};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -44,7 +44,8 @@ async fn serve(worker: &Worker, mut args: Mount, cluster: &Option<String>) -> an
     let (mut options, wait) = options::apply(&mut args)?;
     let mounted = worker.mounted()?;
     let (config, point) = match &mounted {
-        Some(identity) => (config_of(identity)?, PathBuf::new()),
+        // The arguments may name both by relative paths.
+        Some(config) => (Config { owner: find_cluster::owner()?, ..config.clone() }, PathBuf::new()),
         None => {
             if let Some(dir) = find_cluster::running_dir(cluster).filter(|_| args.source.is_none()) {
                 // `cairn down` finds the mount by it.
@@ -82,16 +83,6 @@ async fn serve(worker: &Worker, mut args: Mount, cluster: &Option<String>) -> an
         Some(remedy) => Err(anyhow::anyhow!(remedy)),
         None => Ok(served?),
     }
-}
-
-/// How to reach the cluster of an existing mount. The arguments may name it by a relative path.
-fn config_of(identity: &Identity) -> anyhow::Result<Config> {
-    let config = match &identity.credential_file {
-        Some(path) => Config::of_file(&find_cluster::read_file(path)?).map_err(anyhow::Error::msg)?,
-        None => Config::new(identity.masters.split(',').map(String::from).collect()),
-    };
-    let (cluster, credential_file) = (Some(identity.cluster), identity.credential_file.clone());
-    Ok(Config { cluster, credential_file, owner: find_cluster::owner()?, ..config })
 }
 
 async fn listen_again(addr: SocketAddr, routes: Routes) {

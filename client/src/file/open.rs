@@ -233,11 +233,11 @@ impl OpenFile {
         }
     }
 
-    /// Whether a change cannot be saved: a write has failed with another error than these, or the file was emptied and has no
-    /// space for new data.
-    pub fn has_failed(&self, known: KnownErrors) -> bool {
-        let lacks_room = |state: &State| state.emptied.as_ref().is_some_and(|emptied| emptied.is_refused);
-        self.failures.has_new(known) || self.state.try_lock().is_ok_and(|state| lacks_room(&state))
+    /// Whether the file is empty only for its users here, since there was no space for new data.
+    pub fn is_emptied_without_room(&self) -> bool {
+        self.state
+            .try_lock()
+            .is_ok_and(|state| state.emptied.as_ref().is_some_and(|emptied| emptied.is_refused))
     }
 
     /// The file's id.

@@ -5,7 +5,7 @@
 //! or with `FAILED` and the reason.
 
 use crate::kernel;
-use rustix::net::sockopt::socket_peercred;
+use nix::sys::socket::{UnixCredentials, getsockopt, sockopt};
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -27,6 +27,11 @@ const AGAIN: Duration = Duration::from_millis(100);
 const ANSWERED_WITHIN: Duration = Duration::from_secs(90);
 const ANSWER_BYTES_MAX: u64 = 8192;
 
+/// Who is at the other end. Its process id is 0 if it is outside this PID namespace, which the type of rustix cannot hold.
+fn peer(stream: &UnixStream) -> io::Result<UnixCredentials> {
+    Ok(getsockopt(stream, sockopt::PeerCredentials)?)
+}
+
 fn prefix(device: &str) -> String {
     format!("cairn-mount/{device}/")
 }
@@ -47,8 +52,8 @@ pub fn listen(device: &str, asked: impl Fn(Asker) + Send + 'static) -> io::Resul
     let name = format!("{}{:x}", prefix(device), client::boot_time().0);
     let listener = UnixListener::bind_addr(&SocketAddr::from_abstract_name(name)?)?;
     let asks = |stream: &mut UnixStream| -> io::Result<bool> {
-        let (user, mut request) = (socket_peercred(&*stream)?.uid, [0]);
-        if !user.is_root() && user != rustix::process::geteuid() {
+        let (user, mut request) = (peer(stream)?.uid(), [0]);
+        if user != 0 && user != rustix::process::geteuid().as_raw() {
             return Ok(false);
         }
         stream.set_read_timeout(Some(ASKED_WITHIN))?;
@@ -89,9 +94,7 @@ impl KeeperConnection {
         let sockets = String::from_utf8_lossy(&sockets);
         let names = sockets.lines().filter_map(|line| line.split_once(" @")).map(|(_, name)| name);
         let names: BTreeSet<&str> = names.filter(|name| name.starts_with(&prefix)).collect();
-        let is_owners = |stream: &UnixStream| {
-            socket_peercred(stream).is_ok_and(|peer| Some(peer.uid.as_raw()) == entry.owner)
-        };
+        let is_owners = |stream: &UnixStream| peer(stream).is_ok_and(|peer| Some(peer.uid()) == entry.owner);
         let keeper = names.into_iter().rev().filter_map(|name| connect(name).ok()).find(is_owners);
         keeper.map(KeeperConnection).ok_or_else(|| {
             io::Error::other(
@@ -102,8 +105,7 @@ impl KeeperConnection {
 
     /// The command line with which the mount was made.
     pub fn command_line(&self) -> io::Result<Vec<OsString>> {
-        let line =
-            std::fs::read(format!("/proc/{}/cmdline", socket_peercred(&self.0)?.pid.as_raw_nonzero()))?;
+        let line = std::fs::read(format!("/proc/{}/cmdline", peer(&self.0)?.pid()))?;
         let words = line.strip_suffix(&[0]).unwrap_or(&line).split(|byte| *byte == 0);
         Ok(words.map(|word| OsString::from_vec(word.into())).collect())
     }

@@ -411,7 +411,7 @@ mod tests {
     fn locks() -> LockTable {
         let journal = Journal::empty();
         for owner in 1..=3 {
-            std::mem::forget(journal.add(Kind::Handle, &[FILE.file.0, owner * 10, 0, 1], &[]));
+            std::mem::forget(journal.add(Kind::Handle, &[FILE.file.0, owner * 10, 0, 1, 0], &[]));
         }
         let (locks, _) = resumed(&journal);
         locks.mark_used();

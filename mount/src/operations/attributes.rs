@@ -2,7 +2,7 @@
 
 use crate::kernel::{Errno, Outcome, check_wanted, while_wanted};
 use crate::operations::Mount;
-use client::{Attr, Changes, ExactStat, SetTime};
+use client::{Attr, Changes, ExactStat, SetTime, Unsaved};
 use common::FileId;
 use common::wire::path::inode_path;
 use std::time::Instant;
@@ -17,7 +17,10 @@ impl Mount {
         has_right: bool,
         thread: u32,
     ) -> Outcome<Attr> {
-        self.change(id, Box::pin(self.apply_attr(id, size, changes, has_right, thread))).await
+        // Delayed changes of write-behind have a mark of their own.
+        let may_defer = size.is_some() || self.pending.new_files().contains(id);
+        let unsaved = if may_defer { Unsaved::Data } else { Unsaved::Nothing };
+        self.change(id, unsaved, Box::pin(self.apply_attr(id, size, changes, has_right, thread))).await
     }
 
     async fn apply_attr(

@@ -16,9 +16,9 @@ impl Mount {
         self.handles.unsaved(id).map(|(_, mark)| mark.begin(unsaved))
     }
 
-    /// Carries out a change of a file that may defer something.
-    pub(super) async fn change<T>(&self, id: FileId, change: impl Future<Output = T>) -> T {
-        let changing = self.begin_change(id, Unsaved::Data);
+    /// Carries out a change of a file that can leave this much unsaved.
+    pub(super) async fn change<T>(&self, id: FileId, unsaved: Unsaved, change: impl Future<Output = T>) -> T {
+        let changing = self.begin_change(id, unsaved);
         let changed = change.await;
         drop(changing);
         self.settle(id);
@@ -30,7 +30,7 @@ impl Mount {
         self.settle_for(id, KnownErrors::default());
     }
 
-    /// The same if programs know these errors for certain. Returns `false` if a change is in progress.
+    /// The same if these errors cannot get lost. Returns `false` if a change is in progress.
     pub(super) fn settle_for(&self, id: FileId, known: KnownErrors) -> bool {
         let Some((file, mark)) = self.handles.unsaved(id) else { return true };
         mark.settle(|| match self.pending.new_files().has_unsent(id) || self.pending.has_unsent_name(id) {

@@ -42,9 +42,8 @@ impl Mount {
     }
 
     async fn resume_unsaved(&self, inherited: &mut Inherited) {
-        let (lost, written): (Vec<_>, Vec<_>) =
-            unsaved::inherit(inherited).partition(|(_, unsaved, _)| *unsaved == Unsaved::Data);
-        for (file, _, _record) in lost {
+        let marks: Vec<_> = unsaved::inherit(inherited).collect();
+        for &(file, ..) in marks.iter().filter(|(_, unsaved, _)| *unsaved == Unsaved::Data) {
             self.handles.lose(file, |_| true);
             let name = self.view.inodes().names_of(file).pop().map(|(_, name)| name).unwrap_or_default();
             let name = String::from_utf8_lossy(&name);
@@ -52,7 +51,8 @@ impl Mount {
             let view = self.view.clone();
             tokio::spawn(async move { view.drop_pages(file, 0, 0).await });
         }
-        let files: Vec<FileId> = written.iter().map(|(file, ..)| *file).collect();
+        // A file with unsaved data can also have synced writes whose time is not reported.
+        let files: Vec<FileId> = marks.iter().map(|(file, ..)| *file).collect();
         if let Err(error) = self.client.report_written(&files).await {
             tracing::warn!(%error, "cannot report the times of written files to the masters; trying again");
         }
@@ -91,16 +91,14 @@ impl Mount {
         let _ = timeout(SEALED_WITHIN, self.client.send_seals()).await;
     }
 
-    /// Lowers the marks of all files after `save_all`, while no request is in progress. Returns whether only files with errors
-    /// have unsaved data.
+    /// Lowers the marks of all files after `save_all`, while no request is in progress. Returns whether all that can be saved
+    /// is.
     pub fn settle_all(&self) -> bool {
+        self.handles.record_errors();
         self.handles.unsaved_files().into_iter().all(|id| {
             let Some((file, mark)) = self.handles.unsaved(id) else { return true };
-            let known = self.handles.errors_known_to_all(id);
-            self.settle_for(id, known)
-                && (mark.get() < Unsaved::Data
-                    || file.has_failed(known)
-                    || self.pending.check_lost().is_err())
+            let is_hopeless = || file.is_emptied_without_room() || self.pending.check_lost().is_err();
+            self.settle_for(id, KnownErrors::ALL) && (mark.get() < Unsaved::Data || is_hopeless())
         })
     }
 

@@ -176,7 +176,7 @@ impl Mount {
             self.view.begin_write(to, at.saturating_add(range.end - range.start), WritePath::Direct);
         let cloned = async move {
             self.clear_set_ids(to, has_right).await?;
-            self.change(to, self.clone_range(from, range, to, at)).await
+            self.change(to, Unsaved::Data, self.clone_range(from, range, to, at)).await
         };
         // After `EOPNOTSUPP` the kernel copies the data itself, through its page cache.
         let len = caller.finish(cloned, drop).await;
@@ -224,8 +224,11 @@ impl Mount {
             self.clear_set_ids(id, has_right).await?;
             let overwriting =
                 (mode & ZEROING != 0).then(|| self.view.begin_overwrite(id, range.clone(), None)).flatten();
-            Overwriting::around(overwriting, self.change(id, self.zero_or_extend(id, handle, range, mode)))
-                .await
+            Overwriting::around(
+                overwriting,
+                self.change(id, Unsaved::Data, self.zero_or_extend(id, handle, range, mode)),
+            )
+            .await
         };
         Writing::finish(writing, caller.finish(allocated, drop).await).await
     }

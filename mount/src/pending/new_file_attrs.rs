@@ -151,6 +151,11 @@ impl DeferredAttrs {
         self.files.lock().expect("never poisoned").get(&file).cloned()
     }
 
+    /// Whether changes of a file can be deferred.
+    pub fn contains(&self, file: FileId) -> bool {
+        self.get(file).is_some()
+    }
+
     /// The attributes of a new file, as the kernel was told them, but without its length.
     pub async fn attr(&self, file: FileId) -> Option<Attr> {
         Some(self.get(file)?.state.lock().await.attr.clone())

@@ -90,6 +90,10 @@ impl KernelView {
             // Only its primary knows the length.
             ttls.attr = Duration::ZERO;
         }
+        if self.handles.has_lost(file) {
+            // So the kernel asks before each read from its pages, and a lost handle gets its error.
+            ttls.attr = Duration::ZERO;
+        }
         ttls
     }
 

@@ -6,7 +6,7 @@ use crate::journal::words_of;
 use crate::kernel::connection::{Offer, Terms};
 use crate::kernel::identity::Identity;
 use crate::{Options, kernel};
-use client::Client;
+use client::{Client, ClientFile};
 use common::wire::client_master::ACL_RULES;
 use fuser::{Config, Filesystem, KernelConfig, MountOption, Request, Session, SessionACL};
 use std::io;
@@ -18,13 +18,15 @@ use std::time::Duration;
 /// control lists.
 const AGREED_WITHIN: Duration = Duration::from_secs(5);
 /// The words before the texts.
-const WORDS: usize = 7;
+const WORDS: usize = 8;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Origin {
     pub identity: Identity,
     /// Stands for the mount in the masters' lists.
     pub name: String,
+    /// What the credential file contained; empty if there is none. The file can be deleted, or hidden by the mount.
+    pub credential: String,
     pub has_acls: bool,
     pub offer: Offer,
     pub terms: Terms,
@@ -62,11 +64,13 @@ pub fn session_config(options: &Options) -> Config {
 
 impl Origin {
     /// For a mount that is about to be made.
-    pub async fn new(client: &Client, identity: Identity, point: &Path) -> Origin {
+    pub async fn new(client: &Client, identity: Identity, point: &Path) -> io::Result<Origin> {
         // Masters of an earlier build refuse this at once. After a start they may need a moment to agree.
         let agreed = tokio::time::timeout(AGREED_WITHIN, client.wait_for_rules(ACL_RULES, |_| {})).await;
         let (name, has_acls) = (kernel::name(point), matches!(agreed, Ok(Ok(_))));
-        Origin { identity, name, has_acls, offer: Offer::default(), terms: Terms::default() }
+        let credential =
+            identity.credential_file.as_ref().map(std::fs::read_to_string).transpose()?.unwrap_or_default();
+        Ok(Origin { identity, name, credential, has_acls, offer: Offer::default(), terms: Terms::default() })
     }
 
     /// Mounts, and learns what the kernel offers. The result unmounts when it is dropped.
@@ -82,6 +86,28 @@ impl Origin {
         Ok(session)
     }
 
+    /// How to reach the cluster. The credential file is preferred, since it has renewed certificates. But a read through this
+    /// mount would wait for this worker, and those who can write to the cluster would choose what it finds.
+    pub fn config(&self) -> io::Result<client::Config> {
+        let Identity { cluster, masters, credential_file, .. } = &self.identity;
+        let config = match credential_file {
+            None => client::Config::new(masters.split(',').map(String::from).collect()),
+            Some(path) => {
+                let is_hidden = kernel::mounts()?.iter().any(|(point, _)| path.starts_with(point));
+                let present = (!is_hidden).then(|| client::read_client_file(path).ok()).flatten();
+                let credential_file = present.is_some().then(|| path.clone());
+                let file = present
+                    .map_or_else(|| ClientFile::parse(&self.credential), Ok)
+                    .map_err(io::Error::other)?;
+                client::Config {
+                    credential_file,
+                    ..client::Config::of_file(&file).map_err(io::Error::other)?
+                }
+            }
+        };
+        Ok(client::Config { cluster: Some(*cluster), ..config })
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         let Origin { offer: Offer { version: (major, minor), features }, terms, .. } = *self;
         let words: [u64; WORDS] = [
@@ -92,18 +118,22 @@ impl Origin {
             terms.write_bytes_max.into(),
             self.has_acls.into(),
             self.name.len() as u64,
+            self.credential.len() as u64,
         ];
-        [words.map(u64::to_le_bytes).as_flattened(), self.name.as_bytes(), &self.identity.encode()].concat()
+        let texts = [self.name.as_bytes(), self.credential.as_bytes(), &self.identity.encode()].concat();
+        [words.map(u64::to_le_bytes).as_flattened(), &texts].concat()
     }
 
     pub fn decode(bytes: &[u8]) -> Option<Origin> {
         let (words, texts) = bytes.split_at_checked(8 * WORDS)?;
-        let [major, minor, offered, agreed, write_bytes_max, has_acls, name_bytes] =
+        let [major, minor, offered, agreed, write_bytes_max, has_acls, name_bytes, credential_bytes] =
             words_of(words).collect::<Vec<u64>>().try_into().ok()?;
-        let (name, identity) = texts.split_at_checked(name_bytes as usize)?;
+        let (name, texts) = texts.split_at_checked(name_bytes as usize)?;
+        let (credential, identity) = texts.split_at_checked(credential_bytes as usize)?;
         Some(Origin {
             identity: Identity::decode(identity)?,
             name: str::from_utf8(name).ok()?.into(),
+            credential: str::from_utf8(credential).ok()?.into(),
             has_acls: has_acls != 0,
             offer: Offer { version: (major as u32, minor as u32), features: offered },
             terms: Terms { features: agreed, write_bytes_max: write_bytes_max as u32 },
@@ -118,16 +148,21 @@ mod tests {
     #[test]
     fn an_origin_keeps_its_format() {
         let identity = b"00000000000000ab\x007\0/home\0a:1\0";
-        let bytes =
-            [[7u64, 45, 0xff, 0x0f, 4096, 1, 4].map(u64::to_le_bytes).as_flattened(), b"name", identity]
-                .concat();
+        let bytes = [
+            [7u64, 45, 0xff, 0x0f, 4096, 1, 4, 3].map(u64::to_le_bytes).as_flattened(),
+            b"namekey",
+            identity,
+        ]
+        .concat();
         let origin = Origin {
             identity: Identity::decode(identity).unwrap(),
             name: "name".into(),
+            credential: "key".into(),
             has_acls: true,
             offer: Offer { version: (7, 45), features: 0xff },
             terms: Terms { features: 0x0f, write_bytes_max: 4096 },
         };
-        assert_eq!((origin.encode(), Origin::decode(&bytes)), (bytes.clone(), Some(origin)));
+        assert_eq!(origin.encode(), bytes);
+        assert!(Origin::decode(&bytes) == Some(origin));
     }
 }

@@ -25,7 +25,7 @@ fn a_file_with_unsaved_data_fails_for_good_and_others_go_on() {
         (open(&m.at("unsaved")), open(&m.at("synced")), open(&m.at("deleted")));
     let mut log = OpenOptions::new().append(true).create(true).open(m.at("log")).unwrap();
     let long_ago = SystemTime::UNIX_EPOCH + Duration::from_secs(1000);
-    synced.set_modified(long_ago).unwrap();
+    [&synced, &unsaved].iter().for_each(|file| file.set_modified(long_ago).unwrap());
     for file in [&mut unsaved, &mut synced, &mut deleted] {
         file.write_all(b"0123456789").unwrap();
         file.sync_all().unwrap();
@@ -49,10 +49,13 @@ fn a_file_with_unsaved_data_fails_for_good_and_others_go_on() {
     }
     let found = fs::read(m.at("unsaved")).unwrap();
     assert!(b"0123456789abcdefghij".starts_with(&found) && found.len() >= 10, "{found:?}");
+    assert!(is_eio(unsaved.read_at(&mut [0; 5], 0)), "also from pages that others have read");
+    for path in ["/synced", "/unsaved"] {
+        let mtime_ns = m.runtime.block_on(m.client.stat(path.as_bytes())).unwrap().mtime_ns;
+        assert!(mtime_ns > 1_000_000_000_000, "{path}: the time of a synced write is lost");
+    }
     again.write_all_at(b"new", 0).and_then(|()| again.sync_all()).unwrap();
 
-    let mtime_ns = m.runtime.block_on(m.client.stat(b"/synced")).unwrap().mtime_ns;
-    assert!(mtime_ns > 1_000_000_000_000, "the time of a synced write is lost");
     for file in [&mut synced, &mut deleted] {
         file.write_all(b"more").and_then(|()| file.sync_all()).unwrap();
         let mut bytes = [0; 14];
@@ -75,7 +78,7 @@ fn a_begun_append_fails_and_is_not_doubled() {
         let store = Paused::new(m.cluster.worker_pid("cs1"));
         let appends = blocked_in(scope, "request_wait_answer", || (&log).write_all(b"b"));
         // One thread takes the requests in their order, so the append has begun after this.
-        assert!(rustix::fs::getxattr(&m.point, mount::SYNC_XATTR, &mut [0; 0]).is_err());
+        assert!(rustix::fs::fgetxattr(&log, mount::SYNC_XATTR, &mut [0; 0]).is_err());
         crash(&m.process);
         drop(store);
         assert!(is_eio(appends.join().unwrap()));
@@ -83,6 +86,25 @@ fn a_begun_append_fails_and_is_not_doubled() {
     (&log).write_all(b"c").unwrap();
     let found = fs::read(m.at("log")).unwrap();
     assert!([&b"ac"[..], b"abc", b"acb"].contains(&&found[..]), "{found:?}");
+}
+
+#[test]
+fn a_begun_change_of_times_fails_and_the_file_stays_readable() {
+    if !require(&[Need::Fuse]) || has_run_in_own_process() {
+        return;
+    }
+    let m = small_cluster(&["--threads", "1"]);
+    fs::write(m.at("f"), "data").unwrap();
+    let file = File::open(m.at("f")).unwrap();
+    std::thread::scope(|scope| {
+        let master = Paused::new(m.cluster.pid("m1"));
+        let changes = blocked_in(scope, "request_wait_answer", || file.set_modified(SystemTime::UNIX_EPOCH));
+        assert!(rustix::fs::fgetxattr(&file, mount::SYNC_XATTR, &mut [0; 0]).is_err());
+        crash(&m.process);
+        drop(master);
+        assert!(is_eio(changes.join().unwrap()));
+    });
+    assert_eq!(file.read_at(&mut [0; 9], 0).unwrap(), 4);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! `cairn mount --restart`, and the locks that outlive a worker.
 
-use super::workers::{blocked_in, crash, open, restart, small_cluster};
+use super::workers::{Paused, blocked_in, crash, end_worker, open, restart, small_cluster};
 use crate::support::cairn;
 use crate::support::mounted_cluster::{SecondMount, Source, is_mounted, worker_of};
 use crate::support::needs::{Need, require};
@@ -26,12 +26,17 @@ fn programs_notice_no_restart() {
         let mount = m.again(name, args);
         let at = |path: &str| mount.point.join(name).join(path);
         fs::create_dir_all(at("many")).unwrap();
-        (0..2000).for_each(|n| fs::write(at(&format!("many/{n:0100}")), "").unwrap());
+        // A mount keeps the names of a small directory, and only a position in a large one.
+        let count = if name == "plain" { 1500 } else { 300 };
+        (0..count).for_each(|n| fs::write(at(&format!("many/{n:0100}")), "").unwrap());
         let (mut listing, worker) = (fs::read_dir(at("many")).unwrap(), worker_of(&mount.process));
         let (mut file, mut deleted) = (open(&at("file")), open(&at("deleted")));
         fs::remove_file(at("deleted")).unwrap();
         for round in 0..3 {
-            listing.by_ref().take(600).for_each(|entry| fs::remove_file(entry.unwrap().path()).unwrap());
+            listing
+                .by_ref()
+                .take(count * 32 / 100)
+                .for_each(|entry| fs::remove_file(entry.unwrap().path()).unwrap());
             file.write_all(&[round; 10]).and_then(|()| deleted.write_all(&[round; 10])).unwrap();
             fs::write(at(&round.to_string()), [round]).unwrap();
             restart(&mount.point).unwrap();
@@ -51,12 +56,86 @@ fn programs_notice_no_restart() {
 }
 
 #[test]
+fn a_program_that_renames_while_it_lists_meets_each_name_once() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let m = small_cluster(&[]);
+    (0..400).for_each(|n| fs::write(m.at(&format!("{n:0100}")), "").unwrap());
+    let mut met = 0;
+    for entry in fs::read_dir(&m.point).unwrap().take(1000) {
+        fs::rename(entry.unwrap().path(), m.at(&format!("z{met}"))).unwrap();
+        met += 1;
+        if met == 10 {
+            restart(&m.point).unwrap();
+        }
+    }
+    assert_eq!(met, 400);
+}
+
+#[test]
+fn the_error_of_a_write_outlives_a_restart_and_is_returned_once() {
+    if !require(&[Need::Fuse]) || has_run_in_own_process() {
+        return;
+    }
+    let m = small_cluster(&[]);
+    fs::create_dir(m.at("d")).unwrap();
+    let mut quota = Command::new(cairn());
+    quota.arg("--cluster").arg(m.cluster.dir()).args(["admin", "quota", "/d", "--bytes", "1MiB"]);
+    assert!(quota.stdout(Stdio::null()).status().unwrap().success());
+    let (told, untold) = (open(&m.at("d/f")), open(&m.at("d/f")));
+    told.write_all_at(b"kept", 0).and_then(|()| told.sync_all()).unwrap();
+    let is_refused =
+        |synced: std::io::Result<()>| synced.is_err_and(|error| error.raw_os_error() == Some(libc::EDQUOT));
+    told.write_all_at(b"beyond the quota", 200 << 20).unwrap();
+    assert!(is_refused(told.sync_all()));
+    (0..2).for_each(|_| restart(&m.point).unwrap());
+    assert!(is_refused(untold.sync_all()));
+    for file in [told, untold] {
+        file.write_all_at(b"K", 0).and_then(|()| file.sync_all()).unwrap();
+    }
+}
+
+#[test]
+fn a_later_worker_needs_no_credential_file() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let m = small_cluster(&[]);
+    fs::write(m.at("f"), "data").unwrap();
+    for (name, place) in [("deleted", "mnt.file"), ("hidden", "mnt.hidden/file")] {
+        let (point, file) = (m.point.with_extension(name), m.point.with_file_name(place));
+        fs::create_dir(&point).and_then(|()| fs::copy(m.cluster.dir().join("cluster.toml"), &file)).unwrap();
+        let mut command = Command::new(cairn());
+        let process = command
+            .arg("--cluster")
+            .arg(&file)
+            .arg("mount")
+            .arg(&point)
+            .stdout(Stdio::null())
+            .spawn()
+            .unwrap();
+        let mount = SecondMount { point, process };
+        until("the cluster is not mounted", || mount.point.join("f").exists());
+        assert_eq!(fs::remove_file(&file).is_ok(), name == "deleted");
+        crash(&mount.process);
+        assert_eq!(fs::read(mount.point.join("f")).unwrap(), b"data");
+    }
+}
+
+#[test]
 fn a_lock_excludes_throughout_and_its_waiters_get_it_afterwards() {
     if !require(&[Need::Fuse]) || has_run_in_own_process() {
         return;
     }
     let m = small_cluster(&[]);
     let other = m.again("other", &[]);
+    // After these, only a further crash makes the keeper suspect the waiting requests.
+    for _ in 0..2 {
+        until("no worker serves", || fs::read_dir(&m.point).is_ok());
+        end_worker(&m.process, rustix::process::Signal::USR1);
+    }
+    until("no worker serves", || fs::read_dir(&m.point).is_ok());
     let (held, here, there) = (open(&m.at("f")), open(&m.at("f")), open(&other.point.join("f")));
     let (ranges, unused) = (open(&m.at("ranges")), open(&m.at("unused")));
     held.lock().unwrap();
@@ -94,7 +173,7 @@ fn a_mount_goes_on_if_its_restart_fails() {
     if !require(&[Need::Fuse]) || has_run_in_own_process() {
         return;
     }
-    let (mut m, dir) = (small_cluster(&[]), tempfile::tempdir().unwrap());
+    let (m, dir) = (small_cluster(&[]), tempfile::tempdir().unwrap());
     let (installed, point) = (dir.path().join("cairn"), m.point.with_extension("installed"));
     let install = |program: &[u8]| {
         let new = installed.with_extension("new");
@@ -126,9 +205,9 @@ fn a_mount_goes_on_if_its_restart_fails() {
     fs::remove_file(&installed).unwrap();
     fails("cannot run");
     install(&binary);
-    m.cluster.kill("m1").unwrap();
+    let master = Paused::new(m.cluster.pid("m1"));
     fails("has not reached the masters");
-    m.cluster.start("m1").unwrap();
+    drop(master);
     file.sync_all().unwrap();
 
     // After a crash, the program that has served goes on.

@@ -51,6 +51,12 @@ impl Failures {
         }
     }
 
+    /// The same, but nobody counts as told.
+    pub fn peek(&self, known: KnownErrors) -> Option<Error> {
+        let state = self.0.lock().expect("never poisoned");
+        state.last.clone().filter(|_| known.0 < state.count)
+    }
+
     /// Whether there are other errors than these.
     pub fn has_new(&self, known: KnownErrors) -> bool {
         known.0 < self.0.lock().expect("never poisoned").count

@@ -60,6 +60,18 @@ impl OpenFile {
         self.failures.told()
     }
 
+    /// The last error of a write that a user does not know, without telling it.
+    pub fn untold_error(&self, known: KnownErrors) -> Option<Error> {
+        self.failures.peek(known)
+    }
+
+    /// Records an error of an earlier process. Returns what its users know who were told of it.
+    pub fn inherit_error(&self, error: Error) -> KnownErrors {
+        self.failures.add(error);
+        let _ = self.failures.since(KnownErrors::default());
+        self.failures.told()
+    }
+
     /// Records the failure of something that was reported as done. `sync` returns the error.
     pub async fn fails(&self, error: Error) {
         self.failures.add(error);

@@ -1,0 +1,59 @@
+//! The handles in the journal.
+
+use super::{Handles, Open};
+use crate::journal::{Inherited, Kind, Record};
+use client::{Error, KnownErrors, OpenFile};
+use common::{Code, FileId};
+use fuser::FileHandle;
+use std::collections::HashMap;
+
+/// An error in a record is 0 if there is none, one more than the code of a refusal, or else this.
+const OTHER_ERROR: u64 = u64::MAX;
+
+fn word_of(error: Error) -> u64 {
+    error.code().map_or(OTHER_ERROR, |code| code as u64 + 1)
+}
+
+fn error_of(word: u64) -> Option<Error> {
+    let code = u16::try_from(word.checked_sub(1)?).ok().and_then(Code::from_number);
+    Some(code.map_or(Error::Unexpected("write before a restart"), Error::from))
+}
+
+impl Handles {
+    /// Puts the errors of writes into the journal that handles have not returned yet. Each stays there until the next call, so
+    /// after a crash a handle can return it twice.
+    pub fn record_errors(&self) {
+        for open in self.table().values() {
+            for handle in open.handles.values() {
+                handle.record.set(4, open.file.untold_error(handle.known_errors).map_or(0, word_of));
+            }
+        }
+    }
+
+    /// Continues with the handles of the last worker, and returns them. `open` gets a file and the size of its chunks.
+    pub fn resume(
+        &self,
+        inherited: &mut Inherited,
+        open: impl Fn(FileId, u64) -> OpenFile,
+    ) -> Vec<(FileId, FileHandle)> {
+        let records: Vec<(Record, [u64; 5], _)> = inherited.take(Kind::Handle).collect();
+        let errors: HashMap<u64, Error> =
+            records.iter().filter_map(|(_, [file, .., error], _)| Some((*file, error_of(*error)?))).collect();
+        let mut told: HashMap<u64, KnownErrors> = HashMap::new();
+        let resume = |(record, [id, number, is_lost, chunk_bytes, error], _): (Record, [u64; 5], _)| {
+            let (file, handle, mut table) = (FileId(id), FileHandle(number), self.table());
+            let fresh = || {
+                let opened = open(file, chunk_bytes);
+                told.extend(errors.get(&id).map(|error| (id, opened.inherit_error(error.clone()))));
+                Open::new(&self.journal, opened, false)
+            };
+            let added = table.entry(file).or_insert_with(fresh).add(handle, record);
+            added.known_errors = told.get(&id).copied().filter(|_| error == 0).unwrap_or_default();
+            if is_lost != 0 {
+                added.lose(&self.lost);
+            }
+            (file, handle)
+        };
+        records.into_iter().map(resume).collect()
+    }
+}
