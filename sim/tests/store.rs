@@ -172,7 +172,6 @@ impl One {
             inline,
             create: Some(chunk(n)),
         };
-        let msg = if epoch == Epoch::first(0) { msg } else { strip(msg) };
         let id = self.seq;
         self.step(Input::Client { conn: 1, request: id, epoch, snapshot: 0, msg, data: payload });
         id
@@ -289,15 +288,6 @@ impl One {
     fn checkpoint(&mut self) {
         self.step(Input::Checkpoint { defragments: false });
         self.settle();
-    }
-}
-
-fn strip(msg: ClientChunk) -> ClientChunk {
-    match msg {
-        ClientChunk::Write { request, lowest, handle, offset, len, inline, .. } => {
-            ClientChunk::Write { request, lowest, handle, offset, len, inline, create: None }
-        }
-        other => other,
     }
 }
 

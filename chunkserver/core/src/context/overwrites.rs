@@ -20,10 +20,16 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// The sender of a write to the chunk with this configuration. Only earlier builds leave out `create`.
-    pub fn of(request: &ClientRequest, config: &ChunkConfig) -> Writer {
-        let is_unreported = matches!(request.msg, ClientChunk::Write { offset: Some(_), create: None, .. });
-        Writer { reply_to: request.reply_to, needs_report: is_unreported && config.sealed.is_some() }
+    /// The sender of a write to the chunk with this configuration and length. Only earlier builds leave out `create`.
+    pub fn of(request: &ClientRequest, config: &ChunkConfig, length: u64) -> Writer {
+        let needs_report = match request.msg {
+            // The masters seal the chunk of an upload or of a write-behind mount without its primary.
+            ClientChunk::Write { offset: Some(at), create: None, .. } => {
+                config.sealed.is_some() || at < length
+            }
+            _ => false,
+        };
+        Writer { reply_to: request.reply_to, needs_report }
     }
 
     pub fn reply_to(self) -> ReplyTo {

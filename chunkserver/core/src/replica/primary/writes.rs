@@ -25,7 +25,8 @@ impl Primary {
         else {
             unreachable!()
         };
-        let writer = Writer::of(&request, chunk.config());
+        let length = chunk.state.length_with_tail();
+        let writer = Writer::of(&request, chunk.config(), length);
         match remembered_answer(&chunk.state, id, chunk.config().members.len())
             .filter(|_| !Mutant::NoAnswers.on())
         {
@@ -44,7 +45,6 @@ impl Primary {
         {
             return chunk.park(request, cx);
         }
-        let length = chunk.state.length_with_tail();
         let at = offset.unwrap_or(length);
         let end = at + len as u64;
         let can_remember = chunk.state.can_remember(id, lowest);
