@@ -334,6 +334,9 @@ impl Masters {
                 self.capabilities.add(capabilities);
                 answer = Ok(wire::decode(&reply)?);
             }
+            if let Ok(MasterReply::AttrAndChunk { attr, .. }) = &mut answer {
+                attr.unshift();
+            }
             match answer {
                 // An absent name can be cached, too.
                 Ok(MasterReply::Refused { code, about, .. })

@@ -35,6 +35,7 @@ use common::{Code, PeerIdentity, PublicKey};
 use common_net::{Frame, Handler, Peer, Reply, ReplyFuture};
 use slow::{SlowRequests, Steps};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
 use std::time::Instant;
 
 /// Answers all requests to a master.
@@ -56,6 +57,8 @@ pub struct Rpc {
     last_entry: LastEntry,
     /// Delegations of directories that other clients need.
     delegations: Arc<DelegationRecaller>,
+    /// The next number for `Attr::shift_if_overwritten`. It begins anywhere, so that masters do not repeat each other.
+    shifts: AtomicU32,
 }
 
 impl Rpc {
@@ -68,7 +71,19 @@ impl Rpc {
     ) -> Rpc {
         let leader = master.leader.clone();
         let (slow, acceptance, client_ids, backups) = Default::default();
-        Rpc { master, leader, slow, acceptance, closing, client_ids, backups, last_entry, delegations }
+        let shifts = AtomicU32::new(rand::random());
+        Rpc {
+            master,
+            leader,
+            slow,
+            acceptance,
+            closing,
+            client_ids,
+            backups,
+            last_entry,
+            delegations,
+            shifts,
+        }
     }
 }
 

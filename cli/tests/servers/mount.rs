@@ -5,6 +5,7 @@ mod coherence;
 mod coherent_names;
 mod commands_in_mounts;
 mod copies_at_offsets;
+mod earlier_mounts;
 mod holes;
 mod lengths;
 mod like_local_disks;

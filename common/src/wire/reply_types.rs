@@ -1,6 +1,7 @@
 //! Types that occur in the masters' responses.
 
 use super::ChunkConfig;
+use super::mutations::OVERWRITING;
 use super::path::PathBytes;
 use crate::{ChunkHandle, ClientId, FileId, LockRanges, Lockable, ServerId, StoreId};
 use bincode::{Decode, Encode};
@@ -57,9 +58,35 @@ pub struct Attr {
     /// Number of names. For a directory: 2, and 1 more for each directory in it.
     pub links: u32,
     /// Device number of a device file. For a file or directory: a bit for each of `ACL_XATTRS` that it has,
-    /// `OVERWRITING` and `DESCRIBED`.
+    /// `OVERWRITING` and `DESCRIBED`. On the wire, a file can have more: see `Attr::shift_if_overwritten`.
     pub device: u32,
 }
+
+impl Attr {
+    /// Shifts the modification time of a file that is being overwritten, by 1 to 2 ms and differently for each `number`.
+    /// Mounts of builds 7d5ff7c and fc406fe do not know `OVERWRITING`, and keep their pages while that time stays the same.
+    pub fn shift_if_overwritten(&mut self, number: impl FnOnce() -> u32) {
+        if self.kind == FileKind::File && self.device & OVERWRITING != 0 {
+            let shift_ns = SHIFT_NS_MIN + number() % SHIFT_NS_MIN;
+            self.mtime_ns = self.mtime_ns.wrapping_add(shift_ns.into());
+            self.device |= shift_ns << SHIFT_FIRST_BIT;
+        }
+    }
+
+    /// Undoes `shift_if_overwritten`. Other attributes stay as they are.
+    pub fn unshift(&mut self) {
+        if self.kind == FileKind::File {
+            self.mtime_ns = self.mtime_ns.wrapping_sub((self.device >> SHIFT_FIRST_BIT).into());
+            self.device &= (1 << SHIFT_FIRST_BIT) - 1;
+        }
+    }
+}
+
+/// The least shift of a modification time, and the number of different ones. The masters advance the real time in steps of 1 ns,
+/// so a smaller shift could equal it later.
+const SHIFT_NS_MIN: u32 = 1 << 20;
+/// From this bit on, `Attr::device` of a file contains the shift of its modification time, in nanoseconds.
+const SHIFT_FIRST_BIT: u32 = 11;
 
 /// One entry of a listing.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

@@ -9,6 +9,7 @@ use common::wire::client_master::{MasterReply, MasterRequest, Mutation};
 use common::wire::delegation::DelegationRequest;
 use common::{ClientId, Code, PeerIdentity, RequestId};
 use master_core::{Asker, Command, DelegationConflict, Metadata, Reply, describe, describe_mutation};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// Longest time that a request waits for the return of a delegation. Clients give up an attempt a little later.
@@ -36,7 +37,7 @@ impl Rpc {
                 Some(cache) => self.leader.decide(|leadership, state, now| {
                     cache.read((state, &mut leadership.caches, now), &request, read)
                 }),
-                None => read(&self.leader.state()),
+                None => read(&self.leader.state()).map(|reply| self.for_earlier_mounts(reply)),
             };
             match answer {
                 Ok(reply) => return Ok(reply),
@@ -46,6 +47,14 @@ impl Rpc {
                 Err(conflict) => return Ok(still_delegated(&conflict)),
             }
         }
+    }
+
+    /// A lookup without a cache can be that of an earlier mount, which opens a file. Later builds undo the shift.
+    fn for_earlier_mounts(&self, mut reply: MasterReply) -> MasterReply {
+        if let MasterReply::AttrAndChunk { attr, .. } = &mut reply {
+            attr.shift_if_overwritten(|| self.shifts.fetch_add(1, Ordering::Relaxed));
+        }
+        reply
     }
 
     /// Writes a change to the log as soon as no delegation of another client prevents it, and no other mount has in its cache
