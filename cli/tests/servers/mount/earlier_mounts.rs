@@ -77,6 +77,8 @@ fn a_mount_sees_what_an_earlier_one_has_overwritten_in_an_upload_or_a_file_of_wr
     let earlier = EarlierMount::beside(&m);
     m.runtime.block_on(m.client.write(m.path("uploaded"), "old")).unwrap();
     fs::create_dir(m.at("d")).unwrap();
+    // The masters create the first files, until the mount has reserved some.
+    (0..20).for_each(|n| fs::write(m.at(&format!("d/{n}")), "old").unwrap());
     fs::write(m.at("d/delayed"), "old").unwrap();
     let names = ["uploaded", "d/delayed"];
     let read = names.map(|name| {
