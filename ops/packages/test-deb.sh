@@ -2,8 +2,8 @@
 # Tests the Debian package in a fresh Debian: installs it, makes a cluster of three hosts by the commands of
 # docs/deploy.md, upgrades it under load by those of docs/operate.md, and removes it from one host.
 #
-# Needs root, mmdebstrap, systemd-nspawn, and the network for apt. Takes the variables of deb.sh and MIRROR, a Debian
-# mirror.
+# Needs root, mmdebstrap, systemd-nspawn, Linux 6.9, and the network for apt. Takes the variables of deb.sh and MIRROR, a
+# Debian mirror.
 #
 #   ops/packages/test-deb.sh
 #
@@ -26,7 +26,8 @@ prepare() {
     mv "$dir"/1/cairn_*.deb "$dir/debian/root/1.deb"
     mv "$dir/2.deb" "$dir/debian/root/2.deb"
     in_debian "$dir/debian" env DEBIAN_FRONTEND=noninteractive \
-        apt-get install --yes --no-install-recommends /root/1.deb fuse3
+        apt-get install --yes --no-install-recommends /root/1.deb fuse3 needrestart
+    cp ops/packages/locked-writer.pl "$dir/debian/root"
 }
 
 # Starts host $1, with the address 10.0.0.$1.
@@ -88,8 +89,87 @@ load() {
     echo $((i - 1)) > /run/appended'
 }
 
+# The units that mount /mnt/cairn, by host.
+units=([1]=shared-files.service [2]=mnt-cairn.mount)
+# A mount point of an ordinary user, as a word for the shell.
+odd=$(printf %q $'/home/user/a 1\t\\n*%s $(touch ran) - \n')
+
+# Mounts by both units of the examples. Host 1 also gets a bind mount, a mount of an ordinary user, and one that cannot be
+# restarted.
+start_mounts() {
+    local n
+    on 2 'cp /usr/share/doc/cairn/examples/mnt-cairn.mount /etc/systemd/system'
+    on 1 "sed -n 's/^#   //p' /usr/share/doc/cairn/examples/mnt-cairn.mount > /etc/systemd/system/${units[1]}
+        cp /root/web1.toml /etc/cairn
+        mkdir /mnt/cairn"
+    for n in 1 2; do on "$n" "systemctl enable --now ${units[n]}; test -s /mnt/cairn/hostname"; done
+    on 2 'cmp /mnt/cairn/hostname /etc/hostname'
+    on 1 "mkdir /mnt/bound /mnt/stuck
+        mount --bind /mnt/cairn /mnt/bound
+        cp /root/web1.toml /root/gone.toml
+        cairn --cluster /root/gone.toml mount --detach /mnt/stuck
+        rm /root/gone.toml
+        install -o user -m 600 /root/web1.toml /home/user
+        install -o user -d $odd
+        runuser -u user -- cairn --cluster /home/user/web1.toml mount --detach $odd > /dev/null"
+}
+
+# Prints the process of the worker that serves the unit of host $1.
+worker() {
+    on "$1" "grep -ls -e --worker-of= \$(grep -ls '/${units[$1]}\$' /proc/[0-9]*/cgroup | sed s/cgroup/cmdline/) | cut -d / -f 3"
+}
+
+runs_installed_binary() { on "$1" "[ /proc/$(worker "$1")/exe -ef /usr/bin/cairn ]"; }
+
+# Starts a program on each mount that writes to a locked file. On both hosts, others wait for its lock, and then read the file.
+start_programs() {
+    local n other
+    for n in 1 2; do
+        on "$n" "perl /root/locked-writer.pl /mnt/cairn/locked$n" &
+        programs+=($!)
+        within 60 on "$n" 'test -e /run/locked'
+        for other in 1 2; do
+            on "$other" "flock /mnt/cairn/locked$n tail -n 1 /mnt/cairn/locked$n | grep -qx end" &
+            programs+=($!)
+        done
+    done
+    for n in 1 2; do within 60 on "$n" '[ "$(pidof flock | wc -w)" = 2 ]'; done
+}
+
+stop_programs() {
+    local n program
+    for n in 1 2; do on "$n" 'touch /run/unlock'; done
+    for program in "${programs[@]}"; do wait "$program" || fail 'a program has noticed the restart of its mount'; done
+    for n in 1 2; do
+        on "$n" "{ seq \"\$(cat /run/written)\"; echo end; } | cmp - <(cairn --cluster /etc/cairn/web1.toml cat /locked$n)"
+    done
+}
+
+# Checks the mounts after an upgrade of the package, then reloads their units, and kills their workers.
+check_mounts() {
+    local n before
+    for n in 1 2; do runs_installed_binary "$n" || fail "host$n: the upgrade does not restart the mount"; done
+    [ "$(grep -c '^restarted the mount on' "$dir/upgrade1")" = 2 ] || fail 'host1: not each mount was restarted once'
+    grep -q '^cairn: cannot restart the mount on /mnt/stuck: .*gone.toml' "$dir/upgrade1" || fail 'host1: no word of /mnt/stuck'
+    on 1 "test -s /mnt/stuck/hostname; runuser -u user -- test -s $odd/hostname; umount /mnt/stuck /mnt/bound $odd"
+
+    for n in 1 2; do
+        on "$n" 'cp /usr/bin/cairn /usr/bin/cairn.new; mv /usr/bin/cairn.new /usr/bin/cairn'
+        on "$n" "systemctl reload ${units[n]}"
+        runs_installed_binary "$n" || fail "host$n: a reload does not restart the mount"
+    done
+    stop_programs
+
+    for n in 1 2; do
+        before=$(on "$n" "systemctl show --property InvocationID,ActiveState ${units[n]}")
+        on "$n" "kill -KILL $(worker "$n"); ls /mnt/cairn/locked$n > /dev/null; mkdir /mnt/cairn/after$n"
+        [ "$(on "$n" "systemctl show --property InvocationID,ActiveState ${units[n]}")" = "$before" ] ||
+            fail "host$n: the unit ends with its worker"
+    done
+}
+
 test_in_namespaces() {
-    local n token said before writer nspawn=()
+    local n token said before writer nspawn=() programs=()
     # For the names of `ip netns`, and locks of systemd-nspawn.
     mount -t tmpfs tmpfs /run
     ip link set lo up
@@ -118,14 +198,13 @@ test_in_namespaces() {
         on "$n" '[ "$(ls -l /proc/[0-9]*/fd 2> /dev/null | grep -c io_uring)" -gt 0 ]' || fail "host$n: the unit forbids io_uring"
     done
 
-    echo 'a client, with the mount unit of the examples'
+    echo 'a client, with the units of the examples'
     on 1 'cd /root && cairn admin client add web1'
     cp "$dir/host1/root/root/web1.toml" "$dir/host2/root/etc/cairn/"
     section 'On the client' | on 2 'source /dev/stdin; cairn cat /hostname | cmp - /etc/hostname'
     if [ -w /dev/fuse ]; then
-        on 2 'cp /usr/share/doc/cairn/examples/mnt-cairn.mount /etc/systemd/system
-            systemctl enable --now mnt-cairn.mount
-            cmp /mnt/cairn/hostname /etc/hostname'
+        start_mounts
+        start_programs
     fi
 
     echo 'upgrade under load'
@@ -133,9 +212,10 @@ test_in_namespaces() {
     writer=$!
     for n in 1 2 3; do
         before=$(servers "$n")
-        on "$n" 'dpkg --install /root/2.deb'
+        on "$n" 'dpkg --install /root/2.deb; needrestart -l -r a' 2>&1 | tee "$dir/upgrade$n"
         [ "$(servers "$n")" = "$before" ] || fail "host$n: the upgrade restarts servers"
     done
+    [ ! -w /dev/fuse ] || check_mounts
     for n in 1 2 3; do
         on "$n" 'systemctl restart cairn-master'
         within 60 on 1 'cairn admin status'
@@ -145,7 +225,10 @@ test_in_namespaces() {
         within 60 on 1 "$all_servers"
         on 1 'timeout 300 cairn admin repair --wait'
     done
-    [ ! -w /dev/fuse ] || on 2 'systemctl restart mnt-cairn.mount; cmp /mnt/cairn/hostname /etc/hostname'
+    # Keepers run the old binary until they end.
+    for n in 1 2; do
+        [ ! -w /dev/fuse ] || on "$n" "systemctl restart ${units[n]}; test -s /mnt/cairn/hostname"
+    done
     for n in 1 2 3; do
         on "$n" '! ls -l /proc/[0-9]*/exe 2> /dev/null | grep "cairn (deleted)"' || fail "host$n: the old binary still runs"
     done
