@@ -106,9 +106,9 @@ start_mounts() {
     on 2 'cmp /mnt/cairn/hostname /etc/hostname'
     on 1 "mkdir /mnt/bound /mnt/stuck
         mount --bind /mnt/cairn /mnt/bound
-        cp /root/web1.toml /root/gone.toml
-        cairn --cluster /root/gone.toml mount --detach /mnt/stuck
-        rm /root/gone.toml
+        cp /usr/bin/cairn /root/gone
+        /root/gone mount --detach /mnt/stuck
+        rm /root/gone
         install -o user -m 600 /root/web1.toml /home/user
         install -o user -d $odd
         runuser -u user -- cairn --cluster /home/user/web1.toml mount --detach $odd > /dev/null"
@@ -150,7 +150,7 @@ check_mounts() {
     local n before
     for n in 1 2; do runs_installed_binary "$n" || fail "host$n: the upgrade does not restart the mount"; done
     [ "$(grep -c '^restarted the mount on' "$dir/upgrade1")" = 2 ] || fail 'host1: not each mount was restarted once'
-    grep -q '^cairn: cannot restart the mount on /mnt/stuck: .*gone.toml' "$dir/upgrade1" || fail 'host1: no word of /mnt/stuck'
+    grep -q '^cairn: cannot restart the mount on /mnt/stuck: .*/root/gone' "$dir/upgrade1" || fail 'host1: no word of /mnt/stuck'
     on 1 "test -s /mnt/stuck/hostname; runuser -u user -- test -s $odd/hostname; umount /mnt/stuck /mnt/bound $odd"
 
     for n in 1 2; do
