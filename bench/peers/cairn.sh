@@ -16,7 +16,8 @@ up) mkdir -p $B/mnt
  for i in $(seq 300); do [ -e $B/c/up.ready ] && break; sleep 0.1; done
  [ -e $B/c/up.ready ] || { tail -5 $B/up.log >&2; exit 1; }
  $C --cluster $B/c admin policy / --trash off; mnt;;
-pids) for p in $(of m); do echo "master $p"; done; for p in $(of cs); do echo "chunkserver $p"; done; echo "client $(cat $B/client.pid)";;
+pids) for p in $(of m); do echo "master $p"; done; for p in $(of cs); do echo "chunkserver $p"; done
+ for p in $(cat $B/client.pid) $(cat /proc/$(cat $B/client.pid)/task/*/children); do echo "client $p"; done;;
 remount) umnt; mnt;;
 umount) umnt;;
 kill) k=$(cat $B/next 2>/dev/null || echo 1); kill -9 $(of cs$k); echo $k > $B/dead; echo $((k % ${NCS:-3} + 1)) > $B/next;;

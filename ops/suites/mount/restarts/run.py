@@ -56,7 +56,7 @@ def replace(how: str, cairn: str, point: Path) -> None:
     else:
         os.kill(worker_of(point), signal.SIGKILL)
         # This returns when the next worker serves.
-        subprocess.run(["stat", "--file-system", point], check=True, stdout=subprocess.DEVNULL, timeout=HANGS)
+        os.getxattr(point, "system.cairn.mount")
 
 
 def main() -> None:
