@@ -205,6 +205,10 @@ impl Keeper {
             () if self.device.is_none() => {
                 Err("that needs Linux 6.9 or later: unmount and mount again".into())
             }
+            // Those who can write to the cluster would choose what runs.
+            () if self.installed.starts_with(&self.plan.point) => {
+                Err(format!("the mount hides {}", self.installed.display()))
+            }
             () if self.restart.is_some() => Err("another restart is in progress".into()),
             () if self.vacant_since.is_some() => {
                 Err("its worker has ended, and the next one waits for the masters".into())

@@ -105,7 +105,11 @@ impl WorkerProcess {
         let is_dead = status.is_some() || self.proc.as_deref().is_some_and(is_stuck);
         self.dead_since = is_dead.then(|| self.dead_since.unwrap_or_else(Instant::now));
         let is_over = status.is_some() && self.is_silent || self.dead_since?.elapsed() >= STUCK_AFTER;
-        let how = || status.map_or("it was killed".into(), |status| format!("it has ended ({status})"));
+        let how = || {
+            status.map_or("the process was killed".into(), |status| {
+                format!("the process has ended with {status}")
+            })
+        };
         is_over.then(|| End { status, why: self.error.clone().unwrap_or_else(how) })
     }
 }
