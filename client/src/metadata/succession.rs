@@ -17,10 +17,11 @@ impl Client {
 
     /// Makes the masters refuse each change of an ended client that is still on its way to them.
     pub async fn fence(&self, ended: ClientId) -> Result<()> {
-        // An empty change in its name says that all before it were answered.
+        // A change in its name says that all before it were answered. This one has no effect, since holders of locks have other
+        // ids. And it needs no right to write.
         let skip_to = |seq| {
             let (request, mutation) =
-                (RequestId { client: ended, seq }, Mutation::ReportWrites { files: vec![] });
+                (RequestId { client: ended, seq }, Mutation::EndLocks { holder: ended });
             self.ask(MasterRequest::Mutate { request, lowest: seq, mutation })
         };
         match skip_to(BEYOND_ALL).await {

@@ -124,6 +124,32 @@ fn a_later_worker_needs_no_credential_file() {
 }
 
 #[test]
+fn mounts_of_limited_clients_are_restarted_too() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let m = small_cluster(&[]);
+    fs::create_dir(m.at("d")).and_then(|()| fs::write(m.at("d/f"), "data")).unwrap();
+    for (name, rights) in
+        [("reader", &["--read-only"][..]), ("tenant", &[]), ("careful", &["--keep-history"])]
+    {
+        let mut add = Command::new(cairn());
+        add.arg("--cluster")
+            .arg(m.cluster.dir())
+            .args(["admin", "client", "add", name, "--path", "/d"])
+            .args(rights);
+        assert!(add.current_dir(m.point.parent().unwrap()).stdout(Stdio::null()).status().unwrap().success());
+        let mount = m.again_as(&m.point.with_file_name(format!("{name}.toml")), name, &[]);
+        let file = fs::File::open(mount.point.join("f")).unwrap();
+        file.lock_shared().unwrap();
+        restart(&mount.point).unwrap();
+        crash(&mount.process);
+        assert_eq!(file.read_at(&mut [0; 9], 0).unwrap(), 4, "{name}");
+        assert!(matches!(open(&m.at("d/f")).try_lock(), Err(TryLockError::WouldBlock)), "{name}");
+    }
+}
+
+#[test]
 fn a_lock_excludes_throughout_and_its_waiters_get_it_afterwards() {
     if !require(&[Need::Fuse]) || has_run_in_own_process() {
         return;
