@@ -160,6 +160,8 @@ fn access_control_lists_and_set_id_bits_count_after_a_crash() {
     program.set_permissions(Permissions::from_mode(0o6777)).and_then(|()| program.sync_all()).unwrap();
     assert_eq!(program.metadata().unwrap().mode() & 0o7777, 0o6777);
 
+    // The kernel caches the attributes for a moment, but has not asked for the list yet.
+    rustix::fs::fstat(&refused).unwrap();
     crash(&m.process);
     assert!(as_user(1000, || fs::read(&refused_path)).is_err(), "the list refuses this user");
     assert_eq!(as_user(1001, || fs::read(&refused_path)).unwrap(), b"secret");
