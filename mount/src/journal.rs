@@ -44,7 +44,7 @@ const CONTINUED: u64 = 1;
 /// | `Begun` | Id of a request that must not be carried out twice | |
 /// | `Lease` | The two halves of the holder of locks, the end of its lease | |
 /// | `Claim` | File, whether it is for `flock` | |
-/// | `Lock` | File, whether it is of `flock`, owner, process, number of handles | Words: the handles, then three for each range |
+/// | `Lock` | File, whether it is of `flock`, owner, process | For each range: handle, first and last byte, whether it is exclusive |
 /// | `Delayed` | Whether write-behind has unsent or lost changes | |
 /// | `Position` | Handle of a directory, position | The name before it |
 /// | `Page` | Handle, directory, position of the first entry, whether more follow | Names and attributes, as on the wire |
@@ -274,7 +274,10 @@ impl Drop for Record {
 
 /// The records of earlier workers, by their kinds. Those that nobody takes stay in the journal.
 #[derive(Default)]
-pub struct Inherited(HashMap<u64, Vec<(ManuallyDrop<Record>, Vec<u8>)>>);
+pub struct Inherited(HashMap<u64, Vec<Left>>);
+
+/// A record and its bytes.
+type Left = (ManuallyDrop<Record>, Vec<u8>);
 
 impl Inherited {
     /// The words of the records of a kind.

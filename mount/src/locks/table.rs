@@ -8,7 +8,7 @@ use crate::kernel::{Errno, Outcome};
 use client::boot_time;
 use common::limits::{DRIFT_PERCENT, LOCK_LEASE_MS};
 use common::{ClientId, FileId, LockRange, LockRanges, Lockable, Span, Time};
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -81,12 +81,33 @@ struct FileLocks {
     _record: Record,
 }
 
+/// The locks of one owner in a file.
 #[derive(Default)]
 struct Held {
-    ranges: LockRanges,
+    /// Each range belongs to the handle through which it was locked last. The owner of a `flock` lock, or of one of an open file
+    /// description, is an address in the kernel. A new open file can get it before the mount has released the old handle.
+    ranges: BTreeMap<u64, LockRanges>,
     pid: u32,
-    handles: BTreeSet<u64>,
     record: Option<Record>,
+}
+
+impl Held {
+    fn all(&self) -> impl Iterator<Item = LockRange> {
+        self.ranges.values().flat_map(LockRanges::iter).copied()
+    }
+
+    fn conflict(&self, wanted: &LockRange) -> Option<LockRange> {
+        match self.ranges.first_key_value().filter(|_| self.ranges.len() == 1) {
+            Some((_, ranges)) => ranges.conflict(wanted),
+            // Programs see adjacent ranges as one.
+            None => self.all().collect::<LockRanges>().conflict(wanted),
+        }
+    }
+
+    fn unlock(&mut self, first: u64, last: u64) {
+        self.ranges.values_mut().for_each(|ranges| ranges.unlock(first, last));
+        self.ranges.retain(|_, ranges| !ranges.is_empty());
+    }
 }
 
 impl FileLocks {
@@ -103,14 +124,14 @@ impl FileLocks {
 
     /// What must stay claimed for the locks that programs hold.
     fn needed(&self) -> LockRanges {
-        self.owners.values().flat_map(|held| held.ranges.iter().copied()).collect()
+        self.owners.values().flat_map(Held::all).collect()
     }
 
     /// The conflicting locks of other owners.
     fn others(&self, wanted: &LockRequest) -> Vec<(u64, LockRange, u32)> {
         let others = self.owners.iter().filter(|(other, _)| **other != wanted.owner);
         let in_the_way =
-            others.filter_map(|(other, held)| Some((*other, held.ranges.conflict(&wanted.range)?, held.pid)));
+            others.filter_map(|(other, held)| Some((*other, held.conflict(&wanted.range)?, held.pid)));
         in_the_way.collect()
     }
 }
@@ -121,7 +142,8 @@ impl State {
         self.lease = None;
         for (of, file) in self.files.drain().filter(|(_, file)| !file.owners.is_empty()) {
             tracing::error!(file = %of.file, "file locks are lost: the masters did not hear from this mount for too long");
-            handles.lose(of.file, |handle| file.owners.values().any(|held| held.handles.contains(&handle)));
+            handles
+                .lose(of.file, |handle| file.owners.values().any(|held| held.ranges.contains_key(&handle)));
             if let Some(open) = handles.get(of.file) {
                 // Another machine may have locked the file, and written to it.
                 open.abandon();
@@ -144,9 +166,9 @@ impl State {
             return Step::Unclaimed;
         }
         let held = file.owners.entry(wanted.owner).or_default();
-        held.ranges.lock(wanted.range);
+        held.unlock(wanted.range.first, wanted.range.last);
+        held.ranges.entry(wanted.handle).or_default().lock(wanted.range);
         held.pid = wanted.pid;
-        held.handles.insert(wanted.handle);
         held.save(journal, wanted.of, wanted.owner);
         Step::Locked
     }
@@ -253,7 +275,7 @@ impl LockTable {
             return false;
         }
         let state = self.state();
-        let locked = |file: &FileLocks| file.owners.values().any(|held| held.handles.contains(&handle));
+        let locked = |file: &FileLocks| file.owners.values().any(|held| held.ranges.contains_key(&handle));
         both(file).iter().any(|of| state.files.get(of).is_some_and(locked))
     }
 
@@ -313,7 +335,7 @@ impl LockTable {
         if let Some(file) = state.files.get_mut(&of)
             && let Some(held) = file.owners.get_mut(&owner)
         {
-            held.ranges.unlock(first, last);
+            held.unlock(first, last);
             match held.ranges.is_empty() {
                 true => drop(file.owners.remove(&owner)),
                 false => held.save(&self.journal, of, owner),
@@ -328,7 +350,12 @@ impl LockTable {
         let mut state = self.state();
         for of in both(file) {
             if let Some(file) = state.files.get_mut(&of) {
-                file.owners.retain(|_, held| !held.handles.contains(&handle));
+                file.owners.retain(|owner, held| {
+                    if held.ranges.remove(&handle).is_some() && !held.ranges.is_empty() {
+                        held.save(&self.journal, of, *owner);
+                    }
+                    !held.ranges.is_empty()
+                });
             }
         }
         self.changed.notify_waiters();
@@ -459,6 +486,21 @@ mod tests {
         let late = locks.step(&wanted(2, 0, 9, true)).unwrap();
         assert!(matches!(late, Step::Unclaimed), "the answer belongs to the lease that is over");
         assert!(is_lost(&resumed(&locks.journal).0, 10), "also for the next worker");
+    }
+
+    #[test]
+    fn a_late_release_leaves_the_locks_of_a_new_file_that_has_the_same_owner() {
+        let locks = locks();
+        let conflict = |locks: &LockTable, at| {
+            locks.conflict(&wanted(3, at, at, true)).flatten().map(|(range, _)| range)
+        };
+        let new = LockRequest { handle: 20, ..wanted(1, 5, 14, true) };
+        assert!(matches!(locks.step(&new).unwrap(), Step::Locked));
+        assert_eq!(conflict(&locks, 7), Some(wanted(1, 0, 14, true).range));
+        for locks in [&resumed(&locks.journal).0, &locks] {
+            locks.unlock_handle(FILE.file, 10);
+            assert_eq!((conflict(locks, 4), conflict(locks, 7)), (None, Some(new.range)));
+        }
     }
 
     #[test]

@@ -25,9 +25,14 @@ impl Held {
     /// Replaces the record. If a crash leaves both, either is right: the kernel sends the request again that made the
     /// difference.
     pub(super) fn save(&mut self, journal: &Arc<Journal>, of: Lockable, owner: u64) {
-        let ranges = self.ranges.iter().flat_map(|range| [range.first, range.last, range.exclusive.into()]);
-        let text: Vec<u8> = self.handles.iter().copied().chain(ranges).flat_map(u64::to_le_bytes).collect();
-        let words = [of.file.0, of.flock.into(), owner, self.pid.into(), self.handles.len() as u64];
+        let words_of_range =
+            |handle: u64, range: &LockRange| [handle, range.first, range.last, range.exclusive.into()];
+        let ranges = self
+            .ranges
+            .iter()
+            .flat_map(|(handle, ranges)| ranges.iter().flat_map(|range| words_of_range(*handle, range)));
+        let text: Vec<u8> = ranges.flat_map(u64::to_le_bytes).collect();
+        let words = [of.file.0, of.flock.into(), owner, self.pid.into()];
         self.record = Some(journal.add(Kind::Lock, &words, &text));
     }
 }
@@ -46,14 +51,15 @@ impl LockTable {
         for (record, [file, flock], _) in inherited.take(Kind::Claim) {
             state.files.insert(lockable(file, flock), FileLocks::new(record));
         }
-        for (record, [file, flock, owner, pid, handles], text) in inherited.take(Kind::Lock) {
-            let words: Vec<u64> = words_of(&text).collect();
-            let (handles, ranges) = words.split_at(handles as usize);
-            let range =
-                |&[first, last, exclusive]: &[u64; 3]| LockRange { first, last, exclusive: exclusive != 0 };
-            let (ranges, handles) =
-                (ranges.as_chunks().0.iter().map(range).collect(), handles.iter().copied().collect());
-            let held = Held { ranges, pid: pid as u32, handles, record: Some(record) };
+        for (record, [file, flock, owner, pid], text) in inherited.take(Kind::Lock) {
+            let mut held = Held { pid: pid as u32, record: Some(record), ..Held::default() };
+            for &[handle, first, last, exclusive] in words_of(&text).collect::<Vec<u64>>().as_chunks().0 {
+                held.ranges.entry(handle).or_default().lock(LockRange {
+                    first,
+                    last,
+                    exclusive: exclusive != 0,
+                });
+            }
             state.file(&self.journal, lockable(file, flock)).owners.insert(owner, held);
         }
         if state.lease.is_none() {
