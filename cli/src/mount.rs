@@ -152,23 +152,23 @@ async fn end(
     std::process::exit(1);
 }
 
-/// The mount point as the kernel names it: without symbolic links, `..`, or a slash at its end.
-fn resolve(point: &Path) -> anyhow::Result<PathBuf> {
+/// The mount point as the kernel names it: without symbolic links, `..`, or a slash at its end. `None` if it does not
+/// exist.
+fn resolve(point: &Path) -> anyhow::Result<Option<PathBuf>> {
     // The path of a dead mount can be resolved only without a slash at its end, which would access the file
     // system.
     let without_slash: PathBuf = point.components().collect();
     match without_slash.canonicalize() {
-        Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
-            bail!("{} does not exist: create the directory first", point.display())
-        }
-        found => found.with_context(|| format!("look at {}", point.display())),
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        found => found.map(Some).with_context(|| format!("look at {}", point.display())),
     }
 }
 
 /// The same for a new mount. If the mount point is still occupied by a mount of Cairn whose process has died, that is
 /// unmounted first.
 fn clean(point: &Path) -> anyhow::Result<PathBuf> {
-    let point = resolve(point)?;
+    let point = resolve(point)?
+        .with_context(|| format!("{} does not exist: create the directory first", point.display()))?;
     match std::fs::metadata(&point) {
         Ok(_) if mount::is_mounted(&point)? => bail!("{} is already mounted", point.display()),
         Ok(meta) if meta.is_dir() => Ok(point),

@@ -282,7 +282,7 @@ impl Keeper {
             worker.tell(link::SEND_FILES, &[]);
         }
         if let Some(restart) = self.restart.take_if(|restart| restart.worker == id) {
-            restart.asker.answer(Ok(()));
+            restart.asker.answer(Ok(self.installed.display().to_string()));
         }
     }
 

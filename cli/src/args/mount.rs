@@ -11,7 +11,7 @@ pub struct Mount {
     pub point: PathBuf,
     /// Have the installed program take over the mount in this directory, for example after an upgrade
     ///
-    /// Programs keep their open files and locks, and the mount keeps its options. If the command fails, the mount goes on as
+    /// That is the file at the path from which the mount was started. Programs keep their open files and locks, and the mount keeps its options. If the command fails, the mount goes on as
     /// before. It needs Linux 6.9.
     #[arg(long, conflicts_with_all = ["root", "detach", "log"])]
     pub restart: bool,
@@ -45,7 +45,7 @@ pub struct Mount {
     ///
     /// The default is `nosuid,nodev`. Options for mount(8) and systemd, such as `nofail` and `_netdev`, are accepted, and so
     /// are those that ask for what a mount does anyway, such as `acl`. With `sloppy`, unknown options are ignored. No
-    /// option changes an existing mount: `remount` only restarts it, like --restart.
+    /// option changes an existing mount: `remount` only restarts one that is in fstab, like --restart.
     #[arg(short = 'o', value_name = "OPTIONS")]
     pub options: Vec<String>,
     /// Make `flock` and `fcntl` locks known to programs on this machine only

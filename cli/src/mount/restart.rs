@@ -4,7 +4,7 @@
 use crate::args::{Cairn, Command, Mount};
 use crate::mount::{options, resolve};
 use crate::support::output::print_line;
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use clap::Parser;
 use mount::KeeperConnection;
 use std::collections::BTreeSet;
@@ -16,7 +16,9 @@ pub fn is_wanted(args: &Mount) -> bool {
 }
 
 pub fn run(mut args: Mount) -> anyhow::Result<()> {
-    let point = resolve(&args.point)?;
+    let missing =
+        || anyhow!("cannot restart the mount on {}: there is no such directory", args.point.display());
+    let point = resolve(&args.point)?.ok_or_else(missing)?;
     let about = || format!("cannot restart the mount on {}", point.display());
     let keeper = KeeperConnection::open(&point).with_context(about)?;
     let is_remount = !args.restart;
@@ -24,11 +26,15 @@ pub fn run(mut args: Mount) -> anyhow::Result<()> {
         *list = options::split(list).filter(|word| *word != REMOUNT).collect::<Vec<_>>().join(",");
     }
     let wanted = settings(args)?;
-    if is_remount || wanted != settings(parse(["cairn", "mount", "."])?)? {
+    let defaults = settings(parse(["cairn", "mount", "."])?)?;
+    if is_remount || wanted != defaults {
         let present = settings(parse(keeper.command_line().with_context(about)?)?)?;
-        let changed: Vec<_> =
-            wanted.symmetric_difference(&present).map(|setting| setting.split('=').next()).collect();
-        let changed: Vec<&str> = changed.into_iter().flatten().collect::<BTreeSet<_>>().into_iter().collect();
+        // mount(8) names all options, and a user only some.
+        let is_named =
+            |setting: &&String| is_remount || wanted.contains(*setting) && !defaults.contains(*setting);
+        let changed =
+            wanted.symmetric_difference(&present).filter(is_named).map(|setting| setting.split('=').next());
+        let changed: Vec<&str> = changed.flatten().collect::<BTreeSet<_>>().into_iter().collect();
         ensure!(
             changed.is_empty(),
             "{}: unmount and mount again to change options ({})",
@@ -36,9 +42,9 @@ pub fn run(mut args: Mount) -> anyhow::Result<()> {
             changed.join(", ")
         );
     }
-    keeper.restart().with_context(about)?;
+    let program = keeper.restart().with_context(about)?;
     if !is_remount {
-        print_line(format_args!("restarted the mount on {}", point.display()));
+        print_line(format_args!("restarted the mount on {} with {program}", point.display()));
     }
     Ok(())
 }

@@ -4,6 +4,7 @@ use crate::args::Mount;
 use crate::mount::{dev_fuse, options, resolve};
 use crate::support::failures::AlreadyPrinted;
 use crate::support::{background, find_cluster};
+use anyhow::Context;
 use client::{Client, Config, RepeatedRequests};
 use common::metrics::{CLIENT_HEDGED_READS, CLIENT_REQUESTS, CLIENT_RETRIES, Page};
 use common_net::http::{self, Routes};
@@ -54,7 +55,7 @@ async fn serve(worker: &Worker, mut args: Mount, cluster: &Option<String>) -> an
             let mut config = find_cluster::find_silently(cluster)?;
             // In the background, the process leaves its working directory.
             config.credential_file = config.credential_file.map(std::path::absolute).transpose()?;
-            (config, resolve(&args.point)?)
+            (config, resolve(&args.point)?.context("the directory was removed")?)
         }
     };
     let client =

@@ -1,8 +1,8 @@
 //! The socket by which `cairn mount --restart` reaches a keeper. Only root and the user who has mounted are served.
 //!
 //! It has an abstract name, so that nothing is left behind. Anybody can take such a name, so it has a part that nobody can
-//! guess. The command finds it in `/proc/net/unix`, and checks who listens. It sends `RESTART`, and the keeper answers with `DONE`,
-//! or with `FAILED` and the reason.
+//! guess. The command finds it in `/proc/net/unix`, and checks who listens. It sends `RESTART`, and the keeper answers with `DONE`
+//! and the path of the program, or with `FAILED` and the reason.
 
 use crate::kernel;
 use nix::sys::socket::{UnixCredentials, getsockopt, sockopt};
@@ -40,8 +40,11 @@ fn prefix(device: &str) -> String {
 pub struct Asker(UnixStream);
 
 impl Asker {
-    pub fn answer(mut self, outcome: Result<(), String>) {
-        let answer = outcome.map_or_else(|why| [&[FAILED], why.as_bytes()].concat(), |()| vec![DONE]);
+    pub fn answer(mut self, outcome: Result<String, String>) {
+        let answer = outcome.map_or_else(
+            |why| [&[FAILED], why.as_bytes()].concat(),
+            |program| [&[DONE], program.as_bytes()].concat(),
+        );
         // It may have been interrupted.
         let _ = self.0.write_all(&answer);
     }
@@ -63,7 +66,9 @@ pub fn listen(device: &str, asked: impl Fn(Asker) + Send + 'static) -> io::Resul
         for stream in listener.incoming() {
             match stream {
                 Ok(mut stream) => {
-                    asks(&mut stream).unwrap_or(false).then(|| asked(Asker(stream))).unwrap_or_default()
+                    if asks(&mut stream).unwrap_or(false) {
+                        asked(Asker(stream));
+                    }
                 }
                 Err(_) => std::thread::sleep(AGAIN),
             }
@@ -110,25 +115,27 @@ impl KeeperConnection {
         Ok(words.map(|word| OsString::from_vec(word.into())).collect())
     }
 
-    /// Returns when a new worker serves the mount.
+    /// Returns when a new worker serves the mount, with the path of its program.
     ///
     /// # Errors
     /// The keeper's reason why it does not.
-    pub fn restart(mut self) -> io::Result<()> {
+    pub fn restart(mut self) -> io::Result<String> {
         self.0.set_read_timeout(Some(ANSWERED_WITHIN))?;
-        self.0.write_all(&[RESTART])?;
         let mut answer = vec![];
-        if let Err(error) = self.0.take(ANSWER_BYTES_MAX).read_to_end(&mut answer) {
-            return Err(io::Error::other(format!("its process does not answer ({error})")));
+        let asked = self
+            .0
+            .write_all(&[RESTART])
+            .and_then(|()| self.0.take(ANSWER_BYTES_MAX).read_to_end(&mut answer));
+        if asked.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
+            return Err(io::Error::other(format!(
+                "its keeper has not answered for {} s",
+                ANSWERED_WITHIN.as_secs()
+            )));
         }
-        match answer.split_first() {
-            Some((&DONE, _)) => Ok(()),
-            // Root reads this, and any user can have mounted.
-            Some((_, why)) => {
-                Err(io::Error::other(String::from_utf8_lossy(why).replace(char::is_control, " ")))
-            }
-            None => Err(io::Error::other("the mount has ended")),
-        }
+        let (code, text) = answer.split_first().ok_or_else(|| io::Error::other("the mount has ended"))?;
+        // Root reads this, and any user can have mounted.
+        let text = String::from_utf8_lossy(text).replace(char::is_control, " ");
+        if *code == DONE { Ok(text) } else { Err(io::Error::other(text)) }
     }
 }
 

@@ -260,12 +260,12 @@ fn the_command_changes_no_option() {
     };
     assert_eq!(
         run(&["--restart"], &m.point),
-        (true, format!("restarted the mount on {}\n", m.point.display()))
+        (true, format!("restarted the mount on {} with {}\n", m.point.display(), cairn().display()))
     );
     assert_eq!(run(&["-o", "remount,rw,nosuid,noexec,wait=30,_netdev"], &m.point), (true, String::new()));
     for (args, point, reason) in [
         (&["-o", "remount,ro,noexec,wait=30"][..], &*m.point, "to change options (ro)"),
-        (&["--restart", "--strict"], &m.point, "strict"),
+        (&["--restart", "--strict"], &m.point, "(strict)"),
         (&["--restart"], m.point.parent().unwrap(), "no cluster is mounted there"),
     ] {
         let (is_done, said) = run(args, point);

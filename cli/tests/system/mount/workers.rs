@@ -27,7 +27,7 @@ pub fn is_eio<T>(outcome: io::Result<T>) -> bool {
 
 /// Restarts a mount without starting a program, which would close its copies of this one's files, and so save them.
 pub fn restart(point: &Path) -> io::Result<()> {
-    mount::KeeperConnection::open(point)?.restart()
+    mount::KeeperConnection::open(point)?.restart().map(drop)
 }
 
 /// Sends a signal to the worker of a mount, and returns when its keeper has started another one or has ended.
