@@ -11,7 +11,7 @@ pub struct Mount {
     pub point: PathBuf,
     /// Have the installed program take over the mount in this directory, for example after an upgrade
     ///
-    /// That is the file at the path from which the mount was started. Programs keep their open files and locks, and the mount keeps its options. If the command fails, the mount goes on as
+    /// That is the file at the path from which the mount was started. Programs keep their open files and locks, and the mount keeps its options. Metrics begin at zero. If the command fails, the mount goes on as
     /// before. It needs Linux 6.9.
     #[arg(long, conflicts_with_all = ["root", "detach", "log"])]
     pub restart: bool,
