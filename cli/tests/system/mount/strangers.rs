@@ -66,7 +66,10 @@ fn locks_hold_between_programs_that_a_mount_cannot_see() {
     // The two kinds of lock do not conflict.
     let by_fcntl = open(&elsewhere.point.join("f"));
     fcntl_lock(&by_fcntl, FlockOperation::NonBlockingLockExclusive).unwrap();
-    assert!(points.iter().all(|point| !is_locked(&point.join("f"))));
+    for other in points {
+        // The kernel does not wait until the lock of a program that has ended is released.
+        until("the two kinds conflict", || !is_locked(&other.join("f")));
+    }
     drop(by_fcntl);
 
     // A signal ends a wait. `flock` sends itself one when its time is over.
