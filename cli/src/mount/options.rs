@@ -160,7 +160,9 @@ mod tests {
     fn each_option_of_the_command_can_stand_in_fstab() {
         let command = Line::command();
         let shown = command.get_arguments().filter(|argument| !argument.is_hide_set());
-        for argument in shown.filter(|argument| argument.get_long().is_some_and(|long| long != "detach")) {
+        // These two say what the command does, and not how the mount behaves.
+        let is_option = |long: &str| !["detach", "restart"].contains(&long);
+        for argument in shown.filter(|argument| argument.get_long().is_some_and(is_option)) {
             let value = match argument.get_id().as_str() {
                 "http" => "=127.0.0.1:7300",
                 _ if argument.get_action().takes_values() => "=4",
