@@ -55,6 +55,8 @@ fn a_dead_mount_returns_errors_and_can_be_replaced() {
     fs::write(m.at("f"), b"kept").unwrap();
     m.process.kill().unwrap();
     m.process.wait().unwrap();
+    // The worker ends just after its keeper. A call that waits for it then is aborted.
+    assert!(fs::read_dir(&m.point).is_err());
     assert_eq!(fs::read(m.at("f")).unwrap_err().raw_os_error(), Some(libc::ENOTCONN));
     let mut command = Command::new(cairn());
     command.arg("--cluster").arg(m.cluster.dir()).arg("mount").arg(m.point.join(""));
