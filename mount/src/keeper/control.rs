@@ -27,7 +27,8 @@ const AGAIN: Duration = Duration::from_millis(100);
 const ANSWERED_WITHIN: Duration = Duration::from_secs(90);
 const ANSWER_BYTES_MAX: u64 = 8192;
 
-/// Who is at the other end. Its process id is 0 if it is outside this PID namespace, which the type of rustix cannot hold.
+/// The credentials of the peer process (`SO_PEERCRED`). The kernel reports pid 0 for a peer outside this PID namespace.
+/// rustix requires a pid above 0, so this uses nix.
 fn peer(stream: &UnixStream) -> io::Result<UnixCredentials> {
     Ok(getsockopt(stream, sockopt::PeerCredentials)?)
 }
