@@ -89,7 +89,8 @@ fn keep(point: PathBuf, wait: Duration, in_background: bool) -> anyhow::Result<(
         }
         let _ = tell.send(mounted);
     };
-    let kept = mount::keep(Plan { point: point.clone(), arguments, wait }, announce);
+    let program = std::env::current_exe()?;
+    let kept = mount::keep(Plan { point: point.clone(), program, arguments, wait }, announce);
     kept.with_context(|| format!("mount on {}", point.display()))
 }
 

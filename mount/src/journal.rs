@@ -5,9 +5,9 @@
 //! kernel gets the answer that depends on it.** A worker can be killed between any two stores, so a record appears, changes
 //! one of its words, or disappears by a single store.
 //!
-//! The file begins with `HEADER_BYTES` for the version and the origin of the mount. Slots of eight words follow. The first word
-//! of a slot has the kind (8 bits), the length of the record in bytes (24 bits), and the number of its next slot (32 bits). A
-//! record consists of words, and then a text.
+//! The file begins with `HEADER_BYTES` for the version and the origin of the mount; in their last two words, keepers name the
+//! worker that serves. Slots of eight words follow. The first word of a slot has the kind (8 bits), the length of the record in
+//! bytes (24 bits), and the number of its next slot (32 bits). A record consists of words, and then a text.
 
 mod memory;
 
@@ -24,6 +24,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 const VERSION: u64 = 1;
 /// A multiple of every page size.
 const HEADER_BYTES: u64 = 64 * 1024;
+const LAST_WORKER_AT: u64 = HEADER_BYTES - 16;
 /// The journal grows by this many slots (1 MiB), and never shrinks.
 const SEGMENT_SLOTS: usize = 16 * 1024;
 const SEGMENT_BYTES: u64 = (SEGMENT_SLOTS * size_of::<Slot>()) as u64;
@@ -132,6 +133,18 @@ pub fn new_file() -> io::Result<File> {
     Ok(rustix::fs::memfd_create("cairn-journal", rustix::fs::MemfdFlags::CLOEXEC)?.into())
 }
 
+/// Names the process that is about to take the journal over.
+pub fn set_last_worker(file: &File, identity: [u64; 2]) -> io::Result<()> {
+    file.write_all_at(identity.map(u64::to_le_bytes).as_flattened(), LAST_WORKER_AT)
+}
+
+/// The last process that was allowed to take the journal over.
+pub fn last_worker(file: &File) -> Option<[u64; 2]> {
+    let mut words = [[0; 8]; 2];
+    file.read_exact_at(words.as_flattened_mut(), LAST_WORKER_AT).ok()?;
+    Some(words.map(u64::from_le_bytes))
+}
+
 /// The words in a text.
 pub fn words_of(text: &[u8]) -> impl Iterator<Item = u64> {
     text.as_chunks().0.iter().map(|word| u64::from_le_bytes(*word))
@@ -149,7 +162,7 @@ impl Journal {
     /// Writes what never changes. The first worker does that before the keeper gets the mount.
     pub fn write_origin(&self, origin: &[u8]) -> io::Result<()> {
         let header = [&VERSION.to_le_bytes(), &(origin.len() as u64).to_le_bytes(), origin].concat();
-        if header.len() as u64 > HEADER_BYTES {
+        if header.len() as u64 > LAST_WORKER_AT {
             return Err(io::Error::other("the credential file and the mounted path are longer than 64 KiB"));
         }
         self.file.write_all_at(&header, 0)

@@ -2,23 +2,25 @@
 //! has ended, and replaces one on request. It sends no request to the mount, or to a server. It imports only `link`, `kernel`
 //! and `journal`.
 //!
-//! At most one worker serves. The next one gets ready beside it, and takes over only when that one has ended.
+//! At most one worker serves. The next one gets ready beside it, and takes over only when that one has ended. That also holds
+//! if the two have different keepers (`custody`).
 
+pub(crate) mod alone;
 pub(crate) mod control;
+pub(crate) mod custody;
 mod process;
 
 use crate::kernel::connection::Device;
-use crate::kernel::unmounter::Unmounter;
 use crate::link::{self, Message};
 use control::Asker;
-use process::{End, WorkerProcess};
+use custody::{Connection, Custody, Departure, Wish};
+use process::{End, ForeignWorker, WorkerProcess};
 use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
@@ -35,6 +37,8 @@ const CRASHES_TO_END: usize = 5;
 pub struct Plan {
     /// The mount point: an absolute path without links.
     pub point: PathBuf,
+    /// The program of its workers.
+    pub program: PathBuf,
     /// The command line of a worker, beginning with its name.
     pub arguments: Vec<OsString>,
     /// The mount ends when it has had no worker for this long.
@@ -47,28 +51,6 @@ enum Event {
     Restart(Asker),
     SendFiles,
     Stop,
-}
-
-/// Ends a mount from another thread of its keeper.
-pub struct Mounted {
-    unmounter: Arc<Unmounter>,
-    events: Sender<Event>,
-}
-
-impl Mounted {
-    /// Frees the directory. Programs can go on with the files that they have open, and what they write is sent soon.
-    ///
-    /// # Errors
-    /// Another file system hides this one, or the kernel refuses.
-    pub fn unmount(&self) -> io::Result<()> {
-        let _ = self.events.send(Event::SendFiles);
-        self.unmounter.unmount()
-    }
-
-    /// Ends the mount when written data is saved, although programs have files open.
-    pub fn stop(&self) {
-        let _ = self.events.send(Event::Stop);
-    }
 }
 
 /// A worker that does not serve yet.
@@ -84,15 +66,25 @@ struct Restart {
     worker: u32,
 }
 
-struct Keeper {
+/// Whether a keeper may let a worker serve.
+enum Tenure {
+    /// No: another keeper may still have the mount.
+    Awaited,
+    /// Not before the last worker of the earlier keeper has ended.
+    Inherited(Option<ForeignWorker>),
+    Own,
+}
+
+struct Keeper<'a> {
     plan: Plan,
+    custody: &'a mut dyn Custody,
+    tenure: Tenure,
     events: Sender<Event>,
     journal: File,
     /// `None` until the first worker has mounted, and for good if the kernel cannot resend requests.
     device: Option<Device>,
-    unmounter: Option<Arc<Unmounter>>,
-    /// Where an upgrade puts the new program, and the program of the last worker that has served.
-    installed: PathBuf,
+    is_mounted: bool,
+    /// The program of the last worker that has served. An upgrade puts a new one at the path in the plan.
     proven: File,
     serving: Option<WorkerProcess>,
     next: Option<Next>,
@@ -108,77 +100,93 @@ struct Keeper {
     is_stopping: bool,
 }
 
-/// Has a worker mount, and keeps the mount until it ends. Calls `mounted` when the first worker serves. Must be called on the
-/// main thread.
+/// Keeps a mount until it ends, or until `custody` wishes to leave it to another keeper. With a `connection`, this continues
+/// the mount of another keeper; otherwise a worker mounts. The workers end with the calling thread.
 ///
 /// # Errors
-/// The first worker cannot mount, the last one cannot save everything, or none can serve any more.
-pub fn keep(plan: Plan, mounted: impl FnOnce(Mounted)) -> io::Result<()> {
-    let (events, received) = channel();
-    let mut keeper = Keeper {
-        plan,
-        events,
-        journal: crate::journal::new_file()?,
-        device: None,
-        unmounter: None,
-        installed: std::env::current_exe()?,
-        proven: File::open("/proc/self/exe")?,
-        serving: None,
-        next: None,
-        former: vec![],
-        restart: None,
-        vacant_since: None,
-        crashes: VecDeque::new(),
-        suspects_requests: false,
-        sends_files: false,
-        is_stopping: false,
-    };
-    let kept = keeper.run(&received, mounted);
-    keeper
-        .next
-        .take()
-        .into_iter()
-        .map(|next| next.process)
-        .chain(keeper.serving)
-        .for_each(|mut worker| worker.kill());
-    if let Some(device) = keeper.device.filter(|device| !device.has_ended()) {
-        device
-            .resend()
-            .and_then(|()| device.refuse_all())
-            .or_else(|error| if device.has_ended() { Ok(()) } else { Err(error) })?;
-    }
-    kept
+/// The first worker cannot mount or take over, the last one cannot save everything, or none can serve any more. If this keeper
+/// has acquired the mount, that has ended then.
+pub fn keep_in_custody(
+    plan: Plan,
+    connection: Option<Connection>,
+    custody: &mut dyn Custody,
+) -> io::Result<Departure> {
+    let program = File::open(&plan.program)?;
+    Keeper::keep(plan, program, connection, custody, channel())
 }
 
-impl Keeper {
-    fn run(&mut self, events: &Receiver<Event>, mounted: impl FnOnce(Mounted)) -> io::Result<()> {
-        let mut mounted = Some(mounted);
+impl<'a> Keeper<'a> {
+    fn keep(
+        plan: Plan,
+        program: File,
+        connection: Option<Connection>,
+        custody: &'a mut dyn Custody,
+        (events, received): (Sender<Event>, Receiver<Event>),
+    ) -> io::Result<Departure> {
+        let (tenure, journal, device) = match connection {
+            Some(Connection { journal, device }) => (Tenure::Awaited, journal, Some(device)),
+            None => (Tenure::Own, crate::journal::new_file()?, None),
+        };
+        let mut keeper = Keeper {
+            plan,
+            custody,
+            tenure,
+            events,
+            journal,
+            is_mounted: device.is_some(),
+            device,
+            proven: program,
+            serving: None,
+            next: None,
+            former: vec![],
+            restart: None,
+            vacant_since: None,
+            crashes: VecDeque::new(),
+            suspects_requests: false,
+            sends_files: false,
+            is_stopping: false,
+        };
+        let kept = keeper.run(&received);
+        let workers = keeper.next.map(|next| next.process).into_iter().chain(keeper.serving);
+        workers.chain(keeper.former).for_each(WorkerProcess::dismiss);
+        let goes_on = matches!(keeper.tenure, Tenure::Awaited) || matches!(kept, Ok(Departure::Left));
+        if let Some(device) = keeper.device.filter(|_| !goes_on) {
+            device.abandon()?;
+        }
+        kept
+    }
+
+    fn run(&mut self, events: &Receiver<Event>) -> io::Result<Departure> {
         self.start_next(false)?;
         loop {
-            let is_ending = self.workers().any(|worker| worker.is_ending());
-            match events.recv_timeout(if is_ending { LOOK_EVERY.1 } else { LOOK_EVERY.0 }).ok() {
-                Some(Event::Heard(id, Some(message))) if message.code == link::SERVING => {
-                    self.on_serving(id);
-                    let unmounter = self.unmounter.clone().expect("it was ready");
-                    mounted.take().into_iter().for_each(|tell| {
-                        tell(Mounted { unmounter: unmounter.clone(), events: self.events.clone() })
-                    });
-                }
+            let awaits_turn = self.next.as_ref().is_some_and(|next| next.is_ready) && self.serving.is_none();
+            let is_due = awaits_turn || self.workers().any(|worker| worker.is_ending());
+            match events.recv_timeout(if is_due { LOOK_EVERY.1 } else { LOOK_EVERY.0 }).ok() {
                 Some(Event::Heard(id, message)) => self.on_message(id, message)?,
                 Some(Event::Restart(asker)) => self.begin_restart(asker),
                 Some(Event::SendFiles) => {
                     self.sends_files = true;
                     self.serving.iter().for_each(|worker| worker.tell(link::SEND_FILES, &[]));
                 }
-                Some(Event::Stop) => {
-                    self.is_stopping = true;
-                    self.serving.iter().for_each(|worker| worker.tell(link::STOP, &[]));
-                }
+                Some(Event::Stop) => self.stop(),
                 None => {}
             }
-            if self.advance()? {
-                return Ok(());
+            let wish = self.custody.wish();
+            match (wish, &self.tenure) {
+                (Wish::Keep, _) => {}
+                (_, Tenure::Awaited) => return Ok(Departure::Left),
+                (Wish::Stop, _) => self.stop(),
+                (Wish::Leave, _) => self.serving.iter_mut().for_each(WorkerProcess::ask_to_hand_over),
             }
+            if let Some(departure) = self.advance(wish)? {
+                return Ok(departure);
+            }
+        }
+    }
+
+    fn stop(&mut self) {
+        if !std::mem::replace(&mut self.is_stopping, true) {
+            self.serving.iter().for_each(|worker| worker.tell(link::STOP, &[]));
         }
     }
 
@@ -189,7 +197,7 @@ impl Keeper {
     /// Starts a worker from the installed program, or from the one that has served.
     fn start_next(&mut self, is_upgrade: bool) -> io::Result<u32> {
         let proven = PathBuf::from(format!("/proc/self/fd/{}", self.proven.as_raw_fd()));
-        let (binary, events) = (if is_upgrade { &self.installed } else { &proven }, self.events.clone());
+        let (binary, events) = (if is_upgrade { &self.plan.program } else { &proven }, self.events.clone());
         let heard = move |id, message| drop(events.send(Event::Heard(id, message)));
         let process = WorkerProcess::start(binary, &self.plan.arguments, heard)?;
         let files: Vec<_> = [self.journal.as_fd()]
@@ -206,8 +214,8 @@ impl Keeper {
                 Err("that needs Linux 6.9 or later: unmount and mount again".into())
             }
             // Those who can write to the cluster would choose what runs.
-            () if self.installed.starts_with(&self.plan.point) => {
-                Err(format!("the mount hides {}", self.installed.display()))
+            () if self.plan.program.starts_with(&self.plan.point) => {
+                Err(format!("the mount hides {}", self.plan.program.display()))
             }
             () if self.restart.is_some() => Err("another restart is in progress".into()),
             () if self.vacant_since.is_some() => {
@@ -215,7 +223,7 @@ impl Keeper {
             }
             () => self
                 .start_next(true)
-                .map_err(|error| format!("cannot run {}: {error}", self.installed.display())),
+                .map_err(|error| format!("cannot run {}: {error}", self.plan.program.display())),
         };
         match started {
             Ok(worker) => self.restart = Some(Restart { asker, worker }),
@@ -247,29 +255,32 @@ impl Keeper {
         };
         match code {
             link::FAILED => worker.on_error(text),
-            link::REFUSED => self.fail_restart(&text),
+            link::REFUSED => {
+                worker.on_refusal();
+                if self.restart.is_none() {
+                    tracing::warn!(why = %text, "the worker of this mount cannot hand it over");
+                }
+                self.fail_restart(&text);
+            }
             link::READY => {
-                if self.unmounter.is_none() {
+                if !std::mem::replace(&mut self.is_mounted, true) {
                     self.device = files.pop().map(Device);
-                    self.on_mounted()?;
+                    self.announce()?;
                 }
                 self.next.iter_mut().for_each(|next| next.is_ready = true);
-                self.serving.iter().for_each(|worker| worker.tell(link::HAND_OVER, &[]));
+                self.serving.iter_mut().for_each(WorkerProcess::ask_to_hand_over);
             }
+            link::SERVING => self.on_serving(id),
             _ => {}
         }
         Ok(())
     }
 
-    fn on_mounted(&mut self) -> io::Result<()> {
-        let (unmounter, events) = (Unmounter::new(&self.plan.point)?, self.events.clone());
-        if let Err(error) =
-            control::listen(unmounter.device(), move |asker| drop(events.send(Event::Restart(asker))))
-        {
-            tracing::warn!(%error, "cannot listen for `cairn mount --restart`");
-        }
-        self.unmounter = Some(Arc::new(unmounter));
-        Ok(())
+    fn announce(&mut self) -> io::Result<()> {
+        let copy = |device: &Device| {
+            io::Result::Ok(Connection::from([self.journal.try_clone()?.into(), device.0.try_clone()?]))
+        };
+        self.custody.on_mounted(self.device.as_ref().map(copy).transpose()?)
     }
 
     fn on_serving(&mut self, id: u32) {
@@ -282,18 +293,19 @@ impl Keeper {
             worker.tell(link::SEND_FILES, &[]);
         }
         if let Some(restart) = self.restart.take_if(|restart| restart.worker == id) {
-            restart.asker.answer(Ok(self.installed.display().to_string()));
+            restart.asker.answer(Ok(self.plan.program.display().to_string()));
         }
+        self.custody.on_serving();
     }
 
-    /// Takes the steps that are due. Returns whether the mount has ended.
-    fn advance(&mut self) -> io::Result<bool> {
+    /// Takes the steps that are due. Returns a departure if nothing is left to keep.
+    fn advance(&mut self, wish: Wish) -> io::Result<Option<Departure>> {
         self.former.retain_mut(|worker| worker.end().is_none_or(|end| end.status.is_none()));
         if let Some(end) = self.serving.as_mut().and_then(WorkerProcess::end) {
             let worker = self.serving.take().expect("it has just ended");
             if self.on_end(worker, &end)? {
                 return if end.status.is_some_and(|status| status.success()) {
-                    Ok(true)
+                    Ok(Some(Departure::Ended))
                 } else {
                     Err(io::Error::other(end.why))
                 };
@@ -310,7 +322,32 @@ impl Keeper {
                 READY_WITHIN.as_secs()
             ));
         }
-        if self.serving.is_none() { self.fill_vacancy() } else { Ok(false) }
+        if self.serving.is_some() {
+            return Ok(None);
+        }
+        if wish == Wish::Leave && self.device.is_some() {
+            return Ok(Some(Departure::Left));
+        }
+        self.inherit()?;
+        self.fill_vacancy().map(|()| None)
+    }
+
+    /// Takes the next steps towards a mount that another keeper has had.
+    fn inherit(&mut self) -> io::Result<()> {
+        let is_ready = self.next.as_ref().is_some_and(|next| next.is_ready);
+        if matches!(self.tenure, Tenure::Awaited) && self.custody.acquire(is_ready) {
+            self.tenure =
+                Tenure::Inherited(crate::journal::last_worker(&self.journal).map(ForeignWorker::new));
+            self.vacant_since = Some(Instant::now());
+            self.announce()?;
+        }
+        if let Tenure::Inherited(worker) = &mut self.tenure
+            && worker.as_mut().is_none_or(ForeignWorker::has_ended)
+        {
+            self.tenure = Tenure::Own;
+            self.device.iter().try_for_each(Device::resend)?;
+        }
+        Ok(())
     }
 
     /// The worker that has served has ended. Returns whether the mount ends with it.
@@ -335,7 +372,7 @@ impl Keeper {
     }
 
     fn on_failed_start(&mut self, id: u32, end: End) -> io::Result<()> {
-        if self.device.is_none() {
+        if self.device.is_none() || matches!(self.tenure, Tenure::Awaited) {
             return Err(io::Error::other(end.why));
         }
         tracing::error!(why = %end.why, "a new worker cannot take this mount over");
@@ -363,8 +400,8 @@ impl Keeper {
         self.crashes.len()
     }
 
-    /// No worker serves. Returns whether the mount has ended.
-    fn fill_vacancy(&mut self) -> io::Result<bool> {
+    /// No worker of this keeper serves.
+    fn fill_vacancy(&mut self) -> io::Result<()> {
         if self.device.as_ref().is_some_and(Device::has_ended) || self.is_stopping {
             return Err(io::Error::other(
                 "the mount has ended without a worker, so unsaved changes may be lost",
@@ -375,7 +412,11 @@ impl Keeper {
                 "its worker has ended, and no other has reached the masters in time",
             ));
         }
-        if let Some(Next { process, .. }) = self.next.take_if(|next| next.is_ready) {
+        let is_own = matches!(self.tenure, Tenure::Own);
+        if let Some(Next { process, .. }) = self.next.take_if(|next| next.is_ready && is_own) {
+            if let Some(identity) = process.identity() {
+                crate::journal::set_last_worker(&self.journal, identity)?;
+            }
             process.tell(if self.suspects_requests { link::SERVE_ONLY_NEW } else { link::SERVE }, &[]);
             self.serving = Some(process);
         } else if self.next.is_none()
@@ -384,6 +425,6 @@ impl Keeper {
             // The machine may lack memory for a moment.
             tracing::error!(%error, "cannot start a worker for this mount; trying again");
         }
-        Ok(false)
+        Ok(())
     }
 }

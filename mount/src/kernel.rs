@@ -48,15 +48,19 @@ fn release() -> (u32, u32) {
 }
 
 /// A line of `mountinfo`.
-pub(crate) struct MountEntry {
+pub struct MountEntry {
     /// The kernel gives both numbers to other mounts when this one is gone.
-    pub id: String,
-    pub device: String,
-    pub point: PathBuf,
+    pub(crate) id: String,
+    pub(crate) device: String,
+    pub(crate) point: PathBuf,
+    /// The type of the file system: `fuse.cairn` for a cluster.
     pub kind: String,
-    source: String,
+    /// What is mounted.
+    pub source: String,
+    /// Whether it is read-only at this place.
+    pub is_read_only: bool,
     /// The user who has mounted it, if it is of FUSE.
-    pub owner: Option<u32>,
+    pub(crate) owner: Option<u32>,
 }
 
 /// Where clusters are mounted on this machine, and the source of each mount.
@@ -86,7 +90,16 @@ fn entries_in(mounts: &str) -> Vec<MountEntry> {
         let (id, device, point) = (field(before, 0)?, field(before, 2)?, field(before, 4)?.into());
         let options = field(after, 2).unwrap_or_default();
         let owner = options.split(',').find_map(|option| option.strip_prefix("user_id=")?.parse().ok());
-        Some(MountEntry { id, device, point, kind: field(after, 0)?, source: field(after, 1)?, owner })
+        let is_read_only = field(before, 5)?.starts_with("ro");
+        Some(MountEntry {
+            id,
+            device,
+            point,
+            kind: field(after, 0)?,
+            source: field(after, 1)?,
+            is_read_only,
+            owner,
+        })
     };
     mounts.lines().filter_map(entry).collect()
 }
@@ -107,7 +120,7 @@ pub(crate) fn read_ahead(point: &Path, kib: u32) -> io::Result<()> {
 
 /// The FUSE file system that is mounted on a directory, if there is one. It comes from `mountinfo`, since a system
 /// call on the directory itself would be a request to this mount.
-pub(crate) fn fuse_mount_at(point: &Path) -> io::Result<Option<MountEntry>> {
+pub fn fuse_mount_at(point: &Path) -> io::Result<Option<MountEntry>> {
     // The last one is visible.
     let point = point.to_string_lossy();
     let seen = mount_entries()?.into_iter().rfind(|entry| entry.point.as_os_str() == &*point);

@@ -69,10 +69,13 @@ pub enum Cache {
 
 pub use fuse::SYNC_XATTR;
 pub use fuse::metrics::Requests;
+pub use keeper::alone::{Mounted, keep};
 pub use keeper::control::KeeperConnection;
-pub use keeper::{Mounted, Plan, keep};
+pub use keeper::custody::{Connection, Custody, Departure, Wish};
+pub use keeper::{Plan, keep_in_custody};
 pub use kernel::identity::Identity;
-pub use kernel::{is_mounted, mounts};
+pub use kernel::{MountEntry, fuse_mount_at, is_mounted, mounts};
+pub use link::{Link, Message};
 pub use worker::Worker;
 
 /// Options of a mount.

@@ -37,24 +37,41 @@ pub const SEND_FILES: u8 = b'W';
 /// From the keeper: the worker shall save everything, return its locks, and end.
 pub const STOP: u8 = b'E';
 
+/// A packet of a link.
 pub struct Message {
+    /// What it means.
     pub code: u8,
+    /// Its text, which may be empty.
     pub text: String,
+    /// Its descriptors.
     pub files: Vec<OwnedFd>,
 }
 
+/// One end of a connected Unix socket of packets.
 pub struct Link(OwnedFd);
+
+impl From<OwnedFd> for Link {
+    fn from(socket: OwnedFd) -> Link {
+        Link(socket)
+    }
+}
+
+impl AsFd for Link {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.as_fd()
+    }
+}
 
 impl Link {
     /// A keeper's end, and the standard input for a worker.
-    pub fn pair() -> io::Result<(Link, OwnedFd)> {
+    pub(crate) fn pair() -> io::Result<(Link, OwnedFd)> {
         let (own, other) =
             socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
         Ok((Link(own), other))
     }
 
     /// A worker's end.
-    pub fn to_keeper() -> io::Result<Link> {
+    pub(crate) fn to_keeper() -> io::Result<Link> {
         Ok(Link(io::stdin().as_fd().try_clone_to_owned()?))
     }
 

@@ -1,6 +1,6 @@
 //! A worker, as its keeper sees it.
 
-use crate::link::{Link, Message};
+use crate::link::{self, Link, Message};
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
@@ -37,6 +37,8 @@ pub struct WorkerProcess {
     error: Option<String>,
     /// Whether all of its messages have come.
     is_silent: bool,
+    /// Whether it was asked to hand the mount over, and has not refused.
+    is_handing_over: bool,
     /// Since when it is known to be dead.
     dead_since: Option<Instant>,
 }
@@ -58,6 +60,7 @@ impl WorkerProcess {
             link: link.clone(),
             error: None,
             is_silent: false,
+            is_handing_over: false,
             dead_since: None,
         };
         let listen = move || {
@@ -79,6 +82,28 @@ impl WorkerProcess {
 
     pub fn kill(&mut self) {
         let _ = self.child.kill();
+    }
+
+    /// Kills it, and leaves no zombie. It may not end before the next worker serves, so another thread waits.
+    pub fn dismiss(mut self) {
+        self.kill();
+        let _ = std::thread::Builder::new().name("reaper".into()).spawn(move || self.child.wait());
+    }
+
+    pub fn ask_to_hand_over(&mut self) {
+        if !std::mem::replace(&mut self.is_handing_over, true) {
+            self.tell(link::HAND_OVER, &[]);
+        }
+    }
+
+    pub fn on_refusal(&mut self) {
+        self.is_handing_over = false;
+    }
+
+    /// Its number in `/proc` and the time of its start, which no other process has together.
+    pub fn identity(&self) -> Option<[u64; 2]> {
+        let proc = self.proc.as_ref()?;
+        Some([proc.strip_prefix("/proc/")?.parse().ok()?, start_time(proc)?])
     }
 
     /// Its program, which stays usable when an upgrade replaces the file.
@@ -112,6 +137,32 @@ impl WorkerProcess {
         };
         is_over.then(|| End { status, why: self.error.clone().unwrap_or_else(how) })
     }
+}
+
+/// The last worker of another keeper, which must have had the same `/proc`.
+pub struct ForeignWorker {
+    identity: [u64; 2],
+    stuck_since: Option<Instant>,
+}
+
+impl ForeignWorker {
+    pub fn new(identity: [u64; 2]) -> ForeignWorker {
+        ForeignWorker { identity, stuck_since: None }
+    }
+
+    /// Whether it can neither take a request nor change the journal.
+    pub fn has_ended(&mut self) -> bool {
+        let proc = format!("/proc/{}", self.identity[0]);
+        self.stuck_since = is_stuck(&proc).then(|| self.stuck_since.unwrap_or_else(Instant::now));
+        start_time(&proc) != Some(self.identity[1])
+            || self.stuck_since.is_some_and(|since| since.elapsed() >= STUCK_AFTER)
+    }
+}
+
+/// Field 22 of `stat`. Field 2 is the name in parentheses, which can contain anything.
+fn start_time(proc: &str) -> Option<u64> {
+    let stat = fs::read(format!("{proc}/stat")).ok()?;
+    String::from_utf8_lossy(&stat).rsplit_once(") ")?.1.split(' ').nth(22 - 3)?.parse().ok()
 }
 
 fn directory_in_proc(child: &Child) -> Option<String> {

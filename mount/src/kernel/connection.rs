@@ -125,8 +125,14 @@ impl Device {
         self.write_header(NOTIFY_RESEND, &[0; 8])
     }
 
-    /// Answers the waiting requests with `EIO`. A dead worker may need that to end, and the connection lasts as long as it does.
-    pub fn refuse_all(&self) -> io::Result<()> {
+    /// Answers all unanswered requests with `EIO`. A dead worker may need that to end, and the connection lasts as long as it
+    /// does.
+    pub fn abandon(&self) -> io::Result<()> {
+        let refused = self.resend().and_then(|()| self.refuse_all());
+        refused.or_else(|error| if self.has_ended() { Ok(()) } else { Err(error) })
+    }
+
+    fn refuse_all(&self) -> io::Result<()> {
         rustix::io::ioctl_fionbio(&self.0, true)?;
         let mut request = vec![0; 2 * crate::REQUEST_BYTES_MAX as usize];
         for _ in 0..REFUSED_MAX {

@@ -1,0 +1,77 @@
+//! The keeper of `cairn mount`, which has its mount from the beginning to the end.
+
+use super::custody::{Connection, Custody, Wish};
+use super::{Event, Keeper, Plan, control};
+use crate::kernel::unmounter::Unmounter;
+use std::fs::File;
+use std::io;
+use std::path::PathBuf;
+use std::sync::mpsc::{Sender, channel};
+
+/// Ends a mount from another thread of its keeper.
+pub struct Mounted {
+    unmounter: Unmounter,
+    events: Sender<Event>,
+}
+
+impl Mounted {
+    /// Frees the directory. Programs can go on with the files that they have open, and what they write is sent soon.
+    ///
+    /// # Errors
+    /// Another file system hides this one, or the kernel refuses.
+    pub fn unmount(&self) -> io::Result<()> {
+        let _ = self.events.send(Event::SendFiles);
+        self.unmounter.unmount()
+    }
+
+    /// Ends the mount when written data is saved, although programs have files open.
+    pub fn stop(&self) {
+        let _ = self.events.send(Event::Stop);
+    }
+}
+
+/// Has a worker mount, and keeps the mount until it ends. Calls `mounted` when the first worker serves. Must be called on the
+/// main thread. The program in the plan must be that of this process, or an upgrade of it.
+///
+/// # Errors
+/// The first worker cannot mount, the last one cannot save everything, or none can serve any more.
+pub fn keep(plan: Plan, mounted: impl FnOnce(Mounted)) -> io::Result<()> {
+    let (events, received) = channel();
+    let mut alone =
+        Alone { point: plan.point.clone(), events: events.clone(), mounted: None, tell: Some(mounted) };
+    Keeper::keep(plan, File::open("/proc/self/exe")?, None, &mut alone, (events, received)).map(drop)
+}
+
+struct Alone<F> {
+    point: PathBuf,
+    events: Sender<Event>,
+    mounted: Option<Mounted>,
+    tell: Option<F>,
+}
+
+impl<F: FnOnce(Mounted)> Custody for Alone<F> {
+    fn acquire(&mut self, _is_ready: bool) -> bool {
+        true
+    }
+
+    fn on_mounted(&mut self, _connection: Option<Connection>) -> io::Result<()> {
+        let (unmounter, events) = (Unmounter::new(&self.point)?, self.events.clone());
+        if let Err(error) =
+            control::listen(unmounter.device(), move |asker| drop(events.send(Event::Restart(asker))))
+        {
+            tracing::warn!(%error, "cannot listen for `cairn mount --restart`");
+        }
+        self.mounted = Some(Mounted { unmounter, events: self.events.clone() });
+        Ok(())
+    }
+
+    fn on_serving(&mut self) {
+        if let Some((tell, mounted)) = self.tell.take().zip(self.mounted.take()) {
+            tell(mounted);
+        }
+    }
+
+    fn wish(&mut self) -> Wish {
+        Wish::Keep
+    }
+}

@@ -1,0 +1,79 @@
+//! How a mount passes from one keeper to another, as when the Kubernetes driver is replaced. The new keeper gets a copy of the
+//! connection, and lets a worker get ready. Then the old one has its worker hand the mount over, and leaves. The caller of each
+//! keeper provides the means by which they exclude each other.
+
+use crate::kernel::connection::Device;
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+
+/// The connection of a mount to the kernel, and its journal. The mount lasts as long as any process has a copy.
+pub struct Connection {
+    pub(super) journal: File,
+    pub(super) device: Device,
+}
+
+impl From<[OwnedFd; 2]> for Connection {
+    fn from([journal, device]: [OwnedFd; 2]) -> Connection {
+        Connection { journal: journal.into(), device: Device(device) }
+    }
+}
+
+impl Connection {
+    /// The descriptors, from which another process can make a copy.
+    pub fn descriptors(&self) -> [BorrowedFd<'_>; 2] {
+        [self.journal.as_fd(), self.device.0.as_fd()]
+    }
+
+    /// Whether the file system was unmounted, and no program uses it any more.
+    pub fn has_ended(&self) -> bool {
+        self.device.has_ended()
+    }
+
+    /// Has the kernel queue the requests of a dead worker again, so that their programs can be killed. No keeper may have the
+    /// mount meanwhile.
+    pub fn resend(&self) -> io::Result<()> {
+        self.device.resend()
+    }
+
+    /// Answers all waiting requests with errors. No keeper may have the mount, then or later.
+    pub fn abandon(self) -> io::Result<()> {
+        self.device.abandon()
+    }
+}
+
+/// What a keeper shall do with its mount.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Wish {
+    /// Go on.
+    Keep,
+    /// Save everything, and leave the mount to another keeper.
+    Leave,
+    /// Save everything, and end the mount.
+    Stop,
+}
+
+/// Why a keeper has returned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Departure {
+    /// The mount has ended.
+    Ended,
+    /// The mount goes on, and none of this keeper's workers serves it.
+    Left,
+}
+
+/// What a keeper asks and tells its caller.
+pub trait Custody {
+    /// Tries to become the only keeper of an existing mount. With `is_ready`, a worker is waiting, so the present keeper should
+    /// leave. This is called until it returns true. No other keeper may acquire the mount before this one has returned.
+    fn acquire(&mut self, is_ready: bool) -> bool;
+
+    /// This keeper has made or acquired the mount. There is no connection if the kernel lets no other worker continue.
+    fn on_mounted(&mut self, connection: Option<Connection>) -> io::Result<()>;
+
+    /// A worker has begun to answer the kernel.
+    fn on_serving(&mut self);
+
+    /// This is asked several times a second.
+    fn wish(&mut self) -> Wish;
+}
