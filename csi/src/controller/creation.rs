@@ -1,0 +1,181 @@
+//! Makes the directory of a volume and its PersistentVolume, and lets both grow.
+
+use super::claims::{Order, Source};
+use super::cluster::found;
+use super::volume::{Handle, SnapshotHandle, Volume};
+use super::{Context, quantity, snapshots};
+use anyhow::{Context as _, ensure};
+use client::{Changes, Policy, Quota};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use kube::api::{Patch, PatchParams, PostParams};
+use kube::{Api, Resource, ResourceExt};
+use serde_json::json;
+use std::process::Stdio;
+use std::time::Duration;
+
+const PROGRESS_EVERY: Duration = Duration::from_secs(30);
+
+/// Where the files of a clone are copied from while its source changes.
+fn snapshot_name(attempt: &str) -> String {
+    format!("clone-{attempt}")
+}
+
+pub async fn create(context: &Context, order: &Order) -> anyhow::Result<()> {
+    let Context { kubernetes, cluster, layout } = context;
+    let attempt = format!("{}.{:08x}", order.name, rand::random::<u32>());
+    let source = match &order.source {
+        Some(Source::Volume(volume)) => {
+            Some(SnapshotHandle { volume: *volume, name: snapshot_name(&attempt) })
+        }
+        Some(Source::Snapshot(name)) => Some(snapshots::find(context, order, name).await?),
+        None => None,
+    };
+    source.iter().try_for_each(|source| cluster.check(source.volume))?;
+    cluster.make_directories(&layout.attempts()).await?;
+    let path = format!("{}/{attempt}", layout.attempts());
+    let made = cluster.client().make_directory(path.into(), 0o700, cluster.client().owner()).await;
+    let handle = Handle {
+        cluster: cluster.client().cluster_id(),
+        directory: made.context("make the directory")?.file,
+    };
+    kubernetes.step(&attempt, "made the directory");
+    if let Err(error) = fill(context, order, handle, source).await {
+        // Otherwise it goes when the claim has a volume.
+        let _ = sweep(context, &attempt).await;
+        return Err(error);
+    }
+    // From here on the attempt must stay, since a request that seems to have failed can still take effect.
+    let volume = layout.describe(order, handle, kubernetes.namespace());
+    kubernetes
+        .volumes()
+        .create(&PostParams::default(), &volume)
+        .await
+        .context("create the PersistentVolume")?;
+    kubernetes.step(&order.name, "created the PersistentVolume");
+    kubernetes
+        .inform(&order.claim.object_ref(&()), "ProvisioningSucceeded", &format!("made volume {}", order.name))
+        .await;
+    Ok(())
+}
+
+async fn fill(
+    context: &Context,
+    order: &Order,
+    handle: Handle,
+    source: Option<SnapshotHandle>,
+) -> anyhow::Result<()> {
+    let (client, path) = (context.cluster.client(), handle.inode_path());
+    if order.policy != Policy::default() {
+        client.set_policy(&path, order.policy.clone()).await.context("set the policy")?;
+    }
+    client
+        .change(path.clone(), Changes { mode: Some(order.mode), ..Changes::default() })
+        .await
+        .context("set the mode")?;
+    if let Some(source) = source {
+        let (volume, is_clone) =
+            (source.volume.inode_path(), matches!(order.source, Some(Source::Volume(_))));
+        if is_clone {
+            client
+                .take_snapshot(&volume, source.name.as_bytes())
+                .await
+                .context("take a snapshot of the source")?;
+            context.kubernetes.step(&order.name, "took a snapshot of the source");
+        }
+        copy(context, order, &source, handle).await?;
+        context.kubernetes.step(&order.name, "copied the source");
+        if is_clone {
+            client
+                .delete_snapshot(&volume, source.name.as_bytes())
+                .await
+                .context("delete the snapshot of the source")?;
+        }
+    }
+    // After the copy, since open files of the source may have exceeded the same quota a little.
+    client.set_quota(&path, order.quota).await.context("set the quota")?;
+    context.kubernetes.step(&order.name, "set the quota");
+    Ok(())
+}
+
+/// Copies a snapshot, with the attributes of its top directory.
+async fn copy(context: &Context, order: &Order, source: &SnapshotHandle, to: Handle) -> anyhow::Result<()> {
+    let (client, credential) = (context.cluster.client(), context.cluster.credential_file()?);
+    let all = client.usage(source.path().as_bytes()).await.context("look at the source")?.entries;
+    let mut command = tokio::process::Command::new(std::env::current_exe()?.with_file_name("cairn"));
+    command.arg("--cluster").arg(credential.path()).args(["cp", "-a", "--"]);
+    command.args([format!("{}/.", source.path()), format!("@{}", to.directory)]);
+    let mut copied = std::pin::pin!(command.stdin(Stdio::null()).kill_on_drop(true).output());
+    let output = loop {
+        if let Ok(output) = tokio::time::timeout(PROGRESS_EVERY, &mut copied).await {
+            break output.context("run `cairn cp`")?;
+        }
+        if let Ok(usage) = client.usage(&to.inode_path()).await {
+            let progress = format!("copied {} of {all} files and directories", usage.entries);
+            context.kubernetes.inform(&order.claim.object_ref(&()), "Provisioning", &progress).await;
+        }
+    };
+    let said = String::from_utf8_lossy(&output.stderr);
+    ensure!(
+        output.status.success(),
+        "copy the source ({}): {}",
+        output.status,
+        said.lines().next().unwrap_or_default()
+    );
+    Ok(())
+}
+
+pub async fn place(context: &Context, attempt: &str, volume: &Volume) -> anyhow::Result<()> {
+    context.cluster.check(volume.handle)?;
+    let from = format!("{}/{attempt}", context.layout.attempts());
+    let renamed = context.cluster.client().rename(from.as_bytes(), volume.path.as_bytes(), false).await;
+    renamed.with_context(|| format!("rename the new directory to {}", volume.path))?;
+    context.kubernetes.step(&volume.name, "renamed the directory");
+    Ok(())
+}
+
+/// The directory goes last, since nothing else tells of the snapshot.
+pub async fn sweep(context: &Context, attempt: &str) -> anyhow::Result<()> {
+    let (client, name) = (context.cluster.client(), snapshot_name(attempt));
+    for snapshot in client.snapshots().await?.iter().filter(|snapshot| snapshot.name == name.as_bytes()) {
+        client
+            .delete_snapshot(&snapshot.path, &snapshot.name)
+            .await
+            .context("delete the snapshot of the source")?;
+    }
+    found(client.unlink(format!("{}/{attempt}", context.layout.attempts()).as_bytes(), true).await)?;
+    context.kubernetes.step(attempt, "removed the unfinished directory");
+    Ok(())
+}
+
+pub async fn grow(
+    context: &Context,
+    volume: &Volume,
+    claim: &PersistentVolumeClaim,
+    size: &Quantity,
+) -> anyhow::Result<()> {
+    let Context { kubernetes, cluster, .. } = context;
+    cluster.check(volume.handle)?;
+    let (client, path, bytes) = (cluster.client(), volume.handle.inode_path(), Some(quantity::bytes(size)?));
+    let quota = client.usage(&path).await.context("look at the directory")?.quota;
+    client.set_quota(&path, Quota { bytes, ..quota }).await.context("set the quota")?;
+    kubernetes.step(&volume.name, "raised the quota");
+    // The UIDs cannot be changed, so these fail for other objects of the same names.
+    let (options, capacity) = (PatchParams::default(), json!({"capacity": {"storage": size}}));
+    let patch = Patch::Merge(json!({"metadata": {"uid": volume.object.uid()}, "spec": capacity}));
+    kubernetes
+        .volumes()
+        .patch(&volume.name, &options, &patch)
+        .await
+        .context("change the PersistentVolume")?;
+    kubernetes.step(&volume.name, "raised the capacity");
+    let claims =
+        Api::<PersistentVolumeClaim>::namespaced(kubernetes.client(), &claim.namespace().unwrap_or_default());
+    let patch = Patch::Merge(json!({"metadata": {"uid": claim.uid()}, "status": capacity}));
+    claims
+        .patch_status(&claim.name_any(), &options, &patch)
+        .await
+        .context("change the status of the claim")?;
+    kubernetes.step(&volume.name, "told the claim");
+    Ok(())
+}

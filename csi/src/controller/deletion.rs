@@ -1,0 +1,107 @@
+//! Deletes volumes. Their files go to the trash.
+
+use super::cluster::found;
+use super::volume::{self, FINALIZER, Volume};
+use super::{Context, credentials, kubernetes};
+use anyhow::Context as _;
+use common::Code;
+use k8s_openapi::api::core::v1::PersistentVolume;
+use kube::ResourceExt;
+use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
+use serde_json::json;
+
+/// Takes the next steps. The first requests fail if the PersistentVolume has changed since it was listed. The directory is
+/// touched only when Kubernetes has accepted the deletion, and so lets no claim have the volume any more.
+pub async fn delete(context: &Context, volume: &Volume) -> anyhow::Result<()> {
+    let Context { kubernetes, cluster, .. } = context;
+    cluster.check(volume.handle)?;
+    let (object, name) = (&volume.object, &volume.name);
+    if object.metadata.deletion_timestamp.is_none() && !volume.has_finalizer() {
+        return set_finalizers(context, object, [object.finalizers(), &[FINALIZER.into()]].concat()).await;
+    }
+    let preconditions = Preconditions { uid: object.uid(), resource_version: object.resource_version() };
+    let options = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::default() };
+    if !is_unchanged(kubernetes.volumes().delete(name, &options).await)
+        .context("delete the PersistentVolume")?
+    {
+        return Ok(());
+    }
+    if object.metadata.deletion_timestamp.is_none() {
+        // The next round decides again.
+        kubernetes.step(name, "began to delete the PersistentVolume");
+        return Ok(());
+    }
+    credentials::remove_clients(context, volume).await?;
+    delete_directory(context, volume).await.with_context(|| format!("delete {}", volume.path))?;
+    if volume.has_secret_in(kubernetes.namespace()) {
+        let deleted = kubernetes::found(kubernetes.secrets().delete(name, &DeleteParams::default()).await);
+        deleted.context("delete the Secret")?.inspect(|_| kubernetes.step(name, "deleted the Secret"));
+    }
+    release(context, object).await
+}
+
+async fn delete_directory(context: &Context, volume: &Volume) -> anyhow::Result<()> {
+    let (client, path) = (context.cluster.client(), volume.path.as_bytes());
+    // If an administrator has moved the directory, it is theirs now.
+    if found(client.lookup(path).await)?.is_none_or(|there| there.file != volume.handle.directory) {
+        return Ok(());
+    }
+    match client.unlink(path, true).await {
+        Err(error) if error.code() == Some(Code::HasSnapshots) => {
+            let deleted = context.layout.deleted();
+            context.cluster.make_directories(&deleted).await?;
+            client.rename(path, format!("{deleted}/{}", volume.name).as_bytes(), false).await?;
+            context.kubernetes.step(&volume.name, "moved the directory aside, since it has snapshots");
+        }
+        unlinked => unlinked.map(|()| context.kubernetes.step(&volume.name, "deleted the directory"))?,
+    }
+    Ok(())
+}
+
+pub async fn release(context: &Context, object: &PersistentVolume) -> anyhow::Result<()> {
+    set_finalizers(
+        context,
+        object,
+        object.finalizers().iter().filter(|name| *name != FINALIZER).cloned().collect(),
+    )
+    .await
+}
+
+async fn set_finalizers(
+    context: &Context,
+    object: &PersistentVolume,
+    finalizers: Vec<String>,
+) -> anyhow::Result<()> {
+    let patch = Patch::Merge(
+        json!({"metadata": {"resourceVersion": object.resource_version(), "finalizers": finalizers}}),
+    );
+    let patched =
+        context.kubernetes.volumes().patch(&object.name_any(), &PatchParams::default(), &patch).await;
+    if is_unchanged(patched).context("change the finalizers")? {
+        context.kubernetes.step(&object.name_any(), "changed the finalizers");
+    }
+    Ok(())
+}
+
+/// False if a request was refused because the object has changed or gone since it was listed.
+fn is_unchanged<T>(result: kube::Result<T>) -> kube::Result<bool> {
+    match result {
+        Err(kube::Error::Api(status)) if status.is_conflict() || status.is_not_found() => Ok(false),
+        result => result.map(|_| true),
+    }
+}
+
+/// Only `delete_directory` puts directories there, so any installation may finish that.
+pub async fn purge(context: &Context) -> anyhow::Result<()> {
+    let (client, deleted) = (context.cluster.client(), context.layout.deleted());
+    let entries = context.cluster.entries(&deleted).await?;
+    let snapshots = if entries.is_empty() { vec![] } else { client.snapshots().await? };
+    for (name, _) in entries.iter().filter(|(name, _)| volume::is_name(name)) {
+        let path = format!("{deleted}/{name}").into_bytes();
+        if !snapshots.iter().any(|snapshot| snapshot.path.starts_with(&path)) {
+            found(client.unlink(&path, true).await).with_context(|| format!("delete {deleted}/{name}"))?;
+            context.kubernetes.step(name, "deleted the directory after its last snapshot");
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,89 @@
+//! Keeps a join token in a Secret while pods of servers wait for one. Masters and chunkservers have a Secret each, since a
+//! chunkserver must not become a master.
+
+use super::LOOK_EVERY;
+use super::cluster::Cluster;
+use super::kubernetes::{Kubernetes, found};
+use crate::credential::{self, TOKEN};
+use k8s_openapi::api::core::v1::Pod;
+use kube::api::{DeleteParams, ListParams, PostParams};
+use kube::{Api, ResourceExt};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::watch;
+
+/// A token lasts for an hour, but the removal of any server ends it.
+const REPLACED_AFTER: Duration = Duration::from_secs(30);
+
+pub async fn supply(
+    servers: String,
+    kubernetes: Arc<Kubernetes>,
+    cluster: watch::Receiver<Option<Arc<Cluster>>>,
+) {
+    // An earlier controller may have left tokens.
+    let unknown = Instant::now().checked_sub(REPLACED_AFTER).unwrap_or_else(Instant::now);
+    let mut supplies = ["master", "chunkserver"].map(|kind| Supply {
+        set: format!("{servers}-{kind}"),
+        is_for_masters: kind == "master",
+        made: Some(unknown),
+    });
+    loop {
+        let cluster = cluster.borrow().clone();
+        for supply in &mut supplies {
+            if let Some(cluster) = &cluster
+                && let Err(error) = supply.adjust(&kubernetes, cluster).await
+            {
+                tracing::warn!(
+                    error = format!("{error:#}"),
+                    "cannot supply {} with a join token",
+                    supply.set
+                );
+            }
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+struct Supply {
+    /// The name of the StatefulSet.
+    set: String,
+    is_for_masters: bool,
+    /// When the token in the Secret was made.
+    made: Option<Instant>,
+}
+
+impl Supply {
+    async fn adjust(&mut self, kubernetes: &Kubernetes, cluster: &Cluster) -> anyhow::Result<()> {
+        let selector = ListParams::default()
+            .labels(&format!("app.kubernetes.io/name={}", self.set))
+            .fields("status.phase=Pending");
+        let pods = Api::<Pod>::default_namespaced(kubernetes.client()).list(&selector).await?;
+        // A master that has lost its directory must be removed before it joins again.
+        let is_member = |pod: &Pod| {
+            cluster.masters().iter().any(|address| address.starts_with(&format!("{}.", pod.name_any())))
+        };
+        let is_wanted = pods.iter().any(|pod| is_preparing(pod) && !is_member(pod));
+        let name = format!("{}-join", self.set);
+        if self.made.is_some_and(|made| !is_wanted || made.elapsed() >= REPLACED_AFTER) {
+            found(kubernetes.secrets().delete(&name, &DeleteParams::default()).await)?;
+            self.made = None;
+        }
+        if is_wanted && self.made.is_none() {
+            let token = cluster.client().make_join_token(self.is_for_masters).await?;
+            // A request that fails can still take effect.
+            self.made = Some(Instant::now());
+            kubernetes
+                .secrets()
+                .create(&PostParams::default(), &credential::secret(&name, "Opaque", TOKEN, token.into()))
+                .await?;
+            tracing::info!("{name}: stored a join token");
+        }
+        Ok(())
+    }
+}
+
+/// The init container of a member ends at once.
+fn is_preparing(pod: &Pod) -> bool {
+    let mut containers = pod.status.iter().flat_map(|status| status.init_container_statuses.iter().flatten());
+    containers.any(|container| container.state.as_ref().is_some_and(|state| state.running.is_some()))
+}

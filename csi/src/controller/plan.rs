@@ -1,0 +1,198 @@
+//! Decides from lists what each volume needs next. There is no I/O here.
+
+use super::claims::{self, Order};
+use super::quantity::{bytes, storage};
+use super::volume::{self, Layout, Volume};
+use crate::credential;
+use common::FileId;
+use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim, Secret};
+use k8s_openapi::api::storage::v1::StorageClass;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use kube::{Resource, ResourceExt};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Kubernetes sets this when no existing volume fits a claim.
+const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
+
+#[derive(Default)]
+pub struct View {
+    /// Their names are that of the volume, a dot, and a random number.
+    pub attempts: Vec<(String, FileId)>,
+    pub claims: Vec<PersistentVolumeClaim>,
+    pub volumes: Vec<PersistentVolume>,
+    pub classes: Vec<StorageClass>,
+    pub secrets: Vec<Secret>,
+}
+
+#[derive(Debug, PartialEq)]
+#[expect(clippy::large_enum_variant, reason = "there are few at a time")]
+pub enum Task {
+    Create(Order),
+    Refuse {
+        name: String,
+        claim: ObjectReference,
+        why: String,
+    },
+    /// Renames the attempt that has become the volume.
+    Place {
+        attempt: String,
+        volume: Volume,
+    },
+    /// Removes an attempt that cannot become a volume any more.
+    Sweep {
+        attempt: String,
+    },
+    Admit(Volume),
+    Grow {
+        volume: Volume,
+        claim: PersistentVolumeClaim,
+        size: Quantity,
+    },
+    Delete(Volume),
+    /// Lets a PersistentVolume go whose directory stays.
+    Release(Volume),
+    /// Brings all credentials up to date.
+    Renew {
+        own: String,
+        secrets: Vec<Secret>,
+    },
+    /// Deletes the deleted volumes that have no snapshots any more.
+    Purge,
+}
+
+impl Task {
+    /// Only one task at a time has this subject.
+    pub fn subject(&self) -> &str {
+        match self {
+            Task::Create(Order { name, .. }) | Task::Refuse { name, .. } | Task::Sweep { attempt: name } => {
+                name
+            }
+            Task::Place { volume, .. } | Task::Grow { volume, .. } => &volume.name,
+            Task::Admit(volume) | Task::Delete(volume) | Task::Release(volume) => &volume.name,
+            Task::Renew { .. } => "credentials",
+            Task::Purge => "deleted volumes",
+        }
+    }
+
+    /// The object that gets an event if the task fails, and the event's reason.
+    pub fn audience(&self) -> Option<(ObjectReference, &'static str)> {
+        Some(match self {
+            Task::Create(order) => (order.claim.object_ref(&()), "ProvisioningFailed"),
+            Task::Refuse { claim, .. } => (claim.clone(), "ProvisioningFailed"),
+            Task::Place { volume, .. } | Task::Admit(volume) => (
+                volume.spec().claim_ref.clone().unwrap_or_else(|| volume.object.object_ref(&())),
+                "ProvisioningFailed",
+            ),
+            Task::Grow { claim, .. } => (claim.object_ref(&()), "VolumeResizeFailed"),
+            Task::Delete(volume) | Task::Release(volume) => {
+                (volume.object.object_ref(&()), "VolumeFailedDelete")
+            }
+            Task::Sweep { .. } | Task::Renew { .. } | Task::Purge => return None,
+        })
+    }
+}
+
+/// The name of the volume for which an attempt was made.
+pub fn volume_of(attempt: &str) -> Option<&str> {
+    attempt.split_once('.').map(|(name, _)| name).filter(|name| volume::is_name(name))
+}
+
+fn bound_to(claim: &PersistentVolumeClaim) -> Option<&str> {
+    claim.spec.as_ref()?.volume_name.as_deref().filter(|name| !name.is_empty())
+}
+
+/// Secrets are in `namespace`.
+pub fn plan(view: &View, layout: &Layout, namespace: &str) -> Vec<Task> {
+    let ours = view.volumes.iter().filter_map(|object| Volume::of(object, layout.driver()));
+    let ours: BTreeMap<String, Volume> = ours.map(|volume| (volume.name.clone(), volume)).collect();
+    let claims: BTreeMap<&str, _> =
+        view.claims.iter().filter_map(|claim| Some((claim.metadata.uid.as_deref()?, claim))).collect();
+    let existing: BTreeSet<String> = view.volumes.iter().map(ResourceExt::name_any).collect();
+    let waiting = view
+        .claims
+        .iter()
+        .filter(|claim| bound_to(claim).is_none() && claim.metadata.deletion_timestamp.is_none());
+    let waiting = waiting.filter_map(|claim| Some((volume::name_for(claim)?, claim)));
+    let waiting: BTreeMap<String, _> = waiting.filter(|(name, _)| !existing.contains(name)).collect();
+
+    let (mut tasks, mut unplaced) = (vec![], BTreeSet::new());
+    for (attempt, directory) in &view.attempts {
+        let (Some(name), attempt) = (volume_of(attempt), attempt.clone()) else { continue };
+        match ours.get(name) {
+            Some(volume) if volume.handle.directory == *directory => {
+                unplaced.insert(name);
+                tasks.push(Task::Place { attempt, volume: volume.clone() });
+            }
+            // Another controller may still work on it, for a moment or behind a broken network.
+            None if waiting.contains_key(name) => {}
+            // Somebody has changed its PersistentVolume.
+            None if existing.contains(name) => {}
+            _ => tasks.push(Task::Sweep { attempt }),
+        }
+    }
+
+    let complete =
+        view.secrets.iter().filter(|secret| credential::entry(secret, credential::ENTRY).is_some());
+    let complete: BTreeSet<String> = complete.map(ResourceExt::name_any).collect();
+    for volume in ours.values().filter(|volume| !unplaced.contains(volume.name.as_str())) {
+        let claim = volume.claim_uid().and_then(|uid| claims.get(uid).copied());
+        tasks.extend(next_step(
+            volume,
+            claim,
+            volume.has_secret_in(namespace) && !complete.contains(&volume.name),
+        ));
+    }
+
+    for (name, claim) in waiting {
+        let class_name = claim.spec.as_ref().and_then(|spec| spec.storage_class_name.as_ref());
+        let is_asked = claim.annotations().get(PROVISIONER).is_some_and(|driver| driver == layout.driver());
+        // The author of a claim can set the annotation, too.
+        let class = view.classes.iter().find(|class| class.metadata.name.as_ref() == class_name);
+        let Some(class) = class.filter(|class| is_asked && class.provisioner == layout.driver()) else {
+            continue;
+        };
+        let bound = |source: &str| {
+            let is_source = |other: &&PersistentVolumeClaim| {
+                other.name_any() == source && other.namespace() == claim.namespace()
+            };
+            let source = view.claims.iter().find(is_source)?;
+            // The author of a claim can name any volume in it. Only the volume says whose it is.
+            ours.get(bound_to(source)?).filter(|volume| volume.claim_uid() == source.metadata.uid.as_deref())
+        };
+        tasks.push(match Order::of(name.clone(), claim, class, bound) {
+            Ok(order) => Task::Create(order),
+            Err(why) => Task::Refuse { name, claim: claim.object_ref(&()), why: format!("{why:#}") },
+        });
+    }
+    tasks
+}
+
+/// `claim` is the one that the volume names, if that exists.
+fn next_step(volume: &Volume, claim: Option<&PersistentVolumeClaim>, lacks_secret: bool) -> Option<Task> {
+    let is_disposable = volume.spec().persistent_volume_reclaim_policy.as_deref() == Some("Delete");
+    // The phase follows a change of the claim's reference only after a moment.
+    let is_orphan = volume.claim_uid().is_some() && claim.is_none();
+    if is_disposable && is_orphan {
+        return (volume.phase() == "Released").then(|| Task::Delete(volume.clone()));
+    }
+    if volume.object.metadata.deletion_timestamp.is_some() && claim.is_none() {
+        return volume.has_finalizer().then(|| Task::Release(volume.clone()));
+    }
+    if lacks_secret {
+        return Some(Task::Admit(volume.clone()));
+    }
+    let claim = claim.filter(|claim| bound_to(claim) == Some(&volume.name))?;
+    let status = claim.status.as_ref().filter(|status| status.phase.as_deref() == Some("Bound"))?;
+    let sizes = [claims::requested(claim)?, storage(&volume.spec().capacity)?];
+    // A size that cannot be read is too large. The task says so.
+    let rank = |size: &Quantity| bytes(size).unwrap_or(u64::MAX);
+    let size = sizes.into_iter().max_by_key(|size| rank(size))?.clone();
+    (rank(&size) > rank(storage(&status.capacity)?)).then(|| Task::Grow {
+        volume: volume.clone(),
+        claim: claim.clone(),
+        size,
+    })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,156 @@
+use super::*;
+use crate::controller::claims::Source;
+use crate::controller::volume::Handle;
+use common::ClusterId;
+use serde_json::{Value, from_value, json, to_value};
+
+const UID: &str = "00000000-0000-0000-0000-000000000001";
+const OTHER_UID: &str = "00000000-0000-0000-0000-000000000002";
+const NAME: &str = "pvc-00000000-0000-0000-0000-000000000001";
+const HANDLE: Handle = Handle { cluster: ClusterId(1), directory: FileId(7) };
+
+fn layout() -> Layout {
+    Layout::new("cairn.csi", "/k", "uid")
+}
+
+fn tasks(view: &View) -> Vec<Task> {
+    plan(view, &layout(), "cairn")
+}
+
+/// A copy of an object in which the value at a JSON pointer is replaced.
+fn with<T: serde::Serialize + serde::de::DeserializeOwned>(object: &T, pointer: &str, value: Value) -> T {
+    let (mut all, (parent, name)) = (to_value(object).unwrap(), pointer.rsplit_once('/').unwrap());
+    all.pointer_mut(parent).unwrap()[name] = value;
+    from_value(all).unwrap()
+}
+
+fn waiting() -> View {
+    let claim = json!({
+        "metadata": {"name": "data", "namespace": "ann", "uid": UID, "annotations": {PROVISIONER: "cairn.csi"}},
+        "spec": {"storageClassName": "cairn", "resources": {"requests": {"storage": "1Gi"}}},
+    });
+    let class = json!({"metadata": {"name": "cairn"}, "provisioner": "cairn.csi", "reclaimPolicy": "Delete"});
+    View {
+        claims: vec![from_value(claim).unwrap()],
+        classes: vec![from_value(class).unwrap()],
+        ..View::default()
+    }
+}
+
+fn bound() -> View {
+    let mut view = waiting();
+    let [Task::Create(order)] = &tasks(&view)[..] else { panic!() };
+    view.volumes =
+        vec![with(&layout().describe(order, HANDLE, "cairn"), "/status", json!({"phase": "Bound"}))];
+    let claim = with(&view.claims[0], "/spec/volumeName", json!(NAME));
+    view.claims = vec![with(&claim, "/status", json!({"phase": "Bound", "capacity": {"storage": "1Gi"}}))];
+    view.secrets = vec![credential::secret(NAME, credential::KIND, credential::ENTRY, vec![])];
+    view
+}
+
+fn released() -> View {
+    let view = bound();
+    View { volumes: vec![with(&view.volumes[0], "/status/phase", json!("Released"))], claims: vec![], ..view }
+}
+
+#[test]
+fn only_a_released_volume_of_ours_with_the_policy_delete_is_deleted() {
+    assert!(matches!(tasks(&released())[..], [Task::Delete(_)]));
+    assert_eq!(tasks(&bound()), []);
+    assert_eq!(tasks(&View { claims: bound().claims, ..released() }), [], "its claim was restored");
+    for (pointer, value) in [
+        ("/status/phase", json!("Bound")),
+        ("/status/phase", json!("Available")),
+        ("/spec/persistentVolumeReclaimPolicy", json!("Retain")),
+        ("/spec/claimRef", json!(null)),
+        ("/spec/claimRef/uid", json!(null)),
+        ("/spec/csi/driver", json!("other.csi")),
+        ("/spec/csi/volumeHandle", json!("home")),
+        ("/spec/csi/volumeAttributes/path", json!("/home")),
+        ("/metadata/annotations", json!({})),
+        ("/metadata/name", json!(format!("pvc-{OTHER_UID}"))),
+    ] {
+        let changed = with(&released().volumes[0], pointer, value);
+        assert_eq!(tasks(&View { volumes: vec![changed.clone()], ..released() }), [], "{pointer}");
+        let volumes = vec![with(&changed, "/metadata/deletionTimestamp", json!("2030-01-01T00:00:00Z"))];
+        assert!(matches!(tasks(&View { volumes, ..released() })[..], [] | [Task::Release(_)]), "{pointer}");
+    }
+}
+
+#[test]
+fn a_lost_secret_is_made_again() {
+    assert!(matches!(tasks(&View { secrets: vec![], ..bound() })[..], [Task::Admit(_)]));
+}
+
+#[test]
+fn an_attempt_is_swept_only_when_it_can_become_no_volume() {
+    let attempt = |id| vec![(format!("{NAME}.1"), FileId(id)), ("notes.txt".into(), FileId(9))];
+    assert!(matches!(tasks(&View { attempts: attempt(7), ..waiting() })[..], [Task::Create(_)]));
+    assert!(matches!(tasks(&View { attempts: attempt(7), ..bound() })[..], [Task::Place { .. }]));
+    assert!(matches!(tasks(&View { attempts: attempt(7), ..released() })[..], [Task::Place { .. }]));
+    assert!(matches!(tasks(&View { attempts: attempt(8), ..bound() })[..], [Task::Sweep { .. }]));
+    assert!(matches!(tasks(&View { attempts: attempt(7), ..View::default() })[..], [Task::Sweep { .. }]));
+}
+
+#[test]
+fn a_claim_is_cloned_only_from_a_volume_that_is_bound_in_its_namespace() {
+    let clone = |namespace: &str, source: Value, more: &[PersistentVolumeClaim]| {
+        let claim = with(
+            &with(&waiting().claims[0], "/metadata/uid", json!(OTHER_UID)),
+            "/metadata/name",
+            json!("copy"),
+        );
+        let claim =
+            with(&with(&claim, "/metadata/namespace", json!(namespace)), "/spec/dataSourceRef", source);
+        match &tasks(&View { claims: [&bound().claims, more, &[claim]].concat(), ..bound() })[..] {
+            [Task::Create(order)] => order.source.clone(),
+            [Task::Refuse { .. }] => None,
+            other => panic!("{other:?}"),
+        }
+    };
+    let data = || json!({"kind": "PersistentVolumeClaim", "name": "data"});
+    assert_eq!(clone("ann", data(), &[]), Some(Source::Volume(HANDLE)));
+    assert_eq!(clone("bob", data(), &[]), None);
+    assert_eq!(clone("bob", with(&data(), "/namespace", json!("ann")), &[]), None);
+    let pretender =
+        with(&with(&bound().claims[0], "/metadata/namespace", json!("bob")), "/metadata/uid", json!("3"));
+    assert_eq!(clone("bob", data(), &[pretender]), None);
+    let snapshot = |name| json!({"apiGroup": claims::SNAPSHOT_GROUP, "kind": "VolumeSnapshot", "name": name});
+    assert_eq!(clone("bob", snapshot("monday"), &[]), Some(Source::Snapshot("monday".into())));
+    assert_eq!(clone("bob", snapshot("../../ann/volumesnapshots/monday"), &[]), None);
+}
+
+#[test]
+fn a_wrong_parameter_is_named() {
+    for (name, value) in [
+        ("replication", "6"),
+        ("label", "a/b"),
+        ("trash", "no"),
+        ("entries", "-1"),
+        ("mode", "4755"),
+        ("path", "/"),
+    ] {
+        let classes = vec![with(&waiting().classes[0], "/parameters", json!({name: value}))];
+        let [Task::Refuse { why, .. }] = &tasks(&View { classes, ..waiting() })[..] else { panic!("{name}") };
+        assert!(why.starts_with("StorageClass cairn: parameter ") && why.contains(name), "{why}");
+    }
+    let classes = vec![with(&waiting().classes[0], "/provisioner", json!("other.csi"))];
+    assert_eq!(tasks(&View { classes, ..waiting() }), []);
+}
+
+#[test]
+fn a_volume_grows_until_its_claim_shows_that_and_never_shrinks() {
+    let size = |request: &str, capacity: &str| {
+        let claims = vec![with(&bound().claims[0], "/spec/resources/requests/storage", json!(request))];
+        let volumes = vec![with(&bound().volumes[0], "/spec/capacity/storage", json!(capacity))];
+        tasks(&View { claims, volumes, ..bound() }).pop().map(|task| match task {
+            Task::Grow { size, .. } => size.0,
+            other => panic!("{other:?}"),
+        })
+    };
+    assert_eq!(
+        [size("2Gi", "1Gi"), size("2Gi", "2Gi"), size("2Gi", "3Gi")].map(Option::unwrap),
+        ["2Gi", "2Gi", "3Gi"]
+    );
+    assert_eq!([size("1024Mi", "1Gi"), size("1Mi", "1Gi")], [None, None]);
+}

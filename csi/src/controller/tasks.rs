@@ -1,0 +1,149 @@
+//! Runs the tasks of the rounds side by side, reports their failures, and delays their repetition.
+
+use super::plan::Task;
+use super::{Context, creation, credentials, deletion};
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::Discriminant;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::Semaphore;
+use tokio::task::{AbortHandle, Id, JoinError, JoinSet};
+
+/// The pause after the first failure. It doubles up to the second value.
+const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+/// An unchanged reason is told again after this time, since Kubernetes keeps events for an hour only.
+const TOLD_EVERY: Duration = Duration::from_secs(1200);
+/// How many tasks run at once. Copies have their own limit, since they can take hours.
+const TASKS_MAX: usize = 16;
+const COPIES_MAX: usize = 4;
+
+#[derive(Clone)]
+struct Failure {
+    kind: Discriminant<Task>,
+    why: String,
+    told: Instant,
+    pause: Duration,
+    retry: Instant,
+}
+
+struct Running {
+    task: AbortHandle,
+    is_creation: bool,
+    /// Whether its success calls for a round. Not for a task that is part of every round, unless it has missed one.
+    has_sequel: bool,
+}
+
+pub struct Tasks {
+    set: JoinSet<Option<Failure>>,
+    running: BTreeMap<String, Running>,
+    failures: BTreeMap<String, Failure>,
+    slots: Arc<Semaphore>,
+    copy_slots: Arc<Semaphore>,
+}
+
+impl Tasks {
+    pub fn new() -> Tasks {
+        let [slots, copy_slots] = [TASKS_MAX, COPIES_MAX].map(|count| Arc::new(Semaphore::new(count)));
+        Tasks { set: JoinSet::new(), running: BTreeMap::new(), failures: BTreeMap::new(), slots, copy_slots }
+    }
+
+    /// Returns when a task has ended that calls for a round, when one is to be repeated, or after the longest pause.
+    pub async fn call_for_round(&mut self) {
+        loop {
+            let waiting = self.failures.iter().filter(|(subject, _)| !self.running.contains_key(*subject));
+            let retry = waiting.map(|(_, failure)| failure.retry).min();
+            tokio::select! {
+                Some(ended) = self.set.join_next_with_id() => if self.on_end(ended) { return },
+                () = tokio::time::sleep_until(retry.unwrap_or_else(|| Instant::now() + PAUSE.1).into()) => return,
+            }
+        }
+    }
+
+    /// Returns whether that calls for a round.
+    fn on_end(&mut self, ended: Result<(Id, Option<Failure>), JoinError>) -> bool {
+        let (id, failure) = ended.unwrap_or_else(|aborted| (aborted.id(), None));
+        let found = self.running.extract_if(.., |_, running| running.task.id() == id).next();
+        let (subject, running) = found.expect("each task is listed");
+        let has_sequel = running.has_sequel && failure.is_none();
+        match failure {
+            Some(failure) => self.failures.insert(subject, failure),
+            None => self.failures.remove(&subject),
+        };
+        has_sequel
+    }
+
+    /// Begins a round. Until its `start`, tasks count as running although they have ended, since what they change meanwhile may
+    /// be missing from the round's lists.
+    pub fn begin_round(&mut self) {
+        while let Some(ended) = self.set.try_join_next_with_id() {
+            self.on_end(ended);
+        }
+    }
+
+    /// Starts the tasks whose subjects are neither busy nor pausing. Ends the creations for names that are not in `claims`.
+    pub fn start(&mut self, context: &Context, planned: Vec<Task>, claims: &BTreeSet<String>) {
+        for (subject, running) in &mut self.running {
+            running.has_sequel = true;
+            if running.is_creation && !claims.contains(subject) {
+                running.task.abort();
+            }
+        }
+        let mut failures = std::mem::take(&mut self.failures);
+        for task in planned {
+            let subject = task.subject().to_owned();
+            let last = failures.remove(&subject).filter(|last| match &task {
+                Task::Refuse { why, .. } => *why == last.why,
+                task => std::mem::discriminant(task) == last.kind,
+            });
+            self.failures.extend(last.clone().map(|last| (subject.clone(), last)));
+            if self.running.contains_key(&subject)
+                || last.as_ref().is_some_and(|last| Instant::now() < last.retry)
+            {
+                continue;
+            }
+            let is_copy = matches!(&task, Task::Create(order) if order.source.is_some());
+            let (is_creation, has_sequel) =
+                (matches!(task, Task::Create(_)), !matches!(task, Task::Renew { .. } | Task::Purge));
+            let (context, slots) =
+                (context.clone(), if is_copy { &self.copy_slots } else { &self.slots }.clone());
+            let task = self.set.spawn(async move {
+                let _slot = slots.acquire().await;
+                carry_out(&context, task, last).await
+            });
+            self.running.insert(subject, Running { task, is_creation, has_sequel });
+        }
+    }
+}
+
+async fn carry_out(context: &Context, task: Task, last: Option<Failure>) -> Option<Failure> {
+    let done = match &task {
+        Task::Create(order) => creation::create(context, order).await,
+        Task::Refuse { why, .. } => Err(anyhow::anyhow!("{why}")),
+        Task::Place { attempt, volume } => creation::place(context, attempt, volume).await,
+        Task::Sweep { attempt } => creation::sweep(context, attempt).await,
+        Task::Admit(volume) => credentials::admit(context, volume).await,
+        Task::Grow { volume, claim, size } => creation::grow(context, volume, claim, size).await,
+        Task::Delete(volume) => deletion::delete(context, volume).await,
+        Task::Release(volume) => deletion::release(context, &volume.object).await,
+        Task::Renew { own, secrets } => credentials::renew_all(context, own, secrets).await,
+        Task::Purge => deletion::purge(context).await,
+    };
+    let why = format!("{:#}", done.err()?);
+    let mut told = last
+        .as_ref()
+        .filter(|last| last.why == why && last.told.elapsed() < TOLD_EVERY)
+        .map(|last| last.told);
+    if told.is_none() {
+        tracing::warn!(subject = task.subject(), why, "a task has failed; it will be repeated");
+        if let Some((object, reason)) = task.audience() {
+            context.kubernetes.warn(&object, reason, &why).await;
+        }
+    }
+    let pause = match task {
+        // Only a change of objects can help, and that starts a round.
+        Task::Refuse { .. } => PAUSE.1,
+        _ => last.map_or(PAUSE.0, |last| (2 * last.pause).min(PAUSE.1)),
+    };
+    let (kind, told) = (std::mem::discriminant(&task), *told.get_or_insert_with(Instant::now));
+    Some(Failure { kind, why, told, pause, retry: Instant::now() + pause })
+}

@@ -1,0 +1,215 @@
+//! The names of a volume, and how its PersistentVolume describes it. Later builds must understand both.
+
+use crate::controller::claims::Order;
+use common::wire::path::{Route, inode_path};
+use common::{ClusterId, FileId};
+use k8s_openapi::api::core::v1::{
+    CSIPersistentVolumeSource, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, SecretReference,
+};
+use kube::api::ObjectMeta;
+use kube::{Resource, ResourceExt};
+use std::fmt;
+
+/// Kubernetes leaves the deletion of a volume to the driver that this annotation names.
+const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+/// Keeps a PersistentVolume until its directory is deleted, or is to stay.
+pub const FINALIZER: &str = "cairn/volume";
+
+/// Stands for one directory for ever, wherever it is moved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Handle {
+    pub cluster: ClusterId,
+    pub directory: FileId,
+}
+
+impl fmt::Display for Handle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.cluster, self.directory)
+    }
+}
+
+impl Handle {
+    pub fn parse(text: &str) -> Option<Handle> {
+        let (cluster, directory) = text.split_once("-f")?;
+        let cluster = ClusterId(u64::from_str_radix(cluster, 16).ok()?);
+        let handle = Handle { cluster, directory: FileId(directory.parse().ok()?) };
+        (handle.to_string() == text).then_some(handle)
+    }
+
+    pub fn inode_path(self) -> Vec<u8> {
+        inode_path(self.directory)
+    }
+}
+
+/// Whether this is `pvc-` and a UID.
+pub fn is_name(text: &str) -> bool {
+    let is_uid =
+        |uid: &str| uid.len() == 36 && uid.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-');
+    text.strip_prefix("pvc-").is_some_and(is_uid)
+}
+
+/// The name of a claim's directory, PersistentVolume and Secret. The API server chooses the UID, so it has no text of a user.
+pub fn name_for(claim: &PersistentVolumeClaim) -> Option<String> {
+    Some(format!("pvc-{}", claim.uid()?)).filter(|name| is_name(name))
+}
+
+/// Where an installation keeps its directories.
+pub struct Layout {
+    driver: String,
+    root: String,
+    /// Differs among installations, also if they share a root.
+    installation: String,
+}
+
+impl Layout {
+    pub fn new(driver: &str, root: &str, kubernetes_uid: &str) -> Layout {
+        Layout {
+            driver: driver.into(),
+            root: root.into(),
+            installation: format!("{driver}.{kubernetes_uid}"),
+        }
+    }
+
+    pub fn driver(&self) -> &str {
+        &self.driver
+    }
+
+    pub fn attempts(&self) -> String {
+        format!("{}/.new/{}", self.root, self.installation)
+    }
+
+    /// Deleted volumes stay here as long as they have snapshots.
+    pub fn deleted(&self) -> String {
+        format!("{}/.deleted", self.root)
+    }
+
+    /// The PersistentVolume for a directory. Its Secret will be in `namespace`.
+    pub fn describe(&self, order: &Order, handle: Handle, namespace: &str) -> PersistentVolume {
+        let name = Some(order.name.clone());
+        let csi = CSIPersistentVolumeSource {
+            driver: self.driver.clone(),
+            volume_handle: handle.to_string(),
+            // The kubelet ignores `fsGroup` without a type.
+            fs_type: Some("cairn".into()),
+            volume_attributes: Some([("path".into(), format!("{}/{}", self.root, order.name))].into()),
+            node_stage_secret_ref: Some(SecretReference {
+                name: name.clone(),
+                namespace: Some(namespace.into()),
+            }),
+            ..Default::default()
+        };
+        let spec = PersistentVolumeSpec {
+            access_modes: order.claim.spec.as_ref().and_then(|spec| spec.access_modes.clone()),
+            capacity: Some([("storage".into(), order.size.clone())].into()),
+            claim_ref: Some(order.claim.object_ref(&())),
+            csi: Some(csi),
+            mount_options: order.class.mount_options.clone(),
+            persistent_volume_reclaim_policy: order.class.reclaim_policy.clone(),
+            storage_class_name: Some(order.class.name_any()),
+            ..Default::default()
+        };
+        let annotations = Some([(PROVISIONED_BY.into(), self.driver.clone())].into());
+        let metadata =
+            ObjectMeta { name, annotations, finalizers: Some(vec![FINALIZER.into()]), ..Default::default() };
+        PersistentVolume { metadata, spec: Some(spec), status: None }
+    }
+}
+
+/// A volume that this driver has made.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Volume {
+    pub name: String,
+    pub handle: Handle,
+    pub path: String,
+    pub object: PersistentVolume,
+}
+
+impl Volume {
+    /// `None` for volumes of other drivers, for static ones, and for copies of ours under another name.
+    pub fn of(object: &PersistentVolume, driver: &str) -> Option<Volume> {
+        let (name, csi) = (object.name_any(), object.spec.as_ref()?.csi.as_ref()?);
+        let (handle, path) =
+            (Handle::parse(&csi.volume_handle)?, csi.volume_attributes.as_ref()?.get("path")?.clone());
+        let is_ours = csi.driver == driver
+            && object.annotations().get(PROVISIONED_BY)? == driver
+            && is_name(&name)
+            && path.starts_with('/')
+            && Route::of(path.as_bytes()).ok()?.names.last() == Some(&name.as_bytes());
+        is_ours.then(|| Volume { name, handle, path, object: object.clone() })
+    }
+
+    pub fn spec(&self) -> &PersistentVolumeSpec {
+        self.object.spec.as_ref().expect("`of` has checked that")
+    }
+
+    pub fn phase(&self) -> &str {
+        self.object.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default()
+    }
+
+    /// The UID of the claim to which it belongs, or belonged.
+    pub fn claim_uid(&self) -> Option<&str> {
+        self.spec().claim_ref.as_ref()?.uid.as_deref()
+    }
+
+    pub fn has_finalizer(&self) -> bool {
+        self.object.finalizers().iter().any(|name| name == FINALIZER)
+    }
+
+    /// Whether it refers to a Secret of its own name in this namespace.
+    pub fn has_secret_in(&self, namespace: &str) -> bool {
+        let own = SecretReference { name: Some(self.name.clone()), namespace: Some(namespace.into()) };
+        self.spec().csi.as_ref().is_some_and(|csi| csi.node_stage_secret_ref == Some(own))
+    }
+}
+
+/// Stands for a snapshot of a volume.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SnapshotHandle {
+    pub volume: Handle,
+    pub name: String,
+}
+
+impl fmt::Display for SnapshotHandle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.volume, self.name)
+    }
+}
+
+impl SnapshotHandle {
+    pub fn new(volume: Handle, name: &str) -> Option<SnapshotHandle> {
+        let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+        (is_plain && (1..=128).contains(&name.len()) && !name.starts_with('.'))
+            .then(|| SnapshotHandle { volume, name: name.into() })
+    }
+
+    pub fn parse(text: &str) -> Option<SnapshotHandle> {
+        let (volume, name) = text.split_once('/')?;
+        SnapshotHandle::new(Handle::parse(volume)?, name)
+    }
+
+    /// Where its files are.
+    pub fn path(&self) -> String {
+        format!("@{}/.snapshot/{}", self.volume.directory, self.name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_handle_has_one_spelling_and_leads_nowhere_else() {
+        let snapshot = SnapshotHandle::parse("00000000000000ab-f7/monday").unwrap();
+        assert_eq!(snapshot.volume, Handle { cluster: ClusterId(0xab), directory: FileId(7) });
+        assert_eq!(snapshot.path(), "@f7/.snapshot/monday");
+        for wrong in [
+            "ab-f7/a",
+            "00000000000000ab-f07/a",
+            "00000000000000ab-f7/..",
+            "00000000000000ab-f7/a/b",
+            "00000000000000ab-f7/",
+        ] {
+            assert_eq!(SnapshotHandle::parse(wrong), None, "{wrong}");
+        }
+    }
+}

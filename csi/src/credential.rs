@@ -1,0 +1,43 @@
+//! Secrets that contain a credential file.
+
+use anyhow::{Context, anyhow, ensure};
+use client::ClientFile;
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Secret;
+use kube::ResourceExt;
+use kube::api::ObjectMeta;
+
+/// The entry of a Secret that has the file.
+pub const ENTRY: &str = "credential.toml";
+/// The type of Secrets that the controller keeps up to date.
+pub const KIND: &str = "cairn/credential";
+/// The entry of a Secret that has a join token.
+pub const TOKEN: &str = "token";
+
+/// Parses a credential file. Without a certificate, nothing would keep volumes apart.
+pub fn parse(text: &str) -> anyhow::Result<ClientFile> {
+    let file = ClientFile::parse(text).map_err(|why| anyhow!("{ENTRY}: {why}"))?;
+    ensure!(file.certificate.is_some(), "{ENTRY} has no certificate: make one with `cairn admin client add`");
+    client::Config::of_file(&file).map_err(|why| anyhow!("{ENTRY}: {why}"))?;
+    Ok(file)
+}
+
+pub fn entry<'a>(secret: &'a Secret, name: &str) -> Option<&'a [u8]> {
+    Some(&secret.data.as_ref()?.get(name)?.0)
+}
+
+pub fn of_secret(secret: &Secret) -> anyhow::Result<ClientFile> {
+    let text = entry(secret, ENTRY).with_context(|| format!("it has no entry {ENTRY}"));
+    let file = text.and_then(|text| parse(&String::from_utf8_lossy(text)));
+    file.with_context(|| format!("Secret {}", secret.name_any()))
+}
+
+/// A new Secret with one entry.
+pub fn secret(name: &str, kind: &str, entry: &str, content: Vec<u8>) -> Secret {
+    Secret {
+        metadata: ObjectMeta { name: Some(name.into()), ..ObjectMeta::default() },
+        type_: Some(kind.into()),
+        data: Some([(entry.into(), ByteString(content))].into()),
+        ..Secret::default()
+    }
+}

@@ -1,0 +1,178 @@
+//! The role `hold`: it has a copy of each mount's connection to the kernel, so that programs wait instead of failing while no
+//! `node` runs. It is not upgraded with the others, so later builds must speak with it.
+//!
+//! A caller connects to its socket of packets, and sends one message whose text is the key of a record:
+//!
+//! | Message | Meaning |
+//! |---|---|
+//! | `PUT` with a connection | Hold this. The caller keeps the socket open, and learns by it when it must tell the next `hold` |
+//! | `GET` | The answer is `PUT` with the connection. Without one, the socket is closed |
+
+use crate::records::{Record, Records};
+use anyhow::Context;
+use mount::{Connection, Link, Message};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::net::sockopt::{Timeout, set_socket_timeout};
+use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
+use std::collections::BTreeMap;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+const PUT: u8 = b'P';
+const GET: u8 = b'G';
+const SOCKET: &str = "hold.sock";
+/// Either end waits this long for the other.
+const PATIENCE: Duration = Duration::from_secs(1);
+const LOOK_EVERY: Timespec = Timespec { tv_sec: 0, tv_nsec: 250_000_000 };
+/// After this time without a keeper, its workers are dead, and their requests are queued again.
+const RESEND_AFTER: Duration = Duration::from_secs(1);
+const CALLERS_MAX: i32 = 1024;
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// Directory that the processes of this node share
+    #[arg(long)]
+    state: PathBuf,
+    /// End a mount that has had no keeper for this long
+    #[arg(long, value_name = "SECONDS", default_value_t = 600)]
+    give_up_after: u64,
+}
+
+pub async fn run(args: Args) -> anyhow::Result<()> {
+    let shown = args.state.display().to_string();
+    tokio::task::spawn_blocking(move || serve(&args)).await?.with_context(|| format!("serve in {shown}"))
+}
+
+struct Held {
+    record: Record,
+    connection: Connection,
+    _depositor: Link,
+    vacant_since: Option<Instant>,
+    is_resent: bool,
+}
+
+impl Held {
+    /// Returns whether the connection is still of use.
+    fn tend(&mut self, give_up_after: Duration) -> bool {
+        if self.connection.has_ended() || self.record.has_ended() {
+            return false;
+        }
+        let Some(_vacant) = self.record.keep_vacant() else {
+            (self.vacant_since, self.is_resent) = (None, false);
+            return true;
+        };
+        let vacant_for = self.vacant_since.get_or_insert_with(Instant::now).elapsed();
+        if vacant_for >= RESEND_AFTER && !self.is_resent {
+            self.is_resent = self.connection.resend().is_ok();
+        }
+        if vacant_for >= give_up_after {
+            tracing::error!(mount = self.record.key(), "no `node` has taken this mount over, so it ends");
+            return self.record.end().is_err();
+        }
+        true
+    }
+}
+
+fn serve(args: &Args) -> io::Result<()> {
+    let (records, path, listener) = (Records::open(&args.state)?, args.state.join(SOCKET), socket()?);
+    // That of the last `hold`, if there was one.
+    let _ = std::fs::remove_file(&path);
+    rustix::net::bind(&listener, &SocketAddrUnix::new(&path)?)?;
+    rustix::net::listen(&listener, CALLERS_MAX)?;
+    let mut held = BTreeMap::<String, Held>::new();
+    loop {
+        if poll(&mut [PollFd::new(&listener, PollFlags::IN)], Some(&LOOK_EVERY)) == Ok(1)
+            && let Err(error) = answer(&listener, &records, &mut held)
+        {
+            tracing::warn!(%error, "cannot answer a caller");
+            std::thread::sleep(PATIENCE);
+        }
+        let useless = held.extract_if(.., |_, held| !held.tend(Duration::from_secs(args.give_up_after)));
+        for (_, Held { record, connection, .. }) in useless {
+            // An owner does that itself.
+            if !record.is_owned() {
+                let _ = connection.abandon();
+            }
+        }
+    }
+}
+
+fn answer(listener: &OwnedFd, records: &Records, held: &mut BTreeMap<String, Held>) -> io::Result<()> {
+    let caller = rustix::net::accept_with(listener, SocketFlags::CLOEXEC)?;
+    set_socket_timeout(&caller, Timeout::Recv, Some(PATIENCE))?;
+    let link = Link::from(caller);
+    let Some(Message { code, text: key, files }) = link.receive() else { return Ok(()) };
+    match (code, records.get(&key), connection_of(files), held.get(&key)) {
+        (PUT, Some(record), Some(connection), _) => {
+            tracing::info!(mount = key, "holding");
+            held.insert(
+                key,
+                Held { record, connection, _depositor: link, vacant_since: None, is_resent: false },
+            );
+        }
+        // The caller may have given up.
+        (GET, _, _, Some(held)) => drop(link.send(PUT, &key, &held.connection.descriptors())),
+        _ => {}
+    }
+    Ok(())
+}
+
+fn connection_of(files: Vec<OwnedFd>) -> Option<Connection> {
+    <[OwnedFd; 2]>::try_from(files).ok().map(Connection::from)
+}
+
+fn socket() -> io::Result<OwnedFd> {
+    let socket =
+        rustix::net::socket_with(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
+    set_socket_timeout(&socket, Timeout::Send, Some(PATIENCE))?;
+    Ok(socket)
+}
+
+/// The way to the `hold` of this node.
+#[derive(Clone)]
+pub struct Hold(PathBuf);
+
+impl Hold {
+    pub fn new(state: &Path) -> Hold {
+        Hold(state.join(SOCKET))
+    }
+
+    fn connect(&self) -> io::Result<Link> {
+        let socket = socket()?;
+        set_socket_timeout(&socket, Timeout::Recv, Some(PATIENCE))?;
+        rustix::net::connect(&socket, &SocketAddrUnix::new(&self.0)?)?;
+        Ok(socket.into())
+    }
+
+    /// A copy of a mount's connection, if `hold` runs and has it.
+    pub fn get(&self, record: &Record) -> Option<Connection> {
+        let link = self.connect().ok()?;
+        link.send(GET, record.key(), &[]).ok()?;
+        connection_of(link.receive()?.files)
+    }
+}
+
+/// A connection that each `hold` of this node shall have.
+pub struct Deposit {
+    connection: Connection,
+    link: Option<Link>,
+}
+
+impl Deposit {
+    pub fn new(connection: Connection) -> Deposit {
+        Deposit { connection, link: None }
+    }
+
+    /// Gives it to the `hold` that runs now, unless that has it.
+    pub fn renew(&mut self, hold: &Hold, record: &Record) {
+        let is_open = |link: &mut Link| {
+            poll(&mut [PollFd::new(link, PollFlags::IN)], Some(&Timespec::default())) == Ok(0)
+        };
+        if !self.link.as_mut().is_some_and(is_open) {
+            let is_sent = |link: &Link| link.send(PUT, record.key(), &self.connection.descriptors()).is_ok();
+            self.link = hold.connect().ok().filter(is_sent);
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! System calls that can wait for a mount. A child process makes them: a thread that waits for a dead worker cannot be killed,
+//! so this process would never end, and keep its locks from the successor that could answer.
+
+use rustix::fs::{Gid, Mode};
+use rustix::io::Errno;
+use rustix::mount::UnmountFlags;
+use std::ffi::OsStr;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::{ExitCode, Stdio};
+use std::time::Duration;
+
+const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
+/// Keeps the numbers of errors apart from the codes with which a program fails otherwise.
+const ERRORS_FROM: i32 = 120;
+
+#[derive(clap::Subcommand)]
+pub enum Call {
+    Probe { path: PathBuf },
+    Space { path: PathBuf },
+    Share { path: PathBuf, group: u32 },
+    Detach { path: PathBuf },
+}
+
+impl Call {
+    /// Runs in the child.
+    pub fn make(self) -> ExitCode {
+        let made = match self {
+            // No cache knows this name, so the masters have to accept the credential.
+            Call::Probe { path } => {
+                match rustix::fs::lstat(path.join(format!(".{:032x}", rand::random::<u128>()))) {
+                    Err(Errno::NOENT) => Ok(()),
+                    found => found.map(drop),
+                }
+            }
+            Call::Space { path } => rustix::fs::statvfs(path).map(|space| {
+                println!("{} {}", space.f_blocks * space.f_frsize, space.f_bavail * space.f_frsize)
+            }),
+            Call::Share { path, group } => rustix::fs::stat(&path).and_then(|root| match root.st_gid {
+                // The mode comes first, since the group says that all is done.
+                0 => rustix::fs::chmod(&path, Mode::from_raw_mode(root.st_mode) | Mode::RWXG | Mode::SGID)
+                    .and_then(|()| rustix::fs::chown(&path, None, Some(Gid::from_raw(group)))),
+                _ => Ok(()),
+            }),
+            Call::Detach { path } => {
+                rustix::mount::unmount(path, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)
+            }
+        };
+        made.map_or_else(
+            |errno| ExitCode::from((ERRORS_FROM + errno.raw_os_error()) as u8),
+            |()| ExitCode::SUCCESS,
+        )
+    }
+}
+
+async fn call(name: &str, path: &Path, more: Option<&OsStr>) -> io::Result<String> {
+    let mut command = tokio::process::Command::new("/proc/self/exe");
+    command.args(["call", name]).arg(path).args(more).stdin(Stdio::null()).kill_on_drop(true);
+    let Ok(output) = tokio::time::timeout(ANSWERED_WITHIN, command.output()).await else {
+        let why = format!("it has not answered for {} s; do the masters run?", ANSWERED_WITHIN.as_secs());
+        return Err(io::Error::new(io::ErrorKind::TimedOut, why));
+    };
+    let output = output?;
+    match output.status.code() {
+        Some(0) => Ok(String::from_utf8_lossy(&output.stdout).into()),
+        Some(code @ ERRORS_FROM..) => Err(io::Error::from_raw_os_error(code - ERRORS_FROM)),
+        _ => Err(io::Error::other(format!("the call `{name}` has ended with {}", output.status))),
+    }
+}
+
+/// Whether an error means that a mount has lost its connection for good.
+pub fn is_dead(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotConnected | io::ErrorKind::ConnectionAborted)
+}
+
+/// Checks that a mount and its masters answer.
+pub async fn probe(path: &Path) -> io::Result<()> {
+    call("probe", path, None).await.map(drop)
+}
+
+/// Total and available bytes.
+pub async fn space(path: &Path) -> io::Result<(u64, u64)> {
+    let said = call("space", path, None).await?;
+    let numbers =
+        said.trim().split_once(' ').and_then(|(total, free)| total.parse().ok().zip(free.parse().ok()));
+    numbers.ok_or_else(|| io::Error::other("the call `space` has printed no numbers"))
+}
+
+/// Gives the top directory to a pod's `fsGroup`, unless it has a group already. New files inherit it.
+pub async fn share(path: &Path, group: u32) -> io::Result<()> {
+    call("share", path, Some(group.to_string().as_ref())).await.map(drop)
+}
+
+/// Unmounts what is on top at this path. Programs can go on with the files that they have open.
+pub async fn detach(path: &Path) -> io::Result<()> {
+    call("detach", path, None).await.map(drop)
+}

@@ -1,0 +1,202 @@
+//! The keepers of this process: one thread for each mount, whose workers are `cairn mount`.
+
+use crate::hold::{Deposit, Hold};
+use crate::records::{Lock, Record, Records, Settings};
+use anyhow::ensure;
+use mount::{Connection, Custody, Departure, Plan, Wish};
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::io;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// Pause before the next attempt to take over a mount that another process still serves.
+const AGAIN: Duration = Duration::from_secs(5);
+
+/// Gets the result of a new mount.
+pub type Mounting = oneshot::Receiver<io::Result<()>>;
+
+pub struct Keepers {
+    records: Records,
+    hold: Hold,
+    /// `cairn`, which lies beside this program.
+    program: PathBuf,
+    /// The keys of the mounts that have a thread, and whether that owns them.
+    threads: Mutex<BTreeMap<String, bool>>,
+    is_inheriting: AtomicBool,
+    is_leaving: AtomicBool,
+}
+
+impl Keepers {
+    pub fn new(records: Records, hold: Hold) -> anyhow::Result<Arc<Keepers>> {
+        let program = std::env::current_exe()?.with_file_name("cairn");
+        ensure!(program.exists(), "{} is missing: the image needs both programs", program.display());
+        let (is_inheriting, is_leaving) = Default::default();
+        Ok(Arc::new(Keepers { records, hold, program, threads: Mutex::default(), is_inheriting, is_leaving }))
+    }
+
+    fn threads(&self) -> MutexGuard<'_, BTreeMap<String, bool>> {
+        self.threads.lock().expect("never poisoned")
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.threads().is_empty()
+    }
+
+    /// Sets whether keepers go on waiting for mounts of other processes.
+    pub fn set_inheriting(&self, is_inheriting: bool) {
+        self.is_inheriting.store(is_inheriting, Relaxed);
+    }
+
+    /// Has all keepers save everything and return, although no successor wants their mounts yet.
+    pub fn leave_all(&self) {
+        self.is_leaving.store(true, Relaxed);
+    }
+
+    /// Begins to mount.
+    pub fn mount(self: &Arc<Self>, settings: &Settings, credential: &str) -> io::Result<(Record, Mounting)> {
+        let ((record, owner), (tell, told)) = (self.records.add(settings, credential)?, oneshot::channel());
+        let mut tenant = Tenant::new(self, &record);
+        (tenant.owner, tenant.mounted) = (Some(owner), Some(tell));
+        self.start(tenant, None)?;
+        Ok((record, told))
+    }
+
+    /// Starts a keeper for each mount that has none in this process. Returns whether no other process owns a mount.
+    pub fn inherit_all(self: &Arc<Self>) -> io::Result<bool> {
+        let mut is_complete = true;
+        for record in self.records.all()? {
+            let thread = self.threads().get(record.key()).copied();
+            is_complete &= thread == Some(true) || !record.is_owned();
+            if thread.is_some() {
+                continue;
+            }
+            record.collect();
+            if !record.is_retired()
+                && !record.has_ended()
+                && let Some(connection) = self.hold.get(&record)
+            {
+                self.start(Tenant::new(self, &record), Some(connection))?;
+            }
+        }
+        Ok(is_complete)
+    }
+
+    fn start(&self, tenant: Tenant, connection: Option<Connection>) -> io::Result<()> {
+        self.threads().insert(tenant.record.key().into(), tenant.owner.is_some());
+        std::thread::Builder::new().name("keeper".into()).spawn(move || tenant.keep(connection)).map(drop)
+    }
+
+    fn plan(&self, record: &Record) -> io::Result<Plan> {
+        let Settings { point, root, options, .. } = record.settings()?;
+        let mut arguments: Vec<OsString> =
+            vec!["cairn".into(), "--cluster".into(), record.credential_file().into()];
+        let words = ["mount", "--source", record.key(), "-o", &options.for_worker()].map(OsString::from);
+        arguments.extend(words.into_iter().chain(root.map(|root| format!("--root={root}").into())));
+        arguments.extend([
+            format!("--worker-of={}", std::process::id()).into(),
+            "--".into(),
+            point.clone().into(),
+        ]);
+        let wait = Duration::from_secs(options.wait_seconds().into());
+        Ok(Plan { point, program: self.program.clone(), arguments, wait })
+    }
+}
+
+/// One keeper's hold on its mount.
+struct Tenant {
+    keepers: Arc<Keepers>,
+    record: Record,
+    owner: Option<Lock>,
+    wish_to_own: Option<Lock>,
+    deposit: Option<Deposit>,
+    mounted: Option<oneshot::Sender<io::Result<()>>>,
+}
+
+impl Tenant {
+    fn new(keepers: &Arc<Keepers>, record: &Record) -> Tenant {
+        let (keepers, record) = (keepers.clone(), record.clone());
+        Tenant { keepers, record, owner: None, wish_to_own: None, deposit: None, mounted: None }
+    }
+
+    fn keep(mut self, connection: Option<Connection>) {
+        let volume = self.record.settings().map(|settings| settings.volume).unwrap_or_default();
+        let _span = tracing::info_span!("mount", key = self.record.key(), volume).entered();
+        let plan = self.keepers.plan(&self.record);
+        let kept = plan.and_then(|plan| mount::keep_in_custody(plan, connection, &mut self));
+        self.wish_to_own = None;
+        match (&kept, self.owner.is_some()) {
+            (Ok(Departure::Left), _) => return tracing::info!("left to another process"),
+            (Err(error), false) => {
+                tracing::error!(%error, "cannot take this mount over; trying again");
+                return std::thread::sleep(AGAIN);
+            }
+            (Err(error), true) => tracing::error!(%error, "this mount has ended"),
+            (Ok(Departure::Ended), _) => tracing::info!("unmounted"),
+        }
+        if let Err(error) = self.record.end() {
+            tracing::error!(%error, "cannot record the end of this mount");
+        }
+        if let Some((tell, error)) = self.mounted.take().zip(kept.err()) {
+            let _ = tell.send(Err(error));
+        }
+    }
+
+    fn renew_deposit(&mut self) {
+        self.deposit.iter_mut().for_each(|deposit| deposit.renew(&self.keepers.hold, &self.record));
+    }
+}
+
+impl Drop for Tenant {
+    fn drop(&mut self) {
+        self.owner = None;
+        self.record.collect();
+        self.keepers.threads().remove(self.record.key());
+    }
+}
+
+impl Custody for Tenant {
+    fn acquire(&mut self, is_ready: bool) -> bool {
+        // `hold` gives a mount up while it keeps it vacant.
+        self.owner = self.record.own().filter(|_| !self.record.has_ended());
+        if self.owner.is_some() {
+            self.wish_to_own = None;
+            self.keepers.threads().insert(self.record.key().into(), true);
+        } else if is_ready && self.wish_to_own.is_none() {
+            self.wish_to_own = self.record.want();
+        }
+        self.owner.is_some()
+    }
+
+    fn on_mounted(&mut self, connection: Option<Connection>) -> io::Result<()> {
+        if connection.is_none() {
+            tracing::warn!("before Linux 6.9, this mount ends with its worker or with this pod");
+        }
+        self.deposit = connection.map(Deposit::new);
+        self.renew_deposit();
+        Ok(())
+    }
+
+    fn on_serving(&mut self) {
+        tracing::info!("a new worker serves");
+        if let Some(tell) = self.mounted.take() {
+            let _ = tell.send(Ok(()));
+        }
+    }
+
+    fn wish(&mut self) -> Wish {
+        self.renew_deposit();
+        let leaves = match self.owner {
+            Some(_) => self.keepers.is_leaving.load(Relaxed) || self.record.is_wanted(),
+            None => !self.keepers.is_inheriting.load(Relaxed) || self.record.has_ended(),
+        };
+        match () {
+            () if self.record.is_retired() => Wish::Stop,
+            () if leaves => Wish::Leave,
+            () => Wish::Keep,
+        }
+    }
+}

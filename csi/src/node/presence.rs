@@ -1,0 +1,59 @@
+//! Which `node` processes run on this node. Each has an exclusive lock on a file, whose name is a higher number than those of
+//! the others that ran when it started.
+
+use crate::records::{Lock, private_directory};
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+pub struct Presence {
+    dir: PathBuf,
+    rank: u64,
+    _lock: Lock,
+}
+
+impl Presence {
+    pub fn announce(state: &Path) -> io::Result<Presence> {
+        let dir = private_directory(state.join("nodes"))?;
+        // Processes that start at once take turns.
+        let turn = fs::File::open(&dir)?;
+        turn.lock()?;
+        let mut rank = 0;
+        for (other, path) in files(&dir)? {
+            if Lock::is_held(&path) { rank = rank.max(other + 1) } else { fs::remove_file(path)? }
+        }
+        let new = tempfile::NamedTempFile::new_in(&dir)?;
+        let lock = Lock::exclusive(new.path()).ok_or_else(|| io::Error::other("cannot lock a new file"))?;
+        new.persist(dir.join(rank.to_string()))?;
+        Ok(Presence { dir, rank, _lock: lock })
+    }
+
+    pub fn is_newest(&self) -> io::Result<bool> {
+        Ok(!files(&self.dir)?.iter().any(|(other, path)| *other > self.rank && Lock::is_held(path)))
+    }
+}
+
+fn files(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
+    let entries = fs::read_dir(dir)?.collect::<io::Result<Vec<_>>>()?;
+    Ok(entries
+        .iter()
+        .filter_map(|entry| Some((entry.file_name().to_str()?.parse().ok()?, entry.path())))
+        .collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_to_start_is_the_newest_while_it_runs() {
+        let state = tempfile::tempdir().unwrap();
+        let [first, second, third] = [(); 3].map(|()| Presence::announce(state.path()).unwrap());
+        let newest = |all: &[&Presence]| all.iter().map(|one| one.is_newest().unwrap()).collect::<Vec<_>>();
+        assert_eq!(newest(&[&first, &second, &third]), [false, false, true]);
+        drop(third);
+        assert_eq!(newest(&[&first, &second]), [false, true]);
+        drop(first);
+        assert_eq!(newest(&[&second, &Presence::announce(state.path()).unwrap()]), [false, true]);
+    }
+}

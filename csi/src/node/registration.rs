@@ -1,0 +1,119 @@
+//! The socket by which the kubelet learns of the driver. The kubelet sends the socket's path as `:authority`, which the library
+//! h2 refuses. So this speaks just enough HTTP/2 (RFC 9113): it decodes no headers, and gives both calls, `GetInfo` and
+//! `NotifyRegistrationStatus`, the same answer. The kubelet ignores the fields of the second.
+
+use crate::rpc;
+use prost::Message;
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{UnixListener, UnixStream};
+
+const PREFACE_BYTES: usize = 24;
+/// Types of frames, and flags.
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const SETTINGS: u8 = 4;
+const PING: u8 = 6;
+const ACK: u8 = 1;
+const END_STREAM: u8 = 1;
+const END_HEADERS: u8 = 4;
+/// The default limit of a frame. The requests of a connection together may not be longer either.
+const BYTES_MAX: usize = 16 * 1024;
+/// In HPACK (RFC 7541): entry 8 of the static table, `:status: 200`, and a header with a literal name and value.
+const BEGINNING: &[u8] = b"\x88\x00\x0ccontent-type\x10application/grpc";
+const ENDING: &[u8] = b"\x00\x0bgrpc-status\x010";
+/// A message of gRPC follows a flag for compression and its length.
+const PREFIX_BYTES: usize = 5;
+
+#[derive(Message)]
+struct PluginInfo {
+    #[prost(string, tag = "1")]
+    kind: String,
+    #[prost(string, tag = "2")]
+    name: String,
+    #[prost(string, tag = "3")]
+    endpoint: String,
+    #[prost(string, repeated, tag = "4")]
+    supported_versions: Vec<String>,
+}
+
+#[derive(Message)]
+struct RegistrationStatus {
+    #[prost(bool, tag = "1")]
+    is_registered: bool,
+    #[prost(string, tag = "2")]
+    error: String,
+}
+
+/// The body of each answer.
+pub fn answer(driver: &str, endpoint: &Path) -> Arc<[u8]> {
+    let info = PluginInfo {
+        kind: "CSIPlugin".into(),
+        name: driver.into(),
+        endpoint: endpoint.display().to_string(),
+        supported_versions: vec!["1.0.0".into()],
+    };
+    [&[0][..], &(info.encoded_len() as u32).to_be_bytes(), &info.encode_to_vec()].concat().into()
+}
+
+pub async fn serve(listener: UnixListener, answer: Arc<[u8]>) {
+    rpc::accept(listener, |stream| converse(stream, answer.clone())).await
+}
+
+fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+    [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
+}
+
+async fn converse(mut socket: UnixStream, answer: Arc<[u8]>) -> io::Result<()> {
+    socket.read_exact(&mut [0; PREFACE_BYTES]).await?;
+    socket.write_all(&frame(SETTINGS, 0, 0, &[])).await?;
+    let (mut requests, mut received) = (BTreeMap::<u32, Vec<u8>>::new(), 0);
+    loop {
+        let ([high, middle, low, kind], flags) =
+            (socket.read_u32().await?.to_be_bytes(), socket.read_u8().await?);
+        let (length, stream) =
+            (u32::from_be_bytes([0, high, middle, low]) as usize, socket.read_u32().await?);
+        received += if kind == DATA { length + 1 } else { 0 };
+        if length.max(received) > BYTES_MAX {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        let mut payload = vec![0; length];
+        socket.read_exact(&mut payload).await?;
+        let reply = match kind {
+            SETTINGS if flags & ACK == 0 => frame(SETTINGS, ACK, 0, &[]),
+            PING if flags & ACK == 0 => frame(PING, ACK, 0, &payload),
+            DATA => {
+                requests.entry(stream).or_default().extend(payload);
+                if flags & END_STREAM == 0 {
+                    continue;
+                }
+                log_status(&requests.remove(&stream).unwrap_or_default());
+                let head = frame(HEADERS, END_HEADERS, stream, BEGINNING);
+                [
+                    head,
+                    frame(DATA, 0, stream, &answer),
+                    frame(HEADERS, END_HEADERS | END_STREAM, stream, ENDING),
+                ]
+                .concat()
+            }
+            _ => continue,
+        };
+        socket.write_all(&reply).await?;
+    }
+}
+
+/// The request of `GetInfo` is empty.
+fn log_status(request: &[u8]) {
+    match RegistrationStatus::decode(request.get(PREFIX_BYTES..).unwrap_or_default()) {
+        Ok(RegistrationStatus { is_registered: true, .. }) => {
+            tracing::info!("the kubelet has registered the driver")
+        }
+        Ok(RegistrationStatus { error, .. }) if !error.is_empty() => {
+            tracing::error!(error, "the kubelet refuses the driver")
+        }
+        _ => {}
+    }
+}

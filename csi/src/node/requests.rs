@@ -1,0 +1,89 @@
+//! Checks the kubelet's requests, and reduces them to what the driver uses.
+
+use crate::credential;
+use crate::mount_options::MountOptions;
+use crate::records::Settings;
+use crate::rpc::messages::{MountVolume, Publish, READER_MODES, Stage, VolumeCapability};
+use crate::rpc::require;
+use common::wire::path::Route;
+use std::path::{Component, PathBuf};
+use tonic::Status;
+
+/// Attributes that Kubernetes itself adds to a volume.
+const FOREIGN_ATTRIBUTES: [&str; 2] = ["csi.storage.k8s.io/", "storage.kubernetes.io/"];
+
+/// Where a staged volume shall appear for one pod.
+pub struct Target {
+    pub path: PathBuf,
+    pub is_read_only: bool,
+    /// The pod's `fsGroup`.
+    pub group: Option<u32>,
+}
+
+fn invalid(why: impl std::fmt::Display) -> Status {
+    Status::invalid_argument(format!("{why:#}"))
+}
+
+/// A path as the table of mounts has it.
+pub fn path(field: &str, text: &str) -> Result<PathBuf, Status> {
+    require(&[(field, text)])?;
+    let path = PathBuf::from(text);
+    match path.is_absolute() && !path.components().any(|part| part == Component::ParentDir) {
+        true => Ok(path.components().collect()),
+        false => Err(invalid(format!("{field} {text:?}: needs an absolute path without `..`"))),
+    }
+}
+
+/// The part for file systems, and whether the access mode allows no writes.
+fn file_system(capability: Option<VolumeCapability>) -> Result<(MountVolume, bool), Status> {
+    let VolumeCapability { block, mount, access_mode } =
+        capability.ok_or_else(|| invalid("volume_capability is missing"))?;
+    if block.is_some() {
+        return Err(Status::failed_precondition("Cairn has no block volumes: use volumeMode Filesystem"));
+    }
+    let mode = access_mode.filter(|mode| mode.value != 0).ok_or_else(|| invalid("access_mode is missing"))?;
+    Ok((mount.ok_or_else(|| invalid("the access type is missing"))?, READER_MODES.contains(&mode.value)))
+}
+
+/// How to mount, and the text of the credential file.
+pub fn stage(mut request: Stage) -> Result<(Settings, String), Status> {
+    require(&[("volume_id", &request.volume_id)])?;
+    let point = path("staging_target_path", &request.staging_target_path)?;
+    let options =
+        MountOptions::parse(&file_system(request.volume_capability)?.0.mount_flags).map_err(invalid)?;
+    let root = request.volume_context.remove("path");
+    if let Some(root) =
+        root.as_ref().filter(|root| !root.starts_with('/') || Route::of(root.as_bytes()).is_err())
+    {
+        return Err(invalid(format!("attribute path {root:?}: needs an absolute path without `.` and `..`")));
+    }
+    let is_foreign = |name: &&String| FOREIGN_ATTRIBUTES.iter().any(|prefix| name.starts_with(prefix));
+    if let Some(name) = request.volume_context.keys().find(|name| !is_foreign(name)) {
+        return Err(invalid(format!("attribute {name:?} is unknown; a volume has only `path`")));
+    }
+    let text = request.secrets.remove(credential::ENTRY).ok_or_else(|| {
+        invalid(format!(
+            "the volume needs a nodeStageSecretRef to a Secret with the entry {}",
+            credential::ENTRY
+        ))
+    })?;
+    credential::parse(&text).map_err(|error| invalid(error.context("the volume's Secret")))?;
+    Ok((Settings { volume: request.volume_id, point, root, options }, text))
+}
+
+/// The staging path, and the target.
+pub fn publish(request: Publish) -> Result<(PathBuf, Target), Status> {
+    require(&[("volume_id", &request.volume_id)])?;
+    let target = path("target_path", &request.target_path)?;
+    let (MountVolume { volume_mount_group: group, .. }, only_reads) = file_system(request.volume_capability)?;
+    if request.staging_target_path.is_empty() {
+        return Err(Status::failed_precondition("staging_target_path is missing: stage the volume first"));
+    }
+    let parse = |text: &String| {
+        let number = text.parse().ok().filter(|number| *number < u32::MAX);
+        number.ok_or_else(|| invalid(format!("fsGroup {text:?}: needs a number")))
+    };
+    let group = Some(&group).filter(|group| !group.is_empty()).map(parse).transpose()?;
+    let target = Target { path: target, is_read_only: request.readonly || only_reads, group };
+    Ok((path("staging_target_path", &request.staging_target_path)?, target))
+}

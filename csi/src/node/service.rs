@@ -1,0 +1,80 @@
+//! The Node service of CSI.
+
+use super::requests;
+use super::staging::Staging;
+use crate::rpc::messages::{
+    self, BYTES, Capabilities, Empty, NodeInfo, Publish, Stage, VolumeAt, VolumeStats, VolumeUsage,
+};
+use crate::rpc::{Reply, Request, Service, constant, require, unary};
+use std::path::PathBuf;
+use std::sync::Arc;
+use tonic::Status;
+
+const CAPABILITIES: [i32; 4] = [
+    messages::STAGE_UNSTAGE_VOLUME,
+    messages::GET_VOLUME_STATS,
+    messages::SINGLE_NODE_MULTI_WRITER,
+    messages::VOLUME_MOUNT_GROUP,
+];
+
+pub struct NodeService {
+    driver: String,
+    node: String,
+    staging: Staging,
+}
+
+impl NodeService {
+    pub fn new(driver: String, node: String, staging: Staging) -> NodeService {
+        NodeService { driver, node, staging }
+    }
+}
+
+fn path(field: &str, request: &VolumeAt) -> Result<PathBuf, Status> {
+    require(&[("volume_id", &request.volume_id)])?;
+    requests::path(field, &request.path)
+}
+
+impl Service for NodeService {
+    fn driver(&self) -> &str {
+        &self.driver
+    }
+
+    fn capabilities(&self) -> &'static [i32] {
+        &[]
+    }
+
+    fn call(self: Arc<Self>, method: &str, request: Request) -> Option<Reply> {
+        let done = |()| Empty {};
+        Some(match method.strip_prefix("Node/")? {
+            "NodeGetInfo" => constant(request, NodeInfo { node_id: self.node.clone() }),
+            "NodeGetCapabilities" => constant(request, Capabilities::of(&CAPABILITIES)),
+            "NodeStageVolume" => unary(request, async move |request: Stage| {
+                let (settings, credential) = requests::stage(request)?;
+                self.staging.stage(&settings, &credential).await.map(done)
+            }),
+            "NodeUnstageVolume" => unary(request, async move |request: VolumeAt| {
+                self.staging
+                    .unstage(&request.volume_id, &path("staging_target_path", &request)?)
+                    .await
+                    .map(done)
+            }),
+            "NodePublishVolume" => unary(request, async move |request: Publish| {
+                let volume = request.volume_id.clone();
+                let (point, target) = requests::publish(request)?;
+                self.staging.publish(&volume, &point, &target).await.map(done)
+            }),
+            "NodeUnpublishVolume" => unary(request, async move |request: VolumeAt| {
+                self.staging.unpublish(&path("target_path", &request)?).await.map(done)
+            }),
+            "NodeGetVolumeStats" => unary(request, async move |request: VolumeAt| {
+                let (total, free) =
+                    self.staging.space(&request.volume_id, &path("volume_path", &request)?).await?;
+                let [total, available] = [total, free].map(|bytes| i64::try_from(bytes).unwrap_or(i64::MAX));
+                Ok(VolumeStats {
+                    usage: vec![VolumeUsage { available, total, used: total - available, unit: BYTES }],
+                })
+            }),
+            _ => return None,
+        })
+    }
+}

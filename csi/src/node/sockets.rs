@@ -1,0 +1,83 @@
+//! The two sockets by which the kubelet finds and calls the driver. A successor replaces them in one step each.
+
+use super::registration;
+use super::service::NodeService;
+use crate::records::private_directory;
+use crate::rpc;
+use anyhow::{Context, ensure};
+use std::fs;
+use std::io;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use tokio::net::UnixListener;
+use tokio::task::JoinHandle;
+
+struct Socket {
+    path: PathBuf,
+    /// The inode that this process has put there, and the task that serves it.
+    own: Option<(u64, JoinHandle<()>)>,
+}
+
+impl Socket {
+    fn is_own(&self) -> bool {
+        self.own
+            .as_ref()
+            .is_some_and(|(inode, _)| fs::metadata(&self.path).is_ok_and(|file| file.ino() == *inode))
+    }
+
+    fn claim(&mut self, serve: impl FnOnce(UnixListener) -> JoinHandle<()>) -> anyhow::Result<()> {
+        // The kubelet ignores names that begin with a dot.
+        let new = self.path.with_file_name(format!(".{:08x}", rand::random::<u32>()));
+        let bind = || {
+            let listener = UnixListener::bind(&new)?;
+            fs::set_permissions(&new, fs::Permissions::from_mode(0o600))?;
+            let inode = fs::metadata(&new)?.ino();
+            fs::rename(&new, &self.path)?;
+            io::Result::Ok((inode, serve(listener)))
+        };
+        let own = bind().with_context(|| format!("listen at {}", self.path.display()))?;
+        self.own.replace(own).inspect(|(_, task)| task.abort());
+        Ok(())
+    }
+}
+
+pub struct Sockets {
+    driver: String,
+    service: Arc<NodeService>,
+    calls: Socket,
+    registration: Socket,
+}
+
+impl Sockets {
+    pub fn new(kubelet: &Path, driver: &str, service: Arc<NodeService>) -> anyhow::Result<Sockets> {
+        let registry = kubelet.join("plugins_registry");
+        ensure!(
+            registry.is_dir(),
+            "{} does not exist: set kubeletDir to the kubelet's directory",
+            registry.display()
+        );
+        let calls = private_directory(kubelet.join("plugins").join(driver))?.join("csi.sock");
+        let [calls, registration] =
+            [calls, registry.join(format!("{driver}.sock"))].map(|path| Socket { path, own: None });
+        Ok(Sockets { driver: driver.into(), service, calls, registration })
+    }
+
+    /// Replaces both, unless they are of this process. Returns whether it has.
+    pub fn claim(&mut self) -> anyhow::Result<bool> {
+        if self.calls.is_own() && self.registration.is_own() {
+            return Ok(false);
+        }
+        self.calls.claim(|listener| tokio::spawn(rpc::serve(listener, self.service.clone())))?;
+        let answer = registration::answer(&self.driver, &self.calls.path);
+        self.registration.claim(|listener| tokio::spawn(registration::serve(listener, answer)))?;
+        Ok(true)
+    }
+
+    /// Removes those that no successor has replaced. One that does so just now claims them again.
+    pub fn release(self) {
+        for socket in [self.registration, self.calls].iter().filter(|socket| socket.is_own()) {
+            let _ = fs::remove_file(&socket.path);
+        }
+    }
+}

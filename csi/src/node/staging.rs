@@ -1,0 +1,255 @@
+//! Mounts a volume once for the node (*stages* it), and binds that mount into the directories of pods (*publishes* it). Each
+//! operation begins with what the table of mounts says, so it can be repeated, also by another process.
+
+use super::calls;
+use super::keepers::Keepers;
+use super::requests::Target;
+use crate::records::{Record, Records, Settings};
+use mount::MountEntry;
+use rustix::mount::{MountFlags, UnmountFlags, mount_bind, mount_remount, unmount};
+use std::collections::BTreeSet;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+use tonic::Status;
+
+/// The kubelet waits for two minutes, but shows no reason before it has an answer.
+const MOUNTED_WITHIN: Duration = Duration::from_secs(20);
+/// How long `unstage` waits until written data is saved. After that, the worker goes on by itself.
+const SAVED_WITHIN: Duration = Duration::from_secs(20);
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+
+pub struct Staging {
+    records: Records,
+    keepers: Arc<Keepers>,
+    /// The paths at which an operation is in progress.
+    busy: Mutex<BTreeSet<PathBuf>>,
+}
+
+/// The right to change what is mounted at a path.
+struct Turn<'a>(&'a Staging, &'a Path);
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        self.0.busy.lock().expect("never poisoned").remove(self.1);
+    }
+}
+
+fn failed(action: &str, path: &Path) -> impl FnOnce(io::Error) -> Status {
+    let what = format!("{action} {}", path.display());
+    move |error| match error.kind() {
+        ErrorKind::TimedOut => Status::unavailable(format!("{what}: {error}")),
+        _ => Status::internal(format!("{what}: {error}")),
+    }
+}
+
+/// The mount of a cluster that is on top at a path. This sends no request to it.
+fn mounted_at(path: &Path) -> Result<Option<MountEntry>, Status> {
+    let entry = mount::fuse_mount_at(path).map_err(failed("look for a mount at", path))?;
+    Ok(entry.filter(|entry| entry.kind == "fuse.cairn"))
+}
+
+async fn detach_all(path: &Path) -> Result<(), Status> {
+    while mounted_at(path)?.is_some() {
+        calls::detach(path).await.map_err(failed("unmount", path))?;
+    }
+    Ok(())
+}
+
+impl Staging {
+    pub fn new(records: Records, keepers: Arc<Keepers>) -> Staging {
+        Staging { records, keepers, busy: Mutex::default() }
+    }
+
+    fn turn<'a>(&'a self, path: &'a Path) -> Result<Turn<'a>, Status> {
+        let is_free = self.busy.lock().expect("never poisoned").insert(path.into());
+        let busy = || Status::aborted(format!("another operation is in progress at {}", path.display()));
+        is_free.then(|| Turn(self, path)).ok_or_else(busy)
+    }
+
+    fn record_of(&self, entry: &MountEntry) -> Option<(Record, Settings)> {
+        let record = self.records.get(&entry.source).filter(|record| !record.is_retired())?;
+        record.settings().ok().map(|settings| (record, settings))
+    }
+
+    fn records_at(&self, point: &Path) -> Result<Vec<(Record, Settings)>, Status> {
+        self.records.at(point).map_err(failed("find the records of", point))
+    }
+
+    /// The mount at a staging path; `None` if there is none, or if it is dead.
+    ///
+    /// # Errors
+    /// It lives, but a pod could not use it now.
+    async fn working(&self, point: &Path) -> Result<Option<(Record, Settings)>, Status> {
+        let Some(staged) = mounted_at(point)?.and_then(|entry| self.record_of(&entry)) else {
+            return Ok(None);
+        };
+        match calls::probe(point).await {
+            Ok(()) => Ok(Some(staged)),
+            Err(error) if calls::is_dead(&error) => Ok(None),
+            Err(error) if error.kind() == ErrorKind::TimedOut => {
+                Err(failed("use the mount at", point)(error))
+            }
+            Err(error) => Err(Status::unavailable(format!(
+                "the mount of volume {} fails with: {error}. If its credential was removed, replace the Secret, and stop all \
+                 pods that use the volume on this node",
+                staged.1.volume
+            ))),
+        }
+    }
+
+    pub async fn stage(&self, settings: &Settings, credential: &str) -> Result<(), Status> {
+        let _turn = self.turn(&settings.point)?;
+        let Some((_, staged)) = self.working(&settings.point).await? else {
+            return self.mount(settings, credential).await.map(drop);
+        };
+        // Other options take effect when the last pod of this node has gone.
+        if staged.volume == settings.volume
+            && staged.options.is_read_only() == settings.options.is_read_only()
+        {
+            return Ok(());
+        }
+        Err(Status::already_exists(format!(
+            "{} has another volume, or another access mode",
+            settings.point.display()
+        )))
+    }
+
+    /// Replaces whatever is at the staging path. Earlier records stay until that has succeeded.
+    async fn mount(&self, settings: &Settings, credential: &str) -> Result<Record, Status> {
+        let point = &settings.point;
+        detach_all(point).await?;
+        let earlier = self.records_at(point)?;
+        let (record, mounting) =
+            self.keepers.mount(settings, credential).map_err(failed("mount at", point))?;
+        let why = match tokio::time::timeout(MOUNTED_WITHIN, mounting).await {
+            Ok(Ok(Ok(()))) => {
+                earlier
+                    .iter()
+                    .try_for_each(|(record, _)| record.retire())
+                    .map_err(failed("replace", point))?;
+                return Ok(record);
+            }
+            Ok(Ok(Err(error))) => error.to_string(),
+            Ok(Err(_)) => "the driver is being replaced".into(),
+            Err(_) => format!("no master has answered for {} s", MOUNTED_WITHIN.as_secs()),
+        };
+        record.retire().map_err(failed("give up the mount at", point))?;
+        // With this code, the kubelet unstages the volume later, in case it was mounted after all.
+        Err(Status::unavailable(format!("cannot mount volume {}: {why}", settings.volume)))
+    }
+
+    pub async fn unstage(&self, volume: &str, point: &Path) -> Result<(), Status> {
+        let _turn = self.turn(point)?;
+        let records = self.records_at(point)?;
+        if records.iter().any(|(record, settings)| !record.is_retired() && settings.volume != volume) {
+            return Ok(());
+        }
+        detach_all(point).await?;
+        // Copies of the mount in other namespaces would keep it alive.
+        records
+            .iter()
+            .try_for_each(|(record, _)| record.retire())
+            .map_err(failed("end the mount at", point))?;
+        let began = Instant::now();
+        while records.iter().any(|(record, _)| record.is_owned()) && began.elapsed() < SAVED_WITHIN {
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+        Ok(())
+    }
+
+    /// The working mount of a staged volume. A dead one is replaced: the kubelet does not stage a volume again as long as any
+    /// pod of the node wants it.
+    async fn staged(&self, volume: &str, point: &Path) -> Result<(Record, Settings), Status> {
+        let not_staged =
+            || Status::failed_precondition(format!("volume {volume} is not staged at {}", point.display()));
+        if let Some(staged) = self.working(point).await? {
+            return Some(staged).filter(|(_, settings)| settings.volume == volume).ok_or_else(not_staged);
+        }
+        let _turn = self.turn(point)?;
+        if self.working(point).await?.is_some() {
+            return Err(Status::aborted(format!("another operation has just mounted {}", point.display())));
+        }
+        let mut records = self.records_at(point)?.into_iter();
+        let found = records.find(|(record, settings)| !record.is_retired() && settings.volume == volume);
+        let (dead, settings) = found.ok_or_else(not_staged)?;
+        let credential =
+            std::fs::read_to_string(dead.credential_file()).map_err(failed("mount again at", point))?;
+        Ok((self.mount(&settings, &credential).await?, settings))
+    }
+
+    pub async fn publish(&self, volume: &str, point: &Path, target: &Target) -> Result<(), Status> {
+        let _turn = self.turn(&target.path)?;
+        let (record, settings) = self.staged(volume, point).await?;
+        let is_read_only = target.is_read_only || settings.options.is_read_only();
+        if let Some(entry) = mounted_at(&target.path)? {
+            let is_other = self.record_of(&entry).is_some_and(|(_, other)| other.volume != volume);
+            if is_other || entry.is_read_only != is_read_only {
+                let path = target.path.display();
+                return Err(Status::already_exists(format!(
+                    "{path} has another volume, or another access mode"
+                )));
+            }
+            if entry.source == record.key() {
+                return Ok(());
+            }
+            detach_all(&target.path).await?;
+        }
+        if let Some(group) = target.group.filter(|group| *group != 0 && !is_read_only) {
+            match calls::share(point, group).await {
+                // The credential is read-only.
+                Err(error)
+                    if matches!(
+                        error.kind(),
+                        ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem
+                    ) => {}
+                shared => shared.map_err(failed("apply fsGroup to", point))?,
+            }
+        }
+        bind(&settings, &target.path, is_read_only).map_err(failed("bind the volume to", &target.path))?;
+        // If the staging path was unmounted meanwhile, that has bound a local directory.
+        if mounted_at(&target.path)?.is_none() {
+            calls::detach(&target.path).await.map_err(failed("unmount", &target.path))?;
+            return Err(Status::aborted(format!("{} was unmounted meanwhile", point.display())));
+        }
+        Ok(())
+    }
+
+    pub async fn unpublish(&self, target: &Path) -> Result<(), Status> {
+        let _turn = self.turn(target)?;
+        detach_all(target).await?;
+        match std::fs::remove_dir(target) {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(failed("remove", target)(error)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Total and available bytes.
+    pub async fn space(&self, volume: &str, path: &Path) -> Result<(u64, u64), Status> {
+        match mounted_at(path)?.and_then(|entry| self.record_of(&entry)) {
+            Some((_, settings)) if settings.volume == volume => {
+                calls::space(path).await.map_err(failed("ask", path))
+            }
+            _ => Err(Status::not_found(format!("volume {volume} is not mounted at {}", path.display()))),
+        }
+    }
+}
+
+fn bind(staged: &Settings, target: &Path, is_read_only: bool) -> io::Result<()> {
+    match std::fs::create_dir(target) {
+        Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
+        _ if !is_read_only => return Ok(mount_bind(&staged.point, target)?),
+        _ => {}
+    }
+    // A change of flags does not reach the host's copy of a mount. So it is made where only this container sees the mount.
+    let private = std::env::temp_dir().join(format!("{:016x}", rand::random::<u64>()));
+    std::fs::create_dir(&private)?;
+    let mut flags = MountFlags::BIND | MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV;
+    flags.set(MountFlags::NOEXEC, staged.options.forbids_programs());
+    let bound = mount_bind(&staged.point, &private).and_then(|()| {
+        let bound = mount_remount(&private, flags, "").and_then(|()| mount_bind(&private, target));
+        unmount(&private, UnmountFlags::DETACH).and(bound)
+    });
+    std::fs::remove_dir(private).and(Ok(bound?))
+}

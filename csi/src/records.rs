@@ -1,0 +1,217 @@
+//! What the processes of one node know about its mounts. Each mount has a directory in a tmpfs of the host, which outlives pods
+//! but not the kernel, like the mount itself. Later builds must understand these files:
+//!
+//! | File | Meaning |
+//! |---|---|
+//! | `settings.json`, `credential.toml` | How it was mounted. Workers renew the credential here |
+//! | `owner` | Its keeper has an exclusive lock on it. So there is at most one, and the kernel notices its death |
+//! | `wanted` | A keeper whose worker is ready to take over has a shared lock on it |
+//! | `retired` | If it exists, the volume was unstaged or mounted anew. The directory goes when no keeper owns it |
+//! | `ended` | If it exists, nobody can serve the mount any more |
+
+use crate::credential;
+use crate::mount_options::MountOptions;
+use serde::{Deserialize, Serialize};
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+const SETTINGS: &str = "settings.json";
+const OWNER: &str = "owner";
+const WANTED: &str = "wanted";
+const RETIRED: &str = "retired";
+const ENDED: &str = "ended";
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Settings {
+    pub volume: String,
+    /// The staging path.
+    pub point: PathBuf,
+    /// The directory of the cluster, unless it is the one that the credential names.
+    pub root: Option<String>,
+    pub options: MountOptions,
+}
+
+/// A lock, until this is dropped.
+pub struct Lock(#[expect(dead_code, reason = "it only has to stay open")] File);
+
+impl Lock {
+    pub fn exclusive(path: &Path) -> Option<Lock> {
+        File::open(path).ok().filter(|file| file.try_lock().is_ok()).map(Lock)
+    }
+
+    pub fn shared(path: &Path) -> Option<Lock> {
+        File::open(path).ok().filter(|file| file.try_lock_shared().is_ok()).map(Lock)
+    }
+
+    /// Whether anybody has an exclusive lock.
+    pub fn is_held(path: &Path) -> bool {
+        File::open(path).is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
+    }
+}
+
+/// Makes a directory that only root can enter.
+pub fn private_directory(path: PathBuf) -> io::Result<PathBuf> {
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(&path).map(|()| path)
+}
+
+/// The records of all mounts.
+#[derive(Clone)]
+pub struct Records(PathBuf);
+
+impl Records {
+    pub fn open(state: &Path) -> io::Result<Records> {
+        private_directory(state.join("mounts")).map(Records)
+    }
+
+    pub fn all(&self) -> io::Result<Vec<Record>> {
+        let names = fs::read_dir(&self.0)?.map(|entry| entry.map(|entry| entry.file_name()));
+        let names = names.collect::<io::Result<Vec<_>>>()?;
+        Ok(names.iter().filter_map(|name| self.get(name.to_str()?)).collect())
+    }
+
+    /// The record with this key, which need not exist.
+    pub fn get(&self, key: &str) -> Option<Record> {
+        let is_key = key.len() == 16 && key.bytes().all(|byte| byte.is_ascii_hexdigit());
+        is_key.then(|| Record { key: key.into(), dir: self.0.join(key) })
+    }
+
+    /// The records for a staging path.
+    pub fn at(&self, point: &Path) -> io::Result<Vec<(Record, Settings)>> {
+        let all = self
+            .all()?
+            .into_iter()
+            .filter_map(|record| record.settings().ok().map(|settings| (record, settings)));
+        Ok(all.filter(|(_, settings)| settings.point == point).collect())
+    }
+
+    /// Adds a record, which others see only when it is complete and has its owner.
+    pub fn add(&self, settings: &Settings, credential: &str) -> io::Result<(Record, Lock)> {
+        let new = tempfile::Builder::new().prefix(".new").tempdir_in(&self.0)?;
+        fs::write(new.path().join(SETTINGS), serde_json::to_vec(settings)?)?;
+        common_net::write_private(&new.path().join(credential::ENTRY), credential.as_bytes())?;
+        [OWNER, WANTED].iter().try_for_each(|name| fs::write(new.path().join(name), ""))?;
+        let owner = Lock::exclusive(&new.path().join(OWNER))
+            .ok_or_else(|| io::Error::other("cannot lock a new file"))?;
+        let record = self.get(&format!("{:016x}", rand::random::<u64>())).expect("that is a key");
+        fs::rename(new.path(), &record.dir)?;
+        Ok((record, owner))
+    }
+}
+
+/// The record of one mount.
+#[derive(Clone)]
+pub struct Record {
+    key: String,
+    dir: PathBuf,
+}
+
+impl Record {
+    /// It is never used again, and tables of mounts show it as the source.
+    pub fn key(&self) -> &str {
+        &self.key
+    }
+
+    pub fn settings(&self) -> io::Result<Settings> {
+        Ok(serde_json::from_slice(&fs::read(self.dir.join(SETTINGS))?)?)
+    }
+
+    pub fn credential_file(&self) -> PathBuf {
+        self.dir.join(credential::ENTRY)
+    }
+
+    pub fn own(&self) -> Option<Lock> {
+        Lock::exclusive(&self.dir.join(OWNER))
+    }
+
+    pub fn is_owned(&self) -> bool {
+        Lock::is_held(&self.dir.join(OWNER))
+    }
+
+    /// Keeps anybody from becoming the owner, if there is none.
+    pub fn keep_vacant(&self) -> Option<Lock> {
+        Lock::shared(&self.dir.join(OWNER))
+    }
+
+    pub fn want(&self) -> Option<Lock> {
+        Lock::shared(&self.dir.join(WANTED))
+    }
+
+    /// Only the owner may ask.
+    pub fn is_wanted(&self) -> bool {
+        File::open(self.dir.join(WANTED))
+            .is_ok_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock)))
+    }
+
+    pub fn retire(&self) -> io::Result<()> {
+        self.mark(RETIRED)
+    }
+
+    pub fn is_retired(&self) -> bool {
+        self.dir.join(RETIRED).exists()
+    }
+
+    pub fn end(&self) -> io::Result<()> {
+        self.mark(ENDED)
+    }
+
+    /// Also true if the record is gone.
+    pub fn has_ended(&self) -> bool {
+        self.dir.join(ENDED).exists() || matches!(self.dir.try_exists(), Ok(false))
+    }
+
+    fn mark(&self, name: &str) -> io::Result<()> {
+        match fs::write(self.dir.join(name), "") {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            written => written,
+        }
+    }
+
+    /// Removes the record if it is retired and has no owner.
+    pub fn collect(&self) {
+        if self.is_retired()
+            && let Some(_vacant) = self.keep_vacant()
+        {
+            // Others must not see a part of it. If this fails, the next call tries again.
+            let gone = self.dir.with_extension("gone");
+            let _ = fs::rename(&self.dir, &gone).and_then(|()| fs::remove_dir_all(gone));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mount_has_one_owner_and_its_record_stays_while_that_lives() {
+        let state = tempfile::tempdir().unwrap();
+        let records = Records::open(state.path()).unwrap();
+        let settings =
+            Settings { volume: "v".into(), point: "/p".into(), root: None, options: MountOptions::default() };
+        let (record, owner) = records.add(&settings, "secret").unwrap();
+        assert_eq!(records.at(Path::new("/p")).unwrap()[0].1, settings);
+        assert!(record.is_owned() && record.own().is_none() && record.keep_vacant().is_none());
+
+        let wish = record.want().unwrap();
+        assert!(record.is_wanted());
+        drop(wish);
+        assert!(!record.is_wanted(), "a successor that has died wants nothing");
+
+        record.retire().unwrap();
+        record.collect();
+        assert!(!record.has_ended(), "its keeper is still saving");
+        drop(owner);
+        record.collect();
+        assert!(record.has_ended() && record.own().is_none());
+        assert_eq!(fs::read_dir(state.path().join("mounts")).unwrap().count(), 0);
+        assert!(records.get("../../etc/shadow").is_none());
+    }
+
+    #[test]
+    fn settings_keep_their_format() {
+        let text = r#"{"volume":"v","point":"/p","root":"/r","options":["ro"]}"#;
+        assert_eq!(serde_json::to_string(&serde_json::from_str::<Settings>(text).unwrap()).unwrap(), text);
+    }
+}
