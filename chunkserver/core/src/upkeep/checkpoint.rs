@@ -1,7 +1,7 @@
 //! Checkpoints write the index and the checksums to disk, so that the log before them can be reused. Before
 //! that, small writes are written back (`write_back.rs`). Checkpoints run in the background with few disk operations at a time.
 //! Writes wait for one only if the log is full. Most checkpoints contain only what has changed since the last
-//! one in the same file.
+//! one in the same file, because the index of a million chunks has tens of megabytes.
 //!
 //! Steps, and what a crash after each one leaves:
 //! 1. Write small writes back to extents. Nothing refers to the new blocks yet.
