@@ -20,7 +20,7 @@ pub struct Cluster {
 /// `None` if the file, snapshot or member does not exist.
 pub fn found<T>(result: client::Result<T>) -> client::Result<Option<T>> {
     match result {
-        Err(error) if error.code() == Some(Code::NotFound) => Ok(None),
+        Err(error) if matches!(error.code(), Some(Code::NotFound | Code::NoSuchFileId)) => Ok(None),
         result => result.map(Some),
     }
 }

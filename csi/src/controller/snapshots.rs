@@ -76,7 +76,7 @@ struct SnapshotService {
 
 fn status(error: client::Error) -> Status {
     match error.code() {
-        Some(Code::NotFound) => Status::not_found(error.to_string()),
+        Some(Code::NotFound | Code::NoSuchFileId) => Status::not_found(error.to_string()),
         Some(Code::TooManySnapshots) => Status::resource_exhausted(error.to_string()),
         Some(_) => Status::internal(error.to_string()),
         None => Status::unavailable(error.to_string()),

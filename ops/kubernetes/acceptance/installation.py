@@ -1,0 +1,69 @@
+"""The chart, and the cluster in it."""
+
+import json
+import os
+import re
+from pathlib import Path
+
+import node
+from node import cairn, claim, get, inside, items, pod, ready, run, settled, until, usable
+
+
+def commands_of_manual():
+    """There is no engine here that could build the image, so test.sh has made it."""
+    blocks = re.findall(r"```sh\n(.*?)```", Path("docs/kubernetes.md").read_text(), re.DOTALL)
+    return [block for block in blocks if "docker build" not in block]
+
+
+def manual():
+    said = run("set -e\n" + "".join(commands_of_manual()))
+    assert said.endswith("hello from two\nhello from one"), said
+    until("no join token is left", lambda: "-join" not in run("kubectl -n cairn get secrets"))
+
+
+def empty_master():
+    """Master 0 founds nothing on an empty volume, with the administrator's Secret and without it. Once removed, it joins."""
+    volume, admin = usable(claim("data")), node.credential("cairn-admin")
+    disk = Path(get("pv " + get("-n cairn pvc data-cairn-master-0")["spec"]["volumeName"])["spec"]["local"]["path"])
+    run("kubectl -n cairn patch statefulset cairn-master -p '{\"spec\": {\"ordinals\": {\"start\": 1}, \"replicas\": 2}}'")
+    settled("master", 2)
+    run(f"rm -r {disk}/master")
+    run("kubectl -n cairn patch statefulset cairn-master -p '{\"spec\": {\"ordinals\": {\"start\": 0}, \"replicas\": 3}}'")
+    for has_secret in [True, False]:
+        if not has_secret:
+            run("kubectl -n cairn delete secret cairn-admin && kubectl -n cairn delete pod cairn-master-0")
+        until("master 0 waits", lambda: "no join token" in node.attempt("kubectl -n cairn logs cairn-master-0 -c prepare").stdout)
+        assert not list((disk / "master").iterdir()) and bool(get("-n cairn secret cairn-admin")) == has_secret
+        assert not get("-n cairn secret cairn-master-join")
+    node.store_credential("cairn-admin", admin)
+    cairn("admin master remove 1")
+    settled("master", 3)
+    assert volume in run(node.on_master(f"cairn ls {node.ROOT}", 0))
+
+
+def reinstall():
+    usable(claim("data"))
+    pod("before", "data", script="echo kept > /data/file; exec sleep inf")
+    ready("before")
+    until("the file is written", lambda: node.attempt(inside("before", "cat /data/file")).stdout == "kept\n")
+    run("kubectl delete pod before")
+    until("the volume is unstaged", lambda: not node.mounts())
+    run("helm uninstall cairn -n cairn --wait")
+    until("the pods are gone", lambda: not items("-n cairn pods"))
+    run(commands_of_manual()[0])
+    pod("after", "data")
+    ready("after")
+    assert run(inside("after", "cat /data/file")) == "kept"
+
+
+def rights():
+    """The controller has used each right of its roles, and no other. This needs most other checks before it."""
+    used = set()
+    for line in (Path(os.environ["KUBECONFIG"]).parent / "log/audit").read_text().splitlines():
+        entry = json.loads(line)
+        if entry["user"]["username"] == "system:serviceaccount:cairn:cairn-controller":
+            target = entry["objectRef"]
+            used.add(("/".join(filter(None, [target["resource"], target.get("subresource")])), entry["verb"]))
+    rules = get("-n cairn role cairn-controller")["rules"] + get("clusterrole cairn:cairn-controller")["rules"]
+    granted = {(resource, verb) for rule in rules for resource in rule["resources"] for verb in rule["verbs"]}
+    assert granted == {(resource, verb) for resource, verb in used if not resource.startswith("volumesnapshot")}, granted ^ used

@@ -1,0 +1,31 @@
+{{- if gt (len .Release.Name) 40 }}{{ fail "the name of the release may have up to 40 characters" }}{{ end }}
+apiVersion: storage.k8s.io/v1
+kind: CSIDriver
+metadata:
+  name: {{ .Values.driverName | quote }}
+spec:
+  attachRequired: false
+  fsGroupPolicy: File
+  # No inline volumes: the authors of pods would choose what a privileged process connects to.
+  volumeLifecycleModes: [Persistent]
+{{- with .Values.storageClass }}
+{{- if .name }}
+---
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata:
+  name: {{ .name | quote }}
+provisioner: {{ $.Values.driverName | quote }}
+reclaimPolicy: {{ .reclaimPolicy }}
+allowVolumeExpansion: true
+{{- with .mountOptions }}
+mountOptions: {{ toJson . }}
+{{- end }}
+{{- with .parameters }}
+parameters:
+  {{- range $name, $value := . }}
+  {{ $name }}: {{ toJson $value | trimAll "\"" | quote }}
+  {{- end }}
+{{- end }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,78 @@
+apiVersion: apps/v1
+kind: DaemonSet
+metadata:
+  name: {{ .Release.Name }}-node
+spec:
+  selector:
+    matchLabels: {app.kubernetes.io/name: {{ .Release.Name }}-node}
+  # The new pod takes the mounts over while the old one still serves them.
+  updateStrategy:
+    rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: {{ .Release.Name }}-node}
+    spec:
+      {{- include "cairn.daemon" . | nindent 6 }}
+      # Workers look at the processes that call them, and a new pod at the workers of the old one.
+      hostPID: true
+      # Half a minute to wait for a successor, and the rest to save what programs have written.
+      terminationGracePeriodSeconds: 75
+      containers:
+        - name: node
+          {{- include "cairn.image" . | nindent 10 }}
+          command:
+            - cairn-csi
+            - node
+            - --driver={{ .Values.driverName }}
+            - --node=$(NODE)
+            - --kubelet={{ .Values.kubeletDir }}
+            - --state=/state
+            - --ready-file=/tmp/ready
+          env:
+            - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+          securityContext: {privileged: true, runAsUser: 0}
+          resources:
+            requests: {cpu: 100m, memory: 128Mi}
+          startupProbe:
+            exec: {command: [test, -e, /tmp/ready]}
+            periodSeconds: 1
+            timeoutSeconds: 5
+            # A restart would not help a pod that waits for the masters.
+            failureThreshold: 1000000
+          volumeMounts:
+            - {name: kubelet, mountPath: {{ .Values.kubeletDir }}, mountPropagation: Bidirectional}
+            - {name: state, mountPath: /state}
+            # To set the read-ahead of mounts.
+            - {name: sys, mountPath: /sys}
+      volumes:
+        - {name: sys, hostPath: {path: /sys, type: Directory}}
+        - {name: kubelet, hostPath: {path: {{ .Values.kubeletDir }}, type: Directory}}
+        - {name: state, hostPath: {path: /run/cairn-csi/{{ .Values.driverName }}, type: DirectoryOrCreate}}
+---
+apiVersion: apps/v1
+kind: DaemonSet
+metadata:
+  name: {{ .Release.Name }}-hold
+spec:
+  selector:
+    matchLabels: {app.kubernetes.io/name: {{ .Release.Name }}-hold}
+  # It must not be replaced at the same time as `node`.
+  updateStrategy: {type: OnDelete}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: {{ .Release.Name }}-hold}
+    spec:
+      {{- include "cairn.daemon" . | nindent 6 }}
+      # The shared directory belongs to root.
+      securityContext: {runAsUser: 0, seccompProfile: {type: RuntimeDefault}}
+      containers:
+        - name: hold
+          {{- include "cairn.image" . | nindent 10 }}
+          command: [cairn-csi, hold, --state=/state]
+          {{- include "cairn.unprivileged" . | nindent 10 }}
+          resources:
+            requests: {cpu: 5m, memory: 16Mi}
+          volumeMounts:
+            - {name: state, mountPath: /state}
+      volumes:
+        - {name: state, hostPath: {path: /run/cairn-csi/{{ .Values.driverName }}, type: DirectoryOrCreate}}
