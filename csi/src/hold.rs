@@ -1,5 +1,5 @@
 //! The role `hold`: it has a copy of each mount's connection to the kernel, so that programs wait instead of failing while no
-//! `node` runs. It is not upgraded with the others, so later builds must speak with it.
+//! `node` runs. A new `hold` first gets the copies of the one before it. Later builds must speak with earlier ones.
 //!
 //! A caller connects to its socket of packets, and sends one message whose text is the key of a record:
 //!
@@ -17,6 +17,7 @@ use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -35,25 +36,33 @@ pub struct Args {
     /// Directory that the processes of this node share
     #[arg(long)]
     state: PathBuf,
+    /// File that exists once this process has all connections of the last one
+    #[arg(long)]
+    ready_file: PathBuf,
     /// End a mount that has had no keeper for this long
     #[arg(long, value_name = "SECONDS", default_value_t = 600)]
     give_up_after: u64,
 }
 
-pub async fn run(args: Args) -> anyhow::Result<()> {
-    let shown = args.state.display().to_string();
-    tokio::task::spawn_blocking(move || serve(&args)).await?.with_context(|| format!("serve in {shown}"))
+pub async fn run(args: Args, terminated: impl Future<Output = ()> + Send + 'static) -> anyhow::Result<()> {
+    let (shown, terminated) = (args.state.display().to_string(), tokio::spawn(terminated));
+    let served = tokio::task::spawn_blocking(move || serve(&args, || terminated.is_finished()));
+    served.await?.with_context(|| format!("serve in {shown}"))
 }
 
 struct Held {
     record: Record,
     connection: Connection,
-    _depositor: Link,
+    _depositor: Option<Link>,
     vacant_since: Option<Instant>,
     is_resent: bool,
 }
 
 impl Held {
+    fn new(record: Record, connection: Connection, depositor: Option<Link>) -> Held {
+        Held { record, connection, _depositor: depositor, vacant_since: None, is_resent: false }
+    }
+
     /// Returns whether the connection is still of use.
     fn tend(&mut self, give_up_after: Duration) -> bool {
         if self.connection.has_ended() || self.record.has_ended() {
@@ -75,14 +84,21 @@ impl Held {
     }
 }
 
-fn serve(args: &Args) -> io::Result<()> {
-    let (records, path, listener) = (Records::open(&args.state)?, args.state.join(SOCKET), socket()?);
-    // That of the last `hold`, if there was one.
-    let _ = std::fs::remove_file(&path);
-    rustix::net::bind(&listener, &SocketAddrUnix::new(&path)?)?;
+fn serve(args: &Args, is_terminated: impl Fn() -> bool) -> io::Result<()> {
+    // An earlier container of this pod may have left it.
+    let _ = std::fs::remove_file(&args.ready_file);
+    let (records, last, listener) = (Records::open(&args.state)?, Hold::new(&args.state), socket()?);
+    let inherit =
+        |record: Record| Some((record.key().to_owned(), Held::new(record.clone(), last.get(&record)?, None)));
+    let mut held: BTreeMap<String, Held> = records.all()?.into_iter().filter_map(inherit).collect();
+    let _ = std::fs::remove_file(&last.0);
+    rustix::net::bind(&listener, &SocketAddrUnix::new(&last.0)?)?;
     rustix::net::listen(&listener, CALLERS_MAX)?;
-    let mut held = BTreeMap::<String, Held>::new();
-    loop {
+    std::fs::write(&args.ready_file, "")?;
+    let inode = || std::fs::metadata(&last.0).ok().map(|socket| socket.ino());
+    let own = inode();
+    // A mount without a keeper would end with this process, unless a successor has it.
+    while !is_terminated() || inode() == own && held.values().any(|held| !held.record.is_owned()) {
         if poll(&mut [PollFd::new(&listener, PollFlags::IN)], Some(&LOOK_EVERY)) == Ok(1)
             && let Err(error) = answer(&listener, &records, &mut held)
         {
@@ -97,6 +113,7 @@ fn serve(args: &Args) -> io::Result<()> {
             }
         }
     }
+    Ok(())
 }
 
 fn answer(listener: &OwnedFd, records: &Records, held: &mut BTreeMap<String, Held>) -> io::Result<()> {
@@ -107,10 +124,7 @@ fn answer(listener: &OwnedFd, records: &Records, held: &mut BTreeMap<String, Hel
     match (code, records.get(&key), connection_of(files), held.get(&key)) {
         (PUT, Some(record), Some(connection), _) => {
             tracing::info!(mount = key, "holding");
-            held.insert(
-                key,
-                Held { record, connection, _depositor: link, vacant_since: None, is_resent: false },
-            );
+            held.insert(key, Held::new(record, connection, Some(link)));
         }
         // The caller may have given up.
         (GET, _, _, Some(held)) => drop(link.send(PUT, &key, &held.connection.descriptors())),

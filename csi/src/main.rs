@@ -58,7 +58,7 @@ fn main() -> ExitCode {
     }));
     let done = match role {
         Role::Node(args) => run(node::run(args, terminated())),
-        Role::Hold(args) => run(until_terminated(hold::run(args))),
+        Role::Hold(args) => run(hold::run(args, terminated())),
         Role::Controller(args) => run(until_terminated(controller::run(args))),
         Role::Server(step) => run(until_terminated(server::run(step))),
         Role::Call(call) => return call.make(),

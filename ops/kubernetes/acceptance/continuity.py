@@ -97,16 +97,35 @@ def driver_crashes():
     settled("node")
 
 
+def node_away():
+    """Programs wait while no `node` runs, also when `hold` is replaced meanwhile."""
+    usable(claim("data"))
+    pod("user", "data", script="set -e; exec 3> /data/file; touch /tmp/open; until [ -e /tmp/go ]; do usleep 20000; done; echo waited >&3; sync /data/file; cat /data/file")
+    ready("user")
+    run(inside("user", "until [ -e /tmp/open ]; do usleep 20000; done"))
+    selector = {"spec": {"template": {"spec": {"nodeSelector": {"away": "yes"}}}}}
+    node.patch("-n cairn daemonset cairn-node", selector)
+    settled("node", 0)
+    run(inside("user", "touch /tmp/go"))
+    run("kubectl -n cairn rollout restart daemonset/cairn-hold && kubectl -n cairn rollout status daemonset/cairn-hold")
+    replace("hold")
+    assert get("pod user")["status"]["phase"] == "Running"
+    selector["spec"]["template"]["spec"]["nodeSelector"]["away"] = None
+    node.patch("-n cairn daemonset cairn-node", selector)
+    until("the program has ended", lambda: get("pod user")["status"]["phase"] != "Running")
+    assert run("kubectl logs user") == "waited"
+
+
 def upgrade():
     """A new image replaces the driver, and all servers in turn. One that cannot start replaces no driver."""
     programs = Programs()
-    before = {item["metadata"]["uid"] for role in ["node", "master", "chunkserver"] for item in node.pods_of(role)}
+    before = {item["metadata"]["uid"] for role in ["node", "hold", "master", "chunkserver"] for item in node.pods_of(role)}
     run("ctr -n k8s.io images tag --force $IMAGE localhost/cairn-csi:next")
     run("kubectl -n cairn set image daemonset/cairn-node node=busybox:stable")
     until("the wrong image has failed", lambda: "StartError" in str(node.pods_of("node")))
     programs.go_on()
     run(f"helm upgrade cairn {node.CHART} -n cairn --reuse-values --force-conflicts --set image=localhost/cairn-csi:next --wait")
-    for role, count in [("node", 1), ("master", 3), ("chunkserver", 3)]:
+    for role, count in [("node", 1), ("hold", 1), ("master", 3), ("chunkserver", 3)]:
         until(f"{role} is replaced", lambda role=role: before.isdisjoint(item["metadata"]["uid"] for item in node.pods_of(role)))
         settled(role, count)
     programs.finish()

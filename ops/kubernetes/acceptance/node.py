@@ -11,7 +11,7 @@ from pathlib import Path
 CHART = "ops/kubernetes/chart"
 ROOT = "/kubernetes"
 STATE = Path("/run/cairn-csi/cairn.csi")
-PATIENCE = 60
+PATIENCE = 180
 
 
 def attempt(command, given=""):

@@ -24,6 +24,7 @@ CHECKS = [
     calls.snapshot_calls,
     continuity.driver_restarts,
     continuity.driver_crashes,
+    continuity.node_away,
     continuity.upgrade,
     continuity.both_crash,
     continuity.servers_at_once,

@@ -33,3 +33,12 @@ automountServiceAccountToken: false
 enableServiceLinks: false
 imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
 {{- end }}
+
+{{/* A restart would not help a pod that waits for the masters or for its predecessor. */}}
+{{- define "cairn.startupProbe" -}}
+startupProbe:
+  exec: {command: [test, -e, /tmp/ready]}
+  periodSeconds: 1
+  timeoutSeconds: 5
+  failureThreshold: 1000000
+{{- end }}

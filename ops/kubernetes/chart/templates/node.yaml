@@ -33,12 +33,7 @@ spec:
           securityContext: {privileged: true, runAsUser: 0}
           resources:
             requests: {cpu: 100m, memory: 128Mi}
-          startupProbe:
-            exec: {command: [test, -e, /tmp/ready]}
-            periodSeconds: 1
-            timeoutSeconds: 5
-            # A restart would not help a pod that waits for the masters.
-            failureThreshold: 1000000
+          {{- include "cairn.startupProbe" . | nindent 10 }}
           volumeMounts:
             - {name: kubelet, mountPath: {{ .Values.kubeletDir }}, mountPropagation: Bidirectional}
             - {name: state, mountPath: /state}
@@ -56,8 +51,9 @@ metadata:
 spec:
   selector:
     matchLabels: {app.kubernetes.io/name: {{ .Release.Name }}-hold}
-  # It must not be replaced at the same time as `node`.
-  updateStrategy: {type: OnDelete}
+  # The new pod gets the connections from the old one, since `node` may be away just then.
+  updateStrategy:
+    rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
   template:
     metadata:
       labels: {app.kubernetes.io/name: {{ .Release.Name }}-hold}
@@ -68,11 +64,14 @@ spec:
       containers:
         - name: hold
           {{- include "cairn.image" . | nindent 10 }}
-          command: [cairn-csi, hold, --state=/state]
+          command: [cairn-csi, hold, --state=/state, --ready-file=/tmp/ready]
           {{- include "cairn.unprivileged" . | nindent 10 }}
           resources:
             requests: {cpu: 5m, memory: 16Mi}
+          {{- include "cairn.startupProbe" . | nindent 10 }}
           volumeMounts:
             - {name: state, mountPath: /state}
+            - {name: tmp, mountPath: /tmp}
       volumes:
+        - {name: tmp, emptyDir: {medium: Memory}}
         - {name: state, hostPath: {path: /run/cairn-csi/{{ .Values.driverName }}, type: DirectoryOrCreate}}
