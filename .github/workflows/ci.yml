@@ -17,7 +17,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stages: [lint clippy doc, tests system, clients packages, drills simulator]
+        stages: [lint clippy doc, tests system, clients packages, drills simulator, kubernetes]
     container:
       image: rust:1.95-bookworm
       # The tests mount file systems, and create loop devices and namespaces.
@@ -25,7 +25,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - uses: mamba-org/setup-micromamba@v2
-        if: contains(matrix.stages, 'lint')
+        if: contains(matrix.stages, 'lint') || matrix.stages == 'kubernetes'
       - run: rustup component add clippy rustfmt
       - run: bash .ci/run ${{ matrix.stages }}
 

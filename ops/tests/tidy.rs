@@ -25,6 +25,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("ops", &["common", "client", "chunkserver", "master"]),
     ("mount", &["common", "client"]),
     ("s3", &["common", "common-net", "client"]),
+    ("csi", &["common", "common-net", "client", "mount"]),
     ("client/store", &["common", "client"]),
     // `cli` joins a cluster before there is a client.
     (
@@ -49,6 +50,7 @@ const HOUSE: &[&str] = &[
     "s3",
     "cairn-store",
     "cairn",
+    "cairn-csi",
 ];
 
 #[test]
@@ -120,6 +122,11 @@ const LAYERS: &[Layers] = &[
     Layers {
         krate: "mount",
         order: "keeper worker link fuse operations view locks directories pending handles kernel journal",
+        exceptions: &[],
+    },
+    Layers {
+        krate: "csi",
+        order: "controller server node hold records rpc credential mount_options",
         exceptions: &[],
     },
     Layers { krate: "s3", order: "server dispatch sweep ops web model body auth http edit", exceptions: &[] },
@@ -246,9 +253,19 @@ fn cores_name_no_clock_file_socket_or_unordered_map() {
 #[test]
 fn unsafe_code_is_in_the_chunkservers_shell_and_in_three_files() {
     let mut files = vec![];
-    for dir in
-        ["common", "master", "client", "sim", "bench", "ops/src", "cli/src", "mount", "s3", "chunkserver"]
-    {
+    for dir in [
+        "common",
+        "master",
+        "client",
+        "sim",
+        "bench",
+        "ops/src",
+        "cli/src",
+        "mount",
+        "s3",
+        "chunkserver",
+        "csi",
+    ] {
         sources(&root().join(dir), &mut files);
     }
     let word = ["unsafe", " "].concat();

@@ -35,15 +35,33 @@ class Plugin:
 
     def send(self, method, fields):
         body = encode(fields)
-        command = ["curl", "-sS", "--max-time", "120", "--http2-prior-knowledge", "--unix-socket", self.socket.name, "-D", "/dev/stderr"]
+        command = [
+            "curl",
+            "-sS",
+            "--max-time",
+            "120",
+            "--http2-prior-knowledge",
+            "--unix-socket",
+            self.socket.name,
+            "-D",
+            "/dev/stderr",
+        ]
         command += ["-H", "content-type: application/grpc", "--data-binary", "@-", f"http://localhost/csi.v1.{method}"]
-        done = subprocess.run(command, input=b"\0" + len(body).to_bytes(4, "big") + body, capture_output=True, cwd=self.socket.parent, check=False)
+        done = subprocess.run(
+            command,
+            input=b"\0" + len(body).to_bytes(4, "big") + body,
+            capture_output=True,
+            cwd=self.socket.parent,
+            check=False,
+        )
         code = re.search(rb"grpc-status: (\d+)", done.stderr)
         return int(code[1]) if code else None, done.stdout[5:], done.stderr
 
     def expect(self, code, method, fields, required=()):
         for missing in required:
-            self.expect(INVALID_ARGUMENT, method, {number: value for number, value in fields.items() if number != missing})
+            self.expect(
+                INVALID_ARGUMENT, method, {number: value for number, value in fields.items() if number != missing}
+            )
         first, second = self.send(method, fields), self.send(method, fields)
         assert first[:2] == second[:2] and first[0] == code, (method, list(fields), code, first, second)
         return first[1]
@@ -74,7 +92,14 @@ def node_calls():
     stage, publish = {1: "v", 3: staging, 4: capability, 5: secret}, {1: "v", 3: staging, 4: target, 5: capability}
     plugin.expect(FAILED_PRECONDITION, "Node/NodePublishVolume", publish, required=[1, 4, 5])
     plugin.expect(FAILED_PRECONDITION, "Node/NodeStageVolume", {**stage, 4: {1: {}, 3: capability[3]}})
-    for wrong in [{4: {**capability, 2: {2: "suid"}}}, {4: {2: {}}}, {3: "relative"}, {6: {1: "path", 2: "--log=/x"}}, {6: {1: "other", 2: "x"}}, {5: {**secret, 2: "x"}}]:
+    for wrong in [
+        {4: {**capability, 2: {2: "suid"}}},
+        {4: {2: {}}},
+        {3: "relative"},
+        {6: {1: "path", 2: "--log=/x"}},
+        {6: {1: "other", 2: "x"}},
+        {5: {**secret, 2: "x"}},
+    ]:
         plugin.expect(INVALID_ARGUMENT, "Node/NodeStageVolume", {**stage, **wrong})
     assert not node.mounts() and not target.exists()
 
@@ -98,8 +123,18 @@ def node_calls():
 
 def define(kind, scope):
     plural = kind.lower() + "s"
-    version = {"name": "v1", "served": True, "storage": True, "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}}
-    spec = {"group": "snapshot.storage.k8s.io", "scope": scope, "names": {"kind": kind, "plural": plural}, "versions": [version]}
+    version = {
+        "name": "v1",
+        "served": True,
+        "storage": True,
+        "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}},
+    }
+    spec = {
+        "group": "snapshot.storage.k8s.io",
+        "scope": scope,
+        "names": {"kind": kind, "plural": plural},
+        "versions": [version],
+    }
     name, annotations = f"{plural}.{spec['group']}", {"api-approved.kubernetes.io": "unapproved, for a test"}
     node.create("CustomResourceDefinition", name, "apiextensions.k8s.io/v1", {"annotations": annotations}, spec=spec)
     run(f"kubectl wait --for condition=Established crd/{name}")
@@ -120,7 +155,9 @@ def snapshot_calls():
     run(node.on_master(f"cairn put - {node.ROOT}/{volume}/file"), "before")
     identifier = f"{handle}/monday"
     taken = plugin.expect(OK, "Controller/CreateSnapshot", {1: handle, 2: "monday"}, required=[1, 2])
-    assert taken[2:].startswith(encode({1: 6, 2: identifier, 3: handle}) + b"\x22") and taken.endswith(encode({5: 1})), taken
+    assert taken[2:].startswith(encode({1: 6, 2: identifier, 3: handle}) + b"\x22") and taken.endswith(
+        encode({5: 1})
+    ), taken
     plugin.expect(ALREADY_EXISTS, "Controller/CreateSnapshot", {1: other_handle, 2: "monday"})
     plugin.expect(NOT_FOUND, "Controller/CreateSnapshot", {1: "home", 2: "tuesday"})
     plugin.expect(NOT_FOUND, "Controller/CreateSnapshot", {1: handle + "000000", 2: "tuesday"})

@@ -30,19 +30,28 @@ class Programs:
         self.go_on()
 
     def progress(self):
-        *counts, errors = run(inside(self.name, "wc -l < /tmp/log; wc -l < /tmp/rows; echo .$(cat /tmp/errors)")).split("\n")
+        *counts, errors = run(inside(self.name, "wc -l < /tmp/log; wc -l < /tmp/rows; echo .$(cat /tmp/errors)")).split(
+            "\n"
+        )
         assert errors == ".", errors
         return [int(count) for count in counts]
 
     def go_on(self):
         before = self.progress()
-        until("the programs go on", lambda: all(now > then + 2 for now, then in zip(self.progress(), before, strict=True)))
+        until(
+            "the programs go on", lambda: all(now > then + 2 for now, then in zip(self.progress(), before, strict=True))
+        )
 
     def finish(self):
         self.go_on()
-        run(inside(self.name, "touch /tmp/stop; until [ -e /tmp/ended ]; do usleep 20000; done; cmp /tmp/log /data/log"))
+        run(
+            inside(self.name, "touch /tmp/stop; until [ -e /tmp/ended ]; do usleep 20000; done; cmp /tmp/log /data/log")
+        )
         rows = self.progress()[1]
-        assert run(inside(self.name, "sqlite3 /data/db 'pragma integrity_check; select count(*), max(n) from t'")) == f"ok\n{rows}|{rows}"
+        assert (
+            run(inside(self.name, "sqlite3 /data/db 'pragma integrity_check; select count(*), max(n) from t'"))
+            == f"ok\n{rows}|{rows}"
+        )
 
 
 def is_held():
@@ -52,7 +61,10 @@ def is_held():
 
 
 def replace(*roles):
-    run("kubectl -n cairn delete pod " + " ".join(item["metadata"]["name"] for role in roles for item in node.pods_of(role)))
+    run(
+        "kubectl -n cairn delete pod "
+        + " ".join(item["metadata"]["name"] for role in roles for item in node.pods_of(role))
+    )
     for role in roles:
         settled(role)
     until("the mounts are held", is_held)
@@ -80,11 +92,20 @@ def driver_crashes():
     usable(claim("data"))
     script = "exec 3> /data/file; flock 3; mkfifo /tmp/in; while read -r line < /tmp/in; do echo $line >&3; sync /data/file; echo $line > /tmp/done; done"
     pod("user", "data", script="set -e; " + script)
-    pod("lister", "data", script="set -e; while :; do ls -l /data > /dev/null; test ! -e /data/$RANDOM; usleep 10000; done")
+    pod(
+        "lister",
+        "data",
+        script="set -e; while :; do ls -l /data > /dev/null; test ! -e /data/$RANDOM; usleep 10000; done",
+    )
     ready("user", "lister")
 
     def write(line):
-        run(inside("user", f"until [ -p /tmp/in ]; do usleep 20000; done; echo {line} > /tmp/in; until grep -qs {line} /tmp/done; do usleep 20000; done"))
+        run(
+            inside(
+                "user",
+                f"until [ -p /tmp/in ]; do usleep 20000; done; echo {line} > /tmp/in; until grep -qs {line} /tmp/done; do usleep 20000; done",
+            )
+        )
         fails(inside("lister", "flock --verbose -n /data/file true"), "failed to get lock")
 
     write("first")
@@ -100,7 +121,11 @@ def driver_crashes():
 def node_away():
     """Programs wait while no `node` runs, also when `hold` is replaced meanwhile."""
     usable(claim("data"))
-    pod("user", "data", script="set -e; exec 3> /data/file; touch /tmp/open; until [ -e /tmp/go ]; do usleep 20000; done; echo waited >&3; sync /data/file; cat /data/file")
+    pod(
+        "user",
+        "data",
+        script="set -e; exec 3> /data/file; touch /tmp/open; until [ -e /tmp/go ]; do usleep 20000; done; echo waited >&3; sync /data/file; cat /data/file",
+    )
     ready("user")
     run(inside("user", "until [ -e /tmp/open ]; do usleep 20000; done"))
     selector = {"spec": {"template": {"spec": {"nodeSelector": {"away": "yes"}}}}}
@@ -119,14 +144,21 @@ def node_away():
 def upgrade():
     """A new image replaces the driver, and all servers in turn. One that cannot start replaces no driver."""
     programs = Programs()
-    before = {item["metadata"]["uid"] for role in ["node", "hold", "master", "chunkserver"] for item in node.pods_of(role)}
+    before = {
+        item["metadata"]["uid"] for role in ["node", "hold", "master", "chunkserver"] for item in node.pods_of(role)
+    }
     run("ctr -n k8s.io images tag --force $IMAGE localhost/cairn-csi:next")
     run("kubectl -n cairn set image daemonset/cairn-node node=busybox:stable")
     until("the wrong image has failed", lambda: "StartError" in str(node.pods_of("node")))
     programs.go_on()
-    run(f"helm upgrade cairn {node.CHART} -n cairn --reuse-values --force-conflicts --set image=localhost/cairn-csi:next --wait")
+    run(
+        f"helm upgrade cairn {node.CHART} -n cairn --reuse-values --force-conflicts --set image=localhost/cairn-csi:next --wait"
+    )
     for role, count in [("node", 1), ("hold", 1), ("master", 3), ("chunkserver", 3)]:
-        until(f"{role} is replaced", lambda role=role: before.isdisjoint(item["metadata"]["uid"] for item in node.pods_of(role)))
+        until(
+            f"{role} is replaced",
+            lambda role=role: before.isdisjoint(item["metadata"]["uid"] for item in node.pods_of(role)),
+        )
         settled(role, count)
     programs.finish()
 

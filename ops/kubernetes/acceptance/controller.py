@@ -11,8 +11,15 @@ CRASHED = 3
 
 def remains(volume):
     """The directories, snapshots, clients and Secrets of a volume."""
-    listed = run(node.on_master(f"cairn ls {ROOT}; for dir in $(cairn ls {ROOT}/.new); do cairn ls {ROOT}/.new/$dir; done"))
-    return [listed.count(volume), cairn("snapshot list").count(f"clone-{volume}"), len(clients(volume)), int(bool(get(f"-n cairn secret {volume}")))]
+    listed = run(
+        node.on_master(f"cairn ls {ROOT}; for dir in $(cairn ls {ROOT}/.new); do cairn ls {ROOT}/.new/$dir; done")
+    )
+    return [
+        listed.count(volume),
+        cairn("snapshot list").count(f"clone-{volume}"),
+        len(clients(volume)),
+        int(bool(get(f"-n cairn secret {volume}"))),
+    ]
 
 
 class Stepper:
@@ -50,9 +57,24 @@ def crashes():
     """After a crash at each step of a clone, the claim either gets one complete volume, or is deleted and leaves nothing."""
     source = usable(claim("source"))
     run(node.on_master(f"cairn put - {ROOT}/{source}/file"), "cloned")
-    creation = ["made the directory", "took a snapshot of the source", "copied the source", "set the quota", "created the PersistentVolume",
-                "renamed the directory", "stored a new key", "added a client", "stored the credential"]
-    deletion = ["began to delete the PersistentVolume", "removed a client", "deleted the directory", "deleted the Secret", "changed the finalizers"]
+    creation = [
+        "made the directory",
+        "took a snapshot of the source",
+        "copied the source",
+        "set the quota",
+        "created the PersistentVolume",
+        "renamed the directory",
+        "stored a new key",
+        "added a client",
+        "stored the credential",
+    ]
+    deletion = [
+        "began to delete the PersistentVolume",
+        "removed a client",
+        "deleted the directory",
+        "deleted the Secret",
+        "changed the finalizers",
+    ]
     with Stepper() as stepper:
         for count, name in enumerate(creation, 1):
             for is_kept in [False, True]:
@@ -60,7 +82,15 @@ def crashes():
                 assert stepper.step(count) == name
                 if is_kept:
                     stepper.finish(lambda volume=volume: remains(volume) == [1, 0, 1, 1] and usable(volume))
-                    assert run(node.on_master("umask 077; cat > own.toml; cairn --cluster own.toml get " + f"{ROOT}/{volume}/file -"), node.credential(volume)) == "cloned"
+                    assert (
+                        run(
+                            node.on_master(
+                                "umask 077; cat > own.toml; cairn --cluster own.toml get " + f"{ROOT}/{volume}/file -"
+                            ),
+                            node.credential(volume),
+                        )
+                        == "cloned"
+                    )
                 run("kubectl delete pvc copy")
                 if is_kept and count <= len(deletion):
                     assert stepper.step(count) == deletion[count - 1]
@@ -91,7 +121,10 @@ def lost_secrets():
     settled("controller", 0)
     run("kubectl -n cairn delete secrets --field-selector type=cairn/credential")
     run("kubectl -n cairn scale deployment cairn-controller --replicas 1")
-    until("it misses its Secret", lambda: "does not exist" in attempt("kubectl -n cairn logs deployment/cairn-controller").stdout)
+    until(
+        "it misses its Secret",
+        lambda: "does not exist" in attempt("kubectl -n cairn logs deployment/cairn-controller").stdout,
+    )
     cairn("admin client remove admin")
     node.store_credential("cairn-admin", node.add_client("admin", "--admin"))
     pod("second", "unused")
@@ -132,7 +165,9 @@ def two_installations():
     copy = get(f"pv {usable(claim('original'))}")
     copy["spec"]["claimRef"]["name"] = "gone"
     copy["spec"]["claimRef"]["uid"] = name[4:]
-    node.create("PersistentVolume", "copy", metadata={"annotations": copy["metadata"]["annotations"]}, spec=copy["spec"])
+    node.create(
+        "PersistentVolume", "copy", metadata={"annotations": copy["metadata"]["annotations"]}, spec=copy["spec"]
+    )
     until("it is released", lambda: get("pv copy")["status"]["phase"] == "Released")
     usable(claim("later"))
     assert all(exists(path) for path in [*foreign, f"{ROOT}/{second}", copy["spec"]["csi"]["volumeAttributes"]["path"]])
@@ -151,7 +186,9 @@ def rotation():
     volume = usable(claim("unused"))
     before = node.credential(volume)
     cairn("admin certs rotate")
-    until("the rotation is finished", lambda: attempt(node.on_master("cairn admin certs rotate --finish")).returncode == 0)
+    until(
+        "the rotation is finished", lambda: attempt(node.on_master("cairn admin certs rotate --finish")).returncode == 0
+    )
     node.fails(node.on_master("umask 077; cat > old.toml; cairn --cluster old.toml ls"), "certificate", before)
     pod("user", "unused")
     pod("other", "other")

@@ -25,14 +25,17 @@ def empty_master():
     """Master 0 founds nothing on an empty volume, with the administrator's Secret and without it. Once removed, it joins."""
     volume, admin = usable(claim("data")), node.credential("cairn-admin")
     disk = Path(get("pv " + get("-n cairn pvc data-cairn-master-0")["spec"]["volumeName"])["spec"]["local"]["path"])
-    run("kubectl -n cairn patch statefulset cairn-master -p '{\"spec\": {\"ordinals\": {\"start\": 1}, \"replicas\": 2}}'")
+    run('kubectl -n cairn patch statefulset cairn-master -p \'{"spec": {"ordinals": {"start": 1}, "replicas": 2}}\'')
     settled("master", 2)
     run(f"rm -r {disk}/master")
-    run("kubectl -n cairn patch statefulset cairn-master -p '{\"spec\": {\"ordinals\": {\"start\": 0}, \"replicas\": 3}}'")
+    run('kubectl -n cairn patch statefulset cairn-master -p \'{"spec": {"ordinals": {"start": 0}, "replicas": 3}}\'')
     for has_secret in [True, False]:
         if not has_secret:
             run("kubectl -n cairn delete secret cairn-admin && kubectl -n cairn delete pod cairn-master-0")
-        until("master 0 waits", lambda: "no join token" in node.attempt("kubectl -n cairn logs cairn-master-0 -c prepare").stdout)
+        until(
+            "master 0 waits",
+            lambda: "no join token" in node.attempt("kubectl -n cairn logs cairn-master-0 -c prepare").stdout,
+        )
         assert not list((disk / "master").iterdir()) and bool(get("-n cairn secret cairn-admin")) == has_secret
         assert not get("-n cairn secret cairn-master-join")
     node.store_credential("cairn-admin", admin)
@@ -66,4 +69,6 @@ def rights():
             used.add(("/".join(filter(None, [target["resource"], target.get("subresource")])), entry["verb"]))
     rules = get("-n cairn role cairn-controller")["rules"] + get("clusterrole cairn:cairn-controller")["rules"]
     granted = {(resource, verb) for rule in rules for resource in rule["resources"] for verb in rule["verbs"]}
-    assert granted == {(resource, verb) for resource, verb in used if not resource.startswith("volumesnapshot")}, granted ^ used
+    assert granted == {(resource, verb) for resource, verb in used if not resource.startswith("volumesnapshot")}, (
+        granted ^ used
+    )

@@ -15,7 +15,9 @@ PATIENCE = 180
 
 
 def attempt(command, given=""):
-    return subprocess.run(["bash", "-c", command], input=given, text=True, capture_output=True, timeout=2 * PATIENCE, check=False)
+    return subprocess.run(
+        ["bash", "-c", command], input=given, text=True, capture_output=True, timeout=2 * PATIENCE, check=False
+    )
 
 
 def run(command, given=""):
@@ -61,12 +63,19 @@ def storage_class(name, **fields):
 def claim(name, size="100Mi", of="cairn", **spec):
     """Returns the name that its volume will have."""
     resources = {"requests": {"storage": size}}
-    create("PersistentVolumeClaim", name, spec={"storageClassName": of, "accessModes": ["ReadWriteMany"], "resources": resources, **spec})
+    create(
+        "PersistentVolumeClaim",
+        name,
+        spec={"storageClassName": of, "accessModes": ["ReadWriteMany"], "resources": resources, **spec},
+    )
     return "pvc-" + get(f"pvc {name}")["metadata"]["uid"]
 
 
 def usable(volume, namespace="cairn"):
-    until(f"{volume} has its credential", lambda: "credential.toml" in (get(f"-n {namespace} secret {volume}") or {}).get("data", {}))
+    until(
+        f"{volume} has its credential",
+        lambda: "credential.toml" in (get(f"-n {namespace} secret {volume}") or {}).get("data", {}),
+    )
     until(f"{volume} is bound", lambda: get(f"pv {volume}")["status"]["phase"] == "Bound")
     return volume
 
@@ -76,14 +85,26 @@ def credential(secret, namespace="cairn"):
 
 
 def store_credential(secret, text, namespace="cairn"):
-    create("Secret", secret, metadata={"namespace": namespace, "labels": {}}, type="cairn/credential", stringData={"credential.toml": text})
+    create(
+        "Secret",
+        secret,
+        metadata={"namespace": namespace, "labels": {}},
+        type="cairn/credential",
+        stringData={"credential.toml": text},
+    )
 
 
 def pod(name, of, mount=None, source=None, script="exec sleep inf", **spec):
     container = {"name": "main", "image": "busybox:stable", "command": ["sh", "-c", script]}
     container["volumeMounts"] = [{"name": "data", "mountPath": "/data", **(mount or {})}]
     volume = {"name": "data", **(source or {"persistentVolumeClaim": {"claimName": of}})}
-    spec = {"containers": [container], "volumes": [volume], "terminationGracePeriodSeconds": 1, "restartPolicy": "Never", **spec}
+    spec = {
+        "containers": [container],
+        "volumes": [volume],
+        "terminationGracePeriodSeconds": 1,
+        "restartPolicy": "Never",
+        **spec,
+    }
     create("Pod", name, spec=spec)
 
 
@@ -98,7 +119,10 @@ def inside(name, script):
 def event(name, text):
     """Waits until the object that has this name now gets an event with this text."""
     selector = "--field-selector involvedObject.uid=" + get(name)["metadata"]["uid"]
-    until(f"{name} has an event with {text!r}", lambda: any(text in item["message"] for item in items(f"events {selector}")))
+    until(
+        f"{name} has an event with {text!r}",
+        lambda: any(text in item["message"] for item in items(f"events {selector}")),
+    )
 
 
 def on_master(script, number=1):
@@ -130,7 +154,9 @@ def pods_of(role):
 
 def is_ready(item):
     conditions = item["status"].get("conditions", [])
-    return "deletionTimestamp" not in item["metadata"] and any(c["type"] == "Ready" and c["status"] == "True" for c in conditions)
+    return "deletionTimestamp" not in item["metadata"] and any(
+        c["type"] == "Ready" and c["status"] == "True" for c in conditions
+    )
 
 
 def settled(role, count=1):
@@ -159,4 +185,7 @@ def clean_up():
     run(f"kubectl delete pods,pvc --all --timeout {PATIENCE}s")
     run(f"kubectl delete storageclasses,pv -l check --timeout {PATIENCE}s")
     until("the volumes are gone", lambda: not [item for item in items("pv") if "csi" in item["spec"]])
-    until("nothing is mounted", lambda: not mounts() and not processes("cairn", "mount") and not list(STATE.glob("mounts/*")))
+    until(
+        "nothing is mounted",
+        lambda: not mounts() and not processes("cairn", "mount") and not list(STATE.glob("mounts/*")),
+    )

@@ -3,7 +3,6 @@
 import os
 import sys
 import time
-import traceback
 
 import calls
 import continuity
@@ -43,7 +42,11 @@ SHORT = "manual pods quota refusals credentials clone node_calls driver_restarts
 
 def show_state():
     print(attempt("kubectl get pods --all-namespaces; kubectl get pvc").stdout)
-    print(attempt("kubectl get events --sort-by lastTimestamp --all-namespaces --field-selector type=Warning | tail -n 8 | cut -c -400").stdout)
+    print(
+        attempt(
+            "kubectl get events --sort-by lastTimestamp --all-namespaces --field-selector type=Warning | tail -n 8 | cut -c -400"
+        ).stdout
+    )
     for role in ["node", "hold", "controller"]:
         print(attempt(f"kubectl -n cairn logs -l app.kubernetes.io/name=cairn-{role} --tail 10").stdout)
 
@@ -63,8 +66,8 @@ def main(names):
             clean_up()
         except Exception:
             show_state()
-            traceback.print_exc()
-            sys.exit(f"FAILED {name}")
+            print(f"FAILED {name}", flush=True)
+            raise
         print(f"ok {name} {time.monotonic() - began:.0f} s", flush=True)
     print("all is well")
 

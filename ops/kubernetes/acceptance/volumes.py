@@ -26,8 +26,9 @@ def pods():
     pod("part", "data", mount={"subPath": "sub"}, securityContext={**user, "fsGroup": 3000})
     ready("part")
     run(inside("writer", "echo one > /data/file") + " && " + inside("part", "echo two > /data/file"))
-    assert run(inside("reader", "cat /data/file /data/sub/file; stat -c '%a %g' /data; stat -c %u:%g /data/file")).split("\n") == [
-        "one", "two", "2777 2000", "1000:2000"]
+    assert run(
+        inside("reader", "cat /data/file /data/sub/file; stat -c '%a %g' /data; stat -c %u:%g /data/file")
+    ).split("\n") == ["one", "two", "2777 2000", "1000:2000"]
     fails(inside("reader", "touch /data/new"), "Read-only file system")
     [target] = [point for point in node.mounts() if get("pod reader")["metadata"]["uid"] in point]
     fails(f"touch {target}/new", "Read-only file system")
@@ -64,12 +65,17 @@ def quota():
 
     def statistics():
         page = run("kubectl get --raw /api/v1/nodes/one/proxy/metrics")
-        return [round(float(value) / 2**20) for value in re.findall(r'kubelet_volume_stats_(?:capacity|used)_bytes.*"data"} (.*)', page)]
+        return [
+            round(float(value) / 2**20)
+            for value in re.findall(r'kubelet_volume_stats_(?:capacity|used)_bytes.*"data"} (.*)', page)
+        ]
 
     until("the kubelet has statistics", lambda: statistics() == [60, 30])
     run("kubectl delete pod/writer pvc/data")
     until("the volume is gone", lambda: not get(f"pv {volume}"))
-    assert not node.exists(f"{node.ROOT}/{volume}") and not node.clients(volume) and not get(f"-n cairn secret {volume}")
+    assert (
+        not node.exists(f"{node.ROOT}/{volume}") and not node.clients(volume) and not get(f"-n cairn secret {volume}")
+    )
     assert volume in cairn("undelete")
 
 
@@ -126,7 +132,9 @@ def existing_directory():
     node.store_credential("home", node.add_client("home", "--path /home"))
     [text] = re.findall(r"```yaml\n(.*?)```", Path("docs/kubernetes.md").read_text(), re.DOTALL)
     run("kubectl create -f -", text)
-    node.patch("pv home", {"metadata": {"labels": {"check": "yes"}}, "spec": {"persistentVolumeReclaimPolicy": "Delete"}})
+    node.patch(
+        "pv home", {"metadata": {"labels": {"check": "yes"}}, "spec": {"persistentVolumeReclaimPolicy": "Delete"}}
+    )
     claim("home", of="", volumeName="home")
     pod("user", "home")
     ready("user")
@@ -153,7 +161,11 @@ def clone():
     assert "clone-" not in cairn("snapshot list")
 
     # What write-behind has not sent when the pod ends is saved all the same.
-    run(inside("copy", "echo changed > /data/linked; mkdir /data/new; for n in $(seq 200); do echo $n > /data/new/$n; done"))
+    run(
+        inside(
+            "copy", "echo changed > /data/linked; mkdir /data/new; for n in $(seq 200); do echo $n > /data/new/$n; done"
+        )
+    )
     run("kubectl delete pod copy --now")
     until("its worker has ended", lambda: len(node.processes("cairn", "mount")) == 1)
     assert cairn("get " + shlex.quote(f"{node.ROOT}/{volume}/new/200") + " -") == "200"
