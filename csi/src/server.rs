@@ -1,13 +1,15 @@
 //! What runs in the pod of a master or chunkserver before the server starts, and before it stops.
 
+mod replicas;
+
 use crate::credential::{self, ENTRY, KIND, TOKEN};
 use anyhow::{Context, bail, ensure};
-use client::{Client, ClientFile, Config};
+use client::ClientFile;
 use k8s_openapi::api::core::v1::Secret;
 use kube::Api;
 use kube::api::PostParams;
 use std::net::{IpAddr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
@@ -27,6 +29,9 @@ pub enum Step {
     WaitForReplicas {
         /// The chunkserver's credential file
         credential: PathBuf,
+        /// Addresses of all masters
+        #[arg(long, value_delimiter = ',', required = true)]
+        masters: Vec<String>,
     },
 }
 
@@ -63,7 +68,7 @@ pub struct Prepare {
 pub async fn run(step: Step) -> anyhow::Result<()> {
     let prepare = match step {
         Step::Prepare(prepare) => prepare,
-        Step::WaitForReplicas { credential } => return wait_for_replicas(&credential).await,
+        Step::WaitForReplicas { credential, masters } => return replicas::wait(&credential, &masters).await,
     };
     prepare.write_config()?;
     let secrets = Api::default_namespaced(kube::Client::try_default().await.context("find the API server")?);
@@ -191,16 +196,4 @@ impl Prepare {
         );
         Ok(std::fs::remove_file(path)?)
     }
-}
-
-/// A chunkserver may ask only for the status of the masters. That is enough, and keeps an administrator's key out of its pod.
-async fn wait_for_replicas(credential: &Path) -> anyhow::Result<()> {
-    let file = client::read_client_file(credential).map_err(anyhow::Error::msg)?;
-    let config = Config::of_file(&file).map_err(anyhow::Error::msg)?;
-    let client = Client::new(Config { deadline: ANSWERED_WITHIN, ..config })?;
-    // The leader knows best, and the others know nearly as much.
-    while client.status().await.is_ok_and(|status| status.leader.is_some() && status.degraded > 0) {
-        sleep(AGAIN).await;
-    }
-    Ok(())
 }

@@ -1,5 +1,6 @@
 """Programs go on while the parts of the installation are replaced or killed."""
 
+import json
 import os
 import signal
 from pathlib import Path
@@ -139,6 +140,25 @@ def node_away():
     node.patch("-n cairn daemonset cairn-node", selector)
     until("the program has ended", lambda: get("pod user")["status"]["phase"] != "Running")
     assert run("kubectl logs user") == "waited"
+
+
+def hold_gives_up():
+    """Programs can be killed while no `node` runs, and do not wait for ever."""
+    usable(claim("data"))
+    pod("user", "data")
+    ready("user")
+    until("the mounts are held", is_held)
+    node.patch("-n cairn daemonset cairn-node", {"spec": {"template": {"spec": {"nodeSelector": {"away": "yes"}}}}})
+    until("its pod is being deleted", lambda: not any(map(node.is_ready, node.pods_of("node"))))
+    os.kill(*processes("cairn-csi", "node"), signal.SIGKILL)
+    settled("node", 0)
+    fails(inside("user", "timeout -s KILL 1 mkdir /data/new || echo killed; false"), "killed")
+    path = "/spec/template/spec/containers/0/command/-"
+    change = json.dumps([{"op": "add", "path": path, "value": "--give-up-after=1"}])
+    run(f"kubectl -n cairn patch daemonset cairn-hold --type json -p '{change}'")
+    until("the mount has ended", lambda: "not connected" in attempt(inside("user", "mkdir /data/new")).stderr)
+    run("kubectl -n cairn rollout undo daemonset/cairn-hold daemonset/cairn-node")
+    run("kubectl -n cairn rollout status daemonset/cairn-hold daemonset/cairn-node")
 
 
 def upgrade():

@@ -21,10 +21,15 @@ def manual():
     until("no join token is left", lambda: "-join" not in run("kubectl -n cairn get secrets"))
 
 
+def disk_of(server):
+    volume = get(f"-n cairn pvc data-cairn-{server}")["spec"]["volumeName"]
+    return Path(get(f"pv {volume}")["spec"]["local"]["path"])
+
+
 def empty_master():
     """Master 0 founds nothing on an empty volume, with the administrator's Secret and without it. Once removed, it joins."""
     volume, admin = usable(claim("data")), node.credential("cairn-admin")
-    disk = Path(get("pv " + get("-n cairn pvc data-cairn-master-0")["spec"]["volumeName"])["spec"]["local"]["path"])
+    disk = disk_of("master-0")
     run('kubectl -n cairn patch statefulset cairn-master -p \'{"spec": {"ordinals": {"start": 1}, "replicas": 2}}\'')
     settled("master", 2)
     run(f"rm -r {disk}/master")
@@ -42,6 +47,28 @@ def empty_master():
     cairn("admin master remove 1")
     settled("master", 3)
     assert volume in run(node.on_master(f"cairn ls {node.ROOT}", 0))
+
+
+def careful_stop():
+    """A chunkserver does not stop while chunks lack replicas. One that has lost its disk joins as a new one."""
+    run(node.on_master("cairn put - /careful"), "data")
+    run("kubectl -n cairn scale statefulset cairn-chunkserver --replicas 2")
+    settled("chunkserver", 2)
+    run(f"rm -r {disk_of('chunkserver-2')}/chunkserver")
+    until(
+        "replicas are missing",
+        lambda: json.loads(node.attempt(node.on_master("cairn --json admin status")).stdout)["degraded"],
+    )
+    [uid] = [item["metadata"]["uid"] for item in node.pods_of("chunkserver") if item["metadata"]["name"].endswith("-1")]
+    run("kubectl -n cairn delete pod cairn-chunkserver-1 --wait=false")
+    hook = until("its hook runs", lambda: node.processes("cairn-csi", "wait-for-replicas"))
+    node.fails("kubectl -n cairn wait --for delete pod/cairn-chunkserver-1 --timeout 5s", "timed out")
+    assert node.processes("cairn-csi", "wait-for-replicas") == hook
+    run("kubectl -n cairn scale statefulset cairn-chunkserver --replicas 3")
+    settled("chunkserver", 3)
+    assert get("-n cairn pod cairn-chunkserver-1")["metadata"]["uid"] != uid
+    cairn("admin repair --wait")
+    assert cairn("get /careful -") == "data"
 
 
 def reinstall():

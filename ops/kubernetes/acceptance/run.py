@@ -24,6 +24,7 @@ CHECKS = [
     continuity.driver_restarts,
     continuity.driver_crashes,
     continuity.node_away,
+    continuity.hold_gives_up,
     continuity.upgrade,
     continuity.both_crash,
     continuity.servers_at_once,
@@ -34,6 +35,7 @@ CHECKS = [
     controller.two_installations,
     controller.rotation,
     installation.empty_master,
+    installation.careful_stop,
     installation.reinstall,
     installation.rights,
 ]

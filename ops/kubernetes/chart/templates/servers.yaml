@@ -111,7 +111,13 @@ spec:
           {{- else }}
           lifecycle:
             preStop:
-              exec: {command: [cairn-csi, server, wait-for-replicas, /data/chunkserver/credential.toml]}
+              exec:
+                command:
+                  - cairn-csi
+                  - server
+                  - wait-for-replicas
+                  - --masters={{ include "cairn.masters" $ }}
+                  - /data/chunkserver/credential.toml
           {{- end }}
           ports:
             - {name: http, containerPort: 7200}
