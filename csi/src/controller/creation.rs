@@ -1,20 +1,18 @@
-//! Makes the directory of a volume and its PersistentVolume, and lets both grow.
+//! Makes the directory of a volume and its PersistentVolume.
 
 use super::claims::{Order, Source};
 use super::cluster::found;
 use super::volume::{Handle, SnapshotHandle, Volume};
-use super::{Context, quantity, snapshots};
+use super::{Context, snapshots};
 use anyhow::{Context as _, ensure};
-use client::{Changes, Policy, Quota};
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use kube::api::{Patch, PatchParams, PostParams};
-use kube::{Api, Resource, ResourceExt};
-use serde_json::json;
+use client::{Changes, Policy};
+use kube::Resource;
+use kube::api::PostParams;
 use std::process::Stdio;
 use std::time::Duration;
 
 const PROGRESS_EVERY: Duration = Duration::from_secs(30);
+const ERROR_BYTES_MAX: usize = 400;
 
 /// Where the files of a clone are copied from while its source changes.
 fn snapshot_name(attempt: &str) -> String {
@@ -115,14 +113,18 @@ async fn copy(context: &Context, order: &Order, source: &SnapshotHandle, to: Han
             context.kubernetes.inform(&order.claim.object_ref(&()), "Provisioning", &progress).await;
         }
     };
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(
-        output.status.success(),
-        "copy the source ({}): {}",
-        output.status,
-        said.lines().next().unwrap_or_default()
-    );
+    let said = String::from_utf8_lossy(&output.stderr)
+        .replace(&source.path(), "")
+        .replace(&format!("@{}", to.directory), "");
+    ensure!(output.status.success(), "copy the source ({}): {}", output.status, last_error(&said));
     Ok(())
+}
+
+/// The end of what `cairn cp` says about its last failure. A path comes before the cause, and can be long.
+fn last_error(said: &str) -> &str {
+    let line =
+        said.lines().rfind(|line| line.matches(": ").count() > 1).or(said.lines().last()).unwrap_or_default();
+    &line[line.ceil_char_boundary(line.len().saturating_sub(ERROR_BYTES_MAX))..]
 }
 
 pub async fn place(context: &Context, attempt: &str, volume: &Volume) -> anyhow::Result<()> {
@@ -143,39 +145,10 @@ pub async fn sweep(context: &Context, attempt: &str) -> anyhow::Result<()> {
             .await
             .context("delete the snapshot of the source")?;
     }
+    // It has only copies. Those of a clone that fails again and again would fill the trash.
+    let no_trash = Policy { trash: Some(false), ..Policy::default() };
+    client.set_policy(context.layout.attempts().as_bytes(), no_trash).await?;
     found(client.unlink(format!("{}/{attempt}", context.layout.attempts()).as_bytes(), true).await)?;
     context.kubernetes.step(attempt, "removed the unfinished directory");
-    Ok(())
-}
-
-pub async fn grow(
-    context: &Context,
-    volume: &Volume,
-    claim: &PersistentVolumeClaim,
-    size: &Quantity,
-) -> anyhow::Result<()> {
-    let Context { kubernetes, cluster, .. } = context;
-    cluster.check(volume.handle)?;
-    let (client, path, bytes) = (cluster.client(), volume.handle.inode_path(), Some(quantity::bytes(size)?));
-    let quota = client.usage(&path).await.context("look at the directory")?.quota;
-    client.set_quota(&path, Quota { bytes, ..quota }).await.context("set the quota")?;
-    kubernetes.step(&volume.name, "raised the quota");
-    // The UIDs cannot be changed, so these fail for other objects of the same names.
-    let (options, capacity) = (PatchParams::default(), json!({"capacity": {"storage": size}}));
-    let patch = Patch::Merge(json!({"metadata": {"uid": volume.object.uid()}, "spec": capacity}));
-    kubernetes
-        .volumes()
-        .patch(&volume.name, &options, &patch)
-        .await
-        .context("change the PersistentVolume")?;
-    kubernetes.step(&volume.name, "raised the capacity");
-    let claims =
-        Api::<PersistentVolumeClaim>::namespaced(kubernetes.client(), &claim.namespace().unwrap_or_default());
-    let patch = Patch::Merge(json!({"metadata": {"uid": claim.uid()}, "status": capacity}));
-    claims
-        .patch_status(&claim.name_any(), &options, &patch)
-        .await
-        .context("change the status of the claim")?;
-    kubernetes.step(&volume.name, "told the claim");
     Ok(())
 }

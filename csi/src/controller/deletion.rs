@@ -1,6 +1,7 @@
 //! Deletes volumes. Their files go to the trash.
 
 use super::cluster::found;
+use super::kubernetes::is_unchanged;
 use super::volume::{self, FINALIZER, Volume};
 use super::{Context, credentials, kubernetes};
 use anyhow::Context as _;
@@ -81,14 +82,6 @@ async fn set_finalizers(
         context.kubernetes.step(&object.name_any(), "changed the finalizers");
     }
     Ok(())
-}
-
-/// False if a request was refused because the object has changed or gone since it was listed.
-fn is_unchanged<T>(result: kube::Result<T>) -> kube::Result<bool> {
-    match result {
-        Err(kube::Error::Api(status)) if status.is_conflict() || status.is_not_found() => Ok(false),
-        result => result.map(|_| true),
-    }
 }
 
 /// Only `delete_directory` puts directories there, so any installation may finish that.

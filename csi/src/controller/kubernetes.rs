@@ -1,30 +1,22 @@
 //! The controller's connection to the API server.
 
+use super::lists::{self, Kind};
 use crate::credential;
 use anyhow::Context;
-use futures::StreamExt;
 use k8s_openapi::api::core::v1::{
     Event, EventSource, Namespace, ObjectReference, PersistentVolume, PersistentVolumeClaim, Secret,
 };
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
-use kube::api::{ListParams, ObjectMeta, PostParams};
-use kube::core::PartialObjectMeta;
-use kube::runtime::{WatchStreamExt, watcher};
+use kube::api::{ObjectMeta, PostParams};
 use kube::{Api, Client, Resource};
-use serde::de::DeserializeOwned;
-use std::fmt::Debug;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use tokio::sync::Notify;
 
 /// Longer messages of events are cut.
 const MESSAGE_BYTES_MAX: usize = 1024;
-
-/// A kind of object that the controller lists.
-pub trait Kind: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + 'static {}
-impl<K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + 'static> Kind for K {}
 
 pub struct Kubernetes {
     client: Client,
@@ -37,6 +29,14 @@ pub fn found<T>(result: kube::Result<T>) -> kube::Result<Option<T>> {
     match result {
         Err(kube::Error::Api(status)) if status.is_not_found() => Ok(None),
         result => result.map(Some),
+    }
+}
+
+/// False if a request was refused because the object has changed or gone since it was listed.
+pub fn is_unchanged<T>(result: kube::Result<T>) -> kube::Result<bool> {
+    match result {
+        Err(kube::Error::Api(status)) if status.is_conflict() || status.is_not_found() => Ok(false),
+        result => result.map(|_| true),
     }
 }
 
@@ -73,29 +73,27 @@ impl Kubernetes {
     }
 
     pub async fn list<K: Kind>(&self) -> anyhow::Result<Vec<K>> {
-        let listed = Api::all(self.client()).list(&ListParams::default()).await;
-        Ok(listed.with_context(|| format!("list {}", K::plural(&())))?.items)
+        lists::read(&self.client, K::url_path(&(), None))
+            .await
+            .with_context(|| format!("list {}", K::plural(&())))
+    }
+
+    fn credentials_url(&self) -> String {
+        format!("{}?fieldSelector=type%3D{}", Secret::url_path(&(), Some(self.namespace())), credential::KIND)
     }
 
     pub async fn credential_secrets(&self) -> anyhow::Result<Vec<Secret>> {
-        let listed =
-            self.secrets().list(&ListParams::default().fields(&format!("type={}", credential::KIND))).await;
-        Ok(listed.context("list secrets")?.items)
+        lists::read(&self.client, self.credentials_url()).await.context("list secrets")
     }
 
     /// Wakes the controller whenever one of the lists changes.
     pub fn watch(&self, wake: &Arc<Notify>) {
-        fn watch<K: Kind>(api: Api<K>, config: watcher::Config, wake: Arc<Notify>) {
-            tokio::spawn(watcher(api, config).default_backoff().for_each(move |event| {
-                event.iter().for_each(|_| wake.notify_one());
-                std::future::ready(())
-            }));
+        let everywhere =
+            [PersistentVolumeClaim::url_path, PersistentVolume::url_path, StorageClass::url_path];
+        for url in everywhere.map(|url_path| url_path(&(), None)).into_iter().chain([self.credentials_url()])
+        {
+            tokio::spawn(lists::watch(self.client(), url, wake.clone()));
         }
-        let all = watcher::Config::default;
-        watch(Api::<PartialObjectMeta<PersistentVolumeClaim>>::all(self.client()), all(), wake.clone());
-        watch(Api::<PartialObjectMeta<PersistentVolume>>::all(self.client()), all(), wake.clone());
-        watch(Api::<PartialObjectMeta<StorageClass>>::all(self.client()), all(), wake.clone());
-        watch(self.secrets(), all().fields(&format!("type={}", credential::KIND)), wake.clone());
     }
 
     /// Logs a change that the controller has made.

@@ -13,6 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Kubernetes sets this when no existing volume fits a claim.
 const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
+/// Kubernetes and its quotas prefer this annotation to `storageClassName`.
+const OLD_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 
 #[derive(Default)]
 pub struct View {
@@ -71,6 +73,14 @@ impl Task {
             Task::Admit(volume) | Task::Delete(volume) | Task::Release(volume) => &volume.name,
             Task::Renew { .. } => "credentials",
             Task::Purge => "deleted volumes",
+        }
+    }
+
+    /// The namespace of the claim, if this copies files.
+    pub fn copies_for(&self) -> Option<String> {
+        match self {
+            Task::Create(order) if order.source.is_some() => order.claim.namespace(),
+            _ => None,
         }
     }
 
@@ -144,9 +154,12 @@ pub fn plan(view: &View, layout: &Layout, namespace: &str) -> Vec<Task> {
     }
 
     for (name, claim) in waiting {
-        let class_name = claim.spec.as_ref().and_then(|spec| spec.storage_class_name.as_ref());
+        let class_name = claim
+            .annotations()
+            .get(OLD_CLASS)
+            .or(claim.spec.as_ref().and_then(|spec| spec.storage_class_name.as_ref()));
         let is_asked = claim.annotations().get(PROVISIONER).is_some_and(|driver| driver == layout.driver());
-        // The author of a claim can set the annotation, too.
+        // The author of a claim can name the provisioner, too.
         let class = view.classes.iter().find(|class| class.metadata.name.as_ref() == class_name);
         let Some(class) = class.filter(|class| is_asked && class.provisioner == layout.driver()) else {
             continue;

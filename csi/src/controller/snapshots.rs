@@ -11,6 +11,7 @@ use crate::rpc::messages::{
 use crate::rpc::{self, Reply, Request, Service, constant, require, unary};
 use anyhow::{Context as _, ensure};
 use common::Code;
+use common::limits::SNAPSHOTS_MAX;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
 use kube::{Api, ResourceExt};
 use std::path::Path;
@@ -19,6 +20,8 @@ use tokio::net::UnixListener;
 use tokio::sync::watch;
 use tonic::Status;
 
+/// Each clone needs a snapshot for a while.
+const KEPT_FOR_CLONES: usize = 24;
 const NANOS_A_SECOND: i64 = 1_000_000_000;
 
 /// The snapshot for which a VolumeSnapshot in the claim's namespace stands.
@@ -117,7 +120,9 @@ impl SnapshotService {
                 .next()
                 .is_some_and(|last| volume::is_name(&String::from_utf8_lossy(last)))
         };
-        for other in client.snapshots().await.map_err(status)? {
+        let all = client.snapshots().await.map_err(status)?;
+        let is_full = all.len() + KEPT_FOR_CLONES >= SNAPSHOTS_MAX;
+        for other in all {
             if other.name == name.as_bytes()
                 && client.lookup(&other.path).await.map_err(status)?.file == handle.volume.directory
             {
@@ -129,6 +134,11 @@ impl SnapshotService {
         let taken =
             match taken {
                 Some(taken) => taken,
+                None if is_full => {
+                    return Err(Status::resource_exhausted(
+                        "the cluster has nearly its maximum of snapshots: delete some",
+                    ));
+                }
                 None => client.take_snapshot(&handle.volume.inode_path(), name.as_bytes()).await.map_err(
                     |error| match error.code() {
                         Some(Code::Exists) => {
@@ -138,10 +148,13 @@ impl SnapshotService {
                     },
                 )?,
             };
+        // After any other code, the sidecar would forget the snapshot.
+        let usage = client
+            .usage(handle.path().as_bytes())
+            .await
+            .map_err(|error| Status::unavailable(error.to_string()))?;
         let snapshot = Snapshot {
-            size_bytes: size(client.usage(handle.path().as_bytes()).await.map_err(status)?)
-                .try_into()
-                .unwrap_or(i64::MAX),
+            size_bytes: size(usage).try_into().unwrap_or(i64::MAX),
             snapshot_id: handle.to_string(),
             source_volume_id: id,
             creation_time: Some(Timestamp {

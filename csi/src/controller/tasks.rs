@@ -1,7 +1,7 @@
 //! Runs the tasks of the rounds side by side, reports their failures, and delays their repetition.
 
 use super::plan::Task;
-use super::{Context, creation, credentials, deletion};
+use super::{Context, creation, credentials, deletion, growth};
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::Discriminant;
 use std::sync::Arc;
@@ -11,11 +11,15 @@ use tokio::task::{AbortHandle, Id, JoinError, JoinSet};
 
 /// The pause after the first failure. It doubles up to the second value.
 const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+/// The longest pause after a copy has failed.
+const COPY_PAUSE_MAX: Duration = Duration::from_secs(1800);
 /// An unchanged reason is told again after this time, since Kubernetes keeps events for an hour only.
 const TOLD_EVERY: Duration = Duration::from_secs(1200);
 /// How many tasks run at once. Copies have their own limit, since they can take hours.
 const TASKS_MAX: usize = 16;
 const COPIES_MAX: usize = 4;
+/// So that other namespaces get their turn.
+const NAMESPACE_COPIES_MAX: usize = 2;
 
 #[derive(Clone)]
 struct Failure {
@@ -29,6 +33,7 @@ struct Failure {
 struct Running {
     task: AbortHandle,
     is_creation: bool,
+    copies_for: Option<String>,
     /// Whether its success calls for a round. Not for a task that is part of every round, unless it has missed one.
     has_sequel: bool,
 }
@@ -47,14 +52,15 @@ impl Tasks {
         Tasks { set: JoinSet::new(), running: BTreeMap::new(), failures: BTreeMap::new(), slots, copy_slots }
     }
 
-    /// Returns when a task has ended that calls for a round, when one is to be repeated, or after the longest pause.
+    /// Returns when a task has ended that calls for a round, when one is to be repeated, or after a minute.
     pub async fn call_for_round(&mut self) {
         loop {
             let waiting = self.failures.iter().filter(|(subject, _)| !self.running.contains_key(*subject));
-            let retry = waiting.map(|(_, failure)| failure.retry).min();
+            let retry =
+                waiting.map(|(_, failure)| failure.retry).fold(Instant::now() + PAUSE.1, Instant::min);
             tokio::select! {
                 Some(ended) = self.set.join_next_with_id() => if self.on_end(ended) { return },
-                () = tokio::time::sleep_until(retry.unwrap_or_else(|| Instant::now() + PAUSE.1).into()) => return,
+                () = tokio::time::sleep_until(retry.into()) => return,
             }
         }
     }
@@ -64,7 +70,7 @@ impl Tasks {
         let (id, failure) = ended.unwrap_or_else(|aborted| (aborted.id(), None));
         let found = self.running.extract_if(.., |_, running| running.task.id() == id).next();
         let (subject, running) = found.expect("each task is listed");
-        let has_sequel = running.has_sequel && failure.is_none();
+        let has_sequel = running.has_sequel && failure.is_none() || running.copies_for.is_some();
         match failure {
             Some(failure) => self.failures.insert(subject, failure),
             None => self.failures.remove(&subject),
@@ -101,7 +107,13 @@ impl Tasks {
             {
                 continue;
             }
-            let is_copy = matches!(&task, Task::Create(order) if order.source.is_some());
+            let (copies_for, is_copy) = (task.copies_for(), task.copies_for().is_some());
+            let alike = self.running.values().filter(|running| running.copies_for == copies_for);
+            if is_copy && alike.count() >= NAMESPACE_COPIES_MAX {
+                // A repetition that stayed due would call for one round after the other.
+                self.failures.entry(subject).and_modify(|last| last.retry = Instant::now() + PAUSE.1);
+                continue;
+            }
             let (is_creation, has_sequel) =
                 (matches!(task, Task::Create(_)), !matches!(task, Task::Renew { .. } | Task::Purge));
             let (context, slots) =
@@ -110,7 +122,7 @@ impl Tasks {
                 let _slot = slots.acquire().await;
                 carry_out(&context, task, last).await
             });
-            self.running.insert(subject, Running { task, is_creation, has_sequel });
+            self.running.insert(subject, Running { task, is_creation, copies_for, has_sequel });
         }
     }
 }
@@ -122,7 +134,7 @@ async fn carry_out(context: &Context, task: Task, last: Option<Failure>) -> Opti
         Task::Place { attempt, volume } => creation::place(context, attempt, volume).await,
         Task::Sweep { attempt } => creation::sweep(context, attempt).await,
         Task::Admit(volume) => credentials::admit(context, volume).await,
-        Task::Grow { volume, claim, size } => creation::grow(context, volume, claim, size).await,
+        Task::Grow { volume, claim, size } => growth::grow(context, volume, claim, size).await,
         Task::Delete(volume) => deletion::delete(context, volume).await,
         Task::Release(volume) => deletion::release(context, &volume.object).await,
         Task::Renew { own, secrets } => credentials::renew_all(context, own, secrets).await,
@@ -139,10 +151,11 @@ async fn carry_out(context: &Context, task: Task, last: Option<Failure>) -> Opti
             context.kubernetes.warn(&object, reason, &why).await;
         }
     }
+    let longest = if task.copies_for().is_some() { COPY_PAUSE_MAX } else { PAUSE.1 };
     let pause = match task {
         // Only a change of objects can help, and that starts a round.
         Task::Refuse { .. } => PAUSE.1,
-        _ => last.map_or(PAUSE.0, |last| (2 * last.pause).min(PAUSE.1)),
+        _ => last.map_or(PAUSE.0, |last| (2 * last.pause).min(longest)),
     };
     let (kind, told) = (std::mem::discriminant(&task), *told.get_or_insert_with(Instant::now));
     Some(Failure { kind, why, told, pause, retry: Instant::now() + pause })

@@ -122,7 +122,7 @@ def node_calls():
 
 
 def define(kind, scope):
-    plural = kind.lower() + "s"
+    plural = kind.lower() + ("es" if kind.endswith("s") else "s")
     version = {
         "name": "v1",
         "served": True,
@@ -143,6 +143,9 @@ def define(kind, scope):
 def snapshot_calls():
     """This check stands in for the sidecar, whose image is not at hand, and for the snapshot controller."""
     upgrade = f"helm upgrade cairn {node.CHART} -n cairn --reuse-values --set snapshots.image=localhost/absent:1,snapshots.enabled="
+    define("VolumeSnapshot", "Namespaced")
+    define("VolumeSnapshotContent", "Cluster")
+    define("VolumeSnapshotClass", "Cluster")
     run(upgrade + "true")
     sockets = "/var/lib/kubelet/pods/*/volumes/kubernetes.io~empty-dir/socket/csi.sock"
     plugin = Plugin(until("the controller listens", lambda: node.attempt(f"ls {sockets}").stdout.strip()))
@@ -168,8 +171,6 @@ def snapshot_calls():
     run(node.on_master(f"cairn put - {node.ROOT}/{volume}/file"), "after")
     run("kubectl delete pvc data")
     until("the volume is gone", lambda: not get(f"pv {volume}"))
-    define("VolumeSnapshot", "Namespaced")
-    define("VolumeSnapshotContent", "Cluster")
     version, status = "snapshot.storage.k8s.io/v1", {"readyToUse": True, "boundVolumeSnapshotContentName": "content"}
     for name in ["monday", "pretender"]:
         node.create("VolumeSnapshot", name, version, status=status)
@@ -188,5 +189,5 @@ def snapshot_calls():
     until("its directory is gone", lambda: not node.exists(f"{node.ROOT}/.deleted/{volume}"))
     plugin.expect(OK, "Controller/DeleteSnapshot", {1: identifier})
     assert "monday" not in cairn("snapshot list") and run(inside("user", "cat /data/file")) == "before"
-    run(f"kubectl delete pvc pretender && kubectl delete crd -l check && {upgrade}false")
+    run(f"kubectl delete pvc pretender && {upgrade}false && kubectl delete crd -l check")
     node.settled("controller")

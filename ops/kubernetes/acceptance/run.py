@@ -19,6 +19,7 @@ CHECKS = [
     volumes.credentials,
     volumes.existing_directory,
     volumes.clone,
+    volumes.failed_clone,
     calls.node_calls,
     calls.snapshot_calls,
     continuity.driver_restarts,

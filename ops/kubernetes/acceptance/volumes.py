@@ -59,6 +59,7 @@ def quota():
     fails(inside("writer", "dd if=/dev/zero of=/data/file bs=1M count=30 conv=fsync"), "quota exceeded")
     node.patch("pvc data", {"spec": {"resources": {"requests": {"storage": "60Mi"}}}})
     until("the claim has grown", lambda: get("pvc data")["status"]["capacity"]["storage"] == "60Mi")
+    assert get("pvc data")["status"]["allocatedResources"] == {"storage": "60Mi"}
     until("the pod sees that", lambda: size() == 60)
     run(inside("writer", "dd if=/dev/zero of=/data/file bs=1M count=30 conv=fsync"))
     fails(inside("writer", "for n in $(seq 60); do echo > /data/$n; done"), "quota exceeded")
@@ -89,6 +90,12 @@ def refusals():
         ({}, {"volumeMode": "Block"}, "volumeMode Block"),
         ({}, {"dataSource": {"kind": "PersistentVolumeClaim", "name": "../cairn"}}, 'the source "../cairn"'),
     ]
+    # The library cannot parse this claim, which must not keep the others from being seen.
+    managed = {"manager": "m", "operation": "Update", "apiVersion": "v1", "time": "9999-12-31T23:59:59Z"}
+    managed |= {"fieldsType": "FieldsV1", "fieldsV1": {"f:metadata": {"f:labels": {"f:a": {}}}}}
+    claim("odd", of="none")
+    node.patch("pvc odd", {"metadata": {"managedFields": [managed]}})
+    assert "9999-12-31" in run("kubectl get pvc odd -o json --show-managed-fields")
     for number, (fields, spec, _) in enumerate(wrong):
         storage_class(f"wrong{number}", **fields)
         claim(f"wrong{number}", of=f"wrong{number}", **spec)
@@ -135,13 +142,31 @@ def existing_directory():
     node.patch(
         "pv home", {"metadata": {"labels": {"check": "yes"}}, "spec": {"persistentVolumeReclaimPolicy": "Delete"}}
     )
-    claim("home", of="", volumeName="home")
+    claim("home", of="")
     pod("user", "home")
     ready("user")
     assert run(inside("user", "cat /data/file")) == "existing"
     node.clean_up()
     assert cairn("get /home/file -") == "existing"
     run(node.on_master("cairn admin client remove home; cairn rm -r /home") + " && kubectl -n cairn delete secret home")
+
+
+def failed_clone():
+    """A path of over 4,096 bytes cannot be copied. The event says so, and the attempts leave nothing in the trash."""
+    usable(claim("source"))
+    pod("source", "source")
+    ready("source")
+    run(
+        inside(
+            "source",
+            "cd /data; n=$(printf %0200d 0); mkdir $n; for _ in $(seq 25); do mkdir up; mv $n up; mv up $n; done",
+        )
+    )
+    volume = claim("copy", dataSource={"kind": "PersistentVolumeClaim", "name": "source"})
+    event("pvc/copy", "4096")
+    run("kubectl delete pvc copy")
+    until("nothing is left", lambda: "clone-" not in cairn("snapshot list"))
+    assert volume not in cairn("undelete")
 
 
 def clone():

@@ -4,7 +4,8 @@ imagePullPolicy: IfNotPresent
 # Such as [{name: registry}].
 imagePullSecrets: []
 
-# Each installation in one Kubernetes cluster needs its own name. Do not change it while volumes exist.
+# Each installation in one Kubernetes cluster needs its own name, and its own storageClass.name. Do not change it while
+# volumes exist.
 driverName: cairn.csi
 # The directory of the Cairn cluster that contains new volumes.
 root: /kubernetes
@@ -40,12 +41,15 @@ servers:
 storageClass:
   # Empty: the chart makes none.
   name: cairn
+  # With Retain, the files stay when their claim is deleted.
   reclaimPolicy: Delete
+  # Such as {replication: 2, label: ssd, trash: "off", entries: 1000000, mode: "0770"}.
   parameters: {}
+  # Such as [write_behind, noexec]. docs/kubernetes.md lists all.
   mountOptions: []
 
 snapshots:
   # This needs the snapshot controller and its resource definitions.
   enabled: false
-  # The image of csi-snapshotter.
+  # The image of the Kubernetes project's sidecar csi-snapshotter, version 8. It runs with the controller's rights.
   image: ""

@@ -139,6 +139,20 @@ fn a_wrong_parameter_is_named() {
 }
 
 #[test]
+fn a_claim_is_of_the_class_for_which_quotas_count_it() {
+    let annotated = |class| {
+        with(
+            &waiting().claims[0],
+            "/metadata/annotations",
+            json!({PROVISIONER: "cairn.csi", OLD_CLASS: class}),
+        )
+    };
+    assert_eq!(tasks(&View { claims: vec![annotated("other")], ..waiting() }), []);
+    let claims = vec![with(&annotated("cairn"), "/spec/storageClassName", json!(null))];
+    assert!(matches!(tasks(&View { claims, ..waiting() })[..], [Task::Create(_)]));
+}
+
+#[test]
 fn a_volume_grows_until_its_claim_shows_that_and_never_shrinks() {
     let size = |request: &str, capacity: &str| {
         let claims = vec![with(&bound().claims[0], "/spec/resources/requests/storage", json!(request))];

@@ -8,6 +8,16 @@ spec:
   fsGroupPolicy: File
   # No inline volumes: the authors of pods would choose what a privileged process connects to.
   volumeLifecycleModes: [Persistent]
+{{- if .Values.snapshots.enabled }}
+---
+apiVersion: snapshot.storage.k8s.io/v1
+kind: VolumeSnapshotClass
+metadata:
+  name: {{ .Values.driverName | quote }}
+  annotations: {snapshot.storage.kubernetes.io/is-default-class: "true"}
+driver: {{ .Values.driverName | quote }}
+deletionPolicy: Delete
+{{- end }}
 {{- with .Values.storageClass }}
 {{- if .name }}
 ---

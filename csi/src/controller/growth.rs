@@ -1,0 +1,51 @@
+//! Lets a volume grow.
+
+use super::kubernetes::is_unchanged;
+use super::volume::Volume;
+use super::{Context, quantity};
+use anyhow::Context as _;
+use client::Quota;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use kube::api::{Patch, PatchParams};
+use kube::{Api, ResourceExt};
+use serde_json::json;
+
+pub async fn grow(
+    context: &Context,
+    volume: &Volume,
+    claim: &PersistentVolumeClaim,
+    size: &Quantity,
+) -> anyhow::Result<()> {
+    let Context { kubernetes, cluster, .. } = context;
+    cluster.check(volume.handle)?;
+    let (client, path, bytes) = (cluster.client(), volume.handle.inode_path(), Some(quantity::bytes(size)?));
+    let claims =
+        Api::<PersistentVolumeClaim>::namespaced(kubernetes.client(), &claim.namespace().unwrap_or_default());
+    let (options, storage) = (PatchParams::default(), json!({"storage": size}));
+    // The quotas of Kubernetes count this, also if the request is lowered again.
+    let patch = json!({"metadata": {"resourceVersion": claim.resource_version()}, "status": {"allocatedResources": storage}});
+    let patched = claims.patch_status(&claim.name_any(), &options, &Patch::Merge(patch)).await;
+    if !is_unchanged(patched).context("change the status of the claim")? {
+        return Ok(());
+    }
+    let quota = client.usage(&path).await.context("look at the directory")?.quota;
+    client.set_quota(&path, Quota { bytes, ..quota }).await.context("set the quota")?;
+    kubernetes.step(&volume.name, "raised the quota");
+    // The UIDs cannot be changed, so these fail for other objects of the same names.
+    let patch =
+        Patch::Merge(json!({"metadata": {"uid": volume.object.uid()}, "spec": {"capacity": storage}}));
+    kubernetes
+        .volumes()
+        .patch(&volume.name, &options, &patch)
+        .await
+        .context("change the PersistentVolume")?;
+    kubernetes.step(&volume.name, "raised the capacity");
+    let patch = Patch::Merge(json!({"metadata": {"uid": claim.uid()}, "status": {"capacity": storage}}));
+    claims
+        .patch_status(&claim.name_any(), &options, &patch)
+        .await
+        .context("change the status of the claim")?;
+    kubernetes.step(&volume.name, "told the claim");
+    Ok(())
+}
