@@ -5,7 +5,8 @@
 //!
 //! 1. An *attempt* is a directory in `ROOT/.new/INSTALLATION`. It gets its policy, the files of its source, and its quota.
 //! 2. The PersistentVolume is created. It names the id of that directory, and decides among several attempts.
-//! 3. The directory is renamed to `ROOT/pvc-UID`. No pod has used it before that, so other attempts can be removed.
+//! 3. That PersistentVolume is marked as the owner, and the directory is renamed to `ROOT/pvc-UID`. No pod has used
+//!    it before that, so attempts can be removed.
 //! 4. The volume gets its Secret, now or whenever that is missing.
 
 mod claims;

@@ -8,7 +8,7 @@
 //! | `PUT` with a connection | Hold this. The caller keeps the socket open, and learns by it when it must tell the next `hold` |
 //! | `GET` | The answer is `PUT` with the connection. Without one, the socket is closed |
 
-use crate::records::{Record, Records};
+use crate::records::{Lock, Record, Records};
 use anyhow::Context;
 use mount::{Connection, Link, Message};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -53,6 +53,7 @@ pub async fn run(args: Args, terminated: impl Future<Output = ()> + Send + 'stat
 struct Held {
     record: Record,
     connection: Connection,
+    _held: Option<Lock>,
     _depositor: Option<Link>,
     vacant_since: Option<Instant>,
     is_resent: bool,
@@ -60,7 +61,14 @@ struct Held {
 
 impl Held {
     fn new(record: Record, connection: Connection, depositor: Option<Link>) -> Held {
-        Held { record, connection, _depositor: depositor, vacant_since: None, is_resent: false }
+        Held {
+            _held: record.hold(),
+            record,
+            connection,
+            _depositor: depositor,
+            vacant_since: None,
+            is_resent: false,
+        }
     }
 
     /// Returns whether the connection is still of use.
@@ -87,18 +95,22 @@ impl Held {
 fn serve(args: &Args, is_terminated: impl Fn() -> bool) -> io::Result<()> {
     // An earlier container of this pod may have left it.
     let _ = std::fs::remove_file(&args.ready_file);
-    let (records, last, listener) = (Records::open(&args.state)?, Hold::new(&args.state), socket()?);
-    let inherit =
-        |record: Record| Some((record.key().to_owned(), Held::new(record.clone(), last.get(&record)?, None)));
-    let mut held: BTreeMap<String, Held> = records.all()?.into_iter().filter_map(inherit).collect();
-    let _ = std::fs::remove_file(&last.0);
-    rustix::net::bind(&listener, &SocketAddrUnix::new(&last.0)?)?;
-    rustix::net::listen(&listener, CALLERS_MAX)?;
+    let (records, hold, mut held) = (Records::open(&args.state)?, Hold::new(&args.state), BTreeMap::new());
+    for record in records.all()? {
+        held.extend(
+            hold.get(&record)
+                .map(|connection| (record.key().to_owned(), Held::new(record, connection, None))),
+        );
+    }
+    let (mut listener, mut own) = (hold.listen()?, hold.inode());
     std::fs::write(&args.ready_file, "")?;
-    let inode = || std::fs::metadata(&last.0).ok().map(|socket| socket.ino());
-    let own = inode();
     // A mount without a keeper would end with this process, unless a successor has it.
-    while !is_terminated() || inode() == own && held.values().any(|held| !held.record.is_owned()) {
+    while !is_terminated() || hold.inode() == own && held.values().any(|held| !held.record.is_owned()) {
+        // The successor has ended, as when its upgrade is undone.
+        if hold.inode() != own && hold.connect().is_err_and(|error| error.kind() != io::ErrorKind::WouldBlock)
+        {
+            (listener, own) = (hold.listen()?, hold.inode());
+        }
         if poll(&mut [PollFd::new(&listener, PollFlags::IN)], Some(&LOOK_EVERY)) == Ok(1)
             && let Err(error) = answer(&listener, &records, &mut held)
         {
@@ -151,6 +163,18 @@ pub struct Hold(PathBuf);
 impl Hold {
     pub fn new(state: &Path) -> Hold {
         Hold(state.join(SOCKET))
+    }
+
+    fn inode(&self) -> Option<u64> {
+        std::fs::metadata(&self.0).ok().map(|socket| socket.ino())
+    }
+
+    /// Replaces the socket in one step.
+    fn listen(&self) -> io::Result<OwnedFd> {
+        let (listener, new) = (socket()?, self.0.with_extension(format!("{:08x}", rand::random::<u32>())));
+        rustix::net::bind(&listener, &SocketAddrUnix::new(&new)?)?;
+        rustix::net::listen(&listener, CALLERS_MAX)?;
+        std::fs::rename(new, &self.0).map(|()| listener)
     }
 
     fn connect(&self) -> io::Result<Link> {

@@ -18,10 +18,11 @@ const FLAGS: [&str; 14] = [
     "local_locks",
     "no_local_reads",
 ];
-/// Options with a number, and its highest value.
-const NUMBERS: [(&str, u32); 3] = [("wait", 86_400), ("threads", 64), ("read_ahead", 65_536)];
+/// Options with a number, and its lowest and highest value. With a shorter `wait`, new workers would give up so often while the
+/// masters are down that their keeper would end the mount.
+const NUMBERS: [(&str, u32, u32); 3] = [("wait", 20, 86_400), ("threads", 1, 64), ("read_ahead", 1, 65_536)];
 /// Seconds for which calls wait for servers, unless `wait` says otherwise.
-const WAIT_DEFAULT: u32 = 600;
+pub const WAIT_DEFAULT: u32 = 600;
 
 /// Options that were checked.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -32,12 +33,12 @@ impl MountOptions {
         let words: Vec<String> = lists.iter().flat_map(|list| list.split(',')).map(String::from).collect();
         for word in words.iter().filter(|word| !FLAGS.contains(&word.as_str())) {
             let (name, value) = word.split_once('=').unwrap_or((word, ""));
-            let Some((_, most)) = NUMBERS.iter().find(|(known, _)| *known == name) else {
-                let numbers = NUMBERS.map(|(name, _)| format!("{name}=N")).join(", ");
+            let Some((_, least, most)) = NUMBERS.iter().find(|(known, ..)| *known == name) else {
+                let numbers = NUMBERS.map(|(name, ..)| format!("{name}=N")).join(", ");
                 bail!("mount option {word:?} is not allowed; allowed are {}, {numbers}", FLAGS.join(", "));
             };
-            let is_valid = value.parse().is_ok_and(|number| (1..=*most).contains(&number));
-            ensure!(is_valid, "mount option {word:?}: needs a number from 1 to {most}");
+            let is_valid = value.parse().is_ok_and(|number| (*least..=*most).contains(&number));
+            ensure!(is_valid, "mount option {word:?}: needs a number from {least} to {most}");
         }
         let options = MountOptions(words);
         ensure!(
@@ -81,16 +82,16 @@ mod tests {
 
     #[test]
     fn only_listed_options_reach_a_worker() {
-        let options = parse("rw,wait=7,noexec,ro").unwrap();
-        assert_eq!(options.for_worker(), "rw,wait=7,noexec,ro,allow_other,nosuid,nodev");
-        assert!(options.is_read_only() && options.forbids_programs() && options.wait_seconds() == 7);
+        let options = parse("rw,wait=70,noexec,ro").unwrap();
+        assert_eq!(options.for_worker(), "rw,wait=70,noexec,ro,allow_other,nosuid,nodev");
+        assert!(options.is_read_only() && options.forbids_programs() && options.wait_seconds() == 70);
         for wrong in [
             "suid",
             "dev",
             "log=/etc/passwd",
             "root=/",
             "http=0.0.0.0:80",
-            "wait=0",
+            "wait=19",
             "threads=1 2",
             "wait",
             "",

@@ -27,6 +27,7 @@ use std::time::{Duration, Instant};
 use tokio::task::block_in_place;
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
+const AGAIN: Duration = Duration::from_secs(2);
 /// After SIGTERM, the mounts are served for this long, so that a successor can take them over without a pause.
 const SUCCESSOR_WITHIN: Duration = Duration::from_secs(30);
 
@@ -54,17 +55,32 @@ pub async fn run(args: Args, terminated: impl Future<Output = ()>) -> anyhow::Re
     let _ = std::fs::remove_file(&args.ready_file);
     let records = Records::open(&args.state).with_context(|| format!("use {}", args.state.display()))?;
     let keepers = Keepers::new(records.clone(), Hold::new(&args.state))?;
-    let service = NodeService::new(args.driver.clone(), args.node, Staging::new(records, keepers.clone()));
+    let staging = Arc::new(Staging::new(records, keepers.clone()));
+    let service = NodeService::new(args.driver.clone(), args.node, staging.clone());
     let mut sockets = Sockets::new(&args.kubelet, &args.driver, Arc::new(service))?;
     let presence = Presence::announce(&args.state)?;
-    let mut terminated = std::pin::pin!(terminated);
-    while tokio::time::timeout(LOOK_EVERY, &mut terminated).await.is_err() {
+    let mut take_over = async || {
         let is_newest = presence.is_newest()?;
         keepers.set_inheriting(is_newest);
-        if is_newest && block_in_place(|| keepers.inherit_all())? && sockets.claim()? {
-            tracing::info!("this process answers the kubelet");
-            std::fs::write(&args.ready_file, "")?;
+        if !is_newest {
+            return Ok(());
         }
+        let is_complete = block_in_place(|| keepers.inherit_all())?;
+        staging.end_lost_mounts().await?;
+        if is_complete {
+            sockets.claim()?;
+            if !args.ready_file.exists() {
+                std::fs::write(&args.ready_file, "")?;
+            }
+        }
+        anyhow::Ok(())
+    };
+    tracing::info!("taking over the mounts of this node, which needs `hold` and their masters");
+    let (mut terminated, mut pause) = (std::pin::pin!(terminated), Duration::ZERO);
+    while tokio::time::timeout(pause, &mut terminated).await.is_err() {
+        // The workers would end with this process, so it goes on after an error.
+        let taken = take_over().await.inspect_err(|error| tracing::error!("{error:#}; trying again"));
+        pause = if taken.is_ok() { LOOK_EVERY } else { AGAIN };
     }
 
     drop(presence);

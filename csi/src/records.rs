@@ -6,6 +6,7 @@
 //! | `settings.json`, `credential.toml` | How it was mounted. Workers renew the credential here |
 //! | `owner` | Its keeper has an exclusive lock on it. So there is at most one, and the kernel notices its death |
 //! | `wanted` | A keeper whose worker is ready to take over has a shared lock on it |
+//! | `held` | Each other process that has a copy of the connection has a shared lock on it |
 //! | `retired` | If it exists, the volume was unstaged or mounted anew. The directory goes when no keeper owns it |
 //! | `ended` | If it exists, nobody can serve the mount any more |
 
@@ -20,6 +21,7 @@ use std::path::{Path, PathBuf};
 const SETTINGS: &str = "settings.json";
 const OWNER: &str = "owner";
 const WANTED: &str = "wanted";
+const HELD: &str = "held";
 const RETIRED: &str = "retired";
 const ENDED: &str = "ended";
 
@@ -91,7 +93,7 @@ impl Records {
         let new = tempfile::Builder::new().prefix(".new").tempdir_in(&self.0)?;
         fs::write(new.path().join(SETTINGS), serde_json::to_vec(settings)?)?;
         common_net::write_private(&new.path().join(credential::ENTRY), credential.as_bytes())?;
-        [OWNER, WANTED].iter().try_for_each(|name| fs::write(new.path().join(name), ""))?;
+        [OWNER, WANTED, HELD].iter().try_for_each(|name| fs::write(new.path().join(name), ""))?;
         let owner = Lock::exclusive(&new.path().join(OWNER))
             .ok_or_else(|| io::Error::other("cannot lock a new file"))?;
         let record = self.get(&format!("{:016x}", rand::random::<u64>())).expect("that is a key");
@@ -140,7 +142,21 @@ impl Record {
 
     /// Only the owner may ask.
     pub fn is_wanted(&self) -> bool {
-        File::open(self.dir.join(WANTED))
+        self.is_shared(WANTED)
+    }
+
+    /// Says that the caller has a copy of the connection.
+    pub fn hold(&self) -> Option<Lock> {
+        File::open(self.dir.join(HELD)).ok().filter(|file| file.lock_shared().is_ok()).map(Lock)
+    }
+
+    /// Whether no living process has the connection. A keeper has `held` from before it becomes the owner.
+    pub fn is_lost(&self) -> bool {
+        self.keep_vacant().is_some_and(|_vacant| !self.is_shared(HELD))
+    }
+
+    fn is_shared(&self, name: &str) -> bool {
+        File::open(self.dir.join(name))
             .is_ok_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock)))
     }
 
@@ -202,7 +218,11 @@ mod tests {
         record.retire().unwrap();
         record.collect();
         assert!(!record.has_ended(), "its keeper is still saving");
+        let copy = record.hold();
         drop(owner);
+        assert!(!record.is_lost());
+        drop(copy);
+        assert!(record.is_lost());
         record.collect();
         assert!(record.has_ended() && record.own().is_none());
         assert_eq!(fs::read_dir(state.path().join("mounts")).unwrap().count(), 0);

@@ -13,13 +13,15 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
-use tokio::net::{TcpStream, UdpSocket};
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::time::{sleep, timeout};
 
 const AGAIN: Duration = Duration::from_secs(1);
 /// A master that takes longer counts as down.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(3);
 const HTTP_PORT: u16 = 7200;
+/// A master that belongs to no cluster says so by accepting connections here.
+const EMPTY_PORT: u16 = 7001;
 
 #[derive(clap::Subcommand)]
 pub enum Step {
@@ -72,6 +74,11 @@ pub async fn run(step: Step) -> anyhow::Result<()> {
     };
     prepare.write_config()?;
     let secrets = Api::default_namespaced(kube::Client::try_default().await.context("find the API server")?);
+    if prepare.listen().is_some() && !prepare.has_certificate() {
+        let listener =
+            TcpListener::bind((prepare.address, EMPTY_PORT)).await.context("listen for the first master")?;
+        tokio::spawn(async move { while listener.accept().await.is_ok() {} });
+    }
     let mut reported = String::new();
     while let Err(error) = prepare.advance(&secrets).await {
         if std::mem::replace(&mut reported, format!("{error:#}")) != reported {
@@ -109,8 +116,7 @@ impl Prepare {
 
     /// Returns `Ok` when the server can start. Each step can be interrupted and repeated.
     async fn advance(&self, secrets: &Api<Secret>) -> anyhow::Result<()> {
-        let has_certificate =
-            client::read_client_file(&self.dir.join(ENTRY)).is_ok_and(|file| file.certificate.is_some());
+        let has_certificate = self.has_certificate();
         let Some((listen, admin_secret)) = self.listen().zip(self.admin_secret.as_ref()) else {
             return if has_certificate { Ok(()) } else { self.join(secrets).await };
         };
@@ -125,17 +131,22 @@ impl Prepare {
         self.publish_administrator(secrets, admin_secret).await
     }
 
-    /// Only the first master founds a cluster, and only if there is no sign of one: it may have lost its volume.
+    /// Only the first master founds a cluster, and only if all others say that they are empty, too: it may have lost its volume.
     async fn may_found(&self, secrets: &Api<Secret>, admin_secret: &str) -> anyhow::Result<bool> {
         if self.listen() != self.masters.first() || secrets.get_opt(admin_secret).await?.is_some() {
             return Ok(false);
         }
         for other in &self.masters[1..] {
-            if let Ok(Ok(_)) = timeout(ANSWERED_WITHIN, TcpStream::connect(other)).await {
+            let host = other.rsplit_once(':').map_or(other.as_str(), |(host, _)| host);
+            if !matches!(timeout(ANSWERED_WITHIN, TcpStream::connect((host, EMPTY_PORT))).await, Ok(Ok(_))) {
                 return Ok(false);
             }
         }
         Ok(true)
+    }
+
+    fn has_certificate(&self) -> bool {
+        client::read_client_file(&self.dir.join(ENTRY)).is_ok_and(|file| file.certificate.is_some())
     }
 
     async fn join(&self, secrets: &Api<Secret>) -> anyhow::Result<()> {
@@ -144,7 +155,7 @@ impl Prepare {
             (Some(token), _) => self.init(Some(token)).await,
             (None, None) => bail!("the controller has made no join token yet"),
             (None, Some(admin)) => bail!(
-                "the controller has made no join token yet. If this master has lost its volume, remove it with `cairn admin \
+                "the controller has made no join token yet. A new cluster needs the pods of all masters. If this master has lost its volume, remove it with `cairn admin \
                  master remove`. If the whole cluster is gone, delete Secret {admin} to found a new one"
             ),
         }

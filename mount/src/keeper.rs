@@ -26,6 +26,8 @@ use std::time::{Duration, Instant};
 
 /// How often the keeper looks at its workers: usually, and while one of them is ending. Nothing tells it of a worker that is stuck.
 const LOOK_EVERY: (Duration, Duration) = (Duration::from_millis(200), Duration::from_millis(1));
+/// How often it tries to get the mount of another keeper, whose hand-over can take long.
+const ACQUIRE_EVERY: Duration = Duration::from_millis(20);
 /// A restart fails if the new worker is not ready within this time.
 const READY_WITHIN: Duration = Duration::from_secs(10);
 /// Crashes count for this long. After so many, resent requests are refused, and after so many the mount ends.
@@ -159,9 +161,7 @@ impl<'a> Keeper<'a> {
     fn run(&mut self, events: &Receiver<Event>) -> io::Result<Departure> {
         self.start_next(false)?;
         loop {
-            let awaits_turn = self.next.as_ref().is_some_and(|next| next.is_ready) && self.serving.is_none();
-            let is_due = awaits_turn || self.workers().any(|worker| worker.is_ending());
-            match events.recv_timeout(if is_due { LOOK_EVERY.1 } else { LOOK_EVERY.0 }).ok() {
+            match events.recv_timeout(self.pause()).ok() {
                 Some(Event::Heard(id, message)) => self.on_message(id, message)?,
                 Some(Event::Restart(asker)) => self.begin_restart(asker),
                 Some(Event::SendFiles) => {
@@ -181,6 +181,17 @@ impl<'a> Keeper<'a> {
             if let Some(departure) = self.advance(wish)? {
                 return Ok(departure);
             }
+        }
+    }
+
+    /// The time until the keeper has to look again.
+    fn pause(&mut self) -> Duration {
+        let is_ending = self.workers().any(|worker| worker.is_ending());
+        match self.tenure {
+            Tenure::Inherited(_) => LOOK_EVERY.1,
+            _ if is_ending => LOOK_EVERY.1,
+            Tenure::Awaited if self.next.as_ref().is_some_and(|next| next.is_ready) => ACQUIRE_EVERY,
+            _ => LOOK_EVERY.0,
         }
     }
 

@@ -2,12 +2,13 @@
 
 use super::claims::{Order, Source};
 use super::cluster::found;
-use super::volume::{Handle, SnapshotHandle, Volume};
+use super::volume::{Handle, OWNER, SnapshotHandle, Volume};
 use super::{Context, snapshots};
 use anyhow::{Context as _, ensure};
 use client::{Changes, Policy};
-use kube::Resource;
-use kube::api::PostParams;
+use kube::api::{Patch, PatchParams, PostParams};
+use kube::{Resource, ResourceExt};
+use serde_json::json;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -129,6 +130,11 @@ fn last_error(said: &str) -> &str {
 
 pub async fn place(context: &Context, attempt: &str, volume: &Volume) -> anyhow::Result<()> {
     context.cluster.check(volume.handle)?;
+    let uid = volume.object.uid();
+    let patch = Patch::Merge(json!({"metadata": {"uid": uid, "annotations": {OWNER: uid}}}));
+    let patched = context.kubernetes.volumes().patch(&volume.name, &PatchParams::default(), &patch).await;
+    patched.context("annotate the PersistentVolume")?;
+    context.kubernetes.step(&volume.name, "named the owner");
     let from = format!("{}/{attempt}", context.layout.attempts());
     let renamed = context.cluster.client().rename(from.as_bytes(), volume.path.as_bytes(), false).await;
     renamed.with_context(|| format!("rename the new directory to {}", volume.path))?;

@@ -20,11 +20,7 @@ pub async fn delete(context: &Context, volume: &Volume) -> anyhow::Result<()> {
     if object.metadata.deletion_timestamp.is_none() && !volume.has_finalizer() {
         return set_finalizers(context, object, [object.finalizers(), &[FINALIZER.into()]].concat()).await;
     }
-    let preconditions = Preconditions { uid: object.uid(), resource_version: object.resource_version() };
-    let options = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::default() };
-    if !is_unchanged(kubernetes.volumes().delete(name, &options).await)
-        .context("delete the PersistentVolume")?
-    {
+    if !terminate(context, object).await? {
         return Ok(());
     }
     if object.metadata.deletion_timestamp.is_none() {
@@ -33,7 +29,15 @@ pub async fn delete(context: &Context, volume: &Volume) -> anyhow::Result<()> {
         return Ok(());
     }
     credentials::remove_clients(context, volume).await?;
-    delete_directory(context, volume).await.with_context(|| format!("delete {}", volume.path))?;
+    // If an administrator has moved the directory, it is theirs now.
+    let there = found(cluster.client().lookup(volume.path.as_bytes()).await)?;
+    if there.is_some_and(|there| there.file == volume.handle.directory) {
+        // The masters may have taken long to answer.
+        if !terminate(context, object).await? {
+            return Ok(());
+        }
+        delete_directory(context, volume).await.with_context(|| format!("delete {}", volume.path))?;
+    }
     if volume.has_secret_in(kubernetes.namespace()) {
         let deleted = kubernetes::found(kubernetes.secrets().delete(name, &DeleteParams::default()).await);
         deleted.context("delete the Secret")?.inspect(|_| kubernetes.step(name, "deleted the Secret"));
@@ -41,12 +45,16 @@ pub async fn delete(context: &Context, volume: &Volume) -> anyhow::Result<()> {
     release(context, object).await
 }
 
+/// Asks Kubernetes to delete the object, which its finalizer delays. Returns false if it has changed since it was listed.
+async fn terminate(context: &Context, object: &PersistentVolume) -> anyhow::Result<bool> {
+    let preconditions = Preconditions { uid: object.uid(), resource_version: object.resource_version() };
+    let options = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::default() };
+    is_unchanged(context.kubernetes.volumes().delete(&object.name_any(), &options).await)
+        .context("delete the PersistentVolume")
+}
+
 async fn delete_directory(context: &Context, volume: &Volume) -> anyhow::Result<()> {
     let (client, path) = (context.cluster.client(), volume.path.as_bytes());
-    // If an administrator has moved the directory, it is theirs now.
-    if found(client.lookup(path).await)?.is_none_or(|there| there.file != volume.handle.directory) {
-        return Ok(());
-    }
     match client.unlink(path, true).await {
         Err(error) if error.code() == Some(Code::HasSnapshots) => {
             let deleted = context.layout.deleted();

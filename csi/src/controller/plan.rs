@@ -32,7 +32,8 @@ pub enum Task {
     Create(Order),
     Refuse {
         name: String,
-        claim: ObjectReference,
+        object: ObjectReference,
+        reason: &'static str,
         why: String,
     },
     /// Renames the attempt that has become the volume.
@@ -88,7 +89,7 @@ impl Task {
     pub fn audience(&self) -> Option<(ObjectReference, &'static str)> {
         Some(match self {
             Task::Create(order) => (order.claim.object_ref(&()), "ProvisioningFailed"),
-            Task::Refuse { claim, .. } => (claim.clone(), "ProvisioningFailed"),
+            Task::Refuse { object, reason, .. } => (object.clone(), *reason),
             Task::Place { volume, .. } | Task::Admit(volume) => (
                 volume.spec().claim_ref.clone().unwrap_or_else(|| volume.object.object_ref(&())),
                 "ProvisioningFailed",
@@ -174,7 +175,12 @@ pub fn plan(view: &View, layout: &Layout, namespace: &str) -> Vec<Task> {
         };
         tasks.push(match Order::of(name.clone(), claim, class, bound) {
             Ok(order) => Task::Create(order),
-            Err(why) => Task::Refuse { name, claim: claim.object_ref(&()), why: format!("{why:#}") },
+            Err(why) => Task::Refuse {
+                name,
+                object: claim.object_ref(&()),
+                reason: "ProvisioningFailed",
+                why: format!("{why:#}"),
+            },
         });
     }
     tasks
@@ -185,11 +191,21 @@ fn next_step(volume: &Volume, claim: Option<&PersistentVolumeClaim>, lacks_secre
     let is_disposable = volume.spec().persistent_volume_reclaim_policy.as_deref() == Some("Delete");
     // The phase follows a change of the claim's reference only after a moment.
     let is_orphan = volume.claim_uid().is_some() && claim.is_none();
-    if is_disposable && is_orphan {
+    if is_disposable && is_orphan && volume.owns_directory() {
         return (volume.phase() == "Released").then(|| Task::Delete(volume.clone()));
     }
     if volume.object.metadata.deletion_timestamp.is_some() && claim.is_none() {
         return volume.has_finalizer().then(|| Task::Release(volume.clone()));
+    }
+    if is_disposable && is_orphan && volume.phase() == "Released" {
+        let why = format!(
+            "{} stays, since this PersistentVolume was copied or restored. To delete the files, set its annotation {}={}",
+            volume.path,
+            volume::OWNER,
+            volume.object.uid().unwrap_or_default()
+        );
+        let (name, object) = (volume.name.clone(), volume.object.object_ref(&()));
+        return Some(Task::Refuse { name, object, reason: "VolumeFailedDelete", why });
     }
     if lacks_secret {
         return Some(Task::Admit(volume.clone()));

@@ -14,6 +14,9 @@ use std::fmt;
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 /// Keeps a PersistentVolume until its directory is deleted, or is to stay.
 pub const FINALIZER: &str = "cairn/volume";
+/// This annotation has the UID of the PersistentVolume with which the directory is deleted. A copy in another Kubernetes
+/// cluster, or one that was restored from a backup, has another UID.
+pub const OWNER: &str = "cairn/owner";
 
 /// Stands for one directory for ever, wherever it is moved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -149,6 +152,13 @@ impl Volume {
     /// The UID of the claim to which it belongs, or belonged.
     pub fn claim_uid(&self) -> Option<&str> {
         self.spec().claim_ref.as_ref()?.uid.as_deref()
+    }
+
+    pub fn owns_directory(&self) -> bool {
+        self.object
+            .annotations()
+            .get(OWNER)
+            .is_some_and(|owner| Some(owner) == self.object.metadata.uid.as_ref())
     }
 
     pub fn has_finalizer(&self) -> bool {

@@ -20,6 +20,7 @@ pub enum Call {
     Space { path: PathBuf },
     Share { path: PathBuf, group: u32 },
     Detach { path: PathBuf },
+    Abort { path: PathBuf },
 }
 
 impl Call {
@@ -42,6 +43,10 @@ impl Call {
                     .and_then(|()| rustix::fs::chown(&path, None, Some(Gid::from_raw(group)))),
                 _ => Ok(()),
             }),
+            Call::Abort { path } => rustix::mount::unmount(
+                path,
+                UnmountFlags::FORCE | UnmountFlags::DETACH | UnmountFlags::NOFOLLOW,
+            ),
             Call::Detach { path } => {
                 rustix::mount::unmount(path, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)
             }
@@ -94,4 +99,9 @@ pub async fn share(path: &Path, group: u32) -> io::Result<()> {
 /// Unmounts what is on top at this path. Programs can go on with the files that they have open.
 pub async fn detach(path: &Path) -> io::Result<()> {
     call("detach", path, None).await.map(drop)
+}
+
+/// The same, but the kernel also ends the connection, so that all calls on it fail.
+pub async fn abort(path: &Path) -> io::Result<()> {
+    call("abort", path, None).await.map(drop)
 }

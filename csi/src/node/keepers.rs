@@ -1,8 +1,10 @@
 //! The keepers of this process: one thread for each mount, whose workers are `cairn mount`.
 
 use crate::hold::{Deposit, Hold};
+use crate::mount_options::WAIT_DEFAULT;
 use crate::records::{Lock, Record, Records, Settings};
 use anyhow::ensure;
+use common_net::{Credential, Standing, standing};
 use mount::{Connection, Custody, Departure, Plan, Wish};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -11,6 +13,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 /// Pause before the next attempt to take over a mount that another process still serves.
@@ -22,9 +25,10 @@ pub type Mounting = oneshot::Receiver<io::Result<()>>;
 pub struct Keepers {
     records: Records,
     hold: Hold,
+    runtime: Handle,
     /// `cairn`, which lies beside this program.
     program: PathBuf,
-    /// The keys of the mounts that have a thread, and whether that owns them.
+    /// The keys of the mounts that have a thread, and whether the takeover need not wait for it.
     threads: Mutex<BTreeMap<String, bool>>,
     is_inheriting: AtomicBool,
     is_leaving: AtomicBool,
@@ -35,7 +39,15 @@ impl Keepers {
         let program = std::env::current_exe()?.with_file_name("cairn");
         ensure!(program.exists(), "{} is missing: the image needs both programs", program.display());
         let (is_inheriting, is_leaving) = Default::default();
-        Ok(Arc::new(Keepers { records, hold, program, threads: Mutex::default(), is_inheriting, is_leaving }))
+        Ok(Arc::new(Keepers {
+            records,
+            hold,
+            runtime: Handle::current(),
+            program,
+            threads: Mutex::default(),
+            is_inheriting,
+            is_leaving,
+        }))
     }
 
     fn threads(&self) -> MutexGuard<'_, BTreeMap<String, bool>> {
@@ -101,7 +113,8 @@ impl Keepers {
             "--".into(),
             point.clone().into(),
         ]);
-        let wait = Duration::from_secs(options.wait_seconds().into());
+        // A pod cannot mount again, so its mount waits long for a worker, even if its calls do not.
+        let wait = Duration::from_secs(options.wait_seconds().max(WAIT_DEFAULT).into());
         Ok(Plan { point, program: self.program.clone(), arguments, wait })
     }
 }
@@ -111,6 +124,7 @@ struct Tenant {
     keepers: Arc<Keepers>,
     record: Record,
     owner: Option<Lock>,
+    _held: Option<Lock>,
     wish_to_own: Option<Lock>,
     deposit: Option<Deposit>,
     mounted: Option<oneshot::Sender<io::Result<()>>>,
@@ -119,7 +133,15 @@ struct Tenant {
 impl Tenant {
     fn new(keepers: &Arc<Keepers>, record: &Record) -> Tenant {
         let (keepers, record) = (keepers.clone(), record.clone());
-        Tenant { keepers, record, owner: None, wish_to_own: None, deposit: None, mounted: None }
+        Tenant {
+            _held: record.hold(),
+            keepers,
+            record,
+            owner: None,
+            wish_to_own: None,
+            deposit: None,
+            mounted: None,
+        }
     }
 
     fn keep(mut self, connection: Option<Connection>) {
@@ -132,6 +154,10 @@ impl Tenant {
             (Ok(Departure::Left), _) => return tracing::info!("left to another process"),
             (Err(error), false) => {
                 tracing::error!(%error, "cannot take this mount over; trying again");
+                // Such a mount is of no use to anybody, so it shall not stall an upgrade.
+                if self.is_refused() {
+                    self.keepers.threads().insert(self.record.key().into(), true);
+                }
                 return std::thread::sleep(AGAIN);
             }
             (Err(error), true) => tracing::error!(%error, "this mount has ended"),
@@ -143,6 +169,13 @@ impl Tenant {
         if let Some((tell, error)) = self.mounted.take().zip(kept.err()) {
             let _ = tell.send(Err(error));
         }
+    }
+
+    /// Whether the masters refuse the mount's credential.
+    fn is_refused(&self) -> bool {
+        let Ok(file) = client::read_client_file(&self.record.credential_file()) else { return false };
+        let Ok(Some(credential)) = Credential::of(&file) else { return false };
+        matches!(self.keepers.runtime.block_on(standing(&credential, &file.masters)), Standing::Refused(_))
     }
 
     fn renew_deposit(&mut self) {

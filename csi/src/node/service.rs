@@ -20,11 +20,11 @@ const CAPABILITIES: [i32; 4] = [
 pub struct NodeService {
     driver: String,
     node: String,
-    staging: Staging,
+    staging: Arc<Staging>,
 }
 
 impl NodeService {
-    pub fn new(driver: String, node: String, staging: Staging) -> NodeService {
+    pub fn new(driver: String, node: String, staging: Arc<Staging>) -> NodeService {
         NodeService { driver, node, staging }
     }
 }

@@ -63,15 +63,16 @@ impl Sockets {
         Ok(Sockets { driver: driver.into(), service, calls, registration })
     }
 
-    /// Replaces both, unless they are of this process. Returns whether it has.
-    pub fn claim(&mut self) -> anyhow::Result<bool> {
+    /// Replaces both, unless they are of this process.
+    pub fn claim(&mut self) -> anyhow::Result<()> {
         if self.calls.is_own() && self.registration.is_own() {
-            return Ok(false);
+            return Ok(());
         }
         self.calls.claim(|listener| tokio::spawn(rpc::serve(listener, self.service.clone())))?;
         let answer = registration::answer(&self.driver, &self.calls.path);
         self.registration.claim(|listener| tokio::spawn(registration::serve(listener, answer)))?;
-        Ok(true)
+        tracing::info!("this process answers the kubelet");
+        Ok(())
     }
 
     /// Removes those that no successor has replaced. One that does so just now claims them again.

@@ -140,6 +140,24 @@ impl Staging {
         Err(Status::unavailable(format!("cannot mount volume {}: {why}", settings.volume)))
     }
 
+    /// Ends the mounts whose connection no living process has. The kernel does that too, unless a dead worker waits for a page
+    /// of its own mount: then it keeps the connection, and programs would hang for ever.
+    pub async fn end_lost_mounts(&self) -> anyhow::Result<()> {
+        for record in self.records.all()?.iter().filter(|record| !record.has_ended() && record.is_lost()) {
+            let point = record.settings()?.point;
+            let Ok(_turn) = self.turn(&point) else { continue };
+            if mounted_at(&point)?.is_some_and(|entry| entry.source == record.key()) {
+                tracing::error!(
+                    mount = record.key(),
+                    "`node` and `hold` have both ended, and this mount with them"
+                );
+                calls::abort(&point).await?;
+            }
+            record.end()?;
+        }
+        Ok(())
+    }
+
     pub async fn unstage(&self, volume: &str, point: &Path) -> Result<(), Status> {
         let _turn = self.turn(point)?;
         let records = self.records_at(point)?;

@@ -1,5 +1,6 @@
 """Programs go on while the parts of the installation are replaced or killed."""
 
+import ctypes
 import json
 import os
 import signal
@@ -7,6 +8,8 @@ from pathlib import Path
 
 import node
 from node import attempt, claim, fails, get, inside, pod, processes, ready, run, settled, until, usable
+
+PIDFD_GETFD = 438
 
 # Each ends at its first error, or when /tmp/stop exists. The writer keeps one file open and locked; the rival tries to get the lock.
 PROGRAMS = """
@@ -133,6 +136,16 @@ def node_away():
     node.patch("-n cairn daemonset cairn-node", selector)
     settled("node", 0)
     run(inside("user", "touch /tmp/go"))
+    # A successor that has taken the socket is removed again.
+    first = processes("cairn-csi", "hold")
+    probe = {"name": "hold", "startupProbe": {"exec": {"command": ["false"]}}}
+    change = json.dumps({"spec": {"template": {"spec": {"containers": [probe]}}}})
+    socket = (node.STATE / "hold.sock").stat().st_ino
+    run(f"kubectl -n cairn patch daemonset cairn-hold -p '{change}'")
+    until("the successor listens", lambda: (node.STATE / "hold.sock").stat().st_ino != socket)
+    run("kubectl -n cairn rollout undo daemonset/cairn-hold")
+    settled("hold")
+    assert processes("cairn-csi", "hold") == first
     run("kubectl -n cairn rollout restart daemonset/cairn-hold && kubectl -n cairn rollout status daemonset/cairn-hold")
     replace("hold")
     assert get("pod user")["status"]["phase"] == "Running"
@@ -189,9 +202,15 @@ def both_crash():
     pod("old", "data")
     ready("old")
     run(inside("old", "echo kept > /data/file"))
-    for pid in processes("cairn-csi", "hold") + processes("cairn-csi", "node"):
+    # A dead worker that waits for a page of its own mount keeps the connection open. This copy has the same effect.
+    [keeper] = processes("cairn-csi", "node")
+    number = next(int(link.name) for link in Path(f"/proc/{keeper}/fd").iterdir() if os.readlink(link) == "/dev/fuse")
+    device = ctypes.CDLL(None).syscall(PIDFD_GETFD, os.pidfd_open(keeper), number, 0)
+    assert device > 0
+    for pid in [*processes("cairn-csi", "hold"), keeper]:
         os.kill(pid, signal.SIGKILL)
     until("the mount has ended", lambda: "not connected" in attempt(inside("old", "ls /data")).stderr)
+    os.close(device)
     pod("new", "data")
     ready("new")
     assert run(inside("new", "cat /data/file")) == "kept"

@@ -63,6 +63,7 @@ def crashes():
         "copied the source",
         "set the quota",
         "created the PersistentVolume",
+        "named the owner",
         "renamed the directory",
         "stored a new key",
         "added a client",
@@ -108,6 +109,21 @@ def retain():
         node.patch(f"pv {volumes[1]}", {"spec": {"persistentVolumeReclaimPolicy": "Retain"}})
     run("kubectl delete pv --ignore-not-found --timeout 180s " + " ".join(volumes))
     assert [remains(volume) for volume in volumes] == [[1, 0, 1, 1]] * 2
+
+
+def restored():
+    """A PersistentVolume from a backup, or from another Kubernetes cluster, deletes nothing until it is told to."""
+    volume = usable(claim("data"))
+    saved = get(f"pv {volume}")
+    node.patch(f"pv {volume}", {"spec": {"persistentVolumeReclaimPolicy": "Retain"}})
+    run(f"kubectl delete pvc data && kubectl delete pv {volume}")
+    node.create(
+        "PersistentVolume", volume, metadata={"annotations": saved["metadata"]["annotations"]}, spec=saved["spec"]
+    )
+    node.event(f"pv/{volume}", "was copied or restored")
+    assert remains(volume) == [1, 0, 1, 1]
+    run(f"kubectl annotate --overwrite pv {volume} cairn/owner=" + get(f"pv {volume}")["metadata"]["uid"])
+    until("it is deleted", lambda: not get(f"pv {volume}") and remains(volume) == [0, 0, 0, 0])
 
 
 def lost_secrets():

@@ -36,6 +36,9 @@ def empty_master():
     run('kubectl -n cairn patch statefulset cairn-master -p \'{"spec": {"ordinals": {"start": 0}, "replicas": 3}}\'')
     for has_secret in [True, False]:
         if not has_secret:
+            # Nor is the silence of the others a sign that there is no cluster.
+            run("kubectl -n cairn scale statefulset cairn-master --replicas 1")
+            until("the others have ended", lambda: len(node.pods_of("master")) == 1)
             run("kubectl -n cairn delete secret cairn-admin && kubectl -n cairn delete pod cairn-master-0")
         until(
             "master 0 waits",
@@ -43,6 +46,8 @@ def empty_master():
         )
         assert not list((disk / "master").iterdir()) and bool(get("-n cairn secret cairn-admin")) == has_secret
         assert not get("-n cairn secret cairn-master-join")
+    run("kubectl -n cairn scale statefulset cairn-master --replicas 3")
+    until("the others are back", lambda: sum(map(node.is_ready, node.pods_of("master"))) == 2)
     node.store_credential("cairn-admin", admin)
     cairn("admin master remove 1")
     settled("master", 3)

@@ -32,6 +32,7 @@ CHECKS = [
     continuity.masters_down,
     controller.crashes,
     controller.retain,
+    controller.restored,
     controller.lost_secrets,
     controller.two_installations,
     controller.rotation,
@@ -40,7 +41,7 @@ CHECKS = [
     installation.reinstall,
     installation.rights,
 ]
-SHORT = "manual pods quota refusals credentials clone node_calls driver_restarts driver_crashes crashes retain"
+SHORT = "manual pods quota refusals credentials clone node_calls driver_restarts driver_crashes crashes retain restored"
 
 
 def show_state():

@@ -128,6 +128,8 @@ def credentials():
     assert {get(f"pod {name}")["status"]["phase"] for name in ["second", "third"]} == {"Pending"}
     uid = get("pod third")["metadata"]["uid"]
     assert not run(f"find /var/lib/kubelet/pods/{uid} -name local") and len(node.mounts()) == 2
+    run("kubectl -n cairn rollout restart daemonset/cairn-node")
+    run(f"kubectl -n cairn rollout status daemonset/cairn-node --timeout {node.PATIENCE}s")
     run(f"kubectl -n cairn delete secret {other}")
     ready("third")
     assert run(inside("third", "cat /data/file")) == "secret"

@@ -29,12 +29,13 @@ servers:
     size: 10Gi
     # Further lines of the configuration file.
     settings: ""
-    resources: {}
+    # Without a request, a busy node would starve it.
+    resources: {requests: {cpu: 100m, memory: 256Mi}}
   chunkserver:
     count: 3
     size: 100Gi
     settings: ""
-    resources: {}
+    resources: {requests: {cpu: 100m, memory: 256Mi}}
     # A chunkserver delays its stop for up to so many seconds while chunks lack replicas.
     stopWithin: 600
 

@@ -40,8 +40,10 @@ fn waiting() -> View {
 fn bound() -> View {
     let mut view = waiting();
     let [Task::Create(order)] = &tasks(&view)[..] else { panic!() };
-    view.volumes =
-        vec![with(&layout().describe(order, HANDLE, "cairn"), "/status", json!({"phase": "Bound"}))];
+    let mut volume = with(&layout().describe(order, HANDLE, "cairn"), "/status", json!({"phase": "Bound"}));
+    volume.metadata.uid = Some("own".into());
+    volume.annotations_mut().insert(volume::OWNER.into(), "own".into());
+    view.volumes = vec![volume];
     let claim = with(&view.claims[0], "/spec/volumeName", json!(NAME));
     view.claims = vec![with(&claim, "/status", json!({"phase": "Bound", "capacity": {"storage": "1Gi"}}))];
     view.secrets = vec![credential::secret(NAME, credential::KIND, credential::ENTRY, vec![])];
@@ -75,6 +77,18 @@ fn only_a_released_volume_of_ours_with_the_policy_delete_is_deleted() {
         let volumes = vec![with(&changed, "/metadata/deletionTimestamp", json!("2030-01-01T00:00:00Z"))];
         assert!(matches!(tasks(&View { volumes, ..released() })[..], [] | [Task::Release(_)]), "{pointer}");
     }
+}
+
+#[test]
+fn a_restored_volume_keeps_its_directory() {
+    let restored = with(&released().volumes[0], "/metadata/uid", json!("new"));
+    let [Task::Refuse { why, .. }] = &tasks(&View { volumes: vec![restored.clone()], ..released() })[..]
+    else {
+        panic!()
+    };
+    assert!(why.ends_with("cairn/owner=new"), "{why}");
+    let volumes = vec![with(&restored, "/metadata/deletionTimestamp", json!("2030-01-01T00:00:00Z"))];
+    assert!(matches!(tasks(&View { volumes, ..released() })[..], [Task::Release(_)]));
 }
 
 #[test]
