@@ -128,11 +128,19 @@ def credentials():
     assert {get(f"pod {name}")["status"]["phase"] for name in ["second", "third"]} == {"Pending"}
     uid = get("pod third")["metadata"]["uid"]
     assert not run(f"find /var/lib/kubelet/pods/{uid} -name local") and len(node.mounts()) == 2
-    run("kubectl -n cairn rollout restart daemonset/cairn-node")
-    run(f"kubectl -n cairn rollout status daemonset/cairn-node --timeout {node.PATIENCE}s")
     run(f"kubectl -n cairn delete secret {other}")
     ready("third")
     assert run(inside("third", "cat /data/file")) == "secret"
+
+    # The useless mount does not stall an upgrade.
+    [old] = [item["metadata"]["uid"] for item in node.pods_of("node")]
+    run("kubectl -n cairn rollout restart daemonset/cairn-node")
+    until(
+        "a new pod is ready",
+        lambda: [item for item in node.pods_of("node") if node.is_ready(item) and item["metadata"]["uid"] != old],
+    )
+    node.clean_up()
+    node.settled("node")
 
 
 def existing_directory():
@@ -165,7 +173,7 @@ def failed_clone():
         )
     )
     volume = claim("copy", dataSource={"kind": "PersistentVolumeClaim", "name": "source"})
-    event("pvc/copy", "4096")
+    event("pvc/copy", "the name or path is not allowed")
     run("kubectl delete pvc copy")
     until("nothing is left", lambda: "clone-" not in cairn("snapshot list"))
     assert volume not in cairn("undelete")
