@@ -231,9 +231,8 @@ make_image() {
     work=$(mktemp -d -p "$dir")
     mkdir -p "$work"/root/{bin,etc,tmp}
     chmod 1777 "$work/root/tmp"
-    cp /bin/busybox "$work/root/bin/"
     for program in $(busybox --list); do [ "$program" = busybox ] || ln -s busybox "$work/root/bin/$program"; done
-    for program in "$@"; do
+    for program in /bin/busybox "$@"; do
         cp --remove-destination "$program" "$work/root/bin/"
         for library in $(ldd "$program" 2> /dev/null | grep -o '/[^ ]*'); do cp --parents -L "$library" "$work/root"; done
     done
