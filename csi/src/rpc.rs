@@ -27,8 +27,8 @@ pub trait Service: Send + Sync + 'static {
     /// What `GetPluginCapabilities` lists.
     fn capabilities(&self) -> &'static [i32];
 
-    /// Answers a call such as `Node/NodeGetInfo`; `None` if it is unknown.
-    fn call(self: Arc<Self>, method: &str, request: Request) -> Option<Reply>;
+    /// Answers a call such as `Node/NodeGetInfo`.
+    fn call(self: Arc<Self>, method: &str, request: Request) -> Reply;
 }
 
 /// Gives each connection a task.
@@ -67,12 +67,14 @@ fn route(service: Arc<impl Service>, request: Request) -> Reply {
         "Identity/GetPluginCapabilities" => constant(request, Capabilities::of(service.capabilities())),
         // An answer without a value means "ready".
         "Identity/Probe" => constant(request, Empty {}),
-        _ => service.call(&method, request).unwrap_or_else(|| {
-            Box::pin(
-                async move { Status::unimplemented(format!("this role has no call {method:?}")).into_http() },
-            )
-        }),
+        _ => service.call(&method, request),
     }
+}
+
+/// Reads the request first, since some clients take an earlier answer for a broken stream.
+pub fn unknown(request: Request) -> Reply {
+    let status = Status::unimplemented(format!("this role has no call {}", request.uri().path()));
+    unary(request, async |_: Empty| Err::<Empty, _>(status))
 }
 
 /// Answers a call with a fixed message.

@@ -8,7 +8,7 @@ use crate::rpc::messages::{
     CONTROLLER_SERVICE, CREATE_DELETE_SNAPSHOT, Capabilities, CreateSnapshot, CreatedSnapshot,
     DeleteSnapshot, Empty, Snapshot, Timestamp,
 };
-use crate::rpc::{self, Reply, Request, Service, constant, require, unary};
+use crate::rpc::{self, Reply, Request, Service, constant, require, unary, unknown};
 use anyhow::{Context as _, ensure};
 use common::Code;
 use common::limits::SNAPSHOTS_MAX;
@@ -101,9 +101,9 @@ impl SnapshotService {
     async fn create(&self, request: CreateSnapshot) -> Result<CreatedSnapshot, Status> {
         let CreateSnapshot { source_volume_id: id, name, parameters } = request;
         require(&[("source_volume_id", &id), ("name", &name)])?;
-        if let Some(unknown) = parameters.keys().find(|name| !name.starts_with("csi.storage.k8s.io/")) {
+        if let Some(wrong) = parameters.keys().find(|name| !name.starts_with("csi.storage.k8s.io/")) {
             return Err(Status::invalid_argument(format!(
-                "parameter {unknown:?} is unknown; snapshots have none"
+                "parameter {wrong:?} is unknown; snapshots have none"
             )));
         }
         let no_volume = || Status::not_found(format!("{id:?} is no volume that this driver has made"));
@@ -190,12 +190,12 @@ impl Service for SnapshotService {
         &[CONTROLLER_SERVICE]
     }
 
-    fn call(self: Arc<Self>, method: &str, request: Request) -> Option<Reply> {
-        Some(match method.strip_prefix("Controller/")? {
+    fn call(self: Arc<Self>, method: &str, request: Request) -> Reply {
+        match method.strip_prefix("Controller/").unwrap_or_default() {
             "ControllerGetCapabilities" => constant(request, Capabilities::of(&[CREATE_DELETE_SNAPSHOT])),
             "CreateSnapshot" => unary(request, async move |request| self.create(request).await),
             "DeleteSnapshot" => unary(request, async move |request| self.delete(request).await),
-            _ => return None,
-        })
+            _ => unknown(request),
+        }
     }
 }

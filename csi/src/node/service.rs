@@ -5,7 +5,7 @@ use super::staging::Staging;
 use crate::rpc::messages::{
     self, BYTES, Capabilities, Empty, NodeInfo, Publish, Stage, VolumeAt, VolumeStats, VolumeUsage,
 };
-use crate::rpc::{Reply, Request, Service, constant, require, unary};
+use crate::rpc::{Reply, Request, Service, constant, require, unary, unknown};
 use std::path::PathBuf;
 use std::sync::Arc;
 use tonic::Status;
@@ -43,9 +43,9 @@ impl Service for NodeService {
         &[]
     }
 
-    fn call(self: Arc<Self>, method: &str, request: Request) -> Option<Reply> {
+    fn call(self: Arc<Self>, method: &str, request: Request) -> Reply {
         let done = |()| Empty {};
-        Some(match method.strip_prefix("Node/")? {
+        match method.strip_prefix("Node/").unwrap_or_default() {
             "NodeGetInfo" => constant(request, NodeInfo { node_id: self.node.clone() }),
             "NodeGetCapabilities" => constant(request, Capabilities::of(&CAPABILITIES)),
             "NodeStageVolume" => unary(request, async move |request: Stage| {
@@ -74,7 +74,7 @@ impl Service for NodeService {
                     usage: vec![VolumeUsage { available, total, used: total - available, unit: BYTES }],
                 })
             }),
-            _ => return None,
-        })
+            _ => unknown(request),
+        }
     }
 }
