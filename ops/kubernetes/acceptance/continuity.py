@@ -18,7 +18,8 @@ touch /data/log; sqlite3 /data/db 'create table t(n)'
  while [ ! -e /tmp/stop ]; do n=$((n + 1)); echo $n >&3; sync /data/log; echo $n >> /tmp/log; usleep 20000; done
  until [ -e /tmp/rival ]; do usleep 20000; done) 2>> /tmp/errors &
 (until [ -e /tmp/locked ]; do usleep 20000; done
- while [ ! -e /tmp/stop ]; do ! flock -n /data/log true || echo 'the lock was free' >&2; ls /data > /dev/null; usleep 200000; done
+ while [ ! -e /tmp/stop ]; do ! flock -n /data/log true || echo 'the lock was free' >&2
+  [ "$(echo /data/l*)" = /data/log ] || echo 'the listing is wrong' >&2; usleep 200000; done
  touch /tmp/rival) 2>> /tmp/errors &
 (n=0; while [ ! -e /tmp/stop ]; do n=$((n + 1)); echo "insert into t values($n); select $n;"; until [ -e /tmp/stop ] || grep -qx $n /tmp/rows; do usleep 20000; done; done |
  sqlite3 -bail /data/db > /tmp/rows) 2>> /tmp/errors &
@@ -31,6 +32,7 @@ class Programs:
         usable(claim(name, of=of))
         pod(name, name, script="set -e; touch /tmp/rows /tmp/log /tmp/errors" + PROGRAMS)
         ready(name)
+        until("the programs have begun", lambda: attempt(inside(name, "test -e /tmp/locked")).returncode == 0)
         self.go_on()
 
     def progress(self):
@@ -96,6 +98,7 @@ def driver_crashes():
     usable(claim("data"))
     script = "exec 3> /data/file; flock 3; mkfifo /tmp/in; while read -r line < /tmp/in; do echo $line >&3; sync /data/file; echo $line > /tmp/done; done"
     pod("user", "data", script="set -e; " + script)
+    # It can also fail a listing that is half read, which this `ls` does not report.
     pod(
         "lister",
         "data",
@@ -223,6 +226,7 @@ def servers_at_once():
     script = "n=0; while [ ! -e /tmp/stop ]; do n=$((n + 1)); echo $n | dd of=/data/log oflag=append conv=notrunc,fsync status=none; echo $n >> /tmp/log; usleep 50000; done"
     pod("user", "data", script=f"set -e; touch /tmp/log; {script}; touch /tmp/ended; exec sleep inf")
     ready("user")
+    run(inside("user", "until [ -e /tmp/log ]; do usleep 20000; done"))
 
     def go_on():
         before = int(run(inside("user", "wc -l < /tmp/log")))
