@@ -120,8 +120,10 @@ fn serve(args: &Args, is_terminated: impl Fn() -> bool) -> io::Result<()> {
         let useless = held.extract_if(.., |_, held| !held.tend(Duration::from_secs(args.give_up_after)));
         for (_, Held { record, connection, .. }) in useless {
             // An owner does that itself.
-            if !record.is_owned() {
-                let _ = connection.abandon();
+            if !record.is_owned()
+                && let Err(error) = connection.abandon()
+            {
+                tracing::warn!(mount = record.key(), %error, "cannot refuse the waiting requests of this mount");
             }
         }
     }

@@ -18,6 +18,7 @@ mod server;
 
 use clap::Parser;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::EnvFilter;
@@ -70,6 +71,13 @@ fn main() -> ExitCode {
         },
         |()| ExitCode::SUCCESS,
     )
+}
+
+/// The path of `cairn`, which lies beside this program.
+fn cairn_program() -> anyhow::Result<PathBuf> {
+    let program = std::env::current_exe()?.with_file_name("cairn");
+    anyhow::ensure!(program.exists(), "{} is missing: the image needs both programs", program.display());
+    Ok(program)
 }
 
 fn run(role: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {

@@ -27,7 +27,7 @@ const EMPTY_PORT: u16 = 7001;
 pub enum Step {
     /// Write the configuration, and found or join the cluster unless this server is a member
     Prepare(Prepare),
-    /// Wait until all chunks have their replicas, or the masters do not answer
+    /// Wait until all chunks have their replicas; fail if no master answers
     WaitForReplicas {
         /// The chunkserver's credential file
         credential: PathBuf,
@@ -162,7 +162,7 @@ impl Prepare {
     }
 
     async fn init(&self, token: Option<&[u8]>) -> anyhow::Result<()> {
-        let mut command = tokio::process::Command::new(std::env::current_exe()?.with_file_name("cairn"));
+        let mut command = tokio::process::Command::new(crate::cairn_program()?);
         command
             .args([&self.kind, "--init", "--config"])
             .arg(&self.config)

@@ -40,8 +40,13 @@ pub async fn create(context: &Context, order: &Order) -> anyhow::Result<()> {
     };
     kubernetes.step(&attempt, "made the directory");
     if let Err(error) = fill(context, order, handle, source).await {
-        // Otherwise it goes when the claim has a volume.
-        let _ = sweep(context, &attempt).await;
+        if let Err(error) = sweep(context, &attempt).await {
+            tracing::warn!(
+                attempt,
+                error = format!("{error:#}"),
+                "this directory stays until its claim is bound or deleted"
+            );
+        }
         return Err(error);
     }
     // From here on the attempt must stay, since a request that seems to have failed can still take effect.
@@ -101,7 +106,7 @@ async fn fill(
 async fn copy(context: &Context, order: &Order, source: &SnapshotHandle, to: Handle) -> anyhow::Result<()> {
     let (client, credential) = (context.cluster.client(), context.cluster.credential_file()?);
     let all = client.usage(source.path().as_bytes()).await.context("look at the source")?.entries;
-    let mut command = tokio::process::Command::new(std::env::current_exe()?.with_file_name("cairn"));
+    let mut command = tokio::process::Command::new(crate::cairn_program()?);
     command.arg("--cluster").arg(credential.path()).args(["cp", "-a", "--"]);
     command.args([format!("{}/.", source.path()), format!("@{}", to.directory)]);
     let mut copied = std::pin::pin!(command.stdin(Stdio::null()).kill_on_drop(true).output());

@@ -3,7 +3,6 @@
 use crate::hold::{Deposit, Hold};
 use crate::mount_options::WAIT_DEFAULT;
 use crate::records::{Lock, Record, Records, Settings};
-use anyhow::ensure;
 use common_net::{Credential, Standing, standing};
 use mount::{Connection, Custody, Departure, Plan, Wish};
 use std::collections::BTreeMap;
@@ -26,9 +25,9 @@ pub struct Keepers {
     records: Records,
     hold: Hold,
     runtime: Handle,
-    /// `cairn`, which lies beside this program.
     program: PathBuf,
-    /// The keys of the mounts that have a thread, and whether the takeover need not wait for it.
+    /// The keys of the mounts that have a thread, and whether this process can answer the kubelet as far as that mount
+    /// goes: it owns the mount, or the masters refuse its credential.
     threads: Mutex<BTreeMap<String, bool>>,
     is_inheriting: AtomicBool,
     is_leaving: AtomicBool,
@@ -36,8 +35,7 @@ pub struct Keepers {
 
 impl Keepers {
     pub fn new(records: Records, hold: Hold) -> anyhow::Result<Arc<Keepers>> {
-        let program = std::env::current_exe()?.with_file_name("cairn");
-        ensure!(program.exists(), "{} is missing: the image needs both programs", program.display());
+        let program = crate::cairn_program()?;
         let (is_inheriting, is_leaving) = Default::default();
         Ok(Arc::new(Keepers {
             records,
@@ -71,9 +69,9 @@ impl Keepers {
     /// Begins to mount.
     pub fn mount(self: &Arc<Self>, settings: &Settings, credential: &str) -> io::Result<(Record, Mounting)> {
         let ((record, owner), (tell, told)) = (self.records.add(settings, credential)?, oneshot::channel());
-        let mut tenant = Tenant::new(self, &record);
-        (tenant.owner, tenant.mounted) = (Some(owner), Some(tell));
-        self.start(tenant, None)?;
+        let mut custody = MountCustody::new(self, &record);
+        (custody.owner, custody.mounted) = (Some(owner), Some(tell));
+        self.start(custody, None)?;
         Ok((record, told))
     }
 
@@ -91,15 +89,15 @@ impl Keepers {
                 && !record.has_ended()
                 && let Some(connection) = self.hold.get(&record)
             {
-                self.start(Tenant::new(self, &record), Some(connection))?;
+                self.start(MountCustody::new(self, &record), Some(connection))?;
             }
         }
         Ok(is_complete)
     }
 
-    fn start(&self, tenant: Tenant, connection: Option<Connection>) -> io::Result<()> {
-        self.threads().insert(tenant.record.key().into(), tenant.owner.is_some());
-        std::thread::Builder::new().name("keeper".into()).spawn(move || tenant.keep(connection)).map(drop)
+    fn start(&self, custody: MountCustody, connection: Option<Connection>) -> io::Result<()> {
+        self.threads().insert(custody.record.key().into(), custody.owner.is_some());
+        std::thread::Builder::new().name("keeper".into()).spawn(move || custody.keep(connection)).map(drop)
     }
 
     fn plan(&self, record: &Record) -> io::Result<Plan> {
@@ -119,8 +117,8 @@ impl Keepers {
     }
 }
 
-/// One keeper's hold on its mount.
-struct Tenant {
+/// Connects one keeper to the locks of its record, and to `hold`.
+struct MountCustody {
     keepers: Arc<Keepers>,
     record: Record,
     owner: Option<Lock>,
@@ -130,10 +128,10 @@ struct Tenant {
     mounted: Option<oneshot::Sender<io::Result<()>>>,
 }
 
-impl Tenant {
-    fn new(keepers: &Arc<Keepers>, record: &Record) -> Tenant {
+impl MountCustody {
+    fn new(keepers: &Arc<Keepers>, record: &Record) -> MountCustody {
         let (keepers, record) = (keepers.clone(), record.clone());
-        Tenant {
+        MountCustody {
             _held: record.hold(),
             keepers,
             record,
@@ -183,7 +181,7 @@ impl Tenant {
     }
 }
 
-impl Drop for Tenant {
+impl Drop for MountCustody {
     fn drop(&mut self) {
         self.owner = None;
         self.record.collect();
@@ -191,9 +189,9 @@ impl Drop for Tenant {
     }
 }
 
-impl Custody for Tenant {
+impl Custody for MountCustody {
     fn acquire(&mut self, is_ready: bool) -> bool {
-        // `hold` gives a mount up while it keeps it vacant.
+        // `hold` ends a mount only while it has locked owners out, so the mark is checked after the lock is taken.
         self.owner = self.record.own().filter(|_| !self.record.has_ended());
         if self.owner.is_some() {
             self.wish_to_own = None;

@@ -1,6 +1,7 @@
 //! Delays the stop of a chunkserver while others are still catching up, as during an upgrade.
 
 use super::{AGAIN, ANSWERED_WITHIN};
+use anyhow::{Context, bail};
 use common::wire::Caller;
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common_net::{Credential, Introduction, Masters};
@@ -20,14 +21,26 @@ pub async fn wait(credential: &Path, addresses: &[String]) -> anyhow::Result<()>
         snapshot: Arc::default(),
     };
     let masters = Masters::new_as(who, vec![]);
-    let lacks_replicas = async |address: &String| {
-        let Ok(connection) = masters.dial(address).await else { return false };
-        let answer = connection.call(&MasterRequest::Status, 0, vec![], ANSWERED_WITHIN).await;
-        matches!(answer, Ok((MasterReply::Status(status), _)) if status.degraded > 0)
+    let degraded = async |address: &String| {
+        let connection = masters.dial(address).await?;
+        match connection.call(&MasterRequest::Status, 0, vec![], ANSWERED_WITHIN).await?.0 {
+            MasterReply::Status(status) => Ok(status.degraded),
+            _ => bail!("{address} has refused to tell its status"),
+        }
     };
-    // All are asked, since the masters may be restarting, too.
-    while join_all(addresses.iter().map(&lacks_replicas)).await.contains(&true) {
-        tokio::time::sleep(AGAIN).await;
+    loop {
+        // All are asked, since the masters may be restarting, too.
+        let answers = join_all(addresses.iter().map(&degraded)).await;
+        match answers.iter().flatten().max() {
+            Some(0) => return Ok(()),
+            Some(_) => tokio::time::sleep(AGAIN).await,
+            // The kubelet shows this in an event, and stops the server.
+            None => {
+                return answers
+                    .into_iter()
+                    .try_for_each(|answer| answer.map(drop))
+                    .context("no master says whether replicas are missing");
+            }
+        }
     }
-    Ok(())
 }

@@ -113,8 +113,13 @@ def credentials():
     inode = get(f"pv {other}")["spec"]["csi"]["volumeHandle"].split("-")[1]
     as_own = "umask 077; cat > own.toml; cairn --cluster own.toml "
     run(node.on_master(as_own + "ls"), node.credential(own))
-    for command in [f"get {node.ROOT}/{other}/file -", f"get @{inode}/file -", f"ls {node.ROOT}", "admin client list"]:
-        fails(node.on_master(as_own + command), "cairn: ", node.credential(own))
+    for command, why in [
+        (f"get {node.ROOT}/{other}/file -", "does not allow"),
+        (f"get @{inode}/file -", "no file has this id"),
+        (f"ls {node.ROOT}", "does not allow"),
+        ("admin client list", "is no administrator"),
+    ]:
+        fails(node.on_master(as_own + command), why, node.credential(own))
     pod("first", "own")
     ready("first")
     fails(inside("first", f"cat /data/../{other}/file"), "No such file")
