@@ -69,6 +69,11 @@ impl FileId {
         FileId(snapshot << Self::BITS | self.0)
     }
 
+    /// Whether the file is seen in a snapshot, where it cannot be changed.
+    pub fn is_in_snapshot(self) -> bool {
+        self.snapshot_and_file().0 != 0
+    }
+
     /// The number of the snapshot in which the file is seen (0 for none), and the file's own id.
     pub fn snapshot_and_file(self) -> (u64, FileId) {
         (self.0 >> Self::BITS, FileId(self.0 & ((1 << Self::BITS) - 1)))

@@ -16,4 +16,5 @@ mod programs;
 mod races;
 mod sealed_files;
 mod shared_files;
+mod snapshots;
 mod write_behind;

@@ -3,6 +3,7 @@
 use crate::layout::has_chunk_changed;
 use crate::metadata::length_reports::{is_described, nanos};
 use crate::support::backoff::Backoff;
+use crate::support::error::check_writable;
 use crate::{Client, Error, ExactStat, Result};
 use bytes::Bytes;
 use client_core::Layout;
@@ -15,6 +16,7 @@ impl Client {
     /// Writes at an offset of an existing file, and extends it if necessary.
     pub async fn write_at(&self, path: &[u8], offset: u64, data: &[u8]) -> Result<()> {
         let attr = self.lookup(path).await?;
+        check_writable(attr.file)?;
         let mut has_description = is_described(&attr);
         let mut at = offset;
         let mut rest = data;
@@ -49,6 +51,7 @@ impl Client {
         let mut backoff = Backoff::until(self.inner.masters.deadline());
         loop {
             let known = self.lookup_with_chunk(path).await?;
+            check_writable(known.attr.file)?;
             match self.inner.layouts.truncate(known, length).await {
                 // An appender has added a chunk in the meantime, or another client has truncated the file.
                 Err(e) if has_chunk_changed(&e) && !backoff.is_over() => backoff.pause().await,

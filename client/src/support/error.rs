@@ -1,6 +1,6 @@
 //! Errors of the client library.
 
-use common::{Code, Refusal};
+use common::{Code, FileId, Refusal};
 
 /// An error of the client library.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -51,6 +51,16 @@ pub(crate) fn if_supported<T>(answer: Result<T, Error>) -> Result<Option<T>, Err
 /// The refusal for a request that needs masters of a later build.
 pub(crate) fn needs_upgrade(why: impl std::fmt::Display) -> Error {
     Refusal::new(Code::UnknownVersion, why).into()
+}
+
+/// Refuses to change a file of a snapshot. Its chunks can have the handles of the live file's, and stores know no files, so
+/// they would write to the live one.
+pub(crate) fn check_writable(file: FileId) -> Result<(), Error> {
+    if file.is_in_snapshot() {
+        Err(Refusal::new(Code::ReadOnly, "a file of a snapshot").into())
+    } else {
+        Ok(())
+    }
 }
 
 impl Error {

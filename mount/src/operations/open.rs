@@ -24,6 +24,9 @@ impl Mount {
         caller: CallingProcess,
     ) -> Outcome<()> {
         self.create_retries.opened(caller.0);
+        if id.is_in_snapshot() && (is_writer(handle) || flags & libc::O_TRUNC != 0) {
+            return Err(Errno::EROFS);
+        }
         let unused = self.clone();
         let opened = async move {
             self.look_up_and_open(id, handle, flags).await?;

@@ -3,6 +3,7 @@
 use super::{OpenFile, State};
 use crate::layout::clones::may_clone;
 use crate::layout::has_chunk_changed;
+use crate::support::error::check_writable;
 use crate::{ExactStat, Result};
 use client_core::Layout;
 use common::ChunkHandle;
@@ -17,6 +18,7 @@ impl OpenFile {
     /// Truncates the file, or extends it with zeros. Returns its new state. With `again`, an emptied file
     /// also gets space for further writes.
     pub async fn truncate(&self, length: u64, again: bool) -> Result<ExactStat> {
+        check_writable(self.file)?;
         let mut state = self.state.lock().await;
         self.drain(&mut state).await?;
         self.end_announcement(&mut state).await;
@@ -56,6 +58,7 @@ impl OpenFile {
 
     /// Makes the file at least this long, with zeros at its end. What others append at the same time stays.
     pub async fn extend(&self, length: u64) -> Result<()> {
+        check_writable(self.file)?;
         let mut state = self.state.lock().await;
         self.drain(&mut state).await?;
         self.empty_now(&mut state).await?;
@@ -90,6 +93,7 @@ impl OpenFile {
     /// less than writing to all replicas, and no space.
     pub async fn zero(&self, range: Range<u64>) -> Result<()> {
         const ZEROS: &[u8] = &[0; WRITE_BYTES_MAX];
+        check_writable(self.file)?;
         {
             let mut state = self.state.lock().await;
             self.mark_written(&mut state);
@@ -124,6 +128,7 @@ impl OpenFile {
     /// Copies whole chunks of another file by reference, as many of the range as possible from its beginning
     /// on. This file must have no data from `at` on. Returns the number of bytes copied.
     pub async fn clone_range(&self, from: &OpenFile, range: Range<u64>, at: u64) -> Result<u64> {
+        check_writable(self.file)?;
         if from.file == self.file {
             return Ok(0);
         }

@@ -4,6 +4,7 @@ use super::{Gathered, OpenFile, State, overlap};
 use crate::Result;
 use crate::file::appender::Appender;
 use crate::layout::has_chunk_changed;
+use crate::support::error::check_writable;
 use common::limits::WRITE_BYTES_MAX;
 use std::pin::pin;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ impl OpenFile {
     /// Collects data that follows the last write, if this is possible at once.
     pub fn try_gather(&self, offset: u64, data: &[u8]) -> Gathered {
         let Ok(mut state) = self.state.try_lock() else { return Gathered::Not };
-        if state.lacks_room() || state.is_described() {
+        if state.lacks_room() || state.is_described() || self.file.is_in_snapshot() {
             return Gathered::Not;
         }
         if state.gathered.is_empty() {
@@ -53,6 +54,7 @@ impl OpenFile {
 
     /// Writes at an offset. It returns when the data was taken, not when it is durable.
     pub async fn write(&self, offset: u64, mut data: &[u8]) -> Result<()> {
+        check_writable(self.file)?;
         let mut state = self.state.lock().await;
         if data.is_empty() && state.is_described() {
             return Ok(());
@@ -111,6 +113,7 @@ impl OpenFile {
 
     /// Appends a record at the current end of the file. It is durable when this returns. Returns its offset.
     pub async fn append(&self, record: &[u8]) -> Result<u64> {
+        check_writable(self.file)?;
         let mut state = self.state.lock().await;
         self.drain(&mut state).await?;
         if state.emptied.is_some() {
