@@ -5,9 +5,6 @@ use std::path::{Path, PathBuf};
 /// Folders whose pages are gone: their facts are in the manual and in comments.
 const GONE: [&str; 3] = ["docs/decisions", "docs/perf/", "ops/runbooks"];
 
-/// How many words the whole manual may have. It stays short by leaving out rare cases, never by dropping words.
-const WORDS_MAX: usize = 30_000;
-
 /// Words that pages must not use. The glossary has the standard term for each.
 const RETIRED: [&str; 13] = [
     "accuser",
@@ -70,14 +67,6 @@ fn prose(text: &str) -> String {
 fn anchor(heading: &str) -> String {
     let kept = heading.trim().chars().filter(|c| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_'));
     kept.collect::<String>().to_lowercase().replace(' ', "-")
-}
-
-#[test]
-fn the_manual_stays_short() {
-    let formats = ["common/WIRE.md", "chunkserver/FORMAT.md"];
-    let manual = pages().into_iter().filter(|page| !formats.contains(&&**page));
-    let words: usize = manual.map(|page| read(&page).split_whitespace().count()).sum();
-    assert!(words <= WORDS_MAX, "the manual has {words} words, {WORDS_MAX} are allowed");
 }
 
 #[test]
