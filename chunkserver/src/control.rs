@@ -22,6 +22,7 @@ use crate::now;
 use callers_file::KnownCallers;
 use chunkserver_core::server::Reminder;
 use common::ClusterId;
+use common::Rules;
 use common::wire::chunk_master::{StoreReply, StoreRequest};
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common_net::{Masters, Unanswered, Wait};
@@ -49,9 +50,9 @@ pub(crate) async fn ask(
 }
 
 /// The state machine version that is in effect at the masters. `None` if they do not answer by the deadline.
-pub(crate) async fn rules(masters: &Masters, deadline: Instant) -> Option<u16> {
+pub(crate) async fn rules(masters: &Masters, deadline: Instant) -> Option<Rules> {
     let reply = masters.ask(&MasterRequest::Status, Wait::Short, deadline).await;
-    if let Ok(MasterReply::Status(status)) = reply { Some(status.rules.0) } else { None }
+    if let Ok(MasterReply::Status(status)) = reply { Some(Rules(status.rules.0)) } else { None }
 }
 
 /// The number that the kernel has drawn at the start of this machine; 0 if it is unknown.

@@ -22,11 +22,11 @@ use crate::{Client, Error, Result};
 use common::wire::client_master::{MasterReply, MasterRequest, Mutation};
 use common::wire::encoded_len;
 use common::wire::objects::{
-    BucketRef, DELETIONS_BYTES_MAX, DELETIONS_MAX, DeleteObjects, ListObjects, OBJECT_RULES, ObjectReply,
-    PutObject, Source, StatObject,
+    BucketRef, DELETIONS_BYTES_MAX, DELETIONS_MAX, DeleteObjects, ListObjects, ObjectReply, PutObject,
+    Source, StatObject,
 };
 use common::wire::path::inode_path;
-use common::{ClientNumber, Code, Refusal};
+use common::{ClientNumber, Code, Feature, Refusal};
 use futures::stream;
 use futures::stream::{Stream, TryStreamExt};
 
@@ -71,7 +71,7 @@ impl Client {
     /// # Errors
     /// A master is of an earlier version.
     pub async fn wait_for_objects(&self) -> Result<()> {
-        self.wait_for_rules(OBJECT_RULES, |what| tracing::info!("waiting for {what}")).await.map(drop)
+        self.wait_for_feature(Feature::Objects, |what| tracing::info!("waiting for {what}")).await.map(drop)
     }
 
     /// The directory at this path as a bucket. Nothing is sent, so it need not exist yet.

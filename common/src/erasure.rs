@@ -6,8 +6,8 @@ use bincode::{Decode, Encode};
 use std::fmt;
 use std::str::FromStr;
 
-/// The first state machine version with coded chunks.
-pub const ERASURE_RULES: u16 = 13;
+/// The version of `Feature::Erasure`.
+pub const ERASURE_RULES: u16 = crate::Feature::Erasure.version();
 /// Maximum number of strips of a chunk.
 pub const STRIPS_MAX: usize = 11;
 /// Shorter chunks keep their replicas. In bytes.

@@ -16,6 +16,7 @@ pub mod no_leader;
 mod principal;
 mod released;
 pub mod round_trip;
+pub mod rules;
 pub mod time;
 pub mod units;
 #[cfg(target_arch = "x86_64")]
@@ -34,4 +35,5 @@ pub use id::*;
 pub use lock::{LockRange, LockRanges, Lockable};
 pub use mutant::Mutant;
 pub use principal::{PeerIdentity, Principal, PublicKey, Secret};
+pub use rules::{Feature, Rules};
 pub use time::{Span, Time};

@@ -3,11 +3,10 @@
 use crate::cluster::{Cluster, Spec};
 use anyhow::{Context, ensure};
 use client::Client;
-use common::erasure::ERASURE_RULES;
 use common::metrics::Metric;
 use common::wire::ChunkConfig;
 use common::wire::erasure::ErasurePolicy;
-use common::{ChunkHandle, StoreId};
+use common::{ChunkHandle, Feature, StoreId};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
@@ -26,7 +25,7 @@ pub fn spec(masters: u32) -> Spec {
 pub async fn code_at_once(client: &Client, directory: &[u8]) -> anyhow::Result<()> {
     let began = Instant::now();
     // The masters switch to their latest state machine version a second after their first start.
-    while client.status().await?.rules.0 < ERASURE_RULES {
+    while !client.status().await?.has(Feature::Erasure) {
         ensure!(began.elapsed() < WITHIN, "the masters keep a state machine version without strips");
         tokio::time::sleep(AGAIN).await;
     }

@@ -133,6 +133,33 @@ const LAYERS: &[Layers] = &[
     Layers { krate: "common/net", order: "http masters connection tls credentials host", exceptions: &[] },
 ];
 
+/// `common/src/rules.rs` says what each state machine version is. Other code asks for a feature, and knows no numbers.
+#[test]
+fn state_machine_versions_are_named_only_in_their_table() {
+    let mut files = vec![];
+    EDGES.iter().for_each(|(dir, _)| sources(&root().join(dir).join("src"), &mut files));
+    for file in files.iter().filter(|file| !file.ends_with("tests.rs")) {
+        // Released programs use the former constants, so these stay as aliases.
+        let code = product_code(file);
+        let is_alias = |item: &&str| {
+            item.contains("pub use ") || item.contains("pub const ") && item.contains("Feature::")
+        };
+        for item in code.split(';').filter(|item| !is_alias(item)) {
+            let mut words = item.split(|c: char| !c.is_alphanumeric() && c != '_');
+            let constant = words.find(|word| word.ends_with("_RULES") && *word != "CORS_RULES");
+            assert_eq!(constant, None, "{}: use a `Feature`", file.display());
+            let words: Vec<&str> = item.split_whitespace().collect();
+            let compares_with_number = words.windows(3).any(|w| {
+                let is_version =
+                    ["rules", "rules()", "rules.0", "rules.1"].iter().any(|end| w[0].ends_with(end));
+                let is_number = w[2].starts_with(|c: char| c.is_ascii_digit()) || w[2].contains(".version()");
+                is_version && ["<", "<=", ">", ">=", "==", "!="].contains(&w[1]) && is_number
+            });
+            assert!(!compares_with_number, "{}: use `has`: {item}", file.display());
+        }
+    }
+}
+
 /// The text of a file without its comments and its module of tests.
 fn product_code(file: &Path) -> String {
     let text = std::fs::read_to_string(file).unwrap();

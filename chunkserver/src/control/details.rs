@@ -2,8 +2,9 @@
 
 use crate::control::{ask, rules};
 use crate::directory::Meta;
+use common::Feature;
 use common::limits::{NAME_BYTES_MAX, TEXT_BYTES_MAX};
-use common::wire::chunk_master::{DETAILS_RULES, StoreDetails, StoreReply, StoreRequest};
+use common::wire::chunk_master::{StoreDetails, StoreReply, StoreRequest};
 use common_net::Masters;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -21,7 +22,9 @@ pub async fn tell(masters: &Masters, meta: &Meta, dir: &Path) {
     let request = StoreRequest::Details { uuid, incarnation: meta.incarnation, details: of(dir) };
     let mut pause = PAUSE.0;
     loop {
-        let knows = rules(masters, Instant::now() + LIMIT).await >= Some(DETAILS_RULES);
+        let knows = rules(masters, Instant::now() + LIMIT)
+            .await
+            .is_some_and(|rules| rules.has(Feature::StoreDetails));
         if knows && matches!(ask(masters, &request, LIMIT).await, Ok(StoreReply::Done)) {
             return;
         }

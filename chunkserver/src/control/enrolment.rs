@@ -6,9 +6,9 @@ use crate::control::{Server, rules};
 use crate::directory::credential::{self, BEGUN_FILE, CredentialCopy, CredentialText};
 use crate::directory::write_small;
 use anyhow::{Context, anyhow, bail};
-use common::wire::access::{ACCESS_RULES, AccessReply, AccessRequest};
+use common::wire::access::{AccessReply, AccessRequest};
 use common::wire::client_master::{MasterReply, MasterRequest};
-use common::{Code, PublicKey};
+use common::{Code, Feature, PublicKey};
 use common_net::{CredentialFile, Credentials, Wait, new_key, public_key};
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -27,7 +27,10 @@ pub async fn look(server: &Server) -> anyhow::Result<Duration> {
         let (cluster, addrs) = (server.masters.cluster(), server.config.masters.clone());
         let masters = credential::masters(cluster, Credentials::default(), addrs);
         // The stores log it if no master answers.
-        if rules(&masters, Instant::now() + ASK_LIMIT).await < Some(ACCESS_RULES) {
+        if !rules(&masters, Instant::now() + ASK_LIMIT)
+            .await
+            .is_some_and(|rules| rules.has(Feature::Certificates))
+        {
             return Ok(LOOK);
         }
         server.has_access_lists.store(true, Ordering::Relaxed);

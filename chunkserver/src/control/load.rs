@@ -2,10 +2,10 @@
 
 use crate::control::{Server, ask, rules};
 use crate::directory::last_scrub;
+use common::wire::Late;
 use common::wire::chunk_master::StoreRequest;
 use common::wire::figures::FIGURES_MS;
-use common::wire::{LATE_FIELDS_RULES, Late};
-use common::{Code, SessionId, StoreId};
+use common::{Code, Feature, SessionId, StoreId};
 use common_net::Unanswered;
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -33,7 +33,10 @@ pub async fn report(
         let until = Instant::now() + pause;
         // Heartbeats need this soon: until then, the store gets no part in the jobs for coded chunks.
         while !takes_late_fields.load(Ordering::Relaxed) && Instant::now() < until {
-            match rules(&server.masters, Instant::now() + LIMIT).await >= Some(LATE_FIELDS_RULES) {
+            match rules(&server.masters, Instant::now() + LIMIT)
+                .await
+                .is_some_and(|rules| rules.has(Feature::LateFields))
+            {
                 true => takes_late_fields.store(true, Ordering::Relaxed),
                 false => tokio::time::sleep(RULES_PAUSE).await,
             }

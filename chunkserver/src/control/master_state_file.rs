@@ -4,8 +4,8 @@
 use crate::control::{ask, rules};
 use crate::directory::write_small;
 use chunkserver_core::master_state::MasterState;
-use common::wire::chunk_master::{DETAILS_RULES, LogEntry, StoreReply, StoreRequest};
-use common::{ChunkHandle, SessionId, StoreId};
+use common::wire::chunk_master::{LogEntry, StoreReply, StoreRequest};
+use common::{ChunkHandle, Feature, SessionId, StoreId};
 use common_net::Masters;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
@@ -174,7 +174,7 @@ impl MasterStateFile {
             self.addrs.masters = members;
         }
         if !self.can_check {
-            self.can_check = rules(masters, now + CHECK_EVERY).await? >= DETAILS_RULES;
+            self.can_check = rules(masters, now + CHECK_EVERY).await?.has(Feature::StoreDetails);
             if !self.can_check {
                 self.check_at = now + RULES_EVERY;
                 return Some(true);

@@ -4,10 +4,10 @@ use crate::admin::replicas;
 use crate::admin::strips::{self, CodedRepairs};
 use crate::support::failures::refusal;
 use crate::support::output::{eprint_line, format_bytes, plural, print, printable};
-use client::{Client, DrainItem, HEALTH_RULES, Health, MaintenanceItem, Remaining, RepairItem};
+use client::{Client, DrainItem, Health, MaintenanceItem, Remaining, RepairItem};
 use common::limits::DEAD_MS;
 use common::wire::StoreInfo;
-use common::{Code, ServerId, StoreId};
+use common::{Code, Feature, ServerId, StoreId};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -48,7 +48,7 @@ impl Waiting {
 
 /// The number of live replicas; none if the masters are of an earlier version, which does not report it.
 async fn health(client: &Client) -> anyhow::Result<Option<Health>> {
-    match client.status().await?.rules.1 >= HEALTH_RULES {
+    match client.status().await?.knows(Feature::Health) {
         true => Ok(Some(client.health().await?)),
         false => Ok(None),
     }

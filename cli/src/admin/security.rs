@@ -7,8 +7,8 @@ use crate::support::output::{eprint_line, print, print_as, waiting};
 use crate::support::own_clusters::{self, ADMINISTRATOR_FILE};
 use anyhow::{Context, bail, ensure};
 use client::{Client, ClientFile, Config, Security};
-use common::wire::access::{ACCESS_RULES, PlainCaller};
-use common::{ClientNumber, Code, Principal, ServerId};
+use common::wire::access::PlainCaller;
+use common::{ClientNumber, Code, Feature, Principal, ServerId};
 use master::credential::CREDENTIAL;
 use master::founding::{FOUNDING, Founding};
 use ops::cluster::CLIENT_FILE;
@@ -137,7 +137,7 @@ async fn permissive(cluster: &Option<String>, config: Option<&Path>, json: bool)
     };
 
     let waits = |wanting: &str| eprint_line(format_args!("cairn: waiting for {wanting}"));
-    let masters = client.wait_for_rules(ACCESS_RULES, waits).await?;
+    let masters = client.wait_for_feature(Feature::Certificates, waits).await?;
     let file = match earlier_attempt(&place).await? {
         Some(file) => file,
         None => {

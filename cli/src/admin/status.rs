@@ -6,7 +6,8 @@ use crate::admin::replicas;
 use crate::admin::security::{advice, name};
 use crate::admin::strips;
 use crate::support::output::{plural, print, printable};
-use client::{Client, Config, ErasureReport, HEALTH_RULES, Health, Security, Status};
+use client::{Client, Config, ErasureReport, Health, Security, Status};
+use common::Feature;
 use common::limits::ELECTION_MS_MAX;
 use common::no_leader::has_majority;
 use futures::StreamExt;
@@ -47,7 +48,7 @@ fn latest(answers: &BTreeMap<u64, Status>) -> Option<&Status> {
 
 /// Whether a majority answers, but no leader that could tell how safe the chunks are.
 fn elects(answers: &BTreeMap<u64, Status>) -> bool {
-    has_majority(answers) && latest(answers).is_some_and(|latest| latest.rules.1 >= HEALTH_RULES)
+    has_majority(answers) && latest(answers).is_some_and(|latest| latest.knows(Feature::Health))
 }
 
 /// The problem with chunks according to a leader of an earlier version, which does not count live replicas.
@@ -124,7 +125,7 @@ impl MasterAnswers {
     /// Whether the leader is of an earlier version, which does not count live replicas.
     fn is_earlier(&self) -> bool {
         let leads = |s: &&Status| s.leader == Some(s.id);
-        self.health.is_none() && self.answers.values().find(leads).is_some_and(|s| s.rules.1 < HEALTH_RULES)
+        self.health.is_none() && self.answers.values().find(leads).is_some_and(|s| !s.knows(Feature::Health))
     }
 
     /// Why there is no reliable leader; none if there is one.
@@ -291,7 +292,7 @@ mod tests {
             degraded: 0,
             stores: (3, 3),
             digest: (0, 0),
-            rules: (1, HEALTH_RULES - 1),
+            rules: (1, Feature::Health.version() - 1),
         };
         let seen = |leader: &Status| MasterAnswers {
             answers: [(1, leader.clone())].into(),

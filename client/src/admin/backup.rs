@@ -3,7 +3,8 @@
 use crate::masters::unpack;
 use crate::support::error::needs_upgrade;
 use crate::{Client, Result};
-use common::wire::client_master::{BACKUP_RULES, MasterRequest};
+use common::Feature;
+use common::wire::client_master::MasterRequest;
 
 /// A copy of the masters' state that is being read. It has the format of the file for `cairn master
 /// --recover`.
@@ -18,10 +19,10 @@ impl Client {
     /// Begins a copy of the masters' state at the moment of the first request for data. The masters continue
     /// to work meanwhile.
     pub async fn backup(&self) -> Result<Backup<'_>> {
-        let (_, known) = self.status().await?.rules;
-        if known < BACKUP_RULES {
-            let why =
-                format!("the leading master knows rules {known}, backups need {BACKUP_RULES}: update it");
+        let status = self.status().await?;
+        if !status.knows(Feature::Backups) {
+            let (known, needed) = (status.rules.1, Feature::Backups.version());
+            let why = format!("the leading master knows rules {known}, backups need {needed}: update it");
             return Err(needs_upgrade(why));
         }
         Ok(Backup { client: self, id: rand::random(), offset: 0 })

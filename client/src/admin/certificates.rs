@@ -4,11 +4,9 @@ use crate::admin::s3_keys::NO_S3_KEYS;
 use crate::support::error::{ASK, if_supported, needs_upgrade};
 use crate::{Client, ClientFile, Error, Result};
 use common::wire::Caller;
-use common::wire::access::{
-    ACCESS_RULES, AccessReply, AccessRequest, Applicant, MemberItem, PlainCaller, Role,
-};
+use common::wire::access::{AccessReply, AccessRequest, Applicant, MemberItem, PlainCaller, Role};
 use common::wire::client_master::{MasterReply, MasterRequest, Status};
-use common::{ClientNumber, Code, Principal, PublicKey, Refusal, Secret};
+use common::{ClientNumber, Code, Feature, Principal, PublicKey, Refusal, Secret};
 use common_net::{Conn, NetError, Token, new_key, public_key};
 use std::time::Duration;
 
@@ -178,7 +176,7 @@ impl Client {
     /// build cannot decode these requests.
     async fn masters_with_certificates(&self) -> Result<Vec<String>> {
         let status = self.status().await?;
-        if status.rules.0 < ACCESS_RULES {
+        if !status.has(Feature::Certificates) {
             let about =
                 "not all masters know certificates yet; `cairn admin status` names those that are waited for";
             return Err(needs_upgrade(about));

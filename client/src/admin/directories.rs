@@ -3,13 +3,12 @@
 use crate::masters::unpack;
 use crate::support::error::{if_supported, needs_upgrade};
 use crate::{Client, Error, Result};
-use common::FileId;
-use common::erasure::ERASURE_RULES;
 use common::limits::LIST_PAGE_MAX;
 use common::wire::client_master::{
-    HEALTH_RULES, MasterReply, MasterRequest, Mutation, Policy, Quota, QuotaItem, SnapshotInfo, Space, Usage,
+    MasterReply, MasterRequest, Mutation, Policy, Quota, QuotaItem, SnapshotInfo, Space, Usage,
 };
 use common::wire::erasure::{ErasurePolicy, ErasureReport};
+use common::{Feature, FileId};
 
 impl Client {
     /// Usage and quota of a path, including everything below it.
@@ -20,7 +19,7 @@ impl Client {
     /// Total and free space for a directory; `None` if the masters are of an earlier version that does not
     /// report it.
     pub async fn space(&self, path: &[u8]) -> Result<Option<Space>> {
-        if self.status().await?.rules.1 < HEALTH_RULES {
+        if !self.status().await?.knows(Feature::Health) {
             return Ok(None);
         }
         unpack!(self.ask(MasterRequest::Space { path: path.into() }).await?, Space, "space").map(Some)
@@ -60,7 +59,7 @@ impl Client {
     /// # Errors
     /// The cluster has too few servers or racks for the code, or a master is of an earlier version.
     pub async fn set_erasure(&self, path: &[u8], policy: Option<ErasurePolicy>) -> Result<()> {
-        self.wait_for_rules(ERASURE_RULES, |what| tracing::info!("waiting for {what}")).await?;
+        self.wait_for_feature(Feature::Erasure, |what| tracing::info!("waiting for {what}")).await?;
         match self.mutate(Mutation::SetErasure { path: path.into(), policy }).await? {
             MasterReply::Done => Ok(()),
             _ => Err(Error::Unexpected("set erasure policy")),

@@ -2,9 +2,9 @@
 
 use crate::support::error::needs_upgrade;
 use crate::{Client, Error, Result};
-use common::wire::client_master::{MasterReply, MasterRequest, Mutation, SIZE_RULES};
+use common::wire::client_master::{MasterReply, MasterRequest, Mutation};
 use common::wire::health::HealthReport;
-use common::{Code, no_leader};
+use common::{Code, Feature, no_leader};
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
@@ -20,7 +20,7 @@ impl Client {
     /// # Errors
     /// This client is no administrator, or a master is of an earlier version.
     pub async fn accept_size(&self, is_accepted: bool) -> Result<()> {
-        self.wait_for_rules(SIZE_RULES, |what| tracing::info!("waiting for {what}")).await?;
+        self.wait_for_feature(Feature::AcceptSize, |what| tracing::info!("waiting for {what}")).await?;
         let voters = self.status().await?.masters.iter().filter(|(_, _, votes)| *votes).count();
         self.mutate(Mutation::AcceptSize { voters: is_accepted.then_some(voters as u32) }).await.map(drop)
     }

@@ -3,13 +3,12 @@
 use crate::masters::STATUS_LIMIT;
 use crate::support::error::{ASK, needs_upgrade};
 use crate::{Client, Error, Result};
+use common::Feature;
 use common::wire::client_master::{MasterChange, MasterIdentity, MasterReply, MasterRequest, Status};
 use common::wire::slow::SlowRequest;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// State machine version from which on all masters accept `MasterRequest::ChangeMasters`.
-const CHANGE_RULES: u16 = 3;
 /// Time limit for adding a master. It may have to receive a Raft snapshot with a hundred million files.
 const CHANGE_LIMIT: Duration = Duration::from_secs(700);
 
@@ -84,7 +83,7 @@ impl Client {
     /// if nothing answers at a new address. A new master may take minutes to catch up.
     pub async fn change_masters(&self, change: MasterChange, force: bool) -> Result<()> {
         // Masters of an earlier build cannot decode the new request, and one of them may be the leader.
-        let is_known = self.status().await?.rules.0 >= CHANGE_RULES;
+        let is_known = self.status().await?.has(Feature::ChangeMasters);
         let deadline = match change {
             MasterChange::Add { .. } => Instant::now() + CHANGE_LIMIT,
             _ => self.inner.masters.deadline(),

@@ -18,7 +18,7 @@ impl Client {
     }
 
     /// How many chunks have how many live replicas. Masters of earlier versions do not answer this
-    /// (`HEALTH_RULES`).
+    /// (`Feature::Health`).
     pub async fn health(&self) -> Result<Health> {
         unpack!(self.ask(MasterRequest::Health).await?, Health, "health")
     }

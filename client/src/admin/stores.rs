@@ -5,12 +5,10 @@ use crate::support::error::{if_supported, needs_upgrade};
 use crate::{Client, Result};
 use common::limits::LIST_PAGE_MAX;
 use common::wire::StoreInfo;
-use common::wire::chunk_master::{DETAILS_RULES, StoreDetails};
-use common::wire::client_master::{
-    DrainItem, HEALTH_RULES, Loss, MaintenanceItem, MasterRequest, Mutation, Remaining,
-};
+use common::wire::chunk_master::StoreDetails;
+use common::wire::client_master::{DrainItem, Loss, MaintenanceItem, MasterRequest, Mutation, Remaining};
 use common::wire::figures::{StoreHistory, StoreScrub};
-use common::{ServerId, StoreId};
+use common::{Feature, ServerId, StoreId};
 use std::time::Duration;
 
 impl Client {
@@ -22,7 +20,7 @@ impl Client {
     /// Location and version of stores, as far as these have reported them. Empty until all masters support
     /// the request.
     pub async fn store_details(&self) -> Result<Vec<(StoreId, StoreDetails)>> {
-        if self.status().await?.rules.0 < DETAILS_RULES {
+        if !self.status().await?.has(Feature::StoreDetails) {
             return Ok(vec![]);
         }
         let request = |last: Option<&(StoreId, _)>| MasterRequest::StoreDetails {
@@ -35,7 +33,7 @@ impl Client {
 
     /// Removes a store that will never return from the list of stores. No chunk may name it.
     pub async fn forget_store(&self, store: StoreId) -> Result<()> {
-        if self.status().await?.rules.0 < DETAILS_RULES {
+        if !self.status().await?.has(Feature::StoreDetails) {
             let about = "not all masters know how to forget a store: upgrade them first";
             return Err(needs_upgrade(about));
         }
@@ -44,7 +42,7 @@ impl Client {
 
     /// What would be lost if a store were declared lost, counting only live stores.
     pub async fn remaining(&self, store: StoreId) -> Result<Remaining> {
-        if self.status().await?.rules.1 < HEALTH_RULES {
+        if !self.status().await?.knows(Feature::Health) {
             return Ok(Remaining { loss: self.loss(store).await?, ..Remaining::default() });
         }
         unpack!(self.ask(MasterRequest::Remaining { store }).await?, Remaining, "remaining")

@@ -6,10 +6,8 @@ use super::Layouts;
 use crate::chunk::control::GONE;
 use crate::masters::unpack;
 use crate::{CachedStat, Error, ExactStat, Result};
-use common::wire::client_master::{
-    ChunkInfo, Condition, MasterReply, Mutation, PUNCH_CHUNKS_MAX, PUNCH_RULES,
-};
-use common::{Code, FileId};
+use common::wire::client_master::{ChunkInfo, Condition, MasterReply, Mutation, PUNCH_CHUNKS_MAX};
+use common::{Code, Feature, FileId};
 
 /// Number of attempts to remove data with a current list of chunks. While a large file is repaired, each list can be outdated.
 const CONDITIONAL_ATTEMPTS: usize = 3;
@@ -68,7 +66,7 @@ impl Layouts {
     /// Has the masters turn chunks of a file into holes. It does nothing if a master does not support that
     /// yet.
     pub async fn punch(&self, file: FileId, chunks: &[ChunkInfo]) -> Result<()> {
-        if chunks.is_empty() || self.masters.status().await?.rules.0 < PUNCH_RULES {
+        if chunks.is_empty() || !self.masters.status().await?.has(Feature::Punch) {
             return Ok(());
         }
         for some in chunks.chunks(PUNCH_CHUNKS_MAX) {

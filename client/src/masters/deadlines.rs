@@ -57,7 +57,7 @@ impl LeaderClock {
 
 impl Masters {
     /// Carries out a change that `Condition::Before` allows. After `Error::Unknown` it is in the masters' log, before all
-    /// later changes, or never will be. Masters before `CONDITION_RULES` get it without a deadline.
+    /// later changes, or never will be. Masters before `Feature::Conditions` get it without a deadline.
     pub async fn mutate_in_time(self: &Arc<Self>, change: Mutation) -> Result<MasterReply> {
         let deadline = self.deadline();
         let last = deadline - MARGIN.min(self.config.deadline / 4);

@@ -3,11 +3,9 @@
 use crate::layout::allocation::FILE_MODE;
 use crate::masters::unpack;
 use crate::{Changes, Client, Result};
-use common::FileId;
 use common::limits::LIST_PAGE_MAX;
-use common::wire::client_master::{
-    Attr, ExpectedKind, MasterRequest, Mutation, REPLACE_RULES, SetTime, TrashEntry,
-};
+use common::wire::client_master::{Attr, ExpectedKind, MasterRequest, Mutation, SetTime, TrashEntry};
+use common::{Feature, FileId};
 use std::time::Instant;
 
 impl Client {
@@ -49,7 +47,7 @@ impl Client {
     /// Renames a file or directory atomically. A file that is replaced goes into the trash, if all masters
     /// support that.
     pub async fn replace(&self, from: &[u8], to: &[u8]) -> Result<()> {
-        if self.status().await?.rules.0 < REPLACE_RULES {
+        if !self.status().await?.has(Feature::Replace) {
             return self.rename(from, to, true).await;
         }
         let change = Mutation::Replace { from: from.into(), to: to.into() };

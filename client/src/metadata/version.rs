@@ -2,12 +2,18 @@
 
 use crate::support::error::needs_upgrade;
 use crate::{Client, Error, Result};
+use common::Feature;
 use std::time::{Duration, Instant};
 
 /// How often the masters are asked.
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
 
 impl Client {
+    /// Waits until the masters have agreed on a state machine version with this feature, like `wait_for_rules`.
+    pub async fn wait_for_feature(&self, feature: Feature, waits: impl FnMut(&str)) -> Result<Vec<String>> {
+        self.wait_for_rules(feature.version(), waits).await
+    }
+
     /// Waits until the masters have agreed on this state machine version or a later one, which takes seconds after a start
     /// or an upgrade. Calls `waits` with what this waits for, whenever that changes. Returns the masters' addresses.
     ///

@@ -7,16 +7,14 @@ use super::s3_keys::{NewS3Key, S3KeyItem};
 use crate::{ClientNumber, FileId, Principal, PublicKey, Secret, ServerId};
 use bincode::{Decode, Encode};
 
-/// First state machine version with which a cluster can have certificates.
-pub const ACCESS_RULES: u16 = 4;
+/// The version of `Feature::Certificates`.
+pub const ACCESS_RULES: u16 = crate::Feature::Certificates.version();
 
-/// First state machine version with which clients can be limited to a directory. Masters of earlier builds would
-/// answer such a client like any other.
-pub const LIMITS_RULES: u16 = 5;
+/// The version of `Feature::LimitedClients`.
+pub const LIMITS_RULES: u16 = crate::Feature::LimitedClients.version();
 
-/// First state machine version with which there can be clients that cannot destroy history. Masters of earlier builds
-/// cannot run with it, so none takes such a client for one with all rights.
-pub const HISTORY_RULES: u16 = 10;
+/// The version of `Feature::HistoryKeepers`.
+pub const HISTORY_RULES: u16 = crate::Feature::HistoryKeepers.version();
 
 /// Maximum number of clients with a certificate.
 pub const CLIENTS_MAX: usize = 65_536;
@@ -53,15 +51,14 @@ pub enum Role {
         ms: Option<u64>,
     },
     /// A client that reads and writes, and gets the secrets of the S3 keys within its directory. Masters
-    /// accept it from state machine version `OBJECT_RULES` on.
+    /// accept it with `Feature::Objects`.
     Gateway {
         /// The directory to which it is limited; `FileId::ROOT` for the whole tree.
         root: FileId,
         /// After this time, in milliseconds of the masters' clock, it may do nothing any more.
         ms: Option<u64>,
     },
-    /// A client that reads and writes, but cannot destroy snapshots or the trash. Masters accept it from state machine
-    /// version `HISTORY_RULES` on.
+    /// A client that reads and writes, but cannot destroy snapshots or the trash. Masters accept it with `Feature::HistoryKeepers`.
     HistoryKeeper {
         /// The directory to which it is limited; `FileId::ROOT` for the whole tree.
         root: FileId,
@@ -171,7 +168,7 @@ pub enum AccessRequest {
         /// The key.
         key: PublicKey,
     },
-    /// Adds an S3 key. Masters accept it from state machine version `OBJECT_RULES` on.
+    /// Adds an S3 key. Masters accept it with `Feature::Objects`.
     AddS3Key(NewS3Key),
     /// A gateway requests a page of the S3 keys within its directory, with their secrets.
     S3Keys {

@@ -49,9 +49,8 @@ pub struct StoreDetails {
     pub version: String,
 }
 
-/// First state machine version with which the masters accept `Details`, `Mutation::Forget` and `CheckLog`
-/// (see `Status::rules`).
-pub const DETAILS_RULES: u16 = 3;
+/// The version of `Feature::StoreDetails`.
+pub const DETAILS_RULES: u16 = crate::Feature::StoreDetails.version();
 
 impl StoreDetails {
     /// Whether a text is longer than the masters accept.
@@ -298,8 +297,8 @@ pub enum StoreRequest {
         /// Whether there are no more.
         last: bool,
     },
-    /// Location and version of a store, sent once after each start of its process. Masters accept it from
-    /// state machine version `DETAILS_RULES` on.
+    /// Location and version of a store, sent once after each start of its process. Masters accept it with
+    /// `Feature::StoreDetails`.
     Details {
         /// The store's uuid.
         uuid: u128,
@@ -309,7 +308,7 @@ pub enum StoreRequest {
         details: StoreDetails,
     },
     /// Asks whether the masters' log still contains the last entry of which a store has heard, and which
-    /// entry is the last one now. Masters answer it from state machine version `DETAILS_RULES` on.
+    /// entry is the last one now. Masters answer it with `Feature::StoreDetails`.
     CheckLog {
         /// The store.
         store: StoreId,
@@ -422,7 +421,7 @@ pub enum StoreRequest {
         last: bool,
     },
     /// The primary has committed writes to a sealed chunk that their client may not report. The masters change the file's
-    /// times from state machine version `OVERWRITTEN_RULES` on. Masters of earlier builds answer `BadBody`.
+    /// times with `Feature::Overwritten`. Masters of earlier builds answer `BadBody`.
     Overwritten {
         /// The primary.
         store: StoreId,
@@ -431,8 +430,8 @@ pub enum StoreRequest {
     },
 }
 
-/// First state machine version with which `StoreRequest::Overwritten` has an effect.
-pub const OVERWRITTEN_RULES: u16 = 13;
+/// The version of `Feature::Overwritten`.
+pub const OVERWRITTEN_RULES: u16 = crate::Feature::Overwritten.version();
 
 /// Master to chunkserver.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

@@ -199,7 +199,7 @@ pub enum MasterRequest {
     /// removed. The answer is `Done` if so, else a refusal with `DiskFull`.
     SpaceExpected,
     /// Requests a copy of the masters' state, one part at a time. The first request creates the copy from the
-    /// state at that moment. Masters answer it from state machine version `BACKUP_RULES` on. The leader
+    /// state at that moment. Masters answer it with `Feature::Backups`. The leader
     /// answers.
     Backup {
         /// Id of the copy: a random number chosen by the client.
@@ -207,8 +207,7 @@ pub enum MasterRequest {
         /// Number of bytes that the client already has.
         from: u64,
     },
-    /// Location and version of stores, a page in order of their ids. Masters answer it from state machine
-    /// version `DETAILS_RULES` on.
+    /// Location and version of stores, a page in order of their ids. Masters answer it with `Feature::StoreDetails`.
     StoreDetails {
         /// Begin after this store.
         after: StoreId,
@@ -247,8 +246,7 @@ pub enum MasterRequest {
         /// Report changes after this log time: `ChangedFiles::until_ns` of the last answer, or 0.
         since_ns: u64,
     },
-    /// Certificates, join tokens and the rights of clients. Masters accept it from state machine version
-    /// `ACCESS_RULES` on.
+    /// Certificates, join tokens and the rights of clients. Masters accept it with `Feature::Certificates`.
     Access(AccessRequest),
     /// The problems of the cluster, and what to do about them. A limited client gets no names of items. A new
     /// leader answers within a second of its election. Masters of earlier versions answer `BadBody`.
@@ -286,7 +284,7 @@ pub enum MasterRequest {
     Cache(CacheRequest),
     /// A request of a mount with a cache. Masters that have granted it a lease know this.
     Cached(CachedRequest),
-    /// A page of keys. Masters that do not know state machine version `OBJECT_RULES` answer `BadBody`.
+    /// A page of keys. Masters that do not know `Feature::Objects` answer `BadBody`.
     ListObjects(ListObjects),
     /// All that is needed to read an object. The same holds for it.
     StatObject(StatObject),
@@ -314,8 +312,7 @@ pub enum MasterRequest {
         /// Begin after this directory; 0 requests the first page.
         after: FileId,
     },
-    /// The clock of the leading master, for `Condition::Before`. It is refused with `UnknownVersion` before state
-    /// machine version `CONDITION_RULES`. Masters of earlier versions answer `BadBody`.
+    /// The clock of the leading master, for `Condition::Before`. It is refused with `UnknownVersion` before `Feature::Conditions`. Masters of earlier versions answer `BadBody`.
     Time,
     /// The erasure policy of a path, and what is coded in the cluster. Masters of earlier versions answer `BadBody`.
     Erasure {
@@ -338,12 +335,11 @@ impl MasterRequest {
     }
 }
 
-/// First state machine version with which the masters answer `MasterRequest::Backup`.
-pub const BACKUP_RULES: u16 = 3;
+/// The version of `Feature::Backups`.
+pub const BACKUP_RULES: u16 = crate::Feature::Backups.version();
 
-/// Masters that support this state machine version or a later one (`Status::rules`) answer
-/// `MasterRequest::Health`, `Remaining` and `Space`.
-pub const HEALTH_RULES: u16 = 3;
+/// The version of `Feature::Health`.
+pub const HEALTH_RULES: u16 = crate::Feature::Health.version();
 
 /// Maximum number of files in an answer to `ChangedByOthers`.
 pub const CHANGED_FILES_MAX: usize = 4096;

@@ -8,8 +8,8 @@ use bincode::error::DecodeError;
 use bincode::{Decode, Encode};
 use std::collections::BTreeSet;
 
-/// First state machine version with which the masters accept `Mutation::Conditional`.
-pub const CONDITION_RULES: u16 = 10;
+/// The version of `Feature::Conditions`.
+pub const CONDITION_RULES: u16 = crate::Feature::Conditions.version();
 
 /// A change with a condition.
 #[derive(Clone, Debug, PartialEq, Eq, Encode)]

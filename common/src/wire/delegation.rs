@@ -6,11 +6,10 @@ use super::client_master::{Attr, ChunkInfo, Owner, Policy, SetTime};
 use crate::{ClientId, FileId};
 use bincode::{Decode, Encode};
 
-/// First state machine version with which the masters accept these messages.
-pub const DELEGATION_RULES: u16 = 6;
-/// First version with `NAME_SEALS`, `ChangeKind::Link`, delegations under quotas, and holders that are limited to a
-/// directory.
-pub const WIDE_DELEGATION_RULES: u16 = 11;
+/// The version of `Feature::Delegations`.
+pub const DELEGATION_RULES: u16 = crate::Feature::Delegations.version();
+/// The version of `Feature::WideDelegations`.
+pub const WIDE_DELEGATION_RULES: u16 = crate::Feature::WideDelegations.version();
 /// A bit in the mode of `ChangeKind::Name`: no program writes to the file any more, so its last chunk is sealed at this
 /// length. Earlier versions ignore it.
 pub const NAME_SEALS: u32 = 1 << 31;
@@ -95,7 +94,7 @@ pub enum DelegationRequest {
     },
     /// Like `Delegate`, also below quotas that have room for all that a holder can have unsent. The answer is
     /// `DelegationReply::DelegatedUnderQuota`. When a quota has less room, batches are answered with
-    /// `DelegationReply::Recalls`. It needs `WIDE_DELEGATION_RULES`.
+    /// `DelegationReply::Recalls`. It needs `Feature::WideDelegations`.
     DelegateUnderQuota {
         /// The client.
         holder: ClientId,
@@ -204,7 +203,7 @@ pub enum ChangeKind {
         /// The file.
         file: FileId,
     },
-    /// Gives a file another name in the directory that has all its names. It needs `WIDE_DELEGATION_RULES`.
+    /// Gives a file another name in the directory that has all its names. It needs `Feature::WideDelegations`.
     Link {
         /// The file.
         file: FileId,

@@ -6,8 +6,8 @@ use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
 use bincode::{BorrowDecode, Decode, Encode};
 
-/// When this state machine version or a later one is in effect, all masters accept late fields.
-pub const LATE_FIELDS_RULES: u16 = 9;
+/// The version of `Feature::LateFields`.
+pub const LATE_FIELDS_RULES: u16 = crate::Feature::LateFields.version();
 
 /// The last field of a frame's body, which earlier builds lack. The default is not sent, and a body that ends
 /// before the field has the default.

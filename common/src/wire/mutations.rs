@@ -344,7 +344,7 @@ pub enum Mutation {
         change: NameChange,
     },
     /// Turns chunks of a file into holes. Chunks that do not belong to the file any more, and open ones, are
-    /// skipped. Masters accept it from state machine version `PUNCH_RULES` on (`Status::rules`).
+    /// skipped. Masters accept it with `Feature::Punch` (`Status::rules`).
     Punch {
         /// The file.
         file: FileId,
@@ -352,25 +352,23 @@ pub enum Mutation {
         chunks: Vec<ChunkHandle>,
     },
     /// Removes a store that will never return from the list of stores. It is refused while the store has a
-    /// lease, or if a chunk names it. Masters accept it from state machine version `DETAILS_RULES` on.
+    /// lease, or if a chunk names it. Masters accept it with `Feature::StoreDetails`.
     Forget {
         /// The store.
         store: StoreId,
     },
-    /// Like `Rename` with `replace`, but the replaced file goes into the trash. Masters accept it from state
-    /// machine version `REPLACE_RULES` on.
+    /// Like `Rename` with `replace`, but the replaced file goes into the trash. Masters accept it with `Feature::Replace`.
     Replace {
         /// Present path.
         from: PathBytes,
         /// New path.
         to: PathBytes,
     },
-    /// Delegations of directories, and changes by their holder. Masters accept it from state machine version
-    /// `DELEGATION_RULES` on.
+    /// Delegations of directories, and changes by their holder. Masters accept it with `Feature::Delegations`.
     Delegation(DelegationRequest),
     /// Makes a file at least this long, with zeros at its end. Unlike `Truncate`, it never removes what
     /// others have appended. If the file is too short, its last chunk must be sealed. The answer contains the
-    /// file's last part. Masters accept it from state machine version `EXTEND_RULES` on.
+    /// file's last part. Masters accept it with `Feature::Extend`.
     Extend {
         /// The file.
         file: FileId,
@@ -379,36 +377,34 @@ pub enum Mutation {
     },
     /// A program overwrites data of a file again and again, and each time others must see that at once. For
     /// `OVERWRITING_MS` after this, the file's attributes have `OVERWRITING`, so the client need not report each
-    /// write. Deleted files are ignored. Masters accept it from state machine version `OVERWRITING_RULES` on.
+    /// write. Deleted files are ignored. Masters accept it with `Feature::Overwriting`.
     Overwriting {
         /// The file.
         file: FileId,
         /// As in `WriteReport`.
         mtime_ns: Option<i64>,
     },
-    /// Gives a key its object. Masters accept it from state machine version `OBJECT_RULES` on.
+    /// Gives a key its object. Masters accept it with `Feature::Objects`.
     PutObject(Box<PutObject>),
     /// Deletes objects. Masters accept it from the same version on.
     DeleteObjects(DeleteObjects),
     /// A client is about to write to a file whose attributes have `DESCRIBED`. The file loses its content tag and
     /// its attributes as an object, and gets the times of a write. Deleted files are ignored. Masters accept it
-    /// from state machine version `DESCRIBED_RULES` on.
+    /// with `Feature::BeginWrite`.
     BeginWrite {
         /// The file.
         file: FileId,
         /// Time of the write, in nanoseconds since 1970.
         mtime_ns: i64,
     },
-    /// Another change, which is refused unless a condition holds. Masters accept it from state machine version
-    /// `CONDITION_RULES` on.
+    /// Another change, which is refused unless a condition holds. Masters accept it with `Feature::Conditions`.
     Conditional(Conditional),
-    /// Accepts the present size of the cluster, so that its health has no warning about it. Masters accept it from state
-    /// machine version `SIZE_RULES` on.
+    /// Accepts the present size of the cluster, so that its health has no warning about it. Masters accept it with `Feature::AcceptSize`.
     AcceptSize {
         /// The number of masters that vote. `None` takes the acceptance back.
         voters: Option<u32>,
     },
-    /// Sets whether the files below a directory are coded. Masters accept it from state machine version `ERASURE_RULES` on.
+    /// Sets whether the files below a directory are coded. Masters accept it with `Feature::Erasure`.
     SetErasure {
         /// The directory.
         path: Vec<u8>,
@@ -448,18 +444,17 @@ pub enum NameChange {
 /// Maximum number of files in one `KeepOrphans` or `Orphans`.
 pub const ORPHANS_MAX: usize = 1000;
 
-/// First state machine version with which the masters accept `Punch`.
-pub const PUNCH_RULES: u16 = 2;
+/// The version of `Feature::Punch`.
+pub const PUNCH_RULES: u16 = crate::Feature::Punch.version();
 
-/// First state machine version with which the masters accept `Replace`, and with which a file replaced by
-/// `Publish` goes into the trash.
-pub const REPLACE_RULES: u16 = 3;
+/// The version of `Feature::Replace`.
+pub const REPLACE_RULES: u16 = crate::Feature::Replace.version();
 
-/// First state machine version with which the masters accept `Extend`.
-pub const EXTEND_RULES: u16 = 8;
+/// The version of `Feature::Extend`.
+pub const EXTEND_RULES: u16 = crate::Feature::Extend.version();
 
-/// First state machine version with which the masters accept `Overwriting`.
-pub const OVERWRITING_RULES: u16 = 8;
+/// The version of `Feature::Overwriting`.
+pub const OVERWRITING_RULES: u16 = crate::Feature::Overwriting.version();
 
 /// How long a client may overwrite a file after it has sent `Overwriting`, in milliseconds.
 pub const OVERWRITING_MS: u64 = 2_000;
@@ -472,18 +467,18 @@ pub const OVERWRITING: u32 = 1 << 2;
 /// data, so a writer sends `BeginWrite` first.
 pub const DESCRIBED: u32 = 1 << 3;
 
-/// First state machine version with which the masters set `DESCRIBED`, and accept `BeginWrite`.
-pub const DESCRIBED_RULES: u16 = 10;
+/// The version of `Feature::BeginWrite`.
+pub const DESCRIBED_RULES: u16 = crate::Feature::BeginWrite.version();
 
-/// First state machine version with which the masters accept `AcceptSize`.
-pub const SIZE_RULES: u16 = 10;
+/// The version of `Feature::AcceptSize`.
+pub const SIZE_RULES: u16 = crate::Feature::AcceptSize.version();
 
 /// A bit of the mode in `Publish`: if there is a file with this name, the new one gets its owner, mode, all names, and
 /// the attributes that do not describe its data. Masters ignore the bit before state machine version 8.
 pub const KEEP_ATTRIBUTES: u32 = 1 << 31;
 
-/// First state machine version with which the masters know what is in the attributes of `ACL_XATTRS`.
-pub const ACL_RULES: u16 = 8;
+/// The version of `Feature::Acls`.
+pub const ACL_RULES: u16 = crate::Feature::Acls.version();
 
 /// The extended attributes with the access control list of an inode, and with the one that new inodes in a directory
 /// inherit.

@@ -7,8 +7,8 @@ use crate::limits::NAME_BYTES_MAX;
 use crate::{ClientNumber, Code, FileId, Refusal, Secret};
 use bincode::{Decode, Encode};
 
-/// First state machine version with which the masters know objects and S3 keys.
-pub const OBJECT_RULES: u16 = 9;
+/// The version of `Feature::Objects`.
+pub const OBJECT_RULES: u16 = crate::Feature::Objects.version();
 
 /// Maximum length of a key.
 pub const KEY_BYTES_MAX: usize = 1024;

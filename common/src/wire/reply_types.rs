@@ -3,7 +3,7 @@
 use super::ChunkConfig;
 use super::mutations::OVERWRITING;
 use super::path::PathBytes;
-use crate::{ChunkHandle, ClientId, FileId, LockRanges, Lockable, ServerId, StoreId};
+use crate::{ChunkHandle, ClientId, Feature, FileId, LockRanges, Lockable, Rules, ServerId, StoreId};
 use bincode::{Decode, Encode};
 
 /// The type of an inode.
@@ -172,6 +172,18 @@ pub struct Status {
     pub digest: (u64, u64),
     /// The state machine version in use, and the latest that this master supports.
     pub rules: (u16, u16),
+}
+
+impl Status {
+    /// Whether the state machine version in effect has a feature. Then all masters know it.
+    pub fn has(&self, feature: Feature) -> bool {
+        Rules(self.rules.0).has(feature)
+    }
+
+    /// Whether the build of this master knows a feature.
+    pub fn knows(&self, feature: Feature) -> bool {
+        Rules(self.rules.1).has(feature)
+    }
 }
 
 /// How many chunks have how many live replicas, as the leader knows it.

@@ -19,9 +19,11 @@ pub(crate) use s3_keys::S3KeyRecord;
 use crate::{AccessCommand, Answer, AuthorityKey, Founder, Metadata, Need, require, require_rules};
 use bincode::{Decode, Encode};
 use common::limits::NAME_BYTES_MAX;
-use common::wire::access::{ACCESS_RULES, AccessList, AccessReply, MemberItem, Rights, StoreRight};
+use common::wire::access::{AccessList, AccessReply, MemberItem, Rights, StoreRight};
 use common::wire::client_master::MasterReply;
-use common::{ClientNumber, Code, FileId, PeerIdentity, Principal, PublicKey, Refusal, Secret, ServerId};
+use common::{
+    ClientNumber, Code, Feature, FileId, PeerIdentity, Principal, PublicKey, Refusal, Secret, ServerId,
+};
 use history::HistoryKeepers;
 use imbl::OrdMap;
 
@@ -397,7 +399,7 @@ impl Metadata {
     }
 
     pub(crate) fn change_access(&mut self, command: &AccessCommand) -> Answer<MasterReply> {
-        require_rules(self.rules, ACCESS_RULES, "certificates")?;
+        require_rules(self.rules, Feature::Certificates, "certificates")?;
         let before = self.access.member_count();
         let done = match command {
             AccessCommand::Found { authority, members } => return self.found(authority, members),

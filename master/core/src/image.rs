@@ -42,7 +42,7 @@ use common::wire::client_master::{Policy, Quota};
 use common::wire::erasure::ErasurePolicy;
 use common::wire::objects::ContentTag;
 use common::{
-    ChunkHandle, ClientId, ClientNumber, Code, Epoch, FileId, Lockable, Principal, PublicKey, Secret,
+    ChunkHandle, ClientId, ClientNumber, Code, Epoch, FileId, Lockable, Principal, PublicKey, Rules, Secret,
     ServerId, SessionId, StoreId,
 };
 use imbl::OrdMap;
@@ -121,7 +121,7 @@ enum Part {
     Contended(Vec<(Lockable, u64)>),
     Clones(Vec<(ChunkHandle, Cloning)>),
     Rules(u16),
-    /// Missing before `DETAILS_RULES`, because earlier builds cannot decode it.
+    /// Missing before `Feature::StoreDetails`, because earlier builds cannot decode it.
     StoreDetails(Vec<(StoreId, StoreDetails)>),
     /// Certificates: version, authorities, and the number of the next client. This part and the following are
     /// missing in open clusters, because earlier builds cannot decode them.
@@ -136,21 +136,21 @@ enum Part {
     RemovedServers(Vec<(ServerId, ())>),
     /// `Metadata::homes`.
     Homes(Vec<(FileId, FileId)>),
-    /// Members with a certificate of the latest authority. Missing before `LIMITS_RULES`, because earlier builds
+    /// Members with a certificate of the latest authority. Missing before `Feature::LimitedClients`, because earlier builds
     /// cannot decode it.
     Renewed(Vec<(Principal, ())>),
     /// The keys that masters had before a rotation. The same holds for it.
     EarlierKeys(Vec<(u64, PublicKey)>),
-    /// Delegations of directories. Empty before `DELEGATION_RULES`, because earlier builds cannot decode these parts.
+    /// Delegations of directories. Empty before `Feature::Delegations`, because earlier builds cannot decode these parts.
     DelegationHolders(Vec<(ClientId, DelegationHolder)>),
     Delegations(Vec<(FileId, ClientId)>),
     ContendedDirectories(Vec<(FileId, u64)>),
-    /// `Metadata::overwriting`. Empty before `OVERWRITING_RULES`, because earlier builds cannot decode it.
+    /// `Metadata::overwriting`. Empty before `Feature::Overwriting`, because earlier builds cannot decode it.
     Overwriting(Vec<(FileId, Mark)>),
-    /// Empty before `OBJECT_RULES`, like the next one, because earlier builds cannot decode them.
+    /// Empty before `Feature::Objects`, like the next one, because earlier builds cannot decode them.
     S3Keys(Vec<(ClientNumber, S3KeyRecord)>),
     Gateways(Vec<(ClientNumber, ())>),
-    /// `Tree::tags`. Empty before `OBJECT_RULES`, because earlier builds cannot decode these parts.
+    /// `Tree::tags`. Empty before `Feature::Objects`, because earlier builds cannot decode these parts.
     Tags(Vec<(FileId, ContentTag)>),
     OtherTags(Vec<(FileId, Option<ContentTag>)>),
     /// Some bytes of another part that is longer than `PART_BYTES_MAX`. Earlier builds can decode neither.
@@ -158,13 +158,13 @@ enum Part {
         bytes: Vec<u8>,
         is_last: bool,
     },
-    /// Empty before `POSITION_RULES`, because earlier builds cannot decode it.
+    /// Empty before `Feature::LogPositions`, because earlier builds cannot decode it.
     StorePositions(Vec<(StoreId, (SessionId, u64))>),
-    /// Missing before `SIZE_RULES`, because earlier builds cannot decode it.
+    /// Missing before `Feature::AcceptSize`, because earlier builds cannot decode it.
     AcceptedSize(AcceptedSize),
-    /// Empty before `HISTORY_RULES`, because earlier builds cannot decode it.
+    /// Empty before `Feature::HistoryKeepers`, because earlier builds cannot decode it.
     HistoryKeepers(Vec<(ClientNumber, ())>),
-    /// Empty before `ERASURE_RULES`, like the next three, because earlier builds cannot decode them.
+    /// Empty before `Feature::Erasure`, like the next three, because earlier builds cannot decode them.
     StripSets(Vec<(u32, Vec<StoreId>)>),
     Codings(Vec<(ChunkHandle, Coding)>),
     Jobs(Vec<(ChunkHandle, Job)>),
@@ -196,7 +196,7 @@ impl Metadata {
             ),
             table: stores.version,
         }))?;
-        out(Part::Rules(self.rules))?;
+        out(Part::Rules(self.rules.0))?;
         parts(self.tree.inodes.iter(), Part::Inodes, &mut out)?;
         let entries = self.tree.dentries.iter();
         let entries = entries.map(|((parent, name), child)| ((*parent, name.bytes().to_vec()), child));
@@ -444,7 +444,7 @@ impl Metadata {
                     list.into_iter().for_each(|(id, tag)| tags.set(id, tag));
                 }
                 Part::Rules(number) if number > RULES => return Err(Code::UnknownVersion),
-                Part::Rules(number) => state.rules = number,
+                Part::Rules(number) => state.rules = Rules(number),
             }
         }
         // Replica sets and policies come after what refers to them, so references are checked at the end.

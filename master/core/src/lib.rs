@@ -58,7 +58,7 @@ use common::limits::PAGE_BYTES_MAX;
 use common::wire::chunk_master::StoreReply;
 use common::wire::client_master::{MasterReply, Quota};
 use common::wire::erasure::ErasurePolicy;
-use common::{ChunkHandle, Code, FileId, Refusal};
+use common::{ChunkHandle, Code, Feature, FileId, Refusal, Rules};
 use imbl::OrdMap;
 use namespace::trash::Trash;
 use namespace::unnamed::Unnamed;
@@ -69,11 +69,8 @@ use tree::Tree;
 use tree::packed::Number;
 use tree::policies::FilePolicies;
 
-/// The latest state machine version that this build knows. A version defines what each entry does to the
-/// state, placement included, and what the reply is. To change that, increase this number, and keep the old
-/// behaviour for entries before (`Metadata::rules`): masters with different builds, and masters that start
-/// from Raft snapshots of different age, must reach the same state.
-pub const RULES: u16 = 13;
+/// The latest state machine version that this build knows. `common::rules` says what each version is.
+pub const RULES: u16 = Rules::LATEST.0;
 
 /// The requested value, or a refusal.
 pub type Answer<T> = Result<T, Refusal>;
@@ -87,7 +84,7 @@ pub const ROOT: FileId = FileId::ROOT;
 pub struct Metadata {
     /// The state machine version in effect. It is 0, which means the same as 1, until the masters of a new
     /// cluster have agreed on one.
-    rules: u16,
+    rules: Rules,
     /// The log's time in nanoseconds. Only the stamps of entries advance it.
     clock_ns: u64,
     /// The number of applied entries, and a digest of all replies to them. Equal on all masters.
@@ -159,7 +156,7 @@ impl Metadata {
         let stores =
             StoreTables { next_store: 1, next_server: 1, next_session: 1, version: 1, ..Default::default() };
         Metadata {
-            rules: 0,
+            rules: Rules::default(),
             clock_ns: 0,
             applied: 0,
             digest: 0,
@@ -286,7 +283,7 @@ impl Metadata {
             }
             Command::Rules { number } => {
                 assert!(*number <= RULES, "the caller stops at a version that this build does not know");
-                self.rules = self.rules.max(*number);
+                self.rules = Rules(self.rules.0.max(*number));
                 Reply::Client(MasterReply::Done)
             }
         }
@@ -294,7 +291,12 @@ impl Metadata {
 
     /// The state machine version in effect.
     pub fn rules(&self) -> u16 {
-        self.rules
+        self.rules.0
+    }
+
+    /// Whether the state machine version in effect has a feature.
+    pub fn has(&self, feature: Feature) -> bool {
+        self.rules.has(feature)
     }
 
     /// The log's time, in nanoseconds.
@@ -409,9 +411,9 @@ pub fn require(holds: bool, code: Code, about: impl std::fmt::Display) -> Answer
     if holds { Ok(()) } else { Err(Refusal::new(code, about)) }
 }
 
-/// Refuses `what` unless the state machine version in effect is at least `since`.
-fn require_rules(rules: u16, since: u16, what: &str) -> Answer<()> {
-    require(rules >= since, Code::UnknownVersion, format_args!("not all masters know {what} yet"))
+/// Refuses `what` unless the state machine version in effect has the feature.
+fn require_rules(rules: Rules, feature: Feature, what: &str) -> Answer<()> {
+    require(rules.has(feature), Code::UnknownVersion, format_args!("not all masters know {what} yet"))
 }
 
 fn mix(digest: u64, reply: &Reply) -> u64 {

@@ -20,11 +20,7 @@ use common::limits::LINKS_MAX;
 use common::wire::client_master::{ExpectedKind, FileKind, MasterReply, Mutation, NameChange, Owner};
 use common::wire::objects::ObjectReply;
 use common::wire::path::{Route, entry_path};
-use common::{Code, FileId};
-use trash::NAMES_RULES;
-
-/// Since this version, a refused change leaves the state as it was.
-pub(crate) const UNTRACED_RULES: u16 = 3;
+use common::{Code, Feature, FileId};
 
 /// What happens to a file when another one takes its name.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -53,7 +49,8 @@ impl Metadata {
         // Missing directories are created before all reasons for a refusal are checked. After a refusal, the
         // old state is restored. Copying it takes no time, but makes the changes that follow slower, so it is
         // copied only where this can happen.
-        let undoes = self.rules >= UNTRACED_RULES && change.paths.iter().any(|used| self.makes_parents(used));
+        let undoes = self.rules.has(Feature::RefusalsChangeNothing)
+            && change.paths.iter().any(|used| self.makes_parents(used));
         let moves_links = self.may_move_links(mutation, &change);
         let before = (undoes || moves_links).then(|| self.clone());
         let answer = change.refuse_in_snapshot().and_then(|()| {
@@ -433,7 +430,7 @@ impl Metadata {
         if !named {
             self.remember_home(old, parent);
             self.trash.add(old, path, now, self.clock_ns);
-        } else if self.rules >= NAMES_RULES {
+        } else if self.rules.has(Feature::TrashKeepsNames) {
             // The directory decides which limited clients may see this name.
             self.trash.add(old, &entry_path(parent, name), now, self.clock_ns);
         }
@@ -454,7 +451,7 @@ impl Metadata {
         let minus = old.map_or(Totals::NOTHING, |old| self.tree.weight(old));
         self.within_quotas(parent, minus, Totals::of_entries(1), |_| false)?;
         if old.is_some() {
-            match self.rules >= NAMES_RULES {
+            match self.rules.has(Feature::TrashKeepsNames) {
                 true => self.delete_entry(parent, &name, path, now),
                 false => self.replace_entry(parent, &name, now),
             }

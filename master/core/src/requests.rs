@@ -34,7 +34,7 @@ use crate::{Answer, Metadata, require};
 use common::limits::{NAME_BYTES_MAX, PATH_BYTES_MAX};
 use common::wire::client_master::{MasterRequest, Mutation, SNAPSHOT_DIR};
 use common::wire::path::Route;
-use common::{ChunkHandle, Code, FileId, Refusal};
+use common::{ChunkHandle, Code, Feature, FileId, Refusal};
 use std::borrow::Cow;
 
 /// All that is known of a request without carrying it out. `Description::new` is the most careful one, and
@@ -207,8 +207,8 @@ impl<'a> Description<'a> {
         Description { limited, ..self }
     }
 
-    fn since(self, rules: u16) -> Self {
-        Description { rules, ..self }
+    fn since(self, feature: Feature) -> Self {
+        Description { rules: self.rules.max(feature.version()), ..self }
     }
 
     /// The change deletes or returns something, or is needed to continue with existing files.

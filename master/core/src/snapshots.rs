@@ -14,19 +14,13 @@ pub(crate) mod table;
 use crate::tree::inode::{Body, FilePart, Inode};
 use crate::tree::{Tree, or_not_found, refuse, require_at, route};
 use crate::{Answer, Chunk, Limits, Metadata, page};
-use common::erasure::ERASURE_RULES;
 use common::limits::NAME_BYTES_MAX;
 use common::wire::ChunkConfig;
 use common::wire::chunk_master::StoreReply;
 use common::wire::client_master::{Attr, FileKind, MasterReply, SNAPSHOT_DIR, SnapshotInfo};
 use common::wire::path::Route;
-use common::{ChunkHandle, Code, Epoch, FileId, Refusal, StoreId};
+use common::{ChunkHandle, Code, Epoch, Feature, FileId, Refusal, StoreId};
 use table::{Snapshot, SnapshotHead};
-
-/// Since this version, the deletion of a snapshot drops the unfinished forks that only it needed.
-const ABANDONED_FORKS_RULES: u16 = 10;
-/// Since this version, the deletion of a snapshot ends the clones in progress.
-const ENDED_CLONES_RULES: u16 = 12;
 
 /// What a path leads to.
 pub(crate) enum PathTarget {
@@ -58,12 +52,12 @@ impl Metadata {
         let root = self.tree.resolve(path)?;
         let number = or_not_found(self.snapshots.find(root, name), name)?;
         self.snapshots.remove(number);
-        if self.rules >= ENDED_CLONES_RULES {
+        if self.rules.has(Feature::EndedClones) {
             // A clone from this snapshot may not have its fork yet, and writes to the chunk no longer wait for one of the
             // snapshot's. The state does not say which clones these are. The clients of the others copy the data instead.
             self.drop_clones();
         }
-        if self.rules >= ABANDONED_FORKS_RULES {
+        if self.rules.has(Feature::AbandonedForks) {
             // A primary that has restarted or was replaced does not return to its fork before the next write.
             let forking = self.snapshots.tables().forking.keys().copied();
             let unneeded = forking.filter(|handle| self.snapshots.needed_by(*handle, &self.chunks).is_none());
@@ -209,7 +203,7 @@ impl Metadata {
             // chunk. The primary has to learn that before it asks again.
             if let Some(length) = self.truncated_length(handle) {
                 self.chunks.change(handle, |chunk| chunk.length = length);
-                if self.rules >= ERASURE_RULES {
+                if self.rules.has(Feature::Erasure) {
                     // A truncation of strips is answered before this. If this answer is lost, the primary must not hear
                     // next that it can go on, so its epoch ends.
                     self.repairs.cancel(handle);

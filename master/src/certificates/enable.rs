@@ -12,9 +12,9 @@ use crate::directory::credential;
 use crate::raft::members;
 use crate::server::Master;
 use anyhow::{Context, anyhow, bail, ensure};
-use common::wire::access::{ACCESS_RULES, AccessReply, AccessRequest, Applicant, Role};
+use common::wire::access::{AccessReply, AccessRequest, Applicant, Role};
 use common::wire::client_master::{MasterReply, MasterRequest};
-use common::{ClusterId, Code, PeerIdentity, Principal, PublicKey};
+use common::{ClusterId, Code, Feature, PeerIdentity, Principal, PublicKey};
 use common_net::{Authority, Conn, Credential, CredentialFile, Plain, Token, join};
 use futures::future::try_join_all;
 use master_core::{AccessCommand, Command, Founder, Reply};
@@ -282,7 +282,7 @@ async fn close(
     if state().access().is_founded() {
         return closing.remove(FOUNDING);
     }
-    ensure!(state().rules() >= ACCESS_RULES, "not all masters know certificates: upgrade them first");
+    ensure!(state().has(Feature::Certificates), "not all masters know certificates: upgrade them first");
 
     closing.begin(&authority.private, &founders)?;
     certify_itself(master, closing, &public).await?;

@@ -5,9 +5,8 @@
 use crate::directory::read_if_exists;
 use crate::server::Master;
 use anyhow::{Context, ensure};
-use common::wire::access::ACCESS_RULES;
 use common::wire::client_master::MasterReply;
-use common::{ClusterId, Principal};
+use common::{ClusterId, Feature, Principal};
 use common_net::{Authority, CredentialFile, write_for_owner_of_directory};
 use master_core::{AccessCommand, AuthorityKey, Command, Founder, Reply};
 use std::io::ErrorKind;
@@ -72,17 +71,21 @@ pub(crate) fn read(dir: &Path) -> anyhow::Result<Option<AccessCommand>> {
 /// Founds the cluster if this master leads, and deletes the file when any master has done so.
 pub(crate) async fn run(master: Arc<Master>, entry: AccessCommand) {
     loop {
-        let (rules, is_founded) = {
+        let (has_certificates, is_founded) = {
             let state = master.leader.state();
-            (state.rules(), state.access().is_founded())
+            (state.has(Feature::Certificates), state.access().is_founded())
         };
         if is_founded {
             break;
         }
         if let Some(term) = master.leader.leading_term() {
             // All masters of a closed cluster know these rules: earlier builds have no TLS.
-            let rules_known = rules >= ACCESS_RULES
-                || master.leader.propose(Command::Rules { number: ACCESS_RULES }, Some(term)).await.is_ok();
+            let rules_known = has_certificates
+                || master
+                    .leader
+                    .propose(Command::Rules { number: Feature::Certificates.version() }, Some(term))
+                    .await
+                    .is_ok();
             if rules_known {
                 let found = master.leader.propose(Command::Access(entry.clone()), Some(term)).await;
                 if let Ok(Reply::Client(MasterReply::Refused { code, about, .. })) = found {

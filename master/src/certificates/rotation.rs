@@ -9,9 +9,9 @@ use crate::config::CREDENTIAL;
 use crate::directory::{credential, read_if_exists};
 use crate::server::Master;
 use anyhow::{Context, bail};
-use common::wire::access::{AccessRequest, LIMITS_RULES};
+use common::wire::access::AccessRequest;
 use common::wire::client_master::{MasterReply, MasterRequest};
-use common::{PeerIdentity, Principal, PublicKey};
+use common::{Feature, PeerIdentity, Principal, PublicKey};
 use common_net::{Authority, Credential, CredentialFile, new_key, public_key};
 use master_core::{AccessCommand, Command, Reply};
 use std::path::Path;
@@ -98,7 +98,7 @@ async fn record_renewed(master: &Master) {
     let mut members = master.last_uses.with_certificate_of(authority);
     {
         let state = master.leader.state();
-        if state.rules() < LIMITS_RULES {
+        if !state.has(Feature::LimitedClients) {
             return;
         }
         let access = state.access();
@@ -124,7 +124,7 @@ async fn replace_key(master: &Master) -> anyhow::Result<()> {
         // the state for an old one from then on.
         let has_followed = own.authorities().starts_with(&access.trusted());
         has_followed
-            && state.rules() >= LIMITS_RULES
+            && state.has(Feature::LimitedClients)
             && access.is_outdated(who)
             && access.key_of(who).is_some()
     };

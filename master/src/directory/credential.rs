@@ -4,8 +4,7 @@
 use crate::config::{Config, FOUNDING};
 use crate::directory::read_if_exists;
 use anyhow::{Context, bail, ensure};
-use common::Principal;
-use common::wire::access::ACCESS_RULES;
+use common::{Feature, Principal, Rules};
 use common_net::{Credential, CredentialFile, Credentials, Plain, write_private};
 use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
@@ -97,8 +96,8 @@ pub(crate) fn load(config: &Config) -> anyhow::Result<Credentials> {
         let owner = owner.map_or("nobody".into(), |owner| owner.to_string());
         bail!("{} is the credential of {owner}, not of master {}", path.display(), config.id);
     }
-    if config.rules.is_some_and(|rules| rules < ACCESS_RULES) {
-        bail!("rules: a cluster with certificates needs {ACCESS_RULES} or later");
+    if config.rules.is_some_and(|rules| !Rules(rules).has(Feature::Certificates)) {
+        bail!("rules: a cluster with certificates needs {} or later", Feature::Certificates.version());
     }
     if !closed.try_exists().with_context(|| format!("read {}", closed.display()))? {
         write(&closed, "")?;

@@ -155,6 +155,3 @@ pub(crate) fn members(raft: &Raft) -> BTreeMap<u64, RaftNode> {
     let metrics = metrics.borrow_watched();
     metrics.membership_config.membership().nodes().map(|(id, node)| (*id, node.clone())).collect()
 }
-
-/// The first state machine version in which all masters can read recorded directories.
-pub(crate) const DIRECTORY_RULES: u16 = 3;

@@ -12,7 +12,7 @@ pub struct RaftNode {
     /// Its address.
     pub addr: String,
     /// The random number of its data directory. Earlier builds cannot read it, so it is recorded only when
-    /// all masters can (`DIRECTORY_RULES`).
+    /// all masters can (`Feature::MasterDirectories`).
     pub directory: Option<u128>,
 }
 

@@ -8,12 +8,9 @@ use crate::certificates::enable;
 use crate::raft::members;
 use crate::rpc::slow::Steps;
 use common::limits::{LIST_PAGE_MAX, SESSION_MS};
-use common::wire::access::{
-    AccessReply, AccessRequest, Applicant, HISTORY_RULES, LIMITS_RULES, MemberItem, Role,
-};
+use common::wire::access::{AccessReply, AccessRequest, Applicant, MemberItem, Role};
 use common::wire::client_master::{MasterChange, MasterReply, MasterRequest, Mutation};
-use common::wire::objects::OBJECT_RULES;
-use common::{Code, FileId, PeerIdentity, Principal, PublicKey, Refusal, ServerId};
+use common::{Code, Feature, FileId, PeerIdentity, Principal, PublicKey, Refusal, ServerId};
 use common_net::Authority;
 use master_core::{
     AccessCommand, Answerer, Asker, AuthorityKey, Command, Description, Limits, Need, Reply, describe,
@@ -235,12 +232,14 @@ impl Rpc {
             // While an open cluster gets certificates, some masters have one already.
             AccessRequest::Join { .. } => deny(Code::Unexpected, format!("{who} has a certificate already")),
             AccessRequest::Admit { applicant } => {
-                let (rules, keeps_history) = match applicant.role {
-                    Role::Master { .. } | Role::Server { .. } | Role::Client { .. } => (0, false),
-                    Role::Gateway { .. } => (OBJECT_RULES, false),
-                    Role::HistoryKeeper { .. } => (HISTORY_RULES, true),
+                let (feature, keeps_history) = match applicant.role {
+                    Role::Master { .. } | Role::Server { .. } | Role::Client { .. } => (None, false),
+                    Role::Gateway { .. } => (Some(Feature::Objects), false),
+                    Role::HistoryKeeper { .. } => (Some(Feature::HistoryKeepers), true),
                 };
-                self.wait_for_rules(rules).await?;
+                if let Some(feature) = feature {
+                    self.wait_for_feature(feature).await?;
+                }
                 let is_limited = keeps_history
                     || applicant.role.rights().is_some_and(|rights| rights.root != FileId::ROOT);
                 if is_limited {
@@ -377,10 +376,10 @@ impl Rpc {
         Ok(MasterReply::Access(AccessReply::Certificate { who, der, authorities: access.trusted() }))
     }
 
-    /// Waits until a state machine version is in effect. New masters agree on the latest one within a moment.
-    pub(super) async fn wait_for_rules(&self, rules: u16) -> Result<(), Refusal> {
+    /// Waits until a feature of the state machine is in effect. New masters agree on the latest one within a moment.
+    pub(super) async fn wait_for_feature(&self, feature: Feature) -> Result<(), Refusal> {
         let began = Instant::now();
-        while self.leader.state().rules() < rules {
+        while !self.leader.state().has(feature) {
             if began.elapsed() > Duration::from_millis(2 * SESSION_MS) {
                 let why = "not all masters know it yet; `cairn admin status` names those that are waited for";
                 return Err(Refusal::new(Code::UnknownVersion, why));
@@ -392,7 +391,7 @@ impl Rpc {
 
     /// Makes a new authority. All members get certificates of it, before the rotation is finished.
     async fn rotate(&self) -> Served {
-        self.wait_for_rules(LIMITS_RULES).await?;
+        self.wait_for_feature(Feature::LimitedClients).await?;
         let new = Authority::new();
         let authority = AuthorityKey { public: new.public(), private: new.secret() };
         self.change_access(AccessCommand::Rotate { authority }).await

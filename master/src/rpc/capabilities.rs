@@ -5,12 +5,12 @@ use super::Rpc;
 use super::denied::{Served, deny};
 use common::limits::SESSION_MS;
 use common::wire::ChunkConfig;
-use common::wire::access::{AccessList, CAPABILITY_FORM, LIMITS_RULES};
+use common::wire::access::{AccessList, CAPABILITY_FORM};
 use common::wire::client_chunk::Capability;
 use common::wire::client_master::MasterReply;
 use common::wire::delegation::DelegationReply;
 use common::wire::objects::ObjectReply;
-use common::{ChunkHandle, Code, StoreId};
+use common::{ChunkHandle, Code, Feature, StoreId};
 use common_net::StoreKey;
 use master_core::{Access, Limits, Metadata};
 use std::time::{Duration, Instant};
@@ -130,7 +130,7 @@ impl Rpc {
     /// Why no client can be limited to a directory at present, if so: a master or a store of an earlier build
     /// would serve it like any other client, or not at all.
     fn why_no_limits(&self) -> Option<String> {
-        if self.leader.state().rules() < LIMITS_RULES {
+        if !self.leader.state().has(Feature::LimitedClients) {
             return Some("not all masters know clients that are limited to a directory: upgrade them".into());
         }
         let lacking =

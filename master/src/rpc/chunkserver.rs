@@ -7,11 +7,13 @@ use super::denied::Denied;
 use crate::leader::NotServing;
 use common::wire::Late;
 use common::wire::chunk_master::{
-    DETAILS_RULES, LogEntry, StoreDetails, StoreHeartbeat, StoreReply, StoreRequest, TruncationCursor,
+    LogEntry, StoreDetails, StoreHeartbeat, StoreReply, StoreRequest, TruncationCursor,
 };
 use common::wire::slow::SlowRequest;
 use common::wire::strips::{JobFailure, JobReport};
-use common::{ChunkHandle, Code, Epoch, PeerIdentity, Refusal, ServerId, SessionId, Span, StoreId, Time};
+use common::{
+    ChunkHandle, Code, Epoch, Feature, PeerIdentity, Refusal, ServerId, SessionId, Span, StoreId, Time,
+};
 use master_core::leader::{Heartbeat, Judgement, KnownAccess, Leadership, Renewed, ReplicaReport};
 use master_core::{Answer, Command, Decision, FailureReport, Metadata, Reply};
 use std::time::Instant;
@@ -292,7 +294,7 @@ impl Rpc {
             return Err(refused(Refusal::new(Code::BadArgument, "a store's details are too long")));
         }
         let news = self.read(|state| {
-            if state.rules() < DETAILS_RULES {
+            if !state.has(Feature::StoreDetails) {
                 return Err(Refusal::new(Code::UnknownVersion, "not all masters know it yet"));
             }
             let found = state.stores().by_uuid(uuid).filter(|(_, s)| s.register.incarnation == incarnation);

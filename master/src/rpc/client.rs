@@ -6,11 +6,11 @@ use super::denied::{Served, deny};
 use super::{Rpc, admin};
 use crate::leader::wall_ns;
 use common::limits::SESSION_MS;
-use common::wire::chunk_master::{DETAILS_RULES, StoreReply};
+use common::wire::chunk_master::StoreReply;
 use common::wire::client_master::{
-    CONDITION_RULES, MasterChange, MasterReply, MasterRequest, Mutation, Remaining, SnapshotInfo,
+    MasterChange, MasterReply, MasterRequest, Mutation, Remaining, SnapshotInfo,
 };
-use common::{ChunkHandle, Code, Epoch, PeerIdentity, Refusal, RequestId};
+use common::{ChunkHandle, Code, Epoch, Feature, PeerIdentity, Refusal, RequestId};
 use master_core::leader::WantedRange;
 use master_core::{
     Answerer, Asker, Command, Decision, Description, Limits, Metadata, Reply, describe_mutation, require,
@@ -88,10 +88,8 @@ impl Rpc {
                 self.query(check).await.map(|()| MasterReply::Done)
             }
             MasterRequest::Time => {
-                self.query(|state| {
-                    require(state.rules() >= CONDITION_RULES, Code::UnknownVersion, NOT_KNOWN)
-                })
-                .await?;
+                self.query(|state| require(state.has(Feature::Conditions), Code::UnknownVersion, NOT_KNOWN))
+                    .await?;
                 Ok(MasterReply::Time(wall_ns()))
             }
             MasterRequest::Health => self.health().await,
@@ -211,7 +209,7 @@ impl Rpc {
     async fn before_forgetting(&self, request: RequestId, mutation: &Mutation) -> Served<()> {
         let Mutation::Forget { store } = mutation else { return Ok(()) };
         let check = |state: &Metadata| {
-            require(state.rules() >= DETAILS_RULES, Code::UnknownVersion, NOT_KNOWN)?;
+            require(state.has(Feature::StoreDetails), Code::UnknownVersion, NOT_KNOWN)?;
             if state.is_answered(request) { Ok(()) } else { state.may_forget(*store) }
         };
         self.query(check).await

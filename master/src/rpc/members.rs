@@ -4,10 +4,10 @@ use super::Rpc;
 use super::denied::{Denied, Served, deny};
 use crate::leader::NotOffered;
 use crate::raft::peers::mismatch;
-use crate::raft::{DIRECTORY_RULES, RaftNode, TypeConfig, members};
+use crate::raft::{RaftNode, TypeConfig, members};
 use common::limits::RAFT_HEARTBEAT_MS;
 use common::wire::client_master::{MasterChange, MasterIdentity, MasterReply};
-use common::{Code, Principal, Refusal};
+use common::{Code, Feature, Principal, Refusal};
 use master_core::members::Members;
 use master_core::{AccessCommand, Command, require};
 use openraft::ChangeMembers;
@@ -105,7 +105,7 @@ impl Rpc {
                 "master {id} leads a group of its own: its `initial` must be empty when it is first started. Make its directory anew"
             )));
         }
-        let knows = self.leader.state().rules() >= DIRECTORY_RULES;
+        let knows = self.leader.state().has(Feature::MasterDirectories);
         let node = RaftNode { addr: addr.clone(), directory: found.directory.filter(|_| knows) };
         self.change(ChangeMembers::AddNodes(BTreeMap::from([(id, node)])), true).await?;
         let added = async {

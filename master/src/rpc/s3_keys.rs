@@ -4,9 +4,8 @@ use super::Rpc;
 use super::denied::Served;
 use common::wire::access::AccessReply;
 use common::wire::client_master::MasterReply;
-use common::wire::objects::OBJECT_RULES;
 use common::wire::s3_keys::{NewS3Key, S3_KEY_PAGE_MAX};
-use common::{ClientNumber, PeerIdentity};
+use common::{ClientNumber, Feature, PeerIdentity};
 use master_core::AccessCommand;
 
 /// The first page of some items, and whether there are more.
@@ -16,7 +15,7 @@ fn page<T>(mut all: impl Iterator<Item = T>) -> (Vec<T>, bool) {
 
 impl Rpc {
     pub(super) async fn add_s3_key(&self, key: NewS3Key) -> Served {
-        self.wait_for_rules(OBJECT_RULES).await?;
+        self.wait_for_feature(Feature::Objects).await?;
         self.change_access(AccessCommand::AddS3Key(key)).await
     }
 

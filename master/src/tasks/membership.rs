@@ -2,10 +2,10 @@
 //! masters have moved. Warns about clocks that differ.
 
 use crate::raft::peers::mismatch;
-use crate::raft::{DIRECTORY_RULES, RaftNode, members};
+use crate::raft::{RaftNode, members};
 use crate::server::Master;
-use common::Code;
 use common::wire::client_master::{MasterIdentity, MasterReply, MasterRequest};
+use common::{Code, Feature};
 use common_net::{Conn, NetError};
 use futures::future::join_all;
 use master_core::members::{OwnAddress, Reached, clock_is_off};
@@ -160,7 +160,7 @@ async fn promote(master: &Master) {
 async fn record(master: &Master, answers: &[(u64, Conn, MasterIdentity)], own_address: &mut OwnAddress) {
     let Ok(_turn) = master.changes.try_lock() else { return };
     let members = members(&master.leader.raft);
-    let knows = master.leader.state().rules() >= DIRECTORY_RULES;
+    let knows = master.leader.state().has(Feature::MasterDirectories);
     let own = master.identity();
     let mut changed = BTreeMap::new();
     let mut compare = |id: u64, addr: &str, directory: Option<u128>| {

@@ -4,8 +4,7 @@ use crate::handles::unsaved;
 use crate::journal::{Inherited, Journal, Kind};
 use crate::operations::{Mount, SEALED_WITHIN};
 use client::{Error, KnownErrors, OpenFile, Unsaved};
-use common::wire::client_master::DESCRIBED_RULES;
-use common::{ClientId, FileId};
+use common::{ClientId, Feature, FileId};
 use fuser::FileHandle;
 use futures::future::join_all;
 use std::sync::Arc;
@@ -22,7 +21,7 @@ impl Mount {
             self.client.fence(ClientId(u128::from(high) << 64 | u128::from(low))).await?;
         }
         let has_files = !inherited.look::<0>(Kind::Handle).is_empty();
-        let may_be_described = has_files && self.client.status().await?.rules.0 >= DESCRIBED_RULES;
+        let may_be_described = has_files && self.client.status().await?.has(Feature::BeginWrite);
 
         inherited.take::<2>(Kind::Client).for_each(drop);
         let record = journal.add(Kind::Client, &[0, 0], &[]);

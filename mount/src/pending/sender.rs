@@ -13,8 +13,8 @@ use crate::pending::new_contents::NewContents;
 use crate::pending::tree_removal::TreeRemoval;
 use client::write_behind::{AfterFailure, Change, DelegationRequest, Named, ReservedFile, WriteBehind};
 use client::{ChunkInfo, Client, Error, Policy, boot_time};
-use common::wire::delegation::{DELEGATION_RULES, DelegationReply, WIDE_DELEGATION_RULES};
-use common::{ClientId, Code, FileId, Time};
+use common::wire::delegation::DelegationReply;
+use common::{ClientId, Code, Feature, FileId, Time};
 use mark::{Core, CoreGuard};
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::io;
@@ -44,7 +44,7 @@ pub struct WriteBehindSender {
     /// The name of this mount in the masters' lists.
     name: String,
     core: Mutex<Core>,
-    /// Whether the masters knew `WIDE_DELEGATION_RULES` when the mount began.
+    /// Whether the masters knew `Feature::WideDelegations` when the mount began.
     is_wide: bool,
     /// The id for delegations.
     holder: Mutex<ClientId>,
@@ -103,8 +103,8 @@ impl WriteBehindSender {
     /// # Errors
     /// The masters do not know delegations, or cannot be reached.
     pub async fn start(client: Client, handles: Arc<Handles>, name: String) -> io::Result<Arc<Self>> {
-        client.wait_for_rules(DELEGATION_RULES, |_| {}).await.map_err(io::Error::other)?;
-        let is_wide = client.status().await.map_err(io::Error::other)?.rules.0 >= WIDE_DELEGATION_RULES;
+        client.wait_for_feature(Feature::Delegations, |_| {}).await.map_err(io::Error::other)?;
+        let is_wide = client.status().await.map_err(io::Error::other)?.has(Feature::WideDelegations);
         let explain = |error: Error| match error.code() {
             Some(Code::NoRight) => io::Error::other(if is_wide {
                 "a client that keeps history or may only read cannot delay changes: mount without write-behind"

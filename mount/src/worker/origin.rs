@@ -7,7 +7,7 @@ use crate::kernel::connection::{Offer, Terms};
 use crate::kernel::identity::Identity;
 use crate::{Options, kernel};
 use client::{Client, ClientFile};
-use common::wire::client_master::ACL_RULES;
+use common::Feature;
 use fuser::{Config, Filesystem, KernelConfig, MountOption, Request, Session, SessionACL};
 use std::io;
 use std::path::Path;
@@ -66,7 +66,8 @@ impl Origin {
     /// For a mount that is about to be made.
     pub async fn new(client: &Client, identity: Identity, point: &Path) -> io::Result<Origin> {
         // Masters of an earlier build refuse this at once. After a start they may need a moment to agree.
-        let agreed = tokio::time::timeout(AGREED_WITHIN, client.wait_for_rules(ACL_RULES, |_| {})).await;
+        let agreed =
+            tokio::time::timeout(AGREED_WITHIN, client.wait_for_feature(Feature::Acls, |_| {})).await;
         let (name, has_acls) = (kernel::name(point), matches!(agreed, Ok(Ok(_))));
         let credential =
             identity.credential_file.as_ref().map(std::fs::read_to_string).transpose()?.unwrap_or_default();

@@ -184,7 +184,7 @@ impl WriteBehind {
     }
 
     /// Gives such a file another name in its directory, as `git` does with each object. The masters must know
-    /// `WIDE_DELEGATION_RULES`.
+    /// `Feature::WideDelegations`.
     pub fn link(&mut self, file: FileId, place: Place, now: Time, now_ns: i64) -> Local<Attr> {
         if let Some(refused) = self.cannot_create(&place, now) {
             return refused;

@@ -3,9 +3,8 @@
 
 use super::{MemberRecord, check_name, refuse};
 use crate::{Answer, Metadata, require, require_rules};
-use common::wire::access::ACCESS_RULES;
 use common::wire::chunk_master::Register;
-use common::{Code, Principal, PublicKey, ServerId, StoreId};
+use common::{Code, Feature, Principal, PublicKey, ServerId, StoreId};
 
 impl Metadata {
     /// Whether a store may be registered by this chunkserver; `None` if it has no certificate.
@@ -14,7 +13,7 @@ impl Metadata {
             None if self.access.is_closed() => refuse(Code::NoRight, "a chunkserver needs a credential file"),
             None => self.may_register_plain(register),
             Some(by) => {
-                require_rules(self.rules, ACCESS_RULES, "it")?;
+                require_rules(self.rules, Feature::Certificates, "it")?;
                 require(self.access.servers.contains_key(&by), Code::CredentialRemoved, by)
             }
         }

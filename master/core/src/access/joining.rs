@@ -2,10 +2,9 @@
 
 use super::{Access, ClientRecord, MemberRecord, Token, check_name, refuse};
 use crate::{Answer, Metadata, require};
-use common::wire::access::{Applicant, CLIENTS_MAX, HISTORY_RULES, Rights, Role};
+use common::wire::access::{Applicant, CLIENTS_MAX, Rights, Role};
 use common::wire::client_master::MasterReply;
-use common::wire::objects::OBJECT_RULES;
-use common::{ClientNumber, Code, Principal, PublicKey};
+use common::{ClientNumber, Code, Feature, Principal, PublicKey};
 
 /// How long a join token is valid, in nanoseconds of the log's time.
 const TOKEN_NS: u64 = 3600 * 1_000_000_000;
@@ -123,7 +122,7 @@ impl Metadata {
                 Ok(Principal::Server(id))
             }
             Role::Client { rights, ms } => self.admit_client(key, name, *rights, *ms).map(Principal::Client),
-            Role::Gateway { .. } if self.rules < OBJECT_RULES => {
+            Role::Gateway { .. } if !self.rules.has(Feature::Objects) => {
                 refuse(Code::UnknownVersion, "not all masters know gateways yet")
             }
             Role::Gateway { ms, .. } => {
@@ -131,7 +130,7 @@ impl Metadata {
                 self.access.gateways.insert(id, ());
                 Ok(Principal::Client(id))
             }
-            Role::HistoryKeeper { .. } if self.rules < HISTORY_RULES => {
+            Role::HistoryKeeper { .. } if !self.rules.has(Feature::HistoryKeepers) => {
                 refuse(Code::UnknownVersion, "not all masters know clients that keep history yet")
             }
             Role::HistoryKeeper { ms, .. } => {

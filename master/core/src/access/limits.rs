@@ -18,11 +18,11 @@ use crate::requests::{FileUse, Limited, Replaced, Use};
 use crate::tree::inode::NOWHERE;
 use crate::tree::require_at;
 use crate::{Answer, Description, Limits, LogCommand, Metadata, describe, describe_mutation, require};
-use common::wire::access::{ACCESS_RULES, Rights};
+use common::wire::access::Rights;
 use common::wire::client_master::{MasterReply, MasterRequest, Mutation, NameChange};
-use common::wire::delegation::{DelegationRequest, WIDE_DELEGATION_RULES};
+use common::wire::delegation::DelegationRequest;
 use common::wire::path::{PathBytes, Route, entry_path, inode_path};
-use common::{ChunkHandle, ClientNumber, Code, FileId, PeerIdentity, Principal, Refusal, RequestId};
+use common::{ChunkHandle, ClientNumber, Code, Feature, FileId, PeerIdentity, Principal, Refusal, RequestId};
 
 /// The fields with the paths of a request's description, in the same order. The paths of requests that are
 /// not named here are judged all the same, but stay as the client wrote them.
@@ -271,7 +271,7 @@ impl Metadata {
         use DelegationRequest::{Delegate, DelegateUnderQuota, Reserve};
         let Mutation::Delegation(request) = change else { return no_right(by.client) };
         match request {
-            _ if self.rules < WIDE_DELEGATION_RULES => no_right(by.client),
+            _ if !self.rules.has(Feature::WideDelegations) => no_right(by.client),
             Delegate { directory, .. }
             | DelegateUnderQuota { directory, .. }
             | Reserve { files: 1.., like: directory, .. } => self.limit_inode(by, *directory),
@@ -381,7 +381,7 @@ impl Metadata {
         lowest: u64,
         mutation: &Mutation,
     ) -> MasterReply {
-        if self.rules < ACCESS_RULES {
+        if !self.rules.has(Feature::Certificates) {
             return MasterReply::refused(Code::UnknownVersion, "not all masters know it yet");
         }
         let known = self.access.clients.get(&client);

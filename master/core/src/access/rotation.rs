@@ -4,13 +4,8 @@
 
 use super::{Access, MemberRecord, refuse};
 use crate::{Answer, require, require_rules};
-use common::wire::access::LIMITS_RULES;
 use common::wire::client_master::MasterReply;
-use common::{Code, Principal, PublicKey};
-
-/// From this state machine version on, the end of a rotation also ends all join tokens, and the masters still know
-/// afterwards which members have no certificate of the latest authority.
-const FINISH_RULES: u16 = 7;
+use common::{Code, Feature, Principal, PublicKey, Rules};
 
 impl Access {
     /// Whether more than one authority is trusted.
@@ -19,7 +14,7 @@ impl Access {
     }
 
     /// Whether the masters know which members have a certificate of the latest authority: during a rotation, and after
-    /// one that has ended by `FINISH_RULES`. Each rotation gives the masters new keys, so the list is not empty then.
+    /// one that has ended by `Feature::RotationEndsTokens`. Each rotation gives the masters new keys, so the list is not empty then.
     pub fn knows_renewed(&self) -> bool {
         self.is_rotating() || !self.renewed.is_empty()
     }
@@ -45,19 +40,19 @@ impl Access {
 
     /// A member was admitted: its key is new, and its certificate is of the latest authority. Masters sign for
     /// themselves.
-    pub(super) fn remember_new(&mut self, rules: u16, who: Principal) {
-        if self.knows_renewed() && rules >= LIMITS_RULES {
+    pub(super) fn remember_new(&mut self, rules: Rules, who: Principal) {
+        if self.knows_renewed() && rules.has(Feature::LimitedClients) {
             self.renewed.insert(who, ());
         }
     }
 
     pub(super) fn renewed(
         &mut self,
-        rules: u16,
+        rules: Rules,
         authority: &PublicKey,
         members: &[Principal],
     ) -> Answer<MasterReply> {
-        require_rules(rules, LIMITS_RULES, "it")?;
+        require_rules(rules, Feature::LimitedClients, "it")?;
         let is_latest = self.authority().is_some_and(|latest| latest.public == *authority);
         if self.knows_renewed() && is_latest {
             for who in members.iter().filter(|who| !matches!(who, Principal::Master(_))) {
@@ -69,8 +64,8 @@ impl Access {
         Ok(MasterReply::Done)
     }
 
-    pub(super) fn replace_key(&mut self, rules: u16, master: u64, key: PublicKey) -> Answer<MasterReply> {
-        require_rules(rules, LIMITS_RULES, "it")?;
+    pub(super) fn replace_key(&mut self, rules: Rules, master: u64, key: PublicKey) -> Answer<MasterReply> {
+        require_rules(rules, Feature::LimitedClients, "it")?;
         let who = Principal::Master(master);
         let Some(record) = self.masters.get(&master).cloned() else {
             return refuse(Code::CredentialRemoved, who);
@@ -94,7 +89,7 @@ impl Access {
         Ok(MasterReply::Done)
     }
 
-    pub(super) fn finish_rotation(&mut self, rules: u16) {
+    pub(super) fn finish_rotation(&mut self, rules: Rules) {
         // With its old key, a master could get a new certificate.
         let masters = self.masters().map(|(id, _)| Principal::Master(id));
         for who in masters.filter(|who| self.is_outdated(*who)).collect::<Vec<_>>() {
@@ -102,7 +97,7 @@ impl Access {
         }
         self.authorities.truncate(1);
         self.earlier_keys = Default::default();
-        if rules < FINISH_RULES {
+        if !rules.has(Feature::RotationEndsTokens) {
             self.renewed = Default::default();
             return;
         }

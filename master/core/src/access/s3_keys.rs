@@ -8,9 +8,9 @@ use crate::{Answer, Metadata, require_rules};
 use bincode::{Decode, Encode};
 use common::wire::access::{AccessReply, Rights};
 use common::wire::client_master::MasterReply;
-use common::wire::objects::{OBJECT_RULES, S3Key};
+use common::wire::objects::S3Key;
 use common::wire::s3_keys::{NewS3Key, S3_KEYS_MAX, S3KeyItem};
-use common::{ClientNumber, Code, FileId, PeerIdentity, Principal, Secret};
+use common::{ClientNumber, Code, Feature, FileId, PeerIdentity, Principal, Secret};
 use std::ops::Bound;
 
 /// A client with a shared secret.
@@ -126,7 +126,7 @@ impl Metadata {
     }
 
     pub(super) fn add_s3_key(&mut self, new: &NewS3Key) -> Answer<MasterReply> {
-        require_rules(self.rules, OBJECT_RULES, "S3 keys")?;
+        require_rules(self.rules, Feature::Objects, "S3 keys")?;
         new.check()?;
         let added = |client| Ok(MasterReply::Access(AccessReply::S3KeyAdded(client)));
         let rights = Rights { root: new.root, write: new.write, admin: false };

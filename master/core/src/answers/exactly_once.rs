@@ -5,13 +5,9 @@ use bincode::{Decode, Encode};
 use common::limits::CLIENT_ANSWERS_MAX;
 use common::wire::client_master::{MasterReply, Mutation};
 use common::wire::delegation::DelegationReply;
-use common::wire::objects::OBJECT_RULES;
-use common::{ClientId, Code, RequestId};
+use common::{ClientId, Code, Feature, RequestId};
 use imbl::OrdMap;
 use std::sync::Arc;
-
-/// Since this version, a client that is no longer remembered is told so, and continues under a new id.
-const FORGOTTEN_RULES: u16 = 2;
 
 /// The `lowest` of a client that has given up changes before the masters knew it. It continues under a new id.
 const FENCED: u64 = u64::MAX;
@@ -83,17 +79,19 @@ impl Metadata {
     ) -> MasterReply {
         let (whole, mutation) = (mutation, mutation.unconditional());
         let mut client = match self.clients.0.get(&request.client) {
-            Some(client) if client.lowest == FENCED && self.rules >= OBJECT_RULES => {
+            Some(client) if client.lowest == FENCED && self.rules.has(Feature::Objects) => {
                 return MasterReply::refused(Code::Forgotten, request);
             }
             Some(client) => client.clone(),
             None if lowest == 1 => ClientAnswers { lowest: 1, answers: vec![], seen_ns: 0 },
             // A client cannot distinguish this from the refusal for lock delegations that have ended.
-            None if self.rules < FORGOTTEN_RULES => return MasterReply::refused(Code::ClientEnded, request),
+            None if !self.rules.has(Feature::ForgottenClients) => {
+                return MasterReply::refused(Code::ClientEnded, request);
+            }
             None => {
                 // Otherwise a late copy of its first change would pass as that of a new client.
                 let is_fence = matches!(mutation, Mutation::DeleteObjects(all) if all.deletions.is_empty());
-                if is_fence && self.rules >= OBJECT_RULES {
+                if is_fence && self.rules.has(Feature::Objects) {
                     let fenced = ClientAnswers { lowest: FENCED, answers: vec![], seen_ns: self.clock_ns };
                     self.clients.0.insert(request.client, fenced);
                 }

@@ -9,7 +9,6 @@
 use super::surveyed_strips::SurveyedStrips;
 use crate::access::MemberRecord;
 use crate::{Answer, Chunk, Command, Job, LogCommand, Metadata};
-use common::erasure::ERASURE_RULES;
 use common::limits::MIN_REPLICAS;
 use common::wire::ChunkConfig;
 use common::wire::access::AccessList;
@@ -18,7 +17,7 @@ use common::wire::client_master::{MasterReply, Mutation, Owner};
 use common::wire::objects::{UPLOAD_KEY_XATTR, UPLOADS};
 use common::wire::path::{entry_path, inode_path};
 use common::wire::strips::{RememberedCluster, ReportedStrip};
-use common::{ChunkHandle, Epoch, FileId, Mutant, PublicKey, Refusal, ServerId, StoreId};
+use common::{ChunkHandle, Epoch, Feature, FileId, Mutant, PublicKey, Refusal, Rules, ServerId, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The directory for chunks that no file refers to. They belong to the files that were created last.
@@ -214,7 +213,7 @@ impl Metadata {
             configs.map(|config| config.epoch.generation()).fold(generation.max(self.generation), u16::max);
         if chunks.values().any(|copies| copies.strips.latest().is_some()) {
             // Earlier builds could not read the next Raft snapshot, so they must not become masters.
-            self.rules = self.rules.max(ERASURE_RULES);
+            self.rules = Rules(self.rules.0.max(Feature::Erasure.version()));
         }
         self.begin_generation(last + 1, chunks.last_key_value().map_or(0, |(handle, _)| handle.counter()));
         for (id, (register, by)) in stores {
@@ -414,7 +413,7 @@ impl Metadata {
 
     /// Carries out a change in the recovered state.
     fn change(&mut self, mutation: &Mutation, wall_ns: i64) -> MasterReply {
-        let command = Command::Rules { number: self.rules };
+        let command = Command::Rules { number: self.rules.0 };
         self.mutate(&LogCommand { stamp_ns: self.clock_ns, wall_ns, salt: 0, command }, mutation, None)
     }
 

@@ -1,8 +1,8 @@
 //! Decides requests of stores, as far as the masters' state is sufficient.
 
 use crate::{Answer, Command, Metadata, require};
-use common::wire::chunk_master::{OVERWRITTEN_RULES, StoreReply, StoreRequest};
-use common::{ChunkHandle, Code, Epoch, StoreId};
+use common::wire::chunk_master::{StoreReply, StoreRequest};
+use common::{ChunkHandle, Code, Epoch, Feature, StoreId};
 
 /// How a request is decided.
 #[derive(Clone, Debug, PartialEq)]
@@ -44,7 +44,8 @@ impl Metadata {
                 Ok(Decision::Propose(Command::Seal { handle, epoch, length }))
             }
             StoreRequest::Overwritten { store, handle } => {
-                let Some(chunk) = self.chunks.get(&handle).filter(|_| self.rules >= OVERWRITTEN_RULES) else {
+                let Some(chunk) = self.chunks.get(&handle).filter(|_| self.rules.has(Feature::Overwritten))
+                else {
                     return Ok(Decision::Answer(StoreReply::Done));
                 };
                 require(chunk.primary == store, Code::NotPrimary, handle)?;

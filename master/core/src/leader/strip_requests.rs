@@ -4,9 +4,8 @@ use super::Leadership;
 use crate::strips::jobs;
 use crate::strips::placement::{self, Lack};
 use crate::{Answer, Command, Decision, Job, JobPlan, Metadata, require};
-use common::erasure::ERASURE_RULES;
 use common::wire::strips::{JobFailure, JobReport};
-use common::{ChunkHandle, Code, Epoch, Refusal, Span, StoreId, Time};
+use common::{ChunkHandle, Code, Epoch, Feature, Refusal, Span, StoreId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of failures that are kept until the next round of conversions.
@@ -71,7 +70,7 @@ impl Leadership {
             self.failed_jobs.add(now, handle, why);
         }
         // Only the log entry may refuse a switch, so that the refusal is final.
-        let is_switch = matches!(report, JobReport::Switch { .. }) && state.rules >= ERASURE_RULES;
+        let is_switch = matches!(report, JobReport::Switch { .. }) && state.rules.has(Feature::Erasure);
         match is_awaited || is_switch {
             true => Ok(Decision::Propose(Command::Recoded { handle, epoch, store, report })),
             false => state.config_for_store(handle).map(Decision::Answer),

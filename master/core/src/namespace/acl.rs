@@ -4,8 +4,8 @@
 use crate::tree::inode::Extra;
 use crate::{Answer, Metadata};
 use common::acl::Acl;
-use common::wire::client_master::{ACL_RULES, ACL_XATTRS};
-use common::{Code, FileId, Refusal};
+use common::wire::client_master::ACL_XATTRS;
+use common::{Code, Feature, FileId, Refusal};
 
 /// The extended attribute with the access control list of an inode itself.
 const ACCESS: &[u8] = ACL_XATTRS[0];
@@ -21,7 +21,7 @@ impl Metadata {
     /// An attribute is about to be set. If it is an access list, the permission bits follow it. Returns whether it needs
     /// to be stored.
     pub(crate) fn on_xattr(&mut self, id: FileId, name: &[u8], value: &[u8]) -> Answer<bool> {
-        if self.rules < ACL_RULES || !ACL_XATTRS.contains(&name) {
+        if !self.rules.has(Feature::Acls) || !ACL_XATTRS.contains(&name) {
             return Ok(true);
         }
         let acl = Acl::parse(value)
@@ -36,7 +36,7 @@ impl Metadata {
 
     /// The permission bits of an inode have changed: its list follows them.
     pub(crate) fn on_mode(&mut self, id: FileId) {
-        if self.rules >= ACL_RULES
+        if self.rules.has(Feature::Acls)
             && let Some(mut acl) = self.acl(id, ACCESS)
         {
             acl.set_mode(self.tree.inodes[&id].mode());
@@ -46,7 +46,7 @@ impl Metadata {
 
     /// Gives a new inode the lists that its directory has for it. They can only take permissions away.
     pub(crate) fn inherit_acl(&mut self, parent: FileId, id: FileId) {
-        if self.rules < ACL_RULES {
+        if !self.rules.has(Feature::Acls) {
             return;
         }
         let Some(default) = self.acl(parent, DEFAULT) else { return };

@@ -4,10 +4,7 @@ use crate::tree::{refuse, require_at};
 use crate::{Answer, Metadata};
 use common::limits::{NAME_BYTES_MAX, XATTR_BYTES_MAX};
 use common::wire::client_master::{MasterReply, Policy, SetTime};
-use common::{Code, FileId, Refusal};
-
-/// The first state machine version that refuses a label without a matching rack.
-const LABEL_RULES: u16 = 3;
+use common::{Code, Feature, FileId, Refusal};
 
 impl Metadata {
     /// Changes mode, owner, group, access time and modification time.
@@ -68,14 +65,11 @@ impl Metadata {
         }
         let id = self.tree.directory_at(path)?;
         if let Some(label) = &policy.label
-            && self.rules >= LABEL_RULES
+            && self.rules.has(Feature::Labels)
         {
             self.stores.refuse_label(label)?;
         }
-        // Since this version, a policy changes only the fields that it sets, and an empty one removes that of
-        // the directory. Earlier versions replace the whole policy.
-        const MERGED_RULES: u16 = 3;
-        let own = self.tree.policies.get(&id).filter(|_| self.rules >= MERGED_RULES).cloned();
+        let own = self.tree.policies.get(&id).filter(|_| self.rules.has(Feature::MergedPolicies)).cloned();
         let policy = match own {
             Some(own) if *policy != Policy::default() => policy.clone().or(&own),
             _ => policy.clone(),

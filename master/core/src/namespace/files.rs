@@ -1,24 +1,13 @@
 //! Files: how they are created, and get their chunks and length.
 
-use crate::namespace::UNTRACED_RULES;
 use crate::namespace::unnamed::UnnamedReason;
 use crate::tree::inode::{Body, FilePart, Inode, NOWHERE};
 use crate::tree::totals::Totals;
 use crate::tree::{refuse, require_at};
 use crate::{Answer, Metadata, require};
 use common::limits::CHUNK_BYTES_MAX;
-use common::wire::client_master::{KEEP_ATTRIBUTES, MasterReply, Owner, Policy, REPLACE_RULES, WriteReport};
-use common::{ChunkHandle, ClientId, Code, FileId, Refusal};
-
-/// Since this version, new contents for an existing file can leave its owner, mode, attributes and other names as
-/// they are.
-const KEEP_ATTRIBUTES_RULES: u16 = 8;
-
-/// Since this version, each write raises the change time, and replaces a modification time that is far ahead.
-const WRITE_TIMES_RULES: u16 = 10;
-
-/// Since this version, `Empty` also takes a file with several chunks. A mount seals a new file, so an append adds one.
-const EMPTY_SEVERAL_RULES: u16 = 11;
+use common::wire::client_master::{KEEP_ATTRIBUTES, MasterReply, Owner, Policy, WriteReport};
+use common::{ChunkHandle, ClientId, Code, Feature, FileId, Refusal};
 
 fn require_sealed(is_sealed: bool) -> Answer<()> {
     require(is_sealed, Code::WrongChunkIndex, "the last chunk is not sealed")
@@ -77,7 +66,7 @@ impl Metadata {
         let id = self.new_inode(inode);
         let Err(refusal) = self.first_chunk(id, chunk) else { return Ok(id) };
         self.tree.inodes.remove(&id);
-        if self.rules >= UNTRACED_RULES {
+        if self.rules.has(Feature::RefusalsChangeNothing) {
             self.next_file = id.0;
             self.file_policies.forget_new(policies);
         }
@@ -152,7 +141,7 @@ impl Metadata {
         require_at(old.is_none_or(|old| !self.tree.is_directory(old)), Code::IsADirectory, path)?;
         let minus = old.map_or(Totals::NOTHING, |old| self.tree.weight(old));
         let plus = Totals { entries: 1, bytes: length.into() };
-        let keeps = self.rules >= KEEP_ATTRIBUTES_RULES && mode & KEEP_ATTRIBUTES != 0;
+        let keeps = self.rules.has(Feature::KeepAttributes) && mode & KEEP_ATTRIBUTES != 0;
         let rewritten = old.filter(|old| keeps && self.tree.file(*old).is_some());
         let counted_in = rewritten.map_or(parent, |old| self.tree.inodes[&old].parent);
         self.within_quotas(counted_in, minus, plus, |_| false)?;
@@ -170,7 +159,7 @@ impl Metadata {
             }
         }
         if old.is_some() {
-            match self.rules >= REPLACE_RULES {
+            match self.rules.has(Feature::Replace) {
                 true => self.delete_entry(parent, &name, path, now),
                 false => self.replace_entry(parent, &name, now),
             }
@@ -188,10 +177,8 @@ impl Metadata {
 
     /// Whether a writer can have given a file this length. Only that of its last chunk is not known yet.
     pub(crate) fn may_have_length(&self, file: FileId, length: u64) -> bool {
-        // Since this version, a file may end with a hole that is longer than a chunk.
-        const LONG_HOLE_RULES: u16 = 3;
         match self.tree.last_part(file) {
-            Some((hole, start)) if self.rules >= LONG_HOLE_RULES && hole.handle == ChunkHandle::HOLE => {
+            Some((hole, start)) if self.rules.has(Feature::LongHoles) && hole.handle == ChunkHandle::HOLE => {
                 length == start + hole.length
             }
             Some((_, start)) => length >= start && length - start <= CHUNK_BYTES_MAX,
@@ -246,7 +233,7 @@ impl Metadata {
             let chunk = &self.chunks[&last.handle];
             match declare {
                 Some(length) if !chunk.sealed && length <= CHUNK_BYTES_MAX => {
-                    if self.rules < UNTRACED_RULES {
+                    if !self.rules.has(Feature::RefusalsChangeNothing) {
                         self.set_length(last.handle, length, true);
                     } else {
                         declared = Some((last.handle, length));
@@ -266,17 +253,13 @@ impl Metadata {
     }
 
     pub(crate) fn written(&mut self, report: &WriteReport, by: Option<ClientId>, now: i64) {
-        // Since this version, a report of a write sets the times that its writer saw before it closed the
-        // file, and a report of a length alone changes no times. Earlier versions set the change time to the
-        // time of the report.
-        const TIMES_RULES: u16 = 3;
         let Some(inode) =
             self.tree.inodes.get(&report.file).filter(|_| self.tree.file(report.file).is_some())
         else {
             return;
         };
         let (mtime_ns, ctime_ns) = (inode.mtime_ns, inode.ctime_ns);
-        if self.rules < TIMES_RULES {
+        if !self.rules.has(Feature::WriterSetsTimes) {
             if let Some((handle, length)) = report.open {
                 // The chunk is gone if the file was truncated meanwhile.
                 let _ = self.report_length(handle, length, now);
@@ -296,7 +279,7 @@ impl Metadata {
 
     /// Modification and change time of a file after a write at `at_ns`.
     pub(crate) fn after_write(&self, mtime_ns: i64, ctime_ns: i64, at_ns: i64) -> (i64, i64) {
-        if self.rules >= WRITE_TIMES_RULES {
+        if self.rules.has(Feature::WritesRaiseTimes) {
             return common::time::after_write(mtime_ns, ctime_ns, at_ns);
         }
         let mtime_ns = if mtime_ns > at_ns && mtime_ns <= ctime_ns { mtime_ns + 1 } else { at_ns };
@@ -414,7 +397,7 @@ impl Metadata {
         let file = self.tree.file(id).ok_or(Code::NoSuchFileId)?;
         let has: Vec<ChunkHandle> = file.parts().iter().map(|part| part.handle).collect();
         // A hole does not tell which chunks the client knows.
-        let takes_several = self.rules >= EMPTY_SEVERAL_RULES && last != Some(ChunkHandle::HOLE);
+        let takes_several = self.rules.has(Feature::EmptySeveralChunks) && last != Some(ChunkHandle::HOLE);
         if has.last() != last.as_ref() || has.len() > 1 && !takes_several {
             return Err(Refusal::new(Code::WrongChunkIndex, format!("the file has {} chunks", has.len())));
         }

@@ -9,16 +9,13 @@ use crate::{Answer, Metadata, ROOT};
 use common::limits::{CHUNK_BYTES_MAX, LAYOUT_PAGE_MAX, LIST_PAGE_MAX, PAGE_BYTES_MAX};
 use common::wire::ChunkConfig;
 use common::wire::client_master::{
-    ACL_RULES, Attr, ChunkInfo, DESCRIBED, Entry as Listed, EntryPlus, FileKind, MasterReply, OVERWRITING,
+    Attr, ChunkInfo, DESCRIBED, Entry as Listed, EntryPlus, FileKind, MasterReply, OVERWRITING,
 };
-use common::{ChunkHandle, Code, Epoch, FileId, Refusal, StoreId};
+use common::{ChunkHandle, Code, Epoch, Feature, FileId, Refusal, StoreId};
 
 /// Upper bound for the bytes of an entry in a listing, with its last chunk, but without its name and symlink
 /// target.
 const ENTRY_BYTES: usize = 256;
-
-/// Since this version, a directory without a name has no links.
-const REMOVED_LINKS_RULES: u16 = 10;
 
 impl Metadata {
     /// The extended attributes of the inode at a path.
@@ -49,7 +46,7 @@ impl Metadata {
             links: tree.names(inner),
             device: 0,
         };
-        if self.rules >= ACL_RULES {
+        if self.rules.has(Feature::Acls) {
             attr.device = acl::flags(tree.extras.get(&inner).map(|extra| &**extra));
         }
         match &inode.body {
@@ -71,8 +68,9 @@ impl Metadata {
             }
             Body::Directory { entries, directories } => {
                 (attr.kind, attr.count) = (FileKind::Directory, *entries);
-                let is_removed =
-                    self.rules >= REMOVED_LINKS_RULES && inode.parent == NOWHERE && inner != ROOT;
+                let is_removed = self.rules.has(Feature::RemovedDirectoryLinks)
+                    && inode.parent == NOWHERE
+                    && inner != ROOT;
                 attr.links = if is_removed { 0 } else { (*directories).min(u32::MAX as u64 - 2) as u32 + 2 };
             }
             Body::Symlink { target } => {

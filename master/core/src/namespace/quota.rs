@@ -9,11 +9,9 @@ use crate::tree::totals::Totals;
 use crate::{Answer, Limits, Metadata, page};
 use common::limits::CHUNK_BYTES_UNIT;
 use common::wire::client_master::{MasterReply, Quota, QuotaItem, Space, Usage};
-use common::{Code, FileId, Refusal};
+use common::{Code, Feature, FileId, Refusal};
 use std::ops::Bound;
 
-/// Since this version, chunks are shorter where a quota is almost used up.
-const SHORT_CHUNKS_RULES: u16 = 3;
 /// Writers may extend a file by this fraction of what is left of a quota (1/64) before they ask again.
 const SHARES: u64 = 64;
 /// The lengths of such chunks are multiples of this, in bytes.
@@ -24,7 +22,7 @@ impl Metadata {
     /// they extend the file without asking the masters, so many files together could exceed a quota by a
     /// whole chunk each. Therefore chunks are shorter where little is left.
     pub(crate) fn chunk_bytes_within_quota(&self, parent: FileId, file: &FileBody, whole: u64) -> u64 {
-        if self.rules < SHORT_CHUNKS_RULES || self.quotas.is_empty() || parent == NOWHERE {
+        if !self.rules.has(Feature::ShortChunks) || self.quotas.is_empty() || parent == NOWHERE {
             return whole;
         }
         let Some((_, rest)) = self.tightest_quota(parent) else { return whole };

@@ -7,20 +7,12 @@ use crate::tree::{Tree, refuse, require_at};
 use crate::{Answer, ExpiredBefore, Limits, Metadata, ROOT, page};
 use bincode::{Decode, Encode};
 use common::limits::LINKS_MAX;
-use common::wire::access::LIMITS_RULES;
 use common::wire::client_master::TrashEntry;
 use common::wire::path::Route;
-use common::{ChunkHandle, Code, FileId};
+use common::{ChunkHandle, Code, Feature, FileId, Rules};
 use imbl::OrdMap;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
-
-/// Since this version, the trash keeps each deleted name, also if the file has others. What was deleted in a directory
-/// is found by its old path after the directory was deleted, too.
-pub(crate) const NAMES_RULES: u16 = 8;
-
-/// Since this version, a limited client finds what was deleted in its directory by a path that began above it.
-const PATH_FROM_ABOVE_RULES: u16 = 10;
 
 /// How many deletions above each other are searched for a path. `rm -r` on a mount deletes a directory after what is
 /// in it, so a deep tree has many.
@@ -134,10 +126,13 @@ impl Trash {
     }
 
     /// Panics if the trash contradicts itself or the tree.
-    pub fn check(&self, tree: &Tree, rules: u16) {
+    pub fn check(&self, tree: &Tree, rules: Rules) {
         for (at, file) in self.entries.keys() {
             let named = tree.inodes.get(file).is_some_and(|inode| inode.parent != NOWHERE);
-            assert!(!named || *at > 0 && rules >= NAMES_RULES, "{file} lies in the trash, and has a name");
+            assert!(
+                !named || *at > 0 && rules.has(Feature::TrashKeepsNames),
+                "{file} lies in the trash, and has a name"
+            );
         }
         let by_file = self.entries.keys().map(|(at, file)| (*file, *at)).collect::<BTreeSet<_>>();
         assert!(self.by_file.keys().eq(by_file.iter()), "the index of the trash is wrong");
@@ -219,7 +214,7 @@ impl Metadata {
             path.or_insert_with(|| self.path_within(by, from, DELETIONS_MAX)).clone()
         };
         // The path of an object begins at its bucket, of which the client may see only a part.
-        if let Some(limits) = by.filter(|_| self.rules >= PATH_FROM_ABOVE_RULES)
+        if let Some(limits) = by.filter(|_| self.rules.has(Feature::TrashPathsFromAbove))
             && let Ok(route) = Route::of(&trashed.path)
             && self.tree.above(limits.root).any(|directory| directory == route.from)
             && let Some(own) = path_for(by, limits.root)
@@ -238,7 +233,7 @@ impl Metadata {
         if !self.may_see(by, directory) {
             return None;
         }
-        if self.rules < NAMES_RULES {
+        if !self.rules.has(Feature::TrashKeepsNames) {
             return self.tree.path_of(directory);
         }
         match self.tree.path_from_top(directory)? {
@@ -351,7 +346,7 @@ impl Metadata {
     /// Deletes one inode of the trash. The entries of a directory are marked for deletion one by one first.
     fn delete_trashed(&mut self, at: u64, file: FileId, now: i64) {
         let Some(inode) = self.tree.inodes.get(&file).cloned() else { return self.trash.take((at, file)) };
-        if self.rules >= NAMES_RULES && self.is_spare_name((at, file)) {
+        if self.rules.has(Feature::TrashKeepsNames) && self.is_spare_name((at, file)) {
             return self.trash.take((at, file));
         }
         if self.unnamed.contains(file) {
@@ -365,7 +360,7 @@ impl Metadata {
             let name = name.to_vec();
             // The entry may have another name elsewhere, and its change time must not go back. Earlier versions
             // set it to the modification time of the directory.
-            let now = if self.rules < LIMITS_RULES { inode.mtime_ns } else { now };
+            let now = if !self.rules.has(Feature::LimitedClients) { inode.mtime_ns } else { now };
             if !self.tree.unlink(file, &name, now).1 {
                 self.remember_home(child, file);
                 self.trash.mark_for_deletion(child);

@@ -5,9 +5,9 @@ use crate::tree::inode::Origin;
 use crate::tree::uploads::is_uploads;
 use crate::tree::{or_not_found, require_at};
 use crate::{Answer, Limits, Metadata, require_rules};
-use common::wire::objects::{Condition, DeleteObjects, Deletion, OBJECT_RULES, UPLOADS};
+use common::wire::objects::{Condition, DeleteObjects, Deletion, UPLOADS};
 use common::wire::path::entry_path;
-use common::{Code, FileId};
+use common::{Code, Feature, FileId};
 
 impl Metadata {
     /// Carries out `DeleteObjects`, and returns why each deletion was refused. `by` is the client if it is
@@ -19,7 +19,7 @@ impl Metadata {
         now: i64,
     ) -> Answer<Vec<Option<Code>>> {
         // Masters of earlier builds could not read the result in a Raft snapshot.
-        require_rules(self.rules, OBJECT_RULES, "objects")?;
+        require_rules(self.rules, Feature::Objects, "objects")?;
         if request.deletions.is_empty() {
             return Ok(vec![]);
         }

@@ -13,14 +13,14 @@
 use super::ATTRIBUTE_PREFIX;
 use crate::Metadata;
 use crate::tree::Tree;
-use common::wire::client_master::{DESCRIBED_RULES, WriteReport};
-use common::{ClientId, FileId};
+use common::wire::client_master::WriteReport;
+use common::{ClientId, Feature, FileId};
 
 impl Metadata {
     /// Whether the attributes of a file in this tree have `DESCRIBED`.
     pub(crate) fn is_described(&self, tree: &Tree, file: FileId) -> bool {
         let mut xattrs = tree.extras.get(&file).into_iter().flat_map(|extra| &extra.xattrs);
-        self.rules >= DESCRIBED_RULES
+        self.rules.has(Feature::BeginWrite)
             && (tree.tags.get(file).is_some() || xattrs.any(|(name, _)| name.starts_with(ATTRIBUTE_PREFIX)))
     }
 

@@ -10,8 +10,8 @@ use crate::tree::{or_not_found, refuse, require_at};
 use crate::{Answer, Limits, Metadata, require, require_rules};
 use common::limits::{NAME_BYTES_MAX, XATTR_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
 use common::wire::client_master::Owner;
-use common::wire::objects::{Attributes, Condition, ContentTag, OBJECT_RULES, ObjectInfo, PutObject, Source};
-use common::{Code, FileId, Refusal};
+use common::wire::objects::{Attributes, Condition, ContentTag, ObjectInfo, PutObject, Source};
+use common::{Code, Feature, FileId, Refusal};
 use std::collections::BTreeMap;
 
 const FILE_MODE: u16 = 0o644;
@@ -48,7 +48,7 @@ impl Metadata {
         now: i64,
     ) -> Answer<ObjectInfo> {
         // Masters of earlier builds could not read the result in a Raft snapshot.
-        require_rules(self.rules, OBJECT_RULES, "objects")?;
+        require_rules(self.rules, Feature::Objects, "objects")?;
         let bucket = self.bucket(by, &put.bucket)?;
         let place = self.place(&bucket, &put.key, Intent::Write)?;
         let id = match &put.source {

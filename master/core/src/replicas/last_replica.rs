@@ -4,17 +4,14 @@
 use crate::chunks::placement::{PlacementRequest, place_one};
 use crate::{Answer, Chunk, Command, Metadata, require};
 use common::limits::REPLICATION_MAX;
-use common::{ChunkHandle, Code, Refusal, StoreId};
+use common::{ChunkHandle, Code, Feature, Refusal, StoreId};
 use std::collections::BTreeSet;
-
-/// The state machine version from which on such chunks are repaired.
-const FROZEN_RULES: u16 = 3;
 
 impl Metadata {
     /// Whether a chunk has live replicas, but too few to remove the others.
     pub fn is_frozen(&self, chunk: &Chunk) -> bool {
         let live = self.chunks.holders(chunk).replicas().iter().filter(|m| self.stores.is_up(**m)).count();
-        self.rules >= FROZEN_RULES && (1..self.live_replicas_min(chunk)).contains(&live)
+        self.rules.has(Feature::FrozenChunkRepair) && (1..self.live_replicas_min(chunk)).contains(&live)
     }
 
     /// The next step to repair a frozen chunk whose other replicas count as dead: make a live replica the
@@ -49,7 +46,7 @@ impl Metadata {
     ) -> Answer<Command> {
         let chunk = self.chunks.find(handle)?;
         let (epoch, members) = (chunk.epoch, self.chunks.holders(chunk).replicas());
-        require(self.rules >= FROZEN_RULES && !sound.is_empty(), Code::Frozen, handle)?;
+        require(self.rules.has(Feature::FrozenChunkRepair) && !sound.is_empty(), Code::Frozen, handle)?;
         if chunk.primary == corrupt {
             let primary = sound.first().copied();
             return Ok(Command::Reconfigure { handle, epoch, remove: vec![], primary });

@@ -8,11 +8,8 @@ use crate::chunks::placement::{PlacementRequest, place_one};
 use crate::{Answer, Chunk, Holders, Job, Metadata, require};
 use common::limits::{COPIES_FROM_STORE_MAX, MIN_REPLICAS, REPLICATION_MAX};
 use common::wire::chunk_master::{RepairInstruction, StoreReply};
-use common::{ChunkHandle, Code, Epoch, Refusal, StoreId};
+use common::{ChunkHandle, Code, Epoch, Feature, Refusal, StoreId};
 use std::collections::BTreeSet;
-
-/// The state machine version from which on new replicas follow the label of the file's directory.
-const LABEL_RULES: u16 = 3;
 
 /// The position at which the search for chunks to repair continues.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -142,7 +139,7 @@ impl Metadata {
         let has_same_source =
             |(h, _): &(ChunkHandle, _)| self.chunks.get(h).is_some_and(|c| c.primary == chunk.primary);
         require(self.repairs().filter(has_same_source).count() < COPIES_FROM_STORE_MAX, Code::Busy, handle)?;
-        let label = if self.rules >= LABEL_RULES { self.label_of(handle, chunk) } else { "" };
+        let label = if self.rules.has(Feature::Labels) { self.label_of(handle, chunk) } else { "" };
         let old_copies: Vec<StoreId> = self.removals.old_copies_of(handle);
         let busy = self.repairs.busy_targets();
         let place = |label, busy: &BTreeSet<StoreId>| {

@@ -179,20 +179,17 @@ pub enum Command {
         /// What it reports.
         details: StoreDetails,
     },
-    /// Like `Register`, from a chunkserver with a certificate. Masters accept it from state machine version
-    /// `ACCESS_RULES` on.
+    /// Like `Register`, from a chunkserver with a certificate. Masters accept it with `Feature::Certificates`.
     RegisterBy {
         /// The chunkserver.
         server: ServerId,
         /// The store.
         register: Register,
     },
-    /// Changes certificates, tokens or rights. Masters accept it from state machine version `ACCESS_RULES`
-    /// on.
+    /// Changes certificates, tokens or rights. Masters accept it with `Feature::Certificates`.
     Access(AccessCommand),
     /// Like `Mutate`, from a client that is limited to a directory. Whether it may do this is judged when the
-    /// entry is applied, so that no rename comes between. Masters accept it from state machine version
-    /// `ACCESS_RULES` on.
+    /// entry is applied, so that no rename comes between. Masters accept it with `Feature::Certificates`.
     MutateFor {
         /// The client.
         client: ClientNumber,
@@ -203,13 +200,13 @@ pub enum Command {
         /// The change.
         mutation: Mutation,
     },
-    /// A client with delegations of directories has been silent for too long, and loses them. Masters accept it from
-    /// state machine version `DELEGATION_RULES` on.
+    /// A client with delegations of directories has been silent for too long, and loses them. Masters accept it with
+    /// `Feature::Delegations`.
     EndDelegations {
         /// The client.
         holder: ClientId,
     },
-    /// A store reports how far its log is durable. Masters accept it from state machine version `POSITION_RULES` on.
+    /// A store reports how far its log is durable. Masters accept it with `Feature::LogPositions`.
     StorePosition {
         /// The store.
         store: StoreId,
@@ -218,7 +215,7 @@ pub enum Command {
         /// The position in its log.
         position: u64,
     },
-    /// Begins a job for a chunk in a new epoch. Masters accept it from state machine version `ERASURE_RULES` on.
+    /// Begins a job for a chunk in a new epoch. Masters accept it with `Feature::Erasure`.
     Recode {
         /// The chunk.
         handle: ChunkHandle,
@@ -238,8 +235,7 @@ pub enum Command {
         /// The result.
         report: JobReport,
     },
-    /// A sealed chunk was overwritten, so the times of its file change. Masters accept it from state machine version
-    /// `OVERWRITTEN_RULES` on.
+    /// A sealed chunk was overwritten, so the times of its file change. Masters accept it with `Feature::Overwritten`.
     Overwritten {
         /// The chunk.
         handle: ChunkHandle,
@@ -364,22 +360,21 @@ pub enum AccessCommand {
         /// The secret: random bytes.
         secret: Secret,
     },
-    /// Chunkservers and clients have shown certificates of the latest authority. Masters accept it from state
-    /// machine version `LIMITS_RULES` on.
+    /// Chunkservers and clients have shown certificates of the latest authority. Masters accept it with `Feature::LimitedClients`.
     Renewed {
         /// The authority.
         authority: PublicKey,
         /// The members.
         members: Vec<Principal>,
     },
-    /// During a rotation: a master has made a new key. Masters accept it from state machine version `LIMITS_RULES` on.
+    /// During a rotation: a master has made a new key. Masters accept it with `Feature::LimitedClients`.
     ReplaceKey {
         /// The master.
         master: u64,
         /// Its new public key.
         key: PublicKey,
     },
-    /// Adds an S3 key. Masters accept it from state machine version `OBJECT_RULES` on.
+    /// Adds an S3 key. Masters accept it with `Feature::Objects`.
     AddS3Key(NewS3Key),
 }
 

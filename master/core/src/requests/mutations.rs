@@ -4,16 +4,13 @@
 use super::{Answerer, Description, FileUse, Limited, Use};
 use crate::requests::keys::{keys_of_deletions, keys_of_put};
 use crate::{Metadata, Need};
-use common::FileId;
-use common::erasure::ERASURE_RULES;
 use common::limits::{CLAIM_RANGES_MAX, NAME_BYTES_MAX, PATH_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
 use common::wire::client_master::{
-    ACL_XATTRS, CONDITION_RULES, Condition, Conditional, DESCRIBED_RULES, EXTEND_RULES, Mutation, NameChange,
-    ORPHANS_MAX, OVERWRITING_RULES, PUNCH_CHUNKS_MAX, PUNCH_RULES, REPLACE_RULES, REPORT_FILES_MAX,
-    SIZE_RULES,
+    ACL_XATTRS, Condition, Conditional, Mutation, NameChange, ORPHANS_MAX, PUNCH_CHUNKS_MAX, REPORT_FILES_MAX,
 };
-use common::wire::delegation::{ChangeKind, DELEGATION_RULES, DelegationRequest, WIDE_DELEGATION_RULES};
-use common::wire::objects::{DELETIONS_MAX, KEY_BYTES_MAX, LEFT_OUT_MAX, OBJECT_RULES, Source};
+use common::wire::delegation::{ChangeKind, DelegationRequest};
+use common::wire::objects::{DELETIONS_MAX, KEY_BYTES_MAX, LEFT_OUT_MAX, Source};
+use common::{Feature, FileId};
 
 /// A change that limited clients may not send.
 fn unlimited<'a>(need: Need) -> Description<'a> {
@@ -69,8 +66,9 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
                 }
             };
             let change = describe_mutation(change);
-            let rules = change.rules.max(CONDITION_RULES);
-            change.since(rules).invalid_if(!is_allowed, "this change cannot have this condition")
+            change
+                .since(Feature::Conditions)
+                .invalid_if(!is_allowed, "this change cannot have this condition")
         }
 
         // Names and attributes.
@@ -93,7 +91,7 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
         Mutation::MakeSpecial { path, .. } => writer().path(path, Use::Creates),
         Mutation::Link { from, to } => writer().path(from, Use::Alters).path(to, Use::Creates),
         Mutation::Rename { from, to, .. } => rename(from, to),
-        Mutation::Replace { from, to } => rename(from, to).since(REPLACE_RULES),
+        Mutation::Replace { from, to } => rename(from, to).since(Feature::Replace),
         Mutation::Exchange { a, b } => exchange(a, b),
         Mutation::Unlink { path, recursive: false, .. } => unlink(path, Use::Removes),
         Mutation::Unlink { path, recursive: true, .. } => unlink(path, Use::RemovesTree),
@@ -123,7 +121,7 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
                 Source::Parts { upload, left_out, .. } => (upload, left_out.len()),
             };
             writer()
-                .since(OBJECT_RULES)
+                .since(Feature::Objects)
                 .text(&put.bucket.path, PATH_BYTES_MAX)
                 .text(&put.key, KEY_BYTES_MAX)
                 .text(name, KEY_BYTES_MAX)
@@ -133,7 +131,7 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
                 .drops(|places| places.keys(&put.bucket, keys_of_put(put)))
         }
         Mutation::DeleteObjects(request) => writer()
-            .since(OBJECT_RULES)
+            .since(Feature::Objects)
             .text(&request.bucket.path, PATH_BYTES_MAX)
             .invalid_if(request.deletions.len() > DELETIONS_MAX, "at most 250 deletions")
             .also_on_full_disk()
@@ -147,14 +145,14 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
         }
         Mutation::AddHole { file, .. } => writes(file),
         Mutation::FillHole { file, near, .. } => writes(file).near(near),
-        Mutation::Extend { file, .. } => writes(file).since(EXTEND_RULES),
+        Mutation::Extend { file, .. } => writes(file).since(Feature::Extend),
         Mutation::Truncate { file, .. } => writes(file).also_on_full_disk(),
         Mutation::Empty { file, near, .. } => writes(file).near(near).also_on_full_disk(),
-        Mutation::Overwriting { file, .. } => writes(file).since(OVERWRITING_RULES).also_on_full_disk(),
-        Mutation::BeginWrite { file, .. } => writes(file).since(DESCRIBED_RULES).also_on_full_disk(),
+        Mutation::Overwriting { file, .. } => writes(file).since(Feature::Overwriting).also_on_full_disk(),
+        Mutation::BeginWrite { file, .. } => writes(file).since(Feature::BeginWrite).also_on_full_disk(),
         Mutation::Punch { file, chunks } => writes(file)
             .invalid_if(chunks.len() > PUNCH_CHUNKS_MAX, "at most 1000 chunks")
-            .since(PUNCH_RULES)
+            .since(Feature::Punch)
             .also_on_full_disk(),
         Mutation::ReportLength { handle, .. } => writer().chunk(*handle, 0).also_on_full_disk(),
         Mutation::ReportWrites { files } => files
@@ -190,17 +188,18 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
 
         // The state judges these by the delegations of their sender.
         Mutation::Delegation(request) => {
-            let any = writer().since(DELEGATION_RULES).limited(Limited::Mutation(Metadata::limit_delegation));
+            let any =
+                writer().since(Feature::Delegations).limited(Limited::Mutation(Metadata::limit_delegation));
             match request {
                 DelegationRequest::Begin { .. } | DelegationRequest::Reserve { .. } => any,
                 DelegationRequest::Delegate { directory, .. } => any.drops(|places| places.taken(*directory)),
                 DelegationRequest::DelegateUnderQuota { directory, .. } => {
-                    any.since(WIDE_DELEGATION_RULES).drops(|places| places.taken(*directory))
+                    any.since(Feature::WideDelegations).drops(|places| places.taken(*directory))
                 }
                 // Programs have already seen the changes of a batch.
                 DelegationRequest::Batch { changes, .. } => {
                     let links = changes.iter().any(|change| matches!(change.kind, ChangeKind::Link { .. }));
-                    let any = if links { any.since(WIDE_DELEGATION_RULES) } else { any };
+                    let any = if links { any.since(Feature::WideDelegations) } else { any };
                     any.also_on_full_disk().drops(|places| places.batch(changes))
                 }
                 DelegationRequest::Return { .. } | DelegationRequest::End { .. } => any.also_on_full_disk(),
@@ -223,10 +222,10 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
             unlimited(Need::Admin).path(path, Use::Covers)
         }
         Mutation::SetErasure { path, .. } => {
-            unlimited(Need::Admin).since(ERASURE_RULES).path(path, Use::Enters)
+            unlimited(Need::Admin).since(Feature::Erasure).path(path, Use::Enters)
         }
         Mutation::Drain { .. } | Mutation::Maintain { .. } => unlimited(Need::Admin),
-        Mutation::AcceptSize { .. } => unlimited(Need::Admin).since(SIZE_RULES),
+        Mutation::AcceptSize { .. } => unlimited(Need::Admin).since(Feature::AcceptSize),
         Mutation::DeclareLost { .. } | Mutation::Forget { .. } => unlimited(Need::Admin).also_on_full_disk(),
     }
 }

@@ -23,11 +23,11 @@ use bincode::{Decode, Encode};
 use common::limits::NAME_BYTES_MAX;
 use common::wire::client_master::{Attr, MasterReply, Policy};
 use common::wire::delegation::{
-    DELEGATED_ENTRIES_MAX, DELEGATION_RULES, DelegationReply, DelegationRequest, RESERVED_FILES_MAX,
-    RESERVED_NUMBERS_MAX, RETURNED_MAX,
+    DELEGATED_ENTRIES_MAX, DelegationReply, DelegationRequest, RESERVED_FILES_MAX, RESERVED_NUMBERS_MAX,
+    RETURNED_MAX,
 };
 use common::wire::path::inode_path;
-use common::{ClientId, Code, FileId, Refusal};
+use common::{ClientId, Code, Feature, FileId, Refusal};
 use imbl::OrdMap;
 
 /// After a client had to return a directory, nobody gets the delegation for this long by the log's time. Clients that
@@ -233,7 +233,7 @@ impl Metadata {
         request: &DelegationRequest,
         by: Option<&Limits>,
     ) -> Answer<MasterReply> {
-        require_rules(self.rules, DELEGATION_RULES, "it")?;
+        require_rules(self.rules, Feature::Delegations, "it")?;
         let holder = request.holder();
         let client = entry.command.request().map_or(holder, |request| request.client);
         match (request, self.delegations.holders.get_mut(&holder)) {

@@ -4,9 +4,8 @@
 use super::{AcceptedSize, StoreRecord, Stores};
 use crate::{Answer, Metadata, require};
 use common::limits::MAINTENANCE_MS_MAX;
-use common::wire::chunk_master::DETAILS_RULES;
 use common::wire::client_master::MasterReply;
-use common::{Code, Refusal, ServerId, StoreId};
+use common::{Code, Feature, Refusal, Rules, ServerId, StoreId};
 
 impl Stores {
     /// Begins or ends the drain of a server. A repetition has no effect.
@@ -82,8 +81,8 @@ impl Stores {
 
     /// Removes a store that never comes back from the list. The caller has asked `may_forget` before. This
     /// still holds, because a store without a lease cannot become a replica.
-    pub(crate) fn forget(&mut self, rules: u16, store: StoreId) -> Answer<MasterReply> {
-        require(rules >= DETAILS_RULES, Code::UnknownVersion, "")?;
+    pub(crate) fn forget(&mut self, rules: Rules, store: StoreId) -> Answer<MasterReply> {
+        require(rules.has(Feature::StoreDetails), Code::UnknownVersion, "")?;
         let known = self.find(store)?;
         require(known.session().is_none(), Code::StoreInUse, store)?;
         let server = known.server;

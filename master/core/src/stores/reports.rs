@@ -3,21 +3,18 @@
 
 use super::Stores;
 use crate::{Answer, Metadata, page, require, require_rules};
-use common::wire::chunk_master::{DETAILS_RULES, StoreDetails, StoreReply};
-use common::{Code, SessionId, StoreId};
-
-/// The state machine version from which on the masters record positions.
-const POSITION_RULES: u16 = 10;
+use common::wire::chunk_master::{StoreDetails, StoreReply};
+use common::{Code, Feature, Rules, SessionId, StoreId};
 
 impl Stores {
     /// Remembers what a store reports of itself.
     pub(crate) fn record_details(
         &mut self,
-        rules: u16,
+        rules: Rules,
         store: StoreId,
         details: &StoreDetails,
     ) -> Answer<StoreReply> {
-        require(rules >= DETAILS_RULES, Code::UnknownVersion, "")?;
+        require(rules.has(Feature::StoreDetails), Code::UnknownVersion, "")?;
         self.find(store)?;
         self.tables.details.insert(store, details.clone());
         Ok(StoreReply::Done)
@@ -37,8 +34,8 @@ impl Stores {
     }
 
     /// Only the process that has the store's lease may report its position.
-    pub(crate) fn may_record_position(&self, rules: u16, store: StoreId, session: SessionId) -> Answer<()> {
-        require_rules(rules, POSITION_RULES, "it")?;
+    pub(crate) fn may_record_position(&self, rules: Rules, store: StoreId, session: SessionId) -> Answer<()> {
+        require_rules(rules, Feature::LogPositions, "it")?;
         require(self.session_of(store) == Some(session), Code::NotInSession, store)
     }
 
@@ -46,7 +43,7 @@ impl Stores {
     /// can lower it: an administrator has accepted an older image then.
     pub(crate) fn record_position(
         &mut self,
-        rules: u16,
+        rules: Rules,
         store: StoreId,
         reported: (SessionId, u64),
     ) -> Answer<StoreReply> {

@@ -3,11 +3,10 @@
 
 use crate::chunks::table::Coding;
 use crate::{Answer, Chunk, Holders, Job, JobPlan, Metadata, require, require_rules};
-use common::erasure::ERASURE_RULES;
 use common::limits::{CHUNK_BYTES_MAX, REPLICATION_MAX};
 use common::wire::chunk_master::StoreReply;
 use common::wire::strips::{BuildSource, JobPart, JobReport, JobRole};
-use common::{ChunkHandle, Code, Epoch, Mutant, StoreId};
+use common::{ChunkHandle, Code, Epoch, Feature, Mutant, StoreId};
 
 /// Maximum number of jobs in progress. Each renewal of a lease looks at all of them.
 const JOBS_MAX: usize = 1024;
@@ -19,7 +18,7 @@ pub(crate) fn begin(
     epoch: Epoch,
     plan: &JobPlan,
 ) -> Answer<StoreReply> {
-    require_rules(state.rules, ERASURE_RULES, "erasure coding")?;
+    require_rules(state.rules, Feature::Erasure, "erasure coding")?;
     let chunk = state.chunks.find(handle)?;
     if chunk.epoch != epoch {
         return state.config_for_store(handle);

@@ -4,14 +4,13 @@
 use super::placement::spare_servers;
 use crate::tree::Tree;
 use crate::{Answer, Metadata, require, require_rules};
-use common::erasure::ERASURE_RULES;
 use common::wire::client_master::MasterReply;
 use common::wire::erasure::{ErasurePolicy, ErasureReport};
-use common::{Code, ErasureCode, FileId, Refusal};
+use common::{Code, ErasureCode, Feature, FileId, Refusal};
 
 /// Sets the policy of a directory. It is refused if no file there could be coded.
 pub(crate) fn set(state: &mut Metadata, path: &[u8], policy: Option<ErasurePolicy>) -> Answer<MasterReply> {
-    require_rules(state.rules, ERASURE_RULES, "erasure coding")?;
+    require_rules(state.rules, Feature::Erasure, "erasure coding")?;
     let directory = state.tree.directory_at(path)?;
     if let Some(ErasurePolicy::On { code, .. }) = policy {
         let of_files = state.tree.policy_of(directory);

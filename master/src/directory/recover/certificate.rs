@@ -110,7 +110,7 @@ fn names(state: &Metadata) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use common::wire::access::ACCESS_RULES;
+    use common::Feature;
     use common::{ClientNumber, PeerIdentity};
     use master_core::{AccessCommand, Command, Founder, LogCommand};
 
@@ -135,7 +135,7 @@ mod tests {
         let private = AuthorityKey { public: authority.public(), private: authority.secret() };
         let members = vec![Founder { who: Principal::Master(1), key, name: String::new() }];
         for command in [
-            Command::Rules { number: ACCESS_RULES },
+            Command::Rules { number: Feature::Certificates.version() },
             Command::Access(AccessCommand::Found { authority: private, members }),
         ] {
             state.apply(&LogCommand { stamp_ns: 1, wall_ns: 1, salt: 1, command });

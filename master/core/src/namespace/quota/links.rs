@@ -9,11 +9,8 @@ use crate::tree::totals::Totals;
 use crate::{Answer, Metadata, ROOT};
 use common::wire::client_master::Mutation;
 use common::wire::objects::Source;
-use common::{FileId, Refusal};
+use common::{Feature, FileId, Refusal};
 use std::collections::BTreeSet;
-
-/// Since this version, a file counts towards the quotas of all its names.
-const LINK_QUOTA_RULES: u16 = 10;
 
 /// One log entry looks at no more names than this to find the hard links in a tree. A file that it has not found counts
 /// as before, until one of its own names changes.
@@ -21,7 +18,7 @@ const SEARCHED_NAMES_MAX: usize = 100_000;
 
 impl Metadata {
     fn counts_links(&self) -> bool {
-        self.rules >= LINK_QUOTA_RULES && !self.quotas.is_empty()
+        self.rules.has(Feature::LinkQuotas) && !self.quotas.is_empty()
     }
 
     /// Whether `count_links` needs the state from before a change.

@@ -6,11 +6,9 @@ use crate::tree::inode::{Inode, NOWHERE, is_symlink_target};
 use crate::tree::{require_at, route};
 use crate::{Answer, Limits, Metadata, require};
 use common::wire::client_master::{ExpectedKind, Owner, SNAPSHOT_DIR, SetTime};
-use common::wire::delegation::{
-    BATCH_CHANGES_MAX, Change, ChangeKind, NAME_SEALS, NewNode, Place, WIDE_DELEGATION_RULES,
-};
+use common::wire::delegation::{BATCH_CHANGES_MAX, Change, ChangeKind, NAME_SEALS, NewNode, Place};
 use common::wire::path::{entry_path, inode_path};
-use common::{ChunkHandle, ClientId, Code, FileId, Mutant, Refusal};
+use common::{ChunkHandle, ClientId, Code, Feature, FileId, Mutant, Refusal};
 
 impl Metadata {
     /// Carries out a batch, once. A batch that cannot be carried out ends the client's delegations: its programs have
@@ -174,7 +172,7 @@ impl Metadata {
         if let Some(handle) = last.filter(|_| length > before) {
             self.grow(handle, length - before)?;
         }
-        let seals = self.rules >= WIDE_DELEGATION_RULES && mode & NAME_SEALS != 0;
+        let seals = self.rules.has(Feature::WideDelegations) && mode & NAME_SEALS != 0;
         if seals && self.tree.inodes[&file].open && self.may_have_length(file, length) {
             self.declare_length(file, length);
         }

@@ -3,9 +3,8 @@
 use crate::requests::Use;
 use crate::{Asker, DelegationConflict, Description, Metadata, ROOT, describe, describe_mutation};
 use common::wire::client_master::{MasterRequest, Mutation};
-use common::wire::delegation::WIDE_DELEGATION_RULES;
 use common::wire::path::Route;
-use common::{FileId, Mutant};
+use common::{Feature, FileId, Mutant};
 
 impl Metadata {
     /// The first delegation of another client that a request needs. Requests about the data of files need none: a
@@ -50,7 +49,9 @@ impl Metadata {
         match how {
             Use::Imitates | Use::Looks => None,
             // A holder may be limited to a directory that this one leaves.
-            Use::Moves if self.rules >= WIDE_DELEGATION_RULES && is_within_limit() => self.conflict_below(at),
+            Use::Moves if self.rules.has(Feature::WideDelegations) && is_within_limit() => {
+                self.conflict_below(at)
+            }
             // Below another directory, a quota, a policy or snapshots can apply that the holders do not know.
             Use::Moves
                 if self.quotas.is_empty() && self.snapshots.is_empty() && self.tree.policies.is_empty() =>

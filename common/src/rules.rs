@@ -1,0 +1,156 @@
+//! The versions of the masters' state machine, and what each has added.
+//!
+//! A version defines what each log entry does to the state, placement included, and what the reply is. Masters with
+//! different builds, and masters that start from Raft snapshots of different age, must reach the same state. So a
+//! change of that behaviour is a new feature with a new version, and entries before it keep their old effect.
+
+/// A state machine version. Configurations and messages have it as a number, under the name `rules`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Rules(pub u16);
+
+impl Rules {
+    /// Whether this version has a feature.
+    pub const fn has(self, feature: Feature) -> bool {
+        self.0 >= feature.version()
+    }
+}
+
+macro_rules! features {
+    ($($(#[$doc:meta])+ $name:ident = $version:literal,)+) => {
+        /// Something that a state machine version has added or changed. Versions 0 and 1 have none of these.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[non_exhaustive]
+        pub enum Feature {
+            $($(#[$doc])+ $name,)+
+        }
+
+        impl Feature {
+            /// The first version with this feature.
+            pub const fn version(self) -> u16 {
+                match self {
+                    $(Feature::$name => $version,)+
+                }
+            }
+        }
+
+        impl Rules {
+            /// The latest version that this build knows: that of the last feature.
+            pub const LATEST: Rules = Rules(*[$($version),+].last().expect("there are features"));
+        }
+    };
+}
+
+features! {
+    /// The masters accept `Mutation::Punch`.
+    Punch = 2,
+    /// A client that the masters no longer remember is told so, and continues under a new id.
+    ForgottenClients = 2,
+
+    /// The masters answer `MasterRequest::Backup`.
+    Backups = 3,
+    /// The masters answer `MasterRequest::Health`, `Remaining` and `Space`.
+    Health = 3,
+    /// The masters accept `StoreRequest::Details`, `CheckLog` and `Mutation::Forget`.
+    StoreDetails = 3,
+    /// The masters accept `MasterRequest::ChangeMasters`.
+    ChangeMasters = 3,
+    /// The members of the Raft group are recorded with the numbers of their directories.
+    MasterDirectories = 3,
+    /// The masters accept `Mutation::Replace`, and a file that `Publish` replaces goes into the trash.
+    Replace = 3,
+    /// A refused change leaves the state as it was.
+    RefusalsChangeNothing = 3,
+    /// A label without a matching rack is refused, and new replicas follow the label of the file's
+    /// directory.
+    Labels = 3,
+    /// A policy changes only the fields that it sets, and an empty one removes that of the directory.
+    MergedPolicies = 3,
+    /// A file may end with a hole that is longer than a chunk.
+    LongHoles = 3,
+    /// A report of a write sets the times that its writer saw, and a report of a length alone changes no
+    /// times.
+    WriterSetsTimes = 3,
+    /// Chunks are shorter where a quota is almost used up.
+    ShortChunks = 3,
+    /// A chunk with too few live replicas to take writes is repaired.
+    FrozenChunkRepair = 3,
+
+    /// A cluster can have certificates.
+    Certificates = 4,
+
+    /// Clients can be limited to a directory, and the authority can be rotated.
+    LimitedClients = 5,
+
+    /// The masters delegate directories to mounts.
+    Delegations = 6,
+
+    /// The end of a rotation also ends all join tokens, and the masters still know afterwards which members
+    /// have no certificate of the latest authority.
+    RotationEndsTokens = 7,
+
+    /// The masters accept `Mutation::Extend`.
+    Extend = 8,
+    /// The masters accept `Mutation::Overwriting`.
+    Overwriting = 8,
+    /// The masters know what is in the attributes of `ACL_XATTRS`.
+    Acls = 8,
+    /// New contents for an existing file can leave its owner, mode, attributes and other names as they are.
+    KeepAttributes = 8,
+    /// The trash keeps each deleted name, also if the file has others, and finds it by its old path after
+    /// its directory was deleted, too.
+    TrashKeepsNames = 8,
+
+    /// The masters know objects and S3 keys.
+    Objects = 9,
+    /// The masters accept late fields of messages.
+    LateFields = 9,
+
+    /// There can be clients that cannot destroy snapshots or the trash.
+    HistoryKeepers = 10,
+    /// The masters accept `Mutation::Conditional` and changes with a deadline.
+    Conditions = 10,
+    /// The masters set `DESCRIBED`, and accept `Mutation::BeginWrite`.
+    BeginWrite = 10,
+    /// The masters accept `Mutation::AcceptSize`.
+    AcceptSize = 10,
+    /// The masters record how far the log of each store is durable.
+    LogPositions = 10,
+    /// Each write raises the change time, and replaces a modification time that is far ahead.
+    WritesRaiseTimes = 10,
+    /// A directory without a name has no links.
+    RemovedDirectoryLinks = 10,
+    /// A file counts towards the quotas of all its names.
+    LinkQuotas = 10,
+    /// A limited client finds what was deleted in its directory by a path that began above it.
+    TrashPathsFromAbove = 10,
+    /// The deletion of a snapshot drops the unfinished forks that only it needed.
+    AbandonedForks = 10,
+
+    /// Delegations have `NAME_SEALS` and `ChangeKind::Link`, work under quotas, and can go to limited
+    /// clients.
+    WideDelegations = 11,
+    /// `Mutation::Empty` also takes a file with several chunks.
+    EmptySeveralChunks = 11,
+
+    /// The deletion of a snapshot ends the clones in progress.
+    EndedClones = 12,
+
+    /// Chunks can be coded.
+    Erasure = 13,
+    /// `StoreRequest::Overwritten` changes the times of a file.
+    Overwritten = 13,
+
+    /// The writes of a mount that has lost its locks, or of a worker that has crashed, are refused by the
+    /// stores.
+    Fences = 14,
+    /// A deleted file is kept until each mount has had the time to say that it has the file open.
+    TrashGrace = 14,
+    /// The reply to `Mutation::ReportWrites` of a limited client names the files that were left out.
+    BindingAnnouncements = 14,
+    /// `Mutation::Empty` can place the new chunk of a file that loses one on stores that take no other chunks.
+    EmptyUsesReserve = 14,
+    /// `Mutation::FillHole` behind the sealed end of a file adds a hole up to there and an open chunk, both or neither.
+    FillsBeyondEnd = 14,
+    /// Strips that are missing or wrong can be reported, and are then rebuilt.
+    StripAudits = 14,
+}
