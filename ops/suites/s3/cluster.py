@@ -7,7 +7,8 @@ import shlex
 import signal
 import subprocess
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
@@ -15,6 +16,7 @@ from typing import Any, TypeVar
 CAIRN = Path(os.environ.get("CAIRN", Path(__file__).parents[3] / "target/debug/cairn")).resolve()
 # Seconds after which something that takes a moment on an idle machine counts as failed.
 PATIENCE = 90.0
+SIZES = ("--chunkservers", "3", "--segment-bytes", "64MiB", "--log-segment-bytes", "16MiB")
 
 T = TypeVar("T")
 
@@ -68,17 +70,16 @@ class Cluster:
         self.home = home
         self.dir = home / "c"
         self.children: list[subprocess.Popen[bytes]] = []
-        self.points: list[Path] = []
+        self.keepers: dict[Path, subprocess.Popen[bytes]] = {}
         self.restarted: dict[str, int] = {}
 
-    def start(self, *options: str) -> None:
-        sizes = ["--chunkservers", "3", "--segment-bytes", "64MiB", "--log-segment-bytes", "16MiB"]
+    def start(self, *options: str, sizes: Sequence[str] = SIZES) -> None:
         self.run("up", "--s3", "127.0.0.1:0", "--detach", "--dir", self.dir, *sizes, *options)
         self.url = read_env(self.dir / "gateway/env")["AWS_ENDPOINT_URL"]
         self.key = Key.read(self.dir / "gateway/env")
 
     def stop(self) -> None:
-        for point in self.points:
+        for point in self.keepers:
             subprocess.run(["fusermount3", "-uzq", point], check=False)
         for child in self.children:
             child.kill()
@@ -132,12 +133,12 @@ class Cluster:
 
         return Gateway(wait_for("the address of a gateway", address)[1], process, log)
 
-    def mount(self, *options: str) -> Path:
+    def mount(self, *options: str, client: str | None = None) -> Path:
+        """Mounts the cluster as the administrator, or as the client of this name."""
         point = self.home / f"mnt{len(self.children)}"
         point.mkdir()
-        self.points.append(point)
-        log = point.with_suffix(".log")
-        process = self.spawn(log, "--cluster", self.dir, "mount", *options, point)
+        log, credentials = point.with_suffix(".log"), f"{client}.toml" if client else self.dir
+        process = self.keepers[point] = self.spawn(log, "--cluster", credentials, "mount", *options, point)
 
         def is_mounted() -> bool:
             assert process.poll() is None, log.read_text()
@@ -145,6 +146,29 @@ class Cluster:
 
         wait_for("a mount", is_mounted)
         return point
+
+    def worker_of(self, point: Path) -> int:
+        """The process that serves a mount."""
+        return wait_for("a worker", lambda: children_of(self.keepers[point].pid))[-1]
+
+    def crash_worker(self, point: Path) -> None:
+        """Kills the worker of a mount, and returns when the next one serves."""
+        worker = self.worker_of(point)
+        os.kill(worker, signal.SIGKILL)
+        wait_for("the next worker", lambda: self.worker_of(point) != worker)
+        os.getxattr(point, "system.cairn.mount")
+
+    def kill_mount(self, point: Path) -> None:
+        """Ends a mount as a crash of its machine would. Calls that wait for it fail. This needs root."""
+        keeper = self.keepers.pop(point)
+        workers = children_of(keeper.pid)
+        keeper.kill()
+        for worker in workers:
+            with suppress(ProcessLookupError):
+                os.kill(worker, signal.SIGKILL)
+        # This fails if the keeper has ended by itself, and unmounted.
+        subprocess.run(["umount", "--no-canonicalize", "--internal-only", "-fl", point], check=False)
+        keeper.wait()
 
     def leader(self) -> str:
         return f"m{self.json('admin', 'status')[0]['leader']}"

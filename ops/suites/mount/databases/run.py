@@ -1,0 +1,112 @@
+#!/usr/bin/env python3
+"""Kills the worker of a mount again and again while PostgreSQL and SQLite use it.
+
+Transactions may fail, and programs then connect again. But each commit that a database has confirmed as durable must be
+there, no database may be damaged, and each must go on working. SQLite runs in the journal modes delete, truncate,
+persist and wal. The modes memory and off are left out, since SQLite promises nothing for them.
+
+CAIRN names the binary. This needs root, and Debian's package postgresql.
+"""
+
+import argparse
+import random
+import shutil
+import signal
+import sys
+import tempfile
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[2] / "s3"))
+
+from cluster import Cluster
+from ledger import Database, Wrong
+from postgres import Postgres
+from sqlite import MODES, Sqlite
+
+NAMES = ["postgresql", *(mode.name for mode in MODES)]
+# Later commits can overwrite damage, so the databases are checked after this many crashes, and not only at the end.
+CHECKED_AFTER = 5
+
+
+class Drill:
+    def __init__(self, cluster: Cluster, args: argparse.Namespace) -> None:
+        self.cluster, self.args, self.rng = cluster, args, random.Random(args.seed)
+        self.databases: list[Database] = []
+        self.faults: dict[str, str] = {}
+        self.crashes = 0
+
+    def with_each(self, action: Callable[[Database], None]) -> None:
+        """A database with a fault takes no further part."""
+        for database in self.databases:
+            if database.name not in self.faults:
+                try:
+                    action(database)
+                except Wrong as wrong:
+                    self.faults[database.name] = str(wrong)
+                    print(f"wrong after {self.crashes} crashes: {wrong}", flush=True)
+                    database.kill()
+
+    def run(self) -> None:
+        cluster, rng = self.cluster, self.rng
+        sizes = ["--masters", "1", "--chunkservers", str(self.args.chunkservers), "--segment-bytes", "64MiB"]
+        cluster.start(sizes=[*sizes, "--log-segment-bytes", "16MiB"])
+        mount, other = cluster.mount("--allow-other", *["--strict"] * self.args.strict), cluster.mount()
+        mount.chmod(0o755)
+        every: list[Database] = [Sqlite(mode, mount, other, random.Random(rng.random())) for mode in MODES]
+        every.append(Postgres(mount, cluster.home, random.Random(rng.random())))
+        self.databases = [database for database in every if database.name in self.args.only]
+        self.with_each(lambda database: database.start())
+        self.with_each(lambda database: database.work())
+        while self.crashes < self.args.crashes and len(self.faults) < len(self.databases):
+            # Some crashes meet transactions, and the others idle connections with data that is not synced.
+            if rng.random() < 0.6:
+                self.with_each(lambda database: database.disturb())
+                time.sleep(rng.uniform(0, 0.1))
+            cluster.crash_worker(mount)
+            self.crashes += 1
+            self.with_each(lambda database: database.work())
+            if self.crashes % CHECKED_AFTER == 0 or self.crashes == self.args.crashes:
+                self.with_each(lambda database: database.check())
+                self.with_each(lambda database: database.work())
+
+    def end(self) -> None:
+        try:
+            for database in self.databases:
+                database.kill()
+        finally:
+            for point in list(self.cluster.keepers):
+                self.cluster.kill_mount(point)
+            self.cluster.stop()
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("crashes", type=int)
+    parser.add_argument("--seed", type=int, default=random.randrange(1 << 30))
+    parser.add_argument("--only", nargs="+", choices=NAMES, default=NAMES, metavar="NAME", help=", ".join(NAMES))
+    parser.add_argument("--strict", action="store_true", help="mount with this option")
+    parser.add_argument("--chunkservers", type=int, default=1)
+    args = parser.parse_args()
+    print(f"seed {args.seed}", flush=True)
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
+    home = Path(tempfile.mkdtemp(prefix="cairn-databases-"))
+    home.chmod(0o755)
+    drill = Drill(Cluster(home), args)
+    try:
+        drill.run()
+    finally:
+        drill.end()
+    for database in drill.databases:
+        print(f"{database.name}: {database.ledger.commits} commits, {database.ledger.errors} errors")
+    if drill.faults:
+        print(f"wrong: {', '.join(drill.faults)}; the cluster and the logs are in {home}")
+        return 1
+    shutil.rmtree(home)
+    print(f"all is well after {drill.crashes} crashes")
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
