@@ -10,15 +10,15 @@ pub(crate) mod early_read;
 pub(crate) mod locate;
 pub(crate) mod read;
 pub(crate) mod write;
+pub(crate) mod writer;
 
 use crate::masters::{Masters, unpack};
-use crate::support::in_flight::Requests;
 use crate::{Config, Error, Result};
 use client_core::{Hedge, RetryAction, Timeout, next_after};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply, LimitedRequest};
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common::wire::{ChunkConfig, StoreInfo};
-use common::{ChunkHandle, ClientId, Code, Refusal, StoreId};
+use common::{ChunkHandle, Code, Refusal, StoreId};
 use common_net::{Conn, Frame, NetError, Patience, Payload, Progress};
 use connections::{Class, Conns, is_far};
 use direct_read::LocalStores;
@@ -29,6 +29,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 use write::PUSH_QUIET_MS;
+use writer::Writer;
 
 /// Time limit for asking the masters whether a store has another address.
 const TABLE_LIMIT: Duration = Duration::from_millis(100);
@@ -85,8 +86,7 @@ pub(crate) struct ChunkIo {
     config: Arc<Config>,
     masters: Arc<Masters>,
     conns: Conns,
-    /// Numbers the writes, so that each takes effect once.
-    writes: Requests,
+    writer: Writer,
     hedge: Mutex<Hedge>,
     /// See `RepeatedRequests`.
     retries: AtomicU64,
@@ -106,7 +106,7 @@ impl ChunkIo {
             conns: Conns::new(introduction, certificate, masters.group().distances().clone()),
             config,
             masters,
-            writes: Requests::new(),
+            writer: Writer::new(),
             hedge: Mutex::default(),
             retries: AtomicU64::new(0),
             hedged_reads: AtomicU64::new(0),
@@ -121,9 +121,9 @@ impl ChunkIo {
         RepeatedRequests { retries, hedged_reads }
     }
 
-    /// The id under which this client writes.
-    pub fn writer(&self) -> ClientId {
-        self.writes.client()
+    /// The ids under which this client writes.
+    pub fn writer(&self) -> &Writer {
+        &self.writer
     }
 
     pub fn set_before_sending(&self, callback: Box<dyn Fn() + Send + Sync>) {

@@ -6,6 +6,7 @@ pub mod acl;
 pub mod checksum;
 pub mod code;
 pub mod erasure;
+pub mod fence;
 pub mod id;
 pub mod limits;
 pub mod load;

@@ -237,6 +237,12 @@ mutants! {
     OldReplicaRecovered,
     /// The primary of new replicas does not wait until the stores of the strips have stopped serving them (I5).
     StripsStillServe,
+    /// A primary admits the writes of a fenced client (I13).
+    FenceIgnored,
+    /// The locks of a fenced client are released before all stores enforce the fence (I13).
+    FenceUnconfirmed,
+    /// The locks of a fenced client are released while a primary has an uncommitted write of it (I13).
+    FencedWriteUnawaited,
 }
 
 impl Mutant {

@@ -123,19 +123,17 @@ fn cases() -> u64 {
 
 /// Whether bytes after this message would be a late field that this build knows.
 fn lacks_late_field(message: &dyn Any) -> bool {
-    if let Some(StoreReply::RenewedSince { jobs, .. } | StoreReply::RenewedAccess { jobs, .. }) =
+    if let Some(StoreReply::RenewedSince { late, .. } | StoreReply::RenewedAccess { late, .. }) =
         message.downcast_ref()
     {
-        return jobs.0.is_empty();
+        return late.0.fences.0.is_empty();
     }
-    matches!(
-        message.downcast_ref(),
-        Some(
-            StoreRequest::Figures { scrub_per_mille: Late(None), .. }
-                | StoreRequest::HeartbeatSince { knows_strips: Late(false), .. }
-                | StoreRequest::HeartbeatAccess { knows_strips: Late(false), .. }
-        )
-    )
+    match message.downcast_ref() {
+        Some(StoreRequest::HeartbeatSince { late, .. } | StoreRequest::HeartbeatAccess { late, .. }) => {
+            late.0.fences.0.is_none()
+        }
+        other => matches!(other, Some(StoreRequest::Figures { scrub_per_mille: Late(None), .. })),
+    }
 }
 
 /// Decodes random and mutated bytes. The result is an error, or a message that can be encoded and decoded
@@ -294,18 +292,21 @@ fn hostile_bodies_do_no_harm() {
             renewal: renewal.clone(),
             heard: TruncationCursor { term: 7, number: 1 },
             truncated: Some(vec![ChunkHandle(8)]),
-            jobs: wire::Late(vec![JobPart {
-                handle: ChunkHandle(8),
-                epoch: common::Epoch(3),
-                role: JobRole::Witness { code: common::ErasureCode::ALL[2] },
-            }]),
+            late: Late(wire::chunk_master::LateRenewal {
+                fences: Late(vec![common::fence::Fence { number: 1, last: common::ClientId(9) }]),
+                jobs: vec![JobPart {
+                    handle: ChunkHandle(8),
+                    epoch: common::Epoch(3),
+                    role: JobRole::Witness { code: common::ErasureCode::ALL[2] },
+                }],
+            }),
         }),
         wire::encode(&StoreReply::Fork { to: Some(config.clone()), snapshot: 6 }),
         wire::encode(&StoreReply::RenewedAccess {
             renewal,
             heard: TruncationCursor { term: 7, number: 1 },
             truncated: None,
-            jobs: Default::default(),
+            late: Default::default(),
             access: Some(AccessList {
                 version: 3,
                 is_permissive: true,

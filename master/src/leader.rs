@@ -21,7 +21,7 @@ use common::wire::client_master::RepairItem;
 use common::{ClientId, Code, Secret, SessionId, StoreId, Time};
 use futures::StreamExt;
 use lock_waits::LockQueues;
-use master_core::leader::{Heartbeat, Leadership, PROPOSAL_LIMIT, Renewed};
+use master_core::leader::{Heartbeat, HolderEnd, Leadership, PROPOSAL_LIMIT, Renewed};
 use master_core::members::{Member, Members};
 use master_core::{AccessCommand, Command, LogCommand, Metadata, Reply};
 use observations::Observations;
@@ -542,11 +542,11 @@ impl Leader {
         self.leadership.lock().expect("never poisoned").on_holder_heard(holder, at);
     }
 
-    /// The clients with lock delegations that were silent for too long.
-    pub fn silent_holders(&self) -> Vec<ClientId> {
+    /// The clients with lock delegations that lose them, and the next step for each.
+    pub fn holders_to_end(&self) -> Vec<(ClientId, HolderEnd)> {
         self.decide(|leadership, state, now| {
             self.locks.keep(|holder| state.locks().is_holder(holder));
-            leadership.silent_holders(now, state)
+            leadership.holders_to_end(now, state)
         })
     }
 

@@ -13,7 +13,7 @@ use crate::leader::Leader;
 use crate::server::{DiskUsage, Master};
 use common::limits::{CHUNK_BYTES_MAX, CLIENT_ANSWERS_MS, ORPHAN_UNEXTENDED_FULL_MS, TRASH_MS, has_space};
 use common::{Principal, SessionId, StoreId};
-use master_core::leader::{Conversions, Repairs};
+use master_core::leader::{Conversions, HolderEnd, Repairs};
 use master_core::{AccessCommand, Command, ExpiredBefore, open_before};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -48,6 +48,7 @@ pub async fn run(master: Arc<Master>) {
     let mut expired = Instant::now();
     let (mut repairs, mut conversions) = (Repairs::default(), Conversions::default());
     let mut lapsed = BTreeSet::new();
+    let mut are_holders_ending = false;
     loop {
         tokio::time::sleep(TICK).await;
         let Some(term) = leader.begin_if_new() else {
@@ -72,10 +73,14 @@ pub async fn run(master: Arc<Master>) {
             put_usage(leader, std::mem::take(&mut reported)).await;
             crowded = delete_trash_early(leader, &mut made_room).await;
         }
-        if expired.elapsed() > EXPIRE_EVERY {
+        let is_due = expired.elapsed() > EXPIRE_EVERY;
+        // Programs may be waiting for the locks.
+        if is_due || are_holders_ending {
+            are_holders_ending = end_holders(leader, term).await;
+        }
+        if is_due {
             expired = Instant::now();
             leader.observations.update(leader);
-            end_silent_holders(leader, term).await;
             expire(leader).await;
             end_certificates(leader, term).await;
             add_secrets(leader, term).await;
@@ -126,12 +131,22 @@ async fn add_secrets(leader: &Leader, term: u64) {
     }
 }
 
-async fn end_silent_holders(leader: &Leader, term: u64) {
-    for holder in leader.silent_holders() {
-        tracing::warn!(%holder, "a client was silent for too long: its locks are released");
+/// Fences silent clients, and releases the locks of fenced ones. Returns whether there were any.
+async fn end_holders(leader: &Leader, term: u64) -> bool {
+    let ending = leader.holders_to_end();
+    for &(holder, step) in &ending {
         // Without a majority nothing is decided, and the next round tries again.
-        let _ = leader.end_locks(holder, Some(term)).await;
+        match step {
+            HolderEnd::Fence if leader.propose(Command::Fence { holder }, Some(term)).await.is_ok() => {
+                tracing::warn!(%holder, "a client was silent for too long: the stores will refuse its writes");
+            }
+            HolderEnd::Release if leader.end_locks(holder, Some(term)).await.is_ok() => {
+                tracing::warn!(%holder, "the locks of a silent or evicted client are released");
+            }
+            _ => {}
+        }
     }
+    !ending.is_empty()
 }
 
 async fn put_usage(leader: &Leader, mut reported: DiskUsage) {

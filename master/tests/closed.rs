@@ -387,13 +387,7 @@ impl Lease {
             let heard = TruncationCursor::default();
             match ask(
                 masters,
-                &StoreRequest::HeartbeatAccess {
-                    beat,
-                    heard,
-                    access,
-                    knows,
-                    knows_strips: Default::default(),
-                },
+                &StoreRequest::HeartbeatAccess { beat, heard, access, knows, late: Default::default() },
             )
             .await
             {

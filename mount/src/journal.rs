@@ -49,6 +49,7 @@ const CONTINUED: u64 = 1;
 /// | `Delayed` | Whether write-behind has unsent or lost changes | |
 /// | `Position` | Handle of a directory, position | The name before it |
 /// | `Page` | Handle, directory, position of the first entry, whether more follow | Names and attributes, as on the wire |
+/// | `Writer` | The two halves of an id under which the worker writes to stores | |
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Client = 2,
@@ -63,6 +64,7 @@ pub enum Kind {
     Delayed = 11,
     Position = 12,
     Page = 13,
+    Writer = 20,
 }
 
 pub struct Journal {

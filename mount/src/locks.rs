@@ -3,6 +3,7 @@
 //! locks need no request. This module requests, renews and returns the claims. It may import `handles`,
 //! `kernel` and `journal`.
 
+mod fencing;
 pub(crate) mod table;
 
 use crate::handles::Handles;
@@ -272,7 +273,7 @@ impl Locks {
 
     /// Unlocks a range.
     pub async fn unlock(&self, of: Lockable, owner: u64, first: u64, last: u64) -> Outcome<()> {
-        self.table.unlock(of, owner, first, last);
+        self.table.unlock(of, owner, first, last)?;
         self.trim(of).await
     }
 

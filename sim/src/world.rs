@@ -12,6 +12,7 @@ mod clients;
 mod clones;
 mod damage;
 mod direct_reads;
+mod fences;
 mod images;
 mod leases;
 mod masters;
@@ -35,6 +36,7 @@ use chunkserver_core::store::checkpoint::first_checkpoint;
 use chunkserver_core::store::recover::{RecoverError, recover};
 use chunkserver_core::store::{Recovered, StoreConfig};
 use clones::CLONERS;
+use common::fence::EnforcedFences;
 use common::limits::{LOG_BATCH_BYTES_MAX, SELF_FENCE_MS};
 use common::wire::ChunkConfig;
 use common::wire::chunk_chunk::Peer;
@@ -155,6 +157,7 @@ enum Event {
         sent: Time,
         confirmed: Vec<ReplicaRemoval>,
         snapshot: u64,
+        fences: EnforcedFences,
     },
     /// The answer arrives at the store.
     HeartbeatAnswer { store: usize, life: u64, answer: Box<HeartbeatAnswer> },
@@ -226,6 +229,8 @@ struct Server {
     validity_table: direct_reads::ValidityTable,
     /// The truncations of which it has heard.
     heard: TruncationCursor,
+    /// The fences that it enforces under its present lease.
+    fences: EnforcedFences,
     /// When it sends its next early heartbeat.
     early_heartbeat: Time,
     /// The position of its log that the masters have.
@@ -262,6 +267,8 @@ struct PendingWrite {
 pub struct AckedWrite {
     /// The client.
     pub client: usize,
+    /// The id under which it was sent.
+    pub id: ClientId,
     /// The chunk.
     pub handle: ChunkHandle,
     /// First byte in the chunk.
@@ -326,6 +333,7 @@ pub struct World {
     clones: Vec<clones::ChunkClone>,
     truncations: Vec<truncations::Truncation>,
     damages: Vec<damage::DamagedBlock>,
+    fencing: fences::Fencing,
     /// Reads in progress: offset, expected byte, chunk, and replica. The byte was acknowledged before the
     /// read began.
     reads: BTreeMap<u64, (u64, u8, ChunkHandle, StoreId)>,
@@ -399,6 +407,7 @@ impl World {
             clones: vec![],
             truncations: vec![],
             damages: vec![],
+            fencing: fences::Fencing::default(),
             reads: BTreeMap::new(),
             range_reads: BTreeMap::new(),
             next_read: READERS,
@@ -464,6 +473,9 @@ impl World {
                 rests_until: Time(0),
                 stamp: 0,
             });
+            if options.fences > 0 {
+                world.begin_locks(n as usize);
+            }
             // Most clients begin at once. The others begin later, so that chunks are also created later.
             let first = Span::from_ms(world.rng.random_range(0..=options.span_ms / 2) * (n % 3) as u64 / 2);
             world.at(BEGINNING + first, Event::Client { client: n as usize });
@@ -618,6 +630,7 @@ impl World {
     fn inject(&mut self, what: FaultKind) {
         self.trace.push(format!("{} {what:?}", self.now.0));
         match what {
+            FaultKind::Fence { writer, crashed } => self.fence(writer, crashed),
             FaultKind::Kill { store, power, told, back_ms } => {
                 self.kill(store, power, told);
                 self.at(self.now + Span::from_ms(back_ms), Event::Restart { store });
@@ -938,11 +951,11 @@ impl World {
             Event::DirectRead { store, life, told } => self.read_directly(store, life, *told),
             Event::Register { store, .. } => self.register(store),
             Event::SendHeartbeat { store, session, .. } => self.send_heartbeat(store, session),
-            Event::Heartbeat { store, life, session, sent, confirmed, snapshot } => {
+            Event::Heartbeat { store, life, session, sent, confirmed, snapshot, fences } => {
                 // If the process has died in the meantime, its lease is over, and the heartbeat has no
                 // effect.
                 if self.servers[store].life == life {
-                    self.on_heartbeat(store, session, sent, confirmed, snapshot);
+                    self.on_heartbeat(store, session, sent, confirmed, snapshot, fences);
                 }
             }
             Event::HeartbeatAnswer { store, answer, .. } => self.on_heartbeat_answer(store, *answer),

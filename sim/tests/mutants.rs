@@ -18,6 +18,8 @@ const RUNS: u64 = 4000;
 /// found the fault.
 fn made_for(mutant: Mutant) -> Option<(&'static str, u64)> {
     match mutant {
+        Mutant::FenceIgnored | Mutant::FenceUnconfirmed => Some(("fences", 0)),
+        Mutant::FencedWriteUnawaited => Some(("fences-slow", 0)),
         Mutant::CorruptBase => Some(("damage", 208)),
         Mutant::AsideServes => Some(("hangs", 88)),
         Mutant::ForgetClients => Some(("crowd", 0)),

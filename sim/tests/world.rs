@@ -63,6 +63,8 @@ macro_rules! worlds {
 }
 
 worlds! {
+    fenced_writers_overwrite_nobody: "fences", 10;
+    locks_are_released_after_the_writes_under_them: "fences-slow", 4;
     each_seed_draws_its_own_rates: "varied", 200;
     appends: "appends", 20;
     overwrites: "overwrites", 20;

@@ -11,10 +11,13 @@ use chunkserver_core::Stats;
 use chunkserver_core::health::{Health, Unfit};
 use chunkserver_core::io::Input;
 use chunkserver_core::renewal::{HeartbeatAnswer, Renewed};
+use common::fence::EnforcedFences;
 use common::limits::{DISK_HUNG_MS, HEARTBEAT_MS};
 use common::wire::Late;
 use common::wire::access::{ACCESS_LIST_FORM, AccessList};
-use common::wire::chunk_master::{ReplicaRemoval, StoreHeartbeat, StoreReply, StoreRequest};
+use common::wire::chunk_master::{
+    LateBeat, LateRenewal, ReplicaRemoval, StoreHeartbeat, StoreReply, StoreRequest,
+};
 use common::{Code, SessionId, StoreId, Time};
 use common_net::Unanswered;
 use std::sync::Mutex;
@@ -41,7 +44,7 @@ pub struct Lease<'a> {
     pub failed: &'a Mutex<Option<String>>,
     /// Makes the next heartbeat go out at once.
     pub early: &'a Notify,
-    /// Whether all masters are known to accept late fields.
+    /// Whether the masters accept late fields. The first heartbeat tries them, or the store would serve without the fences.
     pub takes_late_fields: &'a AtomicBool,
 }
 
@@ -55,6 +58,7 @@ struct Known {
     access: u64,
     /// Removals that were carried out.
     removals: Vec<ReplicaRemoval>,
+    fences: EnforcedFences,
 }
 
 impl Lease<'_> {
@@ -100,6 +104,10 @@ impl Lease<'_> {
             if !has_all {
                 return Ok(());
             }
+            if is_undecodable(&answer) && self.takes_late_fields.swap(false, Ordering::Relaxed) {
+                self.early.notify_one();
+                continue;
+            }
             let answer = match self.server.log_if_unanswered(answer) {
                 Ok(StoreReply::Lapsed) => return Ok(()),
                 answer => self.read_answer(answer, sent, &mut known)?,
@@ -114,6 +122,7 @@ impl Lease<'_> {
             self.server.monitor.on_renewed(self.shard.index, renewed.until);
             self.shard.truncation_cursor = renewed.heard;
             known.removals = renewed.removals;
+            known.fences = renewed.fences;
             if let Some(pause) = renewed.next_heartbeat {
                 ticks.reset_after(Duration::from_nanos(pause.0));
             }
@@ -130,16 +139,17 @@ impl Lease<'_> {
             table: known.table,
             snapshot: report.stats.snapshot,
         };
-        let (heard, knows_strips) =
-            (self.shard.truncation_cursor, Late(self.takes_late_fields.load(Ordering::Relaxed)));
+        let heard = self.shard.truncation_cursor;
+        let late = LateBeat { knows_strips: true, fences: Late(Some(known.fences.clone())) };
+        let late = if self.takes_late_fields.load(Ordering::Relaxed) { Late(late) } else { Late::default() };
         match self.server.has_access_lists.load(Ordering::Relaxed) {
-            false => StoreRequest::HeartbeatSince { beat, heard, knows_strips },
+            false => StoreRequest::HeartbeatSince { beat, heard, late },
             true => StoreRequest::HeartbeatAccess {
                 beat,
                 heard,
                 access: known.access,
                 knows: ACCESS_LIST_FORM,
-                knows_strips,
+                late,
             },
         }
     }
@@ -151,16 +161,16 @@ impl Lease<'_> {
         sent: Time,
         known: &mut Known,
     ) -> anyhow::Result<Option<HeartbeatAnswer>> {
-        let (mut renewal, heard, truncated, Late(jobs)) = match answer {
-            Ok(StoreReply::RenewedAccess { renewal, heard, truncated, access, jobs }) => {
+        let (mut renewal, heard, truncated, Late(LateRenewal { jobs, fences: Late(fences) })) = match answer {
+            Ok(StoreReply::RenewedAccess { renewal, heard, truncated, access, late }) => {
                 if let Some(list) = access {
                     known.access = list.version;
                     self.on_access_list(list);
                 }
-                (renewal, heard, truncated, jobs)
+                (renewal, heard, truncated, late)
             }
-            Ok(StoreReply::RenewedSince { renewal, heard, truncated, jobs }) => {
-                (renewal, heard, truncated, jobs)
+            Ok(StoreReply::RenewedSince { renewal, heard, truncated, late }) => {
+                (renewal, heard, truncated, late)
             }
             Ok(StoreReply::Refused { refusal, .. }) if refusal.code == Code::CredentialRemoved => {
                 anyhow::bail!("this chunkserver was removed from the cluster. {JOIN_AGAIN}");
@@ -176,7 +186,7 @@ impl Lease<'_> {
             known.stores = stores.iter().filter(|info| !info.given_up).map(|info| info.store.0).collect();
             let _ = self.shard.to.send(ToShard::Table(stores));
         }
-        Ok(Some(HeartbeatAnswer { session: self.session, sent, renewal, truncated, heard, jobs }))
+        Ok(Some(HeartbeatAnswer { session: self.session, sent, renewal, truncated, heard, jobs, fences }))
     }
 
     /// Keeps `meta.toml` current if the store has strips or may get some. Earlier builds would take a strip in the log for
@@ -290,6 +300,11 @@ impl Lease<'_> {
             }
         }
     }
+}
+
+/// Whether masters of an earlier build could not decode a request.
+fn is_undecodable(answer: &Result<StoreReply, Unanswered>) -> bool {
+    matches!(answer, Err(Unanswered::Refused(refusal)) | Ok(StoreReply::Refused { refusal, .. }) if refusal.code == Code::BadBody)
 }
 
 /// Whether the store may renew its lease, as last logged. A late disk is checked 20 times a second.

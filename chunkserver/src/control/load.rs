@@ -20,8 +20,8 @@ const RULES_PAUSE: Duration = Duration::from_secs(1);
 /// Pause after masters of an earlier build have refused a report. They may be upgraded meanwhile.
 const UNKNOWN_PAUSE: Duration = Duration::from_secs(60);
 
-/// Reports the load of a store as long as it has this lease. `index` is its position in the configuration. It also
-/// finds out whether the masters accept late fields: earlier builds would refuse a whole message that has any.
+/// Reports the load of a store as long as it has this lease. `index` is its position in the configuration. If masters
+/// of an earlier build have refused a heartbeat with late fields, it also finds out when all of them accept these.
 pub async fn report(
     server: &Server,
     index: usize,
@@ -31,17 +31,15 @@ pub async fn report(
     let mut pause = EVERY;
     loop {
         let until = Instant::now() + pause;
-        // Heartbeats need this soon: until then, the store gets no part in the jobs for coded chunks.
-        while !takes_late_fields.load(Ordering::Relaxed) && Instant::now() < until {
-            match rules(&server.masters, Instant::now() + LIMIT)
-                .await
-                .is_some_and(|rules| rules.has(Feature::LateFields))
+        // Heartbeats need this soon: until then, the store gets no fences, and no part in the jobs for coded chunks.
+        while Instant::now() < until {
+            if !takes_late_fields.load(Ordering::Relaxed)
+                && let Some(rules) = rules(&server.masters, Instant::now() + LIMIT).await
             {
-                true => takes_late_fields.store(true, Ordering::Relaxed),
-                false => tokio::time::sleep(RULES_PAUSE).await,
+                takes_late_fields.store(rules.has(Feature::LateFields), Ordering::Relaxed);
             }
+            tokio::time::sleep_until(until.min(Instant::now() + RULES_PAUSE).into()).await;
         }
-        tokio::time::sleep_until(until.into()).await;
         pause = EVERY;
         if let Some(at) = server.monitor.scrub_to_record(index) {
             let dir = server.config.data[index].clone();

@@ -237,7 +237,7 @@ async fn keep_session(
             local.spawn(direct_read::serve(masters.cluster(), store, dir, board, access, conns_max));
         }
         // Other masters may answer in the next lease, for example after a restore.
-        let takes_late_fields = &AtomicBool::new(false);
+        let takes_late_fields = &AtomicBool::new(true);
         let reports = load::report(server, shard.index, (store, session), takes_late_fields);
         let lease = Lease {
             server,

@@ -608,7 +608,10 @@ impl Hostile {
                     StoreRequest::HeartbeatSince {
                         beat,
                         heard,
-                        knows_strips: common::wire::Late(self.flag()),
+                        late: common::wire::Late(common::wire::chunk_master::LateBeat {
+                            knows_strips: self.flag(),
+                            fences: Default::default(),
+                        }),
                     }
                 }
             }

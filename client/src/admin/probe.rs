@@ -35,7 +35,7 @@ impl Client {
         };
         let data = Bytes::from(vec![0; PIECE_BYTES_MAX]);
         let message = ClientChunk::Push {
-            request: RequestId { client: self.inner.io.writer(), seq: 0 },
+            request: RequestId { client: self.inner.io.writer().session().requests().client(), seq: 0 },
             handle: ChunkHandle::HOLE,
             index: 0,
             total: WRITE_BYTES_MAX as u32 + 1,

@@ -4,7 +4,7 @@ use super::{Attempt, ChunkIo, FailedAttempt};
 use crate::chunk::connections::Class;
 use crate::support::backoff::Backoff;
 use crate::support::boot_time::boot_time;
-use crate::support::in_flight::{OpenRequest, Requests};
+use crate::support::in_flight::OpenRequest;
 use crate::{Error, Result};
 use bytes::Bytes;
 use client_core::{Attempts, RetryAction, Ticket};
@@ -38,6 +38,13 @@ struct Write<'a> {
     data: Bytes,
     /// The checksums of data that is small enough to go with the request itself.
     inline: Option<Piece>,
+}
+
+/// Whether a write has the id of the client's other writes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Numbering {
+    Shared,
+    Separate,
 }
 
 /// The refusal for a write that is not sent because the client has lost its locks.
@@ -85,7 +92,7 @@ impl ChunkIo {
         offset: Option<u64>,
         data: Bytes,
     ) -> Result<u64> {
-        self.write_as(&self.writes, cancel, config, offset, data).await
+        self.write_as(Numbering::Shared, cancel, config, offset, data).await
     }
 
     /// Writes at an offset to which a write with an unknown outcome was sent before. It gets an id of its
@@ -97,24 +104,35 @@ impl ChunkIo {
         offset: u64,
         data: Bytes,
     ) -> Result<u64> {
-        self.write_as(&Requests::new(), cancel, config, Some(offset), data).await
+        self.write_as(Numbering::Separate, cancel, config, Some(offset), data).await
     }
 
     fn write_as<'a>(
         &'a self,
-        requests: &'a Requests,
+        numbering: Numbering,
         cancel: &'a AtomicBool,
         config: &'a mut ChunkConfig,
         offset: Option<u64>,
         data: Bytes,
     ) -> BoxFuture<'a, Result<u64>> {
         Box::pin(async move {
-            let open = requests.begin(CHUNK_CLIENT_WINDOW).await;
             let inline = (data.len() <= INLINE_BYTES_MAX).then(|| Piece::of(&data));
-            let write = Write { open, cancel, offset, data, inline };
-            let (primary, handle) = (config.primary, config.handle);
-            let what = std::fmt::from_fn(move |f| write!(f, "{primary} to write to {handle}"));
-            self.masters.waits().on(what, self.write_until_answered(&write, config)).await
+            loop {
+                let session = self.writer.session();
+                let separate = (numbering == Numbering::Separate).then(|| session.separate_requests());
+                let open = separate.as_ref().unwrap_or(session.requests()).begin(CHUNK_CLIENT_WINDOW).await;
+                let write = Write { open, cancel, offset, data: data.clone(), inline: inline.clone() };
+                let (primary, handle) = (config.primary, config.handle);
+                let what = std::fmt::from_fn(move |f| write!(f, "{primary} to write to {handle}"));
+                let written = self.masters.waits().on(what, self.write_until_answered(&write, config)).await;
+                let is_refused = written.as_ref().is_err_and(|error| error.code() == Some(Code::ClientEnded));
+                if !is_refused || cancel.load(Ordering::Acquire) {
+                    return written;
+                }
+                // The write is fenced, and has had no effect. The watcher cancels what was written under locks. The rest is
+                // sent again.
+                self.writer.on_fenced(&session);
+            }
         })
     }
 

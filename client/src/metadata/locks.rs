@@ -1,17 +1,20 @@
 //! Lock delegations: ranges of files in which a mount may lock on behalf of its programs.
 
+use crate::chunk::writer::new_family;
 use crate::masters::unpack;
 use crate::{Client, Error, Result};
 use common::limits::LIST_PAGE_MAX;
 use common::wire::client_master::{LockItem, MasterReply, MasterRequest, Mutation};
-use common::{ClientId, LockRange, LockRanges, Lockable};
+use common::{ClientId, Feature, LockRange, LockRanges, Lockable};
 use std::time::Instant;
 
 impl Client {
     /// Registers this client for lock delegations under a new id. They last as long as the client calls
-    /// `recalls` regularly.
+    /// `recalls` regularly. If it loses them, the stores refuse the writes that it has begun from now on.
     pub async fn begin_locks(&self, name: String) -> Result<ClientId> {
-        let holder = ClientId(rand::random());
+        let ids = new_family();
+        self.inner.io.writer().switch_to(ids);
+        let holder = ids.holder();
         self.mutate(Mutation::BeginLocks { holder, name }).await.map(|_| holder)
     }
 
@@ -66,6 +69,13 @@ impl Client {
     ) -> Result<Option<LockRange>> {
         let reply = self.ask(MasterRequest::LockConflict { holder, of, range, patient }).await?;
         unpack!(reply, LockConflict, "locks")
+    }
+
+    /// For administrators: takes all locks from a holder. When this returns, the stores refuse what it has written under them,
+    /// and others can have them.
+    pub async fn evict(&self, holder: ClientId) -> Result<()> {
+        self.wait_for_feature(Feature::Fences, |what| tracing::info!("waiting for {what}")).await?;
+        self.mutate(Mutation::Evict { holder }).await.map(drop)
     }
 
     /// All lock delegations.

@@ -1,7 +1,9 @@
 //! Lets a client take the place of one whose process has ended.
 
+use crate::chunk::writer::new_family;
 use crate::metadata::length_reports::nanos;
 use crate::{Client, Result};
+use common::fence::WriterIds;
 use common::wire::client_master::{MasterRequest, Mutation, WriteReport};
 use common::{ClientId, Code, FileId, RequestId};
 use std::time::SystemTime;
@@ -13,6 +15,28 @@ impl Client {
     /// Tells the watcher under which id this client changes metadata: now, and before it uses a new one.
     pub fn watch_id(&self, watcher: impl Fn(ClientId) + Send + Sync + 'static) {
         self.inner.masters.watch_client(Box::new(watcher));
+    }
+
+    /// Writes to stores under these ids from now on, or under new ones. The watcher gets them, and all later ones, before any
+    /// write uses them. Its result is dropped when no write does any more.
+    #[doc(hidden)]
+    pub fn write_under<T: Send + Sync + 'static>(
+        &self,
+        ids: Option<WriterIds>,
+        watcher: impl Fn(WriterIds) -> T + Send + Sync + 'static,
+    ) {
+        self.inner.io.writer().watch(Box::new(move |ids| Box::new(watcher(ids))));
+        self.inner.io.writer().switch_to(ids.unwrap_or_else(new_family));
+    }
+
+    /// Makes the stores refuse each write of an ended client that is still on its way to them. Masters of earlier builds cannot
+    /// do that.
+    #[doc(hidden)]
+    pub async fn fence_writes(&self, ended: WriterIds) -> Result<()> {
+        match self.mutate(Mutation::Fence { last: ended.fence() }).await {
+            Err(error) if matches!(error.code(), Some(Code::BadBody | Code::UnknownVersion)) => Ok(()),
+            fenced => fenced.map(drop),
+        }
     }
 
     /// Makes the masters refuse each change of an ended client that is still on its way to them.

@@ -26,7 +26,12 @@ pub(crate) struct OpenRequest<'a> {
 impl Requests {
     /// A new client.
     pub fn new() -> Requests {
-        let counter = Mutex::new(RequestCounter::new(ClientId(rand::random())));
+        Requests::of(ClientId(rand::random()))
+    }
+
+    /// A new client with this id.
+    pub fn of(client: ClientId) -> Requests {
+        let counter = Mutex::new(RequestCounter::new(client));
         Requests { counter, ended: Notify::new(), watcher: OnceLock::new() }
     }
 

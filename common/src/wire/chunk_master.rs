@@ -6,6 +6,7 @@ use super::frame::Kind;
 use super::slow::SlowRequest;
 use super::strips::{CodedConfig, JobPart, JobReport, RememberedCluster, ReportedStrip};
 use super::{ChunkConfig, FromMaster, Late, Message, StoreInfo};
+use crate::fence::{EnforcedFences, Fence};
 use crate::limits::{NAME_BYTES_MAX, TEXT_BYTES_MAX};
 use crate::{ChunkHandle, ClientNumber, Epoch, Refusal, Serial, ServerId, SessionId, StoreId};
 use bincode::{Decode, Encode};
@@ -77,6 +78,24 @@ pub struct StoreHeartbeat {
     pub table: u64,
     /// The last snapshot of which it knows.
     pub snapshot: u64,
+}
+
+/// The late fields of a heartbeat.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct LateBeat {
+    /// Whether the store knows strips. Only then does it take part in jobs.
+    pub knows_strips: bool,
+    /// The fences that the store enforces. `None` if its build knows none.
+    pub fences: Late<Option<EnforcedFences>>,
+}
+
+/// The late fields of the answer to a heartbeat.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct LateRenewal {
+    /// The store's parts in all jobs, if it knows strips.
+    pub jobs: Vec<JobPart>,
+    /// The fences after those that the store enforces, if its build knows fences.
+    pub fences: Late<Vec<Fence>>,
 }
 
 /// An instruction to a store, sent with the renewal of its lease.
@@ -275,8 +294,8 @@ pub enum StoreRequest {
         beat: StoreHeartbeat,
         /// The truncations of which the store has heard.
         heard: TruncationCursor,
-        /// Whether the store knows strips. Only then does it take part in jobs.
-        knows_strips: Late<bool>,
+        /// What stores of earlier builds leave out.
+        late: Late<LateBeat>,
     },
     /// The disk of a store is slow. With the answer `Done` the store goes out of service until its disk works
     /// again. It is refused if the disks of too many others are slow, too.
@@ -327,7 +346,7 @@ pub enum StoreRequest {
         /// The latest form of the list that it enforces (`ACCESS_LIST_FORM`).
         knows: u16,
         /// The same as in `HeartbeatSince`.
-        knows_strips: Late<bool>,
+        late: Late<LateBeat>,
     },
     /// A part of the latest list of callers that a chunkserver has received. It sends all parts of the list before
     /// its first `ReportChunks`: members that were removed before a recovery shall stay removed.
@@ -478,8 +497,8 @@ pub enum StoreReply {
         /// Truncated chunks of which the store is or was the primary. `None` means that it may be any of
         /// them.
         truncated: Option<Vec<ChunkHandle>>,
-        /// The store's parts in all jobs, if it knows strips.
-        jobs: Late<Vec<JobPart>>,
+        /// What stores of earlier builds do not get.
+        late: Late<LateRenewal>,
     },
     /// The masters are being recovered and grant no leases yet. They ask which chunks the store has after
     /// this one. `None` means that the store has reported all.
@@ -506,7 +525,7 @@ pub enum StoreReply {
         /// Which callers the store serves from now on, if the store's version of the list is another one.
         access: Option<AccessList>,
         /// The same as in `RenewedSince`.
-        jobs: Late<Vec<JobPart>>,
+        late: Late<LateRenewal>,
     },
     /// Answer to `AskPosition`: the recorded position, or 0 if there is none.
     Position(u64),

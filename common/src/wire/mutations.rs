@@ -411,6 +411,17 @@ pub enum Mutation {
         /// With `None`, it inherits the policy of the directory above.
         policy: Option<super::erasure::ErasurePolicy>,
     },
+    /// Makes the stores refuse the writes of a worker that has crashed. The answer comes when all stores with a lease do.
+    /// Masters accept it with `Feature::Fences`.
+    Fence {
+        /// The fence (`common::fence`).
+        last: ClientId,
+    },
+    /// Fences a holder of locks. The answer comes when its locks are released. Masters accept it with the same feature.
+    Evict {
+        /// The holder.
+        holder: ClientId,
+    },
 }
 
 /// A change that can remove a name of another user's file.

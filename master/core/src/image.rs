@@ -37,6 +37,7 @@ use crate::{
     AuthorityKey, Body, Chunk, Inode, Job, Locks, Metadata, RULES, Removals, Repair, StoreRecord, Stores,
 };
 use bincode::{Decode, Encode};
+use common::fence::Fence;
 use common::wire::chunk_master::StoreDetails;
 use common::wire::client_master::{Policy, Quota};
 use common::wire::erasure::ErasurePolicy;
@@ -169,6 +170,8 @@ enum Part {
     Codings(Vec<(ChunkHandle, Coding)>),
     Jobs(Vec<(ChunkHandle, Job)>),
     ErasurePolicies(Vec<(FileId, ErasurePolicy)>),
+    /// Fences by their numbers. Empty before `Feature::Fences`, because earlier builds cannot decode it.
+    Fences(Vec<(u64, ClientId)>),
 }
 
 impl Metadata {
@@ -288,6 +291,7 @@ impl Metadata {
         parts(chunks.codings.iter(), Part::Codings, &mut out)?;
         parts(all(&self.jobs), Part::Jobs, &mut out)?;
         parts(all(&self.erasure_policies), Part::ErasurePolicies, &mut out)?;
+        owned_parts(locks.fences.after(0).map(|fence| (fence.number, fence.last)), Part::Fences, &mut out)?;
         stores.accepted_size.map(Part::AcceptedSize).map_or(Ok(()), &mut out)
     }
 
@@ -406,6 +410,10 @@ impl Metadata {
                 Part::EmptiedNs(ns) => state.trash.empty_before(ns),
                 Part::Holders(list) => locks.holders.extend(list),
                 Part::Claims(list) => locks.claims.extend(list),
+                Part::Fences(list) => {
+                    let fences = Arc::make_mut(&mut locks.fences);
+                    list.into_iter().for_each(|(number, last)| fences.restore(Fence { number, last }));
+                }
                 Part::Contended(list) => locks.contended.extend(list),
                 Part::Clones(list) => state.clones.extend(list),
                 Part::StoreDetails(list) => stores.details.extend(list),

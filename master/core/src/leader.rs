@@ -28,7 +28,7 @@ pub use conversions::{ConversionLimits, Conversions};
 pub use delegation_leases::{DelegationLeases, Poll};
 pub use leases::{KnownAccess, Leases};
 pub use lock_queues::{LockQueues, RangeState, WantedRange};
-pub use recalls::Recalls;
+pub use recalls::{HolderEnd, Recalls};
 pub use renewals::{Heartbeat, Renewed};
 pub use repairs::{NextRepair, QueuedChunk, RepairTimes, Repairs};
 pub use reports::{Judgement, ReplicaReport};

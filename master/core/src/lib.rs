@@ -277,6 +277,10 @@ impl Metadata {
                 self.locks.end(*holder);
                 Reply::Client(MasterReply::Done)
             }
+            Command::Fence { holder } => {
+                self.locks.fence(*holder);
+                Reply::Client(MasterReply::Done)
+            }
             Command::EndDelegations { holder } => {
                 self.delegations.end(*holder);
                 Reply::Client(MasterReply::Done)

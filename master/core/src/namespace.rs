@@ -179,7 +179,11 @@ impl Metadata {
                 self.locks.unclaim(*holder, *of, keep, recalled.then_some(self.clock_ns))
             }
             Mutation::EndLocks { holder } => {
-                self.locks.end(*holder);
+                self.locks.leave(*holder);
+                Ok(MasterReply::Done)
+            }
+            Mutation::Fence { last } | Mutation::Evict { holder: last } => {
+                self.locks.fence(*last);
                 Ok(MasterReply::Done)
             }
             Mutation::Delegation(request) => self.delegation(entry, request, by),

@@ -7,7 +7,7 @@ use super::denied::Denied;
 use crate::leader::NotServing;
 use common::wire::Late;
 use common::wire::chunk_master::{
-    LogEntry, StoreDetails, StoreHeartbeat, StoreReply, StoreRequest, TruncationCursor,
+    LateBeat, LateRenewal, LogEntry, StoreDetails, StoreHeartbeat, StoreReply, StoreRequest, TruncationCursor,
 };
 use common::wire::slow::SlowRequest;
 use common::wire::strips::{JobFailure, JobReport};
@@ -27,6 +27,15 @@ fn not_serving(not_here: NotServing) -> StoreReply {
 
 fn refused(refusal: Refusal) -> StoreReply {
     StoreReply::Refused { refusal, leader: None }
+}
+
+fn heartbeat(
+    beat: StoreHeartbeat,
+    heard: TruncationCursor,
+    access: Option<KnownAccess>,
+    late: LateBeat,
+) -> Heartbeat {
+    Heartbeat { beat, heard, access, knows_strips: late.knows_strips, fences: late.fences.0 }
 }
 
 impl Rpc {
@@ -74,31 +83,24 @@ impl Rpc {
                 reply
             }
             StoreRequest::Heartbeat(beat) => {
-                let heartbeat =
-                    Heartbeat { beat, heard: TruncationCursor::default(), access: None, knows_strips: false };
+                let heartbeat = heartbeat(beat, TruncationCursor::default(), None, LateBeat::default());
                 StoreReply::Renewed(self.heartbeat(&heartbeat, received).await?.renewal)
             }
-            StoreRequest::HeartbeatSince { beat, heard, knows_strips: Late(knows_strips) } => {
-                let heartbeat = Heartbeat { beat, heard, access: None, knows_strips };
-                let Renewed { renewal, heard, truncated, jobs } =
-                    self.heartbeat(&heartbeat, received).await?;
-                StoreReply::RenewedSince { renewal, heard, truncated, jobs: Late(jobs) }
+            StoreRequest::HeartbeatSince { beat, heard, late: Late(late) } => {
+                let Renewed { renewal, heard, truncated, jobs, fences } =
+                    self.heartbeat(&heartbeat(beat, heard, None, late), received).await?;
+                let late = Late(LateRenewal { jobs, fences: Late(fences) });
+                StoreReply::RenewedSince { renewal, heard, truncated, late }
             }
-            StoreRequest::HeartbeatAccess {
-                beat,
-                heard,
-                access: version,
-                knows: form,
-                knows_strips: Late(knows_strips),
-            } => {
-                let access = Some(KnownAccess { version, form });
-                let heartbeat = Heartbeat { beat, heard, access, knows_strips };
-                let Renewed { renewal, heard, truncated, jobs } =
+            StoreRequest::HeartbeatAccess { beat, heard, access: version, knows: form, late: Late(late) } => {
+                let heartbeat = heartbeat(beat, heard, Some(KnownAccess { version, form }), late);
+                let Renewed { renewal, heard, truncated, jobs, fences } =
                     self.heartbeat(&heartbeat, received).await?;
                 let state = self.leader.state();
                 let is_old = state.access().version() != version;
                 let access = is_old.then(|| list_for(state.access(), heartbeat.beat.store));
-                StoreReply::RenewedAccess { renewal, heard, truncated, access, jobs: Late(jobs) }
+                let late = Late(LateRenewal { jobs, fences: Late(fences) });
+                StoreReply::RenewedAccess { renewal, heard, truncated, access, late }
             }
             StoreRequest::Exited { uuid, incarnation } => self.exited(uuid, incarnation, None).await?,
             StoreRequest::ExitedFrom { uuid, incarnation, boot_id, dev_ino } => {

@@ -11,13 +11,14 @@ use common::wire::client_master::{
     MasterChange, MasterReply, MasterRequest, Mutation, Remaining, SnapshotInfo,
 };
 use common::{ChunkHandle, Code, Epoch, Feature, PeerIdentity, Refusal, RequestId};
+use master_core::leader::Leadership;
 use master_core::leader::WantedRange;
 use master_core::{
     Answerer, Asker, Command, Decision, Description, Limits, Metadata, Reply, describe_mutation, require,
 };
 use std::time::{Duration, Instant};
 
-/// How often to check whether all stores know of a snapshot.
+/// How often to check whether all stores know of a snapshot or a fence.
 const LOOK_AGAIN: Duration = Duration::from_millis(10);
 
 /// Why a request is refused that needs a later state machine version.
@@ -187,7 +188,7 @@ impl Rpc {
         match self.propose_without_conflict(caller, cache, request, mutation, command).await? {
             Reply::Client(MasterReply::Snapshots(taken)) => self.wait_until_snapshot_is_known(taken).await,
             Reply::Client(reply) => {
-                self.after_lock(lock, &reply);
+                self.after_lock(lock, &reply).await?;
                 holder.into_iter().for_each(|holder| self.delegations.on_returned(holder));
                 Ok(reply)
             }
@@ -225,15 +226,27 @@ impl Rpc {
     /// after it. A store that does not answer loses its lease, and learns of the snapshot with the next one.
     async fn wait_until_snapshot_is_known(&self, taken: Vec<SnapshotInfo>) -> Served {
         let number = taken.iter().map(|s| s.number).max().unwrap_or(0);
+        let is_known =
+            |leadership: &Leadership, state: &Metadata| leadership.leases.all_know_snapshot(state, number);
+        self.wait_for_stores("not all stores know of the snapshot yet", is_known).await?;
+        Ok(MasterReply::Snapshots(taken))
+    }
+
+    /// Waits for something that the heartbeats of the stores bring about.
+    pub(super) async fn wait_for_stores(
+        &self,
+        why_not: &str,
+        is_done: impl Fn(&Leadership, &Metadata) -> bool,
+    ) -> Served<()> {
         let began = Instant::now();
         loop {
             self.leader.ensure_linearizable().await?;
-            if self.leader.decide(|leadership, state, _| leadership.leases.all_know_snapshot(state, number)) {
-                return Ok(MasterReply::Snapshots(taken));
+            if self.leader.decide(|leadership, state, _| is_done(leadership, state)) {
+                return Ok(());
             }
             if began.elapsed() > Duration::from_millis(2 * SESSION_MS) {
                 // The client repeats the request, and continues to wait.
-                return deny(Code::Unavailable, "not all stores know of the snapshot yet");
+                return deny(Code::Unavailable, why_not);
             }
             tokio::time::sleep(LOOK_AGAIN).await;
         }

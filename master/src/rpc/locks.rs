@@ -7,7 +7,6 @@ use common::limits::LOCK_WAIT_MS;
 use common::wire::client_master::{MasterReply, Mutation};
 use common::{ClientId, Code, LockRange, Lockable};
 use master_core::leader::{RangeState, WantedRange};
-use master_core::{Answer, Metadata, require};
 use std::time::{Duration, Instant};
 
 /// Longest time that a request waits for something to report.
@@ -19,10 +18,8 @@ pub(super) enum LockChange {
     Claims(ClientId, Lockable, LockRange),
     GivesBack(Lockable),
     Ends(ClientId, Vec<Lockable>),
-}
-
-fn require_holder(state: &Metadata, holder: ClientId) -> Answer<()> {
-    require(state.locks().is_holder(holder), Code::ClientEnded, format_args!("holder {holder} of locks"))
+    Fences(ClientId),
+    Evicts(ClientId),
 }
 
 impl Rpc {
@@ -46,12 +43,14 @@ impl Rpc {
                 let state = self.leader.state();
                 Some(LockChange::Ends(*holder, state.locks().claimed_by(*holder)))
             }
+            Mutation::Fence { last } => Some(LockChange::Fences(*last)),
+            Mutation::Evict { holder } => Some(LockChange::Evicts(*holder)),
             _ => None,
         }
     }
 
-    /// The mutation was carried out: wakes up the clients that wait for it.
-    pub(super) fn after_lock(&self, change: Option<LockChange>, reply: &MasterReply) {
+    /// The mutation was carried out: wakes up the clients that wait for it, or waits until its fence has taken effect.
+    pub(super) async fn after_lock(&self, change: Option<LockChange>, reply: &MasterReply) -> Served<()> {
         let locks = &self.leader.locks;
         match change.filter(|_| !matches!(reply, MasterReply::Refused { .. })) {
             None => {}
@@ -59,7 +58,19 @@ impl Rpc {
             Some(LockChange::Claims(holder, of, range)) => locks.claimed(of, holder, range),
             Some(LockChange::GivesBack(of)) => locks.changed(of),
             Some(LockChange::Ends(holder, of)) => locks.ended(holder, &of),
+            Some(LockChange::Fences(last)) => {
+                self.wait_for_stores("not all stores know of the fence yet", |leadership, state| {
+                    let fence = state.locks().fences().stopping(last);
+                    fence.is_none_or(|fence| leadership.leases.all_enforce(state, fence))
+                })
+                .await?;
+            }
+            Some(LockChange::Evicts(holder)) => {
+                let why = "writes of the evicted client can still take effect";
+                self.wait_for_stores(why, |_, state| !state.locks().is_holder(holder)).await?;
+            }
         }
+        Ok(())
     }
 
     /// Determines whether a client can claim a range now. If another one has it without need, that one is asked to
@@ -67,7 +78,7 @@ impl Rpc {
     async fn look(&self, of: Lockable, wanted: &WantedRange) -> Served<RangeState> {
         self.leader.ensure_linearizable().await?;
         let state = self.leader.state();
-        require_holder(&state, wanted.holder)?;
+        state.locks().require_holder(wanted.holder)?;
         Ok(self.leader.locks.look(&state, of, wanted))
     }
 
@@ -93,7 +104,7 @@ impl Rpc {
     /// The files of which a client has to return something. This request also shows that the client is alive.
     pub(super) async fn recalls(&self, holder: ClientId) -> Served {
         let heard = Instant::now();
-        self.query(|state| require_holder(state, holder)).await?;
+        self.query(|state| state.locks().require_holder(holder)).await?;
         self.leader.on_holder_heard(holder, heard);
         Ok(MasterReply::Recalls(self.leader.locks.recalls(holder, WAIT).await))
     }

@@ -6,7 +6,8 @@ use crate::handles::Handles;
 use crate::journal::{Journal, Record};
 use crate::kernel::{Errno, Outcome};
 use client::boot_time;
-use common::limits::{DRIFT_PERCENT, LOCK_LEASE_MS};
+use common::fence::WriterIds;
+use common::limits::{CLAIM_RANGES_MAX, DRIFT_PERCENT, LOCK_LEASE_MS};
 use common::{ClientId, FileId, LockRange, LockRanges, Lockable, Span, Time};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -74,6 +75,9 @@ struct FileLocks {
     claimed: LockRanges,
     /// Whether more is claimed than was requested.
     wide: bool,
+    /// Whether anything was claimed. Unlocking flushes nothing, so what was written under a lock can wait until the claim is
+    /// returned.
+    was_claimed: bool,
     /// Must be held to change the claim.
     gate: Arc<tokio::sync::Mutex<()>>,
     used: Instant,
@@ -104,6 +108,12 @@ impl Held {
         }
     }
 
+    fn lock(&mut self, wanted: &LockRequest) {
+        self.unlock(wanted.range.first, wanted.range.last);
+        self.ranges.entry(wanted.handle).or_default().lock(wanted.range);
+        self.pid = wanted.pid;
+    }
+
     fn unlock(&mut self, first: u64, last: u64) {
         self.ranges.values_mut().for_each(|ranges| ranges.unlock(first, last));
         self.ranges.retain(|_, ranges| !ranges.is_empty());
@@ -116,6 +126,7 @@ impl FileLocks {
             owners: HashMap::new(),
             claimed: LockRanges::default(),
             wide: false,
+            was_claimed: false,
             gate: Arc::default(),
             used: Instant::now(),
             _record: record,
@@ -125,6 +136,27 @@ impl FileLocks {
     /// What must stay claimed for the locks that programs hold.
     fn needed(&self) -> LockRanges {
         self.owners.values().flat_map(Held::all).collect()
+    }
+
+    /// Refuses a change of an owner's locks after which the masters might not take what must stay claimed. That never has more
+    /// ranges than there are different ones among the locks, whichever of them are released later.
+    fn check_room(&self, owner: u64, change: impl FnOnce(&mut Held)) -> Outcome<()> {
+        let count: usize =
+            self.owners.values().flat_map(|held| held.ranges.values()).map(LockRanges::len).sum();
+        // A change adds at most two ranges.
+        if count + 2 <= CLAIM_RANGES_MAX {
+            return Ok(());
+        }
+        let ranges = self.owners.get(&owner).map(|held| held.ranges.clone()).unwrap_or_default();
+        let mut changed = Held { ranges, ..Held::default() };
+        let before = changed.all().count();
+        change(&mut changed);
+        let others =
+            self.owners.iter().filter(|(other, _)| **other != owner).flat_map(|(_, held)| held.all());
+        let different: HashSet<_> =
+            others.chain(changed.all()).map(|r| (r.first, r.last, r.exclusive)).collect();
+        let is_refused = different.len() > CLAIM_RANGES_MAX && changed.all().count() > before;
+        if is_refused { Err(Errno::ENOLCK) } else { Ok(()) }
     }
 
     /// The conflicting locks of other owners.
@@ -140,10 +172,13 @@ impl State {
     /// All locks are lost.
     fn lose(&mut self, handles: &Handles) {
         self.lease = None;
-        for (of, file) in self.files.drain().filter(|(_, file)| !file.owners.is_empty()) {
-            tracing::error!(file = %of.file, "file locks are lost: the masters did not hear from this mount for too long");
-            handles
-                .lose(of.file, |handle| file.owners.values().any(|held| held.ranges.contains_key(&handle)));
+        for (of, file) in self.files.drain().filter(|(_, file)| file.was_claimed) {
+            if !file.owners.is_empty() {
+                tracing::error!(file = %of.file, "file locks are lost: the masters did not hear from this mount for too long, or it was evicted");
+                handles.lose(of.file, |handle| {
+                    file.owners.values().any(|held| held.ranges.contains_key(&handle))
+                });
+            }
             if let Some(open) = handles.get(of.file) {
                 // Another machine may have locked the file, and written to it.
                 open.abandon();
@@ -166,9 +201,7 @@ impl State {
             return Step::Unclaimed;
         }
         let held = file.owners.entry(wanted.owner).or_default();
-        held.unlock(wanted.range.first, wanted.range.last);
-        held.ranges.entry(wanted.handle).or_default().lock(wanted.range);
-        held.pid = wanted.pid;
+        held.lock(wanted);
         held.save(journal, wanted.of, wanted.owner);
         Step::Locked
     }
@@ -282,6 +315,9 @@ impl LockTable {
     pub(super) fn step(&self, wanted: &LockRequest) -> Outcome<Step> {
         let mut state = self.state();
         self.handles.check(wanted.of.file, wanted.handle)?;
+        if let Some(file) = state.files.get(&wanted.of) {
+            file.check_room(wanted.owner, |held| held.lock(wanted))?;
+        }
         Ok(state.step(&self.journal, wanted))
     }
 
@@ -294,7 +330,7 @@ impl LockTable {
         let mut state = self.state();
         if state.lease.as_ref().is_some_and(|lease| lease.holder == holder) {
             let file = state.file(&self.journal, of);
-            (file.claimed, file.wide) = (ranges, wide);
+            (file.claimed, file.wide, file.was_claimed) = (ranges, wide, true);
         }
     }
 
@@ -330,8 +366,11 @@ impl LockTable {
         }
     }
 
-    pub(super) fn unlock(&self, of: Lockable, owner: u64, first: u64, last: u64) {
+    pub(super) fn unlock(&self, of: Lockable, owner: u64, first: u64, last: u64) -> Outcome<()> {
         let mut state = self.state();
+        if let Some(file) = state.files.get(&of) {
+            file.check_room(owner, |held| held.unlock(first, last))?;
+        }
         if let Some(file) = state.files.get_mut(&of)
             && let Some(held) = file.owners.get_mut(&owner)
         {
@@ -343,6 +382,7 @@ impl LockTable {
             file.used = Instant::now();
         }
         self.changed.notify_waiters();
+        Ok(())
     }
 
     /// A handle was closed: releases all locks held through it, of both kinds.
@@ -366,6 +406,14 @@ impl LockTable {
         if state.lease.as_ref().is_some_and(|lease| lease.holder == holder) {
             state.lose(&self.handles);
             self.changed.notify_waiters();
+        }
+    }
+
+    /// The client is about to write under other ids. If these are not fenced with the lease, then it has left the lease's ids
+    /// because a store has refused them.
+    pub(super) fn on_new_writer(&self, ids: WriterIds) {
+        if let Some(holder) = self.holder().filter(|holder| !ids.are_under(*holder)) {
+            self.lose(holder);
         }
     }
 
@@ -457,7 +505,7 @@ mod tests {
         assert!(is_locked(wanted(2, 10, 15, false)) && is_locked(wanted(3, 12, 20, false)));
         assert!(is_locked(wanted(1, 0, 9, false)), "a weaker lock replaces its own");
         assert!(is_locked(wanted(2, 5, 15, false)));
-        locks.unlock(FILE, 2, 0, u64::MAX);
+        locks.unlock(FILE, 2, 0, u64::MAX).unwrap();
         assert!(is_locked(wanted(1, 0, 11, true)));
         assert!(!locks.has_more(FILE, false), "no other mount has requested the rest");
 
@@ -508,7 +556,7 @@ mod tests {
         let locks = locks();
         let is_locked = |locks: &LockTable, wanted| matches!(locks.step(&wanted).unwrap(), Step::Locked);
         assert!(is_locked(&locks, wanted(2, 20, 29, false)) && is_locked(&locks, wanted(3, 40, 49, true)));
-        locks.unlock(FILE, 1, 3, 5);
+        locks.unlock(FILE, 1, 3, 5).unwrap();
         locks.unlock_handle(FILE.file, 30);
         let (next, kept) = resumed(&locks.journal);
         let needed = [wanted(1, 0, 2, true), wanted(1, 6, 9, true), wanted(2, 20, 29, false)];
@@ -521,6 +569,19 @@ mod tests {
         assert!(is_lost(&resumed(&next.journal).0, 10), "the lease is over");
         locks.end_lease();
         assert!(is_lost(&resumed(&locks.journal).0, 10), "the lease was returned");
+    }
+
+    #[test]
+    fn a_file_has_no_more_ranges_than_the_masters_take() {
+        let locks = locks();
+        let lock = |owner, n: u64| locks.step(&wanted(owner, n * 20, n * 20 + 9, false)).map(drop);
+        (1..CLAIM_RANGES_MAX as u64).for_each(|n| lock(1, n).unwrap());
+        assert_eq!(lock(2, 5000), Err(Errno::ENOLCK));
+        assert_eq!(locks.unlock(FILE, 1, 24, 25), Err(Errno::ENOLCK), "it would split a range");
+        assert_eq!(lock(2, 7), Ok(()), "the range is locked already");
+        locks.unlock(FILE, 1, 20, 29).unwrap();
+        assert_eq!(lock(2, 5000), Ok(()));
+        assert_eq!(locks.keep(FILE, true).unwrap().1.len(), CLAIM_RANGES_MAX);
     }
 
     #[test]

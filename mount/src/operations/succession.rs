@@ -22,6 +22,7 @@ impl Mount {
         }
         let has_files = !inherited.look::<0>(Kind::Handle).is_empty();
         let may_be_described = has_files && self.client.status().await?.has(Feature::BeginWrite);
+        self.locks.fence_last_worker(journal, inherited).await?;
 
         inherited.take::<2>(Kind::Client).for_each(drop);
         let record = journal.add(Kind::Client, &[0, 0], &[]);

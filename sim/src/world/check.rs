@@ -94,6 +94,7 @@ impl World {
     /// P1, P3, P4 at rest: all replicas serve the same data. Each acknowledged append is there once and
     /// complete. Overwritten ranges contain the write with the highest sequence number.
     pub fn check_promises(&mut self) {
+        self.check_fences();
         for handle in self.handles.clone() {
             match self.is_lost(handle) {
                 true => self.check_lost(handle),

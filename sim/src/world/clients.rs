@@ -185,6 +185,7 @@ impl World {
                 let handle = self.writers[c].config.handle;
                 let acked = AckedWrite {
                     client: c,
+                    id: wanted.request.client,
                     handle,
                     offset,
                     data: wanted.data,
@@ -216,7 +217,10 @@ impl World {
                 // A real client does not see the answer to an attempt that it has given up. The new primary may
                 // have admitted the write that the old one refuses.
                 let is_awaited = store == self.index(self.writers[c].config.primary);
-                if for_good && is_awaited && (self.is_truncated(handle) || self.has_policies()) {
+                if refusal.code == Code::ClientEnded && is_awaited {
+                    self.on_fenced(c);
+                    self.write_is_refused(c);
+                } else if for_good && is_awaited && (self.is_truncated(handle) || self.has_policies()) {
                     self.write_is_refused(c);
                 }
             }
@@ -224,8 +228,8 @@ impl World {
         }
     }
 
-    /// Gives up a write because the file was truncated, or the chunk was sealed by its conversion. No read may return its data. Only a snapshot may
-    /// contain it, if the file still had the chunk when the write began.
+    /// Gives up a write because the file was truncated, the chunk was sealed by its conversion, or the writer is fenced. No
+    /// read may return its data. Only a snapshot may contain it, if the file still had the chunk when the write began.
     fn write_is_refused(&mut self, c: usize) {
         let handle = self.writers[c].config.handle;
         let write = self.writers[c].wanted.take().expect("it is refused");

@@ -31,7 +31,8 @@ impl World {
         let sent = self.local(n);
         let confirmed = self.servers[n].done.clone();
         let snapshot = self.servers[n].node.as_ref().map_or(0, |node| node.snapshot());
-        self.later(Event::Heartbeat { store: n, life, session, sent, confirmed, snapshot });
+        let fences = self.servers[n].fences.clone();
+        self.later(Event::Heartbeat { store: n, life, session, sent, confirmed, snapshot, fences });
     }
 
     /// The masters send a store the answer to its heartbeat.
@@ -49,8 +50,12 @@ impl World {
     /// A renewal has taken effect. The next heartbeat reports it.
     pub(super) fn on_renewed(&mut self, n: usize, renewed: Renewed) {
         (self.servers[n].done, self.servers[n].heard) = (renewed.removals, renewed.heard);
-        // Jobs advance with heartbeats. Without them, early ones only make races rarer.
-        if let Some(after) = renewed.next_heartbeat.filter(|_| self.has_policies())
+        if renewed.session == self.servers[n].session {
+            self.servers[n].fences = renewed.fences;
+        }
+        // Jobs and fences advance with heartbeats. Without them, early ones only make races rarer.
+        if let Some(after) =
+            renewed.next_heartbeat.filter(|_| self.has_policies() || self.plan.options.fences > 0)
             && self.servers[n].early_heartbeat <= self.now
         {
             let at = self.now + after.max(Span::from_ms(HEARTBEAT_COPYING_MS));

@@ -6,6 +6,7 @@ use super::recovery::Kept;
 use super::{Event, LATE_BY, World, register};
 use chunkserver_core::io::{Input, MasterQuery, QueryKind};
 use chunkserver_core::renewal::HeartbeatAnswer;
+use common::fence::EnforcedFences;
 use common::limits::DEAD_MS;
 use common::wire::ChunkConfig;
 use common::wire::chunk_master::{ReplicaRemoval, StoreHeartbeat, StoreReply, StoreRequest};
@@ -153,6 +154,7 @@ impl World {
             self.apply(Command::Suspect { store: id, suspected: true });
         }
         (self.servers[n].session, self.servers[n].done) = (session, vec![]);
+        self.servers[n].fences = EnforcedFences::default();
         self.step(n, Input::Registered { session, next_chunk });
         self.later(Event::SendHeartbeat { store: n, life, session });
     }
@@ -165,6 +167,7 @@ impl World {
         sent: Time,
         confirmed: Vec<ReplicaRemoval>,
         known: u64,
+        fences: EnforcedFences,
     ) {
         let (store, life) = (self.servers[n].id, self.servers[n].life);
         if !self.masters_lead() || self.is_deaf(n) {
@@ -181,18 +184,25 @@ impl World {
             table: self.masters.state.table_version(),
             snapshot: known,
         };
-        let heartbeat = Heartbeat { beat, heard: self.servers[n].heard, access: None, knows_strips: true };
+        let heartbeat = Heartbeat {
+            beat,
+            heard: self.servers[n].heard,
+            access: None,
+            knows_strips: true,
+            fences: Some(fences),
+        };
         if let Some(command) = heartbeat.confirmation() {
             // This is refused if the lease has ended. Then it is not renewed, either.
             self.apply(command);
         }
         let Masters { state, leader, .. } = &mut self.masters;
-        let Some(Renewed { renewal, heard, truncated, jobs }) = leader.renew(state, self.now, &heartbeat)
+        let Some(Renewed { renewal, heard, truncated, jobs, fences }) =
+            leader.renew(state, self.now, &heartbeat)
         else {
             return self.later(Event::Lapsed { store: n, life, session });
         };
         self.finish_snapshots();
-        self.answer_heartbeat(n, HeartbeatAnswer { session, sent, renewal, truncated, heard, jobs });
+        self.answer_heartbeat(n, HeartbeatAnswer { session, sent, renewal, truncated, heard, jobs, fences });
     }
 
     // --- requests of stores ----------------------------------------------------------------
@@ -353,6 +363,7 @@ impl World {
         for store in leader.suspicions.ended(self.now, state) {
             self.apply(Command::Suspect { store, suspected: false });
         }
+        self.confirm_fences();
         if self.plan.options.deletions > 0 {
             self.expire();
         }

@@ -135,6 +135,9 @@ pub struct Options {
     /// How often the erasure policy is set. If at all, writers rest at times, and chunks are converted meanwhile.
     #[serde(default)]
     pub policies: u32,
+    /// How often a writer is fenced. If at all, each writer is a holder of locks.
+    #[serde(default)]
+    pub fences: u32,
 }
 
 /// A fault with its time.
@@ -276,6 +279,13 @@ pub enum FaultKind {
         /// The code, such as `4+2`. Without one, coded chunks get replicas again.
         code: Option<String>,
     },
+    /// A writer is fenced.
+    Fence {
+        /// The writer.
+        writer: usize,
+        /// Whether only its worker has crashed. Otherwise it loses its locks.
+        crashed: bool,
+    },
 }
 
 /// Everything that a run depends on.
@@ -376,6 +386,7 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
                 young_chunks: true,
                 set_backs: 1,
                 policies: 3,
+                fences: 12,
                 ..Options::default()
             },
         ),
@@ -395,6 +406,12 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
         ("islands", Options { kills: 1, pauses: 0, cuts: 0, islands: 4, ..net.clone() }),
         ("net", Options { chunks: 2, kills: 3, ..net.clone() }),
         ("net-power", Options { chunks: 2, kills: 4, power: true, append: false, ..net.clone() }),
+        ("fences", Options { chunks: 2, writers: 6, writes: 60, fences: 12, append: false, ..net.clone() }),
+        // Writes take long to commit, but no primary fails.
+        (
+            "fences-slow",
+            Options { writers: 6, writes: 60, span_ms: 2000, fences: 12, slow_disks: 4, ..calm.clone() },
+        ),
         ("births", Options { chunks: 8, writers: 8, writes: 4, kills: 6, power: true, ..calm.clone() }),
         // New chunks are lost together with the stores that have just created them.
         (
@@ -762,6 +779,7 @@ impl Options {
         if self.policies > 0 {
             self.span_ms = self.span_ms.max(CODED_SPAN_MS);
         }
+        self.fences = if rng.random_bool(0.3) { rng.random_range(0..=self.fences) } else { 0 };
         self
     }
 }
@@ -925,6 +943,11 @@ impl Plan {
                 faults.push(Fault { at_us, what: FaultKind::Kill { store, power, told: true, back_ms } });
             }
         }
+        for _ in 0..options.fences {
+            let at_us = rng.random_range(1000..options.span_ms * 1000);
+            let (writer, crashed) = (rng.random_range(0..options.writers as usize), rng.random());
+            faults.push(Fault { at_us, what: FaultKind::Fence { writer, crashed } });
+        }
         faults.sort_by_key(|f| f.at_us);
         Plan { scenario: scenario.into(), seed, rules: None, options, faults }
     }
@@ -963,6 +986,7 @@ impl Plan {
                 }
             }
             let there = match &fault.what {
+                FaultKind::Fence { writer, .. } => o.fences > 0 && *writer < o.writers as usize,
                 FaultKind::Kill { store, .. }
                 | FaultKind::Pause { store, .. }
                 | FaultKind::Hang { store, .. }

@@ -8,12 +8,21 @@ use crate::server::renewal::{HeartbeatAnswer, RenewalStep, Renewed};
 use crate::store::OnDurable;
 use common::wire::chunk_master::ReplicaRemoval;
 use common::wire::local::{Head, ValidityUpdate};
-use common::{ChunkHandle, Mutant, SessionId, Span};
+use common::{ChunkHandle, ClientId, Mutant, SessionId, Span};
+use std::collections::BTreeSet;
 
 impl Node {
     /// Has the masters confirm also the chunks that are younger than the lease, as stores of earlier releases do.
     pub fn confirm_young_chunks(&mut self) {
         self.cx.young_chunks.confirm_all();
+    }
+
+    /// The fenced ids whose writes this store has admitted as the primary, and has not committed yet.
+    pub fn uncommitted_fenced(&self) -> Vec<ClientId> {
+        let busy = self.cx.lists.busy.iter().filter_map(|handle| self.chunks.get(*handle));
+        let writers = busy.flat_map(|chunk| chunk.state.tail.iter().map(|record| record.op.request.client));
+        let fenced = writers.filter(|id| self.cx.lease.fences().stopping(*id).is_some());
+        fenced.collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// The masters have registered the store. Chunks that they create from now on have this handle or a
@@ -55,7 +64,8 @@ impl Node {
         }
     }
 
-    fn on_renewed(&mut self, renewed: Renewed, next_chunk: ChunkHandle) {
+    fn on_renewed(&mut self, mut renewed: Renewed, next_chunk: ChunkHandle) {
+        renewed.fences.uncommitted = self.uncommitted_fenced();
         let age = Span::from_ms(self.cx.store.config().horizon_ms);
         self.cx.tombstones.next_chunk(self.cx.now, next_chunk, age);
         let (session, until) = (renewed.session, renewed.until);

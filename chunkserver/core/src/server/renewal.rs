@@ -1,12 +1,13 @@
 //! A store's lease, which the code calls a session: how the answers to heartbeats extend it, and when it is
 //! over. This file decides in which order the parts of an answer take effect:
 //!
-//! 1. The store learns of the last snapshot and of truncated files. The writes that it admits under the
-//!    extended lease respect them.
+//! 1. The store learns of the last snapshot, of truncated files and of fences. The writes that it admits under
+//!    the extended lease respect them.
 //! 2. It carries out the masters' removals durably.
 //! 3. Only then is the lease extended. It counts from the moment when the heartbeat was sent. The masters
 //!    count from its receipt, so the lease ends here first.
 
+use common::fence::{EnforcedFences, Fence, Fences};
 use common::limits::{DRIFT_PERCENT, HEARTBEAT_COPYING_MS, REMOVALS_MAX};
 use common::wire::chunk_master::{Renewal, RepairInstruction, ReplicaRemoval, TruncationCursor};
 use common::wire::strips::JobPart;
@@ -29,6 +30,8 @@ pub struct HeartbeatAnswer {
     pub heard: TruncationCursor,
     /// The store's parts in all jobs for coded chunks.
     pub jobs: Vec<JobPart>,
+    /// The fences after those that the heartbeat has named.
+    pub fences: Vec<Fence>,
 }
 
 impl HeartbeatAnswer {
@@ -49,7 +52,7 @@ impl HeartbeatAnswer {
             next_chunk,
         };
         let (truncated, heard) = (Some(vec![]), TruncationCursor::default());
-        HeartbeatAnswer { session, sent, renewal, truncated, heard, jobs: vec![] }
+        HeartbeatAnswer { session, sent, renewal, truncated, heard, jobs: vec![], fences: vec![] }
     }
 }
 
@@ -64,6 +67,8 @@ pub struct Renewed {
     pub removals: Vec<ReplicaRemoval>,
     /// The truncations of which the store has heard. The next heartbeat names them.
     pub heard: TruncationCursor,
+    /// The fences that the store enforces. The next heartbeat of this lease names them.
+    pub fences: EnforcedFences,
     /// Time until the next heartbeat, if that must come earlier than usual.
     pub next_heartbeat: Option<Span>,
 }
@@ -108,6 +113,10 @@ pub(crate) struct Lease {
     answered: Time,
     /// The last snapshot that the masters have named.
     snapshot: u64,
+    /// All fences of which the store has heard, and the number of the last one that came under this lease. Masters that were
+    /// restored from a backup use numbers again.
+    fences: Fences,
+    last_fence: u64,
     /// Removals that are not durable yet.
     pending: BTreeSet<ReplicaRemoval>,
     /// Removals that are durable, and that no `Renewed` has named yet.
@@ -129,10 +138,16 @@ impl Lease {
             .map(|(session, _)| session)
     }
 
+    /// The ids under which the store takes no writes.
+    pub fn fences(&self) -> &Fences {
+        &self.fences
+    }
+
     /// The masters have registered the store.
     pub fn begin(&mut self, session: SessionId) {
         if session > self.session {
             self.session = session;
+            self.last_fence = 0;
             (self.is_over, self.answered, self.extension) = (false, Time(0), None);
         }
     }
@@ -144,7 +159,7 @@ impl Lease {
 
     /// Handles the masters' answer to a heartbeat.
     pub fn on_answer(&mut self, answer: HeartbeatAnswer) -> Vec<RenewalStep> {
-        let HeartbeatAnswer { session, sent, renewal, truncated, heard, jobs } = answer;
+        let HeartbeatAnswer { session, sent, renewal, truncated, heard, jobs, fences } = answer;
         // Only a registered store sends heartbeats.
         self.begin(session);
         if session < self.session || self.is_over || sent < self.answered {
@@ -152,9 +167,14 @@ impl Lease {
         }
         self.answered = sent;
         let Renewal { session_ms, removals, repairs, snapshot, next_chunk, .. } = renewal;
-        // A client waits until all stores know of the snapshot, and a primary may wait for the confirmation
+        for fence in &fences {
+            self.fences.add(fence.last);
+            self.last_fence = self.last_fence.max(fence.number);
+        }
+        // A client waits until all stores know of the snapshot or the fence, and a primary may wait for the confirmation
         // of a removal. If the answer does not extend the lease, the masters have more removals.
         let is_awaited = snapshot > self.snapshot
+            || !fences.is_empty()
             || removals.iter().any(|removal| !removal.discard)
             || session_ms == 0 && !removals.is_empty();
         let next_heartbeat = match is_awaited {
@@ -202,7 +222,9 @@ impl Lease {
         self.held = Some((self.session, until));
         let mut removals = std::mem::take(&mut self.durable);
         removals.truncate(REMOVALS_MAX);
-        let renewed = Renewed { session: self.session, until, removals, heard, next_heartbeat };
+        // The node adds the uncommitted writes.
+        let fences = EnforcedFences { number: self.last_fence, uncommitted: vec![] };
+        let renewed = Renewed { session: self.session, until, removals, heard, fences, next_heartbeat };
         vec![RenewalStep::Copy(repairs, jobs), RenewalStep::Extend(renewed, next_chunk)]
     }
 }

@@ -28,8 +28,8 @@ impl Metadata {
                 None => Err(Code::NoSuchStore.into()),
             },
             StoreRequest::Heartbeat(beat)
-            | StoreRequest::HeartbeatSince { beat, heard: _, knows_strips: _ }
-            | StoreRequest::HeartbeatAccess { beat, heard: _, access: _, knows: _, knows_strips: _ } => {
+            | StoreRequest::HeartbeatSince { beat, heard: _, late: _ }
+            | StoreRequest::HeartbeatAccess { beat, heard: _, access: _, knows: _, late: _ } => {
                 self.stores.require_own(server, beat.store)
             }
             StoreRequest::OutOfService { store, .. }

@@ -1,7 +1,9 @@
 //! Leases of stores, as the leading master counts them. The masters' state says which store has which lease. When each
 //! was last renewed is known only to the leader that has renewed it.
 
+use super::Heartbeat;
 use crate::{Metadata, StoreLiveness};
+use common::fence::{EnforcedFences, Fence, stops};
 use common::limits::SESSION_MS;
 use common::{ChunkHandle, SessionId, Span, StoreId, Time};
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +24,7 @@ pub struct KnownAccess {
 }
 
 /// The contents of a store's last heartbeat.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 struct Known {
     session: SessionId,
     /// The latest snapshot of which it has heard.
@@ -30,6 +32,8 @@ struct Known {
     /// `None`: its chunkserver is of an earlier build, which has no list of callers.
     access: Option<KnownAccess>,
     strips: bool,
+    /// `None`: its build knows no fences.
+    fences: Option<EnforcedFences>,
 }
 
 /// The leases of all stores.
@@ -77,14 +81,16 @@ impl Leases {
     }
 
     /// Records what a store with this lease knows.
-    pub(super) fn on_known(
-        &mut self,
-        (store, session): (StoreId, SessionId),
-        snapshot: u64,
-        access: Option<KnownAccess>,
-        strips: bool,
-    ) {
-        self.known.insert(store, Known { session, snapshot, access, strips });
+    pub(super) fn on_known(&mut self, heartbeat: &Heartbeat) {
+        let Heartbeat { beat, access, knows_strips, fences, .. } = heartbeat;
+        let known = Known {
+            session: beat.session,
+            snapshot: beat.snapshot,
+            access: *access,
+            strips: *knows_strips,
+            fences: fences.clone(),
+        };
+        self.known.insert(beat.store, known);
     }
 
     /// How long ago a store with this lease was last heard of.
@@ -143,6 +149,19 @@ impl Leases {
     /// Whether every store with a lease has heard of a snapshot.
     pub fn all_know_snapshot(&self, state: &Metadata, number: u64) -> bool {
         with_lease(state).all(|(id, session)| self.known(id, session).is_some_and(|k| k.snapshot >= number))
+    }
+
+    /// Whether every store with a lease enforces a fence. A store without one learns of it before it serves again. Stores of
+    /// earlier builds never do, so nobody waits for them.
+    pub fn all_enforce(&self, state: &Metadata, fence: Fence) -> bool {
+        let enforces = |known: &Known| known.fences.as_ref().is_none_or(|own| own.number >= fence.number);
+        with_lease(state).all(|(id, session)| self.known(id, session).is_some_and(enforces))
+    }
+
+    /// Whether a store with a lease has admitted a write before this fence, and has not committed it yet.
+    pub(super) fn has_uncommitted(&self, state: &Metadata, fence: Fence) -> bool {
+        let reports = with_lease(state).filter_map(|(id, session)| self.known(id, session)?.fences.as_ref());
+        reports.flat_map(|report| &report.uncommitted).any(|id| stops(fence.last, *id))
     }
 
     /// The stores with a lease that do not have this version of the list of callers yet, or a later one; and

@@ -4,7 +4,7 @@
 use super::Leadership;
 use crate::Metadata;
 use common::limits::LOCK_LEASE_MS;
-use common::{ClientId, Span, Time};
+use common::{ClientId, Feature, Mutant, Span, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Recalls that were not sent to their clients yet. `T` identifies the delegated object.
@@ -42,7 +42,7 @@ impl Leadership {
         *heard = at.max(*heard);
     }
 
-    /// The clients whose delegations end now, because they were silent for too long.
+    /// The clients with delegations that were silent for too long.
     pub fn silent_holders(&mut self, now: Time, state: &Metadata) -> Vec<ClientId> {
         self.holders.retain(|holder, _| state.locks.is_holder(*holder));
         let silent_for = |holder: &ClientId| match self.holders.get(holder) {
@@ -51,4 +51,34 @@ impl Leadership {
         };
         state.locks.holders().filter(|holder| silent_for(holder) > Span::from_ms(LOCK_LEASE_MS)).collect()
     }
+
+    /// The clients that lose their locks, and the next step for each.
+    pub fn holders_to_end(&mut self, now: Time, state: &Metadata) -> Vec<(ClientId, HolderEnd)> {
+        let fences = state.locks.fences();
+        let mut silent = self.silent_holders(now, state);
+        silent.retain(|holder| fences.stopping(*holder).is_none());
+        let of_silent = |holder| {
+            let needs_fence = state.has(Feature::Fences) && !state.locks.claimed_by(holder).is_empty();
+            (holder, if needs_fence { HolderEnd::Fence } else { HolderEnd::Release })
+        };
+        let of_fenced = |holder| {
+            let fence = fences.stopping(holder)?;
+            let is_enforced = self.leases.all_enforce(state, fence) || Mutant::FenceUnconfirmed.on();
+            // The next holder would not read such a write, although it can still take effect.
+            let is_writing = self.leases.has_uncommitted(state, fence) && !Mutant::FencedWriteUnawaited.on();
+            Some((holder, if is_enforced && !is_writing { HolderEnd::Release } else { HolderEnd::Wait }))
+        };
+        silent.into_iter().map(of_silent).chain(state.locks.holders().filter_map(of_fenced)).collect()
+    }
+}
+
+/// The next step for a client that loses its locks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HolderEnd {
+    /// Propose `Command::Fence`.
+    Fence,
+    /// Its writes can still take effect.
+    Wait,
+    /// Propose `Command::EndLocks`.
+    Release,
 }

@@ -3,6 +3,7 @@
 use super::{KnownAccess, Leadership};
 use crate::strips::jobs;
 use crate::{Command, Metadata};
+use common::fence::{EnforcedFences, Fence};
 use common::limits::{REMOVALS_MAX, SESSION_MS};
 use common::wire::chunk_master::{Renewal, StoreHeartbeat, TruncationCursor};
 use common::wire::strips::JobPart;
@@ -19,6 +20,8 @@ pub struct Heartbeat {
     pub access: Option<KnownAccess>,
     /// Whether it knows strips.
     pub knows_strips: bool,
+    /// The fences that it enforces.
+    pub fences: Option<EnforcedFences>,
 }
 
 /// A renewed lease, with what the store has to know before it uses it.
@@ -32,6 +35,8 @@ pub struct Renewed {
     pub truncated: Option<Vec<ChunkHandle>>,
     /// Its parts in the jobs for coded chunks.
     pub jobs: Vec<JobPart>,
+    /// The fences that it does not enforce yet.
+    pub fences: Vec<Fence>,
 }
 
 impl Heartbeat {
@@ -50,11 +55,11 @@ impl Leadership {
     /// The state must not change during the call. A removal that is applied later is not in the answer, so it has to
     /// wait until the lease ends that this answer grants: by then, this heartbeat counts.
     pub fn renew(&mut self, state: &Metadata, received: Time, heartbeat: &Heartbeat) -> Option<Renewed> {
-        let StoreHeartbeat { store, session, table, snapshot, .. } = heartbeat.beat;
+        let StoreHeartbeat { store, session, table, .. } = heartbeat.beat;
         if !self.leases.on_heard(state, store, session, received) {
             return None;
         }
-        self.leases.on_known((store, session), snapshot, heartbeat.access, heartbeat.knows_strips);
+        self.leases.on_known(heartbeat);
         let (removals, are_all) = state.removals_for(store, REMOVALS_MAX);
         let (heard, truncated) = state.truncations_for(store, self.term, heartbeat.heard);
         let renewal = Renewal {
@@ -68,6 +73,7 @@ impl Leadership {
             next_chunk: state.next_chunk(),
         };
         let jobs = if heartbeat.knows_strips { jobs::parts_of(state, store) } else { vec![] };
-        Some(Renewed { renewal, heard, truncated, jobs })
+        let fences = heartbeat.fences.iter().flat_map(|own| state.locks.fences().after(own.number)).collect();
+        Some(Renewed { renewal, heard, truncated, jobs, fences })
     }
 }

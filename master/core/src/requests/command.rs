@@ -162,7 +162,7 @@ pub enum Command {
         /// Its length in bytes.
         length: u64,
     },
-    /// A client with lock delegations has been silent for too long, and loses them.
+    /// A client with lock delegations loses them: it has been silent for too long, or the stores enforce its fence.
     EndLocks {
         /// The client.
         holder: ClientId,
@@ -239,6 +239,11 @@ pub enum Command {
     Overwritten {
         /// The chunk.
         handle: ChunkHandle,
+    },
+    /// A client with lock delegations has been silent for too long, and is fenced. Masters accept it with `Feature::Fences`.
+    Fence {
+        /// The client.
+        holder: ClientId,
     },
 }
 

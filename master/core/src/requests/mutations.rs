@@ -185,6 +185,8 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
             .limited(Limited::Mutation(Metadata::limit_unclaim))
             .also_on_full_disk(),
         Mutation::EndLocks { .. } | Mutation::EndClient => reader().also_on_full_disk(),
+        Mutation::Fence { .. } => writer().since(Feature::Fences).also_on_full_disk(),
+        Mutation::Evict { .. } => unlimited(Need::Admin).since(Feature::Fences).also_on_full_disk(),
 
         // The state judges these by the delegations of their sender.
         Mutation::Delegation(request) => {

@@ -2,15 +2,20 @@
 //! a mount, then grants locks within its claims to its own programs. A client that claims a range of a file
 //! of which nobody else has claimed anything gets the whole file, so that its further locks need no master.
 //! When another client needs a part, the first one returns what it does not use.
+//!
+//! A client that does not return its claims itself is *fenced* first (`common::fence`). It can do nothing with its claims from
+//! then on, but keeps them until the stores refuse its writes (`Leadership::holders_to_end`).
 
 use crate::tree::Tree;
 use crate::{Answer, require};
 use bincode::{Decode, Encode};
+use common::fence::Fences;
 use common::limits::{CLAIM_RANGES_MAX, HOLDER_CLAIMS_MAX, HOLDERS_MAX};
 use common::wire::client_master::{LockItem, MasterReply};
 use common::{ClientId, Code, LockRange, LockRanges, Lockable, Refusal};
 use imbl::OrdMap;
 use std::ops::Bound;
+use std::sync::Arc;
 
 /// After a client had to return a part of a file, nobody gets the whole file for this long by the log's time.
 /// Clients that take turns would only have to recall it from each other.
@@ -56,6 +61,8 @@ pub(crate) struct LockTables {
     pub claims: OrdMap<(Lockable, ClientId), Claim>,
     /// Log time at which a client last had to return a claim.
     pub contended: OrdMap<Lockable, u64>,
+    /// The state is cloned often, and fences are rare.
+    pub fences: Arc<Fences>,
 }
 
 /// All claims, and the clients that may have some.
@@ -88,6 +95,31 @@ impl Locks {
         self.tables.holders.contains_key(&holder)
     }
 
+    /// Refuses a client that has ended or is fenced.
+    pub fn require_holder(&self, holder: ClientId) -> Answer<()> {
+        self.holder(holder).map(drop)
+    }
+
+    /// The ids under which the stores must take no writes.
+    pub fn fences(&self) -> &Fences {
+        &self.tables.fences
+    }
+
+    pub(crate) fn fence(&mut self, last: ClientId) {
+        Arc::make_mut(&mut self.tables.fences).add(last);
+    }
+
+    fn is_fenced(&self, holder: ClientId) -> bool {
+        self.fences().stopping(holder).is_some()
+    }
+
+    /// A client returns all its claims. One that is fenced may still have writes on their way, so its claims stay.
+    pub(crate) fn leave(&mut self, holder: ClientId) {
+        if !self.is_fenced(holder) {
+            self.end(holder);
+        }
+    }
+
     /// All clients that may have claims.
     pub fn holders(&self) -> impl Iterator<Item = ClientId> + '_ {
         self.tables.holders.keys().copied()
@@ -100,7 +132,7 @@ impl Locks {
 
     fn holder(&self, holder: ClientId) -> Answer<&Holder> {
         let ended = || Refusal::new(Code::ClientEnded, format!("holder {holder} of locks"));
-        self.tables.holders.get(&holder).ok_or_else(ended)
+        self.tables.holders.get(&holder).filter(|_| !self.is_fenced(holder)).ok_or_else(ended)
     }
 
     fn claims_of(&self, of: Lockable) -> impl Iterator<Item = (ClientId, &Claim)> {

@@ -86,8 +86,13 @@ impl Cluster {
             table: 0,
             snapshot,
         };
-        let heartbeat =
-            Heartbeat { beat, heard: TruncationCursor::default(), access: None, knows_strips: true };
+        let heartbeat = Heartbeat {
+            beat,
+            heard: TruncationCursor::default(),
+            access: None,
+            knows_strips: true,
+            fences: None,
+        };
         self.leader.renew(&self.state, at, &heartbeat)
     }
 

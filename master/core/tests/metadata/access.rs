@@ -285,7 +285,7 @@ fn a_chunkserver_speaks_only_for_its_own_stores() {
             StoreRequest::HeartbeatSince {
                 beat,
                 heard: TruncationCursor::default(),
-                knows_strips: Default::default(),
+                late: Default::default(),
             },
             StoreRequest::Exited { uuid, incarnation: 1 },
             StoreRequest::ExitedFrom { uuid, incarnation: 1, boot_id: 1, dev_ino: (1, 1) },

@@ -49,7 +49,9 @@ impl LockTable {
             self.mark_used();
         }
         for (record, [file, flock], _) in inherited.take(Kind::Claim) {
-            state.files.insert(lockable(file, flock), FileLocks::new(record));
+            state
+                .files
+                .insert(lockable(file, flock), FileLocks { was_claimed: true, ..FileLocks::new(record) });
         }
         for (record, [file, flock, owner, pid], text) in inherited.take(Kind::Lock) {
             let mut held = Held { pid: pid as u32, record: Some(record), ..Held::default() };

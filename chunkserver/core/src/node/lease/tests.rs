@@ -225,6 +225,7 @@ fn the_store_learns_of_snapshots_and_truncations_first_and_of_the_extension_last
         until: at(1000 + SESSION_HELD_MS),
         removals: vec![deletion(7)],
         heard,
+        fences: Default::default(),
         next_heartbeat: Some(Span(0)),
     };
     let done = lease.on_durable(deletion(7));

@@ -39,6 +39,10 @@ impl Primary {
             // answer when it is committed.
             return self.replies.entry(id).or_default().push(writer);
         }
+        // This comes after the search for earlier attempts, so the client knows that the write has had no effect.
+        if cx.lease.fences().stopping(id.client).is_some() && !Mutant::FenceIgnored.on() {
+            return cx.refuse(&request, Code::ClientEnded);
+        }
         if self.pauses.delays_write() && !Mutant::AdmitWhileJoining.on()
             || !self.is_after_snapshot(chunk, request.snapshot, cx)
             || !self.is_length_confirmed(chunk, cx)

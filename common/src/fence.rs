@@ -1,0 +1,164 @@
+//! Fences: ids under which the stores take no more writes.
+//!
+//! A mount writes under ids of one *family*, which have the same upper 64 bits. Below these are the number of the worker,
+//! and a number that makes the id unique. The mount holds its locks under the last id of the family. A fence is an id, and
+//! stops all ids of its family up to itself. So the id of a holder of locks is the fence for all that the mount has
+//! written, and nothing has to be registered. The random ids of other clients belong to no mount's family.
+
+use crate::ClientId;
+use crate::limits::FENCES_MAX;
+use bincode::{Decode, Encode};
+use std::collections::BTreeMap;
+
+/// The ids under which one worker of a mount writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct WriterIds {
+    family: u64,
+    worker: u32,
+}
+
+impl WriterIds {
+    /// The ids of the first worker of a family, which is a random number.
+    pub fn first(family: u64) -> WriterIds {
+        WriterIds { family, worker: 0 }
+    }
+
+    /// The ids to which this one belongs.
+    pub fn of(id: ClientId) -> WriterIds {
+        WriterIds { family: family(id), worker: (id.0 >> 32) as u32 }
+    }
+
+    /// The ids of the first worker that writes under the locks of this holder.
+    pub fn under(holder: ClientId) -> WriterIds {
+        WriterIds::first(family(holder))
+    }
+
+    /// The ids of the next worker.
+    pub fn next(self) -> WriterIds {
+        WriterIds { worker: self.worker.saturating_add(1), ..self }
+    }
+
+    /// One of the ids.
+    pub fn id(self, number: u32) -> ClientId {
+        ClientId(u128::from(self.family) << 64 | u128::from(self.worker) << 32 | u128::from(number))
+    }
+
+    /// The fence that stops this worker and those before it.
+    pub fn fence(self) -> ClientId {
+        self.id(u32::MAX)
+    }
+
+    /// The id under which all workers of the family hold locks.
+    pub fn holder(self) -> ClientId {
+        WriterIds { worker: u32::MAX, ..self }.fence()
+    }
+
+    /// Whether writes under these ids stop when this holder is fenced.
+    pub fn are_under(self, holder: ClientId) -> bool {
+        stops(holder, self.id(0))
+    }
+}
+
+fn family(id: ClientId) -> u64 {
+    (id.0 >> 64) as u64
+}
+
+/// Whether a fence stops the writes of an id.
+pub fn stops(fence: ClientId, id: ClientId) -> bool {
+    family(fence) == family(id) && id <= fence
+}
+
+/// A fence in the masters' list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Fence {
+    /// Later fences have higher numbers. The first has 1.
+    pub number: u64,
+    /// The last id that it stops.
+    pub last: ClientId,
+}
+
+/// What a store reports of fences with a heartbeat.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct EnforcedFences {
+    /// The store enforces the fences up to this number.
+    pub number: u64,
+    /// Fenced ids with writes that the store has admitted before, and has not committed yet.
+    pub uncommitted: Vec<ClientId>,
+}
+
+/// The latest `FENCES_MAX` fences, at most one for each family.
+#[derive(Clone, Debug, Default)]
+pub struct Fences {
+    by_number: BTreeMap<u64, ClientId>,
+    by_family: BTreeMap<u64, Fence>,
+}
+
+impl Fences {
+    /// Adds a fence under the next number, unless there is one that stops as much.
+    pub fn add(&mut self, last: ClientId) {
+        if self.stopping(last).is_none() {
+            let latest = self.by_number.last_key_value().map_or(0, |(number, _)| *number);
+            self.restore(Fence { number: latest + 1, last });
+        }
+    }
+
+    /// Adds a fence that has its number already.
+    pub fn restore(&mut self, fence: Fence) {
+        if let Some(replaced) = self.by_family.insert(family(fence.last), fence) {
+            self.by_number.remove(&replaced.number);
+        }
+        self.by_number.insert(fence.number, fence.last);
+        if self.by_number.len() > FENCES_MAX
+            && let Some((_, oldest)) = self.by_number.pop_first()
+        {
+            self.by_family.remove(&family(oldest));
+        }
+    }
+
+    /// The fence that stops an id.
+    pub fn stopping(&self, id: ClientId) -> Option<Fence> {
+        self.by_family.get(&family(id)).copied().filter(|fence| stops(fence.last, id))
+    }
+
+    /// The fences with higher numbers than this one, in order.
+    pub fn after(&self, number: u64) -> impl Iterator<Item = Fence> + '_ {
+        let later = self.by_number.range(number.saturating_add(1)..);
+        later.map(|(number, last)| Fence { number: *number, last: *last })
+    }
+
+    /// Whether there is no fence.
+    pub fn is_empty(&self) -> bool {
+        self.by_number.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_fence_of_a_worker_spares_the_next_one_and_the_locks() {
+        let (first, other) = (WriterIds::first(7), WriterIds::first(6));
+        let mut fences = Fences::default();
+        let stopped = |fences: &Fences| {
+            let ids = [first.id(3), first.next().id(0), first.holder(), other.id(3)];
+            ids.map(|id| fences.stopping(id).map(|fence| fence.number))
+        };
+        fences.add(first.fence());
+        assert_eq!(stopped(&fences), [Some(1), None, None, None]);
+        fences.add(first.holder());
+        fences.add(first.fence());
+        assert_eq!(stopped(&fences), [Some(2), Some(2), Some(2), None]);
+        assert_eq!(fences.after(0).collect::<Vec<_>>(), [Fence { number: 2, last: first.holder() }]);
+        assert_eq!(fences.after(2).count(), 0);
+    }
+
+    #[test]
+    fn only_the_oldest_fence_gives_way() {
+        let mut fences = Fences::default();
+        let holder = |family| WriterIds::first(family).holder();
+        (0..=FENCES_MAX as u64).for_each(|family| fences.add(holder(family)));
+        assert!(fences.stopping(holder(0)).is_none() && fences.stopping(holder(1)).is_some());
+        assert_eq!(fences.after(0).count(), FENCES_MAX);
+    }
+}

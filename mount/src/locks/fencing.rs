@@ -1,0 +1,47 @@
+//! Ties the writes of a mount to its locks, and keeps the ids of these writes in the journal (`common::fence`).
+
+use super::Locks;
+use crate::journal::{Inherited, Journal, Kind};
+use common::ClientId;
+use common::fence::WriterIds;
+use std::sync::Arc;
+
+fn id_of([low, high]: [u64; 2]) -> ClientId {
+    ClientId(u128::from(high) << 64 | u128::from(low))
+}
+
+impl Locks {
+    /// Makes the stores refuse the writes that the last worker may still have on their way, and chooses the ids for those of
+    /// this one. Call it before the first write, and before `resume`.
+    ///
+    /// # Errors
+    /// The masters do not answer. Nothing has left the journal then.
+    pub async fn fence_last_worker(
+        self: &Arc<Self>,
+        journal: &Arc<Journal>,
+        inherited: &mut Inherited,
+    ) -> client::Result<()> {
+        let earlier: Vec<WriterIds> =
+            inherited.look(Kind::Writer).into_iter().map(id_of).map(WriterIds::of).collect();
+        // A file is marked before its data is sent, and until the stores have answered.
+        if !inherited.look::<0>(Kind::Unsaved).is_empty() {
+            for ids in &earlier {
+                self.client.fence_writes(*ids).await?;
+            }
+        }
+        // Only ids of the holder's family are fenced with it.
+        let holder = inherited.look(Kind::Lease).pop().map(id_of);
+        let ids = holder.map(|holder| {
+            let last = earlier.iter().filter(|ids| ids.are_under(holder)).max();
+            last.map_or(WriterIds::under(holder), |ids| ids.next())
+        });
+        let (locks, journal) = (Arc::downgrade(self), journal.clone());
+        self.client.write_under(ids, move |ids| {
+            locks.upgrade().inspect(|locks| locks.table.on_new_writer(ids));
+            let id = ids.id(0).0;
+            journal.add(Kind::Writer, &[id as u64, (id >> 64) as u64], &[])
+        });
+        inherited.take::<2>(Kind::Writer).for_each(drop);
+        Ok(())
+    }
+}

@@ -1,0 +1,112 @@
+//! Writers that are fenced: they lose their locks, or their worker crashes. Like a paused virtual machine, a writer does not
+//! know that, and goes on until a store refuses it.
+
+use super::World;
+use common::fence::{WriterIds, stops};
+use common::wire::client_master::{MasterReply, Mutation};
+use common::{ClientId, Time};
+use master_core::Command;
+use master_core::leader::HolderEnd;
+
+#[derive(Default)]
+pub(super) struct Fencing {
+    families: u64,
+    /// Fences of crashed workers whose successors wait for the stores.
+    awaited: Vec<ClientId>,
+    /// Fences, each with the time from which others have relied on it.
+    confirmed: Vec<(ClientId, Time)>,
+}
+
+impl World {
+    /// Gives a writer ids of a new family, and registers it as a holder of locks.
+    pub(super) fn begin_locks(&mut self, writer: usize) {
+        self.fencing.families += 1;
+        let ids = WriterIds::first(self.fencing.families);
+        let begin = Mutation::BeginLocks { holder: ids.holder(), name: String::new() };
+        assert_eq!(self.mutate(begin), MasterReply::Done);
+        self.writers[writer].id = ids.id(0);
+    }
+
+    /// Fences a writer: only its present worker, or with its locks.
+    pub(super) fn fence(&mut self, writer: usize, crashed: bool) {
+        let ids = WriterIds::of(self.writers[writer].id);
+        let fence = if crashed {
+            self.fencing.awaited.push(ids.fence());
+            Mutation::Fence { last: ids.fence() }
+        } else {
+            Mutation::Evict { holder: ids.holder() }
+        };
+        assert_eq!(self.mutate(fence), MasterReply::Done);
+    }
+
+    /// A store has refused a writer as fenced.
+    pub(super) fn on_fenced(&mut self, writer: usize) {
+        let id = self.writers[writer].id;
+        let locks = self.masters.state.locks();
+        assert!(locks.fences().stopping(id).is_some(), "{id} is refused, but not fenced");
+        let ids = WriterIds::of(id);
+        match locks.require_holder(ids.holder()) {
+            Ok(()) => self.writers[writer].id = ids.next().id(0),
+            Err(_) => self.begin_locks(writer),
+        }
+    }
+
+    /// Releases locks and lets new workers begin, as the leader decides.
+    pub(super) fn confirm_fences(&mut self) {
+        let (state, leader) = (&self.masters.state, &mut self.masters.leader);
+        state.locks().holders().for_each(|holder| leader.on_holder_heard(holder, self.now));
+        let is_enforced = |last: &mut ClientId| {
+            state
+                .locks()
+                .fences()
+                .stopping(*last)
+                .is_some_and(|fence| leader.leases.all_enforce(state, fence))
+        };
+        self.fencing
+            .confirmed
+            .extend(self.fencing.awaited.extract_if(.., is_enforced).map(|last| (last, self.now)));
+        for (holder, step) in leader.holders_to_end(self.now, state) {
+            if step == HolderEnd::Release {
+                self.check_nothing_uncommitted(holder);
+                self.trace.push(format!("{} release {holder:?}", self.now.0));
+                self.apply(Command::EndLocks { holder });
+                self.fencing.confirmed.push((holder, self.now));
+            }
+        }
+    }
+
+    /// I13: the next holder reads all writes of the last one that ever take effect, unless a primary has failed.
+    fn check_nothing_uncommitted(&self, holder: ClientId) {
+        let state = &self.masters.state;
+        let is_first_epoch = |handle| state.config(handle).is_ok_and(|config| config.epoch.number() == 1);
+        if !self.handles.iter().copied().all(is_first_epoch) {
+            return;
+        }
+        for server in self.servers.iter().filter(|server| server.life == 1 && self.is_up(server.id)) {
+            let uncommitted = server.node.iter().flat_map(|node| node.uncommitted_fenced());
+            let late = uncommitted.filter(|id| stops(holder, *id)).count();
+            assert_eq!(
+                late, 0,
+                "{} has uncommitted writes of {holder:?}, whose locks are released",
+                server.id
+            );
+        }
+    }
+
+    /// I13: no fenced write is ordered after a write that has begun when the fence was confirmed.
+    pub(super) fn check_fences(&self) {
+        for &(fence, confirmed) in &self.fencing.confirmed {
+            let later = || self.acked.iter().filter(|write| write.begun_at > confirmed);
+            for fenced in self.acked.iter().filter(|write| stops(fence, write.id)) {
+                let overtaken =
+                    later().find(|next| next.handle == fenced.handle && next.serial <= fenced.serial);
+                assert!(
+                    overtaken.is_none(),
+                    "write {} to {} has passed the fence {fence:?}",
+                    fenced.serial,
+                    fenced.handle
+                );
+            }
+        }
+    }
+}
