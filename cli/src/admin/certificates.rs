@@ -18,6 +18,7 @@ use std::path::PathBuf;
 pub async fn clients(client: &Client, command: ClientCommand, json: bool) -> anyhow::Result<()> {
     match command {
         ClientCommand::Add { new, keep_history } => add(client, &new, keep_history, json).await,
+        ClientCommand::Evict { mount } => super::locks::evict(client, &mount, json).await,
         ClientCommand::List => {
             let members = client.members().await?;
             let clients = members.iter().filter(|member| matches!(member.who, Principal::Client(_)));

@@ -1,9 +1,11 @@
-//! `cairn admin locks`.
+//! `cairn admin locks` and `cairn admin client evict`.
 
 use crate::support::output::{print, printable};
-use client::Client;
+use anyhow::ensure;
+use client::{Client, LockItem};
 use common::LockRange;
 use serde_json::json;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub async fn list(client: &Client, json: bool) -> anyhow::Result<()> {
     let items = client.locks().await?;
@@ -35,6 +37,34 @@ pub async fn list(client: &Client, json: bool) -> anyhow::Result<()> {
     }
     if items.is_empty() && !json {
         println!("no file is locked");
+    }
+    Ok(())
+}
+
+/// Whether a lock belongs to this mount. A mount's name is its host, process and directory; the first words will do.
+fn is_of(item: &LockItem, mount: &str) -> bool {
+    let rest = item.name.strip_prefix(mount).filter(|_| !mount.is_empty());
+    rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(' ')) || item.holder.to_string() == mount
+}
+
+pub async fn evict(client: &Client, mount: &str, json: bool) -> anyhow::Result<()> {
+    let mut holders = BTreeMap::<_, BTreeSet<_>>::new();
+    for item in client.locks().await?.into_iter().filter(|item| is_of(item, mount)) {
+        holders.entry((item.name, item.holder)).or_default().insert(item.of.file);
+    }
+    let wanted = printable(mount.as_bytes());
+    ensure!(
+        !holders.is_empty(),
+        "{wanted}: no such mount holds locks; `cairn admin locks` names those that do"
+    );
+    for ((name, holder), files) in holders {
+        client.evict(holder).await?;
+        if json {
+            print(&json!({"mount": name, "holder": holder.to_string(), "files": files.len()}));
+        } else {
+            let files = if files.len() == 1 { "1 file".into() } else { format!("{} files", files.len()) };
+            println!("evicted {}: its locks in {files} are free", printable(name.as_bytes()));
+        }
     }
     Ok(())
 }

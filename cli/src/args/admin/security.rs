@@ -73,6 +73,20 @@ pub enum ClientCommand {
         #[arg(long)]
         yes: bool,
     },
+    /// Take all file locks from a mount, for a machine that hangs with them
+    ///
+    /// Returns when the stores refuse what the mount has written under these locks, and others can have them. Programs that
+    /// hold one get I/O errors, and data of locked files that was not synced is lost. The mount can take new locks. Mounts of
+    /// earlier releases lose their locks, but their writes are not refused.
+    ///
+    /// JSON: `mount`, `holder`, `files`, for each mount.
+    #[command(
+        after_help = "Examples:\n  cairn admin client evict web1\n  cairn admin client evict 'web1 4711'"
+    )]
+    Evict {
+        /// A host for all its mounts; a host and a process, as `admin locks` names them; or a `holder` of `admin locks --json`
+        mount: String,
+    },
 }
 
 #[derive(Subcommand)]

@@ -1,13 +1,18 @@
 //! Locks whose masters or mounts fail.
 
 use crate::faults::masters::leader_of;
+use crate::support::local_cluster::run;
 use crate::support::mounted_cluster::{MountedCluster, worker_of};
 use crate::support::needs::{Need, require};
 use crate::support::own_process::has_run_in_own_process;
+use crate::support::test_cluster::{TestCluster, wait_for_latest_rules};
+use client::{Client, OpenFile};
+use common::Code;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Everything that must happen happens within this time.
@@ -103,4 +108,88 @@ fn locks_outlive_a_leader_and_end_with_their_machine() {
     assert!(is_locked(again.try_lock()));
     here_s.unlock().unwrap();
     assert!(!is_locked(again.try_lock()));
+}
+
+/// An unlock flushes nothing while no other mount wants the lock.
+#[test]
+fn an_evicted_mount_does_not_send_what_it_wrote_before_an_unlock() {
+    if !require(&[Need::Fuse]) || has_run_in_own_process() {
+        return;
+    }
+    let m = MountedCluster::start(1, 3, &[]);
+    let sleeps = m.again("sleeps", &[]);
+    let (theirs, mine) = (open(&sleeps.point.join("f")), open(&m.at("f")));
+    let unrelated = open(&sleeps.point.join("unrelated"));
+    theirs.lock().unwrap();
+    theirs.write_all_at(b"older", 0).unwrap();
+    theirs.unlock().unwrap();
+    unrelated.write_all_at(b"kept", 0).unwrap();
+
+    let stopped = Stopped::new(Pid::from_raw(worker_of(&sleeps.process) as i32).unwrap());
+    let holder = m.runtime.block_on(m.client.locks()).unwrap()[0].holder;
+    m.runtime.block_on(m.client.evict(holder)).unwrap();
+    assert!(!is_locked(mine.try_lock()));
+    mine.write_all_at(b"newer", 0).unwrap();
+    mine.sync_all().unwrap();
+    drop(stopped);
+
+    // This fails, unless the mount had sent the data before it was stopped.
+    let synced = theirs.sync_all();
+    assert_eq!(m.runtime.block_on(m.client.read("/f")).unwrap(), b"newer", "{synced:?}");
+    unrelated.sync_all().unwrap();
+    assert_eq!(fs::read(m.at("unrelated")).unwrap(), b"kept");
+}
+
+#[test]
+fn the_command_evicts_a_mount_whose_program_hangs() {
+    if !require(&[Need::Fuse]) || has_run_in_own_process() {
+        return;
+    }
+    let m = MountedCluster::start(1, 3, &[]);
+    let hangs = m.again("hangs", &[]);
+    let (theirs, mine) = (open(&hangs.point.join("f")), open(&m.at("f")));
+    theirs.lock().unwrap();
+    let name = m.runtime.block_on(m.client.locks()).unwrap().remove(0).name;
+    let (host_and_process, _) = name.split_once(" /").unwrap();
+    let evict = |mount| run(m.cluster.dir(), &["--cluster", ".", "admin", "client", "evict", mount]);
+    let (is_done, said) = evict(&host_and_process[..host_and_process.len() - 1]);
+    assert!(!is_done && said.contains("no such mount holds locks"), "{said}");
+    assert!(is_locked(mine.try_lock()));
+
+    let evicted = evict(host_and_process);
+    assert_eq!(evicted, (true, format!("evicted {name}: its locks in 1 file are free\n")));
+    assert!(!is_locked(mine.try_lock()));
+    let written = theirs.write_all_at(b"late", 0).and_then(|()| theirs.sync_all());
+    assert_eq!(written.unwrap_err().raw_os_error(), Some(libc::EIO));
+    assert_eq!(fs::read(m.at("f")).unwrap(), b"");
+    drop(theirs);
+    mine.unlock().unwrap();
+    open(&hangs.point.join("f")).lock().unwrap();
+}
+
+/// Like a paused virtual machine, this client neither hears from the masters nor notices that time has passed.
+#[test]
+fn stores_refuse_a_fenced_client_that_knows_nothing_even_after_a_restart() {
+    let mut c = TestCluster::start(1, 3);
+    wait_for_latest_rules(&c.runtime, &c.client);
+    let paused = c.runtime.block_on(Client::open_cluster(c.cluster.dir())).unwrap();
+    let file = c.runtime.block_on(async {
+        c.client.write("/f", "newer").await.unwrap();
+        let seen = paused.exact_stat(paused.lookup_with_chunk(b"/f").await.unwrap()).await.unwrap();
+        let file = Arc::new(OpenFile::new(&paused, &seen));
+        let locked = Arc::downgrade(&file);
+        paused.write_under(None, move |_| locked.upgrade().inspect(|file| file.abandon()).is_some());
+        c.client.evict(paused.begin_locks("paused".into()).await.unwrap()).await.unwrap();
+        file
+    });
+    for server in c.cluster.chunkservers().unwrap() {
+        c.cluster.kill(&server).unwrap();
+        c.cluster.start(&server).unwrap();
+    }
+    c.runtime.block_on(async {
+        let written = file.write(0, b"older").await.and(file.sync().await);
+        assert_eq!(written.map_err(|error| error.code()), Err(Some(Code::ClientEnded)));
+        assert_eq!(c.client.read("/f").await.unwrap(), b"newer");
+        paused.write_at(b"/f", 0, b"again").await.unwrap();
+    });
 }
