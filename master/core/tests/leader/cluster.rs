@@ -5,7 +5,7 @@ use common::wire::chunk_master::{Register, StoreHeartbeat, StoreReply, Truncatio
 use common::wire::client_master::{MasterReply, Mutation, Owner};
 use common::{ClientId, RequestId, SessionId, Span, StoreId, Time};
 use master_core::leader::{Heartbeat, Leadership, Renewed};
-use master_core::{Command, LogCommand, Metadata, Reply};
+use master_core::{Command, LogCommand, Metadata, RULES, Reply};
 
 /// A time in milliseconds since the first leader began.
 pub const fn ms(ms: u64) -> Time {
@@ -22,8 +22,14 @@ pub struct Cluster {
 impl Cluster {
     /// Stores 1 to `stores`, each on a server and in a rack of its own.
     pub fn new(stores: u32) -> Cluster {
+        Cluster::at_rules(RULES, stores)
+    }
+
+    /// Such a cluster with this state machine version, for tests of old behaviour.
+    pub fn at_rules(number: u16, stores: u32) -> Cluster {
         let mut cluster = Cluster { state: Metadata::new(), leader: Leadership::default(), seq: 0 };
         cluster.leader.begin_if_new(1, ms(0), 0);
+        cluster.apply(Command::Rules { number });
         (1..=stores).for_each(|n| _ = cluster.register(StoreId(n), 1));
         cluster
     }

@@ -5,8 +5,8 @@ use common::limits::{COPIES_TO_STORE_MAX, DEAD_MS, REPAIR_ATTEMPT_MS};
 use common::wire::ChunkConfig;
 use common::wire::client_master::Mutation;
 use common::{Span, StoreId};
+use master_core::Command;
 use master_core::leader::{NextRepair, Repairs};
-use master_core::{Command, RULES};
 
 /// One round, at this time in milliseconds. The commands are written to the log, whose time is the same.
 fn round(cluster: &mut Cluster, repairs: &mut Repairs, at: u64) -> Vec<Command> {
@@ -90,8 +90,8 @@ fn repairs_pause_while_a_server_is_in_maintenance() {
 }
 
 #[test]
-fn a_repair_pauses_while_too_few_replicas_are_live() {
-    let (mut cluster, mut repairs) = (Cluster::new(4), Repairs::default());
+fn a_repair_pauses_while_too_few_replicas_are_live_in_version_2() {
+    let (mut cluster, mut repairs) = (Cluster::at_rules(2, 4), Repairs::default());
     let config = cluster.chunk("/f");
     let (first, second) = (config.members[1], config.members[2]);
     cluster.down(first);
@@ -154,7 +154,6 @@ fn an_attempt_ends_after_three_minutes_or_when_its_target_is_down() {
 #[test]
 fn an_attempt_ends_when_the_primary_from_which_it_copies_is_down() {
     let (mut cluster, mut repairs) = (Cluster::new(4), Repairs::default());
-    cluster.apply(Command::Rules { number: RULES });
     let config = cluster.chunk("/f");
     cluster.down(*config.members.iter().find(|member| **member != config.primary).unwrap());
     round(&mut cluster, &mut repairs, 0);

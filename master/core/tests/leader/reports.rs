@@ -6,7 +6,7 @@ use common::wire::chunk_master::StoreReply;
 use common::wire::client_master::{Mutation, Policy};
 use common::{Code, StoreId};
 use master_core::leader::{Judgement, ReplicaReport};
-use master_core::{Command, Decision, FailureReport, RULES};
+use master_core::{Command, Decision, FailureReport};
 use std::collections::BTreeSet;
 
 /// The primary of a chunk reports another replica of it.
@@ -158,7 +158,6 @@ fn a_corrupt_replica_is_replaced_only_while_two_others_are_live() {
 #[test]
 fn a_corrupt_replica_that_must_not_leave_is_replaced_by_a_copy_of_another_one() {
     let mut cluster = Cluster::new(3);
-    cluster.apply(Command::Rules { number: RULES });
     let policy = Policy { replication: Some(2), ..Policy::default() };
     cluster.mutate(Mutation::SetPolicy { path: b"/".into(), policy });
     let before = cluster.chunk("/f");
@@ -203,7 +202,6 @@ fn a_corrupt_replica_that_must_not_leave_is_replaced_by_a_copy_of_another_one() 
 #[test]
 fn a_corrupt_replica_stays_without_another_server() {
     let mut cluster = Cluster::new(2);
-    cluster.apply(Command::Rules { number: RULES });
     let before = cluster.chunk("/f");
     let (handle, epoch, corrupt) = (before.handle, before.epoch, secondary(&before));
     let answers = (0..10).map(|n| {

@@ -48,8 +48,12 @@ pub fn tell(d: &mut Driver, command: AccessCommand) -> MasterReply {
 }
 
 pub fn closed() -> Driver {
-    let mut d = Driver::new();
-    d.apply(Command::Rules { number: ACCESS_RULES });
+    closed_at(master_core::RULES)
+}
+
+/// A closed cluster with this state machine version.
+pub fn closed_at(rules: u16) -> Driver {
+    let mut d = Driver::at_rules(rules);
     assert_eq!(tell(&mut d, found()), MasterReply::Done);
     d
 }
@@ -86,7 +90,7 @@ fn register_by(d: &mut Driver, server: ServerId, n: usize) -> Result<StoreId, Co
 
 #[test]
 fn an_open_cluster_stays_as_it_was() {
-    let mut d = Driver::new();
+    let mut d = Driver::at_rules(ACCESS_RULES - 1);
     d.servers(&["r1"], |_| 0);
     assert_eq!(code(&tell(&mut d, found())), Some(Code::UnknownVersion), "other masters cannot read it");
     assert_eq!(register_by(&mut d, CS1, 7), Err(Code::UnknownVersion));
@@ -211,8 +215,7 @@ fn callers_may_do_what_their_certificate_allows_and_nothing_else() {
     assert!(d.state.is_removed(&member(gone, 43)));
     assert!(!d.state.is_removed(&member(Principal::Master(1), 12)), "it may have a new key since");
 
-    let mut new = Driver::new();
-    new.apply(Command::Rules { number: ACCESS_RULES });
+    let new = Driver::new();
     let refused = new.state.access().permits(&member(Principal::Server(CS1), 21), Server, 0).unwrap_err();
     assert_eq!(refused.code, Code::Unavailable, "the first leader is about to log the authority");
 }
@@ -478,7 +481,7 @@ fn after_a_recovery_members_stay_removed_that_only_the_stores_know_to_be_removed
 
 #[test]
 fn a_rotation_lists_the_members_that_have_no_new_certificate_yet() {
-    let mut d = closed();
+    let mut d = closed_at(LIMITS_RULES - 1);
     let outdated = |d: &Driver| {
         let members = d.state.access().members_after(None, 0);
         members.filter(|member| member.is_outdated).map(|member| member.who).collect::<Vec<_>>()
@@ -487,7 +490,7 @@ fn a_rotation_lists_the_members_that_have_no_new_certificate_yet() {
         |n, members: &[Principal]| AccessCommand::Renewed { authority: key(n), members: members.into() };
     let (cs1, cs2) = (Principal::Server(CS1), Principal::Server(CS2));
     assert_eq!(code(&tell(&mut d, renewed(99, &[cs1]))), Some(Code::UnknownVersion));
-    d.apply(Command::Rules { number: LIMITS_RULES });
+    d.apply(Command::Rules { number: master_core::RULES });
     assert_eq!(outdated(&d), []);
     tell(&mut d, AccessCommand::Rotate { authority: authority(100) });
     let (m1, admin) = (Principal::Master(1), Principal::Client(ClientNumber(1)));
@@ -500,7 +503,7 @@ fn a_rotation_lists_the_members_that_have_no_new_certificate_yet() {
     tell(&mut d, AccessCommand::Remove { who: cs1 });
     assert_eq!(outdated(&d), [m1, admin], "masters need a new key");
     tell(&mut d, AccessCommand::FinishRotation);
-    assert_eq!(outdated(&d), []);
+    assert_eq!(outdated(&d), [admin], "the rotation has cut it off");
     tell(&mut d, AccessCommand::Rotate { authority: authority(101) });
     assert_eq!(outdated(&d).len(), 3, "everybody needs another one");
 }
@@ -509,8 +512,7 @@ fn a_rotation_lists_the_members_that_have_no_new_certificate_yet() {
 #[test]
 fn members_that_a_rotation_has_cut_off_stay_listed_as_such() {
     let cut_off = |rules| {
-        let mut d = closed();
-        d.apply(Command::Rules { number: rules });
+        let mut d = closed_at(rules);
         let outdated = |d: &Driver| {
             let members = d.state.access().members_after(None, 0);
             members.filter(|member| member.is_outdated).map(|member| member.who).collect::<Vec<_>>()
@@ -537,8 +539,7 @@ fn members_that_a_rotation_has_cut_off_stay_listed_as_such() {
 fn join_tokens_end_with_a_rotation() {
     let server = || Role::Server { stores: vec![] };
     let joins = |rules| {
-        let mut d = closed();
-        d.apply(Command::Rules { number: rules });
+        let mut d = closed_at(rules);
         tell(&mut d, AccessCommand::Rotate { authority: authority(100) });
         tell(&mut d, AccessCommand::MakeToken { hash: [1; 32], masters: true });
         admitted(&tell(&mut d, admit(41, server(), Some([1; 32]))));
@@ -552,10 +553,10 @@ fn join_tokens_end_with_a_rotation() {
 /// Whoever has read the authority's private key on the disk of a master has that master's own one, too.
 #[test]
 fn a_rotation_replaces_the_keys_of_the_masters() {
-    let mut d = closed();
+    let mut d = closed_at(LIMITS_RULES - 1);
     let replace = |master, n| AccessCommand::ReplaceKey { master, key: key(n) };
     assert_eq!(code(&tell(&mut d, replace(1, 12))), Some(Code::UnknownVersion));
-    d.apply(Command::Rules { number: LIMITS_RULES });
+    d.apply(Command::Rules { number: master_core::RULES });
     assert_eq!(code(&tell(&mut d, replace(1, 12))), Some(Code::Unexpected), "no rotation is in progress");
     let second = admitted(&tell(&mut d, admit(13, Role::Master { id: None }, None)));
     tell(&mut d, AccessCommand::Rotate { authority: authority(100) });
@@ -586,10 +587,10 @@ fn a_permissive_cluster_serves_callers_without_a_certificate_but_lets_none_in_fo
         all.into_iter().filter(permits).collect::<Vec<_>>()
     };
     let permissive = |on| AccessCommand::SetPermissive { on };
-    let mut d = Driver::new();
+    let mut d = Driver::at_rules(ACCESS_RULES - 1);
     d.servers(&["r1", "r2"], |_| 0);
     assert_eq!(code(&tell(&mut d, permissive(true))), Some(Code::UnknownVersion));
-    d.apply(Command::Rules { number: ACCESS_RULES });
+    d.apply(Command::Rules { number: master_core::RULES });
     let enroll = |uuid, n| AccessCommand::Enroll { server_uuid: uuid, key: key(n), name: "h".into() };
     assert_eq!(tell(&mut d, permissive(true)), MasterReply::Done);
     assert_eq!(may(&d), all, "it has no effect without an authority");

@@ -1,11 +1,12 @@
 //! A metadata state machine to which a test applies commands.
 
+use crate::rules::Recorder;
 use common::wire::chunk_master::Register;
 use common::wire::client_master::{
     ChangedFiles, MasterReply, MasterRequest, Mutation, Owner, SnapshotInfo, TrashEntry,
 };
 use common::*;
-use master_core::{Answer, Command, LogCommand, Metadata, Reply};
+use master_core::{Answer, Command, LogCommand, Metadata, RULES, Reply};
 
 /// The state, and the log that led to it.
 pub struct Driver {
@@ -17,20 +18,36 @@ pub struct Driver {
     /// The last request of `mutate_for` that was answered by the log.
     limited_seq: u64,
     salt: u64,
-    number: u32,
+    recorder: Recorder,
 }
 
 impl Driver {
+    /// An empty cluster with the latest state machine version.
     pub fn new() -> Driver {
-        let number = crate::rules::next_log();
-        Driver { state: Metadata::new(), log: vec![], ahead_ns: 0, seq: 0, limited_seq: 0, salt: 1, number }
+        Driver::at_rules(RULES)
+    }
+
+    /// An empty cluster with this state machine version, for tests of old behaviour and of upgrades.
+    pub fn at_rules(number: u16) -> Driver {
+        let mut driver = Driver {
+            state: Metadata::new(),
+            log: vec![],
+            ahead_ns: 0,
+            seq: 0,
+            limited_seq: 0,
+            salt: 1,
+            recorder: Recorder::new(),
+        };
+        driver.apply(Command::Rules { number });
+        // The random numbers of a test begin with its own first entry.
+        Driver { salt: 1, ..driver }
     }
 
     pub fn apply(&mut self, command: Command) -> Reply {
         self.salt = self.salt.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         let stamp_ns = self.log.len() as u64 * 1000 + self.ahead_ns;
         let entry = LogCommand { stamp_ns, wall_ns: 5, salt: self.salt, command };
-        crate::rules::record(self.number, self.log.len(), &entry);
+        self.recorder.add(&entry);
         self.log.push(entry.clone());
         self.state.apply(&entry)
     }

@@ -8,7 +8,7 @@ use common::wire::ChunkConfig;
 use common::wire::chunk_master::Register;
 use common::wire::client_master::{MasterReply, Mutation, Policy, Quota, ReplicaCount};
 use common::{ChunkHandle, ServerId, StoreId};
-use master_core::{Command, Metadata, RULES};
+use master_core::{Command, Metadata};
 
 fn down(d: &mut Driver, id: StoreId) {
     let session = d.state.store(id).unwrap().session().unwrap();
@@ -94,7 +94,6 @@ fn only_live_stores_remain_when_one_is_declared_lost() {
 fn replicas_in_the_same_rack_are_counted_and_spread_again() {
     let mut d = Driver::new();
     d.servers(&["r1", "r2", "r3"], |_| 0);
-    d.apply(Command::Rules { number: RULES });
     let MasterReply::AttrAndChunk { chunk: Some(chunk), .. } = d.mutate(create("/f", true)) else { panic!() };
     let none = ChunkHandle(0);
     assert_eq!((d.state.chunks_sharing_a_rack(), d.state.wanted_spread(none, 99).0), (0, None));
@@ -115,7 +114,6 @@ fn replicas_in_the_same_rack_are_counted_and_spread_again() {
 fn new_replicas_follow_the_label() {
     let mut d = Driver::new();
     d.servers(&["ssd-1", "ssd-2", "hdd-1", "hdd-2"], |_| 0);
-    d.apply(Command::Rules { number: RULES });
     let policy = Policy { replication: Some(2), label: Some("ssd".into()), ..Policy::default() };
     d.mutate(Mutation::SetPolicy { path: b"/".into(), policy });
     let MasterReply::AttrAndChunk { chunk: Some(chunk), .. } = d.mutate(create("/f", true)) else { panic!() };

@@ -15,7 +15,7 @@ use common::wire::client_master::{
 };
 use common::wire::objects::*;
 use common::*;
-use master_core::{AccessCommand, Answer, AuthorityKey, Command, ExpiredBefore, Founder, Limits, RULES};
+use master_core::{AccessCommand, Answer, AuthorityKey, Command, ExpiredBefore, Founder, Limits};
 
 const TAG: ContentTag = ContentTag { md5: [7; 16], parts: 3, crc: Crc::Crc32c(9) };
 
@@ -31,7 +31,6 @@ struct Objects {
 impl Objects {
     fn new() -> Objects {
         let mut d = Driver::new();
-        d.apply(Command::Rules { number: RULES });
         let founder = |who, n| Founder { who, key: PublicKey([n; 32]), name: String::new() };
         let mut members = vec![founder(Principal::Master(1), 101)];
         members.extend((1..=3).map(|n| founder(Principal::Server(ServerId(n)), 110 + n as u8)));
@@ -234,8 +233,7 @@ fn attributes(list: &[(&str, &str)]) -> Attributes {
 
 #[test]
 fn objects_need_their_state_machine_version() {
-    let mut o = Objects { d: Driver::new(), ..Objects::new() };
-    o.d.apply(Command::Rules { number: OBJECT_RULES - 1 });
+    let mut o = Objects { d: Driver::at_rules(OBJECT_RULES - 1), ..Objects::new() };
     o.mkdir("/b");
     assert_eq!(refusal(o.put("a", 0)), Some(Code::UnknownVersion));
     assert_eq!(o.delete("a"), Some(Code::UnknownVersion));

@@ -1,43 +1,85 @@
-//! Log entries of an earlier build still have the effect that they had then. `rules.log` contains the first
-//! log of each test here.
+//! Log entries keep their effect for ever. `rules/vN.bin` has logs that a build with state machine version N has
+//! recorded, with checksums of each reply and of the state after each entry. This build must get the same.
+
+mod logs;
+mod recording;
+
+pub use recording::Recorder;
 
 use crate::driver::Driver;
-use common::checksum::crc32c;
+use bincode::Decode;
+use bincode::error::{AllowedEnumVariants, DecodeError};
 use common::wire::client_master::{MasterReply, Mutation};
+use common::wire::{from_slice, to_vec};
 use common::{ClientId, ServerId, StoreId};
-use master_core::{Command, LogCommand, Metadata, RULES};
-use std::collections::BTreeMap;
-use std::io::Write;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicU32, Ordering};
+use logs::{Applied, Kind, Log};
+use master_core::{AccessCommand, Command, LogCommand, Metadata, RULES};
+use std::collections::BTreeSet;
+use std::fmt::Debug;
 
-/// Checksum of the replies to all entries in `rules.log`.
-const ANSWERS: u32 = 0x6aee_521f;
-/// How many entries of a log are recorded.
-const RECORDED: usize = 48;
+/// The versions that clusters have run. Their files never change. They were recorded by the builds `7d5ff7c` (1, which
+/// includes 0, and 2), `fc406fe` (7), `cb57155` (9) and `17fd450` (13).
+const RELEASED: [u16; 5] = [1, 2, 7, 9, 13];
 
-/// The number of a new log.
-pub fn next_log() -> u32 {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    NEXT.fetch_add(1, Ordering::Relaxed)
+const RECORD: &str = "cargo test --test metadata record_the_latest_version -- --ignored";
+
+#[test]
+fn recorded_entries_of_released_versions_have_their_effect() {
+    let faults: Vec<String> = RELEASED.into_iter().flat_map(differences).collect();
+    assert!(
+        faults.is_empty(),
+        "{}\n\nMasters with this build and with a released one would reach different states. Keep the old behaviour, and \
+         let the new one depend on a new state machine version (docs/design/metadata.md).",
+        faults.join("\n")
+    );
 }
 
-/// With RECORD=FILE, appends an entry of the first log of each test to that file: the log's number, the
-/// length of the entry in bytes, and the entry.
-pub fn record(log: u32, index: usize, entry: &LogCommand) {
-    static FIRST: Mutex<BTreeMap<String, u32>> = Mutex::new(BTreeMap::new());
-    let Some(path) = std::env::var_os("RECORD").filter(|_| index < RECORDED) else { return };
-    let test = std::thread::current().name().expect("the thread has the name of its test").to_owned();
-    let mut first = FIRST.lock().expect("never poisoned");
-    if *first.entry(test).or_insert(log) == log {
-        let entry = common::wire::to_vec(entry);
-        let record = [&log.to_le_bytes()[..], &(entry.len() as u32).to_le_bytes(), &entry].concat();
-        let mut file = std::fs::File::options().create(true).append(true).open(path).expect("it opens");
-        file.write_all(&record).expect("there is space");
+#[test]
+fn recorded_entries_of_an_unreleased_version_have_their_effect() {
+    if !RELEASED.contains(&RULES) {
+        require_latest_logs();
+        let faults = differences(RULES).join("\n");
+        assert!(faults.is_empty(), "{faults}\n\nIf version {RULES} is meant to change, run `{RECORD}`.");
     }
 }
 
-/// Applies entries that no other test here uses, so that `rules.log` contains all kinds.
+#[test]
+fn recorded_entries_of_the_latest_version_are_of_all_kinds() {
+    require_latest_logs();
+    let mut seen = BTreeSet::new();
+    for log in logs::read(RULES) {
+        let mut state = Metadata::new();
+        for step in log.steps {
+            let entry: LogCommand = from_slice(&step.entry).expect("this version can decode its entries");
+            if !logs::is_refusal(&state.apply(&entry)) && state.rules() == RULES {
+                seen.extend(logs::kinds(&entry.command));
+            }
+        }
+    }
+    let missing = [
+        unseen::<Command>(Kind::Command, &seen),
+        unseen::<Mutation>(Kind::Mutation, &seen),
+        unseen::<AccessCommand>(Kind::Access, &seen),
+    ]
+    .concat();
+    assert!(
+        missing.is_empty(),
+        "no recorded entry of these kinds succeeds in version {RULES}:\n{}\n\nApply one with a `Driver` in a test, and run \
+         `{RECORD}`.",
+        missing.join("\n")
+    );
+}
+
+#[test]
+#[ignore = "it writes a file of the repository"]
+fn record_the_latest_version() {
+    let path = logs::path(RULES);
+    let is_fixed = RELEASED.contains(&RULES) && path.exists();
+    assert!(!is_fixed, "version {RULES} is released, so its logs stay as they are. Add a version");
+    std::fs::write(path, to_vec(&recording::record())).expect("the repository is writable");
+}
+
+/// Applies entries that no other test here uses, so that the recorded logs contain all kinds.
 #[test]
 fn suspicion_maintenance_and_the_end_of_clients_take_effect() {
     let mut d = Driver::new();
@@ -54,28 +96,51 @@ fn suspicion_maintenance_and_the_end_of_clients_take_effect() {
     d.mutate(Mutation::EndLocks { holder });
     assert!(!d.state.locks().is_holder(holder));
     assert_eq!(d.mutate(Mutation::EndClient), MasterReply::Done);
-    d.apply(Command::Rules { number: RULES });
     assert_eq!(d.reread().rules(), RULES);
 }
 
-#[test]
-fn the_effect_of_an_entry_changes_only_with_the_state_machine_version() {
-    let mut rest = &include_bytes!("rules.log")[..];
-    let mut logs: BTreeMap<u32, (Metadata, u32)> = BTreeMap::new();
-    while let Some((head, after)) = rest.split_first_chunk::<8>() {
-        let [log, len] = [&head[..4], &head[4..]].map(|n| u32::from_le_bytes(n.try_into().expect("four")));
-        let (entry, after) = after.split_at(len as usize);
-        let entry: LogCommand =
-            common::wire::from_slice(entry).expect("entries of earlier builds can be read");
-        let (state, answers) = logs.entry(log).or_default();
-        let answer = common::wire::to_vec(&state.apply(&entry));
-        *answers = crc32c(&[&answers.to_le_bytes()[..], &answer].concat());
-        rest = after;
-    }
-    let answers = logs.values().fold(0, |all, (_, answers)| all ^ answers);
-    assert_eq!(
-        answers, ANSWERS,
-        "log entries have other replies than in an earlier build. Masters with both builds would reach different states: \
-         keep the old behaviour, and make the new one depend on the next number (master_core::RULES)"
-    );
+fn require_latest_logs() {
+    assert!(logs::path(RULES).exists(), "version {RULES} has no recorded logs. Run `{RECORD}`.");
+}
+
+/// Describes the first few logs of a version that have another effect in this build.
+fn differences(version: u16) -> Vec<String> {
+    let logs = logs::read(version);
+    assert!(!logs.is_empty(), "the file of version {version} has no logs");
+    let describe = |log| Some(format!("v{version}.bin, {}", first_difference(log)?));
+    logs.iter().filter_map(describe).take(5).collect()
+}
+
+fn first_difference(log: &Log) -> Option<String> {
+    let mut state = Metadata::new();
+    log.steps.iter().enumerate().find_map(|(index, step)| {
+        let Ok(entry) = from_slice::<LogCommand>(&step.entry) else {
+            return Some(format!("{}: entry {index} cannot be decoded", log.test));
+        };
+        let applied = Applied::new(&mut state, &entry);
+        let effect = applied.effect();
+        let what = if effect.reply == step.effect.reply { "state" } else { "reply" };
+        (effect != step.effect).then(|| {
+            let version = state.rules();
+            let details = format!("  {:?}\n  {:?}", entry.command, applied.reply);
+            format!("{}: entry {index} leads to another {what} in version {version}\n{details}", log.test)
+        })
+    })
+}
+
+/// Describes the variants of the enum `T` that are not in `seen`.
+fn unseen<T: Decode<()> + Debug>(kind: fn(u8) -> Kind, seen: &BTreeSet<Kind>) -> Vec<String> {
+    let decode = |variant: u8| {
+        let mut bytes = [0; 256];
+        bytes[0] = variant;
+        bincode::decode_from_slice::<T, _>(&bytes, bincode::config::standard()).map(|(value, _)| value)
+    };
+    // The error for a variant that does not exist tells how many there are.
+    let Err(DecodeError::UnexpectedVariant { allowed: AllowedEnumVariants::Range { max, .. }, .. }) =
+        decode(250)
+    else {
+        panic!("{} is no enum with a derived encoding", std::any::type_name::<T>());
+    };
+    let missing = (0..=*max as u8).filter(|variant| !seen.contains(&kind(*variant)));
+    missing.map(|variant| format!("  {:?}, such as {:?}", kind(variant), decode(variant).ok())).collect()
 }

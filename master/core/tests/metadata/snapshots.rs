@@ -362,7 +362,8 @@ fn a_truncation_applies_to_the_chunk_once_no_snapshot_needs_it() {
             Reply::Store(StoreReply::Config(config)) => assert_eq!(config.sealed, Some(4)),
             other => panic!("{other:?}"),
         }
-        match d.apply(Command::Fork { handle, epoch }) {
+        // The truncation has ended the epoch.
+        match d.apply(Command::Fork { handle, epoch: epoch.next() }) {
             Reply::Store(StoreReply::Fork { to: None, .. }) => {}
             other => panic!("{other:?}"),
         }
@@ -446,8 +447,7 @@ fn a_file_with_one_chunk_is_emptied_in_one_step() {
 
 #[test]
 fn a_file_with_several_chunks_is_emptied_in_one_step_since_version_11() {
-    let mut d = Driver::new();
-    d.apply(Command::Rules { number: 10 });
+    let mut d = Driver::at_rules(10);
     d.servers(&["r1", "r2", "r3"], |_| 0);
     d.mutate(create("/f", true));
     let (file, first) = (d.state.stat(b"/f").unwrap().file, chunk_of(&d, "/f"));

@@ -5,7 +5,7 @@ use common::limits::CHUNK_BYTES_MAX;
 use common::wire::client_master::{ExpectedKind, MasterReply, MasterRequest, Mutation, Owner, Policy, Quota};
 use common::*;
 use master_core::placement::{PlacementRequest, SCATTER_WIDTH, place};
-use master_core::{CROWDED_PER_MILLE, Command, ExpiredBefore, Metadata, RULES, Reply};
+use master_core::{CROWDED_PER_MILLE, Command, ExpiredBefore, Metadata, Reply};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
@@ -187,7 +187,7 @@ fn a_mutation_is_carried_out_once() {
     else {
         panic!()
     };
-    assert_eq!(code(&late), Some(Code::ClientEnded));
+    assert_eq!(code(&late), Some(Code::Forgotten));
 }
 
 #[test]
@@ -400,7 +400,6 @@ fn policies_are_inherited_downwards() {
 #[test]
 fn setting_a_policy_changes_only_the_given_fields() {
     let mut d = Driver::new();
-    d.apply(Command::Rules { number: RULES });
     let mut set = |policy| d.mutate(Mutation::SetPolicy { path: b"/".to_vec(), policy });
     set(Policy { replication: Some(5), ..Policy::default() });
     let MasterReply::Policy(now) = set(Policy { trash: Some(false), ..Policy::default() }) else { panic!() };
@@ -413,7 +412,6 @@ fn setting_a_policy_changes_only_the_given_fields() {
 #[test]
 fn a_new_file_may_end_with_a_hole_that_is_longer_than_a_chunk() {
     let mut d = Driver::new();
-    d.apply(Command::Rules { number: RULES });
     let unnamed = Mutation::CreateUnnamed { like: b"/f".to_vec(), chunk: false, near: String::new() };
     let MasterReply::AttrAndChunk { attr, .. } = d.mutate(unnamed) else { panic!() };
     let length = 3 * CHUNK_BYTES_MAX;

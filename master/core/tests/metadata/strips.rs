@@ -10,7 +10,7 @@ use common::wire::strips::{JobFailure, JobReport, RememberedCluster, ReportedStr
 use common::{ChunkHandle, Code, Epoch, ErasureCode, StoreId, Time};
 use master_core::leader::{Conversions, StripNews};
 use master_core::recovery::Survey;
-use master_core::{Command, JobPlan, LeaderView, Metadata, RULES, Reply};
+use master_core::{Command, JobPlan, LeaderView, Metadata, Reply};
 use std::collections::BTreeSet;
 
 const LENGTH: u32 = 4 << 20;
@@ -25,7 +25,6 @@ fn set_policy(d: &mut Driver, path: &str, code: &str) -> MasterReply {
 
 fn with_racks(racks: &[&str]) -> Driver {
     let mut d = Driver::new();
-    d.apply(Command::Rules { number: RULES });
     d.servers(racks, |_| 0);
     d
 }

@@ -6,7 +6,7 @@ use common::wire::access::{Rights, Role};
 use common::wire::client_master::{MasterReply, Mutation, Owner, Quota, SetTime};
 use common::wire::delegation::*;
 use common::*;
-use master_core::{AccessCommand, Asker, Command, RULES};
+use master_core::{AccessCommand, Asker, Command};
 
 const HOLDER: ClientId = ClientId(7);
 
@@ -20,7 +20,6 @@ struct Holder {
 impl Holder {
     fn new() -> Holder {
         let mut d = closed();
-        d.apply(Command::Rules { number: RULES });
         tell(&mut d, AccessCommand::AddSecret { secret: Secret(vec![2; 32]) });
         for n in 0..2 {
             let register = register(n as usize, &format!("r{n}"), 0);

@@ -1,6 +1,6 @@
 //! Clients that cannot destroy history.
 
-use crate::access::{admit, admitted, closed, member, tell};
+use crate::access::{admit, admitted, closed, closed_at, member, tell};
 use crate::driver::{Driver, code, create};
 use common::wire::access::{HISTORY_RULES, Role, StoreRight};
 use common::wire::client_master::{ExpectedKind, Mutation, NameChange, Policy};
@@ -17,7 +17,6 @@ fn keeper_of(root: FileId) -> Role {
 /// A cluster with a client that keeps history. The trash is off in `/scratch`, and on again in `/scratch/kept`.
 fn world() -> (Driver, ClientNumber) {
     let mut d = closed();
-    d.apply(Command::Rules { number: HISTORY_RULES });
     tell(&mut d, AccessCommand::AddSecret { secret: Secret(vec![7; 32]) });
     let part = format!("/data/{UPLOADS}/u/part");
     for path in ["/data/a", "/data/b", "/data/dir/c", "/scratch/d", "/scratch/kept/e", &part] {
@@ -154,8 +153,7 @@ fn it_stays_limited_until_it_is_removed() {
 
 #[test]
 fn it_is_not_added_while_a_master_could_take_it_for_another_client() {
-    let mut d = closed();
-    d.apply(Command::Rules { number: HISTORY_RULES - 1 });
+    let mut d = closed_at(HISTORY_RULES - 1);
     tell(&mut d, AccessCommand::AddSecret { secret: Secret(vec![7; 32]) });
     assert_eq!(code(&tell(&mut d, admit(KEY, keeper_of(FileId::ROOT), None))), Some(Code::UnknownVersion));
 }

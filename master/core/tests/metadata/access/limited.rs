@@ -1,7 +1,7 @@
 //! Clients that are limited to a directory: each row of the tables in `limits.rs`, and the rules behind them.
 
 use crate::driver::{Driver, code, create, register};
-use common::wire::access::{ACCESS_RULES, AccessReply, AccessRequest, Applicant, Rights, Role};
+use common::wire::access::{AccessReply, AccessRequest, Applicant, Rights, Role};
 use common::wire::chunk_master::StoreReply;
 use common::wire::client_master::{
     ExpectedKind, FileKind, MasterChange, MasterReply, MasterRequest, Mutation, NameChange, Owner, Policy,
@@ -61,7 +61,6 @@ fn set_mode(path: &str, mode: u32) -> Mutation {
 /// `/x`.
 fn world() -> (Driver, Limits) {
     let mut d = Driver::new();
-    d.apply(Command::Rules { number: ACCESS_RULES });
     let key = |n| PublicKey([n; 32]);
     let founder = |who, n| Founder { who, key: key(n), name: String::new() };
     let members = (1..4).map(|n| founder(Principal::Server(ServerId(n)), 200 + n as u8)).collect();

@@ -1,6 +1,6 @@
 //! S3 keys and gateways: who gets which secrets, and where they never appear.
 
-use crate::access::{admit, admitted, authority, client, closed, member, tell};
+use crate::access::{admit, admitted, authority, client, closed, closed_at, member, tell};
 use crate::driver::{Driver, code, create, image};
 use common::wire::access::{AccessReply, Rights, Role};
 use common::wire::client_master::{ExpectedKind, MasterReply, Mutation};
@@ -15,7 +15,6 @@ const SECRET: &[u8] = b"a-secret-access-key";
 /// A closed cluster with the directories `/x`, `/x/d` and `/out`.
 fn world() -> Driver {
     let mut d = closed();
-    d.apply(Command::Rules { number: OBJECT_RULES });
     for path in ["/x/d/f", "/out/f"] {
         assert_eq!(code(&d.mutate(create(path, false))), None);
     }
@@ -68,13 +67,11 @@ fn has_secret(bytes: &[u8]) -> bool {
 
 #[test]
 fn s3_keys_and_gateways_need_their_state_machine_version() {
-    let mut d = closed();
-    d.apply(Command::Rules { number: OBJECT_RULES - 1 });
+    let mut d = closed_at(OBJECT_RULES - 1);
     assert_eq!(add(&mut d, new_key("a", FileId::ROOT)), Err(Code::UnknownVersion));
     let role = Role::Gateway { root: FileId::ROOT, ms: None };
     assert_eq!(code(&tell(&mut d, admit(50, role, None))), Some(Code::UnknownVersion));
     let mut open = Driver::new();
-    open.apply(Command::Rules { number: OBJECT_RULES });
     assert_eq!(add(&mut open, new_key("a", FileId::ROOT)), Err(Code::Unexpected));
 }
 

@@ -6,7 +6,7 @@ use common::wire::chunk_master::Register;
 use common::wire::client_master::{Mutation, Policy, RepairItem};
 use common::wire::health::Severity;
 use common::{ChunkHandle, ServerId, StoreId};
-use master_core::{Command, LeaderView, MasterView, Need, RULES, describe_mutation};
+use master_core::{Command, LeaderView, MasterView, Need, describe_mutation};
 
 const GIB: u64 = 1 << 30;
 const NONE: [&str; 0] = [];
@@ -70,7 +70,6 @@ fn servers_are_too_few_if_replicas_lack_or_one_failure_stops_writes() {
 #[test]
 fn a_size_that_is_accepted_is_healthy_until_it_gets_worse() {
     let mut d = Driver::new();
-    d.apply(Command::Rules { number: RULES });
     d.servers(&["r1", "r2", "r3"], |_| 0);
     set_replicas(&mut d, 4);
     d.mutate(create("/f", true));

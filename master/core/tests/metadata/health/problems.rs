@@ -5,9 +5,7 @@ use common::wire::chunk_master::{Register, StoreDetails};
 use common::wire::client_master::{Mutation, Policy, RepairItem};
 use common::wire::health::{Problem, Severity};
 use common::{ChunkHandle, ServerId, StoreId};
-use master_core::{
-    COPIES_FIRST, Command, LeaderView, MasterView, OLD_COPY_DOWN, REPLICA_DOWN, RULES, RepairCursor,
-};
+use master_core::{COPIES_FIRST, Command, LeaderView, MasterView, OLD_COPY_DOWN, REPLICA_DOWN, RepairCursor};
 use std::collections::BTreeSet;
 
 const MINUTE: u64 = 60_000;
@@ -362,7 +360,6 @@ fn late_scrubs_mixed_versions_and_few_racks_are_reported() {
     assert_eq!(codes(&d, &scrub(7 * day, 0)), ["SCRUB_LATE"]);
     assert_eq!(codes(&d, &scrub(21 * day, u64::MAX)), [""; 0]);
 
-    d.apply(Command::Rules { number: RULES });
     for (store, version) in [(1, "0.2.0"), (2, "0.1.0"), (3, "0.2.0")] {
         let (host, dir, disk) = ("h".into(), "/d".into(), String::new());
         let details = StoreDetails { host, dir, disk, version: version.into() };

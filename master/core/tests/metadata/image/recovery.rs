@@ -386,7 +386,6 @@ fn stores_that_were_given_up_or_copied_do_not_report_chunks() {
 #[test]
 fn delegations_and_locks_do_not_outlive_a_recovery() {
     let mut d = Driver::new();
-    d.apply(Command::Rules { number: master_core::RULES });
     d.servers(&["r1", "r2", "r3"], |_| 0);
     let holder = ClientId(7);
     let ask = |d: &mut Driver, seq, mutation: &Mutation| {

@@ -2,6 +2,7 @@
 
 use super::source::Next;
 use crate::driver::{Queries, register};
+use crate::rules::Recorder;
 use common::limits::LIST_PAGE_MAX;
 use common::wire::access::{AccessReply, Applicant, Rights, Role};
 use common::wire::chunk_master::StoreReply;
@@ -32,6 +33,7 @@ pub struct World {
     last: BTreeMap<ClientId, u64>,
     /// The directories to which clients are or were limited.
     pub roots: BTreeSet<FileId>,
+    recorder: Recorder,
 }
 
 /// What a walk down from the client's root finds, and inodes that lost their last names there.
@@ -72,7 +74,15 @@ impl World {
     /// A cluster with a client that is limited to `/home/x`.
     pub fn new(which: usize) -> (World, Limits) {
         let (last, roots) = (BTreeMap::new(), BTreeSet::new());
-        let mut world = World { state: Metadata::new(), which, clock_ns: 1, salt: 1, last, roots };
+        let mut world = World {
+            state: Metadata::new(),
+            which,
+            clock_ns: 1,
+            salt: 1,
+            last,
+            roots,
+            recorder: Recorder::new(),
+        };
         world.apply(Command::Rules { number: master_core::RULES });
         let founder = |who, n| Founder { who, key: PublicKey([n; 32]), name: String::new() };
         let mut members = vec![founder(Principal::Master(1), 101)];
@@ -114,7 +124,9 @@ impl World {
         self.clock_ns += 1;
         self.salt = self.salt.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         let wall_ns = self.clock_ns as i64;
-        self.state.apply(&LogCommand { stamp_ns: self.clock_ns, wall_ns, salt: self.salt, command })
+        let entry = LogCommand { stamp_ns: self.clock_ns, wall_ns, salt: self.salt, command };
+        self.recorder.add(&entry);
+        self.state.apply(&entry)
     }
 
     pub fn tell(&mut self, command: Command) -> StoreReply {

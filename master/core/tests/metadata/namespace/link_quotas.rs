@@ -5,7 +5,7 @@ use crate::driver::{Driver, code, create};
 use common::wire::client_master::{ExpectedKind, MasterReply, Mutation, Quota};
 use common::wire::path::inode_path;
 use common::{Code, FileId, Refusal};
-use master_core::{Command, RULES};
+use master_core::RULES;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
@@ -14,8 +14,7 @@ const FULL: Option<Code> = Some(Code::QuotaExceeded);
 
 /// `/spool` has no quota. `/ann` and `/bob` have one of 100 bytes each.
 fn world(rules: u16) -> Driver {
-    let mut d = Driver::new();
-    d.apply(Command::Rules { number: rules });
+    let mut d = Driver::at_rules(rules);
     for path in ["/spool", "/ann", "/bob"] {
         d.mutate(mkdir(path));
     }

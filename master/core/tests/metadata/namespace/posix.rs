@@ -3,13 +3,12 @@
 use crate::driver::{Driver, Queries, code, create};
 use common::wire::chunk_master::{OVERWRITTEN_RULES, StoreReply, StoreRequest, TruncationCursor};
 use common::wire::client_master::{
-    ACL_RULES, ACL_XATTRS, Attr, ChunkInfo, Condition, ExpectedKind, FileKind, MasterReply, MasterRequest,
-    Mutation, NameChange, OVERWRITING, OVERWRITING_MS, Owner, Policy, Quota, SNAPSHOT_DIR, SetTime,
-    WriteReport,
+    ACL_XATTRS, Attr, ChunkInfo, Condition, ExpectedKind, FileKind, MasterReply, MasterRequest, Mutation,
+    NameChange, OVERWRITING, OVERWRITING_MS, Owner, Policy, Quota, SNAPSHOT_DIR, SetTime, WriteReport,
 };
 use common::wire::path::{entry_path, inode_path};
 use common::*;
-use master_core::{Command, Decision, ExpiredBefore, Metadata, RULES, open_before};
+use master_core::{Command, Decision, ExpiredBefore, Metadata, open_before};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
@@ -295,7 +294,7 @@ fn a_file_with_several_names_counts_in_one_directory() {
     d.mutate(unlink("/a/f"));
     assert_eq!((bytes(&d, b"/a"), bytes(&d, b"/b"), bytes(&d, b"/")), (0, 1000, 1000));
     assert_eq!(d.state.stat(b"/b/g").unwrap().links, 1);
-    assert!(d.state.list_trash((0, FileId(0)), 9).is_empty(), "the file still has a name");
+    assert_eq!(d.state.list_trash((0, FileId(0)), 9).len(), 1, "the trash has the deleted name");
     d.state.check();
 }
 
@@ -399,7 +398,6 @@ fn extended_attributes_are_bounded_and_kept_by_snapshots() {
 #[test]
 fn access_control_lists_are_inherited_and_agree_with_the_mode() {
     let mut d = Driver::new();
-    d.apply(Command::Rules { number: ACL_RULES });
     d.mutate(mkdir("/d"));
     // Entries for the owner, user 9, the group, the mask and others.
     let acl = |permissions: [u8; 5]| {
@@ -621,7 +619,6 @@ fn change_time(path: &str, mtime_ns: i64) -> Mutation {
 #[test]
 fn attributes_tell_that_a_file_is_being_overwritten() {
     let mut d = Driver::new();
-    d.apply(Command::Rules { number: RULES });
     let [a, b] = ["/a", "/b"].map(|path| attr(&d.mutate(create(path, false))).file);
     let is_marked = |state: &Metadata, file| state.attr(file).device & OVERWRITING != 0;
     let before = d.state.attr(a);
@@ -676,9 +673,8 @@ fn attributes_tell_that_a_file_is_being_overwritten() {
 
 #[test]
 fn an_overwrite_that_a_primary_reports_changes_the_times_for_all_mounts() {
-    let mut d = Driver::new();
+    let mut d = Driver::at_rules(OVERWRITTEN_RULES - 1);
     d.servers(&["r1", "r2", "r3"], |_| 0);
-    d.apply(Command::Rules { number: OVERWRITTEN_RULES - 1 });
     let MasterReply::AttrAndChunk { attr: Attr { file, .. }, chunk } = d.mutate(create("/a", true)) else {
         panic!("a chunk was requested")
     };

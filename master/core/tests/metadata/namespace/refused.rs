@@ -7,7 +7,7 @@ use common::wire::objects::{
     BucketRef, Condition, DeleteObjects, Deletion, PutObject, Source, UPLOADS, Version,
 };
 use common::*;
-use master_core::{Command, Metadata, RULES};
+use master_core::{Metadata, RULES};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -33,7 +33,6 @@ fn refusals(seed: u64) -> (usize, usize) {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut d = Driver::new();
     d.servers(&["r1", "r2", "r3"], |_| 0);
-    d.apply(Command::Rules { number: RULES });
     let owner = Owner::default();
     let (mut refused, mut traced) = (0, 0);
     let mut unnamed = FileId(0);
@@ -154,9 +153,8 @@ fn a_refused_change_leaves_no_trace() {
 /// Returns how many entries a directory has after its quota refused a new file, and then a restored one, each
 /// with a directory for it.
 fn entries_after_refusals(rules: u16) -> [u64; 2] {
-    let mut d = Driver::new();
+    let mut d = Driver::at_rules(rules);
     d.servers(&["r1", "r2", "r3"], |_| 0);
-    d.apply(Command::Rules { number: rules });
     d.mutate(Mutation::Mkdir { path: b"/q".into(), parents: true, mode: 0o755, owner: Owner::default() });
     d.mutate(create("/p", false));
     d.mutate(Mutation::Unlink { path: b"/p".into(), recursive: false, only: ExpectedKind::Anything });
@@ -178,7 +176,6 @@ fn a_change_that_a_quota_refuses_creates_no_directories() {
 fn a_label_must_fit_a_rack() {
     let mut d = Driver::new();
     d.servers(&["ssd-1", "ssd-2", "hdd-1"], |_| 0);
-    d.apply(Command::Rules { number: RULES });
     let set = |label: &str| Mutation::SetPolicy {
         path: b"/".into(),
         policy: Policy { label: Some(label.into()), ..Policy::default() },
@@ -194,7 +191,6 @@ fn a_label_must_fit_a_rack() {
 fn files_grow_in_small_steps_when_a_quota_is_almost_used_up() {
     let mut d = Driver::new();
     d.servers(&["r1", "r2", "r3"], |_| 0);
-    d.apply(Command::Rules { number: RULES });
     d.mutate(Mutation::Mkdir { path: b"/q".into(), parents: true, mode: 0o755, owner: Owner::default() });
     let max = 20 << 20;
     let quota = Quota { entries: None, bytes: Some(max) };
@@ -230,7 +226,6 @@ fn files_grow_in_small_steps_when_a_quota_is_almost_used_up() {
 fn a_long_file_grows_in_steps_as_small_as_a_short_one() {
     let mut d = Driver::new();
     d.servers(&["r1", "r2", "r3"], |_| 0);
-    d.apply(Command::Rules { number: RULES });
     let MasterReply::AttrAndChunk { attr, .. } = d.mutate(create("/long", true)) else { panic!() };
     let whole = attr.chunk_bytes;
     let quota = Quota { entries: None, bytes: Some(whole + (20 << 20)) };

@@ -23,7 +23,7 @@ fn trash(d: &Driver) -> Vec<Vec<u8>> {
 
 #[test]
 fn files_replaced_by_a_command_go_to_the_trash_and_those_replaced_by_a_program_do_not() {
-    let mut d = Driver::new();
+    let mut d = Driver::at_rules(2);
     d.servers(&["r1", "r2", "r3"], |_| 0);
     assert_eq!([put(&mut d, "/put"), put(&mut d, "/put")], [None; 2]);
     assert!(trash(&d).is_empty(), "earlier versions do not use the trash here");
@@ -53,7 +53,6 @@ fn files_replaced_by_a_command_go_to_the_trash_and_those_replaced_by_a_program_d
 #[test]
 fn new_contents_leave_owner_mode_attributes_and_other_names_as_they_are() {
     let mut d = Driver::new();
-    d.apply(Command::Rules { number: RULES });
     for dir in ["/d", "/e"] {
         let path = dir.into();
         d.mutate(Mutation::Mkdir { path, parents: false, mode: 0o755, owner: Owner::default() });

@@ -22,7 +22,6 @@ fn undelete(d: &mut Driver, path: &str) -> Option<Code> {
 /// of its directory.
 fn deleted_directory() -> Driver {
     let mut d = Driver::new();
-    d.apply(Command::Rules { number: RULES });
     let dir = attr(&d.mutate(mkdir("/p"))).file;
     d.mutate(create("/p/a", false));
     d.mutate(link("/p/a", "/p/b"));
@@ -54,7 +53,6 @@ fn each_name_of_a_deleted_file_is_found_by_its_old_path_and_restored() {
 #[ignore = "second tier: it takes long"]
 fn a_deep_tree_that_was_deleted_from_below_can_be_listed_and_restored() {
     let mut d = Driver::new();
-    d.apply(Command::Rules { number: RULES });
     let (mut at, mut above) = (FileId::ROOT, vec![]);
     // Deeper than a path can be.
     for _ in 0..common::limits::PATH_BYTES_MAX * 3 / 4 {
@@ -75,7 +73,6 @@ fn a_deep_tree_that_was_deleted_from_below_can_be_listed_and_restored() {
 #[test]
 fn names_that_are_deleted_in_one_batch_are_all_kept() {
     let mut d = Driver::new();
-    d.apply(Command::Rules { number: RULES });
     let directory = attr(&d.mutate(mkdir("/p"))).file;
     d.mutate(create("/p/a", false));
     for name in ["/p/b", "/p/c"] {
@@ -129,7 +126,7 @@ fn a_file_stays_until_its_last_name_leaves_the_trash() {
 
 #[test]
 fn a_file_that_a_symlink_replaces_goes_to_the_trash() {
-    let mut d = Driver::new();
+    let mut d = Driver::at_rules(7);
     let replace = |d: &mut Driver| {
         d.mutate(create("/a", false));
         let (path, target, owner) = ("/a".into(), "x".into(), Owner::default());
@@ -145,8 +142,7 @@ fn a_file_that_a_symlink_replaces_goes_to_the_trash() {
 #[test]
 fn the_change_time_of_a_file_never_goes_back_when_a_deleted_directory_with_another_name_of_it_expires() {
     let change_time = |rules: u16| {
-        let mut d = Driver::new();
-        d.apply(Command::Rules { number: rules });
+        let mut d = Driver::at_rules(rules);
         d.mutate(create("/old/a", false));
         d.mutate(create("/kept/b", false));
         d.mutate(Mutation::Link { from: "/old/a".into(), to: "/kept/a".into() });

@@ -76,8 +76,7 @@ fn published_contents_have_none_of_the_old_metadata() {
 
 #[test]
 fn version_9_keeps_metadata_and_times_as_it_did() {
-    let mut d = Driver::new();
-    d.apply(Command::Rules { number: 9 });
+    let mut d = Driver::at_rules(9);
     d.mutate(create("/a", false));
     d.mutate(set_xattr("/a", b"user.s3.m", b"old"));
     let file = d.state.stat(b"/a").unwrap().file;

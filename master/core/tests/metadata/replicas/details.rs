@@ -15,7 +15,7 @@ fn refused(reply: &Reply) -> Option<Code> {
 
 #[test]
 fn the_details_of_a_store_stay_known_while_it_is_down() {
-    let mut d = Driver::new();
+    let mut d = Driver::at_rules(2);
     d.servers(&["r1", "r2"], |_| 0);
     let details = StoreDetails {
         host: "host1".into(),
@@ -39,7 +39,7 @@ fn the_details_of_a_store_stay_known_while_it_is_down() {
 
 #[test]
 fn the_position_of_a_store_goes_back_only_in_a_later_lease() {
-    let mut d = Driver::new();
+    let mut d = Driver::at_rules(9);
     d.servers(&["r1", "r2"], |_| 0);
     let store = StoreId(1);
     let register = d.state.store(store).unwrap().register.clone();
@@ -49,7 +49,6 @@ fn the_position_of_a_store_goes_back_only_in_a_later_lease() {
         refused(&d.apply(Command::StorePosition { store, session, position }))
     };
     let first = lease(&d);
-    d.apply(Command::Rules { number: 9 });
     let request = StoreRequest::RecordPosition { store, session: first, position: 8192 };
     assert!(d.state.decide(&request).is_err(), "masters with earlier builds could not decode the entry");
     d.apply(Command::Rules { number: RULES });
@@ -66,7 +65,6 @@ fn the_position_of_a_store_goes_back_only_in_a_later_lease() {
 fn only_a_store_without_a_lease_and_without_chunks_can_be_removed() {
     let mut d = Driver::new();
     d.servers(&["r1", "r2", "r3"], |_| 0);
-    d.apply(Command::Rules { number: RULES });
     d.mutate(create("/f", true));
     let config = d.state.config(ChunkHandle(1)).unwrap();
     let gone = *config.members.iter().find(|member| **member != config.primary).unwrap();

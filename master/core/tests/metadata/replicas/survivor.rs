@@ -7,8 +7,7 @@ use common::wire::client_master::{MasterReply, Mutation, Policy};
 use common::*;
 use master_core::{Command, RULES, Reply};
 
-fn chunk_of(replicas: u8, servers: usize) -> (Driver, ChunkConfig) {
-    let mut d = Driver::new();
+fn chunk_of(mut d: Driver, replicas: u8, servers: usize) -> (Driver, ChunkConfig) {
     let racks: Vec<String> = (0..servers).map(|n| format!("r{n}")).collect();
     d.servers(&racks.iter().map(|r| r.as_str()).collect::<Vec<_>>(), |_| 0);
     let policy = Policy { replication: Some(replicas), ..Default::default() };
@@ -41,7 +40,7 @@ fn joined(d: &mut Driver, config: &ChunkConfig) -> ChunkConfig {
 
 #[test]
 fn the_last_live_member_leads_and_is_copied_before_the_dead_leave() {
-    let (mut d, whole) = chunk_of(3, 4);
+    let (mut d, whole) = chunk_of(Driver::at_rules(0), 3, 4);
     let [a, b, c] = whole.members[..] else { panic!("{whole:?}") };
     let handle = whole.handle;
     down(&mut d, a);
@@ -73,8 +72,7 @@ fn the_last_live_member_leads_and_is_copied_before_the_dead_leave() {
 
 #[test]
 fn a_dead_member_makes_room_if_there_can_be_no_more() {
-    let (mut d, whole) = chunk_of(5, 6);
-    d.apply(Command::Rules { number: RULES });
+    let (mut d, whole) = chunk_of(Driver::new(), 5, 6);
     let handle = whole.handle;
     whole.members[1..].iter().for_each(|m| down(&mut d, *m));
     let leave = d.state.next_for_frozen(handle, 0).unwrap();
