@@ -62,8 +62,10 @@ class Drill:
         while self.crashes < self.args.crashes and len(self.faults) < len(self.databases):
             # Some crashes meet transactions, and the others idle connections with data that is not synced.
             if rng.random() < 0.6:
+                # Only the last databases are still in their commits when the crash comes.
+                rng.shuffle(self.databases)
                 self.with_each(lambda database: database.disturb())
-                time.sleep(rng.uniform(0, 0.1))
+                time.sleep(rng.uniform(0, 0.03))
             cluster.crash_worker(mount)
             self.crashes += 1
             self.with_each(lambda database: database.work())
@@ -98,7 +100,7 @@ def main() -> int:
         drill.run()
     finally:
         drill.end()
-    for database in drill.databases:
+    for database in sorted(drill.databases, key=lambda database: database.name):
         print(f"{database.name}: {database.ledger.commits} commits, {database.ledger.errors} errors")
     if drill.faults:
         print(f"wrong: {', '.join(drill.faults)}; the cluster and the logs are in {home}")

@@ -13,14 +13,15 @@ from dataclasses import dataclass
 from multiprocessing.connection import Connection, wait
 from pathlib import Path
 from random import Random
+from typing import Literal
 
 from cluster import PATIENCE
 from ledger import WRONG_BALANCES, Ledger, Wrong, expect
 
 PROGRAMS = 3
 ACCOUNTS = 300
-# The least and the most commits between two crashes.
-COMMITS = 2, 6
+# `work` waits for a number of commits in this range.
+COMMITS = 1, 3
 
 
 @dataclass(frozen=True)
@@ -54,7 +55,7 @@ def connect(path: Path, mode: Mode) -> sqlite3.Connection:
         # With a small cache, transactions write pages before their commit.
         connection.executescript(
             f"pragma synchronous={mode.synchronous}; pragma journal_mode={mode.journal};"
-            "pragma cache_size=10; pragma wal_autocheckpoint=200"
+            "pragma cache_size=4; pragma wal_autocheckpoint=200"
         )
     except sqlite3.Error:
         connection.close()
@@ -62,7 +63,7 @@ def connect(path: Path, mode: Mode) -> sqlite3.Connection:
     return connection
 
 
-def transfer(connection: sqlite3.Connection, number: int, rng: Random) -> None:
+def begin_transfer(connection: sqlite3.Connection, number: int, rng: Random) -> None:
     source, target, amount = rng.randrange(ACCOUNTS), rng.randrange(ACCOUNTS), rng.randrange(1, 100)
     connection.execute("begin immediate")
     connection.execute(
@@ -77,22 +78,32 @@ def transfer(connection: sqlite3.Connection, number: int, rng: Random) -> None:
         "update transfers set filler = null where filler not null and number < ?",
         (number - 20,),
     )
-    connection.execute("commit")
+
+
+@dataclass(frozen=True)
+class Request:
+    """A program makes a transaction in two steps, so that a crash can come between them."""
+
+    action: Literal["begin", "commit", "close"]
+    number: int = 0
 
 
 def serve(path: Path, mode: Mode, rng: Random, requests: Connection) -> None:
-    """Makes a transaction for each number, and answers with its error. Keeps its connection for some of them."""
+    """Answers each request with its error. Keeps its connection for several transactions, but not after an error."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     connection = None
     while True:
-        number, error = requests.recv(), None
+        request, error = requests.recv(), None
         try:
-            if number is not None:
+            if request.action == "begin":
                 connection = connection or connect(path, mode)
-                transfer(connection, number, rng)
+                begin_transfer(connection, request.number, rng)
+            elif request.action == "commit":
+                assert connection
+                connection.execute("commit")
         except sqlite3.Error as failure:
             error = f"{failure.sqlite_errorname}: {failure}"
-        if connection and (error or number is None or rng.random() < 0.25):
+        if connection and (error or request.action == "close" or (request.action == "commit" and rng.random() < 0.25)):
             connection.close()
             connection = None
         requests.send(error)
@@ -104,13 +115,12 @@ class Program:
         self.process = multiprocessing.Process(target=serve, args=[path, mode, Random(seed), theirs], daemon=True)
         self.process.start()
         theirs.close()
-        self.is_busy = False
-        self.number: int | None = None
+        # The request that the program has not answered yet.
+        self.request: Request | None = None
 
-    def begin(self, number: int | None) -> None:
-        """Without a number, the program closes its connection."""
-        self.is_busy, self.number = True, number
-        self.requests.send(number)
+    def send(self, request: Request) -> None:
+        self.request = request
+        self.requests.send(request)
 
 
 class Sqlite:
@@ -136,51 +146,64 @@ class Sqlite:
         return Program(self._path, self._mode, self._rng.random())
 
     def _busy(self) -> list[Program]:
-        return [program for program in self._programs if program.is_busy]
+        return [program for program in self._programs if program.request]
 
-    def _collect(self) -> None:
-        """Waits for an answer of a program."""
+    def _begin(self) -> None:
+        if idle := [program for program in self._programs if not program.request]:
+            self._rng.choice(idle).send(Request("begin", next(self._numbers)))
+
+    def _answering(self) -> Program:
         ready = wait([program.requests for program in self._busy()], 2 * PATIENCE)
         expect(bool(ready), f"{self.name} hangs")
-        program = next(program for program in self._programs if program.requests is ready[0])
+        return next(program for program in self._programs if program.requests is ready[0])
+
+    def _collect(self) -> None:
+        """Waits for an answer of a program, and has that commit if it has begun a transaction."""
+        program = self._answering()
+        request, program.request = program.request, None
+        assert request
         try:
             error: str | None = program.requests.recv()
         except EOFError:
             # The index of a write-ahead log is a mapping, and one of a file with lost data ends its program.
             program.process.join()
-            expect(
-                program.process.exitcode == -signal.SIGBUS,
-                f"a program of {self.name} ends with {program.process.exitcode}",
-            )
+            status = program.process.exitcode
+            expect(status == -signal.SIGBUS, f"a program of {self.name} ends with {status}")
             self._programs[self._programs.index(program)], error = self._new_program(), "SIGBUS"
-        program.is_busy = False
         if error:
+            # SQLite also calls a database malformed if a read fails with EIO, so only `check` decides about damage.
             self.ledger.errors, self._last_error = self.ledger.errors + 1, error
-            expect(not error.startswith(("SQLITE_CORRUPT", "SQLITE_NOTADB")), f"{self.name} is damaged: {error}")
-        elif program.number is not None:
+        elif request.action == "begin":
+            program.send(Request("commit", request.number))
+        elif request.action == "commit":
             self.ledger.commits += 1
-            self.ledger.durable.update([program.number] * self._mode.is_durable)
+            self.ledger.durable.update([request.number] * self._mode.is_durable)
+
+    def _finish(self) -> None:
+        while self._busy():
+            self._collect()
 
     def work(self) -> None:
         """Programs take turns at random, so some keep idle connections while others fail and connect again."""
-        goal, end = self.ledger.commits + self._rng.randint(*COMMITS), time.monotonic() + 2 * PATIENCE
+        goal, end = self.ledger.commits + self._rng.randint(*COMMITS), time.monotonic() + PATIENCE
         while self.ledger.commits < goal:
             expect(time.monotonic() < end, f"{self.name} commits nothing any more: {self._last_error}")
-            self.disturb()
+            self._begin()
             self._collect()
+        self._finish()
 
     def disturb(self) -> None:
-        """Begins a transaction, and does not wait for it."""
-        if idle := [program for program in self._programs if not program.is_busy]:
-            self._rng.choice(idle).begin(next(self._numbers))
+        """Returns just before the commit of a transaction, or during it."""
+        self._begin()
+        self._answering()
+        if self._rng.random() < 0.5:
+            self._collect()
 
     def check(self) -> None:
-        while self._busy():
-            self._collect()
+        self._finish()
         for program in self._programs:
-            program.begin(None)
-        while self._busy():
-            self._collect()
+            program.send(Request("close"))
+        self._finish()
         try:
             with closing(sqlite3.connect(self._elsewhere, timeout=PATIENCE)) as connection:
                 verdict = connection.execute("pragma integrity_check(3)").fetchall()

@@ -105,6 +105,19 @@ def read_path(path: str) -> bytes:
         return read(file.fileno(), drops_pages=False)
 
 
+def write_until_refused(descriptor: int, most: int) -> int:
+    """Writes ever smaller blocks, until a page is refused or `most` bytes are written. Returns their number."""
+    written, block = 0, b"x" * (1 << 20)
+    while len(block) >= 4096 and written + len(block) <= most:
+        try:
+            written += os.write(descriptor, block)
+        except OSError as error:
+            if error.errno != errno.ENOSPC:
+                raise
+            block = block[: len(block) // 4]
+    return written
+
+
 def sync_directory(path: str) -> None:
     descriptor = os.open(path, os.O_RDONLY)
     try:

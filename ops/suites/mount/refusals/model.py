@@ -121,10 +121,12 @@ class Version:
     etag: str
     mtime_ns: int
 
-    def objection(self, earlier: "Version") -> str | None:
+    def objection(self, earlier: "Version", may_lack_report: bool) -> str | None:
+        """Only the report of its writer changes the time of a file that has grown (docs/design/client.md)."""
         if self.data != earlier.data and self.etag == earlier.etag:
             return "new bytes have the old ETag"
-        if self.data != earlier.data and self.mtime_ns == earlier.mtime_ns:
+        has_grown = len(self.data) > len(earlier.data)
+        if self.data != earlier.data and self.mtime_ns == earlier.mtime_ns and not (has_grown and may_lack_report):
             return "new bytes have the old time"
         return None
 
@@ -144,6 +146,8 @@ class File:
     excuses: dict[str, set[int]] = field(default_factory=dict)
     # Whether a worker has crashed with unconfirmed writes, and no `fsync` has answered for them yet.
     awaits_fsync: bool = False
+    # Whether a writer has crashed or lost its rights, so that the masters may never hear of its writes.
+    may_lack_report: bool = False
     # The last thing that has happened to the file. It tells kinds of violations apart.
     event: str = "its creation"
 
@@ -154,9 +158,6 @@ class File:
 
     def handles_on(self, machine: str) -> list[Handle]:
         return [handle for handle in self.handles if handle.machine == machine]
-
-    def excuse(self, machine: str, *errors: int) -> None:
-        self.excuses.setdefault(machine, set()).update(errors)
 
     def on_change(self, machine: str | None, event: str) -> None:
         """Records that a machine or a command has changed the bytes."""

@@ -7,7 +7,8 @@
 
 The run has rounds. Each has a seed, a new cluster, and a random choice of these troubles:
 
-  full      the cluster fills up, and is emptied again
+  full      the cluster fills up until it gives out no chunks, and is emptied again
+  stores    the same, but the stores also refuse writes to the chunks that they have
   quota     quotas run out
   move      files leave the directory of a limited client that has them open
   trash     open files are deleted, and the trash is emptied
@@ -41,7 +42,7 @@ from programs import Programs
 from troubles import Troubles
 from world import Settings, World
 
-TROUBLES = ["full", "quota", "move", "trash", "crash", "lock", "stall", "snapshot", "rights"]
+TROUBLES = ["full", "stores", "quota", "move", "trash", "crash", "lock", "stall", "snapshot", "rights"]
 ROUND_STEPS = 500
 # The number of calls that are printed with a violation.
 SHOWN = 40
@@ -57,7 +58,7 @@ class Run:
         return time.monotonic() > self._end if self._end else self.counts["steps"] >= int(self.args.steps)
 
     def take_steps(self, world: World, seed: int, chosen: list[str]) -> None:
-        world.start(is_small="full" in chosen)
+        world.start(is_small="full" in chosen or "stores" in chosen)
         programs = Programs(world)
         troubles = Troubles(programs)
         steps, of_troubles = programs.steps(), troubles.steps() | Forbidden(programs).steps()

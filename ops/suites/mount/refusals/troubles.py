@@ -9,13 +9,15 @@ from dataclasses import dataclass
 from random import Random
 
 from cluster import wait_for
-from machines import Failed, make_and_remove, read, sync_directory
+from machines import Failed, make_and_remove, read, sync_directory, write_until_refused
 from model import File, Handle, Violation
 from programs import MIB, Programs, Step, some_data
-from world import DIRECTORIES, INBOX, WRITERS
+from world import BUCKET, CAPACITY_BYTES, DIRECTORIES, INBOX, WRITERS
 
 BALLAST_BYTES = 4 * MIB
 BALLAST_FILES_MAX = 64
+BALLAST_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_SYNC
+CHUNK_BYTES = 64 * MIB
 
 
 @dataclass
@@ -35,12 +37,15 @@ class Troubles:
         self.programs, self.world = programs, programs.world
         self._ballast: list[str] = []
         self._is_full = False
+        # The errors that troubles have caused so far. A sync of a mount can return them, also for files that are gone.
+        self._causes: set[int] = set()
         self._numbers = itertools.count(1)
 
     def steps(self) -> dict[str, dict[Step, float]]:
         """The steps of each trouble, and how often they are taken."""
         return {
             "full": {self.fill_or_empty: 2},
+            "stores": {self.fill_stores_or_empty: 1},
             "quota": {self.set_quota: 3},
             "move": {self.move_out: 3},
             "trash": {self.delete_open: 2, self.empty_trash: 2},
@@ -49,9 +54,14 @@ class Troubles:
             "stall": {self.stall: 0.4},
         }
 
+    def excuse(self, file: File, machine: str, errors: set[int]) -> None:
+        file.excuses.setdefault(machine, set()).update(errors)
+        self._causes |= errors
+
     # --- space -------------------------------------------------------------------------------------------------
 
     def fill_or_empty(self, rng: Random) -> None:
+        """Fills the cluster until the masters give out no more chunks. Chunks that exist can still grow."""
         if self._is_full:
             return self.make_room()
         data = rng.randbytes(BALLAST_BYTES)
@@ -60,6 +70,22 @@ class Troubles:
             self._ballast.append(path)
             assert len(self._ballast) < BALLAST_FILES_MAX, "the cluster does not get full"
         self._is_full = True
+
+    def fill_stores_or_empty(self, rng: Random) -> None:
+        """Fills the stores, too, through chunks that were begun before the masters stopped giving them out."""
+        world, witness = self.world, self.world.machines["witness"]
+        # Write-behind loses closed files on full stores, as the manual says.
+        if self._is_full or world.settings.mode == "write-behind":
+            return self.fill_or_empty(rng)
+        paths = [f"{BUCKET}/ballast{number}" for number in range(CAPACITY_BYTES // CHUNK_BYTES + 1)]
+        descriptors = [world.require("witness", None, os.open, witness.local(path), BALLAST_FLAGS) for path in paths]
+        for descriptor in descriptors:
+            witness.call(os.write, descriptor, b"x")
+        self.fill_or_empty(rng)
+        for descriptor in descriptors:
+            world.attempt("witness", None, write_until_refused, descriptor, CHUNK_BYTES - MIB)
+            witness.call(os.close, descriptor)
+        self._ballast += paths
 
     def make_room(self) -> None:
         """Deletes the ballast. No server or mount needs a restart to use the space."""
@@ -95,8 +121,8 @@ class Troubles:
         if rng.random() < 0.5:
             self.world.close_all(file)
         if self.programs.writable(rng, file, "limited") and self.programs.move("a", file, rng.choice(DIRECTORIES[1:])):
-            file.excuse("limited", errno.EACCES, errno.EPERM, errno.ESTALE, errno.ENOENT, errno.EIO)
-            file.event = "a move out of the directory of its writer"
+            self.excuse(file, "limited", {errno.EACCES, errno.EPERM, errno.ESTALE, errno.ENOENT, errno.EIO})
+            file.event, file.may_lack_report = "a move out of the directory of its writer", True
             if rng.random() < 0.5:
                 self.world.check(file)
                 self.write_on(rng, file, "limited")
@@ -139,8 +165,7 @@ class Troubles:
         if world.settings.mode != "write-behind":
             return True
         result = world.attempt(machine, None, sync_directory, str(world.machines[machine].point))
-        excuses = [file.excuses.get(machine, set()) for file in world.files]
-        world.judge(result, world.refusals.union(*excuses), "sync of the mount", None)
+        world.judge(result, world.refusals | self._causes, "sync of the mount", None)
         for file in world.files:
             if not result and file.contents.writer == machine and machine not in file.excuses:
                 file.contents.confirm()
@@ -164,7 +189,7 @@ class Troubles:
     def excuse_open_files(self, machine: str, event: str) -> list[File]:
         files = [file for file in self.world.files if file.handles_on(machine)]
         for file in files:
-            file.excuse(machine, errno.EIO)
+            self.excuse(file, machine, {errno.EIO})
             file.event = event
             if any(handle.flags & os.O_CREAT for handle in file.handles_on(machine)):
                 file.mode = None
@@ -199,6 +224,7 @@ class Troubles:
         world.machines[machine].start()
         world.counts["crashes"] += 1
         for file in self.excuse_open_files(machine, "a crash of the machine"):
+            file.may_lack_report = True
             file.handles = [handle for handle in file.handles if handle.machine != machine]
             del file.excuses[machine]
             if file.contents.writer == machine:

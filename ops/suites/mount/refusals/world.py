@@ -5,6 +5,7 @@ have failed. So the model needs no clock. It waits only for attributes, which th
 """
 
 import errno
+import itertools
 import os
 import re
 import stat
@@ -30,6 +31,8 @@ DIRECTORIES = INBOX, _, SMALL_CHUNKS = [f"{BUCKET}/{name}" for name in ("inbox",
 WRITERS = ["a", "b", "limited"]
 # A store needs 128 MiB for itself and for the next chunk, so this leaves 32 MiB for files.
 CAPACITY_BYTES = 160 << 20
+# Writes within 20 ms after the creation or truncation of a file keep its time, as with the coarse clock of a kernel.
+TICK_SECONDS = 0.025
 # What commands print instead of an error number.
 MESSAGES = {errno.ENOSPC: "no space left|have space for a chunk", errno.EDQUOT: "quota"}
 
@@ -160,16 +163,36 @@ class World:
 
     def write(self, file: File, handle: Handle, offset: int, data: bytes) -> None:
         """Writes at `offset`, which must be the end if the handle appends."""
-        is_durable = self.settings.mode == "strict" or bool(handle.flags & (os.O_APPEND | os.O_SYNC))
-        written = self.change(handle.machine, file, os.pwrite, handle.descriptor, data, offset)
-        if not isinstance(written, Failed):
-            file.contents.add(Write(handle, offset, data[:written], is_durable))
-            file.on_change(handle.machine, "an append" if handle.flags & os.O_APPEND else "a write")
-        elif handle.flags & os.O_SYNC and file.contents.writer:
+        appends, syncs = handle.flags & os.O_APPEND, handle.flags & os.O_SYNC or self.settings.mode == "strict"
+        result = self.change(handle.machine, file, os.pwrite, handle.descriptor, data, offset)
+        written = 0 if isinstance(result, Failed) else result
+        if written:
+            file.contents.add(Write(handle, offset, data[:written], is_confirmed=bool(appends or syncs)))
+            file.on_change(handle.machine, "an append" if appends else "a write")
+        if written == len(data) or appends or not syncs:
+            return
+        if file.contents.writer:
             # The call includes an `fsync`, whose error can be that of an earlier write.
             file.contents.add(Write(handle, offset, data))
             file.awaits_fsync = False
             self.recover(file)
+        elif not isinstance(result, Failed) or result.error in self.refusals:
+            self.find_first_part(file, Write(handle, offset, data))
+
+    def find_first_part(self, file: File, refused: Write) -> None:
+        """If a write fills a chunk, and the next one is refused, its first part stays (docs/design/client.md)."""
+        if not file.directory:
+            file.contents.add(refused)
+            return self.recover(file)
+        found = self.require("witness", file, read_path, self.machines["witness"].local(file.path))
+        pairs = zip(refused.data, found[refused.offset :], strict=False)
+        stored = sum(1 for _ in itertools.takewhile(lambda pair: pair[0] == pair[1], pairs))
+        if found != file.contents.expected() and 0 < stored < len(refused.data):
+            self.counts["writes refused in part"] += 1
+            file.contents.add(Write(refused.handle, refused.offset, refused.data[:stored], is_confirmed=True))
+            # The kernel of the writer does not know of these bytes either.
+            file.on_change(None, "a write that was refused in part")
+        self.compare(file, found, "another machine")
 
     def sync(self, file: File, handle: Handle) -> bool:
         """`fsync` answers for the writes of all handles on its machine, also for those of a crashed worker."""
@@ -297,13 +320,16 @@ class World:
         status = self.require("witness", file, os.stat, path)
         self.note(file, f"its time is {status.st_mtime_ns}, and its mode {stat.S_IMODE(status.st_mode):o}")
         now = Version(answer.body, answer.headers["etag"], status.st_mtime_ns)
-        stale = now.objection(file.seen) if file.seen else None
+        stale = now.objection(file.seen, file.may_lack_report) if file.seen else None
         if status.st_size != len(now.data):
             stale = "stat shows a wrong length"
         if file.mode not in (None, stat.S_IMODE(status.st_mode)):
             stale = "the mode is wrong"
         if not stale:
+            if not file.seen or file.seen.mtime_ns != now.mtime_ns:
+                time.sleep(TICK_SECONDS)
             file.seen = now
+            file.may_lack_report &= bool(file.excuses)
         # Attributes must be up to date only when the writers have closed the file.
         return None if any(handle.flags & os.O_RDWR for handle in file.handles) else stale
 
