@@ -363,7 +363,7 @@ impl Filesystem for Dispatcher {
         let ((old, new), exchanges) = (places.clone(), flags.contains(RenameFlags::RENAME_EXCHANGE));
         let renamed = call.run(async move |mount| mount.rename(old, new, flags, user).await);
         call.spawn(async move |mount| match renamed.await {
-            Ok(moved) => mount.view().reply_renamed(reply, places, exchanges, moved).await,
+            Ok(()) => mount.view().reply_renamed(reply, places, exchanges).await,
             Err(e) => reply.error(e.into()),
         });
     }

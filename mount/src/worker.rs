@@ -164,7 +164,7 @@ impl Worker {
                 (session, Some(new_mount))
             }
         };
-        mount.view().connect(session.notifier(), &session)?;
+        mount.view().connect(session.notifier(), &session, origin.offer)?;
         let device = new_mount.as_ref().filter(|_| origin.offer.can_resend()).map(AsFd::as_fd);
         self.link.send(link::READY, "", device.as_slice())?;
         // From now on only the keeper unmounts.

@@ -55,6 +55,11 @@ impl Offer {
         self.features & InitFlags::FUSE_HAS_RESEND.bits() != 0
     }
 
+    /// Whether the kernel can be made to look a name up again without dropping it: since Linux 6.5, and 6.1.111.
+    pub fn can_expire_names(&self) -> bool {
+        self.features & InitFlags::FUSE_HAS_EXPIRE_ONLY.bits() != 0
+    }
+
     /// The offer for a later worker, which may want features that the kernel was not asked for.
     pub fn limited_to(self, terms: Terms) -> Offer {
         let unasked = InitFlags::FUSE_INIT_EXT | InitFlags::FUSE_HAS_EXPIRE_ONLY | InitFlags::FUSE_HAS_RESEND;

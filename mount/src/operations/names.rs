@@ -78,19 +78,19 @@ impl Mount {
         Ok(())
     }
 
-    /// Moves a name, or exchanges two. Returns the attributes of an inode that the masters have moved.
+    /// Moves a name, or exchanges two.
     pub async fn rename(
         &self,
         old: EntryName,
         new: EntryName,
         flags: RenameFlags,
         user: Option<u32>,
-    ) -> Outcome<Option<Attr>> {
+    ) -> Outcome<()> {
         let (from, to, replace) = (path_of(&old)?, path_of(&new)?, flags.is_empty());
         let moves = replace || flags == RenameFlags::RENAME_NOREPLACE;
         if moves && let Some(moved) = self.pending.try_rename_delayed(&old, &new, replace).await? {
             self.view.moved_names().record(&moved, new, None);
-            return Ok(None);
+            return Ok(());
         }
         let _guard = self.pending.flush_for(&[Name::Unlinked(&old), Name::Unlinked(&new)], &[]).await?;
         let renamed = match flags {
@@ -102,7 +102,10 @@ impl Mount {
         };
         self.pending.check_outcome(new.0, &renamed);
         self.pending.check_outcome(old.0, &renamed);
-        Ok(renamed?.inspect(|moved| self.view.moved_names().record(moved, new, None)))
+        if let Some(moved) = renamed? {
+            self.view.moved_names().record(&moved, new, None);
+        }
+        Ok(())
     }
 
     /// Gives an inode another name.

@@ -2,8 +2,9 @@
 
 use crate::kernel::EntryName;
 use crate::kernel::attr::duration;
+use crate::kernel::connection::Offer;
 use crate::view::KernelView;
-use client::{Attr, FileKind, KernelDrop, boot_time};
+use client::{Attr, KernelDrop, boot_time};
 use common::limits::CACHE_MS;
 use common::{FileId, Span, Time};
 use fuser::{INodeNo, Notifier};
@@ -28,6 +29,7 @@ const LOOK_AGAIN: Duration = Duration::from_micros(200);
 pub struct Kernel {
     notifier: Notifier,
     device: OwnedFd,
+    can_expire_names: bool,
 }
 
 impl Kernel {
@@ -51,10 +53,22 @@ impl Kernel {
 
 impl KernelView {
     /// The file system is mounted.
-    pub fn connect(&self, notifier: Notifier, device: impl AsFd) -> io::Result<()> {
-        let kernel = Kernel { notifier, device: device.as_fd().try_clone_to_owned()? };
-        self.kernel.get_or_init(|| kernel);
+    pub fn connect(&self, notifier: Notifier, device: impl AsFd, offer: Offer) -> io::Result<()> {
+        let (device, can_expire_names) = (device.as_fd().try_clone_to_owned()?, offer.can_expire_names());
+        if !can_expire_names {
+            tracing::info!(
+                "this kernel cannot expire names, so it caches none; with Linux 6.5, paths are faster"
+            );
+        }
+        self.kernel.get_or_init(|| Kernel { notifier, device, can_expire_names });
         Ok(())
+    }
+
+    /// Whether the kernel may cache names, present or absent. The mount must be able to take back a name that may still be
+    /// right. A kernel that cannot expire it could only drop it, which unmounts what is mounted there, and shows open files
+    /// as deleted. Such a kernel asks for each name, and the mount answers from its own cache.
+    pub(super) fn caches_names(&self) -> bool {
+        self.kernel.get().is_some_and(|kernel| kernel.can_expire_names)
     }
 
     /// Lets the kernel cache no more names and attributes, and waits until it uses none. The next worker could not drop them.
@@ -105,27 +119,26 @@ impl KernelView {
         });
         // Each waits for the lock of its directory, but not longer than the kernel uses the name.
         let names = names.into_iter().map(|(directory, name)| self.drop_name(directory, name));
-        let names = futures::future::join(join_all(names), self.expire_all(expired, expire_from, until));
+        let names = futures::future::join(join_all(names), self.expire_all(expired, expire_from));
         let (_, _) = tokio::join!(attrs, tokio::time::timeout(left, names));
     }
 
-    /// Has the kernel ask again for names from this time on. A kernel that cannot do that uses them until `until`.
-    async fn expire_all(self: &Arc<Self>, names: Vec<EntryName>, from: Time, until: Time) {
-        if names.is_empty() {
+    /// Has the kernel ask again for names from this time on.
+    async fn expire_all(self: &Arc<Self>, names: Vec<EntryName>, from: Time) {
+        if names.is_empty() || !self.caches_names() {
             return;
         }
         let view = self.clone();
-        let expired = tokio::task::spawn_blocking(move || {
-            let Some(kernel) = view.kernel.get() else { return true };
+        let expire = move |kernel: Notifier| {
             std::thread::sleep(duration(from.since(boot_time())));
-            names.iter().all(|(directory, name)| {
-                let expired = kernel.notifier.expire_entry(view.ino(*directory), OsStr::from_bytes(name));
-                !expired.is_err_and(|error| error.raw_os_error() == Some(libc::ENOTSUP))
-            })
-        });
-        if !expired.await.unwrap_or(false) {
-            tokio::time::sleep(duration(until.since(boot_time()))).await;
-        }
+            // An error for one name must not keep the others from expiring.
+            let mut outcome = Ok(());
+            for (directory, name) in &names {
+                outcome = kernel.expire_entry(view.ino(*directory), OsStr::from_bytes(name)).and(outcome);
+            }
+            outcome
+        };
+        self.notify_kernel(expire).await;
     }
 
     /// Has the kernel drop the attributes of a file that a program is using. That never waits.
@@ -144,29 +157,22 @@ impl KernelView {
 
     /// Has the kernel ask again for a name that may still be right. Unlike `drop_name`, this does not affect what is mounted
     /// there, nor programs whose working directory it is.
-    pub async fn expire_name(&self, directory: FileId, name: Vec<u8>, is_directory: bool) {
+    pub(super) async fn expire_name(&self, directory: FileId, name: Vec<u8>) {
         let directory = self.ino(directory);
-        self.notify_kernel(move |kernel| match kernel.expire_entry(directory, OsStr::from_bytes(&name)) {
-            // Older kernels cannot do it.
-            Err(error) if error.raw_os_error() == Some(libc::ENOTSUP) && !is_directory => {
-                kernel.inval_entry(directory, OsStr::from_bytes(&name))
-            }
-            done => done,
-        })
-        .await;
+        self.notify_kernel(move |kernel| kernel.expire_entry(directory, OsStr::from_bytes(&name))).await;
     }
 
     /// The kernel counts its time from when it gets an answer. If this thread stood still meanwhile, that is too late.
     pub fn expire_late(self: &Arc<Self>, began: Instant, place: Option<&EntryName>, attr: Option<&Attr>) {
         if began.elapsed() > LATE {
-            let (view, place, inode) = (self.clone(), place.cloned(), attr.map(|attr| attr.file));
-            let is_directory = attr.is_some_and(|attr| attr.kind == FileKind::Directory);
+            let place = place.filter(|_| self.caches_names()).cloned();
+            let (view, inode) = (self.clone(), attr.map(|attr| attr.file));
             tokio::spawn(async move {
                 if let Some(inode) = inode {
                     view.drop_pages(inode, -1, 0).await;
                 }
                 if let Some((directory, name)) = place {
-                    view.expire_name(directory, name, is_directory).await;
+                    view.expire_name(directory, name).await;
                 }
             });
         }

@@ -72,7 +72,8 @@ impl KernelView {
         if place.is_none() && !stat.is_exact || self.is_paused.load(Ordering::Acquire) {
             return Ttls::default();
         }
-        let directory = place.map(|(directory, name)| (*directory, &name[..]));
+        let directory =
+            place.filter(|_| self.caches_names()).map(|(directory, name)| (*directory, &name[..]));
         let mut ttls = match (file.snapshot_and_file().0, stat.read_ns) {
             (0, 0) => self.pending.delegated_ttls(directory, file),
             (0, read_ns) => {
@@ -211,8 +212,9 @@ impl KernelView {
     fn reply_absent(self: &Arc<Self>, reply: ReplyEntry, place: &EntryName) {
         self.inodes.remove_name(place);
         let began = Instant::now();
-        let time = duration(self.client.kernel_times(Some((place.0, &place.1)), None, 0).name);
-        if time.is_zero() || !drops_absent_names() {
+        let cached = (self.caches_names() && drops_absent_names()).then_some((place.0, &place.1[..]));
+        let time = duration(self.client.kernel_times(cached, None, 0).name);
+        if time.is_zero() {
             return reply.error(fuser::Errno::ENOENT);
         }
         reply.entry_with_ttls(&Duration::ZERO, &time, &dot_attr(INodeNo(0)), Generation(0));
@@ -231,7 +233,6 @@ impl KernelView {
         reply: ReplyEmpty,
         (old, new): (EntryName, EntryName),
         exchanges: bool,
-        moved: Option<Attr>,
     ) {
         // No invalidation would arrive for such a name.
         let must_expire = |from, to: &EntryName| self.client.has_moved(from, to) && !self.pending.holds(to.0);
@@ -239,11 +240,10 @@ impl KernelView {
         self.inodes.rename(&old, &new, exchanges);
         reply.ok();
         if expires_new {
-            self.expire_name(new.0, new.1, moved.is_some_and(|moved| moved.kind == FileKind::Directory))
-                .await;
+            self.expire_name(new.0, new.1).await;
         }
         if expires_old {
-            self.expire_name(old.0, old.1, true).await;
+            self.expire_name(old.0, old.1).await;
         }
     }
 
