@@ -22,7 +22,7 @@ use rustix::fs::{CWD, FlockOperation, RenameFlags};
 use serde::{Deserialize, Serialize};
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -182,8 +182,7 @@ pub fn open(
         }
     }
     let log = path_of(path, FileRef::Log(0));
-    let log =
-        OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(&log).context("open the log")?;
+    let log = common_net::disk::open_direct(&mut OpenOptions::new(), 0, &log).context("open the log")?;
     ensure!(lock_within(&log), "another process holds its log");
     make_durable(&log).context("flush the disk")?;
     // From now on, earlier builds refuse the directory, since they could not read it.

@@ -69,7 +69,7 @@ pub fn own_file() -> OpenOptions {
 /// still carry out its writes. Each keeps the file open and thus the lock, and the next process waits for
 /// that before it reads (`dir::open`).
 fn open_direct(path: &Path, make: bool, empty: bool) -> io::Result<File> {
-    let file = own_file().write(true).create(make).truncate(empty).custom_flags(libc::O_DIRECT).open(path)?;
+    let file = common_net::disk::open_direct(own_file().create(make).truncate(empty), 0, path)?;
     rustix::fs::flock(&file, FlockOperation::NonBlockingLockShared)?;
     Ok(file)
 }

@@ -15,6 +15,8 @@ pub fn ring(choice: EngineChoice) -> anyhow::Result<Option<tokio_uring::Runtime>
         std::io::ErrorKind::OutOfMemory => {
             "it takes 128 KiB of locked memory for each store (`ulimit -l`, LimitMEMLOCK)"
         }
+        // Earlier kernels have rings, but refuse `IORING_SETUP_COOP_TASKRUN`.
+        std::io::ErrorKind::InvalidInput => "stores need Linux 5.19 or later to use it",
         _ => "the kernel, or a container's filter of system calls, forbids it",
     };
     if choice == EngineChoice::Uring {

@@ -2,7 +2,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 /// The alignment that `O_DIRECT` requires, in bytes.
@@ -10,7 +10,7 @@ pub const BLOCK: usize = 4096;
 
 /// Opens a file for such writes, or creates it. Existing contents stay.
 pub fn open(path: &Path) -> io::Result<File> {
-    OpenOptions::new().write(true).create(true).truncate(false).custom_flags(libc::O_DIRECT).open(path)
+    common_net::disk::open_direct(OpenOptions::new().create(true).truncate(false), 0, path)
 }
 
 /// A buffer that begins at a multiple of a block.

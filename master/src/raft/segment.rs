@@ -8,7 +8,6 @@ use common::checksum::crc32c;
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 /// Bytes of a segment.
@@ -165,7 +164,7 @@ fn apply_records(mut body: &[u8], what: What, mirror: &mut LogCache) -> Option<(
 }
 
 pub(super) fn open_segment(path: &Path) -> io::Result<File> {
-    OpenOptions::new().write(true).custom_flags(libc::O_DIRECT | libc::O_DSYNC).open(path)
+    common_net::disk::open_direct(&mut OpenOptions::new(), libc::O_DSYNC, path)
 }
 
 pub(super) fn push_record(body: &mut Vec<u8>, tag: u8, record: &[u8]) {

@@ -113,6 +113,8 @@ pub fn io_uring(refused: Option<&std::io::Error>) -> Finding {
             "set `sysctl kernel.io_uring_disabled=0`; in a container, also allow io_uring_setup, io_uring_enter and \
              io_uring_register in its seccomp profile"
         }
+        // The kernel has rings, but not the options that stores choose.
+        ErrorKind::InvalidInput => "install Linux 5.19 or later",
         _ => "use a kernel with io_uring (CONFIG_IO_URING)",
     };
     let found = format!("not available ({error}); chunkservers use threads, which are slower");
@@ -336,6 +338,7 @@ mod tests {
         };
         assert!(remedy(libc::EPERM).contains("io_uring_disabled"));
         assert!(remedy(libc::ENOMEM).contains("LimitMEMLOCK"));
+        assert!(remedy(libc::EINVAL).contains("5.19"));
         assert!(remedy(libc::ENOSYS).contains("CONFIG_IO_URING"));
     }
 
