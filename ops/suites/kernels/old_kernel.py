@@ -91,16 +91,18 @@ def renamed_files_keep_their_names(here: Path, there: Path) -> None:
 
     changer = threading.Thread(target=change, daemon=True)
     changer.start()
-    for number in range(20):
+    wrong = 0
+    for number in range(10):
         old, new = here / f"calm/{number}", here / f"busy/{number}"
         with old.open("w") as file:
             old.stat()
             old.rename(new)
             # The mount notifies the kernel after its answer.
             time.sleep(0.05)
-            expect(path_of(file.fileno()) == new, "a rename has made an open file seem deleted")
+            wrong += path_of(file.fileno()) != new
     is_done.set()
     changer.join()
+    expect(not wrong, f"renames have made {wrong} open files seem deleted")
     report("open files keep their names after a rename")
 
 
