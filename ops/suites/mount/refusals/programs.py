@@ -93,7 +93,9 @@ class Programs:
             self.world.sync(file, rng.choice(file.handles))
 
     def close(self, rng: Random) -> None:
-        if (file := self.some_file(rng)) and file.handles and (file.directory or rng.random() < 0.3):
+        # One deleted file stays open, so that it outlasts the grace period of the trash in a long round.
+        kept = next((file for file in self.world.files if not file.directory), None)
+        if (file := self.some_file(rng)) and file.handles and file is not kept:
             self.world.close(file, rng.choice(file.handles))
 
     # --- data --------------------------------------------------------------------------------------------------

@@ -44,6 +44,8 @@ from world import Settings, World
 
 TROUBLES = ["full", "stores", "quota", "move", "trash", "crash", "lock", "stall", "snapshot", "rights"]
 ROUND_STEPS = 500
+# Rounds whose seeds are multiples of this number are as many times longer.
+LONG_ROUNDS = 5
 # The number of calls that are printed with a violation.
 SHOWN = 40
 
@@ -64,7 +66,8 @@ class Run:
         steps, of_troubles = programs.steps(), troubles.steps() | Forbidden(programs).steps()
         for name in chosen:
             steps |= of_troubles[name]
-        for number in itertools.takewhile(lambda _: not self.is_over(), range(ROUND_STEPS)):
+        length = ROUND_STEPS * (1 if seed % LONG_ROUNDS else LONG_ROUNDS)
+        for number in itertools.takewhile(lambda _: not self.is_over(), range(length)):
             rng = random.Random(f"{seed} {number}")
             self.counts["steps"] += 1
             rng.choices(list(steps), list(steps.values()))[0](rng)
@@ -106,7 +109,7 @@ class Run:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     length, modes = parser.add_mutually_exclusive_group(), parser.add_mutually_exclusive_group()
-    length.add_argument("--steps", type=int, default=ROUND_STEPS, help=f"a round has {ROUND_STEPS}")
+    length.add_argument("--steps", type=int, default=ROUND_STEPS, help=f"most rounds have {ROUND_STEPS}")
     length.add_argument("--seconds", type=float)
     for mode in ["strict", "write-behind"]:
         modes.add_argument(f"--{mode}", dest="mode", action="store_const", const=mode, help="mount with this option")

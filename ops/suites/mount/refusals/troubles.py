@@ -91,8 +91,10 @@ class Troubles:
         """Deletes the ballast. No server or mount needs a restart to use the space."""
         cluster = self.world.cluster
         if self._is_full:
-            if self._ballast:
-                cluster.run("rm", *self._ballast)
+            for path in self._ballast:
+                # A deletion alone would free the space only after the grace period of the trash.
+                cluster.run("truncate", path, "0")
+                cluster.run("rm", path)
             self._ballast, self._is_full = [], False
             self.world.note(None, "the ballast is deleted, and the trash emptied")
 
