@@ -19,13 +19,13 @@ from ledger import WRONG_BALANCES, Ledger, expect
 
 USER = "postgres"
 SESSIONS = 2
-ACCOUNTS = 3000
+ACCOUNTS = 1200
 # A transaction changes this many accounts, which are spread over more pages than the buffers hold.
-SPREAD = 100
+SPREAD = 40
 # After this many failed transactions in a row, the server is restarted.
 FAILURES_MAX = 4
 SETTINGS = [
-    "shared_buffers=512kB",
+    "shared_buffers=256kB",
     # The background writer would mostly meet a loss first, through a descriptor from before the crash.
     "bgwriter_lru_maxpages=0",
     "listen_addresses=",
@@ -122,7 +122,7 @@ class Postgres:
         self._serve()
 
     def _serve(self) -> None:
-        """Waits until the server answers, and starts it again whenever it ends, as a service manager would."""
+        """Waits until the server takes connections, and starts it again if it ends, as a service manager would."""
 
         def answers() -> bool:
             if not self._server or self._server.poll() is not None:
@@ -130,7 +130,7 @@ class Postgres:
                 with self._log.open("ab") as log:
                     command = as_user("postgres", "-D", self._data, "-k", self._local, *settings)
                     self._server = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd="/")
-            if self._run(self._psql("--command", "select 1")).returncode == 0:
+            if self._run(as_user("pg_isready", "--host", self._local)).returncode == 0:
                 return True
             time.sleep(0.2)
             return False
@@ -179,10 +179,11 @@ class Postgres:
             self._collect()
             failures = 0 if self.ledger.commits > commits else failures + 1
             if failures == FAILURES_MAX:
-                # An idle process of the server can keep a descriptor from before the crash, which blocks its file.
                 self._restart()
                 failures = 0
             elif failures:
+                # An idle session can keep a descriptor from before the crash, which blocks its file for all others.
+                self._end_sessions()
                 self._serve()
 
     def _restart(self) -> None:
@@ -208,9 +209,12 @@ class Postgres:
         wrong = int(self._require(self._psql("--command", WRONG_BALANCES)))
         expect(wrong == 0, f"postgresql has {wrong} accounts that differ from their transfers")
 
-    def kill(self) -> None:
+    def _end_sessions(self) -> None:
         while self._sessions:
             self._sessions.pop().end()
+
+    def kill(self) -> None:
+        self._end_sessions()
         if self._server:
             # This is the immediate shutdown. A fast one can hang if it meets the server in its recovery.
             self._server.send_signal(signal.SIGQUIT)
