@@ -33,8 +33,10 @@ use common::wire::client_chunk::ClientChunkReply;
 use common::wire::local::FileTicket;
 use common::wire::slow::SLOW_MS;
 use common::wire::strips::{RememberedCluster, ReportedStrip};
-use common::wire::{self, Message, StoreInfo};
-use common::{ChunkHandle, ClusterId, PeerIdentity, PublicKey, ServerId, SessionId, Span, StoreId, Time};
+use common::wire::{self, Late, Message, StoreInfo};
+use common::{
+    ChunkHandle, ClusterId, Epoch, PeerIdentity, PublicKey, ServerId, SessionId, Span, StoreId, Time,
+};
 use common_net::{Credentials, Newcomers};
 use counters::Counters;
 use direct_read::ValidityTable;
@@ -283,6 +285,7 @@ async fn run(
                     store,
                     chunks.map(|(_, state)| state.reported()),
                     strips.filter_map(|(_, state)| state.reported_strip()),
+                    |strip| recovered.tombstones.get(&strip).copied().unwrap_or_default(),
                 ));
             }
             Some(ToShard::Stop) | None => return,
@@ -354,7 +357,8 @@ async fn run(
             }
             ToShard::ListChunks(store, after, answer) => {
                 let node = shard.node.borrow();
-                let _ = answer.send(report(store, node.chunks_after(after), node.strips_after(after)));
+                let (chunks, strips) = (node.chunks_after(after), node.strips_after(after));
+                let _ = answer.send(report(store, chunks, strips, |strip| node.tombstone(strip)));
             }
             ToShard::Stop => break,
         }
@@ -368,10 +372,12 @@ fn report(
     (uuid, cluster): (u128, RememberedCluster),
     chunks: impl Iterator<Item = ReportedChunk>,
     strips: impl Iterator<Item = ReportedStrip>,
+    tombstone_of: impl Fn(ChunkHandle) -> Epoch,
 ) -> StoreRequest {
     let ((chunks, is_all), (strips, last)) = (some_of(chunks), some_of(strips));
+    let removals = Late(strips.iter().filter_map(|held| held.removal(tombstone_of(held.strip))).collect());
     match chunks.is_empty() && !strips.is_empty() {
-        true => StoreRequest::ReportStrips { uuid, strips, cluster, last },
+        true => StoreRequest::ReportStrips { uuid, strips, cluster, last, removals },
         false => StoreRequest::ReportChunks { uuid, chunks, last: is_all && strips.is_empty() },
     }
 }

@@ -438,6 +438,8 @@ pub enum StoreRequest {
         cluster: RememberedCluster,
         /// Whether there are no more.
         last: bool,
+        /// Those of these strips that the masters have removed from their chunks, and in which epochs.
+        removals: Late<Vec<ReplicaRemoval>>,
     },
     /// The primary has committed writes to a sealed chunk that their client may not report. The masters change the file's
     /// times with `Feature::Overwritten`. Masters of earlier builds answer `BadBody`.

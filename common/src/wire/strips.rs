@@ -2,6 +2,7 @@
 //! strips, from one store of a strip to another, or back to replicas. It begins in a new epoch, which identifies it.
 
 use super::chunk_chunk::LogPoint;
+use super::chunk_master::ReplicaRemoval;
 use super::{ChunkConfig, Piece};
 use crate::erasure::STRIPS_MAX;
 use crate::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX, PIECE_BYTES_MAX};
@@ -259,5 +260,14 @@ impl ReportedStrip {
     /// Whether the numbers are consistent.
     pub fn is_sound(&self) -> bool {
         self.strip.position().is_some_and(|position| position < self.code.strips()) && is_length(self.length)
+    }
+
+    /// The removal of this strip from its chunk, if the tombstone that its store has for it records one.
+    pub fn removal(&self, tombstone: Epoch) -> Option<ReplicaRemoval> {
+        (self.built < tombstone).then_some(ReplicaRemoval {
+            handle: self.strip,
+            epoch: tombstone,
+            discard: false,
+        })
     }
 }

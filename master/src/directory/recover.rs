@@ -12,10 +12,11 @@ use anyhow::{Context, bail, ensure};
 use certificate::Certificate;
 pub use certificate::Source;
 use common::limits::RECOVERY_TERMS;
+use common::wire::Late;
 use common::wire::access::{
     AccessList, AccessReply, AccessRequest, Applicant, CLIENTS_MAX, Role, StoreRight,
 };
-use common::wire::chunk_master::{Register, ReportedChunk, StoreReply, StoreRequest};
+use common::wire::chunk_master::{Register, ReplicaRemoval, ReportedChunk, StoreReply, StoreRequest};
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common::wire::frame::Kind;
 use common::wire::strips::{RememberedCluster, ReportedStrip};
@@ -238,6 +239,16 @@ struct StoreListings {
     access: BTreeMap<(u128, Option<ServerId>), AccessList>,
 }
 
+/// A part of what a store lists.
+#[derive(Default)]
+struct Listing {
+    chunks: Vec<ReportedChunk>,
+    strips: Vec<ReportedStrip>,
+    /// The removals of these strips.
+    removals: Vec<ReplicaRemoval>,
+    cluster: RememberedCluster,
+}
+
 /// Answers in place of the masters.
 struct SurveyServer {
     /// The recovered state.
@@ -311,7 +322,7 @@ impl SurveyServer {
     fn holds(
         &self,
         uuid: u128,
-        (chunks, strips, cluster): (Vec<ReportedChunk>, Vec<ReportedStrip>, RememberedCluster),
+        Listing { chunks, strips, removals, cluster }: Listing,
         last: bool,
         by: Option<ServerId>,
     ) -> StoreReply {
@@ -330,6 +341,7 @@ impl SurveyServer {
             .filter(|_| !last);
         told.survey.add_remembered(cluster, &self.state);
         strips.into_iter().for_each(|held| told.survey.add_strip(id, held));
+        removals.into_iter().for_each(|removal| told.survey.add_strip_removal(id, removal));
         for held in chunks {
             told.survey.add_copy(id, held);
         }
@@ -379,14 +391,12 @@ impl Handler for SurveyServer {
                 }
                 Ok(StoreRequest::ReportChunks { uuid, chunks, last }) => {
                     let by = by.map(|(server, _)| server);
-                    Reply::new(
-                        self.holds(uuid, (chunks, vec![], RememberedCluster::default()), last, by),
-                        vec![],
-                    )
+                    Reply::new(self.holds(uuid, Listing { chunks, ..Listing::default() }, last, by), vec![])
                 }
-                Ok(StoreRequest::ReportStrips { uuid, strips, cluster, last }) => {
+                Ok(StoreRequest::ReportStrips { uuid, strips, cluster, last, removals: Late(removals) }) => {
                     let by = by.map(|(server, _)| server);
-                    Reply::new(self.holds(uuid, (vec![], strips, cluster), last, by), vec![])
+                    let listing = Listing { chunks: vec![], strips, removals, cluster };
+                    Reply::new(self.holds(uuid, listing, last, by), vec![])
                 }
                 Ok(StoreRequest::ReportAccess { uuid, version, clients, removed, last }) => {
                     let clients = clients.into_iter().map(|id| (id, StoreRight::Read)).collect();

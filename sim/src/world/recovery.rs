@@ -67,7 +67,11 @@ impl World {
             let Some(node) = &server.node else { continue };
             survey.store(server.id, super::register(n, Some(server.id), server.life), None);
             node.chunks_after(ChunkHandle::HOLE).for_each(|copy| survey.add_copy(server.id, copy));
-            node.strips_after(ChunkHandle::HOLE).for_each(|strip| survey.add_strip(server.id, strip));
+            for strip in node.strips_after(ChunkHandle::HOLE) {
+                let removal = strip.removal(node.tombstone(strip.strip));
+                survey.add_strip(server.id, strip);
+                removal.into_iter().for_each(|removal| survey.add_strip_removal(server.id, removal));
+            }
         }
         survey
     }

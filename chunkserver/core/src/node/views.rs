@@ -8,7 +8,7 @@ use common::metrics::Histogram;
 use common::wire::ChunkConfig;
 use common::wire::chunk_master::ReportedChunk;
 use common::wire::strips::ReportedStrip;
-use common::{ChunkHandle, Serial, StoreId, Time};
+use common::{ChunkHandle, Epoch, Serial, StoreId, Time};
 use std::ops::Bound;
 
 /// A chunk as administrators see it.
@@ -111,6 +111,11 @@ impl Node {
         let later =
             self.chunks.range((Bound::Excluded(after.max(ChunkHandle::HOLE.strip(0))), Bound::Unbounded));
         later.filter_map(|chunk| chunk.state.reported_strip())
+    }
+
+    /// The lowest epoch in which the store accepts this replica or strip. Its removal raises that.
+    pub fn tombstone(&self, copy: ChunkHandle) -> Epoch {
+        self.cx.tombstones.of(copy)
     }
 
     /// Number of the latest snapshot that the store knows of. Each message to another store carries it.

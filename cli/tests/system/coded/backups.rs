@@ -4,12 +4,14 @@ use crate::faults::recovered::{configure_new_master, recover_with};
 use crate::support::cairn;
 use crate::support::coded::{MIB, code, make_archive};
 use crate::support::files::seeded;
-use crate::support::test_cluster::TestCluster;
+use crate::support::test_cluster::{TestCluster, wait_for_latest_rules};
 use crate::support::wait::until;
 use client::Client;
 use ops::cluster::signal;
 use ops::erasure;
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use std::process::Command;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Taken {
@@ -108,4 +110,39 @@ fn files_are_whole_after_a_recovery_from_during_their_conversion() {
 #[test]
 fn files_are_whole_after_a_recovery_from_after_their_conversion() {
     recover_from_backup(Taken::After);
+}
+
+/// With two of four servers drained, an overwritten chunk gets only two replicas, and its old strips stay.
+#[test]
+fn a_recovery_lists_a_file_whose_strips_were_overwritten_on_stores_that_are_lost() {
+    let mut c = TestCluster::start(1, 4);
+    wait_for_latest_rules(&c.runtime, &c.client);
+    let backup = c.scratch().join("backup");
+    c.runtime.block_on(c.client.write("/f", &seeded(MIB, 1))).unwrap();
+    c.ok(&["admin", "policy", "/", "--erasure", "2+2", "--after", "0"]);
+    c.runtime.block_on(erasure::wait_until_coded(&c.client, b"/f")).unwrap();
+    c.ok(&["admin", "policy", "/", "--erasure", "2+2", "--after", "7d"]);
+    for name in ["cs1", "cs2"] {
+        c.ok(&["admin", "drain", name]);
+    }
+    c.ok(&["admin", "backup", backup.to_str().unwrap()]);
+    c.runtime.block_on(c.client.write_at(b"/f", 0, b"acknowledged")).unwrap();
+
+    let mut recover = Command::new(cairn());
+    recover
+        .args(["--json", "master", "--config"])
+        .arg(configure_new_master(&c, 0))
+        .arg("--recover")
+        .arg(backup);
+    recover.arg("--credential").arg(c.cluster.dir().join("m1/data/credential.toml"));
+    c.cluster.kill("m1").unwrap();
+    for name in ["cs3", "cs4"] {
+        recover.args(["--accept-loss", &c.cluster.store(name).unwrap().unwrap().to_string()]);
+        c.cluster.kill(name).unwrap();
+    }
+    let out = recover.output().unwrap();
+    let said = String::from_utf8(out.stdout).unwrap();
+    let done: Value = serde_json::from_str(said.lines().last().unwrap_or_default())
+        .unwrap_or_else(|_| panic!("{said}{}", String::from_utf8_lossy(&out.stderr)));
+    assert_eq!(json!([done["outdated"], done["missing"]]), json!([["/f"], ["/f"]]), "{done}");
 }

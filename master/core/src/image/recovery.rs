@@ -6,13 +6,13 @@
 //! Files that were restored from the trash since are in it again. If a chunk of a snapshot was written to since, the
 //! snapshot shows the new data, and the old data is in `FOUND`.
 
-use super::surveyed_strips::SurveyedStrips;
+use super::surveyed_strips::{Readable, SurveyedStrips};
 use crate::access::MemberRecord;
 use crate::{Answer, Chunk, Command, Job, LogCommand, Metadata};
 use common::limits::MIN_REPLICAS;
 use common::wire::ChunkConfig;
 use common::wire::access::AccessList;
-use common::wire::chunk_master::{Register, ReportedChunk};
+use common::wire::chunk_master::{Register, ReplicaRemoval, ReportedChunk};
 use common::wire::client_master::{MasterReply, Mutation, Owner};
 use common::wire::objects::{UPLOAD_KEY_XATTR, UPLOADS};
 use common::wire::path::{entry_path, inode_path};
@@ -62,6 +62,11 @@ impl Copies {
         members
     }
 
+    /// Enough strips to read the chunk, unless its replicas are later.
+    fn latest_strips(&self) -> Option<Readable> {
+        self.strips.readable().filter(|strips| self.members().is_empty() || self.epoch() < Some(strips.label))
+    }
+
     /// The latest epoch that a replica has recorded.
     fn epoch(&self) -> Option<Epoch> {
         self.config.as_ref().map(|config| config.epoch)
@@ -70,6 +75,21 @@ impl Copies {
     /// All stores, each with the handle of its copy or strip.
     fn all(&self, handle: ChunkHandle) -> impl Iterator<Item = (StoreId, ChunkHandle)> {
         self.at.keys().map(move |store| (*store, handle)).chain(self.strips.all())
+    }
+}
+
+/// What decides whether outdated data is suspected, and whether it is used.
+#[derive(Clone, Copy, Debug)]
+struct Losses {
+    /// The number of lost stores, also those that are newer than the recovered state.
+    stores: usize,
+    accepts_outdated: bool,
+}
+
+impl Losses {
+    /// Whether the lost stores alone could have acknowledged a write to a chunk that wants this many replicas.
+    fn may_hide_writes(self, want: u8) -> bool {
+        self.stores >= MIN_REPLICAS.min(want.into())
     }
 }
 
@@ -150,6 +170,11 @@ impl Survey {
         self.chunks.entry(strip.strip.chunk()).or_default().strips.add(by, strip);
     }
 
+    /// Adds that the masters have removed a strip from its store, which still has it.
+    pub fn add_strip_removal(&mut self, by: StoreId, removal: ReplicaRemoval) {
+        self.chunks.entry(removal.handle.chunk()).or_default().strips.add_removal(by, removal);
+    }
+
     /// All stores that have a replica of a chunk, as far as is known, and the new ones that may have strips.
     pub fn members(&self) -> BTreeSet<StoreId> {
         let configs = self.chunks.values().filter_map(|copies| copies.config.as_ref());
@@ -198,7 +223,8 @@ impl Metadata {
     /// A lost store is unknown.
     pub fn recover(&mut self, survey: Survey, lost: &[StoreId], wall_ns: i64) -> Answer<Recovered> {
         let access = survey.latest_access();
-        let Survey { access: _, stores, mut chunks, accepts_outdated, generation, newer: _ } = survey;
+        let Survey { access: _, stores, mut chunks, accepts_outdated, generation, newer } = survey;
+        let unknown = newer.iter().filter(|id| !stores.contains_key(id)).count();
         // Chunkservers that were admitted after the last change that this master has heard of.
         let by = stores.values().filter_map(|(_, by)| *by);
         let next = self.stores.next_server();
@@ -222,11 +248,12 @@ impl Metadata {
         for store in lost {
             self.stores.declare_lost(*store)?;
         }
+        let losses = Losses { stores: self.stores.declared_lost().count() + unknown, accepts_outdated };
         let mut done = Recovered { uploads: self.rescue_uploads(wall_ns), ..Recovered::default() };
         let mut unnamed = BTreeSet::new();
         for handle in self.chunks.iter().map(|(handle, _)| handle).collect::<Vec<_>>() {
             let copies = chunks.remove(&handle).unwrap_or_default();
-            self.recover_chunk(handle, &copies, accepts_outdated, &mut done);
+            self.recover_chunk(handle, &copies, losses, &mut done);
             let file = self.chunks[&handle].file;
             if (copies.length > 0 || copies.strips.latest().is_some()) && self.unnamed.is_upload(file) {
                 unnamed.insert(file);
@@ -237,13 +264,21 @@ impl Metadata {
             unnamed.into_iter().filter(|file| self.name_file(*file, wall_ns).is_ok()).count() as u64;
         for (handle, copies) in chunks {
             let is_deleted = |(store, copy)| self.removals.deletion(store, copy) == Some(Epoch::DELETED);
-            let is_readable = !copies.members().is_empty() || copies.strips.readable().is_some();
+            let strips = copies.latest_strips();
+            // The number of replicas that the chunk wanted is not known.
+            let is_outdated = losses.may_hide_writes(1)
+                && strips
+                    .as_ref()
+                    .is_some_and(|strips| copies.strips.were_given_up(strips.label, self, handle));
+            let is_readable =
+                (!copies.members().is_empty() || strips.is_some()) && (!is_outdated || accepts_outdated);
             if copies.all(handle).any(is_deleted) {
                 for (store, copy) in copies.all(handle) {
                     self.removals.order_deletion(store, copy, Epoch::DELETED);
                 }
             } else if is_readable && self.find_chunk(handle, &copies, wall_ns).is_ok() {
                 done.found += 1;
+                done.outdated.extend(self.tree.path_of(self.chunks[&handle].file).filter(|_| is_outdated));
             } else {
                 done.left += 1;
             }
@@ -292,21 +327,18 @@ impl Metadata {
     }
 
     /// A chunk continues with the replicas or strips that the stores report.
-    fn recover_chunk(
-        &mut self,
-        handle: ChunkHandle,
-        copies: &Copies,
-        accepts_outdated: bool,
-        done: &mut Recovered,
-    ) {
+    fn recover_chunk(&mut self, handle: ChunkHandle, copies: &Copies, losses: Losses, done: &mut Recovered) {
+        let accepts_outdated = losses.accepts_outdated;
         let mut chunk = self.chunks[&handle].clone();
         let before = self.chunks.holders(&chunk).replicas().to_vec();
         chunk.want = self.chunks.coding(handle).map_or(chunk.want, |coding| coding.replicas);
         let mut members = copies.members_since(chunk.epoch, &before);
         let readable = copies.strips.readable().filter(|_| members.is_empty());
-        let are_current = readable
-            .as_ref()
-            .is_some_and(|strips| copies.strips.are_current(strips.label, copies.epoch(), self, handle));
+        let may_hide_writes = losses.may_hide_writes(chunk.want);
+        let are_current = readable.as_ref().is_some_and(|strips| {
+            copies.strips.are_current(strips.label, copies.epoch(), self, handle)
+                && !(may_hide_writes && copies.strips.were_given_up(strips.label, self, handle))
+        });
         // Among outdated data, the latest counts.
         let strips = readable.filter(|strips| {
             are_current || copies.members().is_empty() || copies.epoch() < Some(strips.label)
@@ -317,10 +349,8 @@ impl Metadata {
         self.jobs.remove(&handle);
         if let Some(strips) = strips.filter(|_| are_current || accepts_outdated) {
             // The lost stores may have had replicas that were written to: after a conversion that failed, or after a way back
-            // during which the stores of all these strips were away.
-            let may_have_replicas = self.chunks[&handle].code().is_none() || strips.are_dispensable();
-            done.uncertain +=
-                u64::from(may_have_replicas && self.stores.declared_lost().count() >= MIN_REPLICAS);
+            // of whose end the stores of these strips have not heard.
+            done.uncertain += u64::from(may_hide_writes);
             let (length, was_sealed) = (strips.length, chunk.sealed);
             strips.adopt(self, handle, chunk);
             if !was_sealed {
@@ -343,7 +373,7 @@ impl Metadata {
                 is_cut = !chunk.sealed;
             }
         }
-        done.uncertain += u64::from(self.is_uncertain(&chunk, copies, &members));
+        done.uncertain += u64::from(may_hide_writes && self.is_uncertain(copies, &members));
         // From the second epoch on, stores do not create a chunk that they lack: this one exists.
         chunk.epoch = Epoch::first(self.generation).next();
         if members.is_empty() {
@@ -403,12 +433,10 @@ impl Metadata {
     }
 
     /// Whether the only copy that is left may lack changes, although nobody knows of a later configuration:
-    /// its store could have been removed while it was away, since the lost ones were enough to go on.
-    fn is_uncertain(&self, chunk: &Chunk, copies: &Copies, members: &[StoreId]) -> bool {
+    /// its store could have been removed while it was away, if the lost ones were enough to go on.
+    fn is_uncertain(&self, copies: &Copies, members: &[StoreId]) -> bool {
         let mut others = copies.config.iter().flat_map(|config| &config.members);
-        members.len() == 1
-            && others.any(|member| self.is_declared_lost(*member))
-            && self.stores.declared_lost().count() >= MIN_REPLICAS.min(chunk.want as usize)
+        members.len() == 1 && others.any(|member| self.is_declared_lost(*member))
     }
 
     /// Carries out a change in the recovered state.
@@ -476,11 +504,7 @@ impl Metadata {
         let (epoch, members) = (Epoch::first(self.generation).next(), copies.members());
         let mut chunk =
             Chunk { epoch, length: copies.length, file, primary: StoreId(0), set: 0, want, sealed: false };
-        let sealed = match copies
-            .strips
-            .readable()
-            .filter(|strips| members.is_empty() || copies.epoch() < Some(strips.label))
-        {
+        let sealed = match copies.latest_strips() {
             Some(strips) => {
                 let length = strips.length.into();
                 strips.adopt(self, handle, chunk);

@@ -2,16 +2,23 @@
 //!
 //! A strip counts as soon as it is built, since its store may never have heard of the switch. What proves that it is
 //! outdated is a later epoch in which the chunk had replicas, or a later label: each was computed from replicas.
+//!
+//! If these replicas are lost, the strips' own stores are the only witnesses: the switch to replicas has removed the strips.
 
 use crate::chunks::table::Coding;
 use crate::{Chunk, Job, Metadata};
+use common::wire::chunk_master::ReplicaRemoval;
 use common::wire::strips::ReportedStrip;
 use common::{ChunkHandle, Epoch, ErasureCode, StoreId};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// All strips of one chunk, with their stores.
 #[derive(Clone, Debug, Default)]
-pub(super) struct SurveyedStrips(Vec<(StoreId, ReportedStrip)>);
+pub(super) struct SurveyedStrips {
+    strips: Vec<(StoreId, ReportedStrip)>,
+    /// The epochs in which strips were removed from their stores.
+    removed: BTreeMap<(StoreId, ChunkHandle), Epoch>,
+}
 
 /// Enough strips with one label to read a chunk.
 #[derive(Clone, Debug)]
@@ -26,25 +33,29 @@ pub(super) struct Readable {
 impl SurveyedStrips {
     pub fn add(&mut self, store: StoreId, strip: ReportedStrip) {
         // A store repeats a report whose answer it has missed.
-        self.0.retain(|(other, known)| (*other, known.strip) != (store, strip.strip));
-        self.0.push((store, strip));
+        self.strips.retain(|(other, known)| (*other, known.strip) != (store, strip.strip));
+        self.strips.push((store, strip));
+    }
+
+    pub fn add_removal(&mut self, store: StoreId, removal: ReplicaRemoval) {
+        self.removed.insert((store, removal.handle), removal.epoch);
     }
 
     /// The stores, each with the handle of its strip.
     pub fn all(&self) -> impl Iterator<Item = (StoreId, ChunkHandle)> {
-        self.0.iter().map(|(store, strip)| (*store, strip.strip))
+        self.strips.iter().map(|(store, strip)| (*store, strip.strip))
     }
 
     /// The latest label. All replicas had recorded its epoch, so one of an earlier epoch is outdated.
     pub fn latest(&self) -> Option<Epoch> {
-        self.0.iter().map(|(_, strip)| strip.label).max()
+        self.strips.iter().map(|(_, strip)| strip.label).max()
     }
 
     /// The strips with the latest label of which enough are left.
     pub fn readable(&self) -> Option<Readable> {
-        let labels: BTreeSet<Epoch> = self.0.iter().map(|(_, strip)| strip.label).collect();
+        let labels: BTreeSet<Epoch> = self.strips.iter().map(|(_, strip)| strip.label).collect();
         labels.into_iter().rev().find_map(|label| {
-            let of_label = || self.0.iter().filter(|(_, strip)| strip.label == label);
+            let of_label = || self.strips.iter().filter(|(_, strip)| strip.label == label);
             let ReportedStrip { code, length, .. } = of_label().next()?.1;
             // Of two copies of a strip, the later one has replaced the other.
             let at = |position| {
@@ -63,7 +74,18 @@ impl SurveyedStrips {
         })
     }
 
-    /// Whether nothing shows that the chunk was written to after these strips were computed. `replicas` is the latest epoch
+    /// Whether a strip with this label was removed after all epochs in which the chunk is known to have had such strips.
+    /// Then the chunk has got replicas, unless the strip has only moved to a store that is lost.
+    pub fn were_given_up(&self, label: Epoch, state: &Metadata, handle: ChunkHandle) -> bool {
+        let of_label = || self.strips.iter().filter(|(_, strip)| strip.label == label);
+        // A job that builds a strip ends with a switch to that strip, in the next epoch.
+        let by_jobs = of_label().map(|(_, strip)| strip.built.next());
+        let coding = state.chunks.coding(handle).filter(|coding| coding.label == label);
+        let coded_until = by_jobs.chain(coding.map(|_| state.chunks[&handle].epoch)).max();
+        of_label().any(|(store, strip)| self.removed.get(&(*store, strip.strip)).copied() > coded_until)
+    }
+
+    /// Whether nothing else shows that the chunk was written to after these strips were computed. `replicas` is the latest epoch
     /// that a replica has recorded.
     pub fn are_current(
         &self,
@@ -88,11 +110,6 @@ impl SurveyedStrips {
 }
 
 impl Readable {
-    /// Whether the chunk could be read without all of these strips.
-    pub fn are_dispensable(&self) -> bool {
-        self.stores.iter().flatten().count() <= self.code.parity()
-    }
-
     /// Makes the strips those of a chunk, which is sealed by that. `chunk.want` is its number of replicas.
     pub fn adopt(self, state: &mut Metadata, handle: ChunkHandle, mut chunk: Chunk) {
         let Readable { code, label, length, stores } = self;

@@ -3,7 +3,7 @@
 use crate::driver::{CAPACITY, Driver, code, create, image, register};
 use common::limits::has_space;
 use common::wire::ChunkConfig;
-use common::wire::chunk_master::{ReportedChunk, StoreReply};
+use common::wire::chunk_master::{ReplicaRemoval, ReportedChunk, StoreReply};
 use common::wire::client_master::{MasterReply, Mutation};
 use common::wire::erasure::ErasurePolicy;
 use common::wire::strips::{JobFailure, JobReport, RememberedCluster, ReportedStrip};
@@ -254,8 +254,8 @@ fn a_recovery_goes_by_the_generation_and_the_new_stores_that_the_stores_of_strip
 }
 
 #[test]
-fn a_recovery_warns_of_strips_without_which_the_chunk_could_have_got_replicas() {
-    for (code, lost, uncertain) in [("2+2", 2, 1), ("2+2", 1, 0), ("4+2", 2, 0)] {
+fn a_recovery_warns_of_strips_if_the_lost_stores_could_have_had_replicas() {
+    for (code, lost, uncertain) in [("2+2", 2, 1), ("2+2", 1, 0), ("4+2", 2, 1), ("4+2", 1, 0)] {
         let mut d = with_racks(&["r"; 7]);
         let config = add_file(&mut d, "/f", LENGTH);
         let mut c = Converting::begin(d, config, code);
@@ -264,5 +264,77 @@ fn a_recovery_warns_of_strips_without_which_the_chunk_could_have_got_replicas() 
         let survey = survey(&c, &c.stores[..lost]);
         let done = c.d.state.recover(survey, &c.stores[..lost], 0).expect("the stores are known");
         assert_eq!((done.uncertain, done.missing), (uncertain, vec![]), "{code} without {lost}");
+    }
+}
+
+/// A chunk that has just been switched to `4+2`.
+fn coded() -> Converting {
+    let mut c = Converting::new();
+    c.build(0..6);
+    assert!(c.ask_for_switch().is_ok());
+    c
+}
+
+/// Like `survey`, with the first strip removed this many epochs after the switch to strips.
+fn survey_with_removal(c: &Converting, lost: &[StoreId], epochs: u64) -> Survey {
+    let (mut survey, epoch) = (survey(c, lost), Epoch(c.epoch.next().0 + epochs));
+    let removal = ReplicaRemoval { handle: c.replicas.handle.strip(0), epoch, discard: false };
+    survey.add_strip_removal(c.stores[0], removal);
+    survey
+}
+
+#[test]
+fn a_recovery_lists_removed_strips_as_outdated_if_their_successors_may_be_lost() {
+    for (lost, is_accepted, is_outdated) in [(2, false, true), (2, true, true), (1, false, false)] {
+        let mut c = coded();
+        let lost = c.stores[6 - lost..].to_vec();
+        let mut survey = survey_with_removal(&c, &lost, 2);
+        if is_accepted {
+            survey.accept_outdated();
+        }
+        let done = c.d.state.recover(survey, &lost, 0).expect("the stores are known");
+        c.d.state.check();
+        let listed = |is_listed: bool| Vec::from_iter(is_listed.then(|| b"/f".to_vec()));
+        let is_unreadable = is_outdated && !is_accepted;
+        assert_eq!((done.outdated, done.missing), (listed(is_outdated), listed(is_unreadable)), "{lost:?}");
+        assert_eq!(c.d.state.is_lost(c.replicas.handle), is_unreadable);
+    }
+}
+
+#[test]
+fn lost_stores_that_are_newer_than_the_backup_may_have_had_the_successors_of_strips() {
+    let mut c = coded();
+    let mut survey = survey_with_removal(&c, &[], 2);
+    survey.add_remembered(
+        RememberedCluster { generation: 0, stores: vec![StoreId(8), StoreId(9)] },
+        &c.d.state,
+    );
+    assert_eq!(c.d.state.recover(survey, &[], 0).expect("no known store is lost").outdated, [b"/f"]);
+}
+
+#[test]
+fn a_strip_that_has_moved_to_another_store_is_not_outdated() {
+    let mut c = coded();
+    let (lost, strip) = (c.stores[4..].to_vec(), c.replicas.handle.strip(0));
+    let mut survey = survey_with_removal(&c, &lost, 2);
+    let spare = (1..=7).map(StoreId).find(|id| !c.stores.contains(id)).expect("one store has no strip");
+    let (code, built) = ("4+2".parse().expect("it is a code"), c.epoch.next().next());
+    survey.add_strip(spare, ReportedStrip { strip, built, code, label: c.epoch, length: LENGTH });
+    let done = c.d.state.recover(survey, &lost, 0).expect("the stores are known");
+    assert_eq!((done.outdated, done.missing), (vec![], vec![]));
+    assert_eq!(c.d.state.config(c.replicas.handle).unwrap().members[0], spare);
+}
+
+#[test]
+fn removed_strips_of_a_chunk_that_is_newer_than_the_backup_are_used_only_on_request() {
+    for is_accepted in [false, true] {
+        let (c, mut backup) = (coded(), with_racks(&["r"; 7]).state);
+        let mut survey = survey_with_removal(&c, &c.stores[4..], 2);
+        if is_accepted {
+            survey.accept_outdated();
+        }
+        let done = backup.recover(survey, &c.stores[4..], 0).expect("the stores are known");
+        let used = u64::from(is_accepted);
+        assert_eq!((done.found, done.outdated.len() as u64, done.left), (used, used, 1 - used));
     }
 }
