@@ -333,6 +333,7 @@ async fn run(
     tokio::task::spawn_local(timer(shard.clone()));
     tokio::task::spawn_local(incoming::accept(shard.clone(), listener));
     shard.feed(Input::Registered { session, next_chunk });
+    shard.feed(Input::BeginInventories);
     while let Some(message) = inbox.recv().await {
         match message {
             ToShard::Begin(_, _, session, next_chunk) => {

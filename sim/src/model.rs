@@ -415,6 +415,9 @@ impl State {
             | QueryKind::ConfirmCoded
             | QueryKind::Uncode { .. }
             | QueryKind::StripMissing => panic!("{store} asks about strips, and there are none"),
+            QueryKind::ListCopies | QueryKind::ReplicaMissing { .. } => {
+                panic!("{store} takes an inventory unasked")
+            }
             QueryKind::Overwritten => panic!("{store} reports an overwrite, although clients only append"),
             QueryKind::Corrupt { .. } => panic!("{store} reports corrupt data, although there is none"),
             QueryKind::Join { epoch, replica: learner, attempt } => {

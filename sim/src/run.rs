@@ -56,6 +56,7 @@ pub fn run_with(plan: &Plan, fingerprint: bool) -> Result<RunStats, Failure> {
         let world = world.insert(World::new(plan.clone()));
         world.fingerprint = fingerprint.then(Fingerprint::default);
         world.run();
+        world.check_inventories();
         world.check_promises();
         world.check_snapshots();
         world.check_clones();

@@ -63,8 +63,6 @@ macro_rules! worlds {
 }
 
 worlds! {
-    fenced_writers_overwrite_nobody: "fences", 10;
-    locks_are_released_after_the_writes_under_them: "fences-slow", 4;
     each_seed_draws_its_own_rates: "varied", 200;
     appends: "appends", 20;
     overwrites: "overwrites", 20;
@@ -79,6 +77,8 @@ worlds! {
     stores_become_islands: "islands", 20;
     everything_at_once: "net", 20;
     everything_at_once_with_power: "net-power", 20;
+    fenced_writers_overwrite_nobody: "fences", 10;
+    locks_are_released_after_the_writes_under_them: "fences-slow", 4;
     chunks_come_into_being: "births", 40;
     chunks_are_lost_where_they_were_made: "cradles", 40;
     ten_seconds_of_it: "long", 5;
@@ -112,6 +112,8 @@ worlds! {
     chunks_are_coded_while_the_network_fails: "coded-net", 30;
     stores_with_strips_are_lost: "coded-losses", 30;
     the_masters_of_coded_chunks_are_recovered: "coded-recovery", 30;
+    stores_that_were_set_back_find_what_they_lack: "inventories", 20;
+    complete_stores_miss_nothing_in_their_inventories: "coded-inventories", 10;
 }
 
 #[test]

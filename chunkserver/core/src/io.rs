@@ -6,7 +6,7 @@ use bytes::Bytes;
 use common::limits::DRIFT_PERCENT;
 use common::wire::ChunkConfig;
 use common::wire::chunk_chunk::Peer;
-use common::wire::chunk_master::{StoreReply, StoreRequest};
+use common::wire::chunk_master::{CopyList, StoreReply, StoreRequest};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::wire::local::ValidityUpdate;
 use common::wire::strips::{CodedConfig, JobReport};
@@ -125,6 +125,16 @@ pub enum Input {
         /// Number of the request.
         number: NonZeroU32,
     },
+    /// The store compares its replicas and strips with the masters' list: as soon as it has a lease, and then once in each
+    /// period of the scrub.
+    BeginInventories,
+    /// The masters' response to `QueryKind::ListCopies`.
+    Listed {
+        /// The chunk that the request named.
+        after: ChunkHandle,
+        /// The page, or why there is none. `BadBody` means that the masters are of an earlier build.
+        list: Result<CopyList, Code>,
+    },
     /// A file of the store is no longer in its directory, as this text says. The store fails as if its disk had.
     FileLost(String),
     /// A disk operation is complete.
@@ -198,7 +208,10 @@ impl MasterQuery {
             QueryKind::Silent { epoch, suspect } => {
                 StoreRequest::Silent { store, handle, epoch, suspects: vec![suspect] }
             }
-            QueryKind::Corrupt { epoch } => StoreRequest::Corrupt { store, handle, epoch },
+            QueryKind::Corrupt { epoch } | QueryKind::ReplicaMissing { epoch } => {
+                StoreRequest::Corrupt { store, handle, epoch }
+            }
+            QueryKind::ListCopies => StoreRequest::ListCopies { store, after: handle },
             QueryKind::Join { epoch, replica, attempt } => {
                 StoreRequest::Join { store, handle, epoch, replica, attempt }
             }
@@ -224,7 +237,17 @@ impl MasterQuery {
     pub fn answer(self, reply: StoreReply, took: Span) -> Input {
         let MasterQuery { handle, number, kind } = self;
         let answer = match (reply, kind) {
-            (_, QueryKind::Job { .. } | QueryKind::StripMissing) => return Input::Wake,
+            (_, QueryKind::Job { .. } | QueryKind::StripMissing | QueryKind::ReplicaMissing { .. }) => {
+                return Input::Wake;
+            }
+            (reply, QueryKind::ListCopies) => {
+                let list = match reply {
+                    StoreReply::Copies(list) => Ok(list),
+                    StoreReply::Refused { refusal, .. } => Err(refusal.code),
+                    _ => Err(Code::Unexpected),
+                };
+                return Input::Listed { after: handle, list };
+            }
             (reply, QueryKind::Overwritten) => {
                 return Input::OverwritesReported { handle, is_done: reply == StoreReply::Done };
             }
@@ -262,6 +285,7 @@ impl MasterQuery {
     pub fn unknown(self) -> Input {
         match self.kind {
             QueryKind::Overwritten => self.answer(StoreReply::Done, Span(0)),
+            QueryKind::ListCopies => Input::Listed { after: self.handle, list: Err(Code::BadBody) },
             _ => self.unanswered(),
         }
     }
@@ -272,8 +296,8 @@ impl MasterQuery {
     }
 }
 
-/// Requests to the masters about a chunk. They are made by its primary, except for `Confirm`, `Corrupt`, `Job`
-/// and `StripMissing`, which any store makes.
+/// Requests to the masters about a chunk. They are made by its primary, except for `Confirm`, `Corrupt`, `Job`,
+/// `StripMissing`, `ReplicaMissing` and `ListCopies`, which any store makes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum QueryKind {
     /// Requests the chunk's configuration, and confirmation that this store may serve it.
@@ -361,6 +385,13 @@ pub enum QueryKind {
     StripMissing,
     /// The primary has committed writes to a sealed chunk that their client may not report.
     Overwritten,
+    /// Requests the replicas and strips that this store should have, of the chunks after this one.
+    ListCopies,
+    /// This store lacks committed writes of the chunk, or all of it. The response is ignored.
+    ReplicaMissing {
+        /// The epoch in which the masters have listed the replica.
+        epoch: Epoch,
+    },
 }
 
 /// A file in the store's directory.

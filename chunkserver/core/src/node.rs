@@ -23,7 +23,7 @@ use crate::io::{Input, Outbox, Output};
 use crate::replica::{Chunk, ChunkMut, Primary, ReplicaMut};
 use crate::store::{OnDurable, OnWritten, Recovered, StoreEvent};
 use crate::strips::Strips;
-use crate::upkeep::{Checkpoint, Defrag, Scrub, Upkeep};
+use crate::upkeep::{Checkpoint, Defrag, Inventory, Scrub, Upkeep};
 use common::limits::CHUNK_CLIENTS_MAX;
 use common::{ChunkHandle, Code, Epoch, Span, StoreId, Time};
 use std::collections::BTreeSet;
@@ -62,6 +62,7 @@ impl Node {
             checkpoint: Checkpoint::new(recovered.checkpoint),
             defrag: Defrag::recovered(recovered.of_older, &chunks),
             scrub: Scrub::recovered(&corrupt),
+            inventory: Inventory::default(),
         };
         let mut cx =
             Context::new(id, recovered.store, Tombstones::recovered(recovered.tombstones, recovered.horizon));
@@ -109,6 +110,10 @@ impl Node {
             Input::HeartbeatAnswered(answer) => self.on_heartbeat_answer(answer),
             Input::EndSession => self.leave_session(),
             Input::SelfFenced => self.self_fence(),
+            Input::BeginInventories => self.upkeep.inventory.begin(self.cx.now),
+            Input::Listed { after, list } => {
+                self.upkeep.inventory.on_list(after, list, &self.chunks, &mut self.cx)
+            }
             Input::FileLost(why) => self.cx.store.fail(why),
             Input::Fork { handle, number, epoch, to, snapshot } => {
                 self.on_fork_answer(handle, number, epoch, to, snapshot)
@@ -131,7 +136,8 @@ impl Node {
     pub fn deadline(&self) -> Option<Time> {
         let held = (self.cx.staged.bytes() > 0).then_some(self.next_staging_check);
         let log = self.cx.store.log.next_due(self.cx.now);
-        self.cx.timers.first().into_iter().chain(held).chain(self.upkeep.scrub.due()).chain(log).min()
+        let upkeep = self.upkeep.scrub.due().into_iter().chain(self.upkeep.inventory.due());
+        self.cx.timers.first().into_iter().chain(held).chain(upkeep).chain(log).min()
     }
 
     /// Runs a handler of a replica, if the store has it.
@@ -173,6 +179,7 @@ impl Node {
         }
         upkeep.checkpoint.drive(&mut upkeep.defrag, chunks, cx);
         upkeep.scrub.drive(chunks, cx);
+        upkeep.inventory.drive(cx);
         self.run_tasks();
         self.cx.store.settle(self.cx.now, &mut self.cx.out);
         if let Some(why) = self.cx.store.failed().filter(|_| !self.reported_failure).map(str::to_owned) {

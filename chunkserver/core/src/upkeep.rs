@@ -1,13 +1,15 @@
-//! Background work on all chunks of a store: checkpoints with their write-back and defragmentation, and the scrub. It may
-//! open any chunk and move its data to other blocks, but never changes what a read returns.
+//! Background work on all chunks of a store: checkpoints with their write-back and defragmentation, the scrub, and the
+//! inventory. It may open any chunk and move its data to other blocks, but never changes what a read returns.
 
 mod checkpoint;
 mod defrag;
+mod inventory;
 mod scrub;
 mod write_back;
 
 pub(crate) use checkpoint::Checkpoint;
 pub(crate) use defrag::Defrag;
+pub(crate) use inventory::{Answer, Inventory};
 pub(crate) use scrub::Scrub;
 
 /// The state of that work.
@@ -16,6 +18,7 @@ pub(crate) struct Upkeep {
     pub checkpoint: Checkpoint,
     pub defrag: Defrag,
     pub scrub: Scrub,
+    pub inventory: Inventory,
 }
 
 impl Upkeep {

@@ -140,6 +140,31 @@ pub struct ReportedChunk {
     pub length: u64,
 }
 
+/// A replica or strip that a store has according to the masters.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum ListedCopy {
+    /// A replica of the chunk with this configuration.
+    Replica(ChunkConfig),
+    /// A strip of a coded chunk.
+    Strip {
+        /// The strip.
+        strip: ChunkHandle,
+        /// The present epoch of its chunk.
+        epoch: Epoch,
+        /// Its label.
+        label: Epoch,
+    },
+}
+
+/// A page of the replicas and strips that a store has according to the masters.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct CopyList {
+    /// The copies, by increasing handle of their chunks.
+    pub copies: Vec<ListedCopy>,
+    /// The chunk after which the next page begins. `None` if this is the last page.
+    pub next: Option<ChunkHandle>,
+}
+
 /// How many truncations of chunks a store has heard of. Each leading master counts from the beginning.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct TruncationCursor {
@@ -449,6 +474,13 @@ pub enum StoreRequest {
         /// The chunk.
         handle: ChunkHandle,
     },
+    /// Asks which replicas and strips the store should have. Masters of earlier builds answer `BadBody`.
+    ListCopies {
+        /// The store.
+        store: StoreId,
+        /// The list begins after this chunk; `HOLE` comes before all others.
+        after: ChunkHandle,
+    },
 }
 
 /// The version of `Feature::Overwritten`.
@@ -533,6 +565,8 @@ pub enum StoreReply {
     Position(u64),
     /// Takes the place of `Config` for a coded chunk.
     Coded(CodedConfig),
+    /// Answer to `ListCopies`.
+    Copies(CopyList),
 }
 
 impl Message for StoreRequest {

@@ -3,6 +3,7 @@
 
 pub(crate) mod balance;
 pub(crate) mod drain;
+pub(crate) mod inventory;
 pub(crate) mod last_replica;
 pub(crate) mod lost_stores;
 pub(crate) mod rack_spread;

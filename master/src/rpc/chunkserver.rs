@@ -182,6 +182,7 @@ impl Rpc {
             | StoreRequest::Forked { .. }
             | StoreRequest::AskPosition { .. }
             | StoreRequest::RecordPosition { .. }
+            | StoreRequest::ListCopies { .. }
             | StoreRequest::Seal { .. } => {
                 let decision = self.read(|state| state.decide(&request)).await?;
                 self.carry_out(decision, None).await

@@ -81,6 +81,27 @@ impl World {
         false
     }
 
+    /// Checks that each replica gets all committed writes, before any read makes it notice what it lacks.
+    pub fn check_inventories(&mut self) {
+        if !self.plan.options.inventories {
+            return;
+        }
+        self.run_until("a replica lacks committed writes for good", |world| {
+            let configs = world.handles.iter().filter_map(|handle| world.masters.state.config(*handle).ok());
+            configs.filter(|config| config.code().is_none()).all(|config| {
+                let nodes = config
+                    .members
+                    .iter()
+                    .filter_map(|store| world.servers[world.index(*store)].node.as_ref());
+                let views: Vec<_> = nodes.map(|node| node.chunk_view(config.handle)).collect();
+                let committed = views.iter().flatten().map(|view| view.committed).max().unwrap_or_default();
+                views
+                    .iter()
+                    .all(|view| view.as_ref().map(|view| view.durable).unwrap_or_default() >= committed)
+            })
+        });
+    }
+
     /// A store reports its position. This draws no random number and adds no event, so that saved plans repeat their
     /// runs.
     pub(super) fn report_position(&mut self, n: usize, session: SessionId) {

@@ -156,6 +156,9 @@ impl World {
         (self.servers[n].session, self.servers[n].done) = (session, vec![]);
         self.servers[n].fences = EnforcedFences::default();
         self.step(n, Input::Registered { session, next_chunk });
+        if self.plan.options.inventories {
+            self.step(n, Input::BeginInventories);
+        }
         self.later(Event::SendHeartbeat { store: n, life, session });
     }
 
@@ -254,7 +257,9 @@ impl World {
         };
         match decision {
             Ok(Decision::Count) => match ask.kind {
-                QueryKind::Corrupt { epoch } => self.on_corruption(ask.handle, store, epoch),
+                QueryKind::Corrupt { epoch } | QueryKind::ReplicaMissing { epoch } => {
+                    self.on_corruption(ask.handle, store, epoch)
+                }
                 QueryKind::StripMissing => self.on_missing_strip(ask.handle, store),
                 _ => self.on_failure_report(ask, store),
             },

@@ -128,6 +128,9 @@ pub struct Options {
     /// Stores report no positions, so the masters recognise no earlier image.
     #[serde(default)]
     pub positions_unreported: bool,
+    /// Whether stores compare their copies with the masters' list.
+    #[serde(default)]
+    pub inventories: bool,
     /// Whether stores serve chunks that are younger than their lease without asking the masters. With every fourth seed
     /// they ask all the same, since many more queries then meet the faults.
     #[serde(default)]
@@ -710,6 +713,34 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
             Options { losses: 2, set_backs: 1, power: true, drains: 1, deafs: 1, ..coded.clone() },
         ),
         ("coded-recovery", Options { recoveries: 1, power: true, deafs: 2, islands: 1, ..coded.clone() }),
+        // A store that was set back finds what it lacks, even in chunks that nobody uses any more.
+        (
+            "inventories",
+            Options {
+                chunks: 4,
+                writers: 8,
+                kills: 0,
+                set_backs: 1,
+                positions_unreported: true,
+                inventories: true,
+                ..repair.clone()
+            },
+        ),
+        // Complete stores report nothing, however outdated the masters' list is when it arrives.
+        (
+            "coded-inventories",
+            Options {
+                inventories: true,
+                power: true,
+                cuts: 3,
+                drains: 1,
+                snapshots: 2,
+                clones: 2,
+                truncations: 1,
+                late_answers: true,
+                ..coded.clone()
+            },
+        ),
     ]
 }
 

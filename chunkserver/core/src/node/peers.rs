@@ -9,6 +9,7 @@ use crate::replica::primary::CopyRequest;
 use crate::replica::primary::takeover::TailReport;
 use crate::replica::secondary::{Apply, QueuedApply};
 use crate::store::OnDurable;
+use crate::upkeep::Answer;
 use bytes::Bytes;
 use common::wire::ChunkConfig;
 use common::wire::chunk_chunk::{ASK_LAST_RECORD, Peer};
@@ -22,7 +23,7 @@ impl Node {
         if is_refused || has_failed {
             return;
         }
-        let Node { chunks, cx, incoming, .. } = self;
+        let Node { chunks, cx, incoming, upkeep, .. } = self;
         match msg {
             Peer::Forward { request, handle, index, total, chain, piece } => {
                 cx.push((request, handle), (index, total), &chain, (piece, data), Upstream::Store(from))
@@ -41,6 +42,7 @@ impl Node {
                 self.with_replica(handle, |r, cx| r.on_apply_refused(from, epoch, applied, code, cx))
             }
             Peer::Commit { handle, epoch, committed, nonce } => {
+                upkeep.inventory.on_commit(Answer { from, handle, nonce }, committed, chunks, cx);
                 self.with_replica(handle, |r, cx| r.chunk.on_commit(from, epoch, committed, nonce, cx))
             }
             Peer::AskCommit { handle, epoch: ASK_LAST_RECORD, nonce } => {
@@ -48,6 +50,7 @@ impl Node {
                 cx.send(from, Peer::LastRecord { handle, nonce, last });
             }
             Peer::LastRecord { handle, nonce, last } => {
+                upkeep.inventory.on_last_record(Answer { from, handle, nonce }, last, chunks, cx);
                 let is_ahead = last > chunks.get(handle).map(|chunk| chunk.state.last_point());
                 if let Some(result) = cx.on_last_record(from, handle, nonce, is_ahead) {
                     self.with_replica(handle, |r, cx| r.chunk.on_compared(result, cx));

@@ -135,6 +135,8 @@ pub fn query(handle: ChunkHandle, what: &QueryKind) -> String {
         | QueryKind::Job { .. }
         | QueryKind::ConfirmCoded
         | QueryKind::Uncode { .. }
+        | QueryKind::ListCopies
+        | QueryKind::ReplicaMissing { .. }
         | QueryKind::StripMissing => format!("{what:?}"),
         QueryKind::Fork { .. } => "does a snapshot need the chunk as it is?".to_owned(),
         QueryKind::Forked { to, length, .. } => format!("all replicas hold {}, {length} bytes", chunk(*to)),

@@ -1,13 +1,15 @@
 //! Tests of stores that are started from an older image of their directory.
 
+use crate::support::files::seeded;
 use crate::support::test_cluster::{TestCluster, wait_for_latest_rules};
 use crate::support::wait::{ensure, until, within};
 use common::ClusterId;
 use common::limits::DEAD_MS;
-use common::wire::Caller;
 use common::wire::chunk_master::{StoreReply, StoreRequest};
+use common::wire::{Caller, ChunkConfig};
 use common_net::{Masters, Wait};
 use ops::cluster::signal;
+use ops::erasure;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -127,6 +129,50 @@ fn an_older_image_that_the_masters_accept_serves_no_old_data_and_is_repaired() {
         let incomplete: Vec<_> = names.iter().filter(|name| !is_complete(name)).collect();
         ensure(incomplete.is_empty(), || format!("{store} still lacks writes to {incomplete:?}"))
     });
+}
+
+/// The image has nothing of some chunks, and old data of others.
+#[test]
+fn an_older_image_gets_the_replicas_and_strips_that_it_lacks_although_nothing_is_read() {
+    let mut c = TestCluster::start(1, 4);
+    wait_for_latest_rules(&c.runtime, &c.client);
+    let names: Vec<_> = (0..16).map(|n| format!("/f{n}")).collect();
+    for name in &names[..8] {
+        c.runtime.block_on(c.client.create_with(name.as_bytes(), b"old")).unwrap();
+    }
+    let (image, store) = (take_image(&c, "cs3"), c.cluster.store("cs3").unwrap().unwrap());
+    for name in &names[..8] {
+        c.runtime.block_on(c.client.write_at(name.as_bytes(), 0, b"new")).unwrap();
+    }
+    for name in &names[8..] {
+        c.runtime.block_on(c.client.create_with(name.as_bytes(), b"new")).unwrap();
+    }
+    c.runtime.block_on(c.client.write("/coded", &seeded(1 << 20, 1))).unwrap();
+    c.ok(&["admin", "policy", "/", "--erasure", "2+2", "--after", "0"]);
+    let coded = c.runtime.block_on(erasure::wait_until_coded(&c.client, b"/coded")).unwrap().remove(0);
+    let config_of =
+        |name: &String| c.runtime.block_on(erasure::chunks(&c.client, name.as_bytes())).unwrap().remove(0);
+    let lacking: Vec<_> =
+        names.iter().map(config_of).filter(|config| config.members.contains(&store)).collect();
+    assert!(!lacking.is_empty());
+
+    c.stop("cs3");
+    set_back(&c, "cs3", image);
+    std::fs::write(data(&c, "cs3").join("accept-loss"), "").unwrap();
+    start_and_wait(&mut c, &["cs3"]);
+    // Only the masters are asked, since a request to the store would make it notice what it lacks. The removal of a replica
+    // and the addition of its successor take an epoch each, and so do the beginning and the end of a rebuild.
+    within(crate::HANG, || {
+        let now = |before: &ChunkConfig| c.runtime.block_on(c.client.config(before.handle)).unwrap();
+        let is_left = |before: &&ChunkConfig| {
+            let now = now(before);
+            now.epoch.0 < before.epoch.0 + 2 || now.members.len() < before.members.len()
+        };
+        let left: Vec<_> = lacking.iter().chain([&coded]).filter(is_left).collect();
+        ensure(left.is_empty(), || format!("not repaired: {left:?}"))
+    });
+    c.runtime.block_on(erasure::wait_until_settled(&c.client)).unwrap();
+    c.ok(&["admin", "audit"]);
 }
 
 /// Sends the masters of an open cluster a request that is made from the uuid and the incarnation of the store of `cs1`.

@@ -44,6 +44,7 @@ impl Metadata {
             | StoreRequest::Job { store, .. }
             | StoreRequest::Uncode { store, .. }
             | StoreRequest::Overwritten { store, .. }
+            | StoreRequest::ListCopies { store, .. }
             | StoreRequest::Figures { store, .. }
             | StoreRequest::SlowRequests { store, .. }
             | StoreRequest::RecordPosition { store, .. }

@@ -62,6 +62,9 @@ impl Metadata {
                 self.stores.may_record_position(self.rules, store, session)?;
                 Ok(Decision::Propose(Command::StorePosition { store, session, position }))
             }
+            StoreRequest::ListCopies { store, after } => {
+                Ok(Decision::Answer(StoreReply::Copies(self.copies_on(store, after))))
+            }
             _ => Ok(Decision::Count),
         }
     }

@@ -188,8 +188,13 @@ pub(crate) fn for_rebuild(
     let anywhere =
         || choose(label, code.strips()).or_else(|| choose("", code.strips())).filter(|_| !is_optional);
     let store = choose(label, rack_max(state, code, label)).or_else(anywhere).ok_or(Lack::Servers)?;
-    let is_there = |job: &&Job| matches!(job, Job::Building { plan: JobPlan::Rebuild { store: other, .. }, .. } if *other == store);
-    if state.jobs.values().filter(is_there).count() < REBUILDS_MAX { Ok(store) } else { Err(Lack::Turn) }
+    in_turn(state, store)
+}
+
+/// The store, if it can rebuild one more strip now.
+fn in_turn(state: &Metadata, store: StoreId) -> Result<StoreId, Lack> {
+    let rebuilds = state.jobs.values().filter(|job| job.rebuilder() == Some(store)).count();
+    if rebuilds < REBUILDS_MAX { Ok(store) } else { Err(Lack::Turn) }
 }
 
 /// The store that replaces a damaged strip: its own, if that has space for a second copy.
@@ -203,10 +208,10 @@ pub(crate) fn for_damaged(
     let own = state.chunks.holders(chunk).stores()[position];
     let Register { capacity, used, .. } = state.stores[&own].register;
     match has_space(capacity, used, code.strip_bytes(coding.length).into()) {
-        true => Ok(own),
+        true => in_turn(state, own),
         // The store itself knows best whether the strip still fits.
         false => match for_rebuild(state, (handle, position), false, |id| able.contains(&id)) {
-            Err(Lack::Servers | Lack::Racks) => Ok(own),
+            Err(Lack::Servers | Lack::Racks) => in_turn(state, own),
             other => other,
         },
     }

@@ -3,14 +3,14 @@
 use crate::driver::{CAPACITY, Driver, code, create, image, register};
 use common::limits::has_space;
 use common::wire::ChunkConfig;
-use common::wire::chunk_master::{ReplicaRemoval, ReportedChunk, StoreReply};
+use common::wire::chunk_master::{ListedCopy, ReplicaRemoval, ReportedChunk, StoreReply, StoreRequest};
 use common::wire::client_master::{MasterReply, Mutation};
 use common::wire::erasure::ErasurePolicy;
 use common::wire::strips::{JobFailure, JobReport, RememberedCluster, ReportedStrip};
 use common::{ChunkHandle, Code, Epoch, ErasureCode, StoreId, Time};
 use master_core::leader::{Conversions, StripNews};
 use master_core::recovery::Survey;
-use master_core::{Command, JobPlan, LeaderView, Metadata, Reply};
+use master_core::{Command, Decision, JobPlan, LeaderView, Metadata, Reply};
 use std::collections::BTreeSet;
 
 const LENGTH: u32 = 4 << 20;
@@ -297,7 +297,7 @@ fn a_recovery_lists_removed_strips_as_outdated_if_their_successors_may_be_lost()
         let listed = |is_listed: bool| Vec::from_iter(is_listed.then(|| b"/f".to_vec()));
         let is_unreadable = is_outdated && !is_accepted;
         assert_eq!((done.outdated, done.missing), (listed(is_outdated), listed(is_unreadable)), "{lost:?}");
-        assert_eq!(c.d.state.is_lost(c.replicas.handle), is_unreadable);
+        assert_eq!(c.is_coded(), !is_unreadable);
     }
 }
 
@@ -337,4 +337,24 @@ fn removed_strips_of_a_chunk_that_is_newer_than_the_backup_are_used_only_on_requ
         let used = u64::from(is_accepted);
         assert_eq!((done.found, done.outdated.len() as u64, done.left), (used, used, 1 - used));
     }
+}
+
+#[test]
+fn the_list_of_a_store_has_each_of_its_replicas_and_strips_once() {
+    let mut c = coded();
+    let store = c.stores[4];
+    let strip =
+        ListedCopy::Strip { strip: c.replicas.handle.strip(4), epoch: c.epoch.next(), label: c.epoch };
+    let configs = (0..1000).map(|n| add_file(&mut c.d, &format!("/g{n}"), LENGTH));
+    let replicas = configs.filter(|config| config.members.contains(&store)).map(ListedCopy::Replica);
+    let expected: Vec<_> = std::iter::once(strip).chain(replicas).collect();
+    let (mut pages, mut next) = (vec![], Some(ChunkHandle::HOLE));
+    while let Some(after) = next {
+        let answer = c.d.state.decide(&StoreRequest::ListCopies { store, after });
+        let Ok(Decision::Answer(StoreReply::Copies(page))) = answer else { panic!("{answer:?}") };
+        next = page.next;
+        pages.push(page.copies);
+    }
+    assert!(pages.len() > 1);
+    assert_eq!(pages.concat(), expected);
 }

@@ -1,0 +1,289 @@
+//! The inventory compares a store with the masters' list of its replicas and strips. The scrub reads only what the store
+//! has, so it cannot notice what a disk lacks that was set back to an older image.
+//!
+//! The list comes in pages, and each page is checked in *rounds*:
+//!
+//! - A strip must be here with the listed label.
+//! - The masters do not know the records of a replica, so the other replicas are asked for their last one. If one of them is
+//!   ahead, its record may just be on its way here, and the primary's commit point decides. If this store is the primary, its
+//!   takeover does.
+//!
+//! The masters replace what is missing like a corrupt copy. They need repeated reports with the present epoch for that, so
+//! each round requests the page anew, until nothing is left open or the rounds stop making progress.
+//!
+//! A page may be outdated when it arrives. A copy that was removed since has a later tombstone, and is left out.
+
+use crate::chunks::Chunks;
+use crate::context::{Completeness, Context};
+use crate::io::{MasterQuery, Output, QueryKind};
+use common::limits::SCRUB_PERIOD_S;
+use common::wire::ChunkConfig;
+use common::wire::chunk_chunk::{ASK_LAST_RECORD, LogPoint, Peer};
+use common::wire::chunk_master::{CopyList, ListedCopy};
+use common::{ChunkHandle, Code, Epoch, Serial, Span, StoreId, Time};
+use std::collections::BTreeMap;
+
+/// Length of a round, and the pause after a request that the masters have not answered.
+const ROUND: Span = Span::from_ms(500);
+/// Pause between two pages, which limits the load on the masters.
+const PAGE_PAUSE: Span = Span::from_ms(100);
+/// After this many rounds without progress, a page is left to the next inventory.
+const IDLE_ROUNDS_MAX: u32 = 20;
+/// That inventory begins after this time at the latest, in seconds. Masters of an earlier build are asked again then, too.
+const AGAIN_S: u64 = 60;
+/// Maximum number of missing strips that a round reports. The masters rebuild only a few on a store at a time.
+const STRIPS_REPORTED_MAX: usize = 16;
+
+/// Identifies the answer of another store.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Answer {
+    pub from: StoreId,
+    pub handle: ChunkHandle,
+    pub nonce: u64,
+}
+
+/// What a round has learned of a replica.
+#[derive(Clone, Debug)]
+enum Finding {
+    /// These replicas have not answered yet. None of the others is ahead.
+    Asked(Vec<StoreId>),
+    /// Another replica is ahead.
+    Behind,
+}
+
+/// A replica that is not known to be complete.
+#[derive(Clone, Debug)]
+struct Doubt {
+    config: ChunkConfig,
+    finding: Finding,
+}
+
+impl Doubt {
+    /// Whether it needs another round. Each replica has all acknowledged writes, so one answer is enough if others are away.
+    fn is_open(&self) -> bool {
+        !matches!(&self.finding, Finding::Asked(silent) if silent.len() + 1 < self.config.members.len())
+    }
+}
+
+/// One check of a page.
+#[derive(Clone, Debug)]
+struct Round {
+    nonce: u64,
+    until: Time,
+    next_page: Option<ChunkHandle>,
+    doubts: BTreeMap<ChunkHandle, Doubt>,
+    missing_strips: usize,
+}
+
+#[derive(Clone, Debug, Default)]
+enum Step {
+    #[default]
+    NotBegun,
+    /// The page is requested at this time.
+    Ask(Time),
+    Asking,
+    Checking(Round),
+}
+
+/// The page that is being checked.
+#[derive(Clone, Copy, Debug, Default)]
+struct Page {
+    /// It begins after this chunk.
+    after: ChunkHandle,
+    /// The fewest copies that a round has left open, and the number of rounds since that one.
+    least_open: Option<usize>,
+    idle_rounds: u32,
+}
+
+/// Progress of the inventory.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Inventory {
+    step: Step,
+    page: Page,
+    /// Whether an earlier page was left with open copies.
+    is_incomplete: bool,
+}
+
+impl Inventory {
+    /// Begins the first inventory, if that has not happened yet.
+    pub fn begin(&mut self, now: Time) {
+        if matches!(self.step, Step::NotBegun) {
+            self.step = Step::Ask(now);
+        }
+    }
+
+    /// When `drive` has something to do.
+    pub fn due(&self) -> Option<Time> {
+        match &self.step {
+            Step::Ask(at) | Step::Checking(Round { until: at, .. }) => Some(*at),
+            Step::NotBegun | Step::Asking => None,
+        }
+    }
+
+    /// Requests a page or ends a round, if that is due.
+    pub fn drive(&mut self, cx: &mut Context) {
+        match &self.step {
+            Step::Ask(at) if cx.now < *at => {}
+            Step::Ask(_) if cx.in_session().is_none() => self.step = Step::Ask(cx.now + ROUND),
+            Step::Ask(_) => {
+                self.step = Step::Asking;
+                query(self.page.after, QueryKind::ListCopies, cx);
+            }
+            Step::Checking(round)
+                if cx.now >= round.until || round.doubts.len() + round.missing_strips == 0 =>
+            {
+                let open =
+                    round.missing_strips + round.doubts.values().filter(|doubt| doubt.is_open()).count();
+                self.step = Step::Ask(cx.now + self.end_round(open, round.next_page, cx));
+                self.drive(cx);
+            }
+            Step::NotBegun | Step::Asking | Step::Checking(_) => {}
+        }
+    }
+
+    /// Chooses the page of the next round after one that has left this many copies open. Returns the pause before it.
+    fn end_round(&mut self, open: usize, next_page: Option<ChunkHandle>, cx: &Context) -> Span {
+        let page = &mut self.page;
+        match page.least_open.is_none_or(|least| open < least) {
+            true => (page.least_open, page.idle_rounds) = (Some(open), 0),
+            false => page.idle_rounds += 1,
+        }
+        if open > 0 && page.idle_rounds < IDLE_ROUNDS_MAX {
+            return Span(0);
+        }
+        self.is_incomplete |= open > 0;
+        self.page = Page { after: next_page.unwrap_or(ChunkHandle::HOLE), ..Page::default() };
+        if next_page.is_some() {
+            return PAGE_PAUSE;
+        }
+        let longest = if std::mem::take(&mut self.is_incomplete) { AGAIN_S } else { SCRUB_PERIOD_S };
+        Span::from_ms(cx.store.config().scrub_period_s.clamp(1, longest) * 1000)
+    }
+
+    /// The masters have answered the request for the page after this chunk, which begins a round.
+    pub fn on_list(
+        &mut self,
+        after: ChunkHandle,
+        list: Result<CopyList, Code>,
+        chunks: &Chunks,
+        cx: &mut Context,
+    ) {
+        if !matches!(self.step, Step::Asking) || after != self.page.after {
+            return;
+        }
+        let CopyList { copies, next: next_page } = match list {
+            Ok(list) => list,
+            Err(code) => {
+                let pause = if code == Code::BadBody { Span::from_ms(AGAIN_S * 1000) } else { ROUND };
+                self.step = Step::Ask(cx.now + pause);
+                return;
+            }
+        };
+        let (nonce, mut doubts, mut missing) = (cx.store.next_nonce(), BTreeMap::new(), vec![]);
+        for copy in copies {
+            match copy {
+                ListedCopy::Strip { strip, epoch, label } => {
+                    let own = chunks.get(strip).and_then(|own| own.state.label.as_ref());
+                    if own.is_none_or(|own| own.epoch < label) && !is_removed_since(strip, epoch, cx) {
+                        missing.push(strip);
+                    }
+                }
+                ListedCopy::Replica(config) if needs_comparison(&config, chunks, cx) => {
+                    let (handle, others) = (config.handle, others(&config, cx));
+                    for to in &others {
+                        cx.send(*to, Peer::AskCommit { handle, epoch: ASK_LAST_RECORD, nonce });
+                    }
+                    doubts.insert(handle, Doubt { config, finding: Finding::Asked(others) });
+                }
+                ListedCopy::Replica(_) => {}
+            }
+        }
+        // Strips that cannot be rebuilt must not keep the others from their turn.
+        let skipped = self.page.idle_rounds as usize * STRIPS_REPORTED_MAX;
+        for strip in missing.iter().cycle().skip(skipped).take(STRIPS_REPORTED_MAX.min(missing.len())) {
+            query(*strip, QueryKind::StripMissing, cx);
+        }
+        let (until, missing_strips) = (cx.now + ROUND, missing.len());
+        self.step = Step::Checking(Round { nonce, until, next_page, doubts, missing_strips });
+    }
+
+    /// Applies an answer to the doubt that it is about, if the present round has asked for it. `resolve` returns whether
+    /// that ends the doubt.
+    fn on_answer(
+        &mut self,
+        answer: Answer,
+        cx: &mut Context,
+        resolve: impl FnOnce(&mut Doubt, &mut Context) -> bool,
+    ) {
+        if let Step::Checking(round) = &mut self.step
+            && round.nonce == answer.nonce
+            && let Some(doubt) = round.doubts.get_mut(&answer.handle)
+            && (is_removed_since(answer.handle, doubt.config.epoch, cx) || resolve(doubt, cx))
+        {
+            round.doubts.remove(&answer.handle);
+        }
+    }
+
+    /// Another replica has told its last record.
+    pub fn on_last_record(
+        &mut self,
+        answer: Answer,
+        last: Option<LogPoint>,
+        chunks: &mut Chunks,
+        cx: &mut Context,
+    ) {
+        self.on_answer(answer, cx, |doubt, cx| {
+            let Finding::Asked(silent) = &mut doubt.finding else { return false };
+            let ChunkConfig { handle, epoch, primary, .. } = doubt.config;
+            if last.unwrap_or_default() <= own_last_record(handle, chunks) {
+                silent.retain(|store| *store != answer.from);
+                return silent.is_empty();
+            }
+            doubt.finding = Finding::Behind;
+            if primary != cx.id {
+                cx.send(primary, Peer::AskCommit { handle, epoch, nonce: answer.nonce });
+            } else if cx.in_session().is_some() {
+                chunks.open_or_placeholder(handle).lead(epoch, cx);
+            }
+            false
+        });
+    }
+
+    /// A primary has told its commit point. Every replica of its epoch had all records up to that.
+    pub fn on_commit(&mut self, answer: Answer, committed: Serial, chunks: &Chunks, cx: &mut Context) {
+        self.on_answer(answer, cx, |doubt, cx| {
+            let is_complete = committed <= own_last_record(answer.handle, chunks).1;
+            if !is_complete {
+                query(answer.handle, QueryKind::ReplicaMissing { epoch: doubt.config.epoch }, cx);
+            }
+            is_complete
+        });
+    }
+}
+
+fn query(handle: ChunkHandle, kind: QueryKind, cx: &mut Context) {
+    cx.out.push(Output::Master(MasterQuery { handle, number: cx.query_numbers.current(), kind }));
+}
+
+fn is_removed_since(copy: ChunkHandle, epoch: Epoch, cx: &Context) -> bool {
+    cx.tombstones.of(copy) > epoch
+}
+
+fn others(config: &ChunkConfig, cx: &Context) -> Vec<StoreId> {
+    config.members.iter().copied().filter(|member| *member != cx.id).collect()
+}
+
+fn own_last_record(handle: ChunkHandle, chunks: &Chunks) -> LogPoint {
+    chunks.get(handle).map(|own| own.state.last_point()).unwrap_or_default()
+}
+
+/// Whether a listed replica may lack writes that other replicas have.
+fn needs_comparison(config: &ChunkConfig, chunks: &Chunks, cx: &Context) -> bool {
+    let own = chunks.get(config.handle).filter(|own| own.epoch() >= config.epoch);
+    let is_complete = own.is_some_and(|own| {
+        !cx.is_older(config.handle)
+            || own.completeness() == Completeness::Complete
+            || own.primary().is_some_and(|primary| primary.is_authoritative(own))
+    });
+    !is_complete && config.members.len() > 1 && !is_removed_since(config.handle, config.epoch, cx)
+}
