@@ -3,12 +3,12 @@
 
 pub(crate) mod capacity;
 pub mod credential;
-pub(crate) mod known_files;
 pub(crate) mod last_scrub;
 
 use crate::config::Config;
 use crate::io::descriptors::Files;
-use crate::io::disk::{allocate, own_file, path_of, space};
+use crate::io::disk::{SUBDIRECTORIES, allocate, own_file, path_of, space};
+use crate::io::known_files::KnownFiles;
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use chunkserver_core::io::FileRef;
@@ -33,8 +33,6 @@ pub const FORMAT: u16 = 2;
 /// directories keep `FORMAT`, so that a cluster without an erasure policy can return to such a build.
 pub const FORMAT_WITH_STRIPS: u16 = 3;
 
-/// Subdirectories with the files that a running store writes.
-pub(crate) const SUBDIRECTORIES: [&str; 3] = ["log", "extents", "checkpoint"];
 /// File with the uuid of the server to which the directory belongs. It is not in `meta.toml`, since earlier
 /// builds refuse unknown keys there.
 const SERVER: &str = "server";
@@ -108,6 +106,8 @@ pub struct DataDir {
     pub recovered: Recovered,
     /// Files that are open for I/O, with their locks.
     pub locked: Vec<(FileRef, File)>,
+    /// All its files, as far as they are watched.
+    pub files: KnownFiles,
     /// The lock on the file `LOCK`, which names the process that holds the directory.
     pub lock: File,
     /// Device and inode of the directory.
@@ -226,7 +226,16 @@ pub fn open(
     let recovered = read_all(path, store)?;
     let stat = std::fs::metadata(path)?;
     let dev_ino = (stat.dev(), stat.ino());
-    Ok(DataDir { path: path.into(), meta, recovered, locked: vec![(FileRef::Log(0), log)], lock, dev_ino })
+    let files = KnownFiles::new(path.into());
+    Ok(DataDir {
+        path: path.into(),
+        files,
+        meta,
+        recovered,
+        locked: vec![(FileRef::Log(0), log)],
+        lock,
+        dev_ino,
+    })
 }
 
 /// Whether an administrator has accepted that the store in this directory lacks writes.
@@ -546,7 +555,7 @@ mod tests {
         for file in [FileRef::Log(2), FileRef::Checkpoint(0), FileRef::Extents(3)] {
             let at = path_of(dir.path(), file);
             File::options().write(true).create(true).truncate(false).open(&at).unwrap();
-            let before = Disk::new(Engine::Threads, dir.path().into(), vec![]).unwrap();
+            let before = Disk::new(Engine::Threads, KnownFiles::new(dir.path().into()), vec![]).unwrap();
             let write = DiskKind::Write { offset: 0, data: vec![0; BLOCK_BYTES].into(), durable: false };
             runtime.block_on(before.perform(file, write)).unwrap();
             let landed = AtomicBool::new(false);

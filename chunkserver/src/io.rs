@@ -5,6 +5,7 @@ pub(crate) mod buffers;
 pub(crate) mod descriptors;
 pub(crate) mod disk;
 pub(crate) mod engine;
+pub(crate) mod known_files;
 pub(crate) mod ring;
 pub(crate) mod socket;
 pub(crate) mod tls;

@@ -18,6 +18,7 @@ use crate::directory::{DataDir, Meta};
 use crate::io::descriptors::Files;
 use crate::io::disk::{Disk, Engine};
 use crate::io::engine::ring;
+use crate::io::known_files::KnownFiles;
 use crate::now;
 use anyhow::Context;
 use callers::ServedCallers;
@@ -127,6 +128,8 @@ pub struct ShardHandle {
     pub meta: Meta,
     /// The data directory.
     pub path: PathBuf,
+    /// The files in it.
+    pub files: KnownFiles,
     /// When the scrub last had read all data.
     pub scrubbed: SystemTime,
     /// The validity table, for clients on this host.
@@ -215,6 +218,7 @@ pub fn start(
         addr,
         meta: dir.meta.clone(),
         path: dir.path.clone(),
+        files: dir.files.clone(),
         scrubbed: crate::directory::last_scrub::read(&dir.path),
         validity_table: validity_table.clone(),
         ticket,
@@ -261,7 +265,7 @@ async fn run(
     board: Arc<ValidityTable>,
     (mut inbox, control): (mpsc::UnboundedReceiver<ToShard>, mpsc::UnboundedSender<FromShard>),
 ) {
-    let DataDir { path, recovered, locked, lock, .. } = dir;
+    let DataDir { files: known_files, recovered, locked, lock, .. } = dir;
     let (id, cluster, session, next_chunk) = loop {
         match inbox.recv().await {
             Some(ToShard::Begin(id, cluster, session, next_chunk)) => {
@@ -292,7 +296,7 @@ async fn run(
             Some(_) => {}
         }
     };
-    let disk = match Disk::new(engine, path, locked) {
+    let disk = match Disk::new(engine, known_files, locked) {
         Ok(disk) => disk,
         Err(e) => {
             let _ = control.send(FromShard::Failed(format!("open the log: {e}")));

@@ -135,7 +135,7 @@ pub enum Input {
         /// The page, or why there is none. `BadBody` means that the masters are of an earlier build.
         list: Result<CopyList, Code>,
     },
-    /// A file of the store is no longer in its directory, as this text says. The store fails as if its disk had.
+    /// A file of the store was deleted, replaced or truncated, as this text says. The store fails as if its disk had.
     FileLost(String),
     /// A disk operation is complete.
     Disk(DiskDone),

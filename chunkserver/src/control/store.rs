@@ -8,7 +8,6 @@ use crate::control::{
     ASK_LIMIT, BEAT_LIMIT, JOIN_AGAIN, Server, ask, boot_id, callers_file, load, moved_disk,
 };
 use crate::directory::credential::OwnCredential;
-use crate::directory::known_files;
 use crate::now;
 use crate::shard::{FromShard, LeaseNews, ShardHandle, ToShard, direct_read};
 use anyhow::Context;
@@ -58,7 +57,7 @@ pub async fn store(
     let trust = follow_trust(&server.own, shard.to.clone());
     let to = shard.to.clone();
     let fail = move |why| drop(to.send(ToShard::Node(Input::FileLost(why))));
-    let files = known_files::watch(shard.path.clone(), fail);
+    let files = shard.files.clone().watch(fail);
     let mut newest = MasterStateFile::open(&shard.path, &server.config.masters);
     let mut positions = PositionReports::new(&shard);
     let session = async {

@@ -3,6 +3,7 @@
 
 use crate::io::buffers::AlignedBuf;
 use crate::io::descriptors::are_none_left;
+use crate::io::known_files::KnownFiles;
 use crate::io::ring;
 use bytes::Bytes;
 use chunkserver_core::io::{DiskKind, DiskOp, FileRef};
@@ -18,6 +19,9 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// Subdirectories with the files that a running store writes.
+pub const SUBDIRECTORIES: [&str; 3] = ["log", "extents", "checkpoint"];
 
 /// Pause before another attempt to open a file when no file descriptor was free.
 const NO_FILES_PAUSE: Duration = Duration::from_millis(200);
@@ -46,6 +50,7 @@ type SharedFile = Arc<File>;
 pub struct Disk {
     engine: Engine,
     dir: PathBuf,
+    known: KnownFiles,
     files: RefCell<BTreeMap<FileRef, Rc<Open>>>,
 }
 
@@ -130,8 +135,8 @@ pub fn room(dir: &Path) -> io::Result<u64> {
 
 impl Disk {
     /// Access to the files of a store. `locked` are files that are already open and locked.
-    pub fn new(engine: Engine, dir: PathBuf, locked: Vec<(FileRef, File)>) -> io::Result<Disk> {
-        let disk = Disk { engine, dir, files: RefCell::new(BTreeMap::new()) };
+    pub fn new(engine: Engine, known: KnownFiles, locked: Vec<(FileRef, File)>) -> io::Result<Disk> {
+        let disk = Disk { engine, dir: known.dir().into(), known, files: RefCell::new(BTreeMap::new()) };
         for (file, direct) in locked {
             let cached = open_cached(&path_of(&disk.dir, file))?;
             disk.files.borrow_mut().insert(file, open_pair(direct, cached));
@@ -176,13 +181,14 @@ impl Disk {
     async fn try_perform(&self, file: FileRef, kind: DiskKind) -> io::Result<Bytes> {
         match kind {
             DiskKind::Allocate { len } => {
-                let dir = self.dir.clone();
-                blocking(move || allocate(&dir, file, len)).await?;
+                let (known, path) = (self.known.clone(), path_of(&self.dir, file));
+                blocking(move || known.resize(&path, len, || allocate(known.dir(), file, len))).await?;
             }
             // Truncate the file through its open descriptor, since it will be used again.
             DiskKind::Release => {
+                let (known, path) = (self.known.clone(), path_of(&self.dir, file));
                 let file = Arc::clone(&self.open(file).await?.direct);
-                blocking(move || file.set_len(0)).await?;
+                blocking(move || known.resize(&path, 0, || file.set_len(0))).await?;
             }
             DiskKind::Sync => {
                 let open = self.open(file).await?;
@@ -350,7 +356,7 @@ mod tests {
         std::fs::write(path_of(&dir, file), [7; BLOCK_BYTES]).unwrap();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let read = async {
-            let disk = Disk::new(Engine::Threads, dir.clone(), vec![]).unwrap();
+            let disk = Disk::new(Engine::Threads, KnownFiles::new(dir.clone()), vec![]).unwrap();
             let others: Vec<File> = std::iter::from_fn(|| File::open("/dev/null").ok()).collect();
             assert!(others.len() > 8);
             let kind = DiskKind::Read { offset: 0, len: BLOCK_BYTES as u32 };

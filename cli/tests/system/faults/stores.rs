@@ -2,12 +2,14 @@
 
 use crate::faults::health::reported;
 use crate::support::cairn;
+use crate::support::files::seeded;
 use crate::support::needs::{Need, require};
 use crate::support::permit::Permit;
 use crate::support::test_cluster::TestCluster;
 use crate::support::wait::{ensure, until, within};
 use ops::cluster::{Cluster, Spec};
 use ops::drill::{FileSystem, LoopDisk};
+use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -138,7 +140,6 @@ fn a_server_continues_without_a_failed_and_an_unmounted_disk() {
     }
 }
 
-/// A disk was replaced, and its old store is removed from the list.
 #[test]
 fn a_store_whose_files_are_deleted_fails_and_its_replicas_are_replaced() {
     let c = TestCluster::start(1, 4);
@@ -163,6 +164,35 @@ fn a_store_whose_files_are_deleted_fails_and_its_replicas_are_replaced() {
     assert_eq!(c.ok(&["cat", "/file"]), b"datamore");
 }
 
+#[test]
+fn an_idle_store_is_reported_if_one_segment_is_deleted_replaced_or_truncated() {
+    type Harm = fn(&Path);
+    let c = TestCluster::start(1, 3);
+    c.runtime.block_on(c.client.write("/file", &seeded(1 << 20, 1))).unwrap();
+    let replace: Harm = |path| {
+        std::fs::write(path.with_extension("new"), "").unwrap();
+        std::fs::rename(path.with_extension("new"), path).unwrap();
+    };
+    let truncate: Harm = |path| File::options().write(true).open(path).unwrap().set_len(4096).unwrap();
+    let harms: [(&str, Harm, &str); 3] = [
+        ("cs1", |path| std::fs::remove_file(path).unwrap(), "deleted, moved or replaced"),
+        ("cs2", replace, "deleted, moved or replaced"),
+        ("cs3", truncate, "truncated"),
+    ];
+    for (name, harm, _) in harms {
+        harm(&c.cluster.dir().join(name).join("data/extents/000000"));
+    }
+    within(Duration::from_secs(60), || {
+        let problems = c.runtime.block_on(c.client.health_report()).unwrap().problems;
+        let failed = problems.iter().filter(|problem| problem.code == "DISK_FAILED");
+        ensure(failed.map(|problem| problem.items.len()).sum::<usize>() == 3, || format!("{problems:?}"))
+    });
+    for (name, _, said) in harms {
+        assert!(c.log(name).contains(&format!("extents/000000 was {said}")), "{}", c.log(name));
+    }
+}
+
+/// A disk was replaced, and its old store is removed from the list.
 #[test]
 fn a_replaced_store_can_be_removed_from_the_list() {
     let _permit = Permit::take();

@@ -1,0 +1,259 @@
+//! Notices that files of a running store were deleted, moved, replaced or truncated. The store has them open, so its
+//! reads and writes would go on without an error, and their data would be gone at its next start.
+
+use crate::io::disk::SUBDIRECTORIES;
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+/// How often the directory is compared with what it had.
+const LOOK_EVERY: Duration = Duration::from_secs(5);
+
+/// A file as it is in the directory.
+#[derive(Clone, Copy, Debug)]
+struct Found {
+    inode: u64,
+    bytes: u64,
+}
+
+/// What a file must be like.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Known {
+    /// `None` as long as the store has not succeeded in creating the file.
+    inode: Option<u64>,
+    bytes_min: u64,
+    /// How often the store has begun to resize the file, and whether it is doing so now.
+    resizes: u64,
+    is_resizing: bool,
+}
+
+impl Known {
+    /// What has happened to the file, if it is not as it must be.
+    fn harm(&self, found: Option<&Found>) -> Option<&'static str> {
+        let inode = self.inode?;
+        match found.filter(|found| found.inode == inode) {
+            None => Some(GONE),
+            Some(found) => (found.bytes < self.bytes_min).then_some("truncated"),
+        }
+    }
+}
+
+const GONE: &str = "deleted, moved or replaced";
+
+/// The files that a store needs at its next start. It never deletes or replaces any of them, except `meta.toml`, and
+/// shortens them only within `resize`. Clones share their knowledge.
+#[derive(Clone)]
+pub struct KnownFiles {
+    dir: PathBuf,
+    files: Arc<Mutex<BTreeMap<PathBuf, Known>>>,
+}
+
+impl KnownFiles {
+    /// The files of the store in this directory. The first look finds them.
+    pub fn new(dir: PathBuf) -> KnownFiles {
+        KnownFiles { dir, files: Arc::default() }
+    }
+
+    /// The store's directory.
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    fn files(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Known>> {
+        self.files.lock().expect("never poisoned")
+    }
+
+    /// Runs an operation of the store that gives a file this length, and may create it. This blocks.
+    pub fn resize(
+        &self,
+        path: &Path,
+        bytes: u64,
+        operation: impl FnOnce() -> io::Result<()>,
+    ) -> io::Result<()> {
+        self.change(path, |known| {
+            *known = Known { bytes_min: 0, resizes: known.resizes + 1, is_resizing: true, ..*known }
+        });
+        let inode = operation().and_then(|()| Ok(std::fs::metadata(path)?.ino()));
+        self.change(path, |known| {
+            known.is_resizing = false;
+            if let Ok(inode) = inode {
+                (known.inode, known.bytes_min) = (known.inode.or(Some(inode)), bytes);
+            }
+        });
+        inode.map(drop)
+    }
+
+    fn change(&self, path: &Path, how: impl FnOnce(&mut Known)) {
+        how(self.files().entry(path.into()).or_default());
+    }
+
+    /// Says which file is no longer as it was. If there is none, remembers the new files and lengths.
+    fn look(&self) -> io::Result<Option<String>> {
+        let loss = |path: &Path, harm| Some(format!("{} was {harm} while the store ran", path.display()));
+        let before = self.files().clone();
+        let mut found = BTreeMap::new();
+        for sub in SUBDIRECTORIES.map(|sub| self.dir.join(sub)) {
+            match list(&sub, &mut found) {
+                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(loss(&sub, GONE)),
+                listed => listed?,
+            }
+        }
+        let meta = self.dir.join("meta.toml");
+        if !meta.try_exists()? {
+            return Ok(loss(&meta, GONE));
+        }
+        let mut files = self.files();
+        for path in found.keys() {
+            files.entry(path.clone()).or_default();
+        }
+        for (path, known) in files.iter_mut() {
+            // The listing says nothing about a file that the store has resized meanwhile.
+            if known.is_resizing || known.resizes != before.get(path).map_or(0, |known| known.resizes) {
+                continue;
+            }
+            if let Some(harm) = known.harm(found.get(path)) {
+                return Ok(loss(path, harm));
+            }
+            if let Some(found) = found.get(path) {
+                (known.inode, known.bytes_min) = (Some(found.inode), found.bytes);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Calls `on_lost` with the reason when a file of the store is gone or too short.
+    pub async fn watch(self, on_lost: impl Fn(String)) -> Infallible {
+        let mut has_warned = false;
+        loop {
+            let known = self.clone();
+            // The thread is only cancelled when the process ends.
+            let Ok(looked) = tokio::task::spawn_blocking(move || known.look()).await else {
+                return std::future::pending().await;
+            };
+            match looked {
+                // This is repeated, since a store hears nothing before its first lease.
+                Ok(Some(why)) => on_lost(why),
+                Ok(None) => has_warned = false,
+                // The store stays in service: if its disk has failed, its next operation reports that.
+                Err(error) if !std::mem::replace(&mut has_warned, true) => {
+                    tracing::warn!(%error, dir = %self.dir.display(), "cannot check that the store has all its files; check the directory and its disk")
+                }
+                Err(_) => {}
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+}
+
+fn list(dir: &Path, found: &mut BTreeMap<PathBuf, Found>) -> io::Result<()> {
+    for entry in std::fs::read_dir(dir)? {
+        let entry = entry?;
+        // The store's own files have numbers as names. Other programs may leave files here for a while.
+        if entry.file_name().as_encoded_bytes().iter().all(u8::is_ascii_digit) {
+            let file = entry.metadata()?;
+            found.insert(entry.path(), Found { inode: file.ino(), bytes: file.len() });
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+    use tempfile::TempDir;
+
+    type Harm = fn(&Path);
+
+    fn delete(path: &Path) {
+        fs::remove_file(path).unwrap();
+    }
+
+    fn replace(path: &Path) {
+        fs::copy(path, path.with_extension("new")).unwrap();
+        fs::rename(path.with_extension("new"), path).unwrap();
+    }
+
+    fn shorten(path: &Path) {
+        fs::write(path, "d").unwrap();
+    }
+
+    /// A store with a file of each kind, all of which are known.
+    fn store() -> (TempDir, KnownFiles) {
+        let dir = TempDir::new().unwrap();
+        let known = KnownFiles::new(dir.path().into());
+        SUBDIRECTORIES.iter().for_each(|sub| fs::create_dir(dir.path().join(sub)).unwrap());
+        for new in ["meta.toml", "log/0000", "checkpoint/1", "extents/000001"] {
+            fs::write(dir.path().join(new), "data").unwrap();
+            assert_eq!(known.look().unwrap(), None);
+        }
+        (dir, known)
+    }
+
+    #[track_caller]
+    fn assert_lost(known: &KnownFiles, path: &Path, harm: &str) {
+        for _ in 0..2 {
+            assert_eq!(
+                known.look().unwrap(),
+                Some(format!("{} was {harm} while the store ran", path.display()))
+            );
+        }
+    }
+
+    #[test]
+    fn a_file_is_missed_if_it_is_deleted_moved_replaced_or_truncated() {
+        let harms: [(&str, Harm, &str); 9] = [
+            ("extents/000001", delete, GONE),
+            ("meta.toml", delete, GONE),
+            ("log", |path| fs::remove_dir_all(path).unwrap(), GONE),
+            ("log/0000", |path| fs::rename(path, path.with_extension("old")).unwrap(), GONE),
+            ("checkpoint/1", replace, GONE),
+            ("extents/000001", replace, GONE),
+            ("extents/000001", shorten, "truncated"),
+            ("log/0000", shorten, "truncated"),
+            ("checkpoint/1", shorten, "truncated"),
+        ];
+        for (name, harm, said) in harms {
+            let (dir, known) = store();
+            let foreign = dir.path().join("extents/.notes.swp");
+            fs::write(&foreign, "").unwrap();
+            assert_eq!(known.look().unwrap(), None);
+            delete(&foreign);
+            assert_eq!(known.look().unwrap(), None);
+            harm(&dir.path().join(name));
+            assert_lost(&known, &dir.path().join(name), said);
+        }
+    }
+
+    #[test]
+    fn a_new_segment_is_known_before_the_next_look() {
+        let harms: [(Harm, &str); 3] = [(delete, GONE), (replace, GONE), (shorten, "truncated")];
+        for (harm, said) in harms {
+            let (dir, known) = store();
+            let path = dir.path().join("extents/000002");
+            known.resize(&path, 4, || fs::write(&path, "data")).unwrap();
+            harm(&path);
+            assert_lost(&known, &path, said);
+        }
+    }
+
+    #[test]
+    fn the_store_may_empty_its_segments_and_fail_to_allocate_them() {
+        let (dir, known) = store();
+        let (old, new) = (dir.path().join("extents/000001"), dir.path().join("extents/000002"));
+        let empty = || {
+            fs::write(&old, "")?;
+            assert_eq!(known.look()?, None);
+            Ok(())
+        };
+        known.resize(&old, 0, empty).unwrap();
+        for path in [&old, &new] {
+            assert!(known.resize(path, 4, || Err(ErrorKind::StorageFull.into())).is_err());
+            assert_eq!(known.look().unwrap(), None);
+        }
+    }
+}
