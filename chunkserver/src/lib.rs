@@ -10,7 +10,7 @@ pub mod parent;
 mod service;
 mod shard;
 
-pub use chunkserver_core::strips_of;
+pub use chunkserver_core::{strips_of, wrong_strips};
 pub use directory as dir;
 pub use directory::credential;
 pub use io::engine::check_ring;

@@ -20,4 +20,4 @@ mod upkeep;
 pub use node::{ChunkView, Node, Stats};
 pub use server::{health, master_state, position, registration, renewal};
 pub use store::state;
-pub use strips::codec::strips_of;
+pub use strips::codec::{strips_of, wrong_strips};

@@ -1,17 +1,17 @@
 //! `cairn admin audit`: compares the replicas of chunks with each other, and checks the strips of coded ones.
 
 mod coded;
+mod files;
 
 use crate::admin::replicas;
 use crate::support::output::{format_bytes, plural, print, print_as, printable};
-use crate::support::paths::join;
 use anyhow::{Context, bail};
-use client::{Client, Error, FileKind};
+use client::{Client, Error};
 use common::checksum::crc32c;
 use common::limits::PIECE_BYTES_MAX;
 use common::wire::ChunkConfig;
-use common::wire::client_master::SNAPSHOT_DIR;
 use common::{ChunkHandle, Code, StoreId};
+use files::{AuditedFile, Files};
 use futures::future::try_join_all;
 use futures::stream::StreamExt;
 use indicatif::ProgressBar;
@@ -37,7 +37,7 @@ pub struct Options {
     pub from: Option<Vec<u8>>,
     /// Maximum of data read per second, in MiB.
     pub rate: u64,
-    /// Whether a replica that differs from the majority is replaced.
+    /// Whether a replica that differs from the majority is replaced, and a wrong strip rebuilt.
     pub repair: bool,
     /// Directory for the versions of chunks that differ.
     pub save: Option<PathBuf>,
@@ -135,9 +135,6 @@ impl ReadThrottle {
 }
 
 pub async fn run(client: &Client, root: &[u8], options: Options) -> anyhow::Result<()> {
-    if root.split(|b| *b == b'/').any(|name| name == SNAPSHOT_DIR) {
-        bail!("{}: snapshots cannot be audited; audit the directory itself", printable(root));
-    }
     let bar = if stderr().is_terminal() { ProgressBar::new_spinner() } else { ProgressBar::hidden() };
     let mut found = AuditCounts::default();
     let mut at = root.to_vec();
@@ -180,13 +177,13 @@ pub async fn run(client: &Client, root: &[u8], options: Options) -> anyhow::Resu
             bail!("{chunks} had damaged replicas or strips: audit again after `cairn admin repair --wait`")
         }
         _ => bail!(
-            "{} replicas that differ: docs/operate.md, \"Replicas that differ\", says what to do",
+            "{} replicas or strips that differ: docs/operate.md, \"Replicas that differ\", says what to do",
             replicas::chunks_have(differ)
         ),
     }
 }
 
-/// Compares all files in order of their paths.
+/// Compares the chunks of all files.
 async fn walk(
     client: &Client,
     root: &[u8],
@@ -196,36 +193,12 @@ async fn walk(
     at: &mut Vec<u8>,
 ) -> anyhow::Result<()> {
     let pace = ReadThrottle { rate: options.rate << 20, next: Mutex::new(Instant::now()) };
-    let names = |path: &[u8]| -> Vec<Vec<u8>> {
-        path.split(|b| *b == b'/').filter(|n| !n.is_empty()).map(<[u8]>::to_vec).collect()
-    };
-    let from = options.from.as_ref().map(|from| names(from)).unwrap_or_default();
     let places = Places::of(client).await?;
-    let mut rest = vec![(root.to_vec(), client.lookup(root).await?)];
-    while let Some((path, attr)) = rest.pop() {
-        let parts = names(&path);
-        if parts < from && !from.starts_with(&parts) {
-            continue;
-        }
-        if attr.kind == FileKind::Directory {
-            let entries = match client.list(&path).await {
-                Err(e) if is_gone(&e) => continue,
-                entries => entries?,
-            };
-            rest.extend(entries.into_iter().rev().map(|e| (join(&path, &e.name), e.attr)));
-            continue;
-        }
-        if attr.kind != FileKind::File || parts < from {
-            continue;
-        }
+    let mut files = Files::below(client, root, options.from.as_deref()).await?;
+    while let Some(AuditedFile { path, chunks }) = files.next().await? {
         at.clone_from(&path);
         bar.set_message(printable(&path));
-        let layout = match client.layout(attr.file).await {
-            Err(e) if is_gone(&e) => continue,
-            layout => layout?,
-        };
-        let handles: Vec<ChunkHandle> = layout.chunks().iter().map(|c| c.config.handle).collect();
-        let compared = futures::stream::iter(handles).map(async |handle| {
+        let compared = futures::stream::iter(chunks).map(async |handle| {
             let verdict = compare(client, handle, &pace).await;
             bar.inc(1);
             (handle, verdict)
@@ -255,7 +228,9 @@ async fn walk(
                 }
                 Comparison::WrongParity(wrong) => {
                     found.differ += 1;
-                    wrong.tell(&path, handle, &places, options.json);
+                    let mending =
+                        if options.repair { wrong.mend(client).await? } else { coded::Mending::NotAsked };
+                    wrong.tell(&path, &places, mending, options.json);
                 }
                 Comparison::Unread(why) => {
                     found.unread += 1;
@@ -270,7 +245,7 @@ async fn walk(
 }
 
 fn is_gone(e: &Error) -> bool {
-    matches!(e.code(), Some(Code::NotFound | Code::NoSuchChunk))
+    matches!(e.code(), Some(Code::NotFound | Code::NotADirectory | Code::NoSuchFileId | Code::NoSuchChunk))
 }
 
 /// Compares the replicas of a chunk. Tries again if the chunk is written to meanwhile.

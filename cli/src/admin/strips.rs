@@ -115,7 +115,12 @@ impl CodedRepairs {
         if items.is_empty() || !are_used(client).await? {
             return Ok(CodedRepairs::default());
         }
-        let ask = async |item: &RepairItem| match client.config(item.handle).await {
+        // Only the explanation has the configuration of a lost chunk.
+        let config_of = async |handle| match client.config(handle).await {
+            Err(error) if error.code() == Some(Code::Lost) => Ok(client.explain(handle).await?.config),
+            config => config,
+        };
+        let ask = async |item: &RepairItem| match config_of(item.handle).await {
             Err(error) if error.code() == Some(Code::NoSuchChunk) => Ok(None),
             config => config.map(|config| Some((item.handle, (config.code()?, config)))),
         };

@@ -141,16 +141,17 @@ pub enum Admin {
     /// The background scrub finds a replica that does not match its own checksums. This finds replicas that
     /// match theirs, and differ.
     ///
-    /// Of a coded chunk, it reads all strips, and compares the parity with the data.
+    /// Of a coded chunk, it reads all strips, compares the parity with the data, and names the wrong strip.
     ///
     /// Exits with 1 if replicas differ or are damaged, or if a chunk could not be compared.
     ///
     /// JSON, one object per problem: `path`, `handle`, and `unread` (the reason) or `damaged` (stores whose data does
     /// not match its checksums) or `at` (the first offset), `camps` (stores that agree), `wrong`, `made_anew` (the
-    /// store that gets a new copy). The last object: `files`, `chunks`, `bytes`, `differ`, `damaged`, `unread`,
+    /// store that gets a new copy). For strips, `parity` (stores whose parity differs from the data) takes the place of
+    /// `camps`. The last object: `files`, `chunks`, `bytes`, `differ`, `damaged`, `unread`,
     /// `coded` (sound chunks that are coded), `stopped_at` (for --from).
     Audit {
-        /// File or directory. Files that exist only in snapshots are left out
+        /// File or directory. What snapshots have kept of it follows the live files
         #[arg(default_value = "/")]
         path: OsString,
         /// Path at which to continue an interrupted audit
@@ -159,7 +160,7 @@ pub enum Admin {
         /// MiB to read per second, from all replicas together. By default, 1 TB with three replicas takes 12 hours
         #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..=65536))]
         rate: u64,
-        /// Replace replicas that the majority disagrees with
+        /// Replace replicas that the majority disagrees with, and rebuild wrong strips
         #[arg(long)]
         repair: bool,
         /// Save each version of chunks that differ to a file in this directory, before any repair

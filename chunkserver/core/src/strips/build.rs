@@ -53,6 +53,8 @@ pub(super) struct Build {
     /// The bytes that were read back, and the checksum of those of the present strip.
     verified: u32,
     crc: Crc64,
+    /// The position of the strip that is built again on its own store, because it is damaged.
+    replaced: Option<usize>,
     /// A strip whose blocks match their checksums can still be wrong. After each mismatch another one is left out.
     doubted: Option<usize>,
     mismatches: usize,
@@ -62,7 +64,7 @@ impl Build {
     /// `config` has the handle of what is built.
     pub fn new(config: ChunkConfig, source: BuildSource, is_urgent: bool, cx: &Context) -> Build {
         // A store builds its own strip again if that is damaged.
-        let doubted = config.handle.position().filter(|position| match &source {
+        let replaced = config.handle.position().filter(|position| match &source {
             BuildSource::Strips(coded) => coded.stores.get(*position) == Some(&cx.id),
             BuildSource::Primary(_) => false,
         });
@@ -75,7 +77,8 @@ impl Build {
             step: Step::AskLabel { at: cx.now, asked: 0 },
             verified: 0,
             crc: Crc64::default(),
-            doubted,
+            replaced,
+            doubted: None,
             mismatches: 0,
         }
     }
@@ -129,7 +132,8 @@ impl Build {
                     BuildSource::Primary(primary) if *primary == env.cx.id => Sources::own_replica(label),
                     BuildSource::Primary(primary) => Sources::Only(*primary),
                     BuildSource::Strips(coded) => {
-                        Sources::Stores { stores: coded.stores.clone(), doubted: self.doubted }
+                        let doubted = self.replaced.into_iter().chain(self.doubted).collect();
+                        Sources::Stores { stores: coded.stores.clone(), doubted }
                     }
                 };
                 let (range, _) = self.next_range(label);

@@ -3,7 +3,8 @@
 
 use bytes::Bytes;
 use common::ErasureCode;
-use std::collections::BTreeMap;
+use common::limits::BLOCK_BYTES;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The parts of a row that are at hand, by the position of their strips. All have the same length.
 pub(super) type Row = BTreeMap<usize, Bytes>;
@@ -56,6 +57,29 @@ pub fn strips_of(code: ErasureCode, chunk: &[u8]) -> Vec<Bytes> {
     let mut strips: Vec<Bytes> = padded.chunks(strip_bytes).map(Bytes::copy_from_slice).collect();
     strips.extend(encode(code, &strips));
     strips
+}
+
+/// The positions of the wrong parts in a row that has a part of each strip, in whole blocks. Each code has at least two parity
+/// strips, so a block that is wrong in one strip is the only one without which the others agree. `None` if a block is wrong in
+/// several strips.
+pub fn wrong_strips(code: ErasureCode, row: &[Bytes]) -> Option<BTreeSet<usize>> {
+    let mut wrong = BTreeSet::new();
+    for at in (0..row[0].len()).step_by(BLOCK_BYTES) {
+        let blocks: Vec<Bytes> = row.iter().map(|part| part.slice(at..at + BLOCK_BYTES)).collect();
+        let agree_without = |left_out: Option<usize>| {
+            let others = || blocks.iter().cloned().enumerate().filter(|(at, _)| Some(*at) != left_out);
+            let mut expected = decode(code, &others().take(code.data()).collect());
+            expected.extend(encode(code, &expected));
+            others().all(|(position, block)| expected[position] == block)
+        };
+        if !agree_without(None) {
+            // The strips that are wrong in earlier blocks are the most likely ones.
+            let mut suspects = wrong.iter().copied().chain(0..code.strips());
+            let found = suspects.find(|position| agree_without(Some(*position)))?;
+            wrong.insert(found);
+        }
+    }
+    Some(wrong)
 }
 
 #[cfg(test)]
@@ -118,6 +142,24 @@ mod tests {
             let strips = strips_of(code, &chunk(code.data() * 3 * 4096));
             let row: Vec<Bytes> = strips.iter().map(|strip| strip.slice(4096..8192)).collect();
             assert_eq!(encode(code, &row[..code.data()]), row[code.data()..]);
+        }
+    }
+
+    #[test]
+    fn a_wrong_strip_is_named_unless_another_one_is_wrong_in_the_same_block() {
+        for code in ErasureCode::ALL {
+            let strips = strips_of(code, &chunk(code.data() * 2 * 4096));
+            let with_changes = |changes: &[(usize, usize)]| {
+                let mut row: Vec<Vec<u8>> = strips.iter().map(|strip| strip.to_vec()).collect();
+                changes.iter().for_each(|(position, at)| row[*position][*at] ^= 1);
+                wrong_strips(code, &row.into_iter().map(Bytes::from).collect::<Vec<_>>())
+            };
+            assert_eq!(with_changes(&[]), Some([].into()));
+            for position in 0..code.strips() {
+                assert_eq!(with_changes(&[(position, 5000)]), Some([position].into()), "{code}");
+            }
+            assert_eq!(with_changes(&[(0, 7), (3, 5000)]), Some([0, 3].into()), "{code}");
+            assert_eq!(with_changes(&[(0, 7), (3, 900)]), None, "{code}");
         }
     }
 

@@ -33,8 +33,8 @@ pub(super) struct StripRange {
 /// Where the strips are.
 #[derive(Clone, Debug)]
 pub(super) enum Sources {
-    /// On these stores. `doubted` is read only if the others do not suffice.
-    Stores { stores: Vec<StoreId>, doubted: Option<usize> },
+    /// On these stores. The positions in `doubted` are read only if the others do not suffice.
+    Stores { stores: Vec<StoreId>, doubted: Vec<usize> },
     /// This store has the strip, or computes it. Nothing is decoded.
     Only(StoreId),
     /// The data strips are parts of this store's replica, and have this many bytes. That ends with the next write.
@@ -193,7 +193,7 @@ impl Gathers {
                 let mut all: Vec<usize> = (0..code.strips()).collect();
                 // Data strips need less arithmetic than parity, and come first among equals.
                 all.sort_by_key(|&at| {
-                    (Some(at) == *doubted, at != wanted, self.is_silent(stores[at], cx), stores[at] != cx.id)
+                    (doubted.contains(&at), at != wanted, self.is_silent(stores[at], cx), stores[at] != cx.id)
                 });
                 all.into()
             }

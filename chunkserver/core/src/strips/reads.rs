@@ -125,7 +125,7 @@ impl ClientReads {
         let end = (at + read.left.len() as u32).next_multiple_of(BLOCK).min(strip_bytes);
         let len = (end - offset).min(PIECE_BYTES_MAX as u32);
         let range = StripRange { code, strip: handle.strip(position as usize), label, offset, len };
-        let sources = Sources::Stores { stores: stores.clone(), doubted: None };
+        let sources = Sources::Stores { stores: stores.clone(), doubted: vec![] };
         gathers.begin(range, sources, GatherFor::Client(number), chunks, cx);
         self.0.insert(number, Waiting::Chunk(read));
     }

@@ -3,32 +3,71 @@
 use super::{Compared, Comparison, Places, ReadThrottle};
 use crate::admin::strips::strip_bytes;
 use crate::support::output::{print_as, printable};
-use chunkserver::strips_of;
+use bytes::Bytes;
+use chunkserver::{strips_of, wrong_strips};
 use client::{Client, ErasureCode, Error};
 use common::limits::PIECE_BYTES_MAX;
 use common::wire::ChunkConfig;
-use common::{ChunkHandle, Code, StoreId};
+use common::{Code, StoreId};
 use futures::future::{join_all, select_ok};
 use serde_json::json;
 
-/// The first range in which parity does not match the data. Any of the chunk's strips may be the wrong one.
+/// The first range in which parity does not match the data.
 pub(super) struct WrongParity {
+    config: ChunkConfig,
     /// Offset of the range in the strips, in bytes.
     at: u64,
     /// The stores with such parity.
     stores: Vec<StoreId>,
+    /// The stores with the wrong strips, which may have data or parity. There are none if too many are wrong to tell.
+    wrong: Vec<StoreId>,
+}
+
+/// What has become of a wrong strip.
+#[derive(Clone, Copy)]
+pub(super) enum Mending {
+    /// The masters were not asked to rebuild it.
+    NotAsked,
+    /// They cannot begin now.
+    Postponed,
+    /// They rebuild the strip on this store.
+    Begun(StoreId),
 }
 
 impl WrongParity {
-    pub fn tell(&self, path: &[u8], handle: ChunkHandle, places: &Places, json: bool) {
-        let (path, at) = (printable(path), self.at);
-        let ids: Vec<_> = self.stores.iter().map(|store| store.0).collect();
-        let text = format!(
-            "{path}: the parity of {handle} on {} differs from its data, first at byte {at} of the strips\n  \
-             the scrub finds the strip that has changed since its conversion, and Cairn then rebuilds it",
-            places.list(&self.stores)
-        );
-        print_as(json, &json!({"path": path, "handle": handle.to_string(), "at": at, "parity": ids}), text);
+    /// Has one wrong strip rebuilt. That changes the chunk's epoch, so a second one has to wait for the next audit. The new
+    /// strip must match the checksum from its conversion.
+    pub async fn mend(&self, client: &Client) -> Result<Mending, Error> {
+        let Some(store) = self.wrong.first().copied() else { return Ok(Mending::NotAsked) };
+        match client.condemn(self.config.handle, self.config.epoch, store).await {
+            Err(error) if error.code() == Some(Code::Busy) => Ok(Mending::Postponed),
+            done => done.map(|()| Mending::Begun(store)),
+        }
+    }
+
+    pub fn tell(&self, path: &[u8], places: &Places, mending: Mending, json: bool) {
+        let (path, handle, at) = (printable(path), self.config.handle, self.at);
+        let wrong = places.list(&self.wrong);
+        let verdict = match mending {
+            Mending::Begun(store) => {
+                format!("the strip on {} is wrong, and is rebuilt", places.list(&[store]))
+            }
+            Mending::Postponed => format!(
+                "the strip on {wrong} is wrong, but other rebuilds come first: audit this file again with --repair"
+            ),
+            Mending::NotAsked if self.wrong.is_empty() => {
+                "several strips are wrong in one block: the scrub finds them, and Cairn then rebuilds them"
+                    .into()
+            }
+            Mending::NotAsked => format!("the strip on {wrong} is wrong: --repair rebuilds it"),
+        };
+        let text =
+            format!("{path}: the strips of {handle} disagree, first at byte {at} of the strips\n  {verdict}");
+        let ids = |stores: &[StoreId]| stores.iter().map(|store| store.0).collect::<Vec<_>>();
+        let made_anew = if let Mending::Begun(store) = mending { Some(store.0) } else { None };
+        let object = json!({"path": path, "handle": handle.to_string(), "at": at, "parity": ids(&self.stores),
+            "wrong": ids(&self.wrong), "made_anew": made_anew});
+        print_as(json, &object, text);
     }
 }
 
@@ -54,8 +93,8 @@ pub(super) async fn check_once(
         if !damaged.is_empty() {
             break;
         }
-        let row: Vec<Vec<u8>> =
-            reads.into_iter().map(|read| Ok(read?.concat())).collect::<Result<_, Error>>()?;
+        let row: Vec<Bytes> =
+            reads.into_iter().map(|read| Ok(read?.concat().into())).collect::<Result<_, Error>>()?;
         if row.iter().any(|part| part.len() as u64 != len) {
             return Err(Error::Unexpected("read of a strip"));
         }
@@ -63,7 +102,9 @@ pub(super) async fn check_once(
         let expected = strips_of(code, &row[..code.data()].concat());
         let stores = stores_where(config, |position| expected[position] != row[position]);
         if !stores.is_empty() {
-            return Ok(Comparison::WrongParity(WrongParity { at, stores }));
+            let positions = wrong_strips(code, &row).unwrap_or_default();
+            let wrong = stores_where(config, |position| positions.contains(&position));
+            return Ok(Comparison::WrongParity(WrongParity { config: config.clone(), at, stores, wrong }));
         }
     }
     let (handle, sound) = (config.handle, code.strips() - damaged.len());

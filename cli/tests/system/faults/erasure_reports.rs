@@ -167,10 +167,35 @@ fn flip(c: &TestCluster, chunk: &Value, position: usize, bits: &[u8]) {
     }
 }
 
+/// The polynomial of CRC-32C: a block with these bits flipped keeps its checksum.
+const UNNOTICED: &[u8] = &[0xf1, 0x76, 0xec, 0x05, 0x01];
+
+#[test]
+fn an_audit_mends_a_wrong_data_strip_that_only_a_snapshot_has() {
+    let c = with_file();
+    let chunk = code(&c);
+    c.ok(&["snapshot", "create", "/d", "monday"]);
+    assert_eq!(object(&c, "admin audit")["chunks"], 1, "a chunk that is shared is read once");
+    c.ok(&["rm", "/d/f"]);
+    for path in ["/", "/d", "/d/.snapshot/monday", "/ --from /d/.snapshot/monday/f"] {
+        assert_eq!(object(&c, &format!("admin audit {path}"))["coded"], 1, "{path}");
+    }
+    assert_eq!(object(&c, "admin audit / --from /d/.snapshot/tuesday")["chunks"], 0);
+
+    let store = &chunk["strips"][1]["store"];
+    // If the scrub comes first, the strip is rebuilt before the audit reads it, and has to be damaged again.
+    within(HANG, || {
+        flip(&c, &chunk, 1, UNNOTICED);
+        let found = objects(&c, "admin audit --repair").remove(0);
+        let named = json!([found["path"], found["wrong"], found["made_anew"]]);
+        ensure(named == json!(["/d/.snapshot/monday/f", [store], store]), || found.to_string())
+    });
+    c.runtime.block_on(ops::erasure::wait_until_settled(&c.client)).unwrap();
+    assert!(c.ok(&["cat", "/d/.snapshot/monday/f"]) == seeded(LENGTH as usize, 5));
+}
+
 #[test]
 fn an_audit_passes_sound_strips_and_names_wrong_ones() {
-    /// The polynomial of CRC-32C: a block with these bits flipped keeps its checksum.
-    const UNNOTICED: &[u8] = &[0xf1, 0x76, 0xec, 0x05, 0x01];
     let c = with_file();
     let chunk = code(&c);
     let sum: Value = serde_json::from_slice(&c.ok(&["--json", "admin", "audit"])).unwrap();

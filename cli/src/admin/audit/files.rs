@@ -1,0 +1,110 @@
+//! The files that an audit visits, and their order: first the live ones by path, then those of each snapshot.
+
+use super::is_gone;
+use crate::support::paths::join;
+use client::{Attr, Client, Error, FileKind};
+use common::ChunkHandle;
+use common::wire::client_master::SNAPSHOT_DIR;
+use std::collections::HashSet;
+
+/// The place of a path in that order.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Place {
+    is_in_snapshot: bool,
+    names: Vec<Vec<u8>>,
+}
+
+impl Place {
+    fn of(path: &[u8]) -> Place {
+        let names: Vec<_> =
+            path.split(|b| *b == b'/').filter(|name| !name.is_empty()).map(<[u8]>::to_vec).collect();
+        Place { is_in_snapshot: names.iter().any(|name| name == SNAPSHOT_DIR), names }
+    }
+
+    /// Whether this is the other place, or a directory above it.
+    fn leads_to(&self, other: &Place) -> bool {
+        self.is_in_snapshot == other.is_in_snapshot && other.names.starts_with(&self.names)
+    }
+}
+
+/// A file, with the chunks that no earlier file had.
+pub(super) struct AuditedFile {
+    pub path: Vec<u8>,
+    pub chunks: Vec<ChunkHandle>,
+}
+
+/// The files that are left.
+pub(super) struct Files<'a> {
+    client: &'a Client,
+    from: Place,
+    /// The next one is the last.
+    entries: Vec<(Vec<u8>, Attr)>,
+    /// The paths in snapshots that follow these, in the same order.
+    snapshots: Vec<Vec<u8>>,
+    /// The chunks so far, if there are snapshots. These share most chunks with the live files, and with each other.
+    seen: Option<HashSet<ChunkHandle>>,
+}
+
+impl<'a> Files<'a> {
+    /// The files below `root`, without those before the path `from`.
+    pub async fn below(client: &'a Client, root: &[u8], from: Option<&[u8]>) -> Result<Files<'a>, Error> {
+        let entries = vec![(root.to_vec(), client.lookup(root).await?)];
+        let (root, mut snapshots) = (Place::of(root), vec![]);
+        if !root.is_in_snapshot {
+            for snapshot in client.snapshots().await? {
+                let (of, top) =
+                    (Place::of(&snapshot.path), join(&join(&snapshot.path, SNAPSHOT_DIR), &snapshot.name));
+                if root.leads_to(&of) {
+                    snapshots.push(top);
+                } else if of.leads_to(&root) {
+                    snapshots
+                        .push(root.names[of.names.len()..].iter().fold(top, |path, name| join(&path, name)));
+                }
+            }
+        }
+        snapshots.sort_by_cached_key(|path| std::cmp::Reverse(Place::of(path)));
+        let seen = (root.is_in_snapshot || !snapshots.is_empty()).then(HashSet::new);
+        Ok(Files { client, from: from.map(Place::of).unwrap_or_default(), entries, snapshots, seen })
+    }
+
+    /// The next file. Those of snapshots are left out if they have no chunk of their own.
+    pub async fn next(&mut self) -> Result<Option<AuditedFile>, Error> {
+        loop {
+            let visited = if let Some((path, attr)) = self.entries.pop() {
+                self.visit(path, &attr).await
+            } else if let Some(path) = self.snapshots.pop() {
+                self.enter_snapshot(path).await.map(|()| None)
+            } else {
+                return Ok(None);
+            };
+            match visited {
+                Ok(None) => {}
+                Err(error) if is_gone(&error) => {}
+                done => return done,
+            }
+        }
+    }
+
+    async fn enter_snapshot(&mut self, path: Vec<u8>) -> Result<(), Error> {
+        let attr = self.client.lookup(&path).await?;
+        self.entries.push((path, attr));
+        Ok(())
+    }
+
+    async fn visit(&mut self, path: Vec<u8>, attr: &Attr) -> Result<Option<AuditedFile>, Error> {
+        let place = Place::of(&path);
+        if attr.kind == FileKind::Directory && (place >= self.from || place.leads_to(&self.from)) {
+            let entries = self.client.list(&path).await?.into_iter().rev();
+            self.entries.extend(entries.map(|entry| (join(&path, &entry.name), entry.attr)));
+        }
+        if attr.kind != FileKind::File || place < self.from {
+            return Ok(None);
+        }
+        // The exact layout would need the last chunk's primary, which may be lost.
+        let layout = self.client.reported_layout(attr.file).await?;
+        let handles = layout.chunks().iter().map(|chunk| chunk.config.handle);
+        let is_new = |handle: &ChunkHandle| self.seen.as_mut().is_none_or(|seen| seen.insert(*handle));
+        let chunks: Vec<_> = handles.filter(is_new).collect();
+        Ok((!place.is_in_snapshot || !chunks.is_empty()).then_some(AuditedFile { path, chunks }))
+    }
+}
