@@ -345,6 +345,8 @@ async fn run(
             }
             ToShard::Node(input) => shard.feed(input),
             ToShard::Table(stores) => {
+                shard
+                    .feed(Input::StoresLost(stores.iter().filter(|s| s.given_up).map(|s| s.store).collect()));
                 let table = stores.into_iter().map(|s| (s.store, (s.addr, s.server))).collect();
                 outgoing::end_moved(&shard, &table);
                 *shard.table.borrow_mut() = table;

@@ -85,6 +85,8 @@ pub(crate) struct Context {
 pub(crate) struct PeerHealth {
     /// Stores that cannot be reached. Primaries report them to the masters without waiting for a timeout.
     pub unreachable: BTreeSet<StoreId>,
+    /// Stores that are declared lost.
+    pub lost: BTreeSet<StoreId>,
     /// When each store last made progress with any chunk of which this store is the primary: it acknowledged another
     /// write, or refused one because it had no space at the moment. Such a store is busy, not dead.
     pub progress: BTreeMap<StoreId, Time>,

@@ -11,6 +11,7 @@ use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::wire::local::ValidityUpdate;
 use common::wire::strips::{CodedConfig, JobReport};
 use common::{ChunkHandle, Code, Epoch, Refusal, Serial, SessionId, Span, StoreId};
+use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 
 /// Number of a client's connection. The I/O layer assigns it.
@@ -55,6 +56,8 @@ pub enum Input {
         /// The store.
         peer: StoreId,
     },
+    /// These are all stores that are declared lost. They never return.
+    StoresLost(BTreeSet<StoreId>),
     /// The masters' response to a `MasterQuery`.
     Master {
         /// The chunk.

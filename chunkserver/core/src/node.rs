@@ -100,6 +100,7 @@ impl Node {
             }
             Input::PeerReset { peer } => self.on_peer_reset(peer),
             Input::PeerUnreachable { peer } => self.on_peer_unreachable(peer),
+            Input::StoresLost(stores) => self.cx.peers.lost = stores,
             Input::Master { handle, number, answer } => self.on_master_answer(handle, number, answer),
             Input::Coded { handle, number, config } => self.on_coded(handle, number, config),
             Input::StillCoded { handle, number, answer } => {

@@ -24,6 +24,18 @@ pub fn one_piece((mut pieces, mut data): (Vec<Piece>, Vec<Bytes>)) -> (Piece, By
     }
 }
 
+/// What is stored in place of a block of this length whose data is lost: zeros with a checksum that does not match. So every
+/// reader takes it for damaged until it is written again.
+pub fn lost_block(len: u32) -> (Piece, Bytes) {
+    let zeros = Bytes::from(vec![0; len as usize]);
+    (Piece { len, crcs: vec![!crc32c(&zeros)] }, zeros)
+}
+
+/// Whether `lost_block` has made this block and its checksum.
+pub fn is_lost_block(data: &[u8], crc: u32) -> bool {
+    crc == !crc32c(data) && data.iter().all(|byte| *byte == 0)
+}
+
 /// A part of the range of a read.
 #[derive(Clone, Debug)]
 pub enum Part {

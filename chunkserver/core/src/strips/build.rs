@@ -1,14 +1,17 @@
 //! Builds a strip, or a replica from the data strips. The store gets the label and the remembered answers, writes the data
 //! into free blocks, and reads it back. Only if each strip matches its checksum in the label, one log record makes the
 //! whole durable. Before that record nothing refers to the blocks, so a crash only frees them.
+//!
+//! A few blocks that are lost for good do not stop a replica: it has them as damaged blocks, so that the other bytes get their
+//! redundancy back and can be written to. A strip is never built like that, since only its whole checksum proves it right.
 
 use super::gather::{GatherFor, Gathered, Sources, StripRange};
 use super::{Env, POLL_MS};
-use crate::context::{Context, ReadFor, Timer};
+use crate::context::{Context, ReadFor, Task, Timer};
 use crate::replica::Chunk;
 use crate::store::alloc::Blocks;
 use crate::store::format::{Record, RecordPlace, Run};
-use crate::store::read::{ReadResult, parts_of};
+use crate::store::read::{ReadResult, lost_block, parts_of};
 use crate::store::state::ChunkState;
 use crate::store::{OnDurable, OnWritten, SpaceClass};
 use bytes::Bytes;
@@ -19,6 +22,10 @@ use common::wire::chunk_master::ReplicaRemoval;
 use common::wire::strips::{BuildSource, JobFailure, JobReport, Label, StripMessage};
 use common::wire::{ChunkConfig, Piece};
 use common::{ChunkHandle, Code, Epoch, Mutant, Span, Time};
+
+/// Maximum number of lost blocks in a replica. More point to a disk or cable that fails as a whole and may work again, so the
+/// strips are kept.
+const LOST_BLOCKS_MAX: usize = 64;
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -58,6 +65,8 @@ pub(super) struct Build {
     /// A strip whose blocks match their checksums can still be wrong. After each mismatch another one is left out.
     doubted: Option<usize>,
     mismatches: usize,
+    /// The offsets of the lost blocks so far.
+    lost_blocks: Vec<u32>,
 }
 
 impl Build {
@@ -80,6 +89,7 @@ impl Build {
             replaced,
             doubted: None,
             mismatches: 0,
+            lost_blocks: vec![],
         }
     }
 
@@ -174,14 +184,16 @@ impl Build {
         self.fetch(0, env);
     }
 
-    pub fn on_gathered(&mut self, Gathered { number, range, result, .. }: Gathered, env: &mut Env) {
+    pub fn on_gathered(&mut self, Gathered { number, range, result, is_lost, .. }: Gathered, env: &mut Env) {
         let (Step::Fetching(awaited), Some(label)) = (&self.step, &self.label) else { return };
         if *awaited != number {
             return;
         }
         let len = self.next_range(label).1.min(range.len);
-        let fetched = result.and_then(|parts| Ok((parts, env.cx.store.take(len, SpaceClass::Normal)?)));
-        let (parts, blocks) = match (fetched, &self.source) {
+        let is_left_out = is_lost && !self.id().0.is_strip() && self.lost_blocks.len() < LOST_BLOCKS_MAX;
+        let read = if is_left_out { Ok(lost_block(len)) } else { result.map(|parts| parts.wanted(range)) };
+        let fetched = read.and_then(|read| Ok((read, env.cx.store.take(len, SpaceClass::Normal)?)));
+        let ((mut piece, mut data), blocks) = match (fetched, &self.source) {
             (Ok(fetched), _) => fetched,
             // These last, and other jobs would wait for this one.
             (Err(Code::Corrupt), BuildSource::Strips(_)) => return self.give_up(JobFailure::Damaged, env),
@@ -192,8 +204,9 @@ impl Build {
                 return self.advance(env);
             }
         };
-        let (mut piece, mut data) = parts.wanted(range);
-        if len < range.len {
+        if is_left_out {
+            self.lost_blocks.push(self.verified);
+        } else if len < range.len {
             data.truncate(len as usize);
             piece = Piece::of(&data);
         }
@@ -239,6 +252,7 @@ impl Build {
         let data = match read {
             Ok((_, data)) => data,
             Err(Code::Busy) => return self.read_back(self.verified, self.verified + len, env.cx),
+            Err(Code::Corrupt) if self.lost_blocks.last() == Some(&self.verified) => vec![],
             Err(_) => return self.begin_again(position, env),
         };
         data.iter().for_each(|part| self.crc.add(part));
@@ -246,7 +260,8 @@ impl Build {
         let (is_all, in_strip) = (self.verified == self.state.length, range.offset + len);
         if is_all || in_strip == label.strip_bytes() {
             self.crc.add(&vec![0; (label.strip_bytes() - in_strip) as usize]);
-            if std::mem::take(&mut self.crc).value() != label.crcs[position] {
+            let is_whole = self.lost_blocks.last().is_none_or(|at| *at < self.verified - in_strip);
+            if std::mem::take(&mut self.crc).value() != label.crcs[position] && is_whole {
                 return self.begin_again(position, env);
             }
         }
@@ -257,7 +272,7 @@ impl Build {
     fn begin_again(&mut self, position: usize, env: &mut Env) {
         let strips = self.label.as_ref().expect("the label comes first").code.strips();
         self.free_blocks(env.cx);
-        (self.state.extents, self.verified, self.crc) = Default::default();
+        (self.state.extents, self.verified, self.crc, self.lost_blocks) = Default::default();
         self.doubted = Some((position + self.mismatches) % strips);
         self.mismatches += 1;
         if self.mismatches <= strips && matches!(self.source, BuildSource::Strips(_)) {
@@ -297,6 +312,10 @@ impl Build {
         cx.lists.corrupt.remove(&handle);
         cx.lists.corrupt_before.remove(&handle);
         chunks.replace(Chunk::new(self.state.clone()), cx).chunk.watch_many_clients(cx);
+        if !self.lost_blocks.is_empty() {
+            // All replicas report this from the start. The masters would remove one that seems to be the only corrupt one.
+            cx.defer(Task::Corrupt(handle));
+        }
         self.step = Step::Installing;
     }
 

@@ -185,8 +185,11 @@ impl Conversion {
             return;
         }
         let Ok(parts) = result else {
-            // The disk may be slow. If the replica is corrupt, its replacement ends the job.
-            *row = Next::At(env.cx.now + Span::from_ms(POLL_MS));
+            match env.cx.lists.corrupt.contains(&self.handle) {
+                true => self.phase = Phase::Failed(JobFailure::Damaged),
+                // The disk may be slow.
+                false => *row = Next::At(env.cx.now + Span::from_ms(POLL_MS)),
+            }
             return self.advance(env);
         };
         let mut all = codec::decode(self.code, &parts.row);

@@ -76,6 +76,8 @@ pub(super) struct Gathered {
     pub purpose: GatherFor,
     /// Fails with `Corrupt` if damage has left too few strips, and otherwise with `Unavailable`.
     pub result: Result<Parts, Code>,
+    /// Whether the range is one block that nothing can bring back: too many strips are damaged there, or lost for good.
+    pub is_lost: bool,
 }
 
 /// The wanted range, or enough others to decode it.
@@ -116,7 +118,8 @@ struct Gather {
     /// The positions that were asked, and until when their answer is expected.
     asked: BTreeMap<usize, Time>,
     parts: Parts,
-    has_met_damage: bool,
+    /// The number of strips that are damaged in this range.
+    damaged: usize,
     until: Time,
 }
 
@@ -142,9 +145,18 @@ impl Gather {
 
     /// Whether a shorter range may avoid damaged blocks.
     fn may_be_halved(&self) -> bool {
-        self.has_met_damage
+        self.damaged > 0
             && self.range.len > BLOCK_BYTES as u32
             && matches!(self.sources, Sources::Stores { .. })
+    }
+
+    /// See `Gathered::is_lost`.
+    fn is_lost(&self, cx: &Context) -> bool {
+        let Sources::Stores { stores, .. } = &self.sources else { return false };
+        let lost = stores.iter().filter(|store| cx.peers.lost.contains(store)).count();
+        self.range.len == BLOCK_BYTES as u32
+            && self.damaged > 0
+            && self.damaged + lost > self.range.code.parity()
     }
 
     /// Whether the strips that have not failed can still suffice.
@@ -190,7 +202,8 @@ impl Gathers {
         let (wanted, code) = (position_of(range.strip), range.code);
         let unasked = match &sources {
             Sources::Stores { stores, doubted } => {
-                let mut all: Vec<usize> = (0..code.strips()).collect();
+                let mut all: Vec<usize> =
+                    (0..code.strips()).filter(|at| !cx.peers.lost.contains(&stores[*at])).collect();
                 // Data strips need less arithmetic than parity, and come first among equals.
                 all.sort_by_key(|&at| {
                     (doubted.contains(&at), at != wanted, self.is_silent(stores[at], cx), stores[at] != cx.id)
@@ -200,8 +213,8 @@ impl Gathers {
             Sources::OwnReplica { .. } if wanted >= code.data() => (0..code.data()).collect(),
             Sources::OwnReplica { .. } | Sources::Only(_) => [wanted].into(),
         };
-        let ((asked, parts, has_met_damage), until) = (Default::default(), cx.now + LIMIT);
-        let gather = Gather { first, range, sources, purpose, unasked, asked, parts, has_met_damage, until };
+        let ((asked, parts, damaged), until) = (Default::default(), cx.now + LIMIT);
+        let gather = Gather { first, range, sources, purpose, unasked, asked, parts, damaged, until };
         self.open.insert(number, gather);
         self.advance(number, chunks, cx);
     }
@@ -251,14 +264,15 @@ impl Gathers {
             return;
         }
         cx.timers.cancel(Timer::Gather(number));
-        let Gather { first, range, sources, purpose, parts, has_met_damage, .. } = gather;
+        let is_lost = !is_complete && gather.is_lost(cx);
+        let Gather { first, range, sources, purpose, parts, damaged, .. } = gather;
         if is_halved {
             let range = StripRange { len: (range.len / 2).next_multiple_of(BLOCK_BYTES as u32), ..range };
             return self.attempt((first, cx.store.next_nonce()), range, (sources, purpose), chunks, cx);
         }
-        let why = if has_met_damage { Code::Corrupt } else { Code::Unavailable };
+        let why = if damaged > 0 { Code::Corrupt } else { Code::Unavailable };
         let result = if is_complete { Ok(parts) } else { Err(why) };
-        self.ended.push_back(Gathered { number: first, range, purpose, result });
+        self.ended.push_back(Gathered { number: first, range, purpose, result, is_lost });
     }
 
     /// An answer is late, or the time of the request is over.
@@ -296,7 +310,7 @@ impl Gathers {
             |g: &&mut Gather| g.asked.contains_key(&position) && g.store_of(position, cx.id) == from;
         let Some(gather) = self.open.get_mut(&number).filter(is_awaited) else { return };
         gather.asked.remove(&position);
-        gather.has_met_damage |= matches!(read, Err(Code::Corrupt));
+        gather.damaged += usize::from(matches!(read, Err(Code::Corrupt)));
         if let Some((piece, data)) = read.ok().filter(|(_, data)| data.len() == gather.range.len as usize) {
             gather.parts.row.insert(position, data);
             if position == position_of(gather.range.strip) {

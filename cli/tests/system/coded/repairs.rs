@@ -151,3 +151,73 @@ fn the_balance_moves_strips_away_from_a_full_store() {
     });
     read_without(&mut c, [4, 5], &data);
 }
+
+/// A coded file whose first block is lost with two stores and a damaged block on a third one.
+fn with_lost_block(data: &[u8]) -> TestCluster {
+    let mut c = TestCluster::start_by(&cairn(), erasure::spec(1));
+    let config = c.runtime.block_on(archive_with(&c.client, data)).remove(0);
+    c.runtime.block_on(c.client.set_erasure(b"/archive", None)).unwrap();
+    let servers = erasure::servers(&c.cluster, &config).unwrap();
+    servers[1..3].iter().for_each(|name| c.cluster.kill(name).unwrap());
+    damage_block(&c.cluster.dir().join(&servers[0]), &data[..BLOCK_BYTES]);
+    for store in &config.members[1..3] {
+        c.runtime.block_on(erasure::declare_lost(&c.client, *store)).unwrap();
+    }
+    c
+}
+
+/// Checks that three replicas have all blocks but the first ones of the three unreadable strips, and refuse those.
+fn check_replicas_around_lost_blocks(c: &TestCluster, data: &[u8]) {
+    let has_replicas = |config: &ChunkConfig| config.code().is_none();
+    let chunks = c.runtime.block_on(erasure::wait_for_chunks(&c.client, b"/archive/f", has_replicas));
+    c.runtime.block_on(erasure::wait_until_settled(&c.client)).unwrap();
+    let config = c.runtime.block_on(c.client.config(chunks.unwrap()[0].handle)).unwrap();
+    assert_eq!(config.members.len(), 3);
+    for store in &config.members {
+        for (number, block) in data.chunks(BLOCK_BYTES).enumerate() {
+            let at = number * BLOCK_BYTES;
+            let read =
+                c.runtime.block_on(c.client.read_replica(&config, *store, at as u64, BLOCK_BYTES as u32));
+            let is_lost = [0, data.len() / 4, data.len() / 2].contains(&at);
+            let expected = if is_lost { Err(Some(common::Code::Corrupt)) } else { Ok(true) };
+            assert_eq!(
+                read.map(|parts| parts.concat() == block).map_err(|e| e.code()),
+                expected,
+                "{at} on {store}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_chunk_with_a_lost_block_can_be_written_to() {
+    let mut data = seeded(MIB, 6);
+    let c = with_lost_block(&data);
+    c.runtime.block_on(c.client.write_at(b"/archive/f", 900_000, b"new")).unwrap();
+    data[900_000..900_003].copy_from_slice(b"new");
+    check_replicas_around_lost_blocks(&c, &data);
+}
+
+#[test]
+fn the_other_bytes_of_a_chunk_with_a_lost_block_get_their_redundancy_back() {
+    let data = seeded(MIB, 7);
+    check_replicas_around_lost_blocks(&with_lost_block(&data), &data);
+}
+
+#[test]
+fn repairs_are_listed_although_a_coded_chunk_is_lost() {
+    let mut c = TestCluster::start_by(&cairn(), erasure::spec(1));
+    let config = c.runtime.block_on(archive_with(&c.client, &seeded(MIB, 8))).remove(0);
+    for store in &config.members[..3] {
+        c.cluster.kill(&c.cluster.server_of(*store).unwrap()).unwrap();
+    }
+    for store in &config.members[..3] {
+        c.runtime.block_on(erasure::declare_lost(&c.client, *store)).unwrap();
+    }
+    within(HANG, || {
+        let out = c.cairn(&["admin", "repair"]);
+        ensure(String::from_utf8_lossy(&out.stdout).contains("fewer than 4 of 6 strips"), || {
+            format!("{out:?}")
+        })
+    });
+}

@@ -98,7 +98,7 @@ impl Wait {
                 "their strips did not match their checksums; check the servers' memory and disks".into()
             }
             Wait::After(Some(JobFailure::Damaged)) => {
-                "too many strips are damaged; start all servers that have one".into()
+                "a replica or too many strips are damaged; start all servers that have one".into()
             }
             Wait::After(Some(JobFailure::NoSpace)) => "a store was full; they are tried again".into(),
             Wait::After(Some(JobFailure::Late)) => {

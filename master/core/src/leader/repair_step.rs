@@ -29,6 +29,8 @@ pub(super) struct KnownStores {
     pub able: BTreeSet<StoreId>,
     /// The chunks whose last job they have recently given up.
     pub paused: BTreeSet<ChunkHandle>,
+    /// The chunks in which they have recently found a block that too many strips lack.
+    pub damaged: BTreeSet<ChunkHandle>,
 }
 
 /// Determines what a chunk needs now. Dead replicas are removed first, then those that have to leave, and then a new
@@ -108,6 +110,15 @@ fn next_for_strips(
         Some(position) => position,
     };
     let is_optional = is_up(stores[position]) && !state.stores.is_drained(stores[position]);
+    // If no store can return with the damaged block, no strip can be built any more. Replicas can, without that block.
+    if known.damaged.contains(&handle)
+        && !is_optional
+        && stores.iter().all(|id| is_up(*id) || state.is_declared_lost(*id))
+        && let Ok(stores) = placement::for_replicas(state, handle, &known.able)
+    {
+        let plan = JobPlan::Decode { stores, is_urgent: false };
+        return Step::Propose(Command::Recode { handle, epoch: chunk.epoch, plan });
+    }
     match placement::for_rebuild(state, (handle, position), is_optional, |id| known.able.contains(&id)) {
         Ok(store) => {
             let plan = JobPlan::Rebuild { position: position as u8, store };

@@ -201,6 +201,7 @@ impl Repairs {
     pub fn on_news(&mut self, news: &StripNews) {
         self.stores.able.clone_from(&news.able);
         self.stores.paused.clone_from(&news.paused);
+        self.stores.damaged.clone_from(&news.damaged);
     }
 
     /// Adds a chunk to the queue. If that is full, the chunk replaces one whose turn comes later. Returns

@@ -14,6 +14,9 @@ const FAILURES_MAX: usize = 4096;
 /// Time without a rebuild after one that lacked the right data or the space. Another store may have returned by then.
 const REBUILD_PAUSE: Span = Span::from_ms(10_000);
 
+/// For this long it is remembered that a job has found too many strips damaged. It outlasts `REBUILD_PAUSE`.
+const DAMAGE_KNOWN: Span = Span::from_ms(60_000);
+
 /// The jobs that stores have given up.
 #[derive(Clone, Debug, Default)]
 pub(super) struct FailedJobs {
@@ -21,6 +24,8 @@ pub(super) struct FailedJobs {
     news: Vec<(ChunkHandle, JobFailure)>,
     /// The chunks whose strips are not rebuilt, and until when.
     paused: BTreeMap<ChunkHandle, Time>,
+    /// The chunks with too many damaged strips, and until when that is remembered.
+    damaged: BTreeMap<ChunkHandle, Time>,
 }
 
 impl FailedJobs {
@@ -30,6 +35,9 @@ impl FailedJobs {
         }
         if matches!(why, JobFailure::Damaged | JobFailure::BadData | JobFailure::NoSpace) {
             self.paused.insert(handle, now + REBUILD_PAUSE);
+        }
+        if why == JobFailure::Damaged {
+            self.damaged.insert(handle, now + DAMAGE_KNOWN);
         }
     }
 }
@@ -43,15 +51,19 @@ pub struct StripNews {
     pub failures: Vec<(ChunkHandle, JobFailure)>,
     /// The chunks whose last job has recently failed for lack of sound strips or of space.
     pub paused: BTreeSet<ChunkHandle>,
+    /// The chunks in which a job has recently found a block that too many strips lack.
+    pub damaged: BTreeSet<ChunkHandle>,
 }
 
 impl Leadership {
     /// What has been heard since the last call.
     pub fn strip_news(&mut self, now: Time, state: &Metadata) -> StripNews {
-        let FailedJobs { news, paused } = &mut self.failed_jobs;
+        let FailedJobs { news, paused, damaged } = &mut self.failed_jobs;
         paused.retain(|_, until| now < *until);
+        damaged.retain(|_, until| now < *until);
+        let damaged = damaged.keys().copied().collect();
         let (failures, paused) = (std::mem::take(news), paused.keys().copied().collect());
-        StripNews { able: self.leases.know_strips(state), failures, paused }
+        StripNews { able: self.leases.know_strips(state), failures, paused, damaged }
     }
 
     /// A store reports how its part in a job has ended.
@@ -129,7 +141,11 @@ impl Leadership {
         let epoch = state.chunks.find(handle)?.epoch;
         require(state.chunks.copies(handle).contains(&(store, strip)), Code::StaleEpoch, strip)?;
         let waits = state.jobs.contains_key(&handle) || self.failed_jobs.paused.contains_key(&handle);
-        require(!waits && state.stores.is_up(store), Code::Busy, strip)?;
+        // This rebuild would fail again, and delay the repair that gives the chunk replicas (`repair_step.rs`).
+        let is_given_up = |id: &StoreId| state.is_declared_lost(*id) || state.stores.is_drained(*id);
+        let is_in_vain = self.failed_jobs.damaged.contains_key(&handle)
+            && state.chunks.copies(handle).iter().any(|(id, _)| is_given_up(id));
+        require(!waits && !is_in_vain && state.stores.is_up(store), Code::Busy, strip)?;
         let position = strip.position().expect("it is a strip");
         let store = placement::for_damaged(state, (handle, position), &self.leases.know_strips(state));
         let plan = JobPlan::Rebuild {
