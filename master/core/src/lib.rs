@@ -11,6 +11,7 @@ mod answers;
 mod chunks;
 mod image;
 pub mod leader;
+mod legacy;
 mod namespace;
 mod objects;
 mod replicas;

@@ -260,11 +260,7 @@ impl Metadata {
         };
         let (mtime_ns, ctime_ns) = (inode.mtime_ns, inode.ctime_ns);
         if !self.rules.has(Feature::WriterSetsTimes) {
-            if let Some((handle, length)) = report.open {
-                // The chunk is gone if the file was truncated meanwhile.
-                let _ = self.report_length(handle, length, now);
-            }
-            return self.tree.touch(report.file, report.mtime_ns.unwrap_or(mtime_ns), now);
+            return crate::legacy::written_v2(self, report, mtime_ns, now);
         }
         if let Some((handle, length)) = report.open {
             let _ = self.grow(handle, length);
@@ -282,8 +278,7 @@ impl Metadata {
         if self.rules.has(Feature::WritesRaiseTimes) {
             return common::time::after_write(mtime_ns, ctime_ns, at_ns);
         }
-        let mtime_ns = if mtime_ns > at_ns && mtime_ns <= ctime_ns { mtime_ns + 1 } else { at_ns };
-        (mtime_ns, ctime_ns.max(mtime_ns))
+        crate::legacy::after_write_v9(mtime_ns, ctime_ns, at_ns)
     }
 
     pub(crate) fn report_length(

@@ -1,0 +1,20 @@
+//! What entries did in earlier state machine versions, where that is more than a condition. Each name ends with the
+//! last version that used it. This code never changes, because masters apply old entries again.
+
+use crate::Metadata;
+use common::wire::client_master::WriteReport;
+
+/// Applies a report of writes before `Feature::WriterSetsTimes`. `mtime_ns` is the file's modification time so far.
+pub(crate) fn written_v2(state: &mut Metadata, report: &WriteReport, mtime_ns: i64, now: i64) {
+    if let Some((handle, length)) = report.open {
+        // The chunk is gone if the file was truncated meanwhile.
+        let _ = state.report_length(handle, length, now);
+    }
+    state.tree.touch(report.file, report.mtime_ns.unwrap_or(mtime_ns), now);
+}
+
+/// Modification and change time of a file after a write at `at_ns`, before `Feature::WritesRaiseTimes`.
+pub(crate) fn after_write_v9(mtime_ns: i64, ctime_ns: i64, at_ns: i64) -> (i64, i64) {
+    let mtime_ns = if mtime_ns > at_ns && mtime_ns <= ctime_ns { mtime_ns + 1 } else { at_ns };
+    (mtime_ns, ctime_ns.max(mtime_ns))
+}
