@@ -214,8 +214,8 @@ pub const TRASH_MS: u64 = 24 * 3600 * 1000;
 pub const ORPHAN_MS: u64 = 600 * 1000;
 /// The same if no client has ever extended it, in milliseconds.
 pub const ORPHAN_UNEXTENDED_MS: u64 = 60 * 1000;
-/// The same while a writer waits for space, in milliseconds. Mounts extend the life of their open files four
-/// times in this period, and those of earlier builds every 15 s.
+/// The same while a writer waits for space, and the least time in the trash, in milliseconds. Mounts extend the life of their open
+/// files four times in this period, and those of earlier builds every 15 s.
 pub const ORPHAN_UNEXTENDED_FULL_MS: u64 = 20 * 1000;
 /// A client loses its lock delegations when the masters have not heard from it for this time, in
 /// milliseconds. The client itself counts `DRIFT_PERCENT` less.

@@ -11,10 +11,10 @@ pub(crate) mod version_upgrade;
 
 use crate::leader::Leader;
 use crate::server::{DiskUsage, Master};
-use common::limits::{CHUNK_BYTES_MAX, CLIENT_ANSWERS_MS, ORPHAN_UNEXTENDED_FULL_MS, TRASH_MS, has_space};
+use common::limits::{CHUNK_BYTES_MAX, CLIENT_ANSWERS_MS, ORPHAN_UNEXTENDED_FULL_MS, has_space};
 use common::{Principal, SessionId, StoreId};
 use master_core::leader::{Conversions, HolderEnd, Repairs};
-use master_core::{AccessCommand, Command, ExpiredBefore, open_before};
+use master_core::{AccessCommand, Command, ExpiredBefore, claimed_before, open_before};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -176,18 +176,24 @@ fn fills_up(known: (u64, u64), said: (u64, u64)) -> bool {
     takes_chunks(known) && !takes_chunks(said)
 }
 
+/// Mounts have had the time to keep the open files that were deleted before this log time. It locks the state.
+fn claimed_ns(leader: &Leader) -> u64 {
+    claimed_before(leader.stamp_ns(), leader.led_for().as_millis() as u64)
+}
+
 async fn expire(leader: &Leader) {
     // While there was no leader, clients could not report which files they have open.
     let leads_long = leader.led_for() > Duration::from_millis(ORPHAN_UNEXTENDED_FULL_MS);
     let wanted = *leader.space_requested.lock().expect("never poisoned");
     let is_space_needed = leads_long && wanted.is_some_and(|at| at.elapsed() < SPACE_NEEDED_FOR);
     let now_ns = leader.stamp_ns();
+    let claimed_ns = claimed_ns(leader);
     loop {
         let before = {
             let state = leader.state();
             let ago = |ms: u64| now_ns.saturating_sub(ms * 1_000_000);
             let before = ExpiredBefore {
-                trash_ns: ago(TRASH_MS),
+                trash_ns: state.trash_before(now_ns, claimed_ns),
                 uploads_ns: ago(UPLOAD_MS),
                 open_ns: open_before(now_ns, is_space_needed),
                 clients_ns: ago(CLIENT_ANSWERS_MS),
@@ -205,12 +211,13 @@ async fn expire(leader: &Leader) {
 
 /// When disks are almost full, deletes the oldest trash early. Returns whether they are.
 async fn delete_trash_early(leader: &Leader, made: &mut Option<Instant>) -> bool {
+    let claimed_ns = claimed_ns(leader);
     let (crowded, wanted) = {
         let state = leader.state();
         if state.has_reclaimable_space() {
             *leader.reclaimable_space_seen.lock().expect("never poisoned") = Some(Instant::now());
         }
-        (state.stores().excess_bytes() > 0, state.trash_to_delete_early(EXPIRE_BUDGET as usize))
+        (state.stores().excess_bytes() > 0, state.trash_to_delete_early(EXPIRE_BUDGET as usize, claimed_ns))
     };
     let is_seen = made.is_none_or(|at| at.elapsed() > SPACE_COUNTED_AFTER);
     if let Some(trash_ns) = wanted.filter(|_| is_seen) {

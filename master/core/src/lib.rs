@@ -36,7 +36,7 @@ pub use leader::health::{
     COPIES_FIRST, CORRUPTION_MS, HealthCheck, LeaderView, MasterView, OLD_COPY_DOWN, REPLICA_DOWN,
 };
 pub use leader::members;
-pub use namespace::unnamed::open_before;
+pub use namespace::unnamed::{claimed_before, open_before};
 pub use replicas::repair::RepairCursor;
 pub use requests::command;
 pub use requests::command::{

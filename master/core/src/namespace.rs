@@ -21,6 +21,7 @@ use common::wire::client_master::{ExpectedKind, FileKind, MasterReply, Mutation,
 use common::wire::objects::ObjectReply;
 use common::wire::path::{Route, entry_path};
 use common::{Code, Feature, FileId};
+use unnamed::UnnamedReason;
 
 /// What happens to a file when another one takes its name.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -387,16 +388,26 @@ impl Metadata {
         if self.access.history_keepers.is_acting() {
             return self.delete_entry(parent, name, &entry_path(parent, name), now);
         }
+        let (old, named) = self.remove_entry(parent, name, now);
+        match self.tree.file(old) {
+            // Its other names are in deleted trees, which may be about to expire.
+            _ if named && self.is_orphan(old) => {
+                self.unnamed.put_orphan(old, self.clock_ns, UnnamedReason::Trashed)
+            }
+            _ if named => {}
+            Some(_) => self.unnamed.put_orphan(old, self.clock_ns, UnnamedReason::Open),
+            None => self.trash.mark_for_deletion(old),
+        }
+    }
+
+    /// Removes a name, and leaves its inode to the caller. Returns the inode, and whether that has another name.
+    fn remove_entry(&mut self, parent: FileId, name: &[u8], now: i64) -> (FileId, bool) {
         let (old, named) = self.tree.unlink(parent, name, now);
         self.delegations.take(old);
         if !named {
             self.remember_home(old, parent);
         }
-        match self.tree.file(old) {
-            _ if named => {}
-            Some(_) => self.unnamed.put_orphan(old, self.clock_ns),
-            None => self.trash.mark_for_deletion(old),
-        }
+        (old, named)
     }
 
     pub(crate) fn unlink(
@@ -427,12 +438,18 @@ impl Metadata {
     /// Earlier versions only keep the last name of an inode.
     pub(crate) fn delete_entry(&mut self, parent: FileId, name: &[u8], path: &[u8], now: i64) {
         if self.tree.policy_of(parent).trash == Some(false) && !self.access.history_keepers.is_acting() {
+            let body = self.tree.child(parent, name).map(|old| &self.tree.inodes[&old].body);
+            if self.rules.has(Feature::TrashGrace)
+                && matches!(body, Some(Body::Directory { entries: 1.., .. }))
+            {
+                // Programs may have files of the tree open, so it stays for as long as a single file would.
+                let (top, _) = self.remove_entry(parent, name, now);
+                return self.unnamed.put_orphan(top, self.clock_ns, UnnamedReason::Open);
+            }
             return self.replace_entry(parent, name, now);
         }
-        let (old, named) = self.tree.unlink(parent, name, now);
-        self.delegations.take(old);
+        let (old, named) = self.remove_entry(parent, name, now);
         if !named {
-            self.remember_home(old, parent);
             self.trash.add(old, path, now, self.clock_ns);
         } else if self.rules.has(Feature::TrashKeepsNames) {
             // The directory decides which limited clients may see this name.

@@ -195,8 +195,10 @@ fn a_snapshot_stays_as_it_was_through_writes_and_restarts() {
     assert!(c.ok(&["--json", "snapshot", "list"]).is_empty());
     c.ok(&["rm", "-r", "/t", "/elsewhere"]);
     c.ok(&["admin", "empty-trash"]);
-    until("space does not come back", || {
-        !(c.runtime.block_on(c.client.stores()).unwrap().iter().any(|s| s.used > 0))
+    // The masters first give mounts the time to claim the files that they have open.
+    within(Duration::from_millis(common::limits::ORPHAN_UNEXTENDED_MS) + HANG, || {
+        let stores = c.runtime.block_on(c.client.stores()).unwrap();
+        ensure(stores.iter().all(|s| s.used == 0), || "space does not come back".into())
     });
 }
 

@@ -1,12 +1,13 @@
-//! Files that have lost their name while something refers to them that has not opened them.
+//! Files that have lost their name while a program has them open, or something else refers to them.
 
-use crate::support::mounted_cluster::Two;
+use crate::support::mounted_cluster::{MountedCluster, Two};
 use crate::support::needs::{Need, require};
 use crate::support::wait::{ensure, within};
 use common::FileId;
 use common::limits::ORPHAN_UNEXTENDED_MS;
 use common::wire::path::inode_path;
 use std::fs::{self, File};
+use std::io::read_to_string;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::PathBuf;
@@ -40,5 +41,37 @@ fn a_replaced_file_stays_only_while_something_refers_to_it() {
     });
     for reference in references {
         assert_eq!(fs::read_to_string(format!("/proc/self/fd/{}", reference.as_raw_fd())).unwrap(), "old");
+    }
+}
+
+#[test]
+fn open_files_outlast_the_emptying_of_the_trash() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let two = Two::of(MountedCluster::start(1, 3, &[]), &[]);
+    let (runtime, client) = (&two.a.runtime, &two.a.client);
+    fs::create_dir_all(two.b("tree/sub")).unwrap();
+    // The other mount writes the files, so that no read is answered from a cache.
+    let open = |name| {
+        fs::write(two.b(name), name).unwrap();
+        (name, File::open(two.a(name)).unwrap())
+    };
+    let files = ["unlinked", "tree/sub/file"].map(open);
+    runtime.block_on(client.create(b"/unused", true)).unwrap();
+    let unused = inode_path(runtime.block_on(client.stat(b"/unused")).unwrap().file);
+    fs::remove_file(two.a("unlinked")).unwrap();
+    for path in ["/tree", "/unused"] {
+        runtime.block_on(client.unlink(path.as_bytes(), true)).unwrap();
+    }
+    runtime.block_on(client.empty_trash()).unwrap();
+    // The masters delete the trash in the order of its age.
+    within(Duration::from_millis(3 * ORPHAN_UNEXTENDED_MS), || {
+        std::thread::sleep(Duration::from_millis(200));
+        let found = runtime.block_on(client.lookup(&unused));
+        ensure(found.is_err(), || "the masters keep a file that nobody has open".into())
+    });
+    for (name, file) in files {
+        assert_eq!(read_to_string(file).unwrap(), name);
     }
 }

@@ -6,7 +6,7 @@ use crate::tree::totals::Totals;
 use crate::tree::{Tree, refuse, require_at};
 use crate::{Answer, ExpiredBefore, Limits, Metadata, ROOT, page};
 use bincode::{Decode, Encode};
-use common::limits::LINKS_MAX;
+use common::limits::{LINKS_MAX, TRASH_MS};
 use common::wire::client_master::TrashEntry;
 use common::wire::path::Route;
 use common::{ChunkHandle, Code, Feature, FileId, Rules};
@@ -49,7 +49,7 @@ pub(crate) struct Trash {
     /// By the log time of the deletion. What has the time 0 is only marked for deletion.
     entries: OrdMap<(u64, FileId), Trashed>,
     by_file: OrdMap<(FileId, u64), ()>,
-    /// Trash from before this log time cannot be restored, and is deleted in bounded steps.
+    /// Trash from before this log time cannot be restored. `Metadata::trash_before` says when it is deleted.
     emptied_ns: u64,
 }
 
@@ -120,9 +120,10 @@ impl Trash {
     }
 
     /// The oldest entry, if it has expired.
-    fn expired(&self, before: &ExpiredBefore) -> Option<(u64, FileId)> {
+    fn expired(&self, before: &ExpiredBefore, rules: Rules) -> Option<(u64, FileId)> {
         let (key, _) = self.entries.get_min()?;
-        (key.0 == 0 || key.0 < before.trash_ns.max(self.emptied_ns)).then_some(*key)
+        let is_emptied_at_once = !rules.has(Feature::TrashGrace) && key.0 < self.emptied_ns;
+        (key.0 == 0 || key.0 < before.trash_ns || is_emptied_at_once).then_some(*key)
     }
 
     /// Panics if the trash contradicts itself or the tree.
@@ -151,11 +152,20 @@ impl Metadata {
         }
     }
 
-    /// Those of these files that exist and have no name.
+    /// Those of these files that exist, and have no name or only names in deleted trees.
     pub fn orphans_among(&self, files: &[FileId]) -> Vec<FileId> {
-        let nameless =
-            |file: &&FileId| self.tree.file(**file).is_some() && self.tree.inodes[*file].parent == NOWHERE;
-        files.iter().filter(nameless).copied().collect()
+        files.iter().copied().filter(|file| self.is_orphan(*file)).collect()
+    }
+
+    pub(super) fn is_orphan(&self, file: FileId) -> bool {
+        let counts = |parent: FileId| !self.rules.has(Feature::TrashGrace) || self.tree.is_live(parent);
+        self.tree.file(file).is_some() && !self.tree.parents(file).into_iter().any(counts)
+    }
+
+    /// The value of `ExpiredBefore::trash_ns` at a time. Trash that was emptied stays until it is older than
+    /// `claimed_ns` (`claimed_before`), since programs may have its files open.
+    pub fn trash_before(&self, now_ns: u64, claimed_ns: u64) -> u64 {
+        now_ns.saturating_sub(TRASH_MS * 1_000_000).max(self.trash.emptied_ns.min(claimed_ns))
     }
 
     /// Whether an entry of the trash is only a name of a file that exists without it: the file has another name, or
@@ -302,14 +312,14 @@ impl Metadata {
             }
         }
         for _ in 0..budget {
-            let Some((at, file)) = self.trash.expired(before) else { break };
+            let Some((at, file)) = self.trash.expired(before, self.rules) else { break };
             self.delete_trashed(at, file, now);
         }
     }
 
     /// Whether `expire` would find work, given these log times.
     pub fn has_expired(&self, before: &ExpiredBefore) -> bool {
-        self.trash.expired(before).is_some()
+        self.trash.expired(before, self.rules).is_some()
             || self.snapshots.leftover().is_some()
             || self.removals.deletions_on(self.stores.declared_lost()).next().is_some()
             || self.expired_clone().is_some()
@@ -327,12 +337,12 @@ impl Metadata {
     }
 
     /// If stores are crowded: the log time before which trash has to go to free enough space. At most
-    /// `budget` entries are older than that.
-    pub fn trash_to_delete_early(&self, budget: usize) -> Option<u64> {
+    /// `budget` entries are older than that. Trash stays until it is older than `claimed_ns` (`claimed_before`).
+    pub fn trash_to_delete_early(&self, budget: usize, claimed_ns: u64) -> Option<u64> {
         let mut wanted = self.stores.excess_bytes();
         let mut before = None;
         for (key, _) in self.trash.entries.iter().take(budget) {
-            if wanted == 0 {
+            if wanted == 0 || key.0 >= claimed_ns {
                 break;
             }
             before = Some(key.0 + 1);

@@ -17,14 +17,23 @@ pub fn open_before(now_ns: u64, is_space_needed: bool) -> u64 {
     now_ns.saturating_sub(ms * 1_000_000)
 }
 
+/// Each mount has had the time to ask that its open files are kept, if they were deleted before the returned log time.
+/// `led_ms` is for how long the leader has led: mounts could not ask while there was none.
+pub fn claimed_before(now_ns: u64, led_ms: u64) -> u64 {
+    let ms =
+        if led_ms > ORPHAN_UNEXTENDED_FULL_MS { ORPHAN_UNEXTENDED_FULL_MS } else { ORPHAN_UNEXTENDED_MS };
+    now_ns.saturating_sub(ms * 1_000_000)
+}
+
 /// Why a file without a name is kept for a while.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub(crate) enum UnnamedReason {
     /// It has no name yet: a client is writing it.
     Upload,
-    /// It has lost its name, and a client may have it open.
+    /// It has lost its name, and a client may have it open. It can also be a tree that was deleted without the
+    /// trash, and in which a client may have files open.
     Open,
-    /// Like `Open`, and it is in the trash, too.
+    /// Like `Open`, and it is in the trash or in a deleted tree, too.
     Trashed,
 }
 
@@ -72,8 +81,8 @@ impl Unnamed {
     }
 
     /// Adds a file that has just lost its name, and that no client has asked to keep yet.
-    pub fn put_orphan(&mut self, file: FileId, now: u64) {
-        self.put(file, unextended_since(now), UnnamedReason::Open);
+    pub fn put_orphan(&mut self, file: FileId, now: u64, why: UnnamedReason) {
+        self.put(file, unextended_since(now), why);
     }
 
     /// Whether there is a file that no client has asked to keep.

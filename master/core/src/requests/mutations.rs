@@ -164,7 +164,8 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
             .without_subject(),
         Mutation::KeepOrphans { files } => reader()
             .invalid_if(files.len() > ORPHANS_MAX, "at most 1000 files")
-            .limited(Limited::Mutation(Metadata::limit_kept_orphans)),
+            .limited(Limited::Mutation(Metadata::limit_kept_orphans))
+            .also_on_full_disk(),
         // A limited client copies the data instead.
         Mutation::BeginClone { file, .. } => unlimited(Need::Write).file(*file, FileUse::Prepares),
         Mutation::EndClone { to, .. } => unlimited(Need::Write).drops(|places| places.cloned(*to)),

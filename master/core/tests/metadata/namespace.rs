@@ -2,6 +2,7 @@
 
 mod clones;
 mod link_quotas;
+mod open_files;
 mod posix;
 mod refused;
 mod replaced;

@@ -538,9 +538,10 @@ fn an_emptied_trash_restores_nothing_and_later_deletions_stay() {
     assert_eq!(undelete(&mut d, "/1"), Some(Code::NotInTrash));
     let listed: Vec<_> = d.state.list_trash((0, FileId(0)), 10).into_iter().map(|t| t.path).collect();
     assert_eq!(listed, [b"/later".to_vec()]);
-    assert!(d.state.has_expired(&ExpiredBefore::default()));
-    d.apply(Command::Expire { before: ExpiredBefore::default(), budget: 100 });
-    assert!(!d.state.has_expired(&ExpiredBefore::default()));
+    let expired = ExpiredBefore { trash_ns: d.state.trash_before(0, u64::MAX), ..Default::default() };
+    assert!(d.state.has_expired(&expired));
+    d.apply(Command::Expire { before: expired, budget: 100 });
+    assert!(!d.state.has_expired(&expired));
     assert_eq!(d.state.counts().0, before + 1 - 3, "only the three are deleted for good");
     assert_eq!(undelete(&mut d, "/later"), None);
     d.state.check();
@@ -643,7 +644,7 @@ fn a_full_store_makes_the_oldest_trash_go() {
             only: ExpectedKind::Anything,
         });
     }
-    assert_eq!(d.state.trash_to_delete_early(10), None, "the disks are empty");
+    assert_eq!(d.state.trash_to_delete_early(10, u64::MAX), None, "the disks are empty");
     // The store has 150 MiB too much, so two files have to go.
     let used = CAPACITY / 1000 * CROWDED_PER_MILLE + (150 << 20);
     let first = d.state.all_stores().next().unwrap().0;
@@ -655,10 +656,10 @@ fn a_full_store_makes_the_oldest_trash_go() {
             .map(|t| String::from_utf8(t.path).unwrap())
             .collect()
     };
-    let trash_ns = d.state.trash_to_delete_early(1).unwrap();
+    let trash_ns = d.state.trash_to_delete_early(1, u64::MAX).unwrap();
     d.apply(Command::Expire { before: ExpiredBefore { trash_ns, ..Default::default() }, budget: 10 });
     assert_eq!(names(&d), ["/1", "/2", "/3", "/4"], "the budget allows one file");
-    let trash_ns = d.state.trash_to_delete_early(10).unwrap();
+    let trash_ns = d.state.trash_to_delete_early(10, u64::MAX).unwrap();
     d.apply(Command::Expire { before: ExpiredBefore { trash_ns, ..Default::default() }, budget: 10 });
     assert_eq!(names(&d), ["/3", "/4"]);
     assert!(d.state.has_reclaimable_space(), "there is trash");

@@ -60,7 +60,8 @@ fn change(d: &mut Driver, chance: &mut Chance, made: &mut Vec<String>) {
                 only: ExpectedKind::Anything,
             });
             d.mutate(Mutation::EmptyTrash { before_ns: u64::MAX });
-            d.apply(Command::Expire { before: ExpiredBefore::default(), budget: 100 });
+            let before = ExpiredBefore { trash_ns: u64::MAX, ..Default::default() };
+            d.apply(Command::Expire { before, budget: 100 });
         }
     }
 }
