@@ -1,6 +1,6 @@
 //! Names that this crate had in earlier releases. Programs written against them still compile.
 
-use crate::{CachedStat, Client, DirEntry, ExactStat, Result, StateVersion};
+use crate::{CachedStat, Client, DirEntry, ExactStat, OpenFile, Result, StateVersion};
 use common::FileId;
 
 /// The former name of `ChunkReport`.
@@ -61,5 +61,19 @@ impl Client {
     #[deprecated = "now called `send_reports`"]
     pub async fn tell_reports(&self) -> std::result::Result<(), crate::Error> {
         self.send_reports().await
+    }
+}
+
+impl OpenFile {
+    /// Does nothing: the masters know of a truncation when `truncate` returns.
+    #[deprecated = "`truncate` leaves nothing to be done later"]
+    pub async fn end_emptying(&self) -> Result<()> {
+        Ok(())
+    }
+
+    /// Always `false`: a truncated file is empty for all clients.
+    #[deprecated = "`truncate` leaves nothing to be done later"]
+    pub fn is_emptied_without_room(&self) -> bool {
+        false
     }
 }

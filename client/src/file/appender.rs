@@ -1,6 +1,6 @@
 //! Appends records to a file, to which other clients may append at the same time.
 
-use crate::metadata::length_reports::{GATHER_APPENDS, is_described, nanos};
+use crate::metadata::length_reports::{GATHER_APPENDS, Receipt, is_described, nanos};
 use crate::{CachedStat, Client, Error, Result};
 use bytes::Bytes;
 use common::wire::ChunkConfig;
@@ -23,6 +23,8 @@ pub struct Appender {
     reached: u64,
     /// Whether each record is reported to the masters soon. A mount makes its own reports.
     reports: bool,
+    /// That of the last such report.
+    receipt: Receipt,
     /// Whether the masters must drop the metadata of an object before the first record.
     is_described: bool,
 }
@@ -52,6 +54,7 @@ impl Appender {
             chunk_bytes,
             reached: 0,
             reports: false,
+            receipt: Receipt::default(),
             is_described: false,
             cancel: Arc::default(),
         }
@@ -72,6 +75,8 @@ impl Appender {
         if record.is_empty() || record.len() > common::limits::APPEND_BYTES_MAX {
             return Err(Refusal::new(Code::BadArgument, "a record has 1 byte to 1 MiB").into());
         }
+        // More records would change the file without its time, too.
+        self.receipt.check()?;
         let data = Bytes::copy_from_slice(record);
         loop {
             let mut chunk = match self.last.take() {
@@ -110,7 +115,7 @@ impl Appender {
                     if self.reports {
                         let (open, now) = (Some((chunk.config.handle, self.reached)), SystemTime::now());
                         let report = WriteReport { file: self.file, open, mtime_ns: Some(nanos(now)) };
-                        self.client.inner.reports.queue_within(GATHER_APPENDS, report).await;
+                        self.receipt = self.client.inner.reports.queue_within(GATHER_APPENDS, report).await;
                     }
                     self.last = Some(chunk);
                     return Ok(offset);
@@ -139,7 +144,7 @@ impl Appender {
     /// The chunk after this one. Another client may have added it already.
     async fn next_chunk(&mut self, last: Option<ChunkInfo>) -> Result<ChunkInfo> {
         let index = last.map_or(0, |c| c.index + 1);
-        let chunk = self.client.inner.layouts.add_chunk(self.file, index, None, false).await?;
+        let chunk = self.client.inner.layouts.add_chunk(self.file, index, None, true).await?;
         self.chunk_bytes = self.client.inner.layouts.chunk_bytes(self.file, index, self.chunk_bytes).await;
         Ok(chunk)
     }
@@ -151,6 +156,6 @@ impl Appender {
             self.client.mutate(Mutation::ReportLength { handle: last.config.handle, length }).await?;
             self.client.send_reports().await?;
         }
-        Ok(())
+        self.receipt.check()
     }
 }

@@ -8,8 +8,9 @@ use crate::{Client, Error, ExactStat, Result};
 use bytes::Bytes;
 use client_core::Layout;
 use common::limits::WRITE_BYTES_MAX;
-use common::wire::client_master::{Attr, Mutation, WriteReport};
+use common::wire::client_master::{Attr, ChunkInfo, Mutation, WriteReport};
 use common::{ChunkHandle, Code, FileId};
+use std::ops::Range;
 use std::time::SystemTime;
 
 impl Client {
@@ -24,6 +25,12 @@ impl Client {
         while !rest.is_empty() {
             let layout = self.layout(attr.file).await?;
             if at < layout.len() {
+                // A write that finds no space must leave the old data and its description.
+                if add_missing_chunk(self, attr.file, &layout, at..at.saturating_add(rest.len() as u64))
+                    .await?
+                {
+                    continue;
+                }
                 if std::mem::take(&mut has_description) {
                     self.inner.reports.begin_write(attr.file).await?;
                 }
@@ -43,7 +50,9 @@ impl Client {
         }
         // Otherwise other clients would take their cached data for the current one.
         let report = WriteReport { file: attr.file, open: None, mtime_ns: Some(nanos(SystemTime::now())) };
-        self.mutate(Mutation::ReportWrites { files: vec![report] }).await.map(drop)
+        let receipt = self.inner.reports.queue(report).await;
+        self.send_reports().await?;
+        receipt.check()
     }
 
     /// Truncates a file, or extends it with zeros. Returns its new state.
@@ -61,16 +70,39 @@ impl Client {
     }
 }
 
-/// Overwrites existing data, up to the end of the file or to a hole. A hole gets a chunk, and the caller
-/// tries again.
+/// Adds a chunk that a range lacks, which begins within the file: in a hole, or behind a sealed end. Returns whether
+/// one was missing, so that the caller has to look at the file again.
+async fn add_missing_chunk(
+    client: &Client,
+    file: FileId,
+    layout: &Layout,
+    range: Range<u64>,
+) -> Result<bool> {
+    let (layouts, chunks) = (&client.inner.layouts, layout.chunks());
+    let is_hole = |c: &&ChunkInfo| {
+        c.config.handle == ChunkHandle::HOLE && range.start.max(c.start) < range.end.min(c.start + c.length)
+    };
+    let added = if let Some(hole) = chunks.iter().find(is_hole) {
+        layouts.fill_hole(file, hole.start.max(range.start), false).await
+    } else if range.end > layout.len() && chunks.last().is_some_and(|last| last.config.sealed.is_some()) {
+        layouts.add_chunk(file, chunks.len() as u32, None, false).await.map(drop)
+    } else {
+        return Ok(false);
+    };
+    match added {
+        // Another client has changed the file.
+        Err(e) if has_chunk_changed(&e) => Ok(true),
+        added => added.map(|()| true),
+    }
+}
+
+/// Overwrites existing data without holes, up to the end of the file.
 async fn overwrite(client: &Client, file: FileId, layout: &Layout, at: u64, rest: &mut &[u8]) -> Result<u64> {
     let mut at = at;
     for span in layout.spans(at, rest.len() as u64, WRITE_BYTES_MAX as u64) {
         let mut config = layout.chunks()[span.chunk].config.clone();
-        if config.handle == ChunkHandle::HOLE {
-            client.inner.layouts.fill_hole(file, at, false).await?;
-            return Ok(at);
-        }
+        // The announcement changes the times also if this process ends before its report.
+        client.inner.reports.announce_overwrites(file, nanos(SystemTime::now())).await?;
         let (now, later) = rest.split_at(span.len as usize);
         match client.inner.io.write_chunk(&mut config, Some(span.offset), Bytes::copy_from_slice(now)).await {
             // Another client has sealed the chunk since the masters answered.
@@ -103,14 +135,11 @@ async fn extend(client: &Client, attr: &Attr, layout: &Layout, at: u64, rest: &m
     }
     let index = layout.chunks().len() as u32;
     let extended = match at - layout.len() {
-        0 => {
-            let near = String::new();
-            client.mutate(Mutation::AddChunk { file: attr.file, index, declare: None, near }).await.map(drop)
-        }
-        _ => client.inner.layouts.extend(attr.file, layout, at).await.map(drop),
+        0 => client.inner.layouts.add_chunk(attr.file, index, None, false).await,
+        _ => client.inner.layouts.add_chunk_at(attr.file, layout, at, false).await,
     };
     match extended {
-        Ok(()) => Ok(at),
+        Ok(_) => Ok(at),
         // Another client was faster. The caller looks at the file again.
         Err(Error::Refused(r)) if r.code == Code::WrongChunkIndex => Ok(at),
         Err(e) => Err(e),

@@ -1,9 +1,9 @@
 //! Files that are open for reading and writing at any offset. Written data is collected, and sent when there
 //! is enough of it. `sync` waits until everything is durable, and returns the errors.
 
-mod emptied;
 mod extent;
 mod failures;
+mod room;
 mod send;
 mod sync;
 mod timer;
@@ -18,16 +18,15 @@ use bytes::{Bytes, BytesMut};
 use client_core::{InFlightLimit, Layout};
 use common::FileId;
 use common::time::after_write;
-use common::wire::client_master::{Attr, ChunkInfo};
+use common::wire::client_master::ChunkInfo;
 use common::wire::path::inode_path;
-use emptied::Emptied;
 use failures::Failures;
 pub use failures::KnownErrors;
 use futures::stream::FuturesUnordered;
 use send::WriteOutcome;
 use std::ops::{Deref, Range};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Instant, SystemTime};
 pub(crate) use timer::Timer;
 use tokio::sync::{Mutex, Notify, Semaphore, oneshot};
@@ -64,6 +63,8 @@ pub struct Shared {
     persistent: Arc<AtomicUsize>,
     /// Set when earlier writes must not be sent (again). Later writes get a new flag.
     cancel: std::sync::Mutex<Arc<AtomicBool>>,
+    /// Tells whether no other client can know the file yet.
+    is_private: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     failures: Failures,
     /// Wakes those who wait for a write in flight while others may use the file.
     write_ended: Arc<Notify>,
@@ -109,15 +110,11 @@ struct State {
     /// Whether the file had a content tag or the metadata of an object when it was last looked up, and was not
     /// written to since.
     was_described: bool,
-    /// Whether sealed chunks were written to, or data was replaced after the file's time was set. Other clients
-    /// learn of that only from the report to the masters.
+    /// Whether data was replaced. The length does not show that, so other clients learn of it only from the masters.
     overwrote: bool,
     /// When `sync` last found such writes.
     overwrites_synced: Option<Instant>,
-    /// Whether `Overwriting` has failed since the last report.
-    has_announcement_failed: bool,
     appender: Option<Appender>,
-    emptied: Option<Emptied>,
     /// When the timer will send what was written.
     due: Option<timer::Due>,
 }
@@ -153,7 +150,7 @@ pub enum Unsaved {
     Nothing,
     /// The time of a write whose data is durable.
     Time,
-    /// Data, or a truncation.
+    /// Data.
     Data,
 }
 
@@ -188,6 +185,7 @@ impl OpenFile {
             has_bytes: AtomicBool::new(false),
             persistent: Arc::default(),
             cancel: Default::default(),
+            is_private: OnceLock::new(),
             failures: Failures::default(),
             write_ended: Arc::default(),
             state: Mutex::new(state),
@@ -199,6 +197,12 @@ impl OpenFile {
     pub fn persist(&self) -> PersistentWrites {
         self.persistent.fetch_add(1, Ordering::AcqRel);
         PersistentWrites(self.persistent.clone())
+    }
+
+    /// Registers a callback that tells whether no other client can know this new file yet. So long, overwrites need no
+    /// announcement. Only the first call counts.
+    pub fn keep_private_while(&self, is_private: impl Fn() -> bool + Send + Sync + 'static) {
+        self.is_private.get_or_init(|| Box::new(is_private));
     }
 
     /// Whether data was written through this object.
@@ -216,14 +220,14 @@ impl OpenFile {
     pub fn is_clean_for(&self, known: KnownErrors) -> bool {
         let Ok(state) = self.state.try_lock() else { return false };
         let at_rest = state.gathered.is_empty() && state.ranges.is_empty();
-        at_rest && state.written.is_none() && state.emptied.is_none() && !self.failures.has_new(known)
+        at_rest && state.written.is_none() && !self.failures.has_new(known)
     }
 
     /// What would be lost now, for a user who knows these errors. An error that gets lost counts as data, and so does a file
     /// that is busy.
     pub fn unsaved(&self, known: KnownErrors) -> Unsaved {
         let Ok(state) = self.state.try_lock() else { return Unsaved::Data };
-        let is_durable = state.gathered.is_empty() && state.ranges.is_empty() && state.emptied.is_none();
+        let is_durable = state.gathered.is_empty() && state.ranges.is_empty();
         match state.time_written() {
             _ if !is_durable || self.failures.has_new(known) => Unsaved::Data,
             Some(_) => Unsaved::Time,
@@ -231,13 +235,6 @@ impl OpenFile {
             None if state.overwrote => Unsaved::Data,
             None => Unsaved::Nothing,
         }
-    }
-
-    /// Whether the file is empty only for its users here, since there was no space for new data.
-    pub fn is_emptied_without_room(&self) -> bool {
-        self.state
-            .try_lock()
-            .is_ok_and(|state| state.emptied.as_ref().is_some_and(|emptied| emptied.is_refused))
     }
 
     /// The file's id.
@@ -249,9 +246,6 @@ impl OpenFile {
     /// file's time was set since.
     pub async fn known(&self) -> Result<Option<(u64, Option<SystemTime>)>> {
         let mut state = self.state.lock().await;
-        if state.emptied.is_some() {
-            return Ok(Some((0, None)));
-        }
         if state.written.is_none() {
             return Ok(None);
         }
@@ -275,14 +269,11 @@ impl OpenFile {
     /// before it. If something was done here since then, the client asks again at the next access.
     pub async fn revalidate(&self, seen: Option<(StateVersion, ExactStat)>) {
         let mut state = self.state.lock().await;
-        // If the file was emptied only here, the masters still return its old data.
-        if state.emptied.is_none() {
-            let is_at_rest = state.gathered.is_empty() && state.ranges.is_empty();
-            let seen = seen.filter(|(since, _)| is_at_rest && *since == state.version);
-            state.layout = seen.and_then(|(_, seen)| seen.layout).map(Arc::new);
-            state.appender = None;
-            state.bump_version();
-        }
+        let is_at_rest = state.gathered.is_empty() && state.ranges.is_empty();
+        let seen = seen.filter(|(since, _)| is_at_rest && *since == state.version);
+        state.layout = seen.and_then(|(_, seen)| seen.layout).map(Arc::new);
+        state.appender = None;
+        state.bump_version();
     }
 
     /// Like `Client::add_recent_length`, with what was written here since.
@@ -299,9 +290,6 @@ impl OpenFile {
     /// From then on, reads and writes here take into account what others had changed by that time.
     pub async fn exact_stat(&self, mut known: CachedStat, mut asked: Instant) -> Result<ExactStat> {
         let mut state = self.state.lock().await;
-        if state.emptied.is_some() {
-            return Ok(Attr { length: 0, ..known.attr }.into());
-        }
         if state.version.0 >= Some(asked) || self.client.reported_since(self.file, asked) {
             // The answer may lack what was done here since then.
             asked = Instant::now();
@@ -380,9 +368,6 @@ impl OpenFile {
     }
 
     async fn layout(&self, state: &mut State) -> Result<Arc<Layout>> {
-        if state.emptied.is_some() {
-            return Ok(Arc::default());
-        }
         if let Some(layout) = &state.layout {
             return Ok(layout.clone());
         }
@@ -424,9 +409,7 @@ impl State {
             was_described: false,
             overwrote: false,
             overwrites_synced: None,
-            has_announcement_failed: false,
             appender: None,
-            emptied: None,
             due: None,
         }
     }
@@ -446,13 +429,15 @@ impl State {
         let attr = &seen.attr;
         // The primary does not know of a seal that came with the file's name, and would take records behind it.
         self.appender.take_if(|appender| appender.last_chunk() != attr.open);
-        // Others can have written to the open last chunk. If it is longer now, reads behind the known end ask
-        // again.
+        // Others can have written to the open last chunk. If it is longer now, the known end must move: a write there
+        // replaces their data, and needs an announcement.
         let is_unchanged =
             self.times.is_some() && self.times == seen.version() || attr.count == 1 && attr.open.is_some();
         let has_same = |layout: &Arc<Layout>| {
             let open = layout.chunks().last().filter(|c| c.config.sealed.is_none());
-            layout.chunks().len() as u64 == attr.count && open.map(|c| c.config.handle) == attr.open
+            layout.chunks().len() as u64 == attr.count
+                && open.map(|c| c.config.handle) == attr.open
+                && layout.len() >= attr.length
         };
         if !is_unchanged || !self.layout.as_ref().is_some_and(has_same) {
             self.layout = seen.layout.clone().map(|layout| Arc::new(self.with_writes(layout)));

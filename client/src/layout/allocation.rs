@@ -18,7 +18,7 @@ use std::time::Instant;
 pub(crate) const FILE_MODE: u32 = 0o644;
 /// How often every writer asks again for a server. If a machine pauses for seconds, the leases of its stores
 /// end, and they need a moment to get new ones.
-const AGAIN_FOR_LEASES: u32 = 20;
+pub(crate) const AGAIN_FOR_LEASES: u32 = 20;
 
 /// Whether the cluster is full, or a quota is used up.
 pub(crate) fn has_no_room(error: &Error) -> bool {
@@ -73,6 +73,22 @@ impl Layouts {
         self.make_chunk(Mutation::FillHole { file, offset, near: self.rack.clone() }, waits).await.map(drop)
     }
 
+    /// Adds a hole up to an offset behind the end of a file, and a chunk there: both, or neither. The last chunk must be
+    /// sealed. Masters of earlier builds add only the hole. Returns the last part that was added, or the one that
+    /// another client has put at the offset.
+    pub async fn add_chunk_at(
+        &self,
+        file: FileId,
+        layout: &Layout,
+        offset: u64,
+        waits: bool,
+    ) -> Result<ChunkInfo> {
+        match self.make_chunk(Mutation::FillHole { file, offset, near: self.rack.clone() }, waits).await {
+            Err(Error::Refused(r)) if r.code == Code::BeyondEnd => self.extend(file, layout, offset).await,
+            reply => unpack!(reply?, Chunk, "add a chunk behind a hole"),
+        }
+    }
+
     /// Size at which a new chunk is full. The masters reported it when the file was opened, but the remaining
     /// quota may have changed since then.
     pub async fn chunk_bytes(&self, file: FileId, index: u32, before: u64) -> u64 {
@@ -84,7 +100,7 @@ impl Layouts {
     }
 
     /// Called after no server could take a chunk. It returns when that may have changed.
-    pub async fn wait_for_room(&self, refusal: Refusal, waits: bool, deadline: Instant) -> Result<()> {
+    async fn wait_for_room(&self, refusal: Refusal, waits: bool, deadline: Instant) -> Result<()> {
         let stores = self.io.stores().await?;
         if stores.iter().any(|s| s.up && !has_space(s.capacity, s.used, CHUNK_BYTES_MAX)) {
             if !self.io.pause_for_space(deadline).await {

@@ -3,6 +3,7 @@
 //! end.
 
 use super::Layouts;
+use super::allocation::has_no_room;
 use crate::chunk::control::GONE;
 use crate::masters::unpack;
 use crate::{CachedStat, Error, ExactStat, Result};
@@ -42,6 +43,14 @@ impl Layouts {
         match self.remove_data(file, Mutation::Empty { file, only, chunk: again, near }, has.to_vec()).await {
             Err(Error::Refused(r)) if r.code == Code::WrongChunkIndex => Ok(None),
             reply => Ok(Some(CachedStat::of_reply(reply?, "empty a file")?.into_new())),
+        }
+    }
+
+    /// Like `empty`, with a new chunk if there is space for one. A truncation itself needs no space.
+    pub async fn empty_for_more(&self, file: FileId, has: &[ChunkInfo]) -> Result<Option<ExactStat>> {
+        match self.empty(file, has, true).await {
+            Err(refusal) if has_no_room(&refusal) => self.empty(file, has, false).await,
+            done => done,
         }
     }
 

@@ -5,10 +5,12 @@
 use crate::masters::Masters;
 use crate::support::boot_time::boot_time;
 use crate::{Attr, Error, FileKind, Result};
-use common::wire::client_master::{DESCRIBED, Mutation, OVERWRITING_MS, REPORT_FILES_MAX, WriteReport};
-use common::{FileId, Span, Time};
+use common::wire::client_master::{
+    DESCRIBED, MasterReply, Mutation, OVERWRITING_MS, REPORT_FILES_MAX, WriteReport,
+};
+use common::{Code, FileId, Refusal, Span, Time};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 
 /// How long reports wait for others.
@@ -36,6 +38,34 @@ pub(crate) fn is_described(attr: &Attr) -> bool {
     attr.kind == FileKind::File && attr.device & DESCRIBED != 0
 }
 
+/// Tells the author of a report whether the masters have refused it for good.
+#[derive(Clone, Default)]
+pub(crate) struct Receipt(Arc<OnceLock<Refusal>>);
+
+impl Receipt {
+    /// Returns the refusal, if there is one so far. After `Reports::send` has succeeded, the result is final.
+    pub fn check(&self) -> Result<()> {
+        self.0.get().map_or(Ok(()), |refusal| Err(refusal.clone().into()))
+    }
+
+    fn refuse(&self, refusal: &Refusal) {
+        self.0.get_or_init(|| refusal.clone());
+    }
+}
+
+/// A report that the masters have not answered yet. It can stand for several of one file.
+struct Queued {
+    report: WriteReport,
+    /// Never empty.
+    receipts: Vec<Receipt>,
+}
+
+/// Adds to a report what only an earlier one of the same file has.
+fn merge(earlier: &WriteReport, later: &WriteReport) -> WriteReport {
+    let (open, mtime_ns) = (later.open.or(earlier.open), later.mtime_ns.or(earlier.mtime_ns));
+    WriteReport { file: later.file, open, mtime_ns }
+}
+
 /// The reports of a client.
 pub(crate) struct Reports {
     masters: Arc<Masters>,
@@ -46,12 +76,14 @@ pub(crate) struct Reports {
 
 #[derive(Default)]
 struct State {
-    waiting: HashMap<FileId, WriteReport>,
+    waiting: HashMap<FileId, Queued>,
     /// Reported times, and when the masters confirmed them; `None` while the report is being sent.
     sent_times: HashMap<FileId, (i64, Option<Instant>)>,
     /// Files that may be overwritten without a report until this time, by `boot_time`. The masters count their next report
     /// as the last one.
     overwriting: HashMap<FileId, Time>,
+    /// Whether the masters have not known `Overwriting` since they last answered a report.
+    lacks_announcements: bool,
     /// When the last report of a file was created.
     made: HashMap<FileId, Instant>,
     /// When a task will send the waiting reports.
@@ -61,35 +93,58 @@ struct State {
 }
 
 impl State {
-    fn take(&mut self) -> Vec<WriteReport> {
+    fn add(&mut self, report: WriteReport) -> Receipt {
+        let new = || Queued { report: report.clone(), receipts: vec![Receipt::default()] };
+        let queued = self.waiting.entry(report.file).or_insert_with(new);
+        queued.report = merge(&queued.report, &report);
+        queued.receipts[0].clone()
+    }
+
+    fn take(&mut self) -> Vec<Queued> {
         let now = Instant::now();
         self.sent_times.retain(|_, (_, at)| at.is_none_or(|at| now.duration_since(at) < REMEMBERED));
         self.overwriting.retain(|_, until| *until > boot_time());
         self.made.retain(|_, at| now.duration_since(*at) < REMEMBERED);
         let files: Vec<FileId> = self.waiting.keys().copied().take(REPORT_FILES_MAX).collect();
-        let reports: Vec<WriteReport> = files.iter().filter_map(|file| self.waiting.remove(file)).collect();
-        for report in reports.iter().filter(|report| report.mtime_ns.is_some()) {
-            self.overwriting.remove(&report.file);
+        let taken: Vec<Queued> = files.iter().filter_map(|file| self.waiting.remove(file)).collect();
+        for Queued { report, .. } in &taken {
+            if let Some(mtime_ns) = report.mtime_ns {
+                self.overwriting.remove(&report.file);
+                // Entered here at once, so that the times can always be found.
+                self.sent_times.insert(report.file, (mtime_ns, None));
+            }
         }
-        // Entered here at once, so that the times can always be found.
-        self.sent_times.extend(reports.iter().filter_map(|r| Some((r.file, (r.mtime_ns?, None)))));
-        reports
+        taken
     }
 
-    /// Records that the masters have confirmed these reports.
-    fn on_confirmed(&mut self, reports: &[WriteReport]) {
+    /// Records the masters' answer to these reports. `refusal_of` tells which they have not taken, and why.
+    fn on_answered(&mut self, sent: Vec<Queued>, refusal_of: impl Fn(FileId) -> Option<Refusal>) {
         let now = Instant::now();
-        self.unanswered = None;
-        for report in reports {
-            if let Some((_, at)) = self.sent_times.get_mut(&report.file) {
+        (self.unanswered, self.lacks_announcements) = (None, false);
+        for Queued { report: WriteReport { file, mtime_ns, .. }, receipts } in sent {
+            if let Some(refusal) = refusal_of(file) {
+                receipts.iter().for_each(|receipt| receipt.refuse(&refusal));
+                // A length alone is only a hint, which also readers give.
+                if mtime_ns.is_some() {
+                    self.sent_times.remove(&file);
+                    tracing::warn!(%file, %refusal, "a file was written to, but the masters refuse to change its time");
+                }
+            } else if let Some((_, at)) = self.sent_times.get_mut(&file) {
                 *at = Some(now);
             }
         }
     }
 
-    fn put_back(&mut self, reports: Vec<WriteReport>) {
-        for report in reports {
-            self.waiting.entry(report.file).or_insert(report);
+    fn put_back(&mut self, sent: Vec<Queued>) {
+        for mut queued in sent {
+            if let Some(later) = self.waiting.remove(&queued.report.file) {
+                queued.report = merge(&queued.report, &later.report);
+                queued.receipts.extend(later.receipts);
+                // Receipts that nobody holds would pile up while the masters are away.
+                queued.receipts.retain(|receipt| Arc::strong_count(&receipt.0) > 1);
+                queued.receipts.push(Receipt::default());
+            }
+            self.waiting.insert(queued.report.file, queued);
         }
     }
 }
@@ -104,25 +159,31 @@ impl Reports {
     }
 
     /// Queues a report, which is sent a little later.
-    pub async fn queue(self: &Arc<Self>, report: WriteReport) {
-        self.queue_within(GATHER, report).await;
+    pub async fn queue(self: &Arc<Self>, report: WriteReport) -> Receipt {
+        self.queue_within(GATHER, report).await
     }
 
     /// Queues a report, which is sent within this time.
-    pub async fn queue_within(self: &Arc<Self>, wait: Duration, report: WriteReport) {
-        let (now, is_due, is_full) = {
+    pub async fn queue_within(self: &Arc<Self>, wait: Duration, report: WriteReport) -> Receipt {
+        if report.file.is_in_snapshot() {
+            // The masters would refuse the reports of all other files together with this one.
+            let receipt = Receipt::default();
+            receipt.refuse(&Refusal::new(Code::ReadOnly, report.file));
+            return receipt;
+        }
+        let (receipt, now, is_due, is_full) = {
             let (mut reports, now) = (self.state(), Instant::now());
             reports.made.insert(report.file, now);
             if report.mtime_ns.is_some() {
                 // Writes from now on are not part of this report, and need one of their own.
                 reports.overwriting.remove(&report.file);
             }
-            reports.waiting.insert(report.file, report);
+            let receipt = reports.add(report);
             let is_due = reports.due.is_some_and(|due| due <= now + wait);
             if !is_due {
                 reports.due = Some(now + wait);
             }
-            (now, is_due, reports.waiting.len() >= FILES_MAX)
+            (receipt, now, is_due, reports.waiting.len() >= FILES_MAX)
         };
         if !is_due {
             let reports = self.clone();
@@ -132,6 +193,7 @@ impl Reports {
             // After an error, a background task tries again.
             let _ = self.send().await;
         }
+        receipt
     }
 
     /// Sends the waiting reports at this time, unless another task does that earlier.
@@ -176,16 +238,24 @@ impl Reports {
     async fn send_all(&self) -> Result<()> {
         let _alone = self.sending.lock().await;
         loop {
-            let reports = self.state().take();
-            if reports.is_empty() {
+            let sent = self.state().take();
+            if sent.is_empty() {
                 return Ok(());
             }
             self.state().unanswered.get_or_insert_with(Instant::now);
-            match self.masters.mutate(Mutation::ReportWrites { files: reports.clone() }).await {
-                // A refusal is final: a retry would be refused again.
-                Ok(_) | Err(Error::Refused(_)) => self.state().on_confirmed(&reports),
+            let files = sent.iter().map(|queued| queued.report.clone()).collect();
+            match self.masters.mutate(Mutation::ReportWrites { files }).await {
+                Ok(MasterReply::Orphans(left_out)) => self.state().on_answered(sent, |file| {
+                    let about = format_args!("{file} is deleted, or has left the directory of this client");
+                    left_out.contains(&file).then(|| Refusal::new(Code::NoSuchFileId, about))
+                }),
+                Ok(_) => self.state().on_answered(sent, |_| None),
+                // A retry would be refused again, unless only space is missing.
+                Err(Error::Refused(refusal)) if refusal.code != Code::MasterFull => {
+                    self.state().on_answered(sent, |_| Some(refusal.clone()))
+                }
                 Err(error) => {
-                    self.state().put_back(reports);
+                    self.state().put_back(sent);
                     return Err(error);
                 }
             }
@@ -198,12 +268,25 @@ impl Reports {
         self.masters.mutate(Mutation::BeginWrite { file, mtime_ns: nanos(SystemTime::now()) }).await.map(drop)
     }
 
-    /// Tells the masters that a file will be overwritten, so that its writes need no report for a while.
-    pub async fn begin_overwriting(&self, file: FileId, mtime_ns: i64) -> Result<()> {
+    /// Tells the masters that a file will be overwritten, unless they know that. Its writes then need no report for a
+    /// while. Masters of earlier builds learn of them only from the report.
+    ///
+    /// # Errors
+    /// The masters refuse, or do not answer. The file must not be overwritten then, since its times might never change.
+    pub async fn announce_overwrites(&self, file: FileId, mtime_ns: i64) -> Result<()> {
+        if self.is_overwriting(file) || self.state().lacks_announcements {
+            return Ok(());
+        }
         let now = boot_time();
         let sent = || self.state().sent_times.get(&file).copied();
         let before = sent();
-        self.masters.mutate(Mutation::Overwriting { file, mtime_ns: Some(mtime_ns) }).await?;
+        match self.masters.mutate(Mutation::Overwriting { file, mtime_ns: Some(mtime_ns) }).await {
+            Err(Error::Refused(r)) if matches!(r.code, Code::UnknownVersion | Code::BadBody) => {
+                self.state().lacks_announcements = true;
+                return Ok(());
+            }
+            announced => announced?,
+        };
         // A report that was on its way has ended this.
         if before == sent() && before.is_none_or(|(_, confirmed)| confirmed.is_some()) {
             self.state().overwriting.insert(file, now + OVERWRITING_TRUSTED);
@@ -219,7 +302,7 @@ impl Reports {
     /// See `Client::reported_mtime`.
     pub fn reported_mtime(&self, file: FileId) -> Option<i64> {
         let reports = self.state();
-        let waits = reports.waiting.get(&file).and_then(|report| report.mtime_ns);
+        let waits = reports.waiting.get(&file).and_then(|queued| queued.report.mtime_ns);
         let told =
             reports.sent_times.get(&file).filter(|(_, at)| at.is_none_or(|at| at.elapsed() < REMEMBERED));
         waits.or(told.map(|(mtime_ns, _)| *mtime_ns))
@@ -228,7 +311,7 @@ impl Reports {
     /// See `Client::unconfirmed_mtime`.
     pub fn unconfirmed_mtime(&self, file: FileId, asked: Instant) -> Option<i64> {
         let reports = self.state();
-        let waits = reports.waiting.get(&file).and_then(|report| report.mtime_ns);
+        let waits = reports.waiting.get(&file).and_then(|queued| queued.report.mtime_ns);
         let told = reports.sent_times.get(&file).filter(|(_, at)| at.is_none_or(|at| at >= asked));
         waits.or(told.map(|(mtime_ns, _)| *mtime_ns))
     }
@@ -243,8 +326,8 @@ impl Reports {
         let _alone = self.sending.lock().await;
         let mut reports = self.state();
         reports.sent_times.remove(&file);
-        if let Some(report) = reports.waiting.get_mut(&file) {
-            report.mtime_ns = None;
+        if let Some(queued) = reports.waiting.get_mut(&file) {
+            queued.report.mtime_ns = None;
         }
     }
 }

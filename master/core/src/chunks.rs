@@ -18,7 +18,7 @@ use common::wire::client_master::{ChunkReport, Policy};
 use common::wire::strips::CodedConfig;
 use common::{ChunkHandle, Code, Epoch, FileId, Mutant, Refusal, ServerId, SessionId, StoreId};
 use holders::Holders;
-use placement::{PlacementRequest, place};
+use placement::{PlacementRequest, Room, place_within};
 use table::Coding;
 
 impl Metadata {
@@ -97,6 +97,7 @@ impl Metadata {
         policy: &Policy,
         near: &str,
         salt: u64,
+        room: Room,
     ) -> Answer<ChunkHandle> {
         let want = policy.replication.expect("an effective policy is complete");
         let wish = PlacementRequest {
@@ -106,7 +107,7 @@ impl Metadata {
             near,
             salt,
         };
-        let members = place(self, &wish);
+        let members = place_within(self, &wish, room);
         let about = format_args!("{} of {want} replicas could be placed", members.len());
         require(members.len() >= MIN_REPLICAS.min(want as usize), Code::NoServers, about)?;
         members.iter().for_each(|id| self.stores.on_placed(*id, self.clock_ns));

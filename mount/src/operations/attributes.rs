@@ -49,7 +49,7 @@ impl Mount {
             }
             if let Some(file) = self.handles.get(id) {
                 // Programs mostly set attributes after their last write. The data is sent now, so that
-                // the close waits less.
+                // the close waits less. The file remembers an error for `fsync` and `close`.
                 let _ = file.send_gathered().await;
             }
             (self.pending.flush_delayed_for(&[], &[id]).await?, None)
@@ -66,14 +66,18 @@ impl Mount {
             return Ok(attr);
         }
         self.pending.send_deferred(id).await;
-        if changes.mtime != SetTime::Keep {
-            match self.handles.get(id) {
-                Some(file) => file.forget_time().await,
-                None => self.client.forget_mtime(id).await,
+        let change = async {
+            let asked = Instant::now();
+            while_wanted(self.client.change(inode_path(id), changes)).await.map(|known| (known, asked))
+        };
+        let (known, asked) = match self.handles.get(id) {
+            _ if changes.mtime == SetTime::Keep => change.await?,
+            Some(file) => file.set_time_by(change).await?,
+            None => {
+                self.client.forget_mtime(id).await;
+                change.await?
             }
-        }
-        let asked = Instant::now();
-        let known = while_wanted(self.client.change(inode_path(id), changes)).await?;
+        };
         Ok(self.exact_stat(known, asked).await?.attr)
     }
 

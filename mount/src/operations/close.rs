@@ -68,20 +68,16 @@ impl Mount {
         let mount = self.clone();
         Some(async move {
             if is_delayed {
-                // Otherwise, its bytes are being sent.
-                if mount.pending.is_written_since_close(id) {
-                    let _ = mount.flush(id, KnownErrors::ALL).await;
-                }
+                let flushed = match mount.pending.is_written_since_close(id) {
+                    true => mount.flush(id, KnownErrors::ALL).await,
+                    // Its bytes are being sent.
+                    false => Ok(()),
+                };
                 mount.close(id, handle);
-                return Ok(());
+                return flushed;
             }
             // The program may have written through a mapping after its last close.
             let flushed = mount.flush(id, KnownErrors::ALL).await;
-            if let Ok(open) = mount.open_file(id)
-                && let Err(error) = open.end_emptying().await
-            {
-                tracing::warn!(%error, file = %id, "cannot tell the masters that a file was emptied");
-            }
             mount.locks.unlock_handle(id, handle.0).await;
             mount.close(id, handle);
             flushed
@@ -89,8 +85,7 @@ impl Mount {
     }
 
     pub async fn fsync(&self, id: FileId, handle: FileHandle) -> Outcome<()> {
-        let file = self.sync(id, handle).await?;
-        file.end_emptying().await?;
+        self.sync(id, handle).await?;
         self.pending.flush_all().await?;
         self.settle(id);
         Ok(())
@@ -132,6 +127,17 @@ impl Mount {
             self.handles.mark_errors_known(id, handle.0);
         }
         synced
+    }
+
+    /// The same for a write that has to be durable. It does not fail for these errors, which `fsync` still returns.
+    pub(super) async fn sync_write(
+        &self,
+        id: FileId,
+        handle: FileHandle,
+        earlier: KnownErrors,
+    ) -> Outcome<()> {
+        let synced = self.sync_for(id, earlier.max(self.handles.known_errors(id, handle.0))).await;
+        synced.map(drop).inspect_err(|_| self.handles.mark_errors_known(id, handle.0))
     }
 
     /// Makes everything durable that was written through the file. `close` returns errors of earlier writes,

@@ -73,6 +73,9 @@ impl Mount {
             let Some(seen) = seen else { return Ok(None) };
             mount.open_new(&seen, handle).await;
             // Only this mount knows the file.
+            let (id, pending) = (seen.attr.file, Arc::downgrade(&mount.pending));
+            let is_unnamed = move || pending.upgrade().is_some_and(|pending| pending.has_unsent_name(id));
+            mount.open_file(id)?.keep_private_while(is_unnamed);
             mount.begin_change(seen.attr.file, Unsaved::Data);
             if with_chunk {
                 mount.pending.pin_until_named(seen.attr.file);

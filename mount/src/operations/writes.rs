@@ -6,7 +6,7 @@ use crate::operations::Mount;
 use crate::view::file_views::{Overwriting, Writing};
 use bytes::Bytes;
 use client::file_view::WritePath;
-use client::{Gathered, Unsaved};
+use client::{Gathered, KnownErrors, Unsaved};
 use common::FileId;
 use fuser::FileHandle;
 use futures::future::{Either, FutureExt};
@@ -149,14 +149,17 @@ impl Mount {
             self.pending.send_deferred(id).await;
             check_wanted()?;
         }
-        match flags & libc::O_APPEND != 0 {
+        let appends = flags & libc::O_APPEND != 0;
+        // A program repeats a write that has failed, so it must not get the error of another one. A record has its own result.
+        let others = if appends { KnownErrors::ALL } else { file.known_errors() };
+        match appends {
             true => _ = file.append(data).await?,
             false if flags & libc::O_DIRECT != 0 => file.write_visibly(offset, data).await?,
             false => file.write(offset, data).await?,
         }
         self.pending.on_written(id, offset.saturating_add(data.len() as u64));
         if flags & (libc::O_SYNC | libc::O_DSYNC) != 0 || self.cache == Cache::Strict {
-            self.sync(id, handle).await?;
+            self.sync_write(id, handle, others).await?;
             self.pending.flush_all().await?;
         }
         Ok(())
@@ -244,14 +247,16 @@ impl Mount {
         self.forget_contents(id);
         let _guard = self.pending.flush_for(&[], &[id]).await?;
         check_wanted()?;
-        if mode & ZEROING != 0 {
-            file.zero(range.clone()).await?;
-        }
+        let others = file.known_errors();
+        // A quota can refuse this step, and the data must be unchanged then.
         if mode & libc::FALLOC_FL_KEEP_SIZE == 0 {
             file.extend(range.end).await?;
         }
+        if mode & ZEROING != 0 {
+            file.zero(range).await?;
+        }
         if self.cache == Cache::Strict {
-            self.sync(id, handle).await?;
+            self.sync_write(id, handle, others).await?;
         }
         Ok(())
     }

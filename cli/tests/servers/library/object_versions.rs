@@ -118,27 +118,122 @@ fn metadata_that_is_set_after_the_last_write_stays() {
     });
 }
 
+async fn limit_bytes(client: &Client, directory: &[u8], bytes: u64) {
+    client.set_quota(directory, client::Quota { bytes: Some(bytes), ..Default::default() }).await.unwrap();
+}
+
 #[test]
-fn a_write_that_finds_no_space_leaves_the_metadata() {
+fn a_write_that_finds_no_space_leaves_the_data_and_the_metadata() {
     let c = SharedClient::new();
     c.runtime.block_on(async {
         let (bucket, path) = (c.client.bucket(&c.path("")), c.path("k"));
         put_described(&bucket, Some(TAG)).await;
-        c.client
-            .set_quota(&c.path(""), client::Quota { bytes: Some(3), ..Default::default() })
-            .await
-            .unwrap();
-        for way in 0..4 {
+        let before = bucket.stat(b"k").await.unwrap().info.version;
+        // The writes begin at the end, before it, and behind a hole for which the quota is just enough.
+        for (offset, way) in [(3, 0), (3, 1), (3, 2), (3, 3), (1, 0), (1, 1), (10, 0), (10, 1)] {
+            limit_bytes(&c.client, &c.path(""), offset.max(3)).await;
             let written = match way {
-                0 => open(&c.client, &path).await.write(3, b"new").await,
-                1 => open(&c.client, &path).await.append(b"new").await.map(drop),
-                2 => c.client.write_at(&path, 3, b"new").await,
+                0 => open(&c.client, &path).await.write_through(offset, b"new").await,
+                1 => c.client.write_at(&path, offset, b"new").await,
+                2 => open(&c.client, &path).await.append(b"new").await.map(drop),
                 _ => async { c.client.appender(&path).await?.append(b"new").await.map(drop) }.await,
             };
-            assert_eq!(written.unwrap_err().code(), Some(Code::QuotaExceeded), "{way}");
+            assert_eq!(written.unwrap_err().code(), Some(Code::QuotaExceeded), "{offset}, {way}");
             let found = bucket.stat(b"k").await.unwrap();
-            assert_eq!((found.info.tag, found.attributes.len()), (Some(TAG), 1), "{way}");
+            let found = (found.info.version, found.info.tag, found.attributes.len());
+            assert_eq!(found, (before, Some(TAG), 1), "{offset}, {way}");
+            assert_eq!(c.client.read(&path).await.unwrap(), b"old", "{offset}, {way}");
         }
+    });
+}
+
+#[test]
+fn an_overwrite_of_an_open_chunk_changes_time_and_version_although_its_writer_dies() {
+    let c = SharedClient::new();
+    c.runtime.block_on(async {
+        let (bucket, path) = (c.client.bucket(&c.path("")), c.path("k"));
+        c.client.create(&path, true).await.unwrap();
+        write_and_die(&c.client, &path, 0, b"old").await;
+        let file = open(&c.client, &path).await;
+        // The writer learns of this data only by a lookup.
+        write_and_die(&c.client, &path, 3, b"old").await;
+        let asked = std::time::Instant::now();
+        file.exact_stat(c.client.lookup_with_chunk(&path).await.unwrap(), asked).await.unwrap();
+        let old = bucket.stat(b"k").await.unwrap().info;
+        file.write_through(3, b"new").await.unwrap();
+        drop(file);
+        let new = bucket.stat(b"k").await.unwrap().info;
+        assert!(new.version != old.version && new.mtime_ns != old.mtime_ns);
+    });
+}
+
+#[test]
+fn a_write_gets_its_time_although_a_later_change_is_refused() {
+    let c = SharedClient::new();
+    c.runtime.block_on(async {
+        let path = c.path("k");
+        limit_bytes(&c.client, &c.path(""), 1000).await;
+        c.client.create(&path, true).await.unwrap();
+        for (offset, truncates) in [(0, true), (1, false)] {
+            c.client.set_attr(&path, None, Some(7)).await.unwrap();
+            let file = open(&c.client, &path).await;
+            file.write(offset, b"x").await.unwrap();
+            match truncates {
+                true => _ = file.truncate(2000, false).await.unwrap_err(),
+                false => file.set_time_by(async { Err::<(), ()>(()) }).await.unwrap_err(),
+            }
+            file.report().await.unwrap();
+            assert_ne!(c.client.lookup(&path).await.unwrap().mtime_ns, 7, "{truncates}");
+        }
+    });
+}
+
+/// A listing reports the lengths that the masters lack, in one request with the times of writes.
+#[test]
+fn listings_do_not_cost_a_write_its_time() {
+    let c = SharedClient::new();
+    c.runtime.block_on(async {
+        let path = c.path("k");
+        c.client.create(&path, true).await.unwrap();
+        write_and_die(&c.client, &path, 0, b"old").await;
+        c.client.take_snapshot(&c.path(""), b"s").await.unwrap();
+        let mut appender = c.client.appender(&path).await.unwrap();
+        for listed in [".snapshot/s", ""] {
+            c.client.set_attr(&path, None, Some(7)).await.unwrap();
+            appender.append(b"more").await.unwrap();
+            c.client.list_exact(&c.path(listed)).await.unwrap();
+            c.client.send_reports().await.unwrap();
+            assert_ne!(c.client.lookup(&path).await.unwrap().mtime_ns, 7, "{listed:?}");
+        }
+        c.client.delete_snapshot(&c.path(""), b"s").await.unwrap();
+    });
+}
+
+#[test]
+fn a_limited_client_learns_that_it_cannot_change_the_time_of_a_file_that_has_left_its_directory() {
+    let c = TestCluster::start(1, 1);
+    wait_for_latest_rules(&c.runtime, &c.client);
+    c.ok(&["admin", "policy", "/", "--replication", "1"]);
+    c.ok(&["mkdir", "/in"]);
+    c.done(c.scratch(), &["admin", "client", "add", "limited", "--path", "/in"]);
+    let credential = client::read_client_file(&c.scratch().join("limited.toml")).unwrap();
+    c.runtime.block_on(async {
+        let limited = Client::connect(Config::of_file(&credential).unwrap()).await.unwrap();
+        let mut staying = limited.appender(b"/in/stays").await.unwrap();
+        limited.create(b"/in/leaves", true).await.unwrap();
+        let leaving = open(&limited, b"/in/leaves").await;
+        leaving.write_through(0, b"old").await.unwrap();
+        c.client.rename(b"/in/leaves", b"/left", false).await.unwrap();
+        c.client.set_attr(b"/in/stays", None, Some(7)).await.unwrap();
+
+        staying.append(b"record").await.unwrap();
+        assert_eq!(leaving.report().await.unwrap_err().code(), Some(Code::NoSuchFileId));
+        leaving.sync().await.unwrap_err();
+        assert_ne!(c.client.lookup(b"/in/stays").await.unwrap().mtime_ns, 7);
+        staying.close().await.unwrap();
+
+        assert_eq!(leaving.write_through(0, b"new").await.unwrap_err().code(), Some(Code::NoSuchFileId));
+        assert_eq!(c.client.read(b"/left").await.unwrap(), b"old");
     });
 }
 

@@ -1,4 +1,4 @@
-//! Programs that empty files on a mount while the cluster is full. The mount then defers the truncation.
+//! Programs that empty files on a mount while the cluster is full. No later refusal takes a truncation back.
 
 use crate::support::mounted_cluster::{MountedCluster, Two};
 use crate::support::needs::{Need, require};
@@ -7,9 +7,8 @@ use common::limits::{CHUNK_BYTES_MAX, has_space};
 use ops::cluster::{Cluster, Spec};
 use std::fs::{self, File};
 use std::io::Write;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::process::Command;
-use std::time::SystemTime;
 
 /// Two mounts of a small cluster with these files, which contain "old\n" in a sealed chunk.
 fn cluster_with(names: &[&str]) -> Two<Cluster> {
@@ -50,86 +49,76 @@ fn wait_for_masters(two: &Two<Cluster>) {
 
 /// Shells ignore errors of `close`.
 #[test]
-fn a_write_to_a_full_cluster_fails_and_keeps_the_old_data() {
+fn a_full_cluster_takes_new_contents_of_small_files_and_refuses_other_writes_at_once() {
     if !require(&[Need::Fuse]) {
         return;
     }
-    let two = cluster_with(&["state", "log", "appended", "shortened", "sparse", "d/in_snapshot"]);
+    let two = cluster_with(&["state", "log", "appended", "shortened", "sparse", "kept", "d/in_snapshot"]);
     ["appended", "shortened", "d/in_snapshot"].iter().for_each(|name| append(&two, name));
-    File::options().write(true).open(two.a("sparse")).unwrap().set_len(100).unwrap();
+    let open = |path| File::options().read(true).write(true).open(path).unwrap();
+    open(two.a("sparse")).set_len(100).unwrap();
     two.a.runtime.block_on(two.a.client.take_snapshot(b"/d", b"s")).unwrap();
+    File::create(two.a("empty")).unwrap();
+    two.a.runtime.block_on(two.a.client.truncate(b"/empty", 0)).unwrap();
     fill(&two);
+    wait_for_masters(&two);
     let shell = |script: &str| {
         Command::new("sh").args(["-c", script]).current_dir(&two.a.point).status().unwrap().success()
     };
-    // The store is full. Until the masters know that, a few bytes may still be accepted.
-    let kept = if shell("echo new > state") { "new\n" } else { "old\n" };
     let has = |name: &str, data: &str| {
-        // The kernel releases a file only after `close` has returned.
-        until("the mount still shows the file as empty", || fs::read_to_string(two.a(name)).unwrap() == data);
-        assert_eq!(fs::read_to_string(two.b(name)).unwrap(), data, "{name}");
+        assert_eq!(
+            [two.a(name), two.b(name)].map(|path| fs::read_to_string(path).unwrap()),
+            [data; 2],
+            "{name}"
+        );
     };
-    has("state", kept);
-    wait_for_masters(&two);
-    for name in ["state", "made", "appended", "sparse", "d/in_snapshot"] {
-        assert!(!shell(&format!("echo newer > {name}")), "{name}");
+    for name in ["state", "appended", "d/in_snapshot"] {
+        assert!(shell(&format!("echo new > {name}")), "{name}");
+        has(name, "new\n");
     }
-    has("state", kept);
-    has("appended", "old\nmore\n");
-    has("d/in_snapshot", "old\nmore\n");
+    // The reserve is only for a file that gives up a chunk in the same step. One that ends with a hole takes two.
+    for name in ["made", "empty", "sparse"] {
+        assert!(!shell(&format!("echo new > {name}")), "{name}");
+        has(name, "");
+    }
 
     // The mount knows two chunks of this file, but it has lost the second one.
-    let outdated = File::options().read(true).write(true).open(two.a("shortened")).unwrap();
+    let outdated = open(two.a("shortened"));
     outdated.read_exact_at(&mut [0; 9], 0).unwrap();
-    File::options().write(true).open(two.b("shortened")).unwrap().set_len(2).unwrap();
+    open(two.b("shortened")).set_len(2).unwrap();
     outdated.set_len(0).unwrap();
-    assert!(outdated.write_at(b"new", 0).is_err());
-    drop(outdated);
-    has("shortened", "ol");
+    outdated.write_all_at(b"new", 0).and_then(|()| outdated.sync_all()).unwrap();
+    has("shortened", "new");
 
-    // To empty a file needs no space.
-    for name in ["log", "appended"] {
-        assert!(shell(&format!(": > {name}")));
-        let lengths = || [two.a(name), two.b(name)].map(|path| fs::read(path).unwrap().len());
-        until("the file is not emptied", || lengths() == [0, 0]);
+    // Others see a truncation while the file is still open.
+    let _emptied = File::create(two.a("log")).unwrap();
+    has("log", "");
+
+    let durable = File::options().write(true).custom_flags(libc::O_SYNC).open(two.a("kept")).unwrap();
+    for offset in [1, 4, 1 << 20] {
+        assert_eq!(durable.write_at(b"longer", offset).unwrap_err().raw_os_error(), Some(libc::ENOSPC));
+        has("kept", "old\n");
     }
 }
 
+/// Programs commit by a truncation, or erase a secret before they let others read the file.
 #[test]
-fn a_truncation_that_waits_for_space_undoes_nothing_that_another_machine_does_after_it() {
+fn a_file_stays_empty_if_not_even_the_reserve_has_a_chunk_for_it() {
     if !require(&[Need::Fuse]) {
         return;
     }
-    let two = cluster_with(&["shortened", "overwritten", "touched", "locked"]);
+    let two = cluster_with(&["journal"]);
+    let mut growing = File::create(two.a("growing")).unwrap();
+    growing.write_all(b"x").and_then(|()| growing.sync_all()).unwrap();
     fill(&two);
-    wait_for_masters(&two);
-    let other = |name: &str| File::options().write(true).open(two.b(name)).unwrap();
-    let stored =
-        |name: &str| two.a.runtime.block_on(two.a.client.read(format!("/{name}").as_bytes())).unwrap();
-
-    let emptied = File::create(two.a("shortened")).unwrap();
-    other("shortened").set_len(2).unwrap();
-    assert!(emptied.sync_all().is_err(), "the truncation was given up without an error");
-    assert_eq!(stored("shortened"), b"ol");
-
-    // From the second time on, synced overwrites leave the file's time as it is.
-    let writer = other("overwritten");
-    let overwrite = |byte: &[u8]| writer.write_all_at(byte, 0).and_then(|()| writer.sync_all()).unwrap();
-    overwrite(b"1");
-    overwrite(b"2");
-    let emptied = File::create(two.a("overwritten")).unwrap();
-    overwrite(b"3");
-    assert!(emptied.sync_all().is_err(), "the truncation was given up without an error");
-    assert_eq!(stored("overwritten"), b"3ld\n");
-
-    // After these calls, it does not wait any more.
-    let emptied = File::create(two.a("touched")).unwrap();
-    emptied.set_modified(SystemTime::UNIX_EPOCH).unwrap();
-    assert_eq!(stored("touched"), b"");
-    let (first, second) = (File::options().write(true).open(two.a("locked")).unwrap(), other("locked"));
-    first.lock().unwrap();
-    first.set_len(0).unwrap();
-    first.unlock().unwrap();
-    second.lock().unwrap();
-    assert_eq!(stored("locked"), b"");
+    growing.write_all(&vec![7; CHUNK_BYTES_MAX as usize - 1]).and_then(|()| growing.sync_all()).unwrap();
+    until("the masters do not learn that the reserve is used", || {
+        let stores = two.a.runtime.block_on(two.a.client.stores()).unwrap();
+        stores.iter().all(|store| store.capacity - store.used < CHUNK_BYTES_MAX)
+    });
+    let mut emptied = File::create(two.a("journal")).unwrap();
+    assert_eq!(fs::read(two.b("journal")).unwrap(), b"");
+    assert_eq!(emptied.write(b"new").unwrap_err().raw_os_error(), Some(libc::ENOSPC));
+    drop(emptied);
+    assert_eq!([two.a("journal"), two.b("journal")].map(|path| fs::read(path).unwrap().len()), [0, 0]);
 }

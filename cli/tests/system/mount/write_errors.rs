@@ -1,10 +1,11 @@
 //! Tests that each program learns of a write that has failed after it had returned.
 
-use crate::support::mounted_cluster::MountedCluster;
+use crate::support::mounted_cluster::{MountedCluster, MountedDirectory};
 use crate::support::needs::{Need, require};
 use client::Quota;
 use std::fs::{self, File, OpenOptions};
-use std::os::unix::fs::FileExt;
+use std::io::Write;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::process::Command;
 
 /// On local file systems, too, `fsync` returns an error once for each open file.
@@ -38,5 +39,25 @@ fn a_program_that_reads_does_not_take_the_error_of_the_one_that_writes() {
         assert!(!is_told(&open()), "{name}: a program that opens the file now");
         assert!(is_told(&other), "{name}: another program that had the file open");
         assert!(!is_told(&other), "{name}: the other one was told");
+    }
+}
+
+/// A program repeats a write that has failed, and would so append its record twice.
+#[test]
+fn a_durable_append_does_not_get_the_error_of_another_program() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    for (options, flags) in [(&[][..], libc::O_SYNC), (&["--strict"], 0)] {
+        let m = MountedDirectory::new(options);
+        let quota = Quota { bytes: Some(1000), ..Default::default() };
+        m.runtime.block_on(m.client.set_quota(&m.path(""), quota)).unwrap();
+        fs::write(m.at("log"), b"one\n").unwrap();
+        let open = |flags| OpenOptions::new().write(true).custom_flags(flags).open(m.at("log")).unwrap();
+        let (mut appender, other) = (open(flags | libc::O_APPEND), open(0));
+        let refused = other.write_all_at(b"x", 1 << 30).and_then(|()| other.sync_all());
+        assert_eq!(refused.unwrap_err().raw_os_error(), Some(libc::EDQUOT), "{options:?}");
+        appender.write_all(b"two\n").unwrap();
+        assert_eq!(fs::read(m.at("log")).unwrap(), b"one\ntwo\n", "{options:?}");
     }
 }

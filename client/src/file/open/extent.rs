@@ -7,7 +7,7 @@ use crate::support::error::check_writable;
 use crate::{ExactStat, Result};
 use client_core::Layout;
 use common::ChunkHandle;
-use common::limits::WRITE_BYTES_MAX;
+use common::limits::{CHUNK_BYTES_MAX, WRITE_BYTES_MAX};
 use common::wire::client_master::ChunkInfo;
 use common::wire::path::inode_path;
 use std::ops::Range;
@@ -16,27 +16,21 @@ use std::time::Instant;
 
 impl OpenFile {
     /// Truncates the file, or extends it with zeros. Returns its new state. With `again`, an emptied file
-    /// also gets space for further writes.
+    /// also gets space for further writes, if there is any.
     pub async fn truncate(&self, length: u64, again: bool) -> Result<ExactStat> {
         check_writable(self.file)?;
         let mut state = self.state.lock().await;
         self.drain(&mut state).await?;
         self.end_announcement(&mut state).await;
-        let layout = match &state.emptied {
-            Some(emptied) if length == 0 && again => Some(Arc::new(Layout::new(emptied.chunks.clone(), 0))),
-            _ => {
-                self.empty_now(&mut state).await?;
-                state.layout.take()
-            }
-        };
+        let layout = state.layout.take();
         state.appender = None;
-        (state.written, state.overwrote, state.made) = (None, false, None);
+        state.made = None;
         self.client.forget_mtime(self.file).await;
         state.bump_version();
         // The file usually has the same chunks as when it was opened a moment ago.
         let emptied = match layout {
             _ if length > 0 => None,
-            known if again => self.empty_if_small(&mut state, known).await?,
+            known if again => self.empty_if_small(known).await?,
             Some(layout) if layout.chunks().len() <= 1 => {
                 self.client.inner.layouts.empty(self.file, layout.chunks(), false).await?
             }
@@ -44,16 +38,42 @@ impl OpenFile {
         };
         let seen = match emptied {
             Some(seen) => seen,
-            None => {
-                let seen = self.client.truncate(&inode_path(self.file), length).await?;
-                state.emptied = None;
-                seen
-            }
+            None => self.client.truncate(&inode_path(self.file), length).await?,
         };
-        state.made = Some(Instant::now());
+        // Only now does the time of the truncation stand for earlier writes. If it fails, they need their report.
+        (state.written, state.overwrote, state.made) = (None, false, Some(Instant::now()));
         state.layout = seen.layout.clone().map(Arc::new);
         state.bump_version();
         Ok(seen)
+    }
+
+    /// Empties a file that will be written to again, and gives it a new chunk in the same step. `None` if it needs an ordinary
+    /// truncation: a large file gives its space up first, since the new data may need it.
+    async fn empty_if_small(&self, known: Option<Arc<Layout>>) -> Result<Option<ExactStat>> {
+        let layouts = &self.client.inner.layouts;
+        let is_small = |layout: &Layout| layout.chunks().len() <= 1 || layout.len() <= CHUNK_BYTES_MAX;
+        let known = match known {
+            Some(known) => known,
+            None => Arc::new(layouts.reported(self.file).await?),
+        };
+        if !is_small(&known) {
+            return Ok(None);
+        }
+        if let Some(seen) = layouts.empty_for_more(self.file, known.chunks()).await? {
+            return Ok(Some(seen));
+        }
+        // The file has other chunks by now, or a snapshot needs the length of the last one.
+        let present = layouts.reported(self.file).await?;
+        if !is_small(&present) {
+            return Ok(None);
+        }
+        if let Some(open) = present.chunks().last().filter(|last| last.config.sealed.is_none()) {
+            match self.client.inner.io.seal(open.config.handle).await {
+                Err(e) if has_chunk_changed(&e) => return Ok(None),
+                sealed => sealed?,
+            };
+        }
+        layouts.empty_for_more(self.file, present.chunks()).await
     }
 
     /// Makes the file at least this long, with zeros at its end. What others append at the same time stays.
@@ -61,7 +81,6 @@ impl OpenFile {
         check_writable(self.file)?;
         let mut state = self.state.lock().await;
         self.drain(&mut state).await?;
-        self.empty_now(&mut state).await?;
         // Others may have truncated the file.
         state.layout = None;
         if self.layout(&mut state).await?.len() < length {
@@ -96,7 +115,6 @@ impl OpenFile {
         check_writable(self.file)?;
         {
             let mut state = self.state.lock().await;
-            self.mark_written(&mut state);
             self.drain(&mut state).await?;
             let layout = self.layout(&mut state).await?;
             let is_whole = |c: &&ChunkInfo| {
@@ -109,6 +127,7 @@ impl OpenFile {
             // An answer from before this does not count any more.
             state.bump_version();
             punched?;
+            self.mark_written(&mut state);
         }
         let mut end = range.start;
         while let Some(data) = self.seek(end, true).await?.filter(|data| *data < range.end) {
@@ -145,7 +164,6 @@ impl OpenFile {
         }
         let mut state = self.state.lock().await;
         self.drain(&mut state).await?;
-        self.empty_now(&mut state).await?;
         if !self.ends(&mut state, at).await? {
             return Ok(0);
         }

@@ -86,6 +86,9 @@ impl OpenFile {
                 place => place?,
             };
             let Some((config, within, room)) = place else { continue };
+            if at < self.layout(state).await?.len() {
+                self.begin_overwrite(state, &config).await?;
+            }
             let part = data.split_to(data.len().min(room as usize).min(WRITE_BYTES_MAX));
             let range = at..at + part.len() as u64;
             at = range.end;
@@ -133,18 +136,14 @@ impl OpenFile {
         let last = layout.chunks().last();
         let open = last.filter(|c| c.config.sealed.is_none() && at >= c.start);
         if let Some(chunk) = open.filter(|c| at - c.start < state.chunk_bytes) {
-            // The report will have no time, so the new data would keep the version of the old.
-            state.overwrote |= at < layout.len() && state.keeps_time;
             let within = at - chunk.start;
             return Ok(Some((chunk.config.clone(), within, state.chunk_bytes - within)));
         }
         if at < layout.len() {
-            state.overwrote = true;
             let index = layout.chunks().partition_point(|c| c.start + c.length <= at);
             let chunk = &layout.chunks()[index];
             let within = at - chunk.start;
             if chunk.config.handle != ChunkHandle::HOLE {
-                self.announce_overwrite(state).await;
                 return Ok(Some((chunk.config.clone(), within, chunk.length - within)));
             }
             self.client.inner.layouts.fill_hole(self.file, at, true).await?;
@@ -155,14 +154,14 @@ impl OpenFile {
             self.client.inner.io.seal(chunk.config.handle).await?;
         } else {
             let (file, index) = (self.file, layout.chunks().len() as u32);
-            let part = if at > layout.len() {
-                self.client.inner.layouts.extend(file, &layout, at).await?
-            } else {
-                let chunk = self.client.inner.layouts.add_chunk(file, index, None, true).await?;
-                state.chunk_bytes =
-                    self.client.inner.layouts.chunk_bytes(file, index, state.chunk_bytes).await;
-                chunk
+            let layouts = &self.client.inner.layouts;
+            let part = match at > layout.len() {
+                true => layouts.add_chunk_at(file, &layout, at, true).await?,
+                false => layouts.add_chunk(file, index, None, true).await?,
             };
+            if part.config.handle != ChunkHandle::HOLE {
+                state.chunk_bytes = layouts.chunk_bytes(file, part.index, state.chunk_bytes).await;
+            }
             state.add_part(part);
             return Ok(None);
         }

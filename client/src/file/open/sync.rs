@@ -2,8 +2,9 @@
 
 use super::{OpenFile, State};
 use crate::file::open::KnownErrors;
-use crate::metadata::length_reports::nanos;
+use crate::metadata::length_reports::{Receipt, nanos};
 use crate::{Changes, Error, Result, begin};
+use common::wire::ChunkConfig;
 use common::wire::client_master::WriteReport;
 use common::wire::path::inode_path;
 use std::sync::Arc;
@@ -13,8 +14,6 @@ use tokio::task::unconstrained;
 
 /// If `sync` finds overwritten data again within this time, it leaves the report for later.
 const OFTEN: Duration = Duration::from_secs(1);
-/// How long a write waits for its announcement. That is enough for an election, and the stores still have their leases.
-const ANNOUNCEMENT_WAIT: Duration = Duration::from_secs(1);
 
 impl OpenFile {
     /// Waits until everything that was written is durable, and other clients do not take older data for the
@@ -110,18 +109,21 @@ impl OpenFile {
         }
     }
 
-    /// Tells the masters that a sealed chunk will be written to. With only a report afterwards, other clients would keep the
-    /// old data for good if this one died in between.
-    pub(super) async fn announce_overwrite(&self, state: &mut State) {
-        let reports = &self.client.inner.reports;
-        // Only a report with a time ends what is announced here.
-        let Some(written) = state.time_written() else { return };
-        if !state.has_announcement_failed && !reports.is_overwriting(self.file) {
-            // If the masters do not know the request or do not answer, the data is still written, and reported later.
-            let announced = Box::pin(reports.begin_overwriting(self.file, nanos(written)));
-            let announced = self.client.inner.masters.within(ANNOUNCEMENT_WAIT, announced).await;
-            state.has_announcement_failed = !matches!(announced, Some(Ok(())));
+    /// Prepares for a write that replaces data in this chunk: tells the masters first. With only a report afterwards, the
+    /// file would keep its times and its version for good if this client died in between.
+    ///
+    /// # Errors
+    /// The masters refuse the announcement, or do not answer. The data must not be written then.
+    pub(super) async fn begin_overwrite(&self, state: &mut State, chunk: &ChunkConfig) -> Result<()> {
+        if chunk.sealed.is_none() && !state.keeps_time && self.is_private.get().is_some_and(|is| is()) {
+            return Ok(());
         }
+        // Only a report with a time ends an announcement. Without one, `sync` raises the change time instead.
+        if let Some(written) = state.time_written() {
+            Box::pin(self.client.inner.reports.announce_overwrites(self.file, nanos(written))).await?;
+        }
+        state.overwrote = true;
+        Ok(())
     }
 
     /// Reports announced writes before their time is forgotten. Otherwise the masters would change the file's times once
@@ -139,16 +141,27 @@ impl OpenFile {
     pub async fn forget_time(&self) {
         let mut state = self.state.lock().await;
         self.end_announcement(&mut state).await;
-        // With another time, nothing would show whether others have written since the truncation. If this fails, the next
-        // attempt gives the truncation up, and reports that.
-        let _ = self.empty_unless_refused(&mut state).await;
         state.was_described = state.is_described();
         (state.keeps_time, state.made) = (true, None);
         // The state stays locked, so that the time of a later write is not forgotten, too.
         self.client.forget_mtime(self.file).await;
     }
 
-    /// The same without waiting. It takes its place in the queue for the file's lock at once, so later writes come after it.
+    /// Carries out a change of the file's time after `forget_time`. If it fails, earlier writes count again.
+    pub async fn set_time_by<T, E>(
+        &self,
+        change: impl Future<Output = std::result::Result<T, E>>,
+    ) -> std::result::Result<T, E> {
+        let kept_time = self.state.lock().await.keeps_time;
+        self.forget_time().await;
+        let changed = change.await;
+        if changed.is_err() {
+            self.state.lock().await.keeps_time &= kept_time;
+        }
+        changed
+    }
+
+    /// Like `forget_time`, without waiting. It takes its place in the queue for the file's lock at once, so later writes come after it.
     pub fn forget_time_in_turn(self: Arc<Self>) {
         begin(&Handle::current(), unconstrained(async move { self.forget_time().await }));
     }
@@ -165,7 +178,7 @@ impl OpenFile {
     /// The file is complete, and nobody writes to it any more: its last chunk is sealed soon.
     pub fn seal_later(&self) {
         let Ok(state) = self.state.try_lock() else { return };
-        let is_at_rest = state.gathered.is_empty() && state.ranges.is_empty() && state.emptied.is_none();
+        let is_at_rest = state.gathered.is_empty() && state.ranges.is_empty();
         if let Some(last) =
             state.layout.as_ref().and_then(|layout| layout.chunks().last()).filter(|_| is_at_rest)
         {
@@ -179,34 +192,33 @@ impl OpenFile {
         }
         // The state stays locked, so that no other caller finds the file clean, or its time unknown, before
         // this is true.
-        let mtime_ns = self.queue_report(state).await?;
+        let (receipt, has_time) = (self.queue_report(state).await?, !state.keeps_time);
         let (written, overwrote) = (state.written.take(), std::mem::take(&mut state.overwrote));
-        let reported = match (overwrote, mtime_ns) {
-            (true, Some(_)) => self.client.send_reports().await,
+        let reported = match (overwrote, has_time) {
+            (true, true) => self.client.send_reports().await,
             // Other clients learn only from the change time that their cached data is out of date.
-            (true, None) => self.client.change(inode_path(self.file), Changes::default()).await.map(drop),
-            (false, Some(_)) => {
+            (true, false) => self.client.change(inode_path(self.file), Changes::default()).await.map(drop),
+            (false, true) => {
                 // The data is durable, so a writer does not wait for masters that cannot be reached.
                 self.client.inner.reports.send_with_patience().await;
                 Ok(())
             }
-            (false, None) => Ok(()),
+            (false, false) => Ok(()),
         };
-        state.has_announcement_failed &= reported.is_err();
         if overwrote && reported.is_err() {
             // Others may still use older data, so the next `fsync` reports this again.
             (state.written, state.overwrote) = (written, true);
         }
-        reported
+        // The caller need not be the writer, who has to learn of a refusal, too.
+        reported.and_then(|()| receipt.check().inspect_err(|refusal| self.failures.add(refusal.clone())))
     }
 
-    /// Queues a report of what was written. Returns the new modification time, unless the file keeps its time.
-    pub(super) async fn queue_report(&self, state: &mut State) -> Result<Option<i64>> {
+    /// Queues a report of what was written, with the new modification time unless the file keeps its time.
+    pub(super) async fn queue_report(&self, state: &mut State) -> Result<Receipt> {
         let layout = self.layout(state).await?;
         let open = layout.chunks().last().filter(|c| c.config.sealed.is_none());
         let open = open.map(|chunk| (chunk.config.handle, chunk.length));
         let mtime_ns = state.time_written().map(nanos);
-        self.client.inner.reports.queue(WriteReport { file: self.file, open, mtime_ns }).await;
-        Ok(mtime_ns)
+        Ok(self.client.inner.reports.queue(WriteReport { file: self.file, open, mtime_ns }).await)
     }
 }

@@ -19,6 +19,8 @@ struct Cluster {
     addr: SocketAddr,
     /// Whether no chunk can be added.
     is_full: bool,
+    /// How many requests for a chunk find no store.
+    without_stores: usize,
     /// How many writes get no answer.
     unanswered: usize,
     chunks: Vec<ChunkInfo>,
@@ -76,6 +78,10 @@ impl Cluster {
                 self.cuts.push(length);
                 MasterReply::Attr(Attr { length, ..self.attr() })
             }
+            Mutation::AddChunk { .. } if self.without_stores > 0 => {
+                self.without_stores -= 1;
+                MasterReply::refused(Code::NoServers, "none is up")
+            }
             Mutation::AddChunk { .. } => MasterReply::Chunk(self.add()),
             Mutation::ReportWrites { files } => {
                 self.reports.extend(files);
@@ -88,6 +94,7 @@ impl Cluster {
             Mutation::Extend { .. } | Mutation::Overwriting { .. } => {
                 MasterReply::refused(Code::UnknownVersion, "not all masters know it yet")
             }
+            Mutation::FillHole { .. } => MasterReply::refused(Code::BeyondEnd, "the offset"),
             Mutation::AddHole { length, .. } => {
                 self.add();
                 let hole = self.chunks.last_mut().expect("just added");
@@ -188,6 +195,7 @@ async fn start_within(chunk_bytes: u64, deadline: Duration) -> (OpenFile, Arc<Fa
     let mut cluster = Cluster {
         addr,
         is_full,
+        without_stores: 0,
         unanswered,
         chunks,
         chunk_bytes,
@@ -236,49 +244,32 @@ async fn the_present_primary_is_informed_of_a_truncation_although_the_layout_is_
     assert_eq!((&cluster.cuts[..], &cluster.informed[..]), (&[0][..], &[Epoch(5)][..]));
 }
 
-/// A refused write for lack of space, followed by a read or sync, must not bring back the old data.
 #[tokio::test]
-async fn a_file_stays_empty_for_its_writer_after_a_refused_write() {
+async fn a_truncation_without_space_reaches_the_masters_at_once_and_stays_after_a_refused_write() {
     let (file, fake) = start().await;
     fake.0.lock().unwrap().is_full = true;
-    for _ in 0..2 {
-        assert_eq!(file.truncate(0, true).await.unwrap().attr.length, 0);
-        assert!(file.write(0, b"new").await.is_err(), "there is no room");
-        file.end_emptying().await.unwrap();
-        file.revalidate(None).await;
-        assert_eq!(file.known().await.unwrap(), Some((0, None)));
-        assert!(file.read(0, 100).await.unwrap().is_empty());
-        assert!(file.write(0, b"new").await.is_err(), "the old chunk is not used");
-        assert!(fake.0.lock().unwrap().cuts.is_empty(), "the masters keep the old data");
-    }
+    assert_eq!(file.truncate(0, true).await.unwrap().attr.length, 0);
+    assert_eq!(fake.0.lock().unwrap().cuts, [0]);
+    assert_eq!(file.write(0, b"new").await.unwrap_err().code(), Some(Code::QuotaExceeded));
+    assert!(file.is_clean() && file.read(0, 100).await.unwrap().is_empty());
     fake.0.lock().unwrap().is_full = false;
     file.write(0, b"new").await.unwrap();
     file.sync().await.unwrap();
-    let cluster = fake.0.lock().unwrap();
-    assert_eq!((&cluster.cuts[..], cluster.attr().length), (&[0][..], 3));
+    assert_eq!(fake.0.lock().unwrap().attr().length, 3);
 }
 
 #[tokio::test]
-async fn a_file_that_is_extended_after_a_refused_write_has_zeros() {
+async fn a_write_behind_the_end_works_while_a_master_is_of_an_earlier_build() {
     let (file, fake) = start().await;
-    fake.0.lock().unwrap().is_full = true;
-    file.truncate(0, true).await.unwrap();
-    assert!(file.write(0, b"new").await.is_err(), "there is no room");
-    assert_eq!(file.truncate(10, false).await.unwrap().attr.length, 10);
-    assert_eq!(fake.0.lock().unwrap().cuts, [0, 10], "its old bytes go first");
+    file.write_through(150, b"new").await.unwrap();
+    let cluster = fake.0.lock().unwrap();
+    assert_eq!(cluster.chunks.iter().map(|chunk| chunk.length).collect::<Vec<_>>(), [100, 50, 3]);
 }
 
 /// A machine that was suspended may notice only now that its locks are lost, and others have written since.
 #[tokio::test]
-async fn a_truncation_and_a_write_do_not_outlive_their_lock() {
+async fn a_write_does_not_outlive_its_lock() {
     let (file, fake) = start_within(1 << 26, Duration::from_secs(2)).await;
-    fake.0.lock().unwrap().is_full = true;
-    file.truncate(0, true).await.unwrap();
-    file.abandon();
-    assert!(file.end_emptying().await.is_err() && file.sync().await.is_err());
-    assert!(fake.0.lock().unwrap().cuts.is_empty());
-    assert_eq!(file.length().await.unwrap(), 100);
-
     let file = Arc::new(file);
     let (held, looks) = (Arc::downgrade(&file), AtomicUsize::new(0));
     file.client.look_before_sending(move || {
@@ -287,10 +278,7 @@ async fn a_truncation_and_a_write_do_not_outlive_their_lock() {
             held.upgrade().unwrap().abandon();
         }
     });
-    {
-        let mut cluster = fake.0.lock().unwrap();
-        (cluster.is_full, cluster.unanswered) = (false, 1);
-    }
+    fake.0.lock().unwrap().unanswered = 1;
     file.write(100, b"late").await.unwrap();
     assert!(file.sync().await.is_err());
     assert_eq!(fake.0.lock().unwrap().unanswered, 0, "it was sent once");
@@ -390,21 +378,6 @@ async fn a_program_that_overwrites_data_again_and_again_does_not_report_each_tim
     }
 }
 
-#[tokio::test]
-async fn other_machines_see_a_truncation_although_the_cluster_is_full() {
-    let (file, fake) = start().await;
-    fake.0.lock().unwrap().is_full = true;
-    file.truncate(0, true).await.unwrap();
-    assert!(fake.0.lock().unwrap().cuts.is_empty(), "new data may follow");
-    file.client.send_open_files();
-    let is_cut = async {
-        while fake.0.lock().unwrap().cuts != [0] {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    timeout(Duration::from_secs(30), is_cut).await.expect("the masters are told");
-}
-
 /// The kernel's requests come on threads without a runtime.
 #[tokio::test]
 async fn a_thread_that_cannot_start_the_timer_leaves_the_write_to_another() {
@@ -460,4 +433,27 @@ async fn overwrites_are_announced_again_when_the_masters_have_answered_a_report(
     timeout(Duration::from_secs(30), is_clean).await.expect("the write is reported");
     file.write_through(0, b"announced").await.unwrap();
     assert_eq!(fake.0.lock().unwrap().overwriting, Some(1));
+}
+
+#[tokio::test]
+async fn an_append_waits_for_stores_for_longer_than_they_need_for_new_leases() {
+    let (file, fake) = start().await;
+    fake.0.lock().unwrap().without_stores = crate::layout::allocation::AGAIN_FOR_LEASES as usize + 1;
+    assert_eq!(file.append(b"new").await.unwrap(), 100);
+}
+
+#[tokio::test]
+async fn an_overwrite_by_path_is_announced_before_it_is_sent() {
+    let (file, fake) = start().await;
+    {
+        let mut cluster = fake.0.lock().unwrap();
+        (cluster.overwriting, cluster.unanswered) = (Some(0), 1);
+    }
+    let is_sent = async {
+        while fake.0.lock().unwrap().unanswered > 0 {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        assert_eq!(fake.0.lock().unwrap().overwriting, Some(1));
+    };
+    tokio::join!(file.client.write_at(b"/f", 0, b"new"), is_sent).0.unwrap();
 }

@@ -2,7 +2,7 @@
 //! full buffer would do that, so a log could stay in the memory of its client for days.
 
 use super::{OpenFile, Shared, State};
-use crate::{Changes, Client, Result};
+use crate::{Changes, Client};
 use common::wire::path::inode_path;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
@@ -108,26 +108,30 @@ impl OpenFile {
     async fn send_due(self) {
         let mut state = self.state.lock().await;
         state.due = None;
-        if !matches!(self.send_without_waiting(&mut state).await, Ok(true)) {
+        if !self.send_without_waiting(&mut state).await {
             self.is_due_in(&mut state, AGAIN);
             return;
         }
         if state.written.is_none() {
             return;
         }
-        let (version, overwrote) = (state.version, state.overwrote);
+        let (version, needs_change) = (state.version, state.overwrote && state.keeps_time);
         let queued = self.queue_report(&mut state).await;
         // A program can go on writing while the masters do not answer.
         drop(state);
-        let told = match queued {
-            Ok(None) if overwrote => {
+        let told = match &queued {
+            Ok(_) if needs_change => {
                 self.client.change(inode_path(self.file), Changes::default()).await.map(drop)
             }
             Ok(_) => self.client.send_reports().await,
-            Err(error) => Err(error),
+            Err(error) => Err(error.clone()),
         };
+        if let Ok(receipt) = queued
+            && let Err(refusal) = receipt.check()
+        {
+            self.failures.add(refusal);
+        }
         let mut state = self.state.lock().await;
-        state.has_announcement_failed &= told.is_err();
         if told.is_ok() && state.version == version {
             (state.written, state.overwrote) = (None, false);
         } else if state.due.is_none() {
@@ -136,13 +140,12 @@ impl OpenFile {
     }
 
     /// Sends collected data if no other write has to end first. Returns whether the stores have everything.
-    async fn send_without_waiting(&self, state: &mut State) -> Result<bool> {
-        self.empty_unless_refused(state).await?;
+    async fn send_without_waiting(&self, state: &mut State) -> bool {
         self.reap_ended_writes(state).await;
         if !state.must_wait(&(state.at..state.gathered_to())) {
             // `fsync` and `close` return the error.
             let _ = self.send(state).await;
         }
-        Ok(state.gathered.is_empty() && state.ranges.is_empty())
+        state.gathered.is_empty() && state.ranges.is_empty()
     }
 }

@@ -56,19 +56,21 @@ impl OpenFile {
     pub async fn write(&self, offset: u64, mut data: &[u8]) -> Result<()> {
         check_writable(self.file)?;
         let mut state = self.state.lock().await;
-        if data.is_empty() && state.is_described() {
+        if data.is_empty() {
             return Ok(());
         }
-        // A write that finds no space must leave the description of the data.
-        if (state.lacks_room() || state.is_described()) && !data.is_empty() {
-            self.make_room(&mut state, offset).await?;
+        if !state.gathered.is_empty() && offset != state.gathered_to() {
+            self.send(&mut state).await?;
+        }
+        // A write that finds no space must leave the data and its description.
+        if state.gathered.is_empty() {
+            self.make_room(&mut state, offset..offset.saturating_add(data.len() as u64)).await?;
         }
         self.begin_write(&mut state).await?;
         self.mark_written(&mut state);
         let mut at = offset;
         while !data.is_empty() {
-            let follows = at == state.at + state.gathered.len() as u64;
-            if !state.gathered.is_empty() && (!follows || state.gathered_cancel.load(Ordering::Acquire)) {
+            if !state.gathered.is_empty() && state.gathered_cancel.load(Ordering::Acquire) {
                 self.send(&mut state).await?;
             }
             if state.gathered.is_empty() {
@@ -116,13 +118,12 @@ impl OpenFile {
         check_writable(self.file)?;
         let mut state = self.state.lock().await;
         self.drain(&mut state).await?;
-        if state.emptied.is_some() {
-            self.make_room(&mut state, 0).await?;
-        } else if state.is_described() {
+        if state.is_described() {
             let end = self.layout(&mut state).await?.len();
-            self.make_room(&mut state, end).await?;
+            self.make_room(&mut state, end..end + 1).await?;
         }
         self.begin_write(&mut state).await?;
+        let time_before = (state.written, state.keeps_time);
         self.mark_written(&mut state);
         let deadline = self.client.inner.masters.deadline();
         // A chunk that has stopped being the last one refuses the record. So an open one needs no lookup.
@@ -139,7 +140,15 @@ impl OpenFile {
             match appender.append(record).await {
                 // Another client has truncated the file.
                 Err(e) if has_chunk_changed(&e) && Instant::now() < deadline => state.layout = None,
-                done => break (appender, done.inspect_err(|_| state.layout = None)?),
+                Err(e) => {
+                    state.layout = None;
+                    if e.code().is_some() {
+                        // A refused record is not in the file.
+                        (state.written, state.keeps_time) = time_before;
+                    }
+                    return Err(e);
+                }
+                Ok(offset) => break (appender, offset),
             }
         };
         let last = state.layout.as_ref().and_then(|layout| layout.chunks().last());

@@ -240,6 +240,7 @@ impl Metadata {
         Ok(())
     }
 
+    /// The reports of files within the root count in any case. `answer_reports` tells the client of the others.
     pub(crate) fn limit_reports(&self, by: &Limits, change: &mut Mutation, _: &mut Replaced) -> Answer<()> {
         let Mutation::ReportWrites { files } = change else { return no_right(by.client) };
         files.retain_mut(|report| {
@@ -402,7 +403,7 @@ impl Metadata {
         mutation: &Mutation,
         by: &Limits,
     ) -> MasterReply {
-        let (mut mutation, mut replaced) = (mutation.clone(), Replaced::default());
+        let (requested, mut mutation, mut replaced) = (mutation, mutation.clone(), Replaced::default());
         let reply = match self.judge_mutation(by, &mut mutation, &mut replaced) {
             Ok(()) => self.acting_as(by.client, |state| state.mutate(entry, &mutation, Some(by))),
             Err(refusal) => return MasterReply::refused(refusal.code, refusal.about),
@@ -419,7 +420,20 @@ impl Metadata {
                 self.homes.insert(attr.file, by.root);
                 MasterReply::AttrAndChunk { attr, chunk }
             }
+            (MasterReply::Done, Mutation::ReportWrites { .. }) => self.answer_reports(by, requested),
             (reply, _) => reply,
+        }
+    }
+
+    /// Names the files whose reports `limit_reports` has left out. A refusal would cost the other files theirs, since released
+    /// clients do not send them again.
+    fn answer_reports(&self, by: &Limits, requested: &Mutation) -> MasterReply {
+        let Mutation::ReportWrites { files } = requested else { return MasterReply::Done };
+        let left_out: Vec<FileId> =
+            files.iter().map(|report| report.file).filter(|file| !self.is_within(by.root, *file)).collect();
+        match self.rules.has(Feature::BindingAnnouncements) && !left_out.is_empty() {
+            true => MasterReply::Orphans(left_out),
+            false => MasterReply::Done,
         }
     }
 

@@ -44,11 +44,25 @@ struct Score {
     tie: u64,
 }
 
+/// How much of a store's space a new chunk may count on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Room {
+    /// What is left beside the reserve for chunks that grow (`has_space`).
+    Ordinary,
+    /// The reserve, too, as long as the whole chunk fits.
+    Reserve,
+}
+
 /// The stores of a new chunk: first the primary, then the others in the order of the chain. There are fewer
 /// than requested only if there are not enough servers.
 pub fn place(state: &Metadata, wish: &PlacementRequest) -> Vec<StoreId> {
+    place_within(state, wish, Room::Ordinary)
+}
+
+/// The same with this much room.
+pub(crate) fn place_within(state: &Metadata, wish: &PlacementRequest, room: Room) -> Vec<StoreId> {
     let candidates: Vec<(StoreId, &StoreRecord)> =
-        state.all_stores().filter(|(id, s)| usable(state, *id, s, wish)).collect();
+        state.all_stores().filter(|(id, s)| usable(state, *id, s, wish, room)).collect();
     let total: u64 = candidates.iter().map(|(_, s)| s.permille()).sum();
     let average = total / candidates.len().max(1) as u64;
     let mut chosen: Vec<(StoreId, &StoreRecord)> = vec![];
@@ -91,7 +105,9 @@ pub fn place_one(
     let servers: BTreeSet<ServerId> = members.iter().filter_map(of).map(|s| s.server).collect();
     let racks: BTreeSet<&str> = staying.iter().filter_map(of).map(|s| s.register.rack.as_str()).collect();
     let taken = |s: &StoreRecord| racks.contains(s.register.rack.as_str());
-    let free = |id: StoreId, s: &StoreRecord| usable(state, id, s, wish) && !servers.contains(&s.server);
+    let free = |id: StoreId, s: &StoreRecord| {
+        usable(state, id, s, wish, Room::Ordinary) && !servers.contains(&s.server)
+    };
     let left = || state.all_stores().filter(|(id, s)| free(*id, s));
     let other_rack = left().any(|(_, s)| !taken(s));
     let allowed = left().filter(|(_, s)| !other_rack || !taken(s));
@@ -114,9 +130,14 @@ pub fn place_one(
     allowed.min_by_key(|(id, s)| score(*id, s)).map(|(id, _)| id)
 }
 
-fn usable(state: &Metadata, id: StoreId, store: &StoreRecord, wish: &PlacementRequest) -> bool {
+fn usable(state: &Metadata, id: StoreId, store: &StoreRecord, wish: &PlacementRequest, room: Room) -> bool {
+    let (capacity, used) = (store.register.capacity, store.register.used);
+    let fits = match room {
+        Room::Ordinary => has_space(capacity, used, wish.chunk_bytes),
+        Room::Reserve => capacity.saturating_sub(used) >= wish.chunk_bytes,
+    };
     store.session().is_some()
-        && has_space(store.register.capacity, store.register.used, wish.chunk_bytes)
+        && fits
         && store.register.rack.starts_with(wish.label)
         && !state.stores.is_drained(id)
 }

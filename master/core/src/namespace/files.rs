@@ -1,5 +1,6 @@
 //! Files: how they are created, and get their chunks and length.
 
+use crate::chunks::placement::Room;
 use crate::namespace::unnamed::UnnamedReason;
 use crate::tree::inode::{Body, FilePart, Inode, NOWHERE};
 use crate::tree::totals::Totals;
@@ -80,22 +81,23 @@ impl Metadata {
         if !file.parts().is_empty() {
             return Ok(());
         }
-        let handle = self.next_chunk_of(id, (Totals::NOTHING, Totals::CHUNK), chunk)?;
+        let handle = self.next_chunk_of(id, (Totals::NOTHING, Totals::CHUNK), chunk, Room::Ordinary)?;
         self.push_part(id, handle, 0);
         Ok(())
     }
 
     /// Creates a chunk for a file, but does not add it yet. `minus` and `plus` are what the quotas count less
     /// and more then. `near` is the client's rack.
-    fn next_chunk_of(
+    pub(super) fn next_chunk_of(
         &mut self,
         id: FileId,
         (minus, plus): (Totals, Totals),
         (near, salt): (&str, u64),
+        room: Room,
     ) -> Answer<ChunkHandle> {
         let policy = self.file_policies[&self.tree.inodes[&id].policy].clone();
         self.may_change(id, minus, plus)?;
-        self.new_chunk(id, &policy, near, salt)
+        self.new_chunk(id, &policy, near, salt, room)
     }
 
     pub(crate) fn push_part(&mut self, id: FileId, handle: ChunkHandle, length: u64) {
@@ -243,7 +245,7 @@ impl Metadata {
                 _ => require_sealed(chunk.sealed)?,
             }
         }
-        let handle = self.next_chunk_of(id, (minus, plus), (near, salt))?;
+        let handle = self.next_chunk_of(id, (minus, plus), (near, salt), Room::Ordinary)?;
         if let Some((last, length)) = declared {
             self.set_length(last, length, true);
         }
@@ -400,7 +402,16 @@ impl Metadata {
         let last = last.filter(|handle| *handle != ChunkHandle::HOLE);
         require_sealed(last.is_none_or(|handle| self.chunks[&handle].sealed || !self.is_needed(handle)))?;
         let totals = (Totals::of_bytes(length), Totals::CHUNK);
-        let new = chunk.map(|chunk| self.next_chunk_of(id, totals, chunk)).transpose()?;
+        // A program that replaces the contents of a file gives up a chunk for the one that it gets.
+        let may_use_reserve = self.rules.has(Feature::EmptyUsesReserve)
+            && has.iter().any(|handle| *handle != ChunkHandle::HOLE);
+        let add = |chunk| match self.next_chunk_of(id, totals, chunk, Room::Ordinary) {
+            Err(refusal) if refusal.code == Code::NoServers && may_use_reserve => {
+                self.next_chunk_of(id, totals, chunk, Room::Reserve)
+            }
+            added => added,
+        };
+        let new = chunk.map(add).transpose()?;
         let mut inode = self.tree.inodes[&id].clone();
         inode.file_mut().keep(0, None);
         inode.open = false;

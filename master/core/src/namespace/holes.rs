@@ -3,12 +3,13 @@
 //! replicas would have to free it as of the same moment, which needs an operation of its own in the data
 //! path. With smaller chunks, punching frees more.
 
+use crate::chunks::placement::Room;
 use crate::tree::inode::FilePart;
 use crate::tree::totals::Totals;
 use crate::{Answer, Metadata, require};
 use common::limits::CHUNK_BYTES_MAX;
 use common::wire::client_master::MasterReply;
-use common::{ChunkHandle, Code, FileId, Refusal};
+use common::{ChunkHandle, Code, Feature, FileId};
 use std::collections::BTreeSet;
 
 impl Metadata {
@@ -37,9 +38,7 @@ impl Metadata {
             start += part.length;
             offset < start
         });
-        let Some(index) = index else {
-            return Err(Refusal::new(Code::BeyondEnd, "the offset lies beyond the end of the file"));
-        };
+        let Some(index) = index else { return self.add_chunk_behind_hole(id, offset, near, salt) };
         let hole = file.parts()[index];
         start -= hole.length;
         if hole.handle != ChunkHandle::HOLE {
@@ -49,7 +48,7 @@ impl Metadata {
         let whole = policy.chunk_bytes.unwrap_or(CHUNK_BYTES_MAX);
         let from = (offset / whole * whole).max(start);
         let to = (offset / whole * whole + whole).min(start + hole.length);
-        let handle = self.new_chunk(id, &policy, near, salt)?;
+        let handle = self.new_chunk(id, &policy, near, salt, Room::Ordinary)?;
         let mut inode = self.tree.inodes[&id].clone();
         inode.file_mut().fill(index, handle, from - start, to - from);
         self.tree.inodes.insert(id, inode);
@@ -57,6 +56,29 @@ impl Metadata {
         self.tree.tags.set(id, None);
         self.chunks.change(handle, |chunk| (chunk.length, chunk.sealed) = (to - from, true));
         let index = index + usize::from(from > start);
+        Ok(MasterReply::Chunk(self.chunk_info(id, index)?))
+    }
+
+    /// Adds a hole up to `offset` and an open chunk there, for a write behind the end of a file. In two steps, a write that
+    /// finds no space would leave the file longer.
+    fn add_chunk_behind_hole(
+        &mut self,
+        id: FileId,
+        offset: u64,
+        near: &str,
+        salt: u64,
+    ) -> Answer<MasterReply> {
+        let file = self.tree.file(id).ok_or(Code::NoSuchFileId)?;
+        let (gap, index) = (offset - file.length(), file.parts().len() + 1);
+        // Only the primary knows how long an open chunk is.
+        let is_possible = gap > 0 && offset < i64::MAX as u64 && !self.tree.inodes[&id].open;
+        let about = "the offset lies beyond the end of the file";
+        require(is_possible && self.rules.has(Feature::FillsBeyondEnd), Code::BeyondEnd, about)?;
+        let totals = (Totals::NOTHING, Totals::of_bytes(gap + 1));
+        let handle = self.next_chunk_of(id, totals, (near, salt), Room::Ordinary)?;
+        self.push_part(id, ChunkHandle::HOLE, gap);
+        self.push_part(id, handle, 0);
+        self.unnamed.keep(id, self.clock_ns);
         Ok(MasterReply::Chunk(self.chunk_info(id, index)?))
     }
 

@@ -1,4 +1,5 @@
-//! Files that programs overwrite again and again. Their writers report that once for a while, not each time.
+//! Files that programs overwrite. Their writers announce that before they write, once for a while. So the times change
+//! also if a writer dies before its report.
 
 use crate::Metadata;
 use bincode::{Decode, Encode};

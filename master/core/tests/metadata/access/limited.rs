@@ -345,7 +345,8 @@ fn lists_of_files_lose_what_lies_outside() {
     let report = |file: FileId, chunk| WriteReport { file, open: Some((chunk, 50)), mtime_ns: Some(9) };
     // The chunk is set, whatever file the report names.
     let files = vec![report(outside.file, outside.chunk), report(inside.file, outside.chunk)];
-    assert_eq!(d.mutate_for(by.client, Mutation::ReportWrites { files }), MasterReply::Done);
+    let left_out = MasterReply::Orphans(vec![outside.file]);
+    assert_eq!(d.mutate_for(by.client, Mutation::ReportWrites { files }), left_out);
     assert_eq!((length(&d, &inside), length(&d, &outside)), (0, 0));
     assert_eq!(d.state.attr(outside.file).mtime_ns, 5);
     assert_eq!(d.state.attr(inside.file).mtime_ns, 9);
