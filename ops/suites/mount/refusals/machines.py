@@ -105,6 +105,11 @@ def read_path(path: str) -> bytes:
         return read(file.fileno(), drops_pages=False)
 
 
+def create(path: str, length: int) -> None:
+    with open(path, "xb") as file:
+        file.write(b"x" * length)
+
+
 def write_until_refused(descriptor: int, most: int) -> int:
     """Writes ever smaller blocks, until a page is refused or `most` bytes are written. Returns their number."""
     written, block = 0, b"x" * (1 << 20)

@@ -9,7 +9,14 @@ from dataclasses import dataclass
 from random import Random
 
 from cluster import wait_for
-from machines import Failed, make_and_remove, read, sync_directory, write_until_refused
+from machines import (
+    Failed,
+    create,
+    make_and_remove,
+    read,
+    sync_directory,
+    write_until_refused,
+)
 from model import File, Handle, Violation
 from programs import MIB, Programs, Step, some_data
 from world import BUCKET, CAPACITY_BYTES, DIRECTORIES, INBOX, WRITERS
@@ -60,16 +67,30 @@ class Troubles:
 
     # --- space -------------------------------------------------------------------------------------------------
 
-    def fill_or_empty(self, rng: Random) -> None:
+    def fill_or_empty(self, _: Random) -> None:
         """Fills the cluster until the masters give out no more chunks. Chunks that exist can still grow."""
         if self._is_full:
             return self.make_room()
-        data = rng.randbytes(BALLAST_BYTES)
-        while self.world.command(None, "put", "-", path := f"/ballast{len(self._ballast)}", data=data):
-            self.world.history.pop()
-            self._ballast.append(path)
+        while self.add_ballast(BALLAST_BYTES):
             assert len(self._ballast) < BALLAST_FILES_MAX, "the cluster does not get full"
+        self.world.note(None, "the cluster is full")
         self._is_full = True
+
+    def add_ballast(self, length: int) -> bool:
+        witness = self.world.machines["witness"]
+        self._ballast.append(f"{BUCKET}/ballast{next(self._numbers)}")
+        result = witness.call(create, witness.local(self._ballast[-1]), length)
+        self.world.judge(result, {errno.ENOSPC}, "a write of ballast", None)
+        if result:
+            self.drop_ballast()
+        return not result
+
+    def drop_ballast(self) -> None:
+        """Truncates the last file. A deletion would free its space only after the grace period of the trash."""
+        witness = self.world.machines["witness"]
+        if self._ballast:
+            result = witness.call(os.truncate, witness.local(self._ballast.pop()), 0)
+            self.world.judge(result, set(), "a truncation of ballast", None)
 
     def fill_stores_or_empty(self, rng: Random) -> None:
         """Fills the stores, too, through chunks that were begun before the masters stopped giving them out."""
@@ -77,7 +98,7 @@ class Troubles:
         # Write-behind loses closed files on full stores, as the manual says.
         if self._is_full or world.settings.mode == "write-behind":
             return self.fill_or_empty(rng)
-        paths = [f"{BUCKET}/ballast{number}" for number in range(CAPACITY_BYTES // CHUNK_BYTES + 1)]
+        paths = [f"{BUCKET}/ballast{next(self._numbers)}" for _ in range(CAPACITY_BYTES // CHUNK_BYTES + 1)]
         descriptors = [world.require("witness", None, os.open, witness.local(path), BALLAST_FLAGS) for path in paths]
         for descriptor in descriptors:
             witness.call(os.write, descriptor, b"x")
@@ -88,21 +109,19 @@ class Troubles:
         self._ballast += paths
 
     def make_room(self) -> None:
-        """Deletes the ballast. No server or mount needs a restart to use the space."""
-        cluster = self.world.cluster
+        """Drops ballast until there is space. No server or mount needs a restart to use that."""
+
+        def has_room() -> bool:
+            self.drop_ballast()
+            return self.add_ballast(1)
+
         if self._is_full:
-            for path in self._ballast:
-                # A deletion alone would free the space only after the grace period of the trash.
-                cluster.run("truncate", path, "0")
-                cluster.run("rm", path)
-            self._ballast, self._is_full = [], False
-            self.world.note(None, "the ballast is deleted, and the trash emptied")
-
-            def has_room() -> bool:
-                cluster.run("admin", "empty-trash")
-                return cluster.attempt("put", "-", "/probe", data=b"x").returncode == 0
-
+            self.world.command(None, "admin", "empty-trash")
+            self.drop_ballast()
             wait_for("free space", has_room)
+            self.drop_ballast()
+            self.world.note(None, "the cluster has space again")
+            self._is_full = False
 
     def set_quota(self, rng: Random) -> None:
         directory = rng.choice(DIRECTORIES)
