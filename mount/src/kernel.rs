@@ -6,6 +6,7 @@ pub(crate) mod connection;
 mod errno;
 pub(crate) mod identity;
 mod interrupts;
+pub(crate) mod isolation;
 mod process;
 pub(crate) mod unmounter;
 

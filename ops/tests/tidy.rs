@@ -298,8 +298,12 @@ fn unsafe_code_is_in_the_chunkservers_shell_and_in_three_files() {
     let word = ["unsafe", " "].concat();
     for file in files {
         let text = std::fs::read_to_string(&file).unwrap();
-        let others =
-            ["common/src/wide_crc.rs", "mount/src/journal/memory.rs", "mount/src/kernel/connection.rs"];
+        let others = [
+            "common/src/wide_crc.rs",
+            "mount/src/journal/memory.rs",
+            "mount/src/kernel/connection.rs",
+            "mount/src/kernel/isolation.rs",
+        ];
         let may = file.starts_with(root().join("chunkserver/src"))
             || others.iter().any(|other| file.ends_with(other));
         assert!(may || !text.contains(&format!("{word}{{")), "{}: not here", file.display());

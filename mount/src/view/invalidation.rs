@@ -3,6 +3,7 @@
 use crate::kernel::EntryName;
 use crate::kernel::attr::duration;
 use crate::kernel::connection::Offer;
+use crate::kernel::isolation::Isolation;
 use crate::view::KernelView;
 use client::{Attr, KernelDrop, boot_time};
 use common::limits::CACHE_MS;
@@ -28,6 +29,7 @@ const LOOK_AGAIN: Duration = Duration::from_micros(200);
 /// The way to the kernel.
 pub struct Kernel {
     notifier: Notifier,
+    isolation: Arc<Isolation>,
     device: OwnedFd,
     can_expire_names: bool,
 }
@@ -54,13 +56,14 @@ impl Kernel {
 impl KernelView {
     /// The file system is mounted.
     pub fn connect(&self, notifier: Notifier, device: impl AsFd, offer: Offer) -> io::Result<()> {
+        let isolation = Arc::new(Isolation::new(device.as_fd()));
         let (device, can_expire_names) = (device.as_fd().try_clone_to_owned()?, offer.can_expire_names());
         if !can_expire_names {
             tracing::info!(
                 "this kernel cannot expire names, so it caches none; with Linux 6.5, paths are faster"
             );
         }
-        self.kernel.get_or_init(|| Kernel { notifier, device, can_expire_names });
+        self.kernel.get_or_init(|| Kernel { notifier, isolation, device, can_expire_names });
         Ok(())
     }
 
@@ -197,9 +200,11 @@ impl KernelView {
 
     /// Sends a notification to the kernel. It can block until other threads of this mount have answered
     /// requests. An error only means that the kernel has forgotten the entry already.
-    async fn notify_kernel(&self, what: impl FnOnce(Notifier) -> io::Result<()> + Send + 'static) {
-        let Some(notifier) = self.kernel.get().map(|kernel| kernel.notifier.clone()) else { return };
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || what(notifier)).await {
+    async fn notify_kernel(&self, what: impl Fn(Notifier) -> io::Result<()> + Send + 'static) {
+        let Some(kernel) = self.kernel.get() else { return };
+        let (notifier, isolation) = (kernel.notifier.clone(), kernel.isolation.clone());
+        let notify = move || isolation.run(move || what(notifier.clone()));
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(notify).await {
             tracing::debug!(%error, "the kernel had dropped this entry already");
         }
     }

@@ -1,0 +1,94 @@
+//! Sends the notifications that can block, from threads that do not keep the connection alive.
+//!
+//! A notification can wait for the lock of a page or a directory, whose holder waits for an answer of this mount. No signal ends
+//! that wait, and a killed process closes its descriptors only with its last thread. So if the keeper is killed, too, nothing
+//! would ever fail that request. Therefore such a thread has a table of descriptors of its own, with only a clone of the
+//! connection. The original closes with the other threads, and the kernel fails the requests that were read from it.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
+use std::sync::Mutex;
+use std::sync::mpsc::{Sender, channel};
+
+/// `FUSE_DEV_IOC_CLONE`
+const CLONE: rustix::ioctl::Opcode = rustix::ioctl::opcode::read::<u32>(229, 0);
+/// So many threads wait for further notifications. Others end.
+const IDLE_MAX: usize = 8;
+
+type Job = Box<dyn FnOnce() + Send>;
+
+pub struct Isolation {
+    /// The descriptor to which the session's notifier writes.
+    number: RawFd,
+    /// `None` if this process may not open the device.
+    clone: Option<File>,
+    idle: Mutex<Vec<Sender<Job>>>,
+}
+
+impl Isolation {
+    pub fn new(session: BorrowedFd) -> Isolation {
+        let number = session.as_raw_fd();
+        let clone = clone_of(number).inspect_err(|error| {
+            tracing::warn!(%error, "cannot clone /dev/fuse, so programs may hang until `umount -f` if this mount is killed");
+        });
+        Isolation { number, clone: clone.ok(), idle: Mutex::default() }
+    }
+
+    /// Blocks until `notify` has run. It may use no descriptor but that of the session.
+    pub fn run(&self, notify: impl Fn() -> io::Result<()> + Send + 'static) -> io::Result<()> {
+        let idle = self.idle.lock().expect("never poisoned").pop();
+        let Some(thread) = idle.or_else(|| self.start_thread()) else { return notify() };
+        let (tell, told) = channel();
+        // `notify` comes back, since it may own descriptors that only this thread can close.
+        let job = move || drop(tell.send((notify(), notify)));
+        thread.send(Box::new(job)).expect("a thread runs as long as it has a sender");
+        let (outcome, _notify) = told.recv().map_err(io::Error::other)?;
+        let mut idle = self.idle.lock().expect("never poisoned");
+        if idle.len() < IDLE_MAX {
+            idle.push(thread);
+        }
+        outcome
+    }
+
+    /// Without a thread, the caller notifies by itself.
+    fn start_thread(&self) -> Option<Sender<Job>> {
+        let (clone, number, (sender, jobs)) =
+            (self.clone.as_ref()?.as_raw_fd(), self.number, channel::<Job>());
+        let serve = move || {
+            if let Err(error) = keep_only(clone, number) {
+                tracing::debug!(%error, "a thread has descriptors of its own only since Linux 5.9");
+            }
+            jobs.into_iter().for_each(|job| job());
+        };
+        let started = std::thread::Builder::new().name("notifier".into()).spawn(serve);
+        started
+            .inspect_err(|error| tracing::debug!(%error, "cannot start a thread for notifications"))
+            .ok()?;
+        Some(sender)
+    }
+}
+
+fn clone_of(connection: RawFd) -> io::Result<File> {
+    let (clone, mut number) = (File::options().read(true).write(true).open("/dev/fuse")?, connection as u32);
+    #[expect(unsafe_code, reason = "fuser does not offer its clones")]
+    // SAFETY: the kernel reads one `u32` at the address, which lives during the call.
+    let done = unsafe { libc::ioctl(clone.as_raw_fd(), CLONE as _, &raw mut number) };
+    if done < 0 { Err(io::Error::last_os_error()) } else { Ok(clone) }
+}
+
+/// Gives this thread a table of descriptors with `clone` under `number`, and otherwise only standard error.
+#[expect(unsafe_code, reason = "the standard library knows only one table of descriptors")]
+fn keep_only(clone: RawFd, number: RawFd) -> io::Result<()> {
+    let check = |done: i64| if done < 0 { Err(io::Error::last_os_error()) } else { Ok(()) };
+    // SAFETY: the flag copies the table first, so no other thread loses a descriptor. This one owns none, and its jobs use only
+    // `number`.
+    let close = |first: RawFd, last: RawFd| unsafe {
+        libc::syscall(libc::SYS_close_range, first, last, libc::CLOSE_RANGE_UNSHARE)
+    };
+    check(close(0, 1))?;
+    // SAFETY: the table is private by now, and `number` goes on leading to the same connection.
+    check(unsafe { libc::dup3(clone, number, libc::O_CLOEXEC) }.into())?;
+    // The link to the keeper and the journal were opened earlier, so the first range is not empty.
+    check(close(3, number - 1)).and(check(close(number + 1, RawFd::MAX)))
+}
