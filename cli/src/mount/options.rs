@@ -92,7 +92,7 @@ pub fn split(list: &str) -> impl Iterator<Item = &str> {
 }
 
 /// What an option of the kernel has in common with its opposite.
-fn subject(flag: &str) -> &str {
+pub fn subject(flag: &str) -> &str {
     match flag {
         "rw" => "ro",
         "async" => "sync",

@@ -3,13 +3,16 @@
 
 use crate::args::{Cairn, Command, Mount};
 use crate::mount::{options, resolve};
-use crate::support::output::print_line;
+use crate::support::output::{eprint_line, print_line};
 use anyhow::{Context, anyhow, bail, ensure};
-use clap::Parser;
+use clap::parser::ValueSource;
+use clap::{CommandFactory, Parser};
 use mount::KeeperConnection;
 use std::collections::BTreeSet;
 
 const REMOUNT: &str = "remount";
+/// Options that `settings` leaves out. As flags, they conflict with `--restart`.
+const NOT_COMPARED: [&str; 2] = ["log", "root"];
 
 pub fn is_wanted(args: &Mount) -> bool {
     args.restart || args.options.iter().any(|list| options::split(list).any(|word| word == REMOUNT))
@@ -25,16 +28,14 @@ pub fn run(mut args: Mount) -> anyhow::Result<()> {
     for list in &mut args.options {
         *list = options::split(list).filter(|word| *word != REMOUNT).collect::<Vec<_>>().join(",");
     }
-    let wanted = settings(args)?;
-    let defaults = settings(parse(["cairn", "mount", "."])?)?;
-    if is_remount || wanted != defaults {
+    let (named, wanted) = (named_options(&args), settings(args)?);
+    if is_remount || !named.is_empty() {
         let present = settings(parse(keeper.command_line().with_context(about)?)?)?;
         // mount(8) names all options, and a user only some.
-        let is_named =
-            |setting: &&String| is_remount || wanted.contains(*setting) && !defaults.contains(*setting);
-        let changed =
-            wanted.symmetric_difference(&present).filter(is_named).map(|setting| setting.split('=').next());
-        let changed: Vec<&str> = changed.flatten().collect::<BTreeSet<_>>().into_iter().collect();
+        let changed = wanted.symmetric_difference(&present).map(|setting| name_of(setting));
+        let changed = changed.filter(|name| is_remount || named.contains(options::subject(name)));
+        let unknown = NOT_COMPARED.into_iter().filter(|name| !is_remount && named.contains(*name));
+        let changed: Vec<&str> = changed.chain(unknown).collect::<BTreeSet<_>>().into_iter().collect();
         ensure!(
             changed.is_empty(),
             "{}: unmount and mount again to change options ({})",
@@ -46,7 +47,38 @@ pub fn run(mut args: Mount) -> anyhow::Result<()> {
     if !is_remount {
         print_line(format_args!("restarted the mount on {} with {program}", point.display()));
     }
+    if rustix::fs::getxattr(&point, mount::SYNC_XATTR, &mut [0; 0]) == Err(rustix::io::Errno::IO) {
+        eprint_line(format_args!(
+            "warning: the mount on {} cannot send changes; if its log says that some are lost, unmount and mount again",
+            point.display()
+        ));
+    }
     Ok(())
+}
+
+/// The name of an option or a setting, without its value.
+fn name_of(word: &str) -> &str {
+    word.split(['=', '(']).next().unwrap_or(word)
+}
+
+/// The subjects of the options that the user has named, also with their default values.
+fn named_options(args: &Mount) -> BTreeSet<String> {
+    let mut names: Vec<String> =
+        args.options.iter().flat_map(|list| options::split(list)).map(|word| name_of(word).into()).collect();
+    // mount(8) starts the program with another kind of command line, and all options behind `-o`.
+    if let Ok(line) = Cairn::command().try_get_matches()
+        && let Some(given) = line.subcommand_matches("mount")
+    {
+        let is_given = |id: &&str| given.value_source(id) == Some(ValueSource::CommandLine);
+        let is_option = |id: &&str| !["Mount", "cluster", "options", "point", "restart"].contains(id);
+        names.extend(given.ids().map(|id| id.as_str()).filter(is_option).filter(is_given).map(String::from));
+    }
+    let subject = |name: String| match &*name.replace('-', "_") {
+        "read_only" => "ro".into(),
+        label if label.ends_with("context") => "custom".into(),
+        name => options::subject(name).into(),
+    };
+    names.into_iter().filter(|name| !name.is_empty()).map(subject).collect()
 }
 
 fn parse(words: impl IntoIterator<Item: Into<std::ffi::OsString> + Clone>) -> anyhow::Result<Mount> {
