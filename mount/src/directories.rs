@@ -5,9 +5,12 @@
 //! The first request gets all names of a small directory, and the listing keeps them. So a program that renames the
 //! entries while it reads them meets each one once, as on a local disk.
 //!
+//! The journal has the names at which the kernel can continue. After a crash, an error would not do: the shell and git take it
+//! for the end of the directory.
+//!
 //! This module may import `pending`, `kernel` and `journal`.
 
-use crate::journal::{Inherited, Journal, Kind};
+use crate::journal::{Inherited, Journal, Kind, Record};
 use crate::kernel::{Errno, Outcome};
 use crate::pending::Pending;
 use client::{Attr, Client, DirEntry, Entry};
@@ -30,33 +33,34 @@ const FIRST_ENTRIES: u32 = 32 * 1024 / 24;
 pub struct Directories {
     client: Client,
     pending: Arc<Pending>,
+    journal: Arc<Journal>,
     listings: std::sync::Mutex<HashMap<FileHandle, Arc<Listing>>>,
 }
 
 impl Directories {
-    pub fn new(client: Client, pending: Arc<Pending>) -> Directories {
-        Directories { client, pending, listings: Default::default() }
+    pub fn new(client: Client, pending: Arc<Pending>, journal: Arc<Journal>) -> Directories {
+        Directories { client, pending, journal, listings: Default::default() }
     }
 
     fn listings(&self) -> MutexGuard<'_, HashMap<FileHandle, Arc<Listing>>> {
         self.listings.lock().expect("never poisoned")
     }
 
-    fn listing(&self, directory: FileId, page: Page, marks: BTreeMap<u64, Vec<u8>>) -> Arc<Listing> {
-        let state = Mutex::new(State { page: Arc::new(page), marks, fits: FITS });
-        Arc::new(Listing { client: self.client.clone(), pending: self.pending.clone(), directory, state })
+    fn listing(&self, handle: FileHandle, directory: FileId, state: State) -> Arc<Listing> {
+        let (client, pending, journal) = (self.client.clone(), self.pending.clone(), self.journal.clone());
+        Arc::new(Listing { client, pending, journal, handle, directory, state: Mutex::new(state) })
     }
 
     pub fn open(&self, handle: FileHandle, directory: FileId) {
-        self.listings()
-            .insert(handle, self.listing(directory, Page::before_all(), BTreeMap::from([(0, vec![])])));
+        let state = State { marks: BTreeMap::from([(0, vec![])]), ..State::unread() };
+        self.listings().insert(handle, self.listing(handle, directory, state));
     }
 
-    /// If the handle is that of a worker that has crashed, its positions are unknown.
+    /// A handle of a worker that has crashed is unknown if no entry was read through it.
     pub fn get(&self, handle: FileHandle, directory: FileId) -> Arc<Listing> {
         self.listings()
             .entry(handle)
-            .or_insert_with(|| self.listing(directory, Page::before_all(), BTreeMap::new()))
+            .or_insert_with(|| self.listing(handle, directory, State::unread()))
             .clone()
     }
 
@@ -65,7 +69,8 @@ impl Directories {
     }
 
     /// Leaves the positions in the journal, for the next worker. To count anew would skip names while a program removes them.
-    pub fn hand_over(&self, journal: &Arc<Journal>) {
+    pub fn hand_over(&self) {
+        let journal = &self.journal;
         for (handle, listing) in self.listings().iter() {
             // Only a request of a program that was killed can still use it.
             let Ok(state) = listing.state.try_lock() else { continue };
@@ -89,17 +94,27 @@ impl Directories {
 
     /// Continues with the positions that the last worker has left.
     pub fn resume(&self, inherited: &mut Inherited) {
-        let mut marks: HashMap<u64, BTreeMap<u64, Vec<u8>>> = HashMap::new();
-        for (_, [handle, position], name) in inherited.take(Kind::Position) {
-            marks.entry(handle).or_default().insert(position, name);
+        let mut states: HashMap<u64, (FileId, State)> = HashMap::new();
+        for (record, [handle, directory, first], names) in inherited.take(Kind::Listed) {
+            let (_, state) = states.entry(handle).or_insert_with(|| (FileId(directory), State::unread()));
+            state.marks.insert(0, vec![]);
+            state.marks.extend((first..).zip(names.split(|byte| *byte == 0).map(Vec::from)));
+            state.records.push(record);
         }
         // A page is written last, so a listing that has one is complete.
         for (_, [handle, directory, first, more], entries) in inherited.take(Kind::Page) {
             let entries: Vec<Entry> = wire::from_slice(&entries).expect("the journal has this version");
-            let page =
-                Page { first, entries: entries.into_iter().map(DirEntry::from).collect(), more: more != 0 };
-            let listing = self.listing(FileId(directory), page, marks.remove(&handle).unwrap_or_default());
-            self.listings().insert(FileHandle(handle), listing);
+            let entries = entries.into_iter().map(DirEntry::from).collect();
+            let (_, state) = states.entry(handle).or_insert_with(|| (FileId(directory), State::unread()));
+            state.page = Arc::new(Page { first, entries, more: more != 0 });
+        }
+        for (_, [handle, position], name) in inherited.take(Kind::Position) {
+            if let Some((_, state)) = states.get_mut(&handle) {
+                state.marks.insert(position, name);
+            }
+        }
+        for (handle, (directory, state)) in states {
+            self.listings().insert(FileHandle(handle), self.listing(FileHandle(handle), directory, state));
         }
     }
 }
@@ -108,6 +123,8 @@ impl Directories {
 pub struct Listing {
     client: Client,
     pending: Arc<Pending>,
+    journal: Arc<Journal>,
+    handle: FileHandle,
     directory: FileId,
     state: Mutex<State>,
 }
@@ -116,8 +133,10 @@ struct State {
     /// The entries requested last.
     page: Arc<Page>,
     /// The name before some of the positions that were reached. A position is the number of entries before
-    /// it. After a crash there are none, until the directory is read from its beginning.
+    /// it.
     marks: BTreeMap<u64, Vec<u8>>,
+    /// The names of the page in the journal. A crash can leave those of two pages.
+    records: Vec<Record>,
     /// Number of entries with attributes that fitted into the last answer, or might have.
     fits: u32,
 }
@@ -266,7 +285,14 @@ impl Listing {
             let (mut entries, more) = self.list_page(&after, limit, detail).await?;
             let got = entries.len() as u64;
             if from + got > position || !more {
-                entries.drain(..(position - from).min(got) as usize);
+                let passed = entries.drain(..(position - from).min(got) as usize).next_back();
+                let mut names = passed.map_or(after, |entry| entry.name);
+                for entry in &entries {
+                    names.push(0);
+                    names.extend_from_slice(&entry.name);
+                }
+                let words = [self.handle.0, self.directory.0, position];
+                state.records = vec![self.journal.add(Kind::Listed, &words, &names)];
                 state.page = Arc::new(Page { first: position, entries, more });
                 return Ok(());
             }
@@ -278,6 +304,10 @@ impl Listing {
 }
 
 impl State {
+    fn unread() -> State {
+        State { page: Arc::new(Page::before_all()), marks: BTreeMap::new(), records: vec![], fits: FITS }
+    }
+
     /// Whether the position is the end of the directory, where the last entries ended.
     fn ends_at(&self, position: u64) -> bool {
         position > 0 && position == self.page.end() && !self.page.more

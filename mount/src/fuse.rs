@@ -268,8 +268,12 @@ impl Filesystem for Dispatcher {
             return reply.error(fuser::Errno::EINVAL);
         };
         let (changes, thread, began) = (Changes { mode, uid, gid, atime, mtime }, req.pid(), boot_time());
-        let set =
-            call.run(async move |mount| mount.set_attr(id, size, changes, !kill_suid_gid, thread).await);
+        let set = call.run(async move |mount| {
+            if size.is_some() {
+                mount.check_no_lost_data(id).await?;
+            }
+            mount.set_attr(id, size, changes, !kill_suid_gid, thread).await
+        });
         call.spawn(async move |mount| mount.view().reply_changed(reply, id, size, began, set.await));
     }
 
@@ -473,7 +477,7 @@ impl Filesystem for Dispatcher {
         let Some((call, reply)) = self.call(req, Op::Flush, reply) else { return };
         let id = self.view.id(ino);
         let Some(rest) = self.mount.close_descriptor(id, fh, owner.0) else { return reply.ok() };
-        let closed = call.caller.finish_close(rest);
+        let closed = call.caller.finish_close(self.mount.clone().keep_unheard(id, fh, call.caller, rest));
         call.answer(reply, closed, |reply, _, ()| reply.ok());
     }
 
@@ -559,10 +563,17 @@ impl Filesystem for Dispatcher {
     fn fsync(&self, req: &Request, ino: INodeNo, fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
         let Some((call, reply)) = self.call(req, Op::Fsync, reply) else { return };
         let id = self.view.id(ino);
-        if let Err(e) = self.check_handle(ino, fh) {
-            return reply.error(e);
+        if let Some(telling) = self.mount.tell_loss(id, fh) {
+            reply.fail(telling.errno());
+            return drop(telling);
         }
-        call.run_empty(reply, async move |mount| mount.fsync(id, fh).await);
+        let synced = call.run(async move |mount| mount.fsync(id, fh).await);
+        call.spawn(async move |mount| {
+            let Err(errno) = synced.await else { return reply.ok() };
+            let telling = mount.tell_failure(id, fh, errno);
+            reply.fail(errno);
+            drop(telling);
+        });
     }
 
     fn opendir(&self, req: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
@@ -630,13 +641,16 @@ impl Filesystem for Dispatcher {
         reply.ok();
     }
 
-    fn fsyncdir(&self, req: &Request, _ino: INodeNo, _fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
+    fn fsyncdir(&self, req: &Request, ino: INodeNo, _fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
         let Some((call, reply)) = self.call(req, Op::Fsync, reply) else { return };
         if !self.mount.pending().has_write_behind() {
             // Metadata changes are durable at a majority of the masters before they are answered.
             return reply.ok();
         }
-        call.run_empty(reply, async |mount| mount.pending().flush_all().await);
+        call.run_empty(reply, async move |mount| match ino {
+            INodeNo::ROOT => mount.sync_mount().await,
+            _ => mount.pending().flush_all().await,
+        });
     }
 
     fn statfs(&self, req: &Request, _ino: INodeNo, reply: ReplyStatfs) {

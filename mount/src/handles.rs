@@ -1,7 +1,8 @@
-//! `Handles` owns the open files, each shared by all handles of its inode, their first reads, and which handles are lost. It
+//! `Handles` owns the open files, each shared by all handles of its inode, their first reads, and what they have lost. It
 //! changes no names, and imports only `kernel` and `journal`.
 
 pub(crate) mod early_reads;
+pub(crate) mod losses;
 mod records;
 pub(crate) mod small_files;
 pub(crate) mod unsaved;
@@ -12,6 +13,7 @@ use client::{Client, ExactStat, KnownErrors, OpenFile, Unsaved};
 use common::FileId;
 use early_reads::{EarlyReads, FirstRead};
 use fuser::FileHandle;
+use losses::Losses;
 use small_files::SmallFiles;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicI32, AtomicUsize, Ordering};
@@ -27,6 +29,7 @@ pub struct Handles {
     files: Mutex<HashMap<FileId, Open>>,
     /// How many handles are lost. It is mostly 0, and then `check` need not take the lock.
     lost: AtomicUsize,
+    losses: Losses,
     early_reads: EarlyReads,
     small_files: SmallFiles,
     /// How many more of the last new files got data than stayed empty.
@@ -37,17 +40,40 @@ struct Handle {
     record: Record,
     /// The errors of writes that it knows.
     known_errors: KnownErrors,
-    /// Whether data or a lock of its program is lost. Nothing more may be done through it: a further write would leave a hole,
-    /// or not be under the lock.
-    is_lost: bool,
+    /// What its program has lost. Nothing more may be done through it then: a further write would leave a hole, or not be
+    /// under the lock.
+    lost: Option<Lost>,
+    /// Whether a descriptor of it was closed with an error. If that was the last one, the kernel is about to release it.
+    is_closing: bool,
+}
+
+/// Why a handle fails.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Lost {
+    Lock = 1,
+    Data = 2,
+    /// It was opened beside a program that has lost data.
+    Beside = 3,
+}
+
+/// The handles of a file that fail because of lost data.
+#[derive(Clone, Copy)]
+pub struct LostHandles {
+    /// Whether one of them was open when the data was lost.
+    pub has_original: bool,
+    /// Whether all of them may be released in a moment.
+    pub are_closing: bool,
 }
 
 impl Handle {
     /// `count` is the number of lost handles.
-    fn lose(&mut self, count: &AtomicUsize) {
-        if !std::mem::replace(&mut self.is_lost, true) {
-            self.record.set(2, 1);
+    fn lose(&mut self, what: Lost, count: &AtomicUsize) {
+        if self.lost.is_none() {
             count.fetch_add(1, Ordering::Release);
+        }
+        if self.lost < Some(what) {
+            self.lost = Some(what);
+            self.record.set(2, what as u64);
         }
     }
 }
@@ -81,7 +107,7 @@ impl Open {
 
     fn add(&mut self, handle: FileHandle, record: Record) -> &mut Handle {
         self.can_be_mapped |= access_mode(handle) == libc::O_RDWR;
-        let added = Handle { record, known_errors: KnownErrors::default(), is_lost: false };
+        let added = Handle { record, known_errors: KnownErrors::default(), lost: None, is_closing: false };
         self.handles.entry(handle.0).insert_entry(added).into_mut()
     }
 
@@ -110,6 +136,7 @@ pub fn new_handle(request: u64, flags: i32) -> FileHandle {
 impl Handles {
     pub fn new(journal: Arc<Journal>) -> Arc<Handles> {
         Arc::new(Handles {
+            losses: Losses::new(journal.clone()),
             journal,
             files: Mutex::default(),
             lost: AtomicUsize::new(0),
@@ -123,24 +150,53 @@ impl Handles {
         self.files.lock().expect("never poisoned")
     }
 
-    /// These handles of a file fail until they are closed.
+    /// These handles of a file have lost a lock. They fail until they are closed.
     pub fn lose(&self, file: FileId, is_lost: impl Fn(u64) -> bool) {
+        self.mark_lost(file, Lost::Lock, is_lost);
+    }
+
+    /// The same for any reason.
+    pub fn mark_lost(&self, file: FileId, what: Lost, is_lost: impl Fn(u64) -> bool) {
         for (number, handle) in self.table().get_mut(&file).into_iter().flat_map(|open| &mut open.handles) {
             if is_lost(*number) {
-                handle.lose(&self.lost);
+                handle.lose(what, &self.lost);
             }
         }
     }
 
     /// Whether a file has a handle that is lost.
     pub fn has_lost(&self, file: FileId) -> bool {
-        let has_any = |open: &Open| open.handles.values().any(|handle| handle.is_lost);
+        let has_any = |open: &Open| open.handles.values().any(|handle| handle.lost.is_some());
         self.lost.load(Ordering::Acquire) > 0 && self.table().get(&file).is_some_and(has_any)
+    }
+
+    pub fn with_lost_data(&self, file: FileId) -> Option<LostHandles> {
+        if self.lost.load(Ordering::Acquire) == 0 {
+            return None;
+        }
+        let table = self.table();
+        let handles = table.get(&file)?.handles.values();
+        let lost: Vec<&Handle> = handles.filter(|handle| handle.lost >= Some(Lost::Data)).collect();
+        (!lost.is_empty()).then(|| LostHandles {
+            has_original: lost.iter().any(|handle| handle.lost == Some(Lost::Data)),
+            are_closing: lost.iter().all(|handle| handle.is_closing),
+        })
+    }
+
+    /// The close of a descriptor of a handle fails.
+    pub fn on_closing(&self, file: FileId, handle: u64) {
+        if let Some(handle) = self.table().get_mut(&file).and_then(|open| open.handles.get_mut(&handle)) {
+            handle.is_closing = true;
+        }
+    }
+
+    pub fn losses(&self) -> &Losses {
+        &self.losses
     }
 
     /// Fails if a handle is lost.
     pub fn check(&self, file: FileId, handle: u64) -> Outcome<()> {
-        let is_lost = || self.with_handle(file, handle, |handle| handle.is_lost) == Some(true);
+        let is_lost = || self.with_handle(file, handle, |handle| handle.lost.is_some()) == Some(true);
         if self.lost.load(Ordering::Acquire) > 0 && is_lost() { Err(Errno::EIO) } else { Ok(()) }
     }
 
@@ -193,6 +249,7 @@ impl Handles {
         let open = files.entry(seen.attr.file).or_insert_with(fresh);
         let words = [seen.attr.file.0, handle.0, 0, seen.attr.chunk_bytes, 0];
         open.add(handle, self.journal.add(Kind::Handle, &words, &[]));
+        self.losses.on_opened(seen.attr.file, handle.0);
         if is_writer(handle) {
             client.cancel_seal(seen.attr.file);
             self.small_files.forget(seen.attr.file);
@@ -276,7 +333,13 @@ impl Handles {
     pub fn close(&self, file: FileId, handle: u64) {
         let mut files = self.table();
         let Some(open) = files.get_mut(&file) else { return };
-        if open.handles.remove(&handle).is_some_and(|handle| handle.is_lost) {
+        self.losses.on_closed(handle);
+        if open.handles.keys().eq([&handle])
+            && let Some(error) = open.file.untold_error(open.file.known_errors())
+        {
+            self.losses.add(file, error.into());
+        }
+        if open.handles.remove(&handle).is_some_and(|handle| handle.lost.is_some()) {
             self.lost.fetch_sub(1, Ordering::Release);
         }
         if !open.handles.is_empty() {

@@ -20,7 +20,8 @@ use std::os::unix::fs::FileExt;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// A worker takes over only a journal of this version. Each change of the table at `Kind` needs a new one.
+/// A worker takes over only a journal of this version. A changed row of the table at `Kind` needs a new one. A new row
+/// does not: workers leave records alone whose kind they do not know.
 const VERSION: u64 = 1;
 /// A multiple of every page size.
 const HEADER_BYTES: u64 = 64 * 1024;
@@ -40,7 +41,7 @@ const CONTINUED: u64 = 1;
 /// | `Client` | The two halves of the id under which the worker changes metadata | |
 /// | `Inode` | File, answers, flags, length, mode without set-id bits, access control lists | |
 /// | `Name` | Directory, file | The name |
-/// | `Handle` | File, handle, whether it is lost, size of a chunk, an error that it has not returned yet | |
+/// | `Handle` | File, handle, why it fails (`Lost`) or 0, size of a chunk, an error that it has not returned yet | |
 /// | `Unsaved` | File, whether data or only a time is unsaved | |
 /// | `Begun` | Id of a request that must not be carried out twice | |
 /// | `Lease` | The two halves of the holder of locks, the end of its lease | |
@@ -49,6 +50,10 @@ const CONTINUED: u64 = 1;
 /// | `Delayed` | Whether write-behind has unsent or lost changes | |
 /// | `Position` | Handle of a directory, position | The name before it |
 /// | `Page` | Handle, directory, position of the first entry, whether more follow | Names and attributes, as on the wire |
+/// | `Loss` | File, error number, flags, id and time of start of a server that has not heard of it | |
+/// | `Untold` | Handle, error number of a loss that it has to return | |
+/// | `Listed` | Handle, directory, position | The name before it and the names from there on, with zero bytes between them |
+/// | `Attributes` | Inode, type and mode and device, owner and group, length, three times | |
 /// | `Writer` | The two halves of an id under which the worker writes to stores | |
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -64,6 +69,10 @@ pub enum Kind {
     Delayed = 11,
     Position = 12,
     Page = 13,
+    Loss = 14,
+    Untold = 15,
+    Listed = 16,
+    Attributes = 17,
     Writer = 20,
 }
 

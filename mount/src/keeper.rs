@@ -8,7 +8,9 @@
 pub(crate) mod alone;
 pub(crate) mod control;
 pub(crate) mod custody;
+mod environment;
 mod process;
+mod vacancy;
 
 use crate::kernel::connection::Device;
 use crate::link::{self, Message};
@@ -23,6 +25,7 @@ use std::os::fd::{AsFd, AsRawFd};
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
+use vacancy::{Due, Vacancy};
 
 /// How often the keeper looks at its workers: usually, and while one of them is ending. Nothing tells it of a worker that is stuck.
 const LOOK_EVERY: (Duration, Duration) = (Duration::from_millis(200), Duration::from_millis(1));
@@ -30,6 +33,8 @@ const LOOK_EVERY: (Duration, Duration) = (Duration::from_millis(200), Duration::
 const ACQUIRE_EVERY: Duration = Duration::from_millis(20);
 /// A restart fails if the new worker is not ready within this time.
 const READY_WITHIN: Duration = Duration::from_secs(10);
+/// It also fails if that worker does not serve within this time. The old one refuses earlier, unless it hangs.
+const RESTARTED_WITHIN: Duration = Duration::from_secs(75);
 /// Crashes count for this long. After so many, resent requests are refused, and after so many the mount ends.
 const CRASHES_COUNT_FOR: Duration = Duration::from_secs(60);
 const CRASHES_TO_REFUSE: usize = 2;
@@ -43,7 +48,7 @@ pub struct Plan {
     pub program: PathBuf,
     /// The command line of a worker, beginning with its name.
     pub arguments: Vec<OsString>,
-    /// The mount ends when it has had no worker for this long.
+    /// The mount ends when it has had no worker for this long, unless the last one has handed it over.
     pub wait: Duration,
 }
 
@@ -66,6 +71,7 @@ struct Restart {
     asker: Asker,
     /// The process id of the new worker.
     worker: u32,
+    began: Instant,
 }
 
 /// Whether a keeper may let a worker serve.
@@ -79,6 +85,8 @@ enum Tenure {
 
 struct Keeper<'a> {
     plan: Plan,
+    /// For the workers that take the mount over.
+    environment: environment::Changes,
     custody: &'a mut dyn Custody,
     tenure: Tenure,
     events: Sender<Event>,
@@ -93,8 +101,7 @@ struct Keeper<'a> {
     /// Workers that are of no more use, until they have ended.
     former: Vec<WorkerProcess>,
     restart: Option<Restart>,
-    /// Since when no worker has served.
-    vacant_since: Option<Instant>,
+    vacancy: Option<Vacancy>,
     crashes: VecDeque<Instant>,
     /// Whether a waiting request may have caused the last crashes.
     suspects_requests: bool,
@@ -130,6 +137,7 @@ impl<'a> Keeper<'a> {
             None => (Tenure::Own, crate::journal::new_file()?, None),
         };
         let mut keeper = Keeper {
+            environment: environment::without_mount(&plan.point),
             plan,
             custody,
             tenure,
@@ -142,7 +150,7 @@ impl<'a> Keeper<'a> {
             next: None,
             former: vec![],
             restart: None,
-            vacant_since: None,
+            vacancy: None,
             crashes: VecDeque::new(),
             suspects_requests: false,
             sends_files: false,
@@ -210,7 +218,8 @@ impl<'a> Keeper<'a> {
         let proven = PathBuf::from(format!("/proc/self/fd/{}", self.proven.as_raw_fd()));
         let (binary, events) = (if is_upgrade { &self.plan.program } else { &proven }, self.events.clone());
         let heard = move |id, message| drop(events.send(Event::Heard(id, message)));
-        let process = WorkerProcess::start(binary, &self.plan.arguments, heard)?;
+        let environment = if self.is_mounted { &self.environment } else { &vec![] };
+        let process = WorkerProcess::start(binary, &self.plan.arguments, environment, heard)?;
         let files: Vec<_> = [self.journal.as_fd()]
             .into_iter()
             .chain(self.device.iter().map(|device| device.0.as_fd()))
@@ -229,7 +238,10 @@ impl<'a> Keeper<'a> {
                 Err(format!("the mount hides {}", self.plan.program.display()))
             }
             () if self.restart.is_some() => Err("another restart is in progress".into()),
-            () if self.vacant_since.is_some() => {
+            () if self.serving.as_ref().is_some_and(WorkerProcess::is_stopped) => {
+                Err(self.silence_of_worker())
+            }
+            () if self.vacancy.is_some() => {
                 Err("its worker has ended, and the next one waits for the masters".into())
             }
             () => self
@@ -237,14 +249,24 @@ impl<'a> Keeper<'a> {
                 .map_err(|error| format!("cannot run {}: {error}", self.plan.program.display())),
         };
         match started {
-            Ok(worker) => self.restart = Some(Restart { asker, worker }),
+            Ok(worker) => self.restart = Some(Restart { asker, worker, began: Instant::now() }),
             Err(why) => asker.answer(Err(why)),
+        }
+    }
+
+    /// Why a restart does not get on, and the remedy.
+    fn silence_of_worker(&self) -> String {
+        match self.serving.as_ref().filter(|_| self.vacancy.is_none()).map(WorkerProcess::id) {
+            Some(pid) => format!(
+                "its worker is stopped or hangs: `kill -CONT {pid}` lets it go on, and `kill -9 {pid}` replaces it without saving"
+            ),
+            None => "the new worker waits for the masters; the mount goes on when they answer".into(),
         }
     }
 
     /// Gives the restart up, if there is one, and with it the worker that was to take over.
     fn fail_restart(&mut self, why: &str) {
-        let Some(Restart { asker, worker }) = self.restart.take() else { return };
+        let Some(Restart { asker, worker, .. }) = self.restart.take() else { return };
         asker.answer(Err(why.into()));
         if let Some(Next { mut process, is_ready, .. }) =
             self.next.take_if(|next| next.process.id() == worker)
@@ -295,8 +317,9 @@ impl<'a> Keeper<'a> {
     }
 
     fn on_serving(&mut self, id: u32) {
-        let Some(worker) = self.serving.as_ref().filter(|worker| worker.id() == id) else { return };
-        self.vacant_since = None;
+        let Some(worker) = self.serving.as_mut().filter(|worker| worker.id() == id) else { return };
+        worker.on_serving();
+        self.vacancy = None;
         if let Some(binary) = worker.binary() {
             self.proven = binary;
         }
@@ -333,6 +356,9 @@ impl<'a> Keeper<'a> {
                 READY_WITHIN.as_secs()
             ));
         }
+        if self.restart.as_ref().is_some_and(|restart| restart.began.elapsed() > RESTARTED_WITHIN) {
+            self.fail_restart(&self.silence_of_worker());
+        }
         if self.serving.is_some() {
             return Ok(None);
         }
@@ -349,7 +375,7 @@ impl<'a> Keeper<'a> {
         if matches!(self.tenure, Tenure::Awaited) && self.custody.acquire(is_ready) {
             self.tenure =
                 Tenure::Inherited(crate::journal::last_worker(&self.journal).map(ForeignWorker::new));
-            self.vacant_since = Some(Instant::now());
+            self.vacancy = Some(Vacancy::new(false));
             self.announce()?;
         }
         if let Tenure::Inherited(worker) = &mut self.tenure
@@ -373,8 +399,12 @@ impl<'a> Keeper<'a> {
         if let Err(error) = device.resend() {
             return if device.has_ended() { Ok(true) } else { Err(error) };
         }
-        self.vacant_since.get_or_insert_with(Instant::now);
-        if end.status.is_none_or(|status| !status.success()) {
+        let is_planned = end.status.is_some_and(|status| status.success());
+        self.vacancy.get_or_insert_with(|| Vacancy::new(is_planned));
+        if end.has_declined() {
+            return self.on_failed_take_over(id, end).map(|()| false);
+        }
+        if !is_planned {
             tracing::error!(why = %end.why, "the worker of this mount has ended; another one takes over");
         }
         self.count_failure(id, end)?;
@@ -386,8 +416,14 @@ impl<'a> Keeper<'a> {
         if self.device.is_none() || matches!(self.tenure, Tenure::Awaited) {
             return Err(io::Error::other(end.why));
         }
-        tracing::error!(why = %end.why, "a new worker cannot take this mount over");
-        self.count_failure(id, &end)
+        self.on_failed_take_over(id, &end)
+    }
+
+    fn on_failed_take_over(&mut self, id: u32, end: &End) -> io::Result<()> {
+        if self.vacancy.as_mut().is_none_or(|vacancy| vacancy.on_failure(&end.why)) {
+            tracing::error!(why = %end.why, "a new worker cannot take this mount over");
+        }
+        self.count_failure(id, end)
     }
 
     /// A program that fails in a restart does not count: the mount goes on with the one that has served.
@@ -418,10 +454,11 @@ impl<'a> Keeper<'a> {
                 "the mount has ended without a worker, so unsaved changes may be lost",
             ));
         }
-        if self.vacant_since.is_some_and(|since| since.elapsed() > self.plan.wait.max(READY_WITHIN)) {
-            return Err(io::Error::other(
-                "its worker has ended, and no other has reached the masters in time",
-            ));
+        let wait = self.plan.wait.max(READY_WITHIN);
+        match self.vacancy.as_mut().map_or(Due::Nothing, |vacancy| vacancy.due(wait)) {
+            Due::Nothing => {}
+            Due::RefuseCalls => self.device.iter().try_for_each(Device::refuse_waiting)?,
+            Due::End(why) => return Err(io::Error::other(why)),
         }
         let is_own = matches!(self.tenure, Tenure::Own);
         if let Some(Next { process, .. }) = self.next.take_if(|next| next.is_ready && is_own) {
@@ -431,6 +468,7 @@ impl<'a> Keeper<'a> {
             process.tell(if self.suspects_requests { link::SERVE_ONLY_NEW } else { link::SERVE }, &[]);
             self.serving = Some(process);
         } else if self.next.is_none()
+            && self.vacancy.as_ref().is_none_or(Vacancy::may_start_worker)
             && let Err(error) = self.start_next(false)
         {
             // The machine may lack memory for a moment.

@@ -10,6 +10,7 @@ mod lengths;
 mod listing;
 mod locking;
 mod lookups;
+mod losses;
 pub(crate) mod names;
 mod open;
 mod orphans;
@@ -76,7 +77,7 @@ impl Mount {
                 has_acls,
             ),
             locks: Locks::new(&client, journal.clone(), handles.clone(), name),
-            directories: Directories::new(client.clone(), pending.clone()),
+            directories: Directories::new(client.clone(), pending.clone(), journal.clone()),
             create_retries: CreateRetries::default(),
             client,
             cache,
@@ -94,7 +95,7 @@ impl Mount {
             self.handles.files().into_iter().filter_map(|file| self.handles.get(file)).map(async |file| {
                 self.pending.send_deferred(file.file()).await;
                 let (synced, reported) = (file.sync().await, file.report().await);
-                synced.and(reported).and(file.end_emptying().await)
+                synced.and(reported)
             });
         let flushed: client::Result<()> = join_all(flush).await.into_iter().collect();
         let flushed = flushed.and(self.client.send_reports().await);

@@ -67,6 +67,14 @@ impl Worker {
         self.origin()?.map(|origin| origin.config()).transpose()
     }
 
+    /// The same without the credential file, which may have been replaced by one that does not work.
+    ///
+    /// # Errors
+    /// This build cannot read the journal.
+    pub fn saved_config(&self) -> io::Result<Option<client::Config>> {
+        self.origin()?.map(|origin| origin.saved_config()).transpose()
+    }
+
     fn origin(&self) -> io::Result<Option<Origin>> {
         let decode =
             |bytes: Vec<u8>| Origin::decode(&bytes).ok_or_else(|| io::Error::other("the journal is damaged"));
@@ -195,7 +203,7 @@ impl Worker {
                 link::SEND_FILES => _ = tasks.spawn(send_files(client.clone())),
                 link::HAND_OVER => match hand_over::come_to_rest(&mount, &admission).await {
                     Ok(_closed) => {
-                        mount.hand_over(&self.journal).await;
+                        mount.hand_over().await;
                         self.leave(Ok(()));
                     }
                     Err(why) => self

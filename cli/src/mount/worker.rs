@@ -58,8 +58,19 @@ async fn serve(worker: &Worker, mut args: Mount, cluster: &Option<String>) -> an
             (config, resolve(&args.point)?.context("the directory was removed")?)
         }
     };
-    let client =
-        Client::connect(Config { deadline: wait, reads_here: !args.no_local_reads, ..config }).await?;
+    let (owner, reads_here, file) = (config.owner, !args.no_local_reads, config.credential_file.clone());
+    let connect = |config| Client::connect(Config { deadline: wait, reads_here, owner, ..config });
+    let client = match connect(config).await {
+        // Silent masters say nothing about the file, and without it the mount would miss renewed certificates.
+        Err(error @ client::Error::Refused(_))
+            if let Some((file, saved)) = file.zip(worker.saved_config()?) =>
+        {
+            let client = connect(saved).await?;
+            tracing::warn!(%error, file = %file.display(), "the credential file does not work, so the mount uses what it contained at first");
+            client
+        }
+        connected => connected?,
+    };
     if options.root.is_empty() {
         options.root = client.directory().to_vec();
     }

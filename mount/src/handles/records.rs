@@ -1,6 +1,6 @@
 //! The handles in the journal.
 
-use super::{Handles, Open};
+use super::{Handles, Lost, Open};
 use crate::journal::{Inherited, Kind, Record};
 use client::{Error, KnownErrors, OpenFile};
 use common::{Code, FileId};
@@ -36,11 +36,12 @@ impl Handles {
         inherited: &mut Inherited,
         open: impl Fn(FileId, u64) -> OpenFile,
     ) -> Vec<(FileId, FileHandle)> {
+        self.losses.resume(inherited);
         let records: Vec<(Record, [u64; 5], _)> = inherited.take(Kind::Handle).collect();
         let errors: HashMap<u64, Error> =
             records.iter().filter_map(|(_, [file, .., error], _)| Some((*file, error_of(*error)?))).collect();
         let mut told: HashMap<u64, KnownErrors> = HashMap::new();
-        let resume = |(record, [id, number, is_lost, chunk_bytes, error], _): (Record, [u64; 5], _)| {
+        let resume = |(record, [id, number, lost, chunk_bytes, error], _): (Record, [u64; 5], _)| {
             let (file, handle, mut table) = (FileId(id), FileHandle(number), self.table());
             let fresh = || {
                 let opened = open(file, chunk_bytes);
@@ -49,8 +50,10 @@ impl Handles {
             };
             let added = table.entry(file).or_insert_with(fresh).add(handle, record);
             added.known_errors = told.get(&id).copied().filter(|_| error == 0).unwrap_or_default();
-            if is_lost != 0 {
-                added.lose(&self.lost);
+            if let Some(what) =
+                [Lost::Lock, Lost::Data, Lost::Beside].into_iter().find(|what| *what as u64 == lost)
+            {
+                added.lose(what, &self.lost);
             }
             (file, handle)
         };

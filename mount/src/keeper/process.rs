@@ -1,5 +1,6 @@
 //! A worker, as its keeper sees it.
 
+use super::environment::Changes;
 use crate::link::{self, Link, Message};
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -20,12 +21,19 @@ pub struct End {
     pub status: Option<ExitStatus>,
     /// What it has said, or else how it has ended.
     pub why: String,
+    /// Whether it has said why it cannot take the mount over.
+    has_declined: bool,
 }
 
 impl End {
+    pub fn has_declined(&self) -> bool {
+        self.has_declined
+    }
+
     /// Whether the worker itself is to blame. A request may have caused that.
     pub fn is_crash(&self) -> bool {
-        self.status.is_some_and(|status| !status.success() && status.signal() != Some(libc::SIGKILL))
+        let is_failure = |status: ExitStatus| !status.success() && status.signal() != Some(libc::SIGKILL);
+        !self.has_declined && self.status.is_some_and(is_failure)
     }
 }
 
@@ -35,6 +43,7 @@ pub struct WorkerProcess {
     /// Its directory in `/proc`, which may belong to another PID namespace.
     proc: Option<String>,
     error: Option<String>,
+    has_served: bool,
     /// Whether all of its messages have come.
     is_silent: bool,
     /// Whether it was asked to hand the mount over, and has not refused.
@@ -49,16 +58,25 @@ impl WorkerProcess {
     pub fn start(
         binary: &Path,
         arguments: &[OsString],
+        environment: &Changes,
         heard: impl Fn(u32, Option<Message>) + Send + 'static,
     ) -> io::Result<WorkerProcess> {
         let (link, input) = Link::pair()?;
-        let child = Command::new(binary).arg0(&arguments[0]).args(&arguments[1..]).stdin(input).spawn()?;
+        let mut command = Command::new(binary);
+        for (name, value) in environment {
+            match value {
+                Some(value) => command.env(name, value),
+                None => command.env_remove(name),
+            };
+        }
+        let child = command.arg0(&arguments[0]).args(&arguments[1..]).stdin(input).spawn()?;
         let (link, pid) = (Arc::new(link), child.id());
         let mut worker = WorkerProcess {
             proc: directory_in_proc(&child),
             child,
             link: link.clone(),
             error: None,
+            has_served: false,
             is_silent: false,
             is_handing_over: false,
             dead_since: None,
@@ -111,6 +129,16 @@ impl WorkerProcess {
         File::open(format!("{}/exe", self.proc.as_ref()?)).ok()
     }
 
+    /// Whether a signal has stopped it.
+    pub fn is_stopped(&self) -> bool {
+        let status = self.proc.as_ref().and_then(|proc| fs::read_to_string(format!("{proc}/status")).ok());
+        status.is_some_and(|status| field(&status, "State:").is_some_and(|state| state.starts_with('T')))
+    }
+
+    pub fn on_serving(&mut self) {
+        self.has_served = true;
+    }
+
     pub fn on_error(&mut self, error: String) {
         self.error = Some(error);
     }
@@ -135,7 +163,8 @@ impl WorkerProcess {
                 format!("the process has ended with {status}")
             })
         };
-        is_over.then(|| End { status, why: self.error.clone().unwrap_or_else(how) })
+        let has_declined = self.error.is_some() && !self.has_served;
+        is_over.then(|| End { status, why: self.error.clone().unwrap_or_else(how), has_declined })
     }
 }
 

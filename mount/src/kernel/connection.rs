@@ -13,6 +13,7 @@ const RESENT: u64 = 1 << 63;
 /// Numbers of the protocol: requests, and the notification that has the kernel send unanswered ones again.
 const INIT: u32 = 26;
 const WITHOUT_ANSWER: [u32; 3] = [2, 36, 42];
+const RELEASES: [u32; 2] = [18, 29];
 const NOTIFY_RESEND: i32 = 7;
 /// Lengths of the two headers and of the arguments of `INIT`, in bytes.
 const REQUEST_HEADER: usize = 40;
@@ -133,19 +134,29 @@ impl Device {
     /// Answers all unanswered requests with `EIO`. A dead worker may need that to end, and the connection lasts as long as it
     /// does.
     pub fn abandon(&self) -> io::Result<()> {
-        let refused = self.resend().and_then(|()| self.refuse_all());
+        let refused = self.resend().and_then(|()| self.refuse_all(&[], &LAST_REQUEST_WITHIN));
         refused.or_else(|error| if self.has_ended() { Ok(()) } else { Err(error) })
     }
 
-    fn refuse_all(&self) -> io::Result<()> {
+    /// Answers the requests for which programs wait with `EIO`, while no worker serves. Those that release a handle stay for the
+    /// next worker.
+    pub fn refuse_waiting(&self) -> io::Result<()> {
+        // To wait for further requests would let a program that keeps calling hold the keeper here.
+        let refused = self.refuse_all(&RELEASES, &Timespec::default());
+        // Workers share this setting.
+        rustix::io::ioctl_fionbio(&self.0, false)?;
+        refused.and_then(|()| self.resend())
+    }
+
+    fn refuse_all(&self, spared: &[u32], within: &Timespec) -> io::Result<()> {
         rustix::io::ioctl_fionbio(&self.0, true)?;
         let mut request = vec![0; 2 * crate::REQUEST_BYTES_MAX as usize];
         for _ in 0..REFUSED_MAX {
-            if self.poll(PollFlags::IN, &LAST_REQUEST_WITHIN) != PollFlags::IN {
+            if self.poll(PollFlags::IN, within) != PollFlags::IN {
                 break;
             }
             if rustix::io::read(&self.0, &mut request).is_ok()
-                && !WITHOUT_ANSWER.contains(&number_at(&request, 4))
+                && !WITHOUT_ANSWER.iter().chain(spared).any(|kind| *kind == number_at(&request, 4))
             {
                 // Its program may have been killed.
                 let _ = self.write_header(-libc::EIO, &request[8..16]);

@@ -60,7 +60,7 @@ fn native_call(line: &str) -> Option<i64> {
 impl CallingProcess {
     /// A file of the thread in `/proc`; none if the thread is in another PID namespace, or this process may
     /// not read the file.
-    fn look(self, file: &str) -> Option<String> {
+    pub fn look(self, file: &str) -> Option<String> {
         let is_seen = self.0 != 0 && is_proc_ours();
         is_seen.then(|| std::fs::read_to_string(format!("/proc/{}/{file}", self.0)).ok()).flatten()
     }

@@ -12,13 +12,22 @@ impl Mount {
         // it.
         self.pending.send_deferred(wanted.of.file).await;
         // The masters must know the file, and programs compare its name with what others see.
-        self.pending.flush_all().await?;
+        match wanted.range.exclusive {
+            true => self.pending.flush_all().await?,
+            false => self.flush_for_reader().await?,
+        }
         self.locks.lock(wanted, &|| Box::pin(self.catch_up(wanted.of.file))).await
     }
 
     /// A lock that conflicts with the wanted one, and its process if that is on this machine.
     pub async fn find_conflict(&self, wanted: LockRequest) -> Outcome<Option<(LockRange, u32)>> {
-        self.pending.flush_all().await?;
+        self.flush_for_reader().await?;
         self.locks.find_conflict(wanted).await
+    }
+
+    /// Like `flush_all`, but changes that write-behind has lost stop only programs that want to make further ones.
+    async fn flush_for_reader(&self) -> Outcome<()> {
+        let flushed = self.pending.flush_all().await;
+        if self.pending.check_lost().is_err() { Ok(()) } else { flushed }
     }
 }

@@ -29,8 +29,12 @@ impl Mount {
         }
         let unused = self.clone();
         let opened = async move {
+            let is_beside_loss = self.opens_beside_loss(id, flags).await?;
             self.look_up_and_open(id, handle, flags).await?;
             self.handles.mark_errors_known(id, handle.0);
+            if is_beside_loss {
+                self.fail_beside_loss(id, handle);
+            }
             Ok(())
         };
         caller.finish(opened, move |()| unused.close(id, handle)).await

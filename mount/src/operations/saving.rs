@@ -1,9 +1,11 @@
-//! Keeps the mark of each open file up to date, by which the next worker knows what a crash has lost.
+//! Saves all open files at once, and keeps the mark of each up to date, by which the next worker knows what a crash has lost.
 
 use crate::handles::unsaved::Changing;
+use crate::kernel::Outcome;
 use crate::operations::Mount;
 use client::{KnownErrors, Unsaved};
 use common::FileId;
+use futures::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,6 +39,32 @@ impl Mount {
             true => Unsaved::Data,
             false => file.unsaved(known),
         })
+    }
+
+    /// Sends what programs have written to open files. Errors of earlier writes stay with their files.
+    pub(super) async fn save_files(&self) -> Vec<client::Result<()>> {
+        let save = async |id| {
+            let Some(file) = self.handles.get(id) else { return Ok(()) };
+            self.pending.send_deferred(id).await;
+            file.sync_for(KnownErrors::ALL).await?;
+            // The masters refuse a report for a file without a name. Callers get this error from `flush_all`.
+            let _ = self.pending.flush_inode(id).await;
+            file.report().await
+        };
+        join_all(self.handles.unsaved_files().into_iter().map(save)).await
+    }
+
+    /// Makes all changes of programs durable, also in files that are still open. It fails if data is lost and no program has
+    /// heard of that yet.
+    pub async fn sync_mount(&self) -> Outcome<()> {
+        let saved: client::Result<()> = self.save_files().await.into_iter().collect();
+        self.pending.flush_all().await?;
+        saved.and(self.client.send_reports().await)?;
+        let files = self.handles.unsaved_files();
+        files.iter().for_each(|file| self.settle(*file));
+        let mut open = files.into_iter().filter_map(|file| self.handles.get(file));
+        let untold = open.find_map(|file| file.untold_error(file.known_errors()));
+        self.handles.losses().tell_for_mount().or(untold.map(Into::into)).map_or(Ok(()), Err)
     }
 
     /// Runs until the mount ends.

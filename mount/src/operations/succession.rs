@@ -1,12 +1,11 @@
 //! Continues where the last worker has ended, and prepares for the next one.
 
-use crate::handles::unsaved;
+use crate::handles::{Lost, unsaved};
 use crate::journal::{Inherited, Journal, Kind};
 use crate::operations::{Mount, SEALED_WITHIN};
 use client::{Error, KnownErrors, OpenFile, Unsaved};
 use common::{ClientId, Feature, FileId};
 use fuser::FileHandle;
-use futures::future::join_all;
 use std::sync::Arc;
 use tokio::time::timeout;
 
@@ -32,27 +31,30 @@ impl Mount {
         });
         let open = |file, chunk_bytes| OpenFile::resumed(&self.client, file, chunk_bytes, may_be_described);
         let handles = self.handles.resume(inherited, open);
-        self.view.resume(inherited, &handles);
+        let marks: Vec<_> = unsaved::inherit(inherited).collect();
+        let lost: Vec<FileId> = marks
+            .iter()
+            .filter(|(_, unsaved, _)| *unsaved == Unsaved::Data)
+            .map(|(file, ..)| *file)
+            .collect();
+        lost.iter().for_each(|file| self.handles.mark_lost(*file, Lost::Data, |_| true));
+        let locked: Vec<FileId> =
+            inherited.look(Kind::Claim).into_iter().map(|[file]| FileId(file)).collect();
         self.pending.resume(journal, inherited);
-        self.directories.resume(inherited);
         // Others must find the new times of files when they get their locks.
-        self.resume_unsaved(inherited).await;
+        self.report_unsaved(marks.iter().map(|(file, ..)| *file).collect()).await;
+        // The lease of the locks must not wait until millions of inodes are loaded.
         self.locks.resume(inherited);
+        self.view.resume(inherited, &handles);
+        self.directories.resume(inherited);
+        self.record_losses(&lost, &locked);
+        // Only now does the journal have all that follows from them.
+        drop(marks);
         Ok(())
     }
 
-    async fn resume_unsaved(&self, inherited: &mut Inherited) {
-        let marks: Vec<_> = unsaved::inherit(inherited).collect();
-        for &(file, ..) in marks.iter().filter(|(_, unsaved, _)| *unsaved == Unsaved::Data) {
-            self.handles.lose(file, |_| true);
-            let name = self.view.inodes().names_of(file).pop().map(|(_, name)| name).unwrap_or_default();
-            let name = String::from_utf8_lossy(&name);
-            tracing::error!(%file, ?name, "changes of a file may be lost, because a worker has ended before it had saved them: programs get I/O errors until they open it again");
-            let view = self.view.clone();
-            tokio::spawn(async move { view.drop_pages(file, 0, 0).await });
-        }
+    async fn report_unsaved(&self, files: Vec<FileId>) {
         // A file with unsaved data can also have synced writes whose time is not reported.
-        let files: Vec<FileId> = marks.iter().map(|(file, ..)| *file).collect();
         if let Err(error) = self.client.report_written(&files).await {
             tracing::warn!(%error, "cannot report the times of written files to the masters; trying again");
         }
@@ -68,15 +70,7 @@ impl Mount {
     /// # Errors
     /// Servers do not answer.
     pub async fn save_all(&self) -> Result<(), String> {
-        let save = async |id| {
-            let Some(file) = self.handles.get(id) else { return Ok(()) };
-            self.pending.send_deferred(id).await;
-            file.sync_for(KnownErrors::ALL).await?;
-            // The masters refuse a report for a file without a name.
-            let _ = self.pending.flush_inode(id).await;
-            file.report().await.and(file.end_emptying().await)
-        };
-        let mut saved = join_all(self.handles.unsaved_files().into_iter().map(save)).await;
+        let mut saved = self.save_files().await;
         if self.pending.flush_all().await.is_err() && self.pending.check_lost().is_ok() {
             return Err("the masters do not take delayed changes".into());
         }
@@ -96,15 +90,15 @@ impl Mount {
     pub fn settle_all(&self) -> bool {
         self.handles.record_errors();
         self.handles.unsaved_files().into_iter().all(|id| {
-            let Some((file, mark)) = self.handles.unsaved(id) else { return true };
-            let is_hopeless = || file.is_emptied_without_room() || self.pending.check_lost().is_err();
+            let Some((_, mark)) = self.handles.unsaved(id) else { return true };
+            let is_hopeless = || self.pending.check_lost().is_err();
             self.settle_for(id, KnownErrors::ALL) && (mark.get() < Unsaved::Data || is_hopeless())
         })
     }
 
     /// The last step of this worker. It keeps its locks.
-    pub async fn hand_over(&self, journal: &Arc<Journal>) {
+    pub async fn hand_over(&self) {
         self.pending.hand_over().await;
-        self.directories.hand_over(journal);
+        self.directories.hand_over();
     }
 }

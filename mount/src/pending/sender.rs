@@ -36,6 +36,8 @@ const REMOVED_AFTER: Duration = Duration::from_secs(5);
 const RECALLS_LIMIT: Duration = Duration::from_secs(5);
 /// More inode numbers are reserved when fewer than this are left.
 const NUMBERS_LOW: u64 = 1024;
+/// The holder of a mount that is not registered yet. Real ones are random.
+const NO_HOLDER: ClientId = ClientId(1);
 
 /// The changes of a mount that the masters do not know yet, and all that is needed to send them.
 pub struct WriteBehindSender {
@@ -113,7 +115,15 @@ impl WriteBehindSender {
             }),
             _ => io::Error::other(error),
         };
-        let holder = client.begin_delegations(name.clone()).await.map_err(explain)?;
+        // A mount works without delegations while the masters are full. They know no holder then, so `renew` registers one later.
+        let is_full = |error: &Error| error.code() == Some(Code::MasterFull);
+        let holder = match client.begin_delegations(name.clone()).await {
+            Err(error) if is_full(&error) => {
+                tracing::warn!(%error, "write-behind begins when the masters have space again");
+                NO_HOLDER
+            }
+            begun => begun.map_err(explain)?,
+        };
         let sender = Arc::new(WriteBehindSender {
             client,
             handles,
@@ -137,7 +147,12 @@ impl WriteBehindSender {
             is_lost: AtomicBool::new(false),
             is_ending: AtomicBool::new(false),
         });
-        sender.reserve_numbers().await.map_err(explain)?;
+        if holder != NO_HOLDER
+            && let Err(error) = sender.reserve_numbers().await
+            && !is_full(&error)
+        {
+            return Err(explain(error));
+        }
         tokio::spawn(sender.clone().send_changes());
         tokio::spawn(sender.clone().renew());
         Ok(sender)

@@ -19,6 +19,7 @@ use client::{Attr, FileKind};
 use common::FileId;
 use common::wire::client_master::{ACL_XATTRS, DESCRIBED, OVERWRITING};
 use fuser::{FileAttr, FileType};
+use records::LastAttr;
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Bound;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -55,7 +56,7 @@ struct Inode {
     /// Known from its first name on.
     class: Option<Class>,
     /// The last attributes, unless it is a regular file.
-    attr: Option<Box<FileAttr>>,
+    attr: Option<LastAttr>,
     /// The mode without set-id bits, if there are any to remove.
     cleared_mode: Option<u32>,
     /// A bit for each of `ACL_XATTRS` that it has, as in `Attr::device`.
@@ -210,9 +211,11 @@ impl KernelInodes {
 
     /// The kernel gets a name, and the attributes of its inode. Call `count_answer` first.
     pub fn record_name(&self, place: &EntryName, id: FileId, attr: &FileAttr) {
-        let mut table = self.table();
+        let table = &mut *self.table();
         let Some(inode) = table.inodes.get_mut(&id) else { return };
-        inode.attr = (attr.kind != FileType::RegularFile).then(|| Box::new(*attr));
+        if attr.kind != FileType::RegularFile {
+            inode.set_attr(&table.journal, id, attr);
+        }
         inode.class = Some(match attr.kind {
             FileType::RegularFile => Class::Regular,
             FileType::Directory => Class::Directory,
@@ -225,8 +228,9 @@ impl KernelInodes {
     /// The kernel gets attributes without a name.
     pub fn record_attr(&self, id: FileId, attr: &FileAttr) {
         let has_attr = |inode: &&mut Inode| matches!(inode.class, Some(Class::Directory | Class::Other));
-        if let Some(inode) = self.table().inodes.get_mut(&id).filter(has_attr) {
-            **inode.attr.get_or_insert_with(|| Box::new(*attr)) = *attr;
+        let table = &mut *self.table();
+        if let Some(inode) = table.inodes.get_mut(&id).filter(has_attr) {
+            inode.set_attr(&table.journal, id, attr);
         }
     }
 
@@ -255,7 +259,7 @@ impl KernelInodes {
 
     /// The last attributes of an inode that is no regular file.
     pub fn last_attr(&self, id: FileId) -> Option<FileAttr> {
-        self.table().inodes.get(&id)?.attr.as_deref().copied()
+        self.table().inodes.get(&id)?.attr.as_ref().map(LastAttr::get)
     }
 
     /// The regular files that the kernel keeps without a name.

@@ -90,12 +90,23 @@ impl Origin {
     /// How to reach the cluster. The credential file is preferred, since it has renewed certificates. But a read through this
     /// mount would wait for this worker, and those who can write to the cluster would choose what it finds.
     pub fn config(&self) -> io::Result<client::Config> {
+        // A file from which no configuration follows is as good as none.
+        self.config_from(true).or_else(|_| self.saved_config())
+    }
+
+    /// The same by what the credential file contained when the mount was made.
+    pub fn saved_config(&self) -> io::Result<client::Config> {
+        self.config_from(false)
+    }
+
+    fn config_from(&self, prefers_file: bool) -> io::Result<client::Config> {
         let Identity { cluster, masters, credential_file, .. } = &self.identity;
         let config = match credential_file {
             None => client::Config::new(masters.split(',').map(String::from).collect()),
             Some(path) => {
                 let is_hidden = kernel::mounts()?.iter().any(|(point, _)| path.starts_with(point));
-                let present = (!is_hidden).then(|| client::read_client_file(path).ok()).flatten();
+                let present =
+                    (prefers_file && !is_hidden).then(|| client::read_client_file(path).ok()).flatten();
                 let credential_file = present.is_some().then(|| path.clone());
                 let file = present
                     .map_or_else(|| ClientFile::parse(&self.credential), Ok)

@@ -1,14 +1,16 @@
 //! What programs see when the worker of their mount is killed.
 
+mod losses;
+
 use super::workers::{Paused, blocked_in, crash, end_worker, is_eio, open, small_cluster, state};
 use crate::support::cairn;
-use crate::support::mounted_cluster::{is_mounted, unmount, worker_of};
+use crate::support::mounted_cluster::{MountedCluster, is_mounted, unmount, worker_of};
 use crate::support::needs::{Need, require};
 use crate::support::own_process::has_run_in_own_process;
 use crate::support::test_cluster::TestCluster;
 use crate::support::wait::until;
 use ops::cluster::Spec;
-use rustix::fs::{Dir, FileType, Mode, OFlags, XattrFlags};
+use rustix::fs::{FlockOperation, Mode, OFlags, XattrFlags};
 use rustix::process::{Signal, Uid};
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::Write;
@@ -37,8 +39,7 @@ fn a_file_with_unsaved_data_fails_for_good_and_others_go_on() {
     crash(&m.process);
     drop(store);
 
-    // After a new `open`, a further write would succeed, and leave ten zeros.
-    let again = open(&m.at("unsaved"));
+    // A further write would leave ten zeros.
     for _ in 0..2 {
         assert!(
             is_eio(unsaved.sync_all())
@@ -47,9 +48,10 @@ fn a_file_with_unsaved_data_fails_for_good_and_others_go_on() {
         );
         crash(&m.process);
     }
-    let found = fs::read(m.at("unsaved")).unwrap();
+    assert!(is_eio(unsaved.read_at(&mut [0; 5], 0)) && is_eio(fs::read(m.at("unsaved"))));
+    drop(unsaved);
+    let (again, found) = (open(&m.at("unsaved")), fs::read(m.at("unsaved")).unwrap());
     assert!(b"0123456789abcdefghij".starts_with(&found) && found.len() >= 10, "{found:?}");
-    assert!(is_eio(unsaved.read_at(&mut [0; 5], 0)), "also from pages that others have read");
     for path in ["/synced", "/unsaved"] {
         let mtime_ns = m.runtime.block_on(m.client.stat(path.as_bytes())).unwrap().mtime_ns;
         assert!(mtime_ns > 1_000_000_000_000, "{path}: the time of a synced write is lost");
@@ -108,23 +110,19 @@ fn a_begun_change_of_times_fails_and_the_file_stays_readable() {
 }
 
 #[test]
-fn a_directory_that_is_half_read_fails_until_it_is_rewound() {
+fn a_listing_goes_on_after_crashes_and_skips_no_name() {
     if !require(&[Need::Fuse]) {
         return;
     }
     let m = small_cluster(&[]);
     (0..300).for_each(|n| fs::write(m.at(&format!("{n:0200}")), "").unwrap());
-    let mut listing =
-        Dir::new(rustix::fs::open(&m.point, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty()).unwrap())
-            .unwrap();
-    assert_eq!(listing.by_ref().take(5).flatten().count(), 5);
-    crash(&m.process);
-    assert_eq!(listing.by_ref().find_map(Result::err), Some(rustix::io::Errno::IO));
-    listing.rewind();
-    assert_eq!(
-        listing.filter(|entry| entry.as_ref().unwrap().file_type() == FileType::RegularFile).count(),
-        300
-    );
+    let mut listing = fs::read_dir(&m.point).unwrap();
+    for count in [5, 0, 150, 145] {
+        listing.by_ref().take(count).for_each(|entry| fs::remove_file(entry.unwrap().path()).unwrap());
+        crash(&m.process);
+    }
+    assert!(listing.next().is_none());
+    assert_eq!(fs::read_dir(&m.point).unwrap().count(), 0);
 }
 
 /// Runs a call as an ordinary user.
@@ -169,22 +167,19 @@ fn access_control_lists_and_set_id_bits_count_after_a_crash() {
     assert_eq!(m.runtime.block_on(m.client.stat(b"/program")).unwrap().mode, 0o777);
 }
 
-#[test]
-fn a_worker_that_is_killed_while_it_drops_pages_is_replaced() {
-    if !require(&[Need::Fuse]) || has_run_in_own_process() {
-        return;
-    }
-    let m = small_cluster(&["--no-local-reads"]);
+/// Calls `end` while the worker waits in the kernel for a page, whose read waits for a paused store. Returns whether that read
+/// and the `open` behind it have got the right data.
+fn while_a_page_is_dropped(m: &MountedCluster, end: impl FnOnce(u32)) -> [bool; 2] {
     let data = vec![7; 200_000];
     fs::write(m.at("f"), &data).unwrap();
     until("the file is not sealed", || m.runtime.block_on(m.client.stat(b"/f")).unwrap().open.is_none());
-    let (file, worker) = (File::open(m.at("f")).unwrap(), worker_of(&m.process));
+    let (file, worker, path) = (File::open(m.at("f")).unwrap(), worker_of(&m.process), m.at("f"));
     std::thread::scope(|scope| {
         let store = Paused::new(m.cluster.worker_pid("cs1"));
         let reads = blocked_in(scope, "folio_wait_bit", || file.read_at(&mut [0; 100], 0));
         // The next `open` finds other times, and has the kernel drop the page that the read has locked.
         m.runtime.block_on(m.client.set_attr(b"/f", Some(0o600), None)).unwrap();
-        let opens = scope.spawn(|| fs::read(m.at("f")));
+        let opens = scope.spawn(|| fs::read(&path));
         let waits_for_page = |thread: fs::DirEntry| {
             fs::read_to_string(thread.path().join("wchan"))
                 .is_ok_and(|function| function.starts_with("folio_wait_bit"))
@@ -192,12 +187,68 @@ fn a_worker_that_is_killed_while_it_drops_pages_is_replaced() {
         until("no page is dropped", || {
             fs::read_dir(format!("/proc/{worker}/task")).unwrap().flatten().any(waits_for_page)
         });
+        end(worker);
+        drop(store);
+        let _frees_programs = Aborts(&m.point);
+        until("the `open` hangs", || opens.is_finished());
+        if state(&format!("/proc/{}", m.process.id())) == Some('Z') {
+            // The kernel repeats a read that has failed. That can wait until its program is killed.
+            abort(&m.point);
+        }
+        [
+            reads.join().unwrap().is_ok_and(|len| len == 100),
+            opens.join().unwrap().is_ok_and(|read| read == data),
+        ]
+    })
+}
+
+/// Ends the calls that hang on a mount.
+fn abort(point: &std::path::Path) {
+    // The kernel does that first, also if it then refuses since the mount is busy.
+    let _ = rustix::mount::unmount(point, rustix::mount::UnmountFlags::FORCE);
+}
+
+/// Does that if a test fails.
+struct Aborts<'a>(&'a std::path::Path);
+
+impl Drop for Aborts<'_> {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            abort(self.0);
+        }
+    }
+}
+
+#[test]
+fn a_worker_that_is_killed_while_it_drops_pages_is_replaced() {
+    if !require(&[Need::Fuse]) || has_run_in_own_process() {
+        return;
+    }
+    let m = small_cluster(&["--no-local-reads"]);
+    let worker = worker_of(&m.process);
+    let crashes = |worker| {
         crash(&m.process);
         assert_eq!(state(&format!("/proc/{worker}")), Some('Z'), "the worker cannot end yet");
-        drop(store);
-        assert!(reads.join().unwrap().unwrap() == 100 && opens.join().unwrap().unwrap() == data);
-    });
+    };
+    assert_eq!(while_a_page_is_dropped(&m, crashes), [true; 2]);
     until("the dead worker stays", || state(&format!("/proc/{worker}")).is_none());
+}
+
+#[test]
+fn begun_requests_fail_if_a_mount_is_killed_while_it_drops_pages() {
+    if !require(&[Need::Root, Need::Fuse]) || has_run_in_own_process() {
+        return;
+    }
+    let mut m = small_cluster(&["--no-local-reads"]);
+    let kills = |worker| {
+        ops::cluster::signal(m.process.id(), "KILL").unwrap();
+        until("the keeper lives on", || state(&format!("/proc/{}", m.process.id())) == Some('Z'));
+        until("the worker lives on", || state(&format!("/proc/{worker}")).is_none_or(|state| state == 'Z'));
+    };
+    assert_eq!(while_a_page_is_dropped(&m, kills), [false; 2]);
+    m.process.wait().unwrap();
+    assert!(fs::read_dir(&m.point).is_err());
+    unmount(&m.point);
 }
 
 #[test]
@@ -213,12 +264,17 @@ fn write_behind_takes_no_changes_after_a_crash_that_has_lost_some() {
     crash(&behind.process);
     fs::create_dir_all(at("e/f")).and_then(|()| sync()).expect("nothing was lost");
 
+    fs::write(m.at("unrelated"), "data").unwrap();
+    fs::create_dir(at("e/f/sent")).and_then(|()| sync()).unwrap();
     let master = Paused::new(m.cluster.pid("m1"));
     fs::create_dir(at("e/f/unsent")).unwrap();
     crash(&behind.process);
     drop(master);
     assert!(is_eio(sync()) && is_eio(fs::create_dir(at("later"))));
     assert!(at("e/f").is_dir());
+    let reader = File::open(at("unrelated")).unwrap();
+    rustix::fs::fcntl_lock(&reader, FlockOperation::LockShared).expect("readers go on");
+    assert!(reader.lock_shared().is_ok() && is_eio(File::open(at("unrelated")).unwrap().lock()));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! `cairn mount --restart`, and the locks that outlive a worker.
 
-use super::workers::{Paused, blocked_in, crash, end_worker, open, restart, small_cluster};
+use super::workers::{Paused, blocked_in, crash, end_worker, is_eio, open, restart, small_cluster};
 use crate::support::cairn;
 use crate::support::mounted_cluster::{SecondMount, Source, is_mounted, worker_of};
 use crate::support::needs::{Need, require};
@@ -124,6 +124,88 @@ fn a_later_worker_needs_no_credential_file() {
 }
 
 #[test]
+fn a_later_worker_looks_for_no_file_in_its_own_mount() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let m = small_cluster(&[]);
+    let (point, link) = (m.point.with_extension("own"), m.point.with_extension("link"));
+    fs::create_dir(&point).and_then(|()| std::os::unix::fs::symlink(point.join("lib"), &link)).unwrap();
+    let mut command = Command::new(cairn());
+    command.env("LD_LIBRARY_PATH", format!("/usr/local/lib:{}", link.display()));
+    command.env("HOME", point.join("home")).env_remove("XDG_CONFIG_HOME");
+    command.args(m.cluster.mount_args()).args(["--wait", "1"]).arg(&point);
+    let mount = SecondMount { process: command.stdout(Stdio::null()).spawn().unwrap(), point };
+    until("the cluster is not mounted", || is_mounted(&mount.point));
+    fs::create_dir(mount.point.join("lib")).unwrap();
+    crash(&mount.process);
+    assert_eq!(fs::read_dir(&mount.point).unwrap().count(), 1);
+    let environment = fs::read(format!("/proc/{}/environ", worker_of(&mount.process))).unwrap();
+    assert!(environment.split(|byte| *byte == 0).any(|line| line == b"LD_LIBRARY_PATH=/usr/local/lib"));
+}
+
+#[test]
+fn deleted_pipes_and_directories_keep_their_attributes() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let m = small_cluster(&[]);
+    let mut policy = Command::new(cairn());
+    policy.arg("--cluster").arg(m.cluster.dir()).args(["admin", "policy", "/", "--trash", "off"]);
+    assert!(policy.stdout(Stdio::null()).status().unwrap().success());
+    rustix::fs::mkfifoat(rustix::fs::CWD, m.at("pipe"), 0o640.into()).unwrap();
+    fs::create_dir(m.at("directory")).unwrap();
+    let files = [open(&m.at("pipe")), fs::File::open(m.at("directory")).unwrap()];
+    fs::remove_file(m.at("pipe")).and_then(|()| fs::remove_dir(m.at("directory"))).unwrap();
+    let look = || {
+        let found = files.each_ref().map(|file| file.metadata().unwrap());
+        found.map(|found| (found.ino(), found.mode(), found.uid(), found.nlink(), found.modified().unwrap()))
+    };
+    let before = look();
+    restart(&m.point).unwrap();
+    assert_eq!(look(), before);
+    crash(&m.process);
+    assert_eq!(look(), before);
+}
+
+#[test]
+fn a_mount_outlives_masters_that_fall_silent_during_its_restart() {
+    if !require(&[Need::Fuse]) || has_run_in_own_process() {
+        return;
+    }
+    let m = small_cluster(&["--wait", "1"]);
+    fs::write(m.at("f"), "data").unwrap();
+    let (old, keeper) = (worker_of(&m.process), m.process.id());
+    let children = || fs::read_to_string(format!("/proc/{keeper}/task/{keeper}/children")).unwrap();
+    // A worker is ready when it has three descriptors of the connection.
+    let is_ready = |pid: &u32| {
+        let links = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+        links.filter(|link| link.path().read_link().is_ok_and(|to| to.ends_with("fuse"))).count() >= 3
+    };
+    std::thread::scope(|scope| {
+        // The old worker needs the store in order to hand over, so it cannot be too fast.
+        let (file, mut new) = (open(&m.at("f")), None);
+        let store = Paused::new(m.cluster.worker_pid("cs1"));
+        file.write_all_at(b"D", 0).unwrap();
+        let command = scope.spawn(|| restart(&m.point));
+        until("no worker gets ready", || {
+            new = children().split_whitespace().flat_map(str::parse).filter(|pid| *pid != old).find(is_ready);
+            new.is_some()
+        });
+        let new = Paused::new(new);
+        drop(store);
+        until("the old worker stays", || !children().split_whitespace().any(|pid| pid.parse() == Ok(old)));
+        let master = Paused::new(m.cluster.pid("m1"));
+        drop(new);
+        assert!(command.join().unwrap().is_err());
+        assert!(is_eio(fs::create_dir(m.at("d"))), "a call does not wait for ever");
+        drop(master);
+        until("no worker serves", || fs::read_dir(&m.point).is_ok());
+    });
+    assert_eq!(fs::read(m.at("f")).unwrap().len(), 4);
+}
+
+#[test]
 fn mounts_of_limited_clients_are_restarted_too() {
     if !require(&[Need::Fuse]) {
         return;
@@ -234,6 +316,10 @@ fn a_mount_goes_on_if_its_restart_fails() {
     let master = Paused::new(m.cluster.pid("m1"));
     fails("has not reached the masters");
     drop(master);
+    let stopped = Paused::new(Some(worker));
+    let error = restart(&mount.point).unwrap_err().to_string();
+    drop(stopped);
+    assert!(error.contains(&format!("kill -CONT {worker}")), "{error}");
     file.sync_all().unwrap();
 
     // After a crash, the program that has served goes on.
@@ -266,6 +352,9 @@ fn the_command_changes_no_option() {
     for (args, point, reason) in [
         (&["-o", "remount,ro,noexec,wait=30"][..], &*m.point, "to change options (ro)"),
         (&["--restart", "--strict"], &m.point, "(strict)"),
+        (&["--restart", "--wait", "600"], &m.point, "(wait)"),
+        (&["--restart", "-o", "exec,wait=30"], &m.point, "(noexec)"),
+        (&["--restart", "-o", "root=/elsewhere"], &m.point, "(root)"),
         (&["--restart"], m.point.parent().unwrap(), "no cluster is mounted there"),
     ] {
         let (is_done, said) = run(args, point);

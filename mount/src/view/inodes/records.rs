@@ -2,9 +2,11 @@
 
 use super::{Class, Inode, KernelInodes};
 use crate::journal::{Inherited, Journal, Kind, Record};
+use crate::kernel::attr::{dot_attr, nanos, time};
 use client::boot_time;
 use client::file_view::FileView;
 use common::FileId;
+use fuser::{FileAttr, FileType, INodeNo};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -15,7 +17,65 @@ const HAS_PAGES: u64 = 8;
 /// In place of a mode: there are no set-id bits to remove.
 const NO_MODE: u64 = u64::MAX;
 
+/// A record has the place of an inode's type in this list.
+const TYPES: [FileType; 6] = [
+    FileType::Directory,
+    FileType::Symlink,
+    FileType::NamedPipe,
+    FileType::Socket,
+    FileType::CharDevice,
+    FileType::BlockDevice,
+];
+
+/// The attributes of an inode that is no regular file. The masters forget them when it is deleted, although programs may have
+/// it open.
+pub(super) struct LastAttr {
+    record: Record,
+    words: Box<[u64; 7]>,
+}
+
+impl LastAttr {
+    fn words_of(id: FileId, attr: &FileAttr) -> [u64; 7] {
+        let kind = TYPES.iter().position(|kind| *kind == attr.kind).expect("it is no regular file") as u64;
+        let what = kind << 48 | u64::from(attr.perm) << 32 | u64::from(attr.rdev);
+        let owner = u64::from(attr.uid) << 32 | u64::from(attr.gid);
+        let [atime, mtime, ctime] = [attr.atime, attr.mtime, attr.ctime].map(|at| nanos(at) as u64);
+        [id.0, what, owner, attr.size, atime, mtime, ctime]
+    }
+
+    pub(super) fn get(&self) -> FileAttr {
+        let [id, what, owner, size, atime, mtime, ctime] = *self.words;
+        let [atime, mtime, ctime] = [atime, mtime, ctime].map(|ns| time(ns as i64));
+        FileAttr {
+            kind: TYPES[(what >> 48) as usize],
+            perm: (what >> 32) as u16,
+            rdev: what as u32,
+            uid: (owner >> 32) as u32,
+            gid: owner as u32,
+            size,
+            atime,
+            mtime,
+            ctime,
+            ..dot_attr(INodeNo(id))
+        }
+    }
+}
+
 impl Inode {
+    pub(super) fn set_attr(&mut self, journal: &Arc<Journal>, id: FileId, attr: &FileAttr) {
+        let words = LastAttr::words_of(id, attr);
+        match &mut self.attr {
+            Some(last) => {
+                words.iter().enumerate().for_each(|(at, word)| last.record.set(at, *word));
+                *last.words = words;
+            }
+            None => {
+                let record = journal.add(Kind::Attributes, &words, &[]);
+                self.attr = Some(LastAttr { record, words: Box::new(words) });
+            }
+        }
+    }
+
     pub(super) fn new(journal: &Arc<Journal>, id: FileId) -> Inode {
         Inode::with(journal.add(Kind::Inode, &[id.0, 0, 0, 0, NO_MODE, 0], &[]))
     }
@@ -58,6 +118,11 @@ impl KernelInodes {
             );
             if answers == 0 {
                 unanswered.push(id);
+            }
+        }
+        for (record, words, _) in inherited.take::<7>(Kind::Attributes) {
+            if let Some(inode) = table.inodes.get_mut(&FileId(words[0])) {
+                inode.attr = Some(LastAttr { record, words: Box::new(words) });
             }
         }
         for (record, [directory, id], name) in inherited.take(Kind::Name) {

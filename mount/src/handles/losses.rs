@@ -1,0 +1,184 @@
+//! `Losses` owns the errors of data that programs have written, and that never reached the servers. Such an error belongs to
+//! its file. It outlives the handles, the kernel's inode and the worker, until an `fsync` has returned it: many a program
+//! writes through one descriptor, and syncs through another that it opens later.
+//!
+//! As on Linux, each handle that is opened before then returns the error once.
+
+pub(crate) mod server;
+
+use crate::journal::{Inherited, Journal, Kind, Record};
+use crate::kernel::Errno;
+use common::FileId;
+use server::Server;
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+/// The flags of a record.
+const MAY_BE_CACHED: u64 = 1;
+const IS_TOLD_BY_MOUNT: u64 = 2;
+
+pub struct Losses {
+    journal: Arc<Journal>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    files: HashMap<FileId, Loss>,
+    /// The handles that were opened while their file had a loss, and have not returned it yet.
+    handles: HashMap<u64, (Errno, Record)>,
+}
+
+struct Loss {
+    record: Record,
+    errno: Errno,
+    flags: u64,
+    server: Option<Server>,
+}
+
+impl Loss {
+    fn add_flags(&mut self, flags: u64) {
+        self.flags |= flags;
+        self.record.set(2, self.flags);
+    }
+
+    fn set_server(&mut self, server: Option<Server>) {
+        let [pid, started] = server.map_or([0; 2], Server::words);
+        self.record.set(4, started);
+        self.record.set(3, pid);
+        self.server = server;
+    }
+}
+
+/// An error for `fsync`. Drop it when the kernel has the answer: if the worker ends before, the next one must give the same.
+pub struct Telling {
+    errno: Errno,
+    _records: [Option<Record>; 2],
+}
+
+impl Telling {
+    pub fn errno(&self) -> Errno {
+        self.errno
+    }
+}
+
+impl Losses {
+    pub(super) fn new(journal: Arc<Journal>) -> Losses {
+        Losses { journal, state: Mutex::default() }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("never poisoned")
+    }
+
+    /// Continues with the losses that earlier workers have not told.
+    pub(super) fn resume(&self, inherited: &mut Inherited) {
+        let mut state = self.state();
+        for (record, [file, errno, flags, pid, started], _) in inherited.take(Kind::Loss) {
+            let server = Server::from_words([pid, started]);
+            state.files.insert(FileId(file), Loss { record, errno: Errno(errno as i32), flags, server });
+        }
+        for (record, [handle, errno], _) in inherited.take(Kind::Untold) {
+            state.handles.insert(handle, (Errno(errno as i32), record));
+        }
+    }
+
+    /// Data of a file is lost.
+    pub fn add(&self, file: FileId, errno: Errno) {
+        let record = self.journal.add(Kind::Loss, &[file.0, errno.0 as u64, 0, 0, 0], &[]);
+        let mut loss = Loss { record, errno, flags: 0, server: None };
+        let mut state = self.state();
+        if let Some(earlier) = state.files.get(&file) {
+            loss.add_flags(earlier.flags & MAY_BE_CACHED);
+            loss.set_server(earlier.server);
+        }
+        state.files.insert(file, loss);
+    }
+
+    /// The programs of a file take no locks. So nothing tells them that one has ended, and what they cache is outdated.
+    pub fn set_may_be_cached(&self, file: FileId) {
+        self.state().files.get_mut(&file).into_iter().for_each(|loss| loss.add_flags(MAY_BE_CACHED));
+    }
+
+    /// A process of this server has ended without hearing of the loss of a file.
+    pub fn set_server(&self, file: FileId, server: Server) {
+        if let Some(loss) = self.state().files.get_mut(&file).filter(|loss| loss.flags & MAY_BE_CACHED != 0) {
+            loss.set_server(Some(server));
+        }
+    }
+
+    /// A process has heard of the loss of a file by its own `close`.
+    pub fn on_heard_by(&self, file: FileId, pid: u32) {
+        let is_its = |loss: &&mut Loss| loss.server.is_some_and(|server| server.is(pid));
+        self.state().files.get_mut(&file).filter(is_its).into_iter().for_each(|loss| loss.set_server(None));
+    }
+
+    /// The server that takes the lost data of a file for written.
+    pub fn server(&self, file: FileId) -> Option<Server> {
+        self.state().files.get(&file)?.server
+    }
+
+    /// The files that have a loss.
+    pub fn files(&self) -> Vec<FileId> {
+        self.state().files.keys().copied().collect()
+    }
+
+    pub(super) fn on_opened(&self, file: FileId, handle: u64) {
+        let mut state = self.state();
+        if let Some(errno) = state.files.get(&file).map(|loss| loss.errno) {
+            let record = self.journal.add(Kind::Untold, &[handle, errno.0 as u64], &[]);
+            state.handles.insert(handle, (errno, record));
+        }
+    }
+
+    pub(super) fn on_closed(&self, handle: u64) {
+        self.state().handles.remove(&handle);
+    }
+
+    /// What `fsync` of a handle has to return. `failure` is the error of a handle that fails in any case.
+    pub fn tell(&self, file: FileId, handle: u64, failure: Option<Errno>) -> Option<Telling> {
+        let mut state = self.state();
+        let (untold, record) = state.handles.remove(&handle).unzip();
+        let errno = failure.or(untold)?;
+        Some(Telling { errno, _records: [record, state.files.remove(&file).map(|loss| loss.record)] })
+    }
+
+    /// What a sync of the whole mount has to return. It returns each loss once, and leaves it to the file's own programs.
+    pub fn tell_for_mount(&self) -> Option<Errno> {
+        let mut errno = None;
+        for loss in self.state().files.values_mut().filter(|loss| loss.flags & IS_TOLD_BY_MOUNT == 0) {
+            loss.add_flags(IS_TOLD_BY_MOUNT);
+            errno = Some(loss.errno);
+        }
+        errno
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn after_crash(losses: &Losses) -> Losses {
+        let (journal, mut inherited) = losses.journal.after_crash();
+        let next = Losses::new(journal);
+        next.resume(&mut inherited);
+        next
+    }
+
+    #[test]
+    fn a_loss_stays_until_the_kernel_has_got_it_for_fsync() {
+        let (first, file) = (Losses::new(Journal::empty()), FileId(7));
+        first.add(file, Errno::EDQUOT);
+        let second = after_crash(&first);
+        (1..=2).for_each(|handle| second.on_opened(file, handle));
+        assert_eq!([second.tell_for_mount(), second.tell_for_mount()], [Some(Errno::EDQUOT), None]);
+        let unanswered = second.tell(file, 1, None).unwrap();
+        assert!(second.tell(file, 1, None).is_none(), "a handle returns it once");
+
+        let third = after_crash(&second);
+        assert_eq!(third.tell(file, 1, None).map(|told| told.errno()), Some(unanswered.errno()));
+        let fourth = after_crash(&third);
+        fourth.on_opened(file, 3);
+        assert_eq!([1, 2, 3].map(|handle| fourth.tell(file, handle, None).is_some()), [false, true, false]);
+    }
+}

@@ -1,0 +1,100 @@
+//! Recognizes a program that consists of forked processes, as PostgreSQL does. If one of them exits without closing a file,
+//! the others go on as if its writes were there. They would read the old data, and build new changes on it.
+
+use crate::kernel::CallingProcess;
+use std::time::Duration;
+
+/// Flags of a process in `/proc/PID/stat`: `PF_FORKNOEXEC` and `PF_SIGNALED`.
+const IS_FORKED: u64 = 0x40;
+const IS_KILLED: u64 = 0x400;
+/// A read in `/proc` can wait for this mount, so an answer to the kernel waits no longer for it.
+const LOOK_LIMIT: Duration = Duration::from_secs(2);
+
+/// A process that forks others. No other process has the same id and time of start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Server {
+    pid: u32,
+    started: u64,
+}
+
+/// Who closes a descriptor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Closer {
+    /// A running process, which gets the result.
+    Running,
+    /// The kernel, for a process that has ended. Or the mount cannot see the process.
+    Ended,
+    /// The same for a process of this server, which takes that end for a regular one.
+    EndedIn(Server),
+}
+
+/// What `/proc/PID/stat` says of a process.
+struct Stat {
+    name: String,
+    is_dead: bool,
+    parent: u32,
+    flags: u64,
+    started: u64,
+    is_thread: bool,
+}
+
+impl Stat {
+    fn of(pid: u32) -> Option<Stat> {
+        let line = CallingProcess(pid).look("stat")?;
+        // Field 2 is the name in parentheses, which can contain anything.
+        let (name, rest) = line.split_once(" (")?.1.rsplit_once(") ")?;
+        let field = |number: usize| rest.split(' ').nth(number - 3);
+        Some(Stat {
+            name: name.into(),
+            is_dead: matches!(field(3)?, "Z" | "X"),
+            parent: field(4)?.parse().ok()?,
+            flags: field(9)?.parse().ok()?,
+            started: field(22)?.parse().ok()?,
+            is_thread: field(38)? == "-1",
+        })
+    }
+}
+
+async fn look<T: Send + 'static>(how: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+    tokio::time::timeout(LOOK_LIMIT, tokio::task::spawn_blocking(how)).await.ok()?.ok()
+}
+
+impl Closer {
+    /// The process must still wait for the answer.
+    pub async fn of(caller: CallingProcess) -> Closer {
+        // A process gives its memory back before its files. `stat` is not readable while `exec` closes files.
+        let find = move || match caller.look("status") {
+            Some(status) if status.lines().any(|line| line.starts_with("VmSize:")) => Closer::Running,
+            _ => Server::of(caller.0).map_or(Closer::Ended, Closer::EndedIn),
+        };
+        look(find).await.unwrap_or(Closer::Ended)
+    }
+}
+
+impl Server {
+    /// The parent of a process that exits by itself, if both run the same program.
+    fn of(pid: u32) -> Option<Server> {
+        let is_forked = |stat: &Stat| !stat.is_thread && stat.flags & (IS_FORKED | IS_KILLED) == IS_FORKED;
+        let child = Stat::of(pid).filter(is_forked)?;
+        let parent = Stat::of(child.parent).filter(|parent| parent.name == child.name)?;
+        Some(Server { pid: child.parent, started: parent.started })
+    }
+
+    pub(super) fn from_words([pid, started]: [u64; 2]) -> Option<Server> {
+        (pid != 0).then_some(Server { pid: pid as u32, started })
+    }
+
+    pub(super) fn words(self) -> [u64; 2] {
+        [self.pid.into(), self.started]
+    }
+
+    pub(super) fn is(self, pid: u32) -> bool {
+        self.pid == pid
+    }
+
+    pub async fn runs(self) -> bool {
+        let runs =
+            move || Stat::of(self.pid).is_some_and(|stat| stat.started == self.started && !stat.is_dead);
+        look(runs).await.unwrap_or(true)
+    }
+}

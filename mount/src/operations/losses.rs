@@ -1,0 +1,120 @@
+//! Keeps programs from overlooking that written data is lost. `fsync` returns the loss, whichever handle it uses. And nobody
+//! works on the file while a program still has it that believes in the lost data: the two could share more than the file, as the
+//! users of a SQLite database share the index of its log.
+
+use crate::handles::losses::Telling;
+use crate::handles::losses::server::Closer;
+use crate::handles::{Lost, LostHandles, is_writer};
+use crate::kernel::{CallingProcess, Errno, Outcome};
+use crate::operations::Mount;
+use common::FileId;
+use fuser::FileHandle;
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The kernel releases a handle after `close` has returned. An `open` waits this long for that, and looks this often.
+const RELEASED_WITHIN: Duration = Duration::from_secs(1);
+const LOOK_EVERY: Duration = Duration::from_millis(2);
+
+impl Mount {
+    /// Records that a crash has lost data of these files. `locked` are the files on which programs have used locks.
+    pub(super) fn record_losses(&self, files: &[FileId], locked: &[FileId]) {
+        let names = |file: &FileId| self.view.inodes().names_of(*file);
+        // The lock of a database also covers the files beside it.
+        let with_locks: HashSet<FileId> =
+            locked.iter().flat_map(names).map(|(directory, _)| directory).collect();
+        for file in files {
+            self.handles.losses().add(*file, Errno::EIO);
+            if !names(file).iter().any(|(directory, _)| with_locks.contains(directory)) {
+                self.handles.losses().set_may_be_cached(*file);
+            }
+            let name = names(file).pop().map(|(_, name)| name).unwrap_or_default();
+            let name = String::from_utf8_lossy(&name);
+            tracing::error!(%file, ?name, "changes of a file may be lost, because a worker has ended before it had saved them: programs get I/O errors until all of them have closed it, and from its next `fsync`");
+        }
+        for file in self.handles.losses().files() {
+            let view = self.view.clone();
+            tokio::spawn(async move { view.drop_pages(file, 0, 0).await });
+        }
+    }
+
+    async fn lost_handles(&self, id: FileId) -> Option<LostHandles> {
+        let began = Instant::now();
+        loop {
+            let lost = self.handles.with_lost_data(id)?;
+            if !lost.are_closing || began.elapsed() >= RELEASED_WITHIN {
+                return Some(lost);
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// Fails while a file has handles that fail because of lost data.
+    pub async fn check_no_lost_data(&self, id: FileId) -> Outcome<()> {
+        self.lost_handles(id).await.map_or(Ok(()), |_| Err(Errno::EIO))
+    }
+
+    /// Whether a program that opens a file gets a handle that only fails. It then meets the loss as an error of a read, a write
+    /// or `fsync`, where it expects one.
+    ///
+    /// # Errors
+    /// Only such handles are left. Their programs may have taken over the outdated state, so they count like the first one. But
+    /// none is added, since programs that keep trying would never all have closed the file.
+    pub(super) async fn opens_beside_loss(&self, id: FileId, flags: i32) -> Outcome<bool> {
+        if let Some(lost) = self.lost_handles(id).await {
+            return if lost.has_original { Ok(true) } else { Err(Errno::EIO) };
+        }
+        // A program that only reads or only writes builds no change on old data.
+        if flags & libc::O_ACCMODE == libc::O_RDWR
+            && let Some(server) = self.handles.losses().server(id)
+            && server.runs().await
+        {
+            tracing::error!(file = %id, ?server, "a server has not heard that a crash has lost its data, so it cannot use the file: restart the server, or run `sync FILE`");
+            return Ok(true);
+        }
+        Ok(false)
+    }
+
+    /// Has a new handle fail, also for reads from the kernel's pages.
+    pub(super) fn fail_beside_loss(&self, id: FileId, handle: FileHandle) {
+        self.handles.mark_lost(id, Lost::Beside, |number| number == handle.0);
+        self.view.drop_attr_of_open(id);
+    }
+
+    /// The error with which `fsync` of a handle fails at once.
+    pub fn tell_loss(&self, id: FileId, handle: FileHandle) -> Option<Telling> {
+        self.handles.losses().tell(id, handle.0, self.check_handle(id, handle).err())
+    }
+
+    /// `fsync` fails by itself. That tells a loss which an exiting program has left while the handle was open.
+    pub fn tell_failure(&self, id: FileId, handle: FileHandle, errno: Errno) -> Option<Telling> {
+        // A program that was killed hears nothing.
+        self.handles.losses().tell(id, handle.0, Some(errno).filter(|errno| *errno != Errno::EINTR))
+    }
+
+    /// Carries out the `rest` of a close. If no program gets its error, that stays with the file.
+    pub async fn keep_unheard(
+        self: Arc<Self>,
+        id: FileId,
+        handle: FileHandle,
+        caller: CallingProcess,
+        rest: impl Future<Output = Outcome<()>>,
+    ) -> Outcome<()> {
+        let Err(errno) = rest.await else { return Ok(()) };
+        let (losses, is_lost) = (self.handles.losses(), self.check_handle(id, handle).is_err());
+        if is_writer(handle) {
+            match Closer::of(caller).await {
+                Closer::Running => losses.on_heard_by(id, caller.0),
+                Closer::EndedIn(server) if is_lost => losses.set_server(id, server),
+                Closer::Ended if is_lost => {}
+                Closer::Ended | Closer::EndedIn(_) => losses.add(id, errno),
+            }
+        } else if !is_lost && self.pending.check_lost().is_err() {
+            // The changes that write-behind has lost do not concern a program that only reads.
+            return Ok(());
+        }
+        self.handles.on_closing(id, handle.0);
+        Err(errno)
+    }
+}
