@@ -5,7 +5,7 @@
 //! stops all ids of its family up to itself. So the id of a holder of locks is the fence for all that the mount has
 //! written, and nothing has to be registered. The random ids of other clients belong to no mount's family.
 
-use crate::ClientId;
+use crate::{ChunkHandle, ClientId};
 use crate::limits::FENCES_MAX;
 use bincode::{Decode, Encode};
 use std::collections::BTreeMap;
@@ -82,37 +82,50 @@ pub struct Fence {
 pub struct EnforcedFences {
     /// The store enforces the fences up to this number.
     pub number: u64,
-    /// Fenced ids with writes that the store has admitted before, and has not committed yet.
-    pub uncommitted: Vec<ClientId>,
+    /// Fenced ids with writes that the store has admitted before, and has not committed yet, each with the chunk.
+    pub uncommitted: Vec<(ClientId, ChunkHandle)>,
 }
 
-/// The latest `FENCES_MAX` fences, at most one for each family.
+/// Whether a fence stops all workers of its family, and their locks.
+pub fn is_of_holder(fence: ClientId) -> bool {
+    WriterIds::of(fence).worker == u32::MAX
+}
+
+/// The latest fences, at most one for each family. Holders and workers have `FENCES_MAX` each, because any client can add
+/// fences of workers at will.
 #[derive(Clone, Debug, Default)]
 pub struct Fences {
-    by_number: BTreeMap<u64, ClientId>,
+    of_holders: BTreeMap<u64, ClientId>,
+    of_workers: BTreeMap<u64, ClientId>,
     by_family: BTreeMap<u64, Fence>,
+    latest: u64,
 }
 
 impl Fences {
     /// Adds a fence under the next number, unless there is one that stops as much.
     pub fn add(&mut self, last: ClientId) {
         if self.stopping(last).is_none() {
-            let latest = self.by_number.last_key_value().map_or(0, |(number, _)| *number);
-            self.restore(Fence { number: latest + 1, last });
+            self.restore(Fence { number: self.latest + 1, last });
         }
     }
 
     /// Adds a fence that has its number already.
     pub fn restore(&mut self, fence: Fence) {
+        self.latest = self.latest.max(fence.number);
         if let Some(replaced) = self.by_family.insert(family(fence.last), fence) {
-            self.by_number.remove(&replaced.number);
+            self.list_for(replaced).remove(&replaced.number);
         }
-        self.by_number.insert(fence.number, fence.last);
-        if self.by_number.len() > FENCES_MAX
-            && let Some((_, oldest)) = self.by_number.pop_first()
+        let list = self.list_for(fence);
+        list.insert(fence.number, fence.last);
+        if list.len() > FENCES_MAX
+            && let Some((_, oldest)) = list.pop_first()
         {
             self.by_family.remove(&family(oldest));
         }
+    }
+
+    fn list_for(&mut self, fence: Fence) -> &mut BTreeMap<u64, ClientId> {
+        if is_of_holder(fence.last) { &mut self.of_holders } else { &mut self.of_workers }
     }
 
     /// The fence that stops an id.
@@ -120,15 +133,11 @@ impl Fences {
         self.by_family.get(&family(id)).copied().filter(|fence| stops(fence.last, id))
     }
 
-    /// The fences with higher numbers than this one, in order.
+    /// The fences with higher numbers than this one: those of holders in order, and then those of workers.
     pub fn after(&self, number: u64) -> impl Iterator<Item = Fence> + '_ {
-        let later = self.by_number.range(number.saturating_add(1)..);
+        let lists = [&self.of_holders, &self.of_workers].into_iter();
+        let later = lists.flat_map(move |list| list.range(number.saturating_add(1)..));
         later.map(|(number, last)| Fence { number: *number, last: *last })
-    }
-
-    /// Whether there is no fence.
-    pub fn is_empty(&self) -> bool {
-        self.by_number.is_empty()
     }
 }
 
@@ -154,11 +163,12 @@ mod tests {
     }
 
     #[test]
-    fn only_the_oldest_fence_gives_way() {
+    fn only_the_oldest_fence_of_its_kind_gives_way() {
         let mut fences = Fences::default();
         let holder = |family| WriterIds::first(family).holder();
         (0..=FENCES_MAX as u64).for_each(|family| fences.add(holder(family)));
+        (1..=2 * FENCES_MAX as u64).for_each(|n| fences.add(WriterIds::first(n << 32).fence()));
         assert!(fences.stopping(holder(0)).is_none() && fences.stopping(holder(1)).is_some());
-        assert_eq!(fences.after(0).count(), FENCES_MAX);
+        assert_eq!(fences.after(0).count(), 2 * FENCES_MAX);
     }
 }

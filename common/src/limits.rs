@@ -232,8 +232,8 @@ pub const HOLDERS_MAX: usize = 65_536;
 pub const HOLDER_CLAIMS_MAX: u32 = 65_536;
 /// Maximum number of ranges that are delegated to one client in one file.
 pub const CLAIM_RANGES_MAX: usize = 1024;
-/// Number of fences that masters and stores keep. A further one replaces the oldest.
-pub const FENCES_MAX: usize = 16_384;
+/// Number of fences of holders that masters and stores keep, and of fences of workers. A further one replaces the oldest.
+pub const FENCES_MAX: usize = 8192;
 /// Maximum number of instructions in one response to a heartbeat.
 pub const REMOVALS_MAX: usize = 1024;
 /// Maximum number of chunks in one message of a store to masters that are being recovered.

@@ -55,7 +55,7 @@ pub async fn evict(client: &Client, mount: &str, json: bool) -> anyhow::Result<(
     let wanted = printable(mount.as_bytes());
     ensure!(
         !holders.is_empty(),
-        "{wanted}: no such mount holds locks; `cairn admin locks` names those that do"
+        "{wanted}: no such mount holds locks; name a host, or a host and a process, from `cairn admin locks`"
     );
     for ((name, holder), files) in holders {
         client.evict(holder).await?;

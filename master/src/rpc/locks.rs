@@ -66,7 +66,7 @@ impl Rpc {
                 .await?;
             }
             Some(LockChange::Evicts(holder)) => {
-                let why = "writes of the evicted client can still take effect";
+                let why = "a write of the evicted mount to a locked file still waits for a replica; see `cairn admin health`";
                 self.wait_for_stores(why, |_, state| !state.locks().is_holder(holder)).await?;
             }
         }

@@ -2,13 +2,14 @@
 
 mod records;
 
-use crate::handles::Handles;
+use crate::handles::{Handles, is_writer};
 use crate::journal::{Journal, Record};
 use crate::kernel::{Errno, Outcome};
 use client::boot_time;
 use common::fence::WriterIds;
 use common::limits::{CLAIM_RANGES_MAX, DRIFT_PERCENT, LOCK_LEASE_MS};
 use common::{ClientId, FileId, LockRange, LockRanges, Lockable, Span, Time};
+use fuser::FileHandle;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -175,9 +176,9 @@ impl State {
         for (of, file) in self.files.drain().filter(|(_, file)| file.was_claimed) {
             if !file.owners.is_empty() {
                 tracing::error!(file = %of.file, "file locks are lost: the masters did not hear from this mount for too long, or it was evicted");
-                handles.lose(of.file, |handle| {
-                    file.owners.values().any(|held| held.ranges.contains_key(&handle))
-                });
+                // A program can write through another descriptor than the one with the lock.
+                let has_lock = |handle| file.owners.values().any(|held| held.ranges.contains_key(&handle));
+                handles.lose(of.file, |handle| has_lock(handle) || is_writer(FileHandle(handle)));
             }
             if let Some(open) = handles.get(of.file) {
                 // Another machine may have locked the file, and written to it.

@@ -4,7 +4,7 @@
 use super::World;
 use common::fence::{WriterIds, stops};
 use common::wire::client_master::{MasterReply, Mutation};
-use common::{ClientId, Time};
+use common::{ClientId, LockRange, Lockable, Time};
 use master_core::Command;
 use master_core::leader::HolderEnd;
 
@@ -25,6 +25,12 @@ impl World {
         let begin = Mutation::BeginLocks { holder: ids.holder(), name: String::new() };
         assert_eq!(self.mutate(begin), MasterReply::Done);
         self.writers[writer].id = ids.id(0);
+        // Each holder locks another byte of the file to which its writer began to write.
+        let Some(chunk) = self.masters.state.chunk(self.handles[writer % self.handles.len()]) else { return };
+        let (holder, of) = (ids.holder(), Lockable { file: chunk.file, flock: false });
+        let range = LockRange { first: self.fencing.families, last: self.fencing.families, exclusive: true };
+        self.mutate(Mutation::Claim { holder, of, range, patient: false });
+        self.mutate(Mutation::Unclaim { holder, of, keep: [range].into_iter().collect(), recalled: false });
     }
 
     /// Fences a writer: only its present worker, or with its locks.
@@ -82,9 +88,11 @@ impl World {
         if !self.handles.iter().copied().all(is_first_epoch) {
             return;
         }
+        let claimed = state.locks().claimed_by(holder);
+        let is_locked = |handle| state.chunk(handle).is_some_and(|chunk| claimed.iter().any(|of| of.file == chunk.file));
         for server in self.servers.iter().filter(|server| server.life == 1 && self.is_up(server.id)) {
             let uncommitted = server.node.iter().flat_map(|node| node.uncommitted_fenced());
-            let late = uncommitted.filter(|id| stops(holder, *id)).count();
+            let late = uncommitted.filter(|(id, handle)| stops(holder, *id) && is_locked(*handle)).count();
             assert_eq!(
                 late, 0,
                 "{} has uncommitted writes of {holder:?}, whose locks are released",

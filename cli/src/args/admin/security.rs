@@ -75,9 +75,10 @@ pub enum ClientCommand {
     },
     /// Take all file locks from a mount, for a machine that hangs with them
     ///
-    /// Returns when the stores refuse what the mount has written under these locks, and others can have them. Programs that
-    /// hold one get I/O errors, and data of locked files that was not synced is lost. The mount can take new locks. Mounts of
-    /// earlier releases lose their locks, but their writes are not refused.
+    /// Returns when the stores refuse what the mount has written to the locked files, and others can have the locks.
+    /// Programs that hold one get I/O errors, and what they have not synced of these files is lost. Data for other files is
+    /// still sent, and the mount can take new locks. With a mount or a chunkserver of an earlier release, the locks are taken,
+    /// but late writes are not refused.
     ///
     /// JSON: `mount`, `holder`, `files`, for each mount.
     #[command(

@@ -8,6 +8,7 @@ use crate::support::own_process::has_run_in_own_process;
 use crate::support::test_cluster::{TestCluster, wait_for_latest_rules};
 use client::{Client, OpenFile};
 use common::Code;
+use futures::poll;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::os::unix::fs::FileExt;
@@ -148,6 +149,7 @@ fn the_command_evicts_a_mount_whose_program_hangs() {
     let m = MountedCluster::start(1, 3, &[]);
     let hangs = m.again("hangs", &[]);
     let (theirs, mine) = (open(&hangs.point.join("f")), open(&m.at("f")));
+    let second = open(&hangs.point.join("f"));
     theirs.lock().unwrap();
     let name = m.runtime.block_on(m.client.locks()).unwrap().remove(0).name;
     let (host_and_process, _) = name.split_once(" /").unwrap();
@@ -159,10 +161,11 @@ fn the_command_evicts_a_mount_whose_program_hangs() {
     let evicted = evict(host_and_process);
     assert_eq!(evicted, (true, format!("evicted {name}: its locks in 1 file are free\n")));
     assert!(!is_locked(mine.try_lock()));
-    let written = theirs.write_all_at(b"late", 0).and_then(|()| theirs.sync_all());
-    assert_eq!(written.unwrap_err().raw_os_error(), Some(libc::EIO));
+    for file in [theirs, second] {
+        let written = file.write_all_at(b"late", 0).and_then(|()| file.sync_all());
+        assert_eq!(written.unwrap_err().raw_os_error(), Some(libc::EIO));
+    }
     assert_eq!(fs::read(m.at("f")).unwrap(), b"");
-    drop(theirs);
     mine.unlock().unwrap();
     open(&hangs.point.join("f")).lock().unwrap();
 }
@@ -191,5 +194,25 @@ fn stores_refuse_a_fenced_client_that_knows_nothing_even_after_a_restart() {
         assert_eq!(written.map_err(|error| error.code()), Err(Some(Code::ClientEnded)));
         assert_eq!(c.client.read("/f").await.unwrap(), b"newer");
         paused.write_at(b"/f", 0, b"again").await.unwrap();
+    });
+}
+
+#[test]
+fn calls_that_wait_while_a_lock_is_lost_write_nothing() {
+    let c = TestCluster::start(1, 3);
+    c.runtime.block_on(async {
+        c.client.write("/f", "newer").await.unwrap();
+        let seen = c.client.exact_stat(c.client.lookup_with_chunk(b"/f").await.unwrap()).await.unwrap();
+        let file = OpenFile::new(&c.client, &seen);
+        // This call keeps the file busy for as long as nobody polls it.
+        let mut busy = Box::pin(file.extend(1));
+        let (mut write, mut append) = (Box::pin(file.write(0, b"older")), Box::pin(file.append(b"older")));
+        assert!(poll!(&mut busy).is_pending() && poll!(&mut write).is_pending() && poll!(&mut append).is_pending());
+        file.abandon();
+        busy.await.unwrap();
+        assert_eq!(write.await.unwrap_err().code(), Some(Code::ClientEnded));
+        assert_eq!(append.await.unwrap_err().code(), Some(Code::ClientEnded));
+        file.sync().await.unwrap();
+        assert_eq!(c.client.read("/f").await.unwrap(), b"newer");
     });
 }

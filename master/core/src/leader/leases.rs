@@ -158,10 +158,11 @@ impl Leases {
         with_lease(state).all(|(id, session)| self.known(id, session).is_some_and(enforces))
     }
 
-    /// Whether a store with a lease has admitted a write before this fence, and has not committed it yet.
-    pub(super) fn has_uncommitted(&self, state: &Metadata, fence: Fence) -> bool {
+    /// The chunks with writes that a store with a lease has admitted before this fence, and has not committed yet.
+    pub(super) fn uncommitted<'a>(&'a self, state: &'a Metadata, fence: Fence) -> impl Iterator<Item = ChunkHandle> + 'a {
         let reports = with_lease(state).filter_map(|(id, session)| self.known(id, session)?.fences.as_ref());
-        reports.flat_map(|report| &report.uncommitted).any(|id| stops(fence.last, *id))
+        let writes = reports.flat_map(|report| &report.uncommitted);
+        writes.filter(move |(id, _)| stops(fence.last, *id)).map(|(_, handle)| *handle)
     }
 
     /// The stores with a lease that do not have this version of the list of callers yet, or a later one; and

@@ -4,6 +4,7 @@
 use super::{Answerer, Description, FileUse, Limited, Use};
 use crate::requests::keys::{keys_of_deletions, keys_of_put};
 use crate::{Metadata, Need};
+use common::fence::is_of_holder;
 use common::limits::{CLAIM_RANGES_MAX, NAME_BYTES_MAX, PATH_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
 use common::wire::client_master::{
     ACL_XATTRS, Condition, Conditional, Mutation, NameChange, ORPHANS_MAX, PUNCH_CHUNKS_MAX, REPORT_FILES_MAX,
@@ -186,7 +187,7 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
             .limited(Limited::Mutation(Metadata::limit_unclaim))
             .also_on_full_disk(),
         Mutation::EndLocks { .. } | Mutation::EndClient => reader().also_on_full_disk(),
-        Mutation::Fence { .. } => writer().since(Feature::Fences).also_on_full_disk(),
+        Mutation::Fence { last } => writer().invalid_if(is_of_holder(*last), "only administrators can fence a holder of locks").since(Feature::Fences).also_on_full_disk(),
         Mutation::Evict { .. } => unlimited(Need::Admin).since(Feature::Fences).also_on_full_disk(),
 
         // The state judges these by the delegations of their sender.

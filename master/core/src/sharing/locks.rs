@@ -130,6 +130,11 @@ impl Locks {
         self.claimed.range(of_holder(holder)).map(|((_, of), ())| *of).collect()
     }
 
+    /// Whether a client has claimed something of a file.
+    pub(crate) fn has_claimed(&self, holder: ClientId, file: common::FileId) -> bool {
+        [false, true].into_iter().any(|flock| self.claimed.contains_key(&(holder, Lockable { file, flock })))
+    }
+
     fn holder(&self, holder: ClientId) -> Answer<&Holder> {
         let ended = || Refusal::new(Code::ClientEnded, format!("holder {holder} of locks"));
         self.tables.holders.get(&holder).filter(|_| !self.is_fenced(holder)).ok_or_else(ended)
