@@ -5,8 +5,8 @@
 //! stops all ids of its family up to itself. So the id of a holder of locks is the fence for all that the mount has
 //! written, and nothing has to be registered. The random ids of other clients belong to no mount's family.
 
-use crate::{ChunkHandle, ClientId};
 use crate::limits::FENCES_MAX;
+use crate::{ChunkHandle, ClientId};
 use bincode::{Decode, Encode};
 use std::collections::BTreeMap;
 

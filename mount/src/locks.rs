@@ -248,9 +248,7 @@ impl Locks {
         // made durable, since the next owner must see it.
         let kept = self.table.keep(of, all);
         let written = match self.handles.get(of.file) {
-            Some(file) if kept.is_some() => {
-                file.report().await.and(file.end_emptying().await).map_err(Errno::from)
-            }
+            Some(file) if kept.is_some() => file.report().await.map_err(Errno::from),
             _ => Ok(()),
         };
         if let Some((holder, keep)) = kept {

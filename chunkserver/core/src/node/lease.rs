@@ -20,7 +20,9 @@ impl Node {
     /// The fenced ids whose writes this store has admitted as the primary, and has not committed yet, each with the chunk.
     pub fn uncommitted_fenced(&self) -> Vec<(ClientId, ChunkHandle)> {
         let busy = self.cx.lists.busy.iter().filter_map(|handle| self.chunks.get(*handle));
-        let writers = busy.flat_map(|chunk| chunk.state.tail.iter().map(|record| (record.op.request.client, chunk.handle())));
+        let writers = busy.flat_map(|chunk| {
+            chunk.state.tail.iter().map(|record| (record.op.request.client, chunk.handle()))
+        });
         let fenced = writers.filter(|(id, _)| self.cx.lease.fences().stopping(*id).is_some());
         fenced.collect::<BTreeSet<_>>().into_iter().collect()
     }

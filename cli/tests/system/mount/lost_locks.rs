@@ -207,7 +207,11 @@ fn calls_that_wait_while_a_lock_is_lost_write_nothing() {
         // This call keeps the file busy for as long as nobody polls it.
         let mut busy = Box::pin(file.extend(1));
         let (mut write, mut append) = (Box::pin(file.write(0, b"older")), Box::pin(file.append(b"older")));
-        assert!(poll!(&mut busy).is_pending() && poll!(&mut write).is_pending() && poll!(&mut append).is_pending());
+        assert!(
+            poll!(&mut busy).is_pending()
+                && poll!(&mut write).is_pending()
+                && poll!(&mut append).is_pending()
+        );
         file.abandon();
         busy.await.unwrap();
         assert_eq!(write.await.unwrap_err().code(), Some(Code::ClientEnded));

@@ -159,7 +159,11 @@ impl Leases {
     }
 
     /// The chunks with writes that a store with a lease has admitted before this fence, and has not committed yet.
-    pub(super) fn uncommitted<'a>(&'a self, state: &'a Metadata, fence: Fence) -> impl Iterator<Item = ChunkHandle> + 'a {
+    pub(super) fn uncommitted<'a>(
+        &'a self,
+        state: &'a Metadata,
+        fence: Fence,
+    ) -> impl Iterator<Item = ChunkHandle> + 'a {
         let reports = with_lease(state).filter_map(|(id, session)| self.known(id, session)?.fences.as_ref());
         let writes = reports.flat_map(|report| &report.uncommitted);
         writes.filter(move |(id, _)| stops(fence.last, *id)).map(|(_, handle)| *handle)

@@ -66,7 +66,8 @@ impl Leadership {
             let is_enforced = self.leases.all_enforce(state, fence) || Mutant::FenceUnconfirmed.on();
             // The next holder would not read such a write, although it can still take effect.
             let mut written = self.leases.uncommitted(state, fence).filter_map(|handle| state.chunk(handle));
-            let is_writing = written.any(|chunk| state.locks.has_claimed(holder, chunk.file)) && !Mutant::FencedWriteUnawaited.on();
+            let is_writing = written.any(|chunk| state.locks.has_claimed(holder, chunk.file))
+                && !Mutant::FencedWriteUnawaited.on();
             Some((holder, if is_enforced && !is_writing { HolderEnd::Release } else { HolderEnd::Wait }))
         };
         silent.into_iter().map(of_silent).chain(state.locks.holders().filter_map(of_fenced)).collect()

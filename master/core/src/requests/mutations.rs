@@ -187,7 +187,10 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
             .limited(Limited::Mutation(Metadata::limit_unclaim))
             .also_on_full_disk(),
         Mutation::EndLocks { .. } | Mutation::EndClient => reader().also_on_full_disk(),
-        Mutation::Fence { last } => writer().invalid_if(is_of_holder(*last), "only administrators can fence a holder of locks").since(Feature::Fences).also_on_full_disk(),
+        Mutation::Fence { last } => writer()
+            .invalid_if(is_of_holder(*last), "only administrators can fence a holder of locks")
+            .since(Feature::Fences)
+            .also_on_full_disk(),
         Mutation::Evict { .. } => unlimited(Need::Admin).since(Feature::Fences).also_on_full_disk(),
 
         // The state judges these by the delegations of their sender.
