@@ -149,6 +149,8 @@ impl Mount {
             self.pending.send_deferred(id).await;
             check_wanted()?;
         }
+        // The handle's lock can have been lost while this waited.
+        self.check_handle(id, handle)?;
         let appends = flags & libc::O_APPEND != 0;
         // A program repeats a write that has failed, so it must not get the error of another one. A record has its own result.
         let others = if appends { KnownErrors::ALL } else { file.known_errors() };

@@ -2,6 +2,7 @@
 
 use super::{Gathered, OpenFile, State, overlap};
 use crate::Result;
+use crate::chunk::write::locks_are_lost;
 use crate::file::appender::Appender;
 use crate::layout::has_chunk_changed;
 use crate::support::error::check_writable;
@@ -55,6 +56,8 @@ impl OpenFile {
     /// Writes at an offset. It returns when the data was taken, not when it is durable.
     pub async fn write(&self, offset: u64, mut data: &[u8]) -> Result<()> {
         check_writable(self.file)?;
+        // The lock under which this call began can be lost while it waits.
+        let cancel = self.cancel_flag();
         let mut state = self.state.lock().await;
         if data.is_empty() {
             return Ok(());
@@ -73,8 +76,11 @@ impl OpenFile {
             if !state.gathered.is_empty() && state.gathered_cancel.load(Ordering::Acquire) {
                 self.send(&mut state).await?;
             }
+            if cancel.load(Ordering::Acquire) {
+                return Err(locks_are_lost().into());
+            }
             if state.gathered.is_empty() {
-                (state.at, state.gathered_cancel) = (at, self.cancel_flag());
+                (state.at, state.gathered_cancel) = (at, cancel.clone());
                 state.gathered.reserve(data.len().clamp(64 * 1024, WRITE_BYTES_MAX));
             }
             // Writes end at multiples of their maximum size, as those of a stream do. So each lies in one
@@ -116,6 +122,7 @@ impl OpenFile {
     /// Appends a record at the current end of the file. It is durable when this returns. Returns its offset.
     pub async fn append(&self, record: &[u8]) -> Result<u64> {
         check_writable(self.file)?;
+        let cancel = self.cancel_flag();
         let mut state = self.state.lock().await;
         self.drain(&mut state).await?;
         if state.is_described() {
@@ -136,7 +143,7 @@ impl OpenFile {
                     Appender::at_end(self.client.clone(), self.file, last, state.chunk_bytes)
                 }
             };
-            appender.cancel = self.cancel_flag();
+            appender.cancel = cancel.clone();
             match appender.append(record).await {
                 // Another client has truncated the file.
                 Err(e) if has_chunk_changed(&e) && Instant::now() < deadline => state.layout = None,
