@@ -151,6 +151,4 @@ features! {
     EmptyUsesReserve = 14,
     /// `Mutation::FillHole` behind the sealed end of a file adds a hole up to there and an open chunk, both or neither.
     FillsBeyondEnd = 14,
-    /// Strips that are missing or wrong can be reported, and are then rebuilt.
-    StripAudits = 14,
 }

@@ -340,6 +340,8 @@ pub enum Admin {
         store: u32,
     },
     /// Delete everything in the trash for good, without asking
+    ///
+    /// A file keeps its space for 20 seconds after its deletion, and for as long as a program has it open.
     EmptyTrash,
     /// Give clients access to a cluster with certificates, or take it away
     Client {
