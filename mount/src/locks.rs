@@ -248,7 +248,14 @@ impl Locks {
         // made durable, since the next owner must see it.
         let kept = self.table.keep(of, all);
         let written = match self.handles.get(of.file) {
-            Some(file) if kept.is_some() => file.report().await.map_err(Errno::from),
+            Some(file) if kept.is_some() => {
+                let reported = file.report().await;
+                if matches!(reported, Err(Error::Unknown { .. })) {
+                    // No fence would stop what is sent after the claim is returned.
+                    file.abandon();
+                }
+                reported.map_err(Errno::from)
+            }
             _ => Ok(()),
         };
         if let Some((holder, keep)) = kept {

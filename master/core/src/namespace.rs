@@ -150,7 +150,9 @@ impl Metadata {
                 Ok(MasterReply::Done)
             }
             Mutation::Punch { file, chunks } => self.punch(*file, chunks, now),
-            Mutation::FillHole { file, offset, near } => self.fill_hole(*file, *offset, near, entry.salt),
+            Mutation::FillHole { file, offset, near } => {
+                self.fill_hole(*file, *offset, near, entry.salt, now)
+            }
             Mutation::KeepOrphans { files } => {
                 self.keep_orphans(files);
                 Ok(MasterReply::Done)

@@ -146,7 +146,11 @@ impl Mount {
         let file = self.sync_for(id, known).await?;
         // With write-behind, a large new file has its name when `close` returns.
         self.pending.flush_all().await?;
-        file.report().await?;
+        match file.report().await {
+            // The file keeps a refusal for its writers.
+            Err(client::Error::Refused(_)) if known == KnownErrors::ALL => {}
+            reported => reported?,
+        }
         self.settle(id);
         match self.cache {
             Cache::Strict => self.client.send_reports().await.map_err(Errno::from),

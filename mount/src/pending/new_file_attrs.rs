@@ -17,6 +17,8 @@ use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::{Mutex as AsyncMutex, MutexGuard};
 use tokio::task::JoinHandle;
 
+/// The bits of a mode that let the group and all others read.
+const READ_BY_ALL: u32 = 0o044;
 /// The attributes are sent after this time, even if the file is not closed yet.
 const LATE: Duration = Duration::from_millis(10);
 /// A call that repeats the attributes within this time changes nothing, not even the change time.
@@ -248,11 +250,18 @@ impl Pending {
     /// any. The next `sync` of the file reports an error.
     pub async fn send_deferred(&self, id: FileId) -> bool {
         let Some(new) = self.new_files.get(id) else { return false };
-        let send = |changes| {
+        let send = |changes: Changes| {
             let (client, handles) = (self.client.clone(), self.handles.clone());
+            let hides_data = changes.mode.is_some_and(|mode| mode & READ_BY_ALL != READ_BY_ALL);
             tokio::spawn(async move {
                 match (client.change(inode_path(id), changes).await, handles.get(id)) {
-                    (Err(error), Some(file)) => file.fails(error).await,
+                    (Err(error), Some(file)) => {
+                        if hides_data {
+                            // The program would go on to write what only some may read.
+                            handles.lose(id, |_| true);
+                        }
+                        file.fails(error).await
+                    }
                     (Err(error), None) => {
                         tracing::warn!(%error, file = %id, "cannot set the mode, owner or times of a file")
                     }

@@ -9,10 +9,10 @@ use std::ops::Range;
 use std::time::Instant;
 
 impl State {
-    /// Whether the next write needs a first chunk, which must exist before data is taken.
-    pub(super) fn lacks_room(&self) -> bool {
-        let has_none = || self.layout.as_ref().is_some_and(|layout| layout.chunks().is_empty());
-        self.gathered.is_empty() && self.ranges.is_empty() && has_none()
+    /// Whether a write that ends at this offset needs another chunk, which must exist before data is taken.
+    pub(super) fn lacks_room(&self, end: u64) -> bool {
+        let Some(layout) = self.layout.as_ref().filter(|_| self.gathered.is_empty()) else { return false };
+        end > layout.len() && layout.chunks().last().is_none_or(|last| last.config.sealed.is_some())
     }
 }
 

@@ -23,7 +23,8 @@ impl OpenFile {
     /// Collects data that follows the last write, if this is possible at once.
     pub fn try_gather(&self, offset: u64, data: &[u8]) -> Gathered {
         let Ok(mut state) = self.state.try_lock() else { return Gathered::Not };
-        if state.lacks_room() || state.is_described() || self.file.is_in_snapshot() {
+        let end = offset.saturating_add(data.len() as u64);
+        if state.lacks_room(end) || state.is_described() || self.file.is_in_snapshot() {
             return Gathered::Not;
         }
         if state.gathered.is_empty() {

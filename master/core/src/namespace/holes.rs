@@ -31,6 +31,7 @@ impl Metadata {
         offset: u64,
         near: &str,
         salt: u64,
+        now: i64,
     ) -> Answer<MasterReply> {
         let file = self.tree.file(id).ok_or(Code::NoSuchFileId)?;
         let mut start = 0;
@@ -38,7 +39,7 @@ impl Metadata {
             start += part.length;
             offset < start
         });
-        let Some(index) = index else { return self.add_chunk_behind_hole(id, offset, near, salt) };
+        let Some(index) = index else { return self.add_chunk_behind_hole(id, offset, near, salt, now) };
         let hole = file.parts()[index];
         start -= hole.length;
         if hole.handle != ChunkHandle::HOLE {
@@ -67,6 +68,7 @@ impl Metadata {
         offset: u64,
         near: &str,
         salt: u64,
+        now: i64,
     ) -> Answer<MasterReply> {
         let file = self.tree.file(id).ok_or(Code::NoSuchFileId)?;
         let (gap, index) = (offset - file.length(), file.parts().len() + 1);
@@ -78,6 +80,7 @@ impl Metadata {
         let handle = self.next_chunk_of(id, totals, (near, salt), Room::Ordinary)?;
         self.push_part(id, ChunkHandle::HOLE, gap);
         self.push_part(id, handle, 0);
+        self.tree.touch(id, now, now);
         self.unnamed.keep(id, self.clock_ns);
         Ok(MasterReply::Chunk(self.chunk_info(id, index)?))
     }
