@@ -50,6 +50,7 @@ struct Handle {
 /// Why a handle fails.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lost {
+    /// It keeps no other program from the file: it has lost a lock, or has only read data that is lost.
     Lock = 1,
     Data = 2,
     /// It was opened beside a program that has lost data.
@@ -150,7 +151,7 @@ impl Handles {
         self.files.lock().expect("never poisoned")
     }
 
-    /// These handles of a file have lost a lock. They fail until they are closed.
+    /// These handles of a file fail until they are closed, for example because they have lost a lock.
     pub fn lose(&self, file: FileId, is_lost: impl Fn(u64) -> bool) {
         self.mark_lost(file, Lost::Lock, is_lost);
     }

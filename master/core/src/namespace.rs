@@ -393,7 +393,7 @@ impl Metadata {
         let (old, named) = self.remove_entry(parent, name, now);
         match self.tree.file(old) {
             // Its other names are in deleted trees, which may be about to expire.
-            _ if named && self.is_orphan(old) => {
+            _ if named && !self.orphans_among(&[old]).is_empty() => {
                 self.unnamed.put_orphan(old, self.clock_ns, UnnamedReason::Trashed)
             }
             _ if named => {}

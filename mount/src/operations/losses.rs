@@ -26,7 +26,10 @@ impl Mount {
             locked.iter().flat_map(names).map(|(directory, _)| directory).collect();
         for file in files {
             self.handles.losses().add(*file, Errno::EIO);
-            if !names(file).iter().any(|(directory, _)| with_locks.contains(directory)) {
+            if names(file).iter().any(|(directory, _)| with_locks.contains(directory)) {
+                // The readers of a database share state with its writers, too.
+                self.handles.mark_lost(*file, Lost::Data, |_| true);
+            } else {
                 self.handles.losses().set_may_be_cached(*file);
             }
             let name = names(file).pop().map(|(_, name)| name).unwrap_or_default();

@@ -1,6 +1,6 @@
 //! Continues where the last worker has ended, and prepares for the next one.
 
-use crate::handles::{Lost, unsaved};
+use crate::handles::{Lost, is_writer, unsaved};
 use crate::journal::{Inherited, Journal, Kind};
 use crate::operations::{Mount, SEALED_WITHIN};
 use client::{Error, KnownErrors, OpenFile, Unsaved};
@@ -37,7 +37,11 @@ impl Mount {
             .filter(|(_, unsaved, _)| *unsaved == Unsaved::Data)
             .map(|(file, ..)| *file)
             .collect();
-        lost.iter().for_each(|file| self.handles.mark_lost(*file, Lost::Data, |_| true));
+        for &file in &lost {
+            // A reader fails, too, but it has no changes that others could build on.
+            self.handles.lose(file, |_| true);
+            self.handles.mark_lost(file, Lost::Data, |number| is_writer(FileHandle(number)));
+        }
         let locked: Vec<FileId> =
             inherited.look(Kind::Claim).into_iter().map(|[file]| FileId(file)).collect();
         self.pending.resume(journal, inherited);

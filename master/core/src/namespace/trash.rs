@@ -154,12 +154,19 @@ impl Metadata {
 
     /// Those of these files that exist, and have no name or only names in deleted trees.
     pub fn orphans_among(&self, files: &[FileId]) -> Vec<FileId> {
-        files.iter().copied().filter(|file| self.is_orphan(*file)).collect()
-    }
-
-    pub(super) fn is_orphan(&self, file: FileId) -> bool {
-        let counts = |parent: FileId| !self.rules.has(Feature::TrashGrace) || self.tree.is_live(parent);
-        self.tree.file(file).is_some() && !self.tree.parents(file).into_iter().any(counts)
+        // A request can name a file again and again, and a file can have thousands of names in one deep directory.
+        let (mut orphans, mut live) = (BTreeMap::new(), BTreeMap::new());
+        let mut counts = |parent: FileId| {
+            !self.rules.has(Feature::TrashGrace)
+                || *live.entry(parent).or_insert_with(|| self.tree.is_live(parent))
+        };
+        let mut is_orphan =
+            |file| self.tree.file(file).is_some() && !self.tree.parents(file).into_iter().any(&mut counts);
+        files
+            .iter()
+            .copied()
+            .filter(|file| *orphans.entry(*file).or_insert_with(|| is_orphan(*file)))
+            .collect()
     }
 
     /// The value of `ExpiredBefore::trash_ns` at a time. Trash that was emptied stays until it is older than

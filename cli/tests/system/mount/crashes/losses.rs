@@ -19,6 +19,7 @@ fn a_loss_outlives_handles_and_workers_until_fsync_has_returned_it() {
     let m = small_cluster(&[]);
     let writer = open(&m.at("f"));
     writer.write_all_at(b"old", 0).and_then(|()| writer.sync_all()).unwrap();
+    let _reader_that_stays = File::open(m.at("f")).unwrap();
     let store = Paused::new(m.cluster.worker_pid("cs1"));
     writer.write_all_at(b"NEW", 0).unwrap();
     crash(&m.process);
