@@ -80,6 +80,14 @@ restarts() {
     return $rc
 }
 
+# Runs random programs whose calls are refused, in each mode of a mount. Stalls are left out, since each outlasts a lock's lease.
+refusals() {
+    local mode troubles=(full quota move trash crash lock snapshot rights)
+    for mode in "" --strict --write-behind; do
+        ops/suites/mount/refusals/run.py --seed 1 --steps 200 --troubles "${troubles[@]}" ${mode:+"$mode"} || return 1
+    done
+}
+
 # Checks the Python programs that have types. Earlier ones have none.
 typed_python() {
     local tools=$PWD/target/tools/python
