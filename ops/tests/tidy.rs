@@ -278,7 +278,7 @@ fn cores_name_no_clock_file_socket_or_unordered_map() {
 }
 
 #[test]
-fn unsafe_code_is_in_the_chunkservers_shell_and_in_three_files() {
+fn unsafe_code_is_in_the_chunkservers_shell_and_in_four_files() {
     let mut files = vec![];
     for dir in [
         "common",
