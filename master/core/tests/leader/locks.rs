@@ -1,9 +1,12 @@
 //! Locks: who comes first, who has to return a delegation, and when a silent client loses its delegations.
 
 use crate::cluster::{Cluster, ms};
+use common::fence::{EnforcedFences, WriterIds};
+use common::wire::chunk_master::StoreHeartbeat;
 use common::wire::client_master::{MasterReply, Mutation};
-use common::{ClientId, FileId, LockRange, Lockable};
-use master_core::leader::{LockQueues, RangeState, WantedRange};
+use common::{ClientId, FileId, LockRange, Lockable, StoreId};
+use master_core::Command;
+use master_core::leader::{Heartbeat, HolderEnd, LockQueues, RangeState, WantedRange};
 
 const FILE: Lockable = Lockable { file: FileId::ROOT, flock: false };
 const FIRST: ClientId = ClientId(11);
@@ -82,4 +85,35 @@ fn clients_get_a_lock_in_the_order_of_their_requests() {
     // A client that does not wait neither queues nor makes others queue.
     let hasty = WantedRange { patient: false, ..whole(THIRD) };
     assert_eq!(queues.look(ms(100), &cluster.state, FILE, &hasty), RangeState::Free);
+}
+
+#[test]
+fn locks_pass_on_when_the_stores_enforce_the_fence_and_have_committed_writes_to_the_locked_file() {
+    let (mut cluster, ids) = (Cluster::new(3), WriterIds::first(1));
+    let (holder, locked, other) =
+        (ids.holder(), cluster.chunk("/locked").handle, cluster.chunk("/other").handle);
+    let of = Lockable { file: cluster.state.chunk(locked).unwrap().file, flock: true };
+    cluster.mutate(Mutation::BeginLocks { holder, name: String::new() });
+    cluster.mutate(Mutation::Claim { holder, of, range: LockRange::ALL, patient: true });
+    let step = |cluster: &mut Cluster| cluster.leader.holders_to_end(ms(15_001), &cluster.state)[0].1;
+    assert_eq!(step(&mut cluster), HolderEnd::Fence);
+    cluster.apply(Command::Fence { holder });
+
+    // The first store is of an earlier build, and the second one is down.
+    cluster.renew(ms(15_001), StoreId(1), cluster.session(StoreId(1)), 0).unwrap();
+    cluster.down(StoreId(2));
+    assert_eq!(step(&mut cluster), HolderEnd::Wait);
+    let (store, session) = (StoreId(3), cluster.session(StoreId(3)));
+    for (number, chunk, expected) in
+        [(0, other, HolderEnd::Wait), (1, locked, HolderEnd::Wait), (1, other, HolderEnd::Release)]
+    {
+        let beat =
+            StoreHeartbeat { store, session, capacity: 1, used: 0, confirmed: vec![], table: 0, snapshot: 0 };
+        let fences = Some(EnforcedFences { number, uncommitted: vec![(ids.id(0), chunk)] });
+        let heartbeat =
+            Heartbeat { beat, heard: Default::default(), access: None, knows_strips: true, fences };
+        let renewed = cluster.leader.renew(&cluster.state, ms(15_001), &heartbeat).unwrap();
+        assert_eq!(renewed.fences.len() as u64, 1 - number);
+        assert_eq!(step(&mut cluster), expected);
+    }
 }

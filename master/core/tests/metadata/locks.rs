@@ -164,3 +164,29 @@ fn no_two_clients_have_conflicting_claims() {
         assert_eq!(image(&d.reread()), image(&d.state), "encoding and decoding keeps all claims");
     }
 }
+
+#[test]
+fn a_fenced_client_keeps_its_claims_but_cannot_use_them() {
+    let (silent, evicted) = (fence::WriterIds::first(1), fence::WriterIds::first(2));
+    let mut d = Driver::new();
+    for (ids, file) in [(silent, of(1, true)), (evicted, of(1, false))] {
+        d.mutate(begin(ids.holder()));
+        assert_eq!(d.mutate(Mutation::Fence { last: ids.fence() }), MasterReply::Done);
+        claimed(d.mutate(claim(ids.holder(), file, LockRange::ALL)));
+    }
+    d.apply(Command::Fence { holder: silent.holder() });
+    assert_eq!(d.mutate(Mutation::Evict { holder: evicted.holder() }), MasterReply::Done);
+
+    for (ids, file) in [(silent, of(1, true)), (evicted, of(1, false))] {
+        let holder = ids.holder();
+        assert_eq!(code(&d.mutate(keep(holder, file, &[], false))), Some(Code::ClientEnded));
+        d.mutate(Mutation::EndLocks { holder });
+        assert_eq!(d.state.locks().claimed_by(holder), [file], "its writes can still be on their way");
+        d.apply(Command::EndLocks { holder });
+        assert_eq!(d.state.locks().claimed_by(holder), []);
+        assert!(
+            d.reread().locks().fences().stopping(ids.next().id(7)).is_some(),
+            "the fence outlives the holder"
+        );
+    }
+}
