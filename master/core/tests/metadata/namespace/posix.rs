@@ -685,7 +685,7 @@ fn an_overwrite_that_a_primary_reports_changes_the_times_for_all_mounts() {
     let nothing = Ok(Decision::Answer(StoreReply::Done));
     assert_eq!(report(&d, config.primary, handle), nothing, "earlier masters cannot read the entry");
 
-    d.apply(Command::Rules { number: OVERWRITTEN_RULES });
+    d.apply(Command::Rules { number: master_core::RULES });
     assert_eq!(report(&d, config.primary, ChunkHandle(99)), nothing, "the chunk is deleted");
     let secondary = *config.members.iter().find(|store| **store != config.primary).expect("there are three");
     assert_eq!(report(&d, secondary, handle).map_err(|refusal| refusal.code), Err(Code::NotPrimary));
