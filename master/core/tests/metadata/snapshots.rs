@@ -54,8 +54,8 @@ impl Model {
             match d.apply(Command::Fork { handle, epoch }) {
                 Reply::Store(StoreReply::Fork { to: None, .. }) => break,
                 // The file was truncated while a snapshot needed the chunk, and the snapshot is deleted now.
-                // The primary learns the new length, and asks again.
-                Reply::Store(StoreReply::Config(config)) => assert_eq!(config.epoch, epoch),
+                // The primary learns the new length with a new epoch, and asks again.
+                Reply::Store(StoreReply::Config(config)) => assert_eq!(config.epoch, epoch.next()),
                 Reply::Store(StoreReply::Fork { to: Some(to), .. }) => {
                     if rng.random_bool(0.3) {
                         // The primary dies, and the next one starts over.
