@@ -180,6 +180,9 @@ impl World {
             let config = self.config(to);
             self.writers[0] = Writer { config, wanted: None, left: 0, ..self.writers[0].clone() };
             self.writers[0].seq += 1;
+            if self.masters.state.locks().fences().stopping(self.writers[0].id).is_some() {
+                self.on_fenced(0);
+            }
             self.begin_write(0, Some(offset as u64), data.into());
             self.later(Event::Client { client: 0 });
             self.run_until("a write to a clone", |world| world.writers[0].wanted.is_none());
