@@ -44,8 +44,10 @@ impl Mount {
 
     async fn drop_names_of_orphans(&self) {
         let mut after = FileId(0);
+        // The kernel forgets a file a moment after its name is dropped. A request to keep files that came in between would keep
+        // it for `ORPHAN_MS`, so the two loops take turns.
+        tokio::time::sleep(EXTEND_EVERY / 2).await;
         loop {
-            tokio::time::sleep(EXTEND_EVERY).await;
             let inodes = self.view.inodes().named_files(after, CHECKED_MAX);
             after = inodes.get(CHECKED_MAX - 1).copied().unwrap_or(FileId(0));
             // Snapshots never change. With write-behind, a new file has no name at the masters for a moment.
@@ -58,6 +60,7 @@ impl Mount {
                     self.view.drop_name(directory, name).await;
                 }
             }
+            tokio::time::sleep(EXTEND_EVERY).await;
         }
     }
 }
