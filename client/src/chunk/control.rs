@@ -111,6 +111,9 @@ impl ChunkIo {
                 }
                 let failure = match self.seal_or_confirm(&config, ClientChunk::Seal { handle }).await {
                     Ok(length) => return Ok(length),
+                    Err(FailedAttempt { refusal: Some(refusal), .. }) if refusal.code == Code::NoRight => {
+                        return Err(refusal.into());
+                    }
                     Err(failure) => failure,
                 };
                 if backoff.is_over() {

@@ -34,6 +34,12 @@ impl Mount {
         if self.cache == Cache::Strict {
             file.revalidate(None).await;
         }
+        // A read at the end asks the masters whether the file has grown, and they may not know a delegated one yet.
+        if self.pending.delegated_attr(id).await?.is_some_and(|attr| offset >= attr.length)
+            && offset >= file.length().await?
+        {
+            return Ok(vec![]);
+        }
         let read = async || file.read(offset, len.into()).await.map_err(Errno::from);
         let ends_early = |parts: &[Bytes]| {
             let found: usize = parts.iter().map(Bytes::len).sum();

@@ -291,3 +291,17 @@ fn open_directories_keep_their_names_when_a_delegation_begins_or_ends() {
         assert_eq!(name_of(&open), src);
     }
 }
+
+/// With `O_APPEND`, the kernel passes a read at the end of the file on to the mount.
+#[test]
+fn a_new_file_can_be_read_before_the_masters_know_it() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let mount = MountedDirectory::new(WRITE_BEHIND);
+    fs::create_dir(mount.at("d")).unwrap();
+    for n in 0..50 {
+        let file = File::options().read(true).append(true).create_new(true).open(mount.at(&format!("d/{n}")));
+        assert_eq!(file.unwrap().read_at(&mut [0; 9], 0).unwrap(), 0);
+    }
+}

@@ -406,3 +406,16 @@ fn a_client_is_limited_to_a_directory(cluster: &Path, dir: &Path) {
         std::fs::remove_file(name).unwrap();
     }
 }
+
+/// A truncation begins with a request to the store of the open chunk.
+#[test]
+fn a_client_that_may_only_read_is_refused_a_truncation_at_once() {
+    let c = crate::support::test_cluster::TestCluster::start(1, 3);
+    c.done(c.scratch(), &["admin", "client", "add", "reader", "--read-only"]);
+    c.runtime.block_on(async {
+        c.client.appender(b"/log").await.unwrap().append(b"line").await.unwrap();
+        let reader = client::Client::open_cluster(c.scratch().join("reader.toml")).await.unwrap();
+        assert_eq!(reader.truncate(b"/log", 1).await.unwrap_err().code(), Some(Code::NoRight));
+        assert_eq!(reader.read("/log").await.unwrap(), b"line");
+    });
+}
