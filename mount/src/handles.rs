@@ -314,6 +314,13 @@ impl Handles {
         self.table().get(&file).is_some_and(|open| open.can_be_mapped)
     }
 
+    /// A program has truncated a file to the length 0.
+    pub fn on_emptied(&self, file: FileId) {
+        let handles: Vec<u64> =
+            self.table().get(&file).iter().flat_map(|open| open.handles.keys().copied()).collect();
+        self.losses().on_emptied(file, &handles);
+    }
+
     /// Predicts whether a new file will soon get data, as most of the last ones did.
     pub fn expects_bytes(&self) -> bool {
         self.data_votes.load(Ordering::Relaxed) > 0

@@ -131,6 +131,16 @@ impl Losses {
         }
     }
 
+    /// A file with these handles was emptied, so it does not matter any more that data for it was refused. The loss in a crash
+    /// stays, since programs may have to recover.
+    pub(super) fn on_emptied(&self, file: FileId, handles: &[u64]) {
+        let mut state = self.state();
+        if state.files.get(&file).is_some_and(|loss| loss.errno != Errno::EIO) {
+            state.files.remove(&file);
+            state.handles.retain(|handle, (errno, _)| *errno == Errno::EIO || !handles.contains(handle));
+        }
+    }
+
     pub(super) fn on_closed(&self, handle: u64) {
         self.state().handles.remove(&handle);
     }

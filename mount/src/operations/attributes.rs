@@ -113,6 +113,7 @@ impl Mount {
         };
         self.view.repeated_getattr().forget(id);
         if length == 0 && cut.is_ok() {
+            self.handles.on_emptied(id);
             self.seal_after_close(id);
         }
         cut.map_err(Errno::from)

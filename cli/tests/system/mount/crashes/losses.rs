@@ -129,6 +129,9 @@ fn a_refused_write_of_a_program_that_has_exited_is_returned_by_the_next_fsync() 
     assert!(Command::new("python3").args(["-c", script]).arg(m.at("d/f")).status().unwrap().success());
     assert_eq!(open(&m.at("d/f")).sync_all().unwrap_err().raw_os_error(), Some(libc::EDQUOT));
     open(&m.at("d/f")).sync_all().unwrap();
+
+    assert!(Command::new("python3").args(["-c", script]).arg(m.at("d/g")).status().unwrap().success());
+    File::create(m.at("d/g")).unwrap().sync_all().expect("the refused data would be gone in any case");
 }
 
 #[test]
