@@ -17,7 +17,7 @@ pub struct Server {
     started: u64,
 }
 
-/// Who closes a descriptor.
+/// The state of the process that closes a descriptor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Closer {
     /// A running process, which gets the result.
