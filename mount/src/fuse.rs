@@ -468,9 +468,8 @@ impl Filesystem for Dispatcher {
             has_right: !write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
             caller: call.caller,
         };
-        let len = data.len() as u32;
-        let Some(rest) = self.mount.write(request, data) else { return reply.written(len) };
-        call.answer(reply, rest, move |reply, _, ()| reply.written(len));
+        let Some(rest) = self.mount.write(request, data) else { return reply.written(data.len() as u32) };
+        call.answer(reply, rest, |reply, _, len| reply.written(len as u32));
     }
 
     fn flush(&self, req: &Request, ino: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {

@@ -6,7 +6,7 @@ use crate::operations::Mount;
 use crate::view::file_views::{Overwriting, Writing};
 use bytes::Bytes;
 use client::file_view::WritePath;
-use client::{Gathered, KnownErrors, Unsaved};
+use client::{Gathered, KnownErrors, OpenFile, Unsaved};
 use common::FileId;
 use fuser::FileHandle;
 use futures::future::{Either, FutureExt};
@@ -39,12 +39,12 @@ pub struct WriteRequest {
 
 impl Mount {
     /// Does as much of a write as needs no waiting. If it returns a future, the kernel gets its answer after
-    /// that.
+    /// that: the number of bytes that were written.
     pub fn write(
         self: &Arc<Self>,
         request: WriteRequest,
         data: &[u8],
-    ) -> Option<impl Future<Output = Outcome<()>> + Send + use<>> {
+    ) -> Option<impl Future<Output = Outcome<usize>> + Send + use<>> {
         let WriteRequest { id, offset, flags, path, is_write_back, has_right, caller, .. } = request;
         let (end, appends) = (offset.saturating_add(data.len() as u64), flags & libc::O_APPEND != 0);
         // A record is durable before the kernel gets the answer.
@@ -60,31 +60,36 @@ impl Mount {
             || !has_right && self.view.inodes().mode_without_set_ids(id).is_some();
         let gathered = if must_wait { Gathered::Not } else { self.gather(id, offset, data, flags) };
         let overtaken = if matches!(gathered, Gathered::Not) { None } else { self.overtaken(request, data) };
+        let len = data.len();
         if matches!(gathered, Gathered::Taken) && overtaken.is_none() {
-            return Some(Either::Left(writing?.written()?.map(Ok)));
+            return Some(Either::Left(writing?.written()?.map(move |()| Ok(len))));
         }
         let (mount, ungathered) =
             (self.clone(), matches!(gathered, Gathered::Not).then(|| Bytes::copy_from_slice(data)));
         let rest = async move {
-            let mut overtaken = overtaken;
+            let (mut overtaken, mut len) = (overtaken, len);
             if let Some(data) = ungathered {
-                mount.write_ungathered(request, &data, can_overwrite).await?;
-                overtaken = mount.overtaken(request, &data);
+                len = mount.write_ungathered(request, &data, can_overwrite).await?;
+                overtaken = mount.overtaken(request, &data[..len]);
             } else if matches!(gathered, Gathered::Full) {
                 mount.open_file(id)?.send_gathered().await.inspect_err(|_| mount.forget_contents(id))?;
             }
             match overtaken {
                 Some((overwriting, Some(data))) => {
-                    Overwriting::around(Some(overwriting), mount.write_to_file(request, &data)).await?
+                    len = Overwriting::around(Some(overwriting), mount.write_to_file(request, &data)).await?;
                 }
                 Some((mut overwriting, None)) => overwriting.drop_pages().await,
                 None => {}
             }
             drop(changing);
             mount.settle(id);
-            Ok(())
+            Ok(len)
         };
-        Some(Either::Right(async move { Writing::finish(writing, caller.finish(rest, drop).await).await }))
+        Some(Either::Right(async move {
+            let len = caller.finish(rest, drop).await;
+            Writing::finish(writing.map(|writing| writing.ended_at(offset + len.unwrap_or(0) as u64)), len)
+                .await
+        }))
     }
 
     /// Reads find a write now. Returns it if a read can have overtaken it, with its data if that must be written again.
@@ -127,17 +132,21 @@ impl Mount {
         request: WriteRequest,
         data: &Bytes,
         can_overwrite: bool,
-    ) -> Outcome<()> {
+    ) -> Outcome<usize> {
         let WriteRequest { id, offset, has_right, .. } = request;
         self.clear_set_ids(id, has_right).await?;
         let range = offset..offset.saturating_add(data.len() as u64);
         let overwriting =
             can_overwrite.then(|| self.view.begin_overwrite(id, range, Some(data.clone()))).flatten();
         let written = Overwriting::around(overwriting, self.write_to_file(request, data)).await;
-        written.inspect_err(|_| self.forget_contents(id))
+        if written != Ok(data.len()) {
+            self.forget_contents(id);
+        }
+        written
     }
 
-    async fn write_to_file(&self, request: WriteRequest, data: &[u8]) -> Outcome<()> {
+    /// Returns how many bytes were written.
+    async fn write_to_file(&self, request: WriteRequest, data: &[u8]) -> Outcome<usize> {
         let WriteRequest { id, handle, offset, flags, .. } = request;
         let file = self.open_file(id)?;
         self.pending.check_lost()?;
@@ -149,22 +158,46 @@ impl Mount {
             self.pending.send_deferred(id).await;
             check_wanted()?;
         }
-        // The handle's lock can have been lost while this waited.
-        self.check_handle(id, handle)?;
         let appends = flags & libc::O_APPEND != 0;
         // A program repeats a write that has failed, so it must not get the error of another one. A record has its own result.
         let others = if appends { KnownErrors::ALL } else { file.known_errors() };
-        match appends {
-            true => _ = file.append(data).await?,
-            false if flags & libc::O_DIRECT != 0 => file.write_visibly(offset, data).await?,
-            false => file.write(offset, data).await?,
-        }
-        self.pending.on_written(id, offset.saturating_add(data.len() as u64));
+        let len = if appends {
+            // The handle's lock can have been lost while this waited.
+            self.check_handle(id, handle)?;
+            file.append(data).await.map(|_| data.len())?
+        } else {
+            self.write_what_fits(&file, request, data).await?
+        };
+        self.pending.on_written(id, offset.saturating_add(len as u64));
         if flags & (libc::O_SYNC | libc::O_DSYNC) != 0 || self.cache == Cache::Strict {
             self.sync_write(id, handle, others).await?;
             self.pending.flush_all().await?;
         }
-        Ok(())
+        Ok(len)
+    }
+
+    /// Writes chunk by chunk. If a later chunk is refused, the write is short, as on a local disk that becomes full, and the
+    /// program gets the error when it writes the rest.
+    async fn write_what_fits(&self, file: &OpenFile, request: WriteRequest, data: &[u8]) -> Outcome<usize> {
+        let WriteRequest { id, handle, offset, flags, is_write_back, .. } = request;
+        let mut done = 0;
+        while done < data.len() {
+            let at = offset + done as u64;
+            let part = match file.room_for(at, data.len() - done).await {
+                Ok(room) => &data[done..done + room],
+                // The kernel does not look at the count when it writes pages back.
+                Err(_) if done > 0 && !is_write_back => break,
+                Err(error) => return Err(error.into()),
+            };
+            // The handle's lock can have been lost while this waited.
+            self.check_handle(id, handle)?;
+            match flags & libc::O_DIRECT {
+                0 => file.write(at, part).await?,
+                _ => file.write_visibly(at, part).await?,
+            }
+            done += part.len();
+        }
+        Ok(done)
     }
 
     /// Copies up to `len` bytes between open files by reference, as far as possible. Returns their number.

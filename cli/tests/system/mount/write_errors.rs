@@ -42,6 +42,37 @@ fn a_program_that_reads_does_not_take_the_error_of_the_one_that_writes() {
     }
 }
 
+/// Near a quota, chunks are short, so that one write can fill the last chunk and need another.
+#[test]
+fn a_write_that_fits_only_in_part_returns_how_much_was_written() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    for (options, flags) in [(&[][..], 0), (&[], libc::O_SYNC), (&["--strict"], 0), (&["--write-behind"], 0)]
+    {
+        let m = MountedDirectory::new(options);
+        let limit = |bytes| {
+            let quota = Quota { bytes: Some(bytes), ..Default::default() };
+            m.runtime.block_on(m.client.set_quota(&m.path(""), quota)).unwrap();
+        };
+        limit(100_000);
+        let file =
+            OpenOptions::new().write(true).create_new(true).custom_flags(flags).open(m.at("f")).unwrap();
+        file.write_all_at(b"old old old", 0).unwrap();
+        file.sync_all().unwrap();
+        limit(0);
+        let data = vec![7; 1 << 20];
+        let written = file.write_at(&data, 4).unwrap();
+        assert!(written < data.len(), "{options:?}");
+        let refused = file.write_at(&data[written..], 4 + written as u64).unwrap_err();
+        assert_eq!(refused.raw_os_error(), Some(libc::EDQUOT), "{options:?}");
+        file.sync_all().unwrap();
+        let expected = [b"old ", &data[..written]].concat();
+        assert!(fs::read(m.at("f")).unwrap() == expected, "{options:?}");
+        assert!(m.runtime.block_on(m.client.read(m.path("f"))).unwrap() == expected, "{options:?}");
+    }
+}
+
 /// A program repeats a write that has failed, and would so append its record twice.
 #[test]
 fn a_durable_append_does_not_get_the_error_of_another_program() {

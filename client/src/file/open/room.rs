@@ -5,6 +5,8 @@ use super::{OpenFile, State};
 use crate::Result;
 use crate::layout::has_chunk_changed;
 use crate::support::backoff::FIRST_PAUSE;
+use crate::support::error::check_writable;
+use common::ChunkHandle;
 use std::ops::Range;
 use std::time::Instant;
 
@@ -14,9 +16,38 @@ impl State {
         let Some(layout) = self.layout.as_ref().filter(|_| self.gathered.is_empty()) else { return false };
         end > layout.len() && layout.chunks().last().is_none_or(|last| last.config.sealed.is_some())
     }
+
+    /// How many bytes the chunk at this offset can take from there on. `None` if no chunk is known there.
+    pub(super) fn room_at(&self, at: u64) -> Option<u64> {
+        let chunks = self.layout.as_ref()?.chunks();
+        let chunk = chunks[..chunks.partition_point(|chunk| chunk.start <= at)].last()?;
+        let length = match chunk.config.sealed {
+            _ if chunk.config.handle == ChunkHandle::HOLE => 0,
+            Some(_) => chunk.length,
+            None => chunk.length.max(self.chunk_bytes),
+        };
+        (chunk.start + length).checked_sub(at).filter(|room| *room > 0)
+    }
 }
 
 impl OpenFile {
+    /// Gets a chunk for the beginning of a write, and returns how many of its bytes fit in there. The masters give out the
+    /// next chunk only when this one is full, so a caller that must know how much was stored writes that many at a time.
+    ///
+    /// # Errors
+    /// There is no space, or data of earlier writes cannot be sent. The file has the same contents and length as before.
+    pub async fn room_for(&self, offset: u64, len: usize) -> Result<usize> {
+        check_writable(self.file)?;
+        let mut state = self.state.lock().await;
+        if !state.gathered.is_empty() && (offset != state.gathered_to() || state.room_at(offset).is_none()) {
+            self.send(&mut state).await?;
+        }
+        if state.gathered.is_empty() {
+            self.make_room(&mut state, offset..offset.saturating_add(len as u64)).await?;
+        }
+        Ok(state.room_at(offset).map_or(len, |room| room.min(len as u64) as usize))
+    }
+
     /// Adds the chunks that a range lacks, up to the first open one: that has to be full before another can follow. No
     /// data may be collected, since it could lie between the end of the file and the range.
     ///

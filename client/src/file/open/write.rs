@@ -35,7 +35,9 @@ impl OpenFile {
         let all = &self.client.inner.budget.gathered;
         let full = all.load(Ordering::Relaxed) + data.len() > GATHERED_BYTES_MAX;
         let follows = offset == at + len as u64 && !state.gathered_cancel.load(Ordering::Acquire);
-        if full || data.len() > room || !follows || !self.start_timer(&mut state) {
+        // A write that fills the buffer gets the error of sending it, so no part of it may lack a chunk.
+        let fits = data.len() < room || data.len() == room && state.room_at(offset) >= Some(room as u64);
+        if full || !fits || !follows || !self.start_timer(&mut state) {
             return Gathered::Not;
         }
         self.mark_written(&mut state);

@@ -169,18 +169,18 @@ class World:
         if written:
             file.contents.add(Write(handle, offset, data[:written], is_confirmed=bool(appends or syncs)))
             file.on_change(handle.machine, "an append" if appends else "a write")
-        if written == len(data) or appends or not syncs:
+        if not isinstance(result, Failed) or appends or not syncs:
             return
         if file.contents.writer:
             # The call includes an `fsync`, whose error can be that of an earlier write.
             file.contents.add(Write(handle, offset, data))
             file.awaits_fsync = False
             self.recover(file)
-        elif not isinstance(result, Failed) or result.error in self.refusals:
+        elif result.error in self.refusals:
             self.find_first_part(file, Write(handle, offset, data))
 
     def find_first_part(self, file: File, refused: Write) -> None:
-        """If a write fills a chunk, and the next one is refused, its first part stays (docs/design/client.md)."""
+        """A write that includes an `fsync` fails like one: a full store can refuse it after it has taken the first part."""
         if not file.directory:
             file.contents.add(refused)
             return self.recover(file)
