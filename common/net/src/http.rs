@@ -114,18 +114,17 @@ pub fn parse_address(addr: &str) -> Result<SocketAddr, String> {
 /// Serves on this address, on a thread of its own, until the process ends. If the address cannot be used, this is
 /// logged and tried again: a server must not stop for want of its monitoring.
 pub fn start(addr: SocketAddr, routes: Routes) -> io::Result<()> {
+    // The first attempt is made here, so that the address answers as soon as the process says that it is ready.
+    match std::net::TcpListener::bind(addr) {
+        Ok(listener) => return serve(listener, routes),
+        Err(error) => tracing::warn!(%addr, %error, "cannot serve metrics by HTTP; trying again"),
+    }
     let listen = move || {
-        let mut is_logged = false;
         loop {
-            match std::net::TcpListener::bind(addr) {
-                Ok(listener) => return listener,
-                Err(error) if !is_logged => {
-                    tracing::warn!(%addr, %error, "cannot serve metrics by HTTP; trying again");
-                    is_logged = true;
-                }
-                Err(_) => {}
-            }
             std::thread::sleep(LISTEN_AGAIN);
+            if let Ok(listener) = std::net::TcpListener::bind(addr) {
+                return listener;
+            }
         }
     };
     spawn(move || run(listen(), routes))

@@ -14,18 +14,21 @@ const DIRECTORIES: u64 = 20;
 const FILES: u64 = 13 * DIRECTORIES;
 
 /// A mount that exports metrics.
-struct Counted {
-    mount: SecondMount,
+pub(super) struct Counted {
+    pub mount: SecondMount,
     addr: String,
 }
 
 impl Counted {
-    fn new(m: &MountedCluster, name: &str, args: &[&str]) -> Counted {
+    pub fn new(m: &MountedCluster, name: &str, args: &[&str]) -> Counted {
         let addr = free_addr();
-        Counted { mount: m.again(name, &[&["--http", &addr, "--no-local-reads"], args].concat()), addr }
+        let mount = m.again(name, &[&["--http", &addr, "--no-local-reads"], args].concat());
+        // A mount does not wait for an address that is still in use.
+        until("the mount serves no metrics", || get(&addr, "/metrics").is_some());
+        Counted { mount, addr }
     }
 
-    fn count(&self, to: &str, op: &str) -> u64 {
+    pub fn count(&self, to: &str, op: &str) -> u64 {
         let (_, page) = get(&self.addr, "/metrics").unwrap();
         let series = format!("cairn_client_requests_total{{to=\"{to}\",op=\"{op}\"}} ");
         page.lines().find_map(|line| line.strip_prefix(&series)).unwrap().parse().unwrap()
