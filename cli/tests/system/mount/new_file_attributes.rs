@@ -1,6 +1,7 @@
 //! Tests of attributes that a program sets on its new file before it closes it. The mount answers, and sends
 //! them to the masters in one request.
 
+use super::request_counts::Counted;
 use crate::support::mounted_cluster::MountedCluster;
 use crate::support::needs::{Need, require};
 use rand::rngs::StdRng;
@@ -23,34 +24,29 @@ fn make(path: &Path) -> File {
     File::options().read(true).write(true).create_new(true).open(path).unwrap()
 }
 
-/// The number of entries in the masters' log.
-fn entries(m: &MountedCluster) -> u64 {
-    m.runtime.block_on(m.client.status()).unwrap().applied
-}
-
-/// Sets attributes as `tar` does: one entry of the log creates the file, and another one has all attributes.
+/// Sets attributes as `tar` does: one change creates the file, and another one has all attributes. The length of the
+/// masters' log would not show that, since the stores add a seal for each file at a time of their own.
 #[test]
 fn attributes_of_a_new_file_are_one_entry() {
     if !require(&[Need::Root, Need::Fuse]) {
         return;
     }
-    const FILES: u64 = 10;
     let m = MountedCluster::start(1, 3, &[]);
-    let unpack = |batch: u64| {
-        let before = entries(&m);
-        for n in 0..FILES {
-            let path = m.at(&format!("{batch}-{n}"));
-            let mut file = make(&path);
-            file.write_all(b"bytes").unwrap();
-            file.set_times(FileTimes::new().set_modified(then(n))).unwrap();
-            fchown(&file, Some(12), Some(13)).unwrap();
-            file.set_permissions(Permissions::from_mode(0o640)).unwrap();
-        }
-        entries(&m) - before
+    let counted = Counted::new(&m, "counted", &[]);
+    let unpack = |n: u64| {
+        let before = counted.count("master", "change");
+        let mut file = make(&counted.mount.point.join(n.to_string()));
+        file.write_all(b"bytes").unwrap();
+        file.set_times(FileTimes::new().set_modified(then(n))).unwrap();
+        fchown(&file, Some(12), Some(13)).unwrap();
+        file.set_permissions(Permissions::from_mode(0o640)).unwrap();
+        drop(file);
+        counted.count("master", "change") - before
     };
     // If the machine pauses for a moment, the mount sends the attributes before all are set.
-    let fewest = (0..20).map(unpack).min().unwrap();
-    assert!(fewest < 3 * FILES, "{fewest} entries for {FILES} files");
+    let mut changes: Vec<u64> = (0..200).map(unpack).collect();
+    changes.sort_unstable();
+    assert_eq!(changes[changes.len() / 4], 2, "changes for each file: {changes:?}");
 }
 
 /// The expected attributes of a file.
