@@ -10,6 +10,7 @@ pub(crate) mod control;
 pub(crate) mod custody;
 mod environment;
 mod process;
+mod sentinel;
 mod vacancy;
 
 use crate::kernel::connection::Device;

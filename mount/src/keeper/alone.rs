@@ -1,6 +1,7 @@
 //! The keeper of `cairn mount`, which has its mount from the beginning to the end.
 
 use super::custody::{Connection, Custody, Wish};
+use super::sentinel::Sentinel;
 use super::{Event, Keeper, Plan, control};
 use crate::kernel::unmounter::Unmounter;
 use std::fs::File;
@@ -37,8 +38,9 @@ impl Mounted {
 /// The first worker cannot mount, the last one cannot save everything, or none can serve any more.
 pub fn keep(plan: Plan, mounted: impl FnOnce(Mounted)) -> io::Result<()> {
     let (events, received) = channel();
+    let point = plan.point.clone();
     let mut alone =
-        Alone { point: plan.point.clone(), events: events.clone(), mounted: None, tell: Some(mounted) };
+        Alone { point, events: events.clone(), mounted: None, sentinel: None, tell: Some(mounted) };
     Keeper::keep(plan, File::open("/proc/self/exe")?, None, &mut alone, (events, received)).map(drop)
 }
 
@@ -46,6 +48,7 @@ struct Alone<F> {
     point: PathBuf,
     events: Sender<Event>,
     mounted: Option<Mounted>,
+    sentinel: Option<Sentinel>,
     tell: Option<F>,
 }
 
@@ -60,6 +63,12 @@ impl<F: FnOnce(Mounted)> Custody for Alone<F> {
             control::listen(unmounter.device(), move |asker| drop(events.send(Event::Restart(asker))))
         {
             tracing::warn!(%error, "cannot listen for `cairn mount --restart`");
+        }
+        match Sentinel::start(unmounter.device()) {
+            Ok(sentinel) => self.sentinel = Some(sentinel),
+            Err(error) => {
+                tracing::debug!(%error, "programs may hang until `umount -f` if this mount is killed")
+            }
         }
         self.mounted = Some(Mounted { unmounter, events: self.events.clone() });
         Ok(())

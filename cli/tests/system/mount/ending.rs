@@ -1,12 +1,14 @@
 //! How mounts end or fail: by `umount`, by signals, and without masters.
 
+use super::workers::state;
 use crate::support::cairn;
-use crate::support::mounted_cluster::{MountedCluster, is_mounted, unmount};
+use crate::support::mounted_cluster::{MountedCluster, is_mounted, unmount, worker_of};
 use crate::support::needs::{Need, require};
 use crate::support::own_process::has_run_in_own_process;
 use crate::support::permit::Permit;
 use crate::support::wait::until;
 use ops::cluster::signal;
+use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::os::unix::fs::symlink;
@@ -192,4 +194,27 @@ fn closing_many_files_without_masters_does_not_wait_for_each() {
         assert_eq!(fs::read(m.at(&format!("log{n}"))).unwrap(), b"durable, too");
     }
     m.end();
+}
+
+/// A thread of a killed worker can be stuck in the kernel, and keep the connection open. Here the test keeps it open.
+#[test]
+fn programs_get_errors_from_a_killed_mount_whose_connection_stays_open() {
+    if !require(&[Need::Root, Need::Fuse]) {
+        return;
+    }
+    let mut m = MountedCluster::start(1, 1, &[]);
+    let keeper = pidfd_open(Pid::from_child(&m.process), PidfdFlags::empty()).unwrap();
+    let mut files = fs::read_dir(format!("/proc/{}/fd", m.process.id())).unwrap().flatten();
+    let device = files.find(|file| fs::read_link(file.path()).is_ok_and(|to| to.as_os_str() == "/dev/fuse"));
+    let number = device.unwrap().file_name().to_str().unwrap().parse().unwrap();
+    let _connection = pidfd_getfd(keeper, number, PidfdGetfdFlags::empty()).unwrap();
+    let worker = format!("/proc/{}", worker_of(&m.process));
+    m.process.kill().unwrap();
+    m.process.wait().unwrap();
+    until("the worker outlives its keeper", || matches!(state(&worker), None | Some('Z')));
+    let path = m.at("new");
+    let program = std::thread::spawn(move || fs::create_dir(path));
+    until("a program waits for the killed mount", || program.is_finished());
+    let error = program.join().unwrap().unwrap_err().raw_os_error();
+    assert!(matches!(error, Some(libc::ENOTCONN | libc::ECONNABORTED)), "{error:?}");
 }

@@ -1,0 +1,50 @@
+//! Aborts the connection to the kernel when its keeper has ended, however it has ended.
+//!
+//! The kernel does that by itself when the last descriptor closes. But a killed worker can be unable to end: one of its threads
+//! waits for a page whose read nobody will answer any more (`kernel::isolation`). Programs would wait with it. Only a process that
+//! is still alive can end this. It is a shell, so that `killall cairn` spares it.
+
+use rustix::fs::{Mode, OFlags};
+use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags};
+use std::fs::File;
+use std::io::{self, PipeWriter};
+use std::os::unix::process::CommandExt;
+use std::process::{Command, Stdio};
+
+/// Waits in the background for the end of standard input, and then writes to standard output.
+const SCRIPT: &str = "exec 3<&0; { read -r line <&3; echo 1; } &";
+
+/// The connection is aborted when this is dropped, or its process ends.
+pub struct Sentinel {
+    _alive: PipeWriter,
+}
+
+impl Sentinel {
+    /// Watches over the file system with this device, as in `mountinfo`.
+    ///
+    /// # Errors
+    /// There is no shell, or the control files of FUSE cannot be reached.
+    pub fn start(device: &str) -> io::Result<Sentinel> {
+        let number = device.strip_prefix("0:").ok_or_else(|| io::Error::other("not a device of FUSE"))?;
+        let (ended, alive) = io::pipe()?;
+        let mut shell = Command::new("/bin/sh");
+        shell.args(["-c", SCRIPT, "fuse-sentinel"]).env_clear().current_dir("/").process_group(0);
+        let status = shell.stdin(ended).stdout(open_abort_file(number)?).stderr(Stdio::null()).status()?;
+        match status.success() {
+            true => Ok(Sentinel { _alive: alive }),
+            false => Err(io::Error::other(format!("/bin/sh has ended with {status}"))),
+        }
+    }
+}
+
+/// An open file stays with its connection, also if a later mount gets the same number.
+fn open_abort_file(number: &str) -> io::Result<File> {
+    File::options().write(true).open(format!("/sys/fs/fuse/connections/{number}/abort")).or_else(|_| {
+        // Without systemd, the control files are seldom mounted. Root can have them without a mount point.
+        let context = rustix::mount::fsopen("fusectl", FsOpenFlags::FSOPEN_CLOEXEC)?;
+        rustix::mount::fsconfig_create(&context)?;
+        let root = rustix::mount::fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::empty())?;
+        let flags = OFlags::WRONLY | OFlags::CLOEXEC;
+        Ok(rustix::fs::openat(root, format!("{number}/abort"), flags, Mode::empty())?.into())
+    })
+}
