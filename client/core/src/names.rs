@@ -433,8 +433,9 @@ impl Names {
                 self.tables.changed(*at, Some(name), read_ns);
                 self.tables.changed(*at, None, read_ns);
             }
-            own.inodes.iter().for_each(|inode| self.tables.changed(*inode, None, read_ns));
         }
+        // The masters name only inodes that have a name, and this mount may not know that one has lost it.
+        own.inodes.iter().for_each(|inode| self.tables.changed(*inode, None, read_ns));
         let mut inodes = vec![];
         for (at, name) in changed.into_iter().flatten() {
             self.tables.changed(at, name.as_deref(), read_ns);

@@ -2,14 +2,14 @@
 
 use crate::support::mounted_cluster::{MountedCluster, Two};
 use crate::support::needs::{Need, require};
-use crate::support::wait::{ensure, within};
+use crate::support::wait::{ensure, until, within};
 use common::FileId;
 use common::limits::ORPHAN_UNEXTENDED_MS;
 use common::wire::path::inode_path;
 use std::fs::{self, File};
-use std::io::read_to_string;
+use std::io::{Seek, SeekFrom, read_to_string};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -58,6 +58,14 @@ fn open_files_outlast_the_emptying_of_the_trash() {
         (name, File::open(two.a(name)).unwrap())
     };
     let files = ["unlinked", "tree/sub/file"].map(open);
+    let write = |path| File::options().write(true).create(true).truncate(false).open(path).unwrap();
+    let (here, there) = (write(two.a("tree/sub/log")), write(two.b("tree/sub/log")));
+    here.set_len(10).unwrap();
+    // Both mounts now have its attributes in their caches.
+    assert_eq!(
+        [two.a("tree/sub/log"), two.b("tree/sub/log")].map(|path| path.metadata().unwrap().len()),
+        [10; 2]
+    );
     runtime.block_on(client.create(b"/unused", true)).unwrap();
     let unused = inode_path(runtime.block_on(client.stat(b"/unused")).unwrap().file);
     fs::remove_file(two.a("unlinked")).unwrap();
@@ -74,4 +82,8 @@ fn open_files_outlast_the_emptying_of_the_trash() {
     for (name, file) in files {
         assert_eq!(read_to_string(file).unwrap(), name);
     }
+    here.write_all_at(b"more", 10).unwrap();
+    here.sync_all().unwrap();
+    assert_eq!((&here).seek(SeekFrom::End(0)).unwrap(), 14, "the next write would replace data");
+    until("the other mount keeps the old length", || there.metadata().unwrap().len() == 14);
 }

@@ -315,7 +315,7 @@ impl Tables {
             self.changed_ns = self.changes.values().copied().max().unwrap_or(0).max(self.changed_ns);
             self.changes.clear();
         }
-        let last = self.changes.entry((at, name.map(<[u8]>::to_vec))).or_default();
+        let last = self.changes.entry((at, name.map(<[u8]>::to_vec))).or_insert(self.changed_ns);
         *last = from_ns.max(*last);
     }
 

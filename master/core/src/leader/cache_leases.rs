@@ -198,6 +198,7 @@ impl CacheLeases {
                 && may_see(directory)
                 && !self.hot.is_hot(*directory, now)
                 && state.delegated_to(*directory).is_none()
+                && state.tree.is_live(*directory)
                 && self.register(now, number, *directory, false);
             if !may && let Some(forget) = &mut forget {
                 forget.push(*directory);
@@ -450,6 +451,7 @@ impl CacheLeases {
         let may = !self.is_changing(id, directory, |_| true)
             && !self.hot.is_hot(directory, now)
             && state.delegated_to(directory).is_none()
+            && state.tree.is_live(directory)
             && self.register(now, number, directory, false);
         MayCache { name: may, attr: may.then_some(directory), is_hot: false }
     }

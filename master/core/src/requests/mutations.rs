@@ -166,6 +166,7 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
         Mutation::KeepOrphans { files } => reader()
             .invalid_if(files.len() > ORPHANS_MAX, "at most 1000 files")
             .limited(Limited::Mutation(Metadata::limit_kept_orphans))
+            .drops(|places| places.orphans(files))
             .also_on_full_disk(),
         // A limited client copies the data instead.
         Mutation::BeginClone { file, .. } => unlimited(Need::Write).file(*file, FileUse::Prepares),

@@ -163,6 +163,12 @@ impl Places<'_> {
         self.attr(self.state.clones.get(&fork).map(|clone| clone.file), false);
     }
 
+    /// The attributes of open files in deleted trees. No mount is told when these lose their names, and without a name, their
+    /// changes concern no cache. So they leave the caches now, and do not return (`cacheable`).
+    pub fn orphans(&mut self, files: &[FileId]) {
+        self.state.orphans_among(files).into_iter().for_each(|file| self.attr(Some(file), false));
+    }
+
     /// A directory that one client gets for itself.
     pub fn taken(&mut self, directory: FileId) {
         self.list.push(CachedPlace { directory, name: None, inode: None, kind: PlaceKind::Taken });
@@ -229,6 +235,12 @@ impl Metadata {
     /// Whether a change would change nothing, or the names that it uses do not allow it. Then nobody has to drop anything
     /// for it.
     pub fn is_harmless(&self, command: &Command) -> bool {
+        if let Command::Mutate { mutation, .. } | Command::MutateFor { mutation, .. } = command
+            && matches!(mutation, Mutation::KeepOrphans { .. })
+        {
+            // It changes no attributes, but ends their caching (`Places::orphans`).
+            return false;
+        }
         let mut trial = self.clone();
         let entry = LogCommand { stamp_ns: 0, wall_ns: 0, salt: 0, command: command.clone() };
         let Reply::Client(reply) = trial.apply(&entry) else { return false };
@@ -257,8 +269,8 @@ impl Metadata {
         let home = match (&name, inode) {
             (_, Some(inode)) if is_directory => Some(inode),
             (_, Some(inode)) if self.is_overwriting(inode) => None,
-            (Some((directory, _)), Some(_)) => Some(*directory),
-            (None, Some(inode)) => self.tree.parents(inode).first().copied(),
+            (Some((directory, _)), Some(_)) => Some(*directory).filter(|at| self.tree.is_live(*at)),
+            (None, Some(inode)) => self.tree.parents(inode).into_iter().find(|at| self.tree.is_live(*at)),
             (_, None) => None,
         };
         Some(Found { name, inode, is_directory, home })
