@@ -35,8 +35,12 @@ impl OpenFile {
         let all = &self.client.inner.budget.gathered;
         let full = all.load(Ordering::Relaxed) + data.len() > GATHERED_BYTES_MAX;
         let follows = offset == at + len as u64 && !state.gathered_cancel.load(Ordering::Acquire);
-        // A write that fills the buffer gets the error of sending it, so no part of it may lack a chunk.
-        let fits = data.len() < room || data.len() == room && state.room_at(offset) >= Some(room as u64);
+        // A write that goes beyond its chunk may get a short count. So may one without a known chunk that fills the buffer,
+        // since it would get the error of sending that.
+        let fits = match state.room_at(offset) {
+            Some(in_chunk) => data.len() <= room && data.len() as u64 <= in_chunk,
+            None => data.len() < room,
+        };
         if full || !fits || !follows || !self.start_timer(&mut state) {
             return Gathered::Not;
         }
