@@ -21,14 +21,16 @@ fn a_program_that_reads_does_not_take_the_error_of_the_one_that_writes() {
         let mount = m.again(name, options);
         let (directory, file) = (mount.point.join(name), mount.point.join(name).join("f"));
         fs::create_dir(directory).unwrap();
-        fs::write(&file, b"x").unwrap();
+        // The file stays open, and so does its chunk. Behind a sealed one, the write itself would be refused.
+        let mut writer = File::create(&file).unwrap();
+        writer.write_all(b"x").and_then(|()| writer.sync_all()).unwrap();
         m.runtime.block_on(m.client.set_quota(format!("/{name}").as_bytes(), none)).unwrap();
         let open = || OpenOptions::new().read(true).write(true).open(&file).unwrap();
         let is_told = |file: &File| match file.sync_all() {
             Ok(()) => false,
             Err(error) => error.raw_os_error() == Some(libc::EDQUOT),
         };
-        let (writer, other) = (open(), open());
+        let other = open();
         // The mount accepts these bytes. They need another chunk, which the quota forbids.
         writer.write_all_at(b"lost", 1 << 30).unwrap();
         assert_eq!(fs::read(&file).unwrap()[0], b'x');
