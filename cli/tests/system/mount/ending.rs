@@ -1,6 +1,6 @@
 //! How mounts end or fail: by `umount`, by signals, and without masters.
 
-use super::workers::state;
+use super::workers::{restart, state};
 use crate::support::cairn;
 use crate::support::mounted_cluster::{MountedCluster, is_mounted, unmount, worker_of};
 use crate::support::needs::{Need, require};
@@ -203,6 +203,8 @@ fn programs_get_errors_from_a_killed_mount_whose_connection_stays_open() {
         return;
     }
     let mut m = MountedCluster::start(1, 1, &[]);
+    // The kernel lists a mount before its keeper has heard of it.
+    until("the keeper does not answer", || restart(&m.point).is_ok());
     let keeper = pidfd_open(Pid::from_child(&m.process), PidfdFlags::empty()).unwrap();
     let mut files = fs::read_dir(format!("/proc/{}/fd", m.process.id())).unwrap().flatten();
     let device = files.find(|file| fs::read_link(file.path()).is_ok_and(|to| to.as_os_str() == "/dev/fuse"));
@@ -217,4 +219,5 @@ fn programs_get_errors_from_a_killed_mount_whose_connection_stays_open() {
     until("a program waits for the killed mount", || program.is_finished());
     let error = program.join().unwrap().unwrap_err().raw_os_error();
     assert!(matches!(error, Some(libc::ENOTCONN | libc::ECONNABORTED)), "{error:?}");
+    run("umount", &["-l".as_ref(), m.point.as_os_str()]);
 }
