@@ -226,7 +226,15 @@ impl OpenFile {
     /// What would be lost now, for a user who knows these errors. An error that gets lost counts as data, and so does a file
     /// that is busy.
     pub fn unsaved(&self, known: KnownErrors) -> Unsaved {
-        let Ok(state) = self.state.try_lock() else { return Unsaved::Data };
+        self.state.try_lock().map_or(Unsaved::Data, |state| self.unsaved_of(&state, known))
+    }
+
+    /// Waits while the file is busy, and passes what would be lost to `tell`, before anything can change it.
+    pub async fn tell_unsaved(&self, known: KnownErrors, tell: impl FnOnce(Unsaved)) {
+        tell(self.unsaved_of(&*self.state.lock().await, known));
+    }
+
+    fn unsaved_of(&self, state: &State, known: KnownErrors) -> Unsaved {
         let is_durable = state.gathered.is_empty() && state.ranges.is_empty();
         match state.time_written() {
             _ if !is_durable || self.failures.has_new(known) => Unsaved::Data,

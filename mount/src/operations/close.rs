@@ -87,7 +87,7 @@ impl Mount {
     pub async fn fsync(&self, id: FileId, handle: FileHandle) -> Outcome<()> {
         self.sync(id, handle).await?;
         self.pending.flush_all().await?;
-        self.settle(id);
+        self.settle_synced(id).await;
         Ok(())
     }
 

@@ -35,10 +35,25 @@ impl Mount {
     /// The same if these errors cannot get lost. Returns `false` if a change is in progress.
     pub(super) fn settle_for(&self, id: FileId, known: KnownErrors) -> bool {
         let Some((file, mark)) = self.handles.unsaved(id) else { return true };
-        mark.settle(|| match self.pending.new_files().has_unsent(id) || self.pending.has_unsent_name(id) {
-            true => Unsaved::Data,
-            false => file.unsaved(known),
-        })
+        mark.settle(|| if self.has_unsent(id) { Unsaved::Data } else { file.unsaved(known) })
+    }
+
+    /// Like `settle`, but waits for a file that is only busy, as with its timer. Otherwise a crash right after `fsync` would
+    /// count as a loss.
+    pub(super) async fn settle_synced(&self, id: FileId) {
+        let known = KnownErrors::default();
+        if self.settle_for(id, known)
+            && let Some((file, mark)) =
+                self.handles.unsaved(id).filter(|(_, mark)| mark.get() == Unsaved::Data)
+        {
+            let lower = |found| _ = mark.settle(|| if self.has_unsent(id) { Unsaved::Data } else { found });
+            file.tell_unsaved(known, lower).await;
+        }
+    }
+
+    /// Whether the masters lack the name or the attributes of a new file.
+    fn has_unsent(&self, id: FileId) -> bool {
+        self.pending.new_files().has_unsent(id) || self.pending.has_unsent_name(id)
     }
 
     /// Sends what programs have written to open files. Errors of earlier writes stay with their files.
