@@ -31,19 +31,17 @@ fn append(two: &Two<Cluster>, name: &str) {
     File::options().append(true).open(two.a(name)).unwrap().write_all(b"more\n").unwrap();
 }
 
+/// Uses all but the store's reserve of two chunks. A writer that goes on until it is refused would use a part of the
+/// reserve, too, since the masters learn of the use only with the next heartbeat.
 fn fill(two: &Two<Cluster>) {
-    let add = |n: u32| {
-        let mut file = File::create(two.a(&format!("fill{n}")))?;
-        file.write_all(&vec![7; 16 << 20])?;
-        file.sync_all()
-    };
-    assert!((0..30).any(|n| add(n).is_err()), "the cluster is never full");
-}
-
-fn wait_for_masters(two: &Two<Cluster>) {
+    let store = || two.a.runtime.block_on(two.a.client.stores()).unwrap().remove(0);
+    let before = store();
+    let bytes = before.capacity - before.used - 2 * CHUNK_BYTES_MAX + (8 << 20);
+    let mut file = File::create(two.a("fill")).unwrap();
+    file.write_all(&vec![7; bytes as usize]).and_then(|()| file.sync_all()).unwrap();
     until("the masters do not learn that the store is full", || {
-        let stores = two.a.runtime.block_on(two.a.client.stores()).unwrap();
-        stores.iter().all(|s| !has_space(s.capacity, s.used, CHUNK_BYTES_MAX))
+        let now = store();
+        !has_space(now.capacity, now.used, CHUNK_BYTES_MAX)
     });
 }
 
@@ -61,7 +59,6 @@ fn a_full_cluster_takes_new_contents_of_small_files_and_refuses_other_writes_at_
     File::create(two.a("empty")).unwrap();
     two.a.runtime.block_on(two.a.client.truncate(b"/empty", 0)).unwrap();
     fill(&two);
-    wait_for_masters(&two);
     let shell = |script: &str| {
         Command::new("sh").args(["-c", script]).current_dir(&two.a.point).status().unwrap().success()
     };
