@@ -4,7 +4,8 @@
 use crate::memory::Masters;
 use common::StoreId;
 use common::wire::client_master::{MasterReply, Mutation, Owner};
-use master_core::{Command, RepairCursor};
+use master_core::Command;
+use master_core::planner::{KnownStores, Planner, RepairCursor, StoreView, Traffic};
 use serde_json::json;
 use std::time::Instant;
 
@@ -60,7 +61,9 @@ pub fn repair(chunks: u64, json: bool) -> anyhow::Result<()> {
     let lost = state.chunks_on(DEAD).count() as u64;
     let known_us = began.elapsed().as_micros() as u64;
     let began = Instant::now();
-    let (found, _) = state.chunks_to_repair(RepairCursor::default(), FOUND_MAX, &|id| id == DEAD);
+    let known = KnownStores { dead: [DEAD].into(), ..KnownStores::default() };
+    let stores = StoreView::new(state, &known, &Traffic::default());
+    let (found, _) = Planner::new(state, &stores).find(RepairCursor::default(), FOUND_MAX);
     let found_us = began.elapsed().as_micros() as u64;
     let lacking: u64 = counts.iter().filter(|c| c.live < c.want).map(|c| c.chunks).sum();
     anyhow::ensure!(lacking == lost, "{lacking} chunks lack a replica, and {lost} were on {DEAD}");

@@ -21,6 +21,16 @@ macro_rules! mutants {
 }
 
 mutants! {
+    /// The balance moves a replica or strip into a rack that has enough of its chunk.
+    BalanceCrowds,
+    /// A replica cannot move to another disk of its server.
+    NoMoveWithinServer,
+    /// Replicas and strips stay outside their label.
+    LabelForgotten,
+    /// The planner forgets a move as soon as it has ended, although the stores have not reported it yet.
+    TrafficForgotten,
+    /// Strips are replaced by fewer replicas than they are worth, although no writer waits.
+    DecodedThin,
     /// A log batch counts as durable before it is flushed (I1).
     AckBeforeFlush,
     /// A log batch that refers to extents counts as durable without a flush of these extents (I1).

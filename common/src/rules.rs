@@ -151,4 +151,8 @@ features! {
     EmptyUsesReserve = 14,
     /// `Mutation::FillHole` behind the sealed end of a file adds a hole up to there and an open chunk, both or neither.
     FillsBeyondEnd = 14,
+    /// The leader names the store of a new replica, and one entry swaps it for the one that it replaces.
+    Planner = 14,
+    /// A new chunk that would have too few replicas gets one on a drained server, unless that is empty already.
+    DrainsFillIn = 14,
 }

@@ -5,11 +5,11 @@ use crate::admin::strips::{self, CodedRepairs};
 use crate::support::failures::refusal;
 use crate::support::output::{eprint_line, format_bytes, plural, print, printable};
 use client::{Client, DrainItem, Health, MaintenanceItem, Remaining, RepairItem};
-use common::limits::DEAD_MS;
+use common::limits::{DEAD_MS, REPAIR_ATTEMPT_MS};
 use common::wire::StoreInfo;
 use common::{Code, Feature, ServerId, StoreId};
 use serde_json::json;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 /// Interval between requests for the state of repairs or drains that a command waits for.
@@ -89,14 +89,17 @@ fn cannot_be_rebuilt(items: &[RepairItem], coded: &CodedRepairs, servers: usize)
     ))
 }
 
-/// Number of chunks for which `repair --wait` waits: those with too few live replicas. Chunks that are only
-/// moved to balance stores do not count, but masters of an earlier version do not distinguish the two.
+/// Number of chunks for which `repair --wait` waits: those with too few live replicas, and those that are being spread over
+/// more racks. Chunks that are only moved to balance stores do not count, but masters of an earlier version do not distinguish
+/// the two.
 fn waited_for(health: Option<&Health>, lacking: u64, copied: u64) -> u64 {
-    if health.is_some() { lacking } else { lacking + copied }
+    lacking + health.map_or(copied, |health| health.crowded)
 }
 
 pub async fn repair(client: &Client, wait: bool, all: bool, json: bool) -> anyhow::Result<()> {
     let mut waiting = Waiting::new();
+    // The fewest crowded chunks so far, and since when.
+    let mut spread = (u64::MAX, Instant::now());
     loop {
         let health = health(client).await?;
         let lacking = match &health {
@@ -113,6 +116,16 @@ pub async fn repair(client: &Client, wait: bool, all: bool, json: bool) -> anyho
             }
             _ => None,
         };
+        let crowded = health.as_ref().map_or(0, |health| health.crowded);
+        if lacking > 0 || crowded < spread.0 {
+            spread = (if lacking > 0 { u64::MAX } else { crowded }, Instant::now());
+        }
+        let in_vain = in_vain.or_else(|| {
+            let is_stuck = crowded > 0 && spread.1.elapsed() > Duration::from_millis(2 * REPAIR_ATTEMPT_MS);
+            is_stuck.then(|| {
+                "crowded chunks do not move; `cairn admin audit /` shows whether they are damaged".into()
+            })
+        });
         if !wait || waited_for(health.as_ref(), lacking, count) == 0 || in_vain.is_some() {
             show_repairs(health.as_ref(), (&items, count), &coded, all, json);
             if let Some(why) = in_vain {
@@ -183,7 +196,8 @@ pub async fn drain(
             );
         }
         let is_left = |id| stores.iter().any(|s| s.store == id && left.iter().any(|i| i.server == s.server));
-        let coded = CodedRepairs::among(client, &client.repairs().await?.0).await?;
+        let (repairs, _) = client.repairs().await?;
+        let coded = CodedRepairs::among(client, &repairs).await?;
         if let Some(code) = coded.longest_on(is_left).filter(|code| code.strips() > others) {
             anyhow::bail!(
                 "waiting does not help: {code} has {} strips, each on a server of its own, and {others} other servers are there; add one, or take the drain back with --undo",
@@ -194,7 +208,9 @@ pub async fn drain(
             true => format!(
                 "; some chunks want {most} replicas, and only {others} other servers are there: add one"
             ),
-            false => String::new(),
+            false => {
+                most_common_reason(&repairs).map_or(String::new(), |why| format!("; chunks wait: {why}"))
+            }
         };
         let line = |i: &&client::DrainItem| {
             let is_up = stores.iter().any(|s| s.server == i.server && s.up);
@@ -208,6 +224,17 @@ pub async fn drain(
         };
         waiting.go_on(|| left.iter().map(line).collect::<Vec<_>>().join("; ") + &too_few).await;
     }
+}
+
+/// What most of these chunks wait for, if none is being copied.
+fn most_common_reason(items: &[RepairItem]) -> Option<&str> {
+    let mut counts = BTreeMap::<&str, usize>::new();
+    items
+        .iter()
+        .filter(|item| !item.why.is_empty())
+        .for_each(|item| *counts.entry(&item.why).or_default() += 1);
+    let is_stuck = items.iter().all(|item| item.target.is_none());
+    counts.into_iter().max_by_key(|(_, count)| *count).map(|(why, _)| why).filter(|_| is_stuck)
 }
 
 /// The lowest and the highest number of replicas that any chunk should have.
@@ -470,6 +497,7 @@ mod tests {
         let health = Health::default();
         assert_eq!(waited_for(Some(&health), 0, 7), 0);
         assert_eq!(waited_for(Some(&health), 2, 7), 2);
+        assert_eq!(waited_for(Some(&Health { crowded: 3, ..health }), 0, 7), 3);
         assert_eq!(waited_for(None, 0, 7), 7, "the masters do not say why they are copied");
     }
 

@@ -50,7 +50,7 @@ pub fn lines(health: &Health) -> Vec<String> {
     if health.crowded > 0 {
         let have = chunks_have(health.crowded);
         lines.push(format!(
-            "{have} several replicas in one rack, although another rack has space: they will be moved"
+            "{have} too many replicas or strips in one rack, although another rack has space: they will be moved"
         ));
     }
     if !health.down.is_empty() {

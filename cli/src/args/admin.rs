@@ -26,8 +26,8 @@ pub enum Admin {
     /// `lacking`), `security` (`open`, `permissive`, `closed`; null: unknown), and the state of the replicas.
     ///
     /// State of the replicas: `replicas` (`want`, `live`, `chunks`: how many chunks want and have so many), `lacking`
-    /// (chunks with too few live replicas), `lost` (chunks without any store left), `crowded` (chunks with several
-    /// replicas in one rack although another has space), `down` (stores). A coded chunk counts as one replica more than
+    /// (chunks with too few live replicas), `lost` (chunks without any store left), `crowded` (chunks with too many
+    /// replicas or strips in one rack although another has space), `down` (stores). A coded chunk counts as one replica more than
     /// the strips that it can still lose, so 4+2 counts like three replicas.
     ///
     /// `erasure` (null: unknown) has `policies` (directories with one), `chunks` and `bytes` (what is coded),

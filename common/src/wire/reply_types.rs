@@ -195,7 +195,7 @@ pub struct Health {
     pub lost: u64,
     /// Stores that are not live, without those that are declared lost.
     pub down: Vec<StoreId>,
-    /// Number of chunks with several replicas in one rack, although another rack has space for one.
+    /// Number of chunks with too many replicas or strips in one rack, although another rack has space for one.
     pub crowded: u64,
 }
 

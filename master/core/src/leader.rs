@@ -17,7 +17,6 @@ mod lock_queues;
 pub mod members;
 mod recalls;
 mod renewals;
-mod repair_step;
 mod repairs;
 mod reports;
 mod strip_requests;

@@ -14,6 +14,7 @@ pub mod leader;
 mod legacy;
 mod namespace;
 mod objects;
+pub mod planner;
 mod replicas;
 mod requests;
 mod sharing;
@@ -32,12 +33,10 @@ pub use chunks::table::Chunk;
 pub use image::{PART_BYTES_MAX, backup, bounded_parts, recovery};
 pub use leader::decisions::Decision;
 pub use leader::failure_detector::{FailureDetector, FailureReport, StoreLiveness, Verdict};
-pub use leader::health::{
-    COPIES_FIRST, CORRUPTION_MS, HealthCheck, LeaderView, MasterView, OLD_COPY_DOWN, REPLICA_DOWN,
-};
+pub use leader::health::{CORRUPTION_MS, HealthCheck, LeaderView, MasterView};
 pub use leader::members;
 pub use namespace::unnamed::{claimed_before, open_before};
-pub use replicas::repair::RepairCursor;
+pub use planner::{COPIES_FIRST, OLD_COPY_DOWN, REPLICA_DOWN};
 pub use requests::command;
 pub use requests::command::{
     AccessCommand, AuthorityKey, Command, ExpiredBefore, Founder, JobPlan, LogCommand, Reply,
@@ -236,8 +235,11 @@ impl Metadata {
             Command::BeginRepair { handle, epoch } => store(self.begin_repair(*handle, *epoch, entry.salt)),
             Command::Move { handle, epoch, from } => store(self.begin_move(*handle, *epoch, *from)),
             Command::EndMove { handle } => {
-                self.repairs.end_move(*handle);
+                self.end_move(*handle);
                 store(Ok(StoreReply::Done))
+            }
+            Command::Copy { handle, epoch, target, replaces } => {
+                store(self.begin_copy(*handle, *epoch, *target, *replaces))
             }
             Command::EndRepair { handle, attempt } => {
                 if self.repairs.end(*handle, *attempt).is_some() {

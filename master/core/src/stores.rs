@@ -13,7 +13,6 @@ use common::wire::StoreInfo;
 use common::wire::chunk_master::{Register, StoreDetails, StoreReply};
 use common::{Code, Refusal, ServerId, SessionId, StoreId};
 use imbl::OrdMap;
-use std::collections::BTreeSet;
 
 /// Whether a store is in service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
@@ -274,16 +273,6 @@ impl Stores {
     pub(crate) fn require_own(&self, server: ServerId, store: StoreId) -> Answer<()> {
         let is_own = self.get(&store).is_some_and(|known| known.server == server);
         require(is_own, Code::NotInSession, format_args!("{store}, for {server}"))
-    }
-
-    pub(crate) fn rack_of(&self, id: StoreId) -> &str {
-        self.get(&id).map_or("", |store| store.register.rack.as_str())
-    }
-
-    /// The number of racks that these stores are in.
-    pub(crate) fn rack_count<'a>(&self, stores: impl IntoIterator<Item = &'a StoreId>) -> usize {
-        let racks = stores.into_iter().filter_map(|id| self.get(id)).map(|s| s.register.rack.as_str());
-        racks.collect::<BTreeSet<_>>().len()
     }
 }
 

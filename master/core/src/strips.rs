@@ -1,6 +1,5 @@
-//! Coded chunks: the jobs that give a chunk strips, rebuild one, or give it replicas again; where strips go; and which files
+//! Coded chunks: the jobs that give a chunk strips, rebuild one, or give it replicas again; and which files
 //! are coded. This folder owns no state but the policies. It changes that of `chunks`, and of files only seals a chunk.
 
 pub(crate) mod jobs;
-pub(crate) mod placement;
 pub(crate) mod policy;

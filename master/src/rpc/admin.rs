@@ -5,6 +5,7 @@ use super::denied::Served;
 use common::wire::client_master::{DrainItem, Health, MaintenanceItem, MasterReply, Remaining};
 use common::wire::erasure::ErasureReport;
 use common::{ChunkHandle, Code, Refusal, ServerId, StoreId};
+use master_core::planner::{Planner, StoreView};
 use master_core::{Answer, Metadata, erasure_report};
 
 impl Rpc {
@@ -54,12 +55,13 @@ impl Rpc {
     /// Counts chunks by their live replicas.
     pub(super) async fn health(&self) -> Served {
         let (state, live) = self.master.live_stores().await?;
+        let able = self.leader.decide(|leadership, state, _| leadership.leases.know_strips(state));
         let expected = state.all_stores().map(|(id, _)| id).filter(|id| !state.is_declared_lost(*id));
         Ok(MasterReply::Health(Health {
             replicas: state.replica_counts(|id| live.contains(&id)),
             lost: state.health().lost_chunks(),
             down: expected.filter(|id| !live.contains(id)).collect(),
-            crowded: state.chunks_sharing_a_rack(),
+            crowded: Planner::new(&state, &StoreView::of(&state, able)).crowded_chunks(),
         }))
     }
 

@@ -20,12 +20,6 @@ pub async fn run_round(repairs: &mut Repairs, leader: &Leader, term: u64) {
             return;
         }
     }
-    let next_move = repairs.next_move(leader.now(), &state());
-    if let Some(command) = next_move
-        && leader.propose(command, Some(term)).await.is_err()
-    {
-        return;
-    }
     loop {
         let next = repairs.next(leader.now(), &state(), rand::random());
         match next {

@@ -399,10 +399,6 @@ impl World {
         repairs.list(self.now, state);
         let late = repairs.end_late_attempts(self.now, state);
         late.into_iter().for_each(|command| _ = self.apply(command));
-        let Masters { state, repairs, .. } = &mut self.masters;
-        if let Some(command) = repairs.next_move(self.now, state) {
-            self.apply(command);
-        }
         loop {
             let salt = self.rng.random();
             let Masters { state, repairs, .. } = &mut self.masters;
@@ -411,7 +407,7 @@ impl World {
                 NextRepair::Skip => {}
                 NextRepair::Propose(chunk, command) => {
                     self.trace.push(format!("{} repair {command:?}", self.now.0));
-                    let is_attempt = matches!(command, Command::BeginRepair { .. });
+                    let is_attempt = matches!(command, Command::Copy { .. });
                     let reply = self.apply(command);
                     self.stats.repairs += u64::from(is_attempt && reply == Reply::Store(StoreReply::Done));
                     self.masters.repairs.on_reply(self.now, chunk, &reply);

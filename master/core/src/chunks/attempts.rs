@@ -7,9 +7,6 @@ use common::{ChunkHandle, Epoch, StoreId};
 use imbl::OrdMap;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum number of chunks that are moved at a time.
-const MOVES_MAX: usize = 2;
-
 /// An attempt to add a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Repair {
@@ -57,11 +54,6 @@ impl RepairAttempts {
     pub fn end(&mut self, handle: ChunkHandle, attempt: u64) -> Option<Repair> {
         self.tables.repairs.get(&handle).filter(|repair| repair.attempt == attempt)?;
         self.tables.repairs.remove(&handle)
-    }
-
-    /// Whether another move may begin now.
-    pub fn may_move(&self) -> bool {
-        self.tables.moves.len() < MOVES_MAX
     }
 
     pub fn begin_move(&mut self, handle: ChunkHandle, from: StoreId) {

@@ -3,7 +3,7 @@
 
 use crate::{Metadata, StoreRecord};
 use common::limits::has_space;
-use common::{ServerId, StoreId};
+use common::{Feature, ServerId, StoreId};
 use std::collections::BTreeSet;
 
 /// A store shares chunks with at most about this many others. So the simultaneous loss of any three stores
@@ -61,11 +61,39 @@ pub fn place(state: &Metadata, wish: &PlacementRequest) -> Vec<StoreId> {
 
 /// The same with this much room.
 pub(crate) fn place_within(state: &Metadata, wish: &PlacementRequest, room: Room) -> Vec<StoreId> {
-    let candidates: Vec<(StoreId, &StoreRecord)> =
-        state.all_stores().filter(|(id, s)| usable(state, *id, s, wish, room)).collect();
+    let stores = |is_drained: bool| {
+        let all = state.all_stores().filter(move |(id, _)| state.stores.is_drained(*id) == is_drained);
+        all.filter(|(_, store)| can_take(store, wish, room))
+    };
+    let mut chosen = vec![];
+    choose(state, wish, &stores(false).collect::<Vec<_>>(), &mut chosen);
+    if chosen.len() < wish.replicas && state.rules.has(Feature::DrainsFillIn) {
+        // A server that was reported as empty may be removed at any moment.
+        let has_chunks = |server: ServerId| {
+            let is_there = |id: &StoreId| state.store(*id).is_some_and(|store| store.server == server);
+            state.chunks.sets().any(|(holders, _)| holders.stores().iter().any(is_there))
+        };
+        choose(
+            state,
+            wish,
+            &stores(true).filter(|(_, s)| has_chunks(s.server)).collect::<Vec<_>>(),
+            &mut chosen,
+        );
+    }
+    // The primary is the replica that is closest to the client. The sort is stable.
+    chosen.sort_by_key(|(_, s)| (s.suspected, wish.near.is_empty() || s.register.rack != wish.near));
+    chosen.into_iter().map(|(id, _)| id).collect()
+}
+
+/// Adds the best of the candidates to the stores that are chosen already.
+fn choose<'a>(
+    state: &Metadata,
+    wish: &PlacementRequest,
+    candidates: &[(StoreId, &'a StoreRecord)],
+    chosen: &mut Vec<(StoreId, &'a StoreRecord)>,
+) {
     let total: u64 = candidates.iter().map(|(_, s)| s.permille()).sum();
     let average = total / candidates.len().max(1) as u64;
-    let mut chosen: Vec<(StoreId, &StoreRecord)> = vec![];
     while chosen.len() < wish.replicas {
         let servers: BTreeSet<ServerId> = chosen.iter().map(|(_, s)| s.server).collect();
         let racks: BTreeSet<&str> = chosen.iter().map(|(_, s)| s.register.rack.as_str()).collect();
@@ -85,15 +113,12 @@ pub(crate) fn place_within(state: &Metadata, wish: &PlacementRequest, room: Room
             None => break,
         }
     }
-    // The primary is the replica that is closest to the client. The sort is stable.
-    chosen.sort_by_key(|(_, s)| (s.suspected, wish.near.is_empty() || s.register.rack != wish.near));
-    chosen.into_iter().map(|(id, _)| id).collect()
 }
 
-/// A store for one more replica beside `members`: preferably one with an old copy, even if it is busy;
+/// The store that `Command::BeginRepair` chooses for one more replica beside `members`: preferably one with an old copy, even if it is busy;
 /// otherwise one that is not busy. It is never on the server of another replica, and if possible in a rack
 /// without any of the replicas that stay.
-pub fn place_one(
+pub(crate) fn place_one(
     state: &Metadata,
     wish: &PlacementRequest,
     members: &[StoreId],
@@ -106,7 +131,7 @@ pub fn place_one(
     let racks: BTreeSet<&str> = staying.iter().filter_map(of).map(|s| s.register.rack.as_str()).collect();
     let taken = |s: &StoreRecord| racks.contains(s.register.rack.as_str());
     let free = |id: StoreId, s: &StoreRecord| {
-        usable(state, id, s, wish, Room::Ordinary) && !servers.contains(&s.server)
+        can_take(s, wish, Room::Ordinary) && !state.stores.is_drained(id) && !servers.contains(&s.server)
     };
     let left = || state.all_stores().filter(|(id, s)| free(*id, s));
     let other_rack = left().any(|(_, s)| !taken(s));
@@ -130,16 +155,13 @@ pub fn place_one(
     allowed.min_by_key(|(id, s)| score(*id, s)).map(|(id, _)| id)
 }
 
-fn usable(state: &Metadata, id: StoreId, store: &StoreRecord, wish: &PlacementRequest, room: Room) -> bool {
+fn can_take(store: &StoreRecord, wish: &PlacementRequest, room: Room) -> bool {
     let (capacity, used) = (store.register.capacity, store.register.used);
     let fits = match room {
         Room::Ordinary => has_space(capacity, used, wish.chunk_bytes),
         Room::Reserve => capacity.saturating_sub(used) >= wish.chunk_bytes,
     };
-    store.session().is_some()
-        && fits
-        && store.register.rack.starts_with(wish.label)
-        && !state.stores.is_drained(id)
+    store.session().is_some() && fits && store.register.rack.starts_with(wish.label)
 }
 
 pub(crate) fn mix(salt: u64, id: StoreId) -> u64 {

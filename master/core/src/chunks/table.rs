@@ -280,7 +280,7 @@ impl Chunks {
 }
 
 impl Metadata {
-    pub(super) fn widens_scatter(&self, a: StoreId, b: StoreId) -> bool {
+    pub(crate) fn widens_scatter(&self, a: StoreId, b: StoreId) -> bool {
         !self.chunks.partners.contains_key(&(a, b))
             && (self.scatter(a) >= SCATTER_WIDTH || self.scatter(b) >= SCATTER_WIDTH)
     }

@@ -5,11 +5,12 @@
 //! nothing more to do.
 
 use super::StripNews;
-use crate::strips::placement::{self, Lack};
+use crate::planner::forms::{Fill, Lack};
+use crate::planner::{KnownStores, Planner, StoreView, Traffic};
 use crate::strips::policy;
 use crate::{Chunk, Command, Holders, Job, JobPlan, Metadata};
 use common::erasure::CODED_BYTES_MIN;
-use common::limits::{CHUNK_BYTES_MAX, REPAIR_ATTEMPT_MS};
+use common::limits::REPAIR_ATTEMPT_MS;
 use common::wire::erasure::{ErasurePolicy, WaitingChunks};
 use common::wire::strips::{JobFailure, JobReport};
 use common::{ChunkHandle, Epoch, ErasureCode, FileId, Span, StoreId, Time};
@@ -56,10 +57,12 @@ impl Default for ConversionLimits {
 enum Wait {
     Turn,
     TurnForReplicas,
+    NoRoomForReplicas,
     Young,
     Repair,
     Upgrade,
     FewReplicas(ErasureCode),
+    ManyReplicas(ErasureCode),
     Lacks(ErasureCode, Lack),
     /// Its last job is recent, and has perhaps failed.
     After(Option<JobFailure>),
@@ -70,6 +73,10 @@ impl Wait {
         match self {
             Wait::Turn | Wait::Lacks(_, Lack::Turn) => "other chunks are coded first".into(),
             Wait::TurnForReplicas => "they get replicas again in turn, if stores have space for them".into(),
+            Wait::NoRoomForReplicas => {
+                "their replicas need enough servers and racks that could take them without becoming nearly full".into()
+            }
+            Wait::ManyReplicas(code) => format!("{code} survives fewer losses than their replicas"),
             Wait::Young => "their files have changed recently".into(),
             Wait::Repair => "repairs go first".into(),
             Wait::Upgrade => "a chunkserver with a replica needs an upgrade".into(),
@@ -142,7 +149,8 @@ pub struct Conversions {
     /// The limits that apply.
     pub limits: ConversionLimits,
     /// The stores that know strips.
-    able: BTreeSet<StoreId>,
+    stores: KnownStores,
+    traffic: Traffic,
     /// The last chunk that was examined, and when.
     searched: (ChunkHandle, Option<Time>),
     /// Whether some chunk would not survive another loss. Its repair needs the disks.
@@ -163,7 +171,8 @@ pub struct Conversions {
 impl Conversions {
     /// Begins a round.
     pub fn on_news(&mut self, now: Time, state: &Metadata, news: StripNews) {
-        (self.able, self.considers) = (news.able, CONSIDERED_MAX);
+        (self.stores.able, self.considers) = (news.able, CONSIDERED_MAX);
+        self.traffic.observe(now, state);
         for handle in state.jobs.keys() {
             self.tried.entry(*handle).or_default().at = now;
         }
@@ -210,31 +219,29 @@ impl Conversions {
             holders.want() > 1 && holders.live(|id| state.stores.is_up(id)) == 1
         };
         self.is_paused = limit > 0 && state.chunks.sets().any(is_at_risk);
-        let (mut policies, mut lacks, mut examined) = (Policies::new(), BTreeMap::new(), 0);
+        let (mut policies, mut lacks, mut examined, mut stores) = (Policies::new(), BTreeMap::new(), 0, None);
         for (handle, chunk) in state.chunks.after(after).take(limit) {
             (self.searched.0, examined) = (handle, examined + 1);
             let Some(goal) = self.goal((now, wall_ns), state, (handle, chunk), &mut policies) else {
                 continue;
             };
             let can_place = |code: Option<ErasureCode>| {
-                let Some(code) = code else { return Ok(Wait::TurnForReplicas) };
-                let label = state.label_of(handle, chunk);
-                let lack = || {
-                    placement::for_strips(
-                        state,
-                        (code, label, CHUNK_BYTES_MAX.min(chunk.length)),
-                        0,
-                        &self.able,
-                    )
-                    .err()
-                };
-                lacks
-                    .entry((code, label))
-                    .or_insert_with(lack)
-                    .map_or(Ok(Wait::Turn), |lack| Err(Wait::Lacks(code, lack)))
+                let stores = stores.get_or_insert_with(|| self.view(state));
+                let lack = || stores_for(Planner::new(state, stores), handle, code).err();
+                // Chunks of a similar length have the same answer.
+                let kind =
+                    (code, state.label_of(handle, chunk), chunk.want, chunk.length.next_power_of_two());
+                match (*lacks.entry(kind).or_insert_with(lack), code) {
+                    (None | Some(Lack::Turn), None) => Ok(Wait::TurnForReplicas),
+                    (None | Some(Lack::Turn), Some(_)) => Ok(Wait::Turn),
+                    (Some(_), None) => Err(Wait::NoRoomForReplicas),
+                    (Some(lack), Some(code)) => Err(Wait::Lacks(code, lack)),
+                }
             };
             let wait = goal.and_then(can_place);
-            if wait.is_ok() && self.queue.len() < QUEUE_MAX {
+            // Another chunk of its kind may be the one that does not fit.
+            let may_fit = matches!(wait, Ok(_) | Err(Wait::NoRoomForReplicas | Wait::Lacks(..)));
+            if may_fit && self.queue.len() < QUEUE_MAX {
                 self.queue.insert(handle);
             }
             let (chunks, bytes) = self.counting.entry(wait.unwrap_or_else(|wait| wait)).or_default();
@@ -247,6 +254,10 @@ impl Conversions {
             // A pause of the greatest length must end before the failures are forgotten.
             self.tried.retain(|_, tried| now.since(tried.at).0 < 2 * AGAIN_MAX.0);
         }
+    }
+
+    fn view(&self, state: &Metadata) -> StoreView {
+        StoreView::new(state, &self.stores, &self.traffic)
     }
 
     /// The code that a chunk should get now, or `None` for replicas; or why it has to wait. Returns `None` if the chunk is
@@ -280,46 +291,45 @@ impl Conversions {
             holders.stores().iter().all(|id| state.stores.is_up(*id)) && !state.needs_repair(handle);
         Some(match recent(pause) {
             _ if !policy::saves_space(code, holders.want()) => Err(Wait::FewReplicas(code)),
+            _ if holders.want() > code.parity() + 1 => Err(Wait::ManyReplicas(code)),
             _ if matches!(state.jobs.get(&handle), Some(Job::Building { .. })) => Err(Wait::Turn),
             _ if i128::from(wall_ns) - i128::from(ctime_ns) < i128::from(after_ms) * 1_000_000 => {
                 Err(Wait::Young)
             }
             Some(tried) => Err(Wait::After(tried.failure)),
             None if self.is_paused || !is_well => Err(Wait::Repair),
-            None if !holders.stores().iter().all(|id| self.able.contains(id)) => Err(Wait::Upgrade),
+            None if !holders.stores().iter().all(|id| self.stores.able.contains(id)) => Err(Wait::Upgrade),
             None => Ok(Some(code)),
         })
     }
 
     /// The next job to begin.
     pub fn next(&mut self, now: Time, wall_ns: i64, state: &Metadata) -> Option<Command> {
+        // The caller may just have begun a job, which can end before the next round.
+        if self.considers < CONSIDERED_MAX {
+            self.traffic.observe(now, state);
+        }
         // A job that waits for a takeover uses no disk, and never ends if its replicas are lost.
         let building = state.jobs.values().filter(|job| matches!(job, Job::Building { .. })).count();
-        while self.considers > 0 && building < JOBS_MIN.max(self.able.len() / 2) {
+        let mut view = None;
+        while self.considers > 0 && building < JOBS_MIN.max(self.stores.able.len() / 2) {
             let handle = *self.queue.range(self.taken..).next().or(self.queue.first())?;
             self.queue.remove(&handle);
             (self.taken, self.considers) = (handle, self.considers - 1);
             let Some(chunk) = state.chunk(handle).filter(|_| !state.jobs.contains_key(&handle)) else {
                 continue;
             };
-            let plan = match self.goal((now, wall_ns), state, (handle, chunk), &mut Policies::new()) {
-                Some(Ok(Some(code))) => {
-                    let witness = state
-                        .chunks
-                        .holders(chunk)
-                        .replicas()
-                        .iter()
-                        .copied()
-                        .find(|id| *id != chunk.primary);
-                    let wish = (code, state.label_of(handle, chunk), chunk.length);
-                    let stores = placement::for_strips(state, wish, chunk.set.into(), &self.able).ok();
-                    witness.zip(stores).map(|(witness, stores)| JobPlan::Encode { code, witness, stores })
-                }
-                Some(Ok(None)) => {
-                    let stores = placement::for_replicas(state, handle, &self.able).ok();
-                    stores.map(|stores| JobPlan::Decode { stores, is_urgent: false })
-                }
-                Some(Err(_)) | None => None,
+            let Some(Ok(code)) = self.goal((now, wall_ns), state, (handle, chunk), &mut Policies::new())
+            else {
+                continue;
+            };
+            let view = view.get_or_insert_with(|| self.view(state));
+            let Ok(stores) = stores_for(Planner::new(state, view), handle, code) else { continue };
+            let witness =
+                state.chunks.holders(chunk).replicas().iter().copied().find(|id| *id != chunk.primary);
+            let plan = match code {
+                Some(code) => witness.map(|witness| JobPlan::Encode { code, witness, stores }),
+                None => Some(JobPlan::Decode { stores, is_urgent: false }),
             };
             if let Some(plan) = plan {
                 let ctime_ns = policy_of(state, handle, chunk, &mut Policies::new()).map_or(0, |(_, ns)| ns);
@@ -341,6 +351,18 @@ impl Conversions {
         let mut waiting: Vec<_> = self.counted.as_ref()?.iter().map(item).collect();
         waiting.sort_by_key(|item| std::cmp::Reverse(item.bytes));
         Some(waiting)
+    }
+}
+
+/// The stores for a chunk with this code, or with replicas.
+fn stores_for(
+    planner: Planner,
+    handle: ChunkHandle,
+    code: Option<ErasureCode>,
+) -> Result<Vec<StoreId>, Lack> {
+    match code {
+        Some(code) => planner.stores_for_strips(handle, code),
+        None => planner.stores_for_replicas(handle, Fill::Spare),
     }
 }
 

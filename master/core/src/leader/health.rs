@@ -8,6 +8,7 @@ mod next_failure;
 use crate::chunks::attempts::RepairAttempts;
 use crate::chunks::index::SetAndWant;
 use crate::chunks::table::Chunks;
+use crate::planner::{COPIES_FIRST, OLD_COPY_DOWN, REPLICA_DOWN};
 use crate::tree::Tree;
 use crate::{Access, Holders, Metadata, ROOT, Stores};
 use common::limits::{MIN_REPLICAS, REPLICATION_DEFAULT};
@@ -37,13 +38,6 @@ pub const CORRUPTION_MS: u64 = 24 * 3_600_000;
 const CORRUPT_COPIES_MAX: u64 = 3;
 /// Space is low if less than this part of it is free, in percent.
 const SPACE_LOW_PERCENT: u128 = 15;
-
-/// Why the repair of a chunk waits, if it will continue by itself: other copies have to end first.
-pub const COPIES_FIRST: &str = "the stores it could go to have enough to do";
-/// The same: one of its replicas is down, but does not count as dead. After `DEAD_MS` its server is in maintenance.
-pub const REPLICA_DOWN: &str = "a member is down, and may be back soon";
-/// The same for a store with an old copy.
-pub const OLD_COPY_DOWN: &str = "a store that holds an old copy is down, and may be back soon";
 
 /// The leader's own observations of the cluster. Each age is the time for which this leader has seen something,
 /// in milliseconds.
@@ -236,6 +230,7 @@ impl HealthCheck<'_> {
             Some(few) => few_servers(few, view),
             None => space_problem(&space, is_full, view),
         });
+        problems.extend(self.full_labels(view));
         problems.extend(self.late_scrubs(view));
         problems.extend(self.mixed_versions(view));
         problems.extend(self.few_racks(view));
@@ -271,7 +266,48 @@ impl HealthCheck<'_> {
 
     /// Whether little space is left, or none, or no new chunk can be placed because there are too few servers.
     pub fn is_space_low(&self) -> bool {
-        self.too_few_servers().is_some() || is_low(&self.space_for_files().0)
+        self.too_few_servers().is_some()
+            || is_low(&self.space_for_files().0)
+            || self.low_labels().next().is_some()
+    }
+
+    /// The policies of directories with another label than the root whose stores have little space left, and that space.
+    fn low_labels(&self) -> impl Iterator<Item = (Policy, Space)> {
+        let labelled =
+            self.tree.policies.iter().filter(|(at, own)| own.label.is_some() && self.tree.is_live(**at));
+        let main_label = self.main_policy().0.label;
+        let policies: BTreeSet<Policy> =
+            labelled.map(|(directory, _)| self.tree.policy_of(*directory)).collect();
+        let with_space = |policy: Policy| {
+            let space = self.stores.space_for(self.stores.replicas_for(&policy), &policy);
+            (policy, space)
+        };
+        let differs = move |policy: &Policy| {
+            policy.label.as_deref().unwrap_or("") != main_label.as_deref().unwrap_or("")
+        };
+        policies.into_iter().filter(differs).map(with_space).filter(|(_, space)| is_low(space))
+    }
+
+    /// Directories whose label has little or no space left.
+    fn full_labels(&self, view: &LeaderView) -> Option<Problem> {
+        let (mut items, mut is_full) = (vec![], false);
+        for (policy, Space { free, total }) in self.low_labels() {
+            let least = policy.replication.unwrap_or(REPLICATION_DEFAULT).min(MIN_REPLICAS as u8);
+            is_full |= self.stores.space_for(least.into(), &policy).free == 0;
+            let label = policy.label.unwrap_or_default();
+            let item = format!("label {label}: {} of {} MiB free", free >> 20, total >> 20);
+            items.push((item, view.low_space_ms.unwrap_or(0)));
+        }
+        let (code, severity, cost) = match is_full {
+            true => (
+                "SPACE_FULL",
+                Severity::Critical,
+                "No new chunk can be stored in directories with these labels. ",
+            ),
+            false => ("SPACE_LOW", Severity::Warning, ""),
+        };
+        let remedy = "Start or add servers within the labels, delete files there, or change the label with `cairn admin policy`.";
+        problem_of(code, severity, items, format!("{cost}{remedy}"))
     }
 
     /// Chunks that are lost, that cannot be read, or that have a single live replica.
@@ -396,7 +432,7 @@ impl HealthCheck<'_> {
         stores.map(|(id, ms)| (self.name_of_store(id), ms)).collect()
     }
 
-    /// Chunks that should have got new replicas long ago, although a live replica could be copied.
+    /// Chunks that should have got other replicas long ago, although a live one could be copied.
     fn stalled_repair(&self, view: &LeaderView) -> Option<Problem> {
         // A chunk with a replica on every server waits because the cluster is small, which is another problem.
         let (servers, wanted) = (self.servers_in_use(), self.most_replicas());
@@ -404,7 +440,7 @@ impl HealthCheck<'_> {
             let is_everywhere = servers < wanted && u64::from(item.live) >= servers;
             let continues = ["", COPIES_FIRST, REPLICA_DOWN, OLD_COPY_DOWN].contains(&&*item.why);
             let waits = item.target.is_none() && !continues && !is_everywhere;
-            waits && item.ms >= STALLED_MS && (1..item.want).contains(&item.live)
+            waits && item.ms >= STALLED_MS && item.live > 0
         };
         let mut stalled: Vec<&RepairItem> = view.repairs.iter().filter(is_stalled).collect();
         stalled.sort_by_key(|item| Reverse(item.ms));

@@ -1,13 +1,12 @@
-//! The schedule of repairs: finds chunks with missing or dead replicas, those with the fewest live ones first, starts
-//! attempts to add replicas, and ends attempts that take too long. Only the attempts are in the masters' log; a new
-//! leader finds the rest by examining the replica sets.
+//! The schedule of the planner's steps: keeps a queue of the chunks with flaws, the most urgent first, proposes their steps,
+//! and ends attempts that take too long. Only the attempts are in the masters' log; a new leader finds the rest anew.
 //!
-//! The caller goes through these steps in each round: `find`, `list`, `end_late_attempts`, `next_move`, and then `next`
-//! until there is nothing more to do.
+//! The caller goes through these steps in each round: `find`, `list`, `end_late_attempts`, and then `next` until there is
+//! nothing more to do.
 
 use super::StripNews;
-use super::repair_step::{KnownStores, Step, next_step};
-use crate::{Chunk, Command, Metadata, Repair, RepairCursor, Reply};
+use crate::planner::{Flaw, KnownStores, Plan, Planner, Reason, RepairCursor, StoreView, Traffic};
+use crate::{Chunk, Command, Metadata, Repair, Reply};
 use common::limits::{COPIES_TO_STORE_MAX, DEAD_MS, REPAIR_ATTEMPT_MS};
 use common::wire::chunk_master::StoreReply;
 use common::wire::client_master::{REPAIR_ITEMS_MAX, RepairItem};
@@ -28,14 +27,12 @@ const UNDER_WAY_MIN: usize = 64;
 /// limits leave time for the other background tasks.
 const CONSIDERED_MAX: usize = 1024;
 const PROPOSALS_MAX: usize = 64;
-/// Number of chunks among which one to move for balance is searched at a time. It is small because the search
-/// computes a placement for each chunk.
-const MOVE_LOOK_AT: usize = 256;
-/// The same for a chunk to spread over more racks. Most chunks are excluded by their replica set alone, which
-/// is fast.
-const SPREAD_LOOK_AT: usize = 16_384;
-/// Minimum time between two searches for a chunk to move, and so between the starts of two moves.
-const MOVE_EVERY: Span = Span::from_ms(500);
+/// Number of chunks that the walk over all chunks examines at a time.
+const WALKED_MAX: usize = 4096;
+/// The number of stores times that of the chunks that the walk finds at a time. The plan for each looks at all stores.
+const WALK_EFFORT: usize = 1 << 16;
+/// Time between two steps of the walk, unless the last one has led to moves.
+const WALK_EVERY: Span = Span::from_ms(500);
 
 /// The times of repairs. The simulator uses shorter ones than the masters.
 #[derive(Clone, Copy, Debug)]
@@ -79,24 +76,50 @@ pub struct Repairs {
     found_nothing: Option<Time>,
     /// Stores that are down, and since when this leader has known it.
     down_since: BTreeMap<StoreId, Time>,
-    stores: KnownStores,
-    /// The chunks that wait for repair, each with its turn (`Metadata::chunks_to_repair`).
+    stores: WatchedStores,
+    /// The chunks with urgent flaws.
     queue: BTreeSet<QueuedChunk>,
-    /// The last chunk that was examined for balance, and when.
-    balance: (ChunkHandle, Option<Time>),
-    /// The last chunk that was examined for the spread over racks.
-    spread: ChunkHandle,
-    /// Chunks that are to be moved, but that no store copies yet, and since when.
+    walk: Walk,
+    /// Chunks that are marked to be moved, but that no store copies yet, and since when.
     idle_moves: BTreeMap<ChunkHandle, Time>,
     /// The attempts in progress, and when this leader first saw them.
     began: BTreeMap<(ChunkHandle, u64), Time>,
     /// Chunks that could not be repaired, and when to consider them again.
     later: BTreeMap<ChunkHandle, Time>,
-    /// Chunks in need of repair.
-    under_replicated: BTreeMap<ChunkHandle, Waiting>,
+    /// The chunks that administrators are told of.
+    flawed: BTreeMap<ChunkHandle, Waiting>,
     /// When these were last examined again, and listed for administrators.
     listed: Option<Time>,
     round: Round,
+}
+
+/// The planner's view of the stores, which is made when it is needed.
+#[derive(Clone, Debug, Default)]
+struct WatchedStores {
+    known: KnownStores,
+    traffic: Traffic,
+    view: Option<StoreView>,
+}
+
+impl WatchedStores {
+    fn planner<'a>(&'a mut self, state: &'a Metadata) -> Planner<'a> {
+        self.view.take_if(|view| !view.is_current(state));
+        let view = self.view.get_or_insert_with(|| StoreView::new(state, &self.known, &self.traffic));
+        Planner::new(state, view)
+    }
+}
+
+/// The walk over all chunks, for the flaws that can wait.
+#[derive(Clone, Debug, Default)]
+struct Walk {
+    /// The last chunk that was examined.
+    at: ChunkHandle,
+    /// When the next ones are examined.
+    due: Time,
+    /// No such step begins before this time, since urgent ones need the disks.
+    held_until: Time,
+    /// The chunks that were found and not considered yet, the most urgent last.
+    found: Vec<QueuedChunk>,
 }
 
 /// The work that is left in a round.
@@ -110,17 +133,16 @@ struct Round {
     under_way_max: usize,
 }
 
-/// A chunk that waits for repair, after its turn.
-pub type QueuedChunk = (usize, ChunkHandle);
+/// A chunk that waits for its step.
+pub type QueuedChunk = (Flaw, ChunkHandle);
 
-/// A chunk in need of repair.
+/// A chunk with a flaw.
 #[derive(Clone, Debug)]
 struct Waiting {
     /// When this leader first saw that.
     since: Time,
-    /// Its turn; `usize::MAX` if it has no live replica.
-    turn: usize,
-    /// The reason why the repair waits; empty if it does not.
+    flaw: Flaw,
+    /// The reason why its step waits; empty if it does not.
     why: &'static str,
 }
 
@@ -169,27 +191,34 @@ impl Repairs {
                 .collect()
         };
         let dead = down_for(self.times.dead_after);
-        self.stores.long_dead = down_for(self.times.strips_dead_after);
+        self.stores.known.long_dead = down_for(self.times.strips_dead_after);
+        self.stores.traffic.observe(now, state);
+        self.stores.view = None;
         self.later.retain(|_, until| now < *until);
-        if dead != self.stores.dead {
+        if dead != self.stores.known.dead {
             // Other chunks may be more urgent now.
-            self.cursor = RepairCursor::default();
-            self.stores.dead = dead;
-        } else if self.found_nothing.is_some_and(|at| now.since(at) < self.times.search_every) {
-            return;
+            (self.cursor, self.found_nothing) = (RepairCursor::default(), None);
+            self.stores.known.dead = dead;
         }
-        let (found, next) =
-            state.chunks_to_repair(self.cursor, FOUND_MAX, &|id| self.stores.dead.contains(&id));
+        if self.found_nothing.is_none_or(|at| now.since(at) >= self.times.search_every) {
+            self.search(now, state);
+        }
+        if self.walk.found.is_empty() && now >= self.walk.due.max(self.walk.held_until) {
+            let most = WALK_EFFORT / state.stores.len().max(WALK_EFFORT / CONSIDERED_MAX);
+            (self.walk.found, self.walk.at) = self.stores.planner(state).walk(self.walk.at, WALKED_MAX, most);
+            self.walk.found.reverse();
+            self.walk.due = now + WALK_EVERY;
+        }
+    }
+
+    fn search(&mut self, now: Time, state: &Metadata) {
+        let (found, next) = self.stores.planner(state).find(self.cursor, FOUND_MAX);
         self.found_nothing = found.is_empty().then_some(now);
         let mut is_full = false;
-        for (turn, handle) in found {
-            if let Some(waiting) = self.under_replicated.get_mut(&handle) {
-                waiting.turn = turn;
-            } else if self.under_replicated.len() < QUEUE_MAX {
-                self.under_replicated.insert(handle, Waiting { since: now, turn, why: "" });
-            }
+        for (flaw, handle) in found {
+            self.note(now, (flaw, handle));
             if state.repair(handle).is_none() && !self.later.contains_key(&handle) {
-                is_full |= !self.enqueue((turn, handle));
+                is_full |= !self.enqueue((flaw, handle));
             }
         }
         if !is_full {
@@ -197,11 +226,21 @@ impl Repairs {
         }
     }
 
+    /// Adds a chunk to the list for administrators. Flaws that can wait leave the room to the others.
+    fn note(&mut self, now: Time, (flaw, handle): QueuedChunk) {
+        if let Some(waiting) = self.flawed.get_mut(&handle) {
+            waiting.flaw = flaw;
+        } else if self.flawed.len() < if flaw.can_wait() { FOUND_MAX } else { QUEUE_MAX } {
+            self.flawed.insert(handle, Waiting { since: now, flaw, why: "" });
+        }
+    }
+
     /// Learns which stores can get strips, and which chunks have to wait.
     pub fn on_news(&mut self, news: &StripNews) {
-        self.stores.able.clone_from(&news.able);
-        self.stores.paused.clone_from(&news.paused);
-        self.stores.damaged.clone_from(&news.damaged);
+        let known = &mut self.stores.known;
+        known.able.clone_from(&news.able);
+        known.paused.clone_from(&news.paused);
+        known.damaged.clone_from(&news.damaged);
     }
 
     /// Adds a chunk to the queue. If that is full, the chunk replaces one whose turn comes later. Returns
@@ -217,41 +256,54 @@ impl Repairs {
         true
     }
 
-    /// Forgets chunks that need no repair any more, and lists the others for administrators, with their number. With
-    /// many chunks this takes tens of milliseconds, in which the caller does nothing else, so it is not done in each
-    /// round: then the result is `None`.
+    /// Forgets chunks that have no flaw any more, and lists the others for administrators. Also returns their number, without
+    /// those that are safe and cannot move. With many chunks this takes tens of milliseconds, in which the caller does
+    /// nothing else, so it is not done in each round: then the result is `None`.
     pub fn list(&mut self, now: Time, state: &Metadata) -> Option<(Vec<RepairItem>, u64)> {
         let is_recent = self.listed.is_some_and(|at| now.since(at) < LIST_EVERY);
-        if is_recent && self.under_replicated.len() > FOUND_MAX {
+        if is_recent && self.flawed.len() >= FOUND_MAX {
             return None;
         }
         self.listed = Some(now);
-        let dead = &self.stores.dead;
-        self.under_replicated.retain(|handle, _| state.is_to_repair(*handle, &|id| dead.contains(&id)));
+        if !self.flawed.is_empty() {
+            let planner = self.stores.planner(state);
+            self.flawed.retain(|handle, waiting| {
+                let is_built = state.jobs.get(handle).is_some_and(|job| job.rebuilder().is_some());
+                let stays = |flaw| match flaw {
+                    // These are found again if they can move. If not, health tells of the crowded ones.
+                    Flaw::Unbalanced => false,
+                    Flaw::Crowded | Flaw::WrongLabel => {
+                        waiting.flaw == Flaw::WrongLabel && !waiting.why.is_empty()
+                    }
+                    _ => true,
+                };
+                is_built || state.repair(*handle).is_some() || planner.flaw(*handle).is_some_and(stays)
+            });
+        }
         Some(self.items(now, state))
     }
 
     fn items(&self, now: Time, state: &Metadata) -> (Vec<RepairItem>, u64) {
         let live_of = |chunk: &Chunk| state.chunks.holders(chunk).live(|id| state.stores.is_up(id));
         let live = |handle| state.chunk(handle).map_or(0, live_of) as u8;
-        let waiting = self.under_replicated.iter();
+        let count = self.flawed.values().filter(|w| !w.flaw.can_wait() || w.why.is_empty()).count() as u64;
         let mut waiting: Vec<_> =
-            waiting.map(|(handle, w)| (live(*handle), *handle, w.since, w.why)).collect();
-        let count = waiting.len() as u64;
+            self.flawed.iter().map(|(handle, w)| (w.flaw.can_wait(), live(*handle), *handle)).collect();
         waiting.sort_unstable();
         waiting.truncate(REPAIR_ITEMS_MAX);
-        let item = |(live, handle, since, why): (u8, ChunkHandle, Time, &str)| RepairItem {
+        let item = |(_, live, handle): (bool, u8, ChunkHandle)| RepairItem {
             handle,
             live,
             want: state.chunk(handle).map_or(0, |chunk| state.chunks.holders(chunk).want() as u8),
             target: state.repair(handle).map(|r| r.target).or_else(|| state.jobs.get(&handle)?.rebuilder()),
-            ms: now.since(since).0 / 1_000_000,
-            why: why.into(),
+            ms: now.since(self.flawed[&handle].since).0 / 1_000_000,
+            why: self.flawed[&handle].why.into(),
         };
         (waiting.into_iter().map(item).collect(), count)
     }
 
-    /// Commands that end the attempts that have taken too long, or whose source or target is down.
+    /// Commands that end the attempts that have taken too long, or whose source or target is down, and the marks that no store
+    /// has begun to copy within that time.
     pub fn end_late_attempts(&mut self, now: Time, state: &Metadata) -> Vec<Command> {
         let attempts: BTreeSet<(ChunkHandle, u64)> =
             state.repairs().map(|(handle, repair)| (handle, repair.attempt)).collect();
@@ -262,66 +314,72 @@ impl Repairs {
             !has_source || !state.stores.is_up(repair.target) || now.since(began) > self.times.attempt
         };
         let over = state.repairs().filter(is_over);
-        over.map(|(handle, repair)| Command::EndRepair { handle, attempt: repair.attempt }).collect()
+        let mut commands: Vec<Command> =
+            over.map(|(handle, repair)| Command::EndRepair { handle, attempt: repair.attempt }).collect();
+        let idle = state.moving().map(|(handle, _)| handle).filter(|handle| state.repair(*handle).is_none());
+        let since = |handle| (handle, self.idle_moves.get(&handle).copied().unwrap_or(now));
+        self.idle_moves = idle.map(since).collect();
+        let late = self.idle_moves.iter().filter(|(_, since)| now.since(**since) > self.times.attempt);
+        commands.extend(late.map(|(handle, _)| Command::EndMove { handle: *handle }));
+        commands
     }
 
-    /// The next move of a chunk for spread or balance, if one is due and no chunk needs repair. A move that
-    /// no store has begun to copy within the time of an attempt is ended.
-    pub fn next_move(&mut self, now: Time, state: &Metadata) -> Option<Command> {
-        let (after, last) = self.balance;
-        if last.is_some_and(|last| now.since(last) < MOVE_EVERY) {
-            return None;
-        }
-        let idle: BTreeSet<ChunkHandle> =
-            state.moving().map(|(handle, _)| handle).filter(|h| state.repair(*h).is_none()).collect();
-        self.idle_moves.retain(|handle, _| idle.contains(handle));
-        for handle in idle {
-            if now.since(*self.idle_moves.entry(handle).or_insert(now)) > self.times.attempt {
-                return Some(Command::EndMove { handle });
-            }
-        }
-        // Repair goes first, but chunks without a live replica may wait for ever. Chunks that are being moved
-        // are in `under_replicated`, too.
-        let is_moved = |handle| state.moving().any(|(moved, _)| moved == handle);
-        let mut waiting = self.under_replicated.iter();
-        let is_rebuilding = state.jobs.values().any(|job| job.rebuilder().is_some());
-        if is_rebuilding || waiting.any(|(handle, waiting)| waiting.turn != usize::MAX && !is_moved(*handle))
-        {
-            return None;
-        }
-        let (command, next) = state.wanted_spread(self.spread, SPREAD_LOOK_AT);
-        self.spread = next;
-        if command.is_some() {
-            self.balance.1 = Some(now);
-            return command;
-        }
-        let (command, next) = state.wanted_move(after, MOVE_LOOK_AT);
-        self.balance = (next, Some(now));
-        command
-    }
-
-    /// Considers the next chunk in the queue. `salt` decides between equally good stores.
+    /// Considers the next chunk. `salt` decides between equally good stores.
     pub fn next(&mut self, now: Time, state: &Metadata, salt: u64) -> NextRepair {
+        if self.stores.view.is_none() {
+            // The caller may just have begun a copy, which can end before the next round.
+            self.stores.traffic.observe(now, state);
+        }
         let Round { considers, proposes, under_way_max } = self.round;
-        if considers == 0 || proposes == 0 || state.repairs.tables().repairs.len() >= under_way_max {
+        if proposes == 0 || state.repairs.tables().repairs.len() >= under_way_max {
             return NextRepair::Nothing;
         }
-        let Some(chunk) = self.queue.pop_first() else { return NextRepair::Nothing };
-        self.round.considers -= 1;
-        match next_step(state, chunk.1, &self.stores, salt) {
-            Step::Propose(command) => {
-                self.round.proposes -= 1;
-                return NextRepair::Propose(chunk, command);
+        let urgent = if considers > 0 { self.queue.pop_first() } else { None };
+        // The last attempts are left to urgent flaws.
+        let has_room =
+            now >= self.walk.held_until && state.repairs.tables().repairs.len() < under_way_max / 4 * 3;
+        let Some((_, handle)) = urgent.or_else(|| self.walk.found.pop_if(|_| has_room)) else {
+            return NextRepair::Nothing;
+        };
+        self.round.considers = considers.saturating_sub(1);
+        let (flaw, command) = match self.stores.planner(state).plan(handle, salt) {
+            Plan::Fine => {
+                self.flawed.remove(&handle);
+                return NextRepair::Skip;
             }
-            Step::Wait(why) => self.wait(chunk.1, now + self.times.again, why),
-            Step::Busy(why) => self.wait(chunk.1, now + self.times.again_busy, why),
-            Step::Well => _ = self.under_replicated.remove(&chunk.1),
+            Plan::Step(flaw, step) => (flaw, step.command(state, handle, flaw)),
+            Plan::Blocked(flaw, reason) => (flaw, Err(reason)),
+        };
+        if !matches!(command, Err(reason) if reason != Reason::Busy) {
+            match flaw.can_wait() || urgent.is_none() {
+                true => self.walk.due = now,
+                false => self.walk.held_until = now + self.times.again,
+            }
+        }
+        match command {
+            Ok(command) => {
+                self.round.proposes -= 1;
+                self.note(now, (flaw, handle));
+                return NextRepair::Propose((flaw, handle), command);
+            }
+            Err(reason) if urgent.is_some() => {
+                let pause = if reason.is_brief() { self.times.again_busy } else { self.times.again };
+                self.wait(handle, now + pause, reason.text());
+            }
+            Err(reason) if flaw == Flaw::WrongLabel && !reason.is_brief() => {
+                self.note(now, (flaw, handle));
+                self.wait(handle, now, reason.text());
+            }
+            Err(Reason::Begun | Reason::Busy) => {}
+            Err(_) if flaw >= Flaw::Crowded && flaw != Flaw::Unreadable => _ = self.flawed.remove(&handle),
+            Err(_) => {}
         }
         NextRepair::Skip
     }
 
     /// The masters have replied to the command that was proposed for a chunk.
     pub fn on_reply(&mut self, now: Time, chunk: QueuedChunk, reply: &Reply) {
+        self.stores.view = None;
         match reply {
             Reply::Store(StoreReply::Refused { refusal, .. }) => {
                 self.wait(chunk.1, now + self.times.again, refusal.code.text());
@@ -330,7 +388,7 @@ impl Repairs {
             // millions of others.
             Reply::Store(StoreReply::Config(_)) => _ = self.queue.insert(chunk),
             _ => {
-                if let Some(waiting) = self.under_replicated.get_mut(&chunk.1) {
+                if let Some(waiting) = self.flawed.get_mut(&chunk.1) {
                     waiting.why = "";
                 }
             }
@@ -340,7 +398,7 @@ impl Repairs {
     /// Considers a chunk again at this time.
     fn wait(&mut self, handle: ChunkHandle, until: Time, why: &'static str) {
         self.later.insert(handle, until);
-        if let Some(waiting) = self.under_replicated.get_mut(&handle) {
+        if let Some(waiting) = self.flawed.get_mut(&handle) {
             waiting.why = why;
         }
     }

@@ -2,10 +2,11 @@
 //! and the leading master compares that with what it has heard itself.
 
 use super::Leadership;
+use crate::planner::{Planner, StoreView};
 use crate::{Answer, Command, Decision, FailureReport, Metadata, StoreLiveness, require};
 use common::limits::MIN_REPLICAS;
 use common::wire::chunk_master::StoreReply;
-use common::{ChunkHandle, Code, Epoch, Refusal, StoreId, Time};
+use common::{ChunkHandle, Code, Epoch, Feature, Refusal, StoreId, Time};
 use std::collections::BTreeSet;
 
 /// A primary's report about replicas of a chunk.
@@ -121,6 +122,33 @@ impl Leadership {
         if is_enough {
             return Ok(Decision::Propose(Command::Condemn { handle, epoch, store }));
         }
-        state.next_for_corrupt(handle, store, &sound).map(Decision::Propose)
+        replace_corrupt(state, handle, store, &sound).map(Decision::Propose)
     }
+}
+
+/// The next step to replace a corrupt replica without which the chunk would have too few live ones. Its successor is a copy
+/// of the primary. So one of the `sound` replicas, which are live and not known to be corrupt, becomes the primary, and then
+/// the corrupt one is marked for the planner.
+fn replace_corrupt(
+    state: &Metadata,
+    handle: ChunkHandle,
+    corrupt: StoreId,
+    sound: &[StoreId],
+) -> Answer<Command> {
+    let chunk = state.chunks.find(handle)?;
+    let (epoch, members) = (chunk.epoch, state.chunks.holders(chunk).replicas());
+    require(state.rules.has(Feature::FrozenChunkRepair), Code::Frozen, handle)?;
+    if chunk.primary == corrupt {
+        return Ok(Command::Reconfigure { handle, epoch, remove: vec![], primary: sound.first().copied() });
+    }
+    // A new replica waits for those that are down.
+    let can_be_copied = sound.contains(&chunk.primary) && members.iter().all(|m| state.stores.is_up(*m));
+    let has_target =
+        || Planner::new(state, &StoreView::of(state, BTreeSet::new())).can_replace(handle, corrupt);
+    require(
+        can_be_copied && state.may_move_from(handle, chunk, corrupt) && has_target(),
+        Code::Frozen,
+        handle,
+    )?;
+    Ok(Command::Move { handle, epoch, from: corrupt })
 }

@@ -1,8 +1,9 @@
 //! Requests of stores about coded chunks. The leader decides them, since only it knows which stores know strips.
 
 use super::Leadership;
+use crate::planner::forms::{Fill, Lack};
+use crate::planner::{Planner, StoreView};
 use crate::strips::jobs;
-use crate::strips::placement::{self, Lack};
 use crate::{Answer, Command, Decision, Job, JobPlan, Metadata, require};
 use common::wire::strips::{JobFailure, JobReport};
 use common::{ChunkHandle, Code, Epoch, Feature, Refusal, Span, StoreId, Time};
@@ -110,10 +111,13 @@ impl Leadership {
         }
         require(state.part_of(handle).is_some(), Code::NoSuchChunk, handle)?;
         require(state.chunks.holders(chunk).live(|id| state.stores.is_up(id)) > 0, Code::Frozen, handle)?;
-        let Ok(stores) = placement::for_replicas(state, handle, &self.leases.know_strips(state)) else {
+        let among = |able| {
+            Planner::new(state, &StoreView::of(state, able)).stores_for_replicas(handle, Fill::Ordinary)
+        };
+        let Ok(stores) = among(self.leases.know_strips(state)) else {
             // A new leader has not heard yet which stores know strips.
             let all = state.all_stores().map(|(id, _)| id).collect();
-            let code = match placement::for_replicas(state, handle, &all) {
+            let code = match among(all) {
                 Ok(_) | Err(Lack::Turn) => Code::Busy,
                 Err(Lack::Servers | Lack::Racks) => Code::DiskFull,
             };
@@ -141,16 +145,17 @@ impl Leadership {
         let epoch = state.chunks.find(handle)?.epoch;
         require(state.chunks.copies(handle).contains(&(store, strip)), Code::StaleEpoch, strip)?;
         let waits = state.jobs.contains_key(&handle) || self.failed_jobs.paused.contains_key(&handle);
-        // This rebuild would fail again, and delay the repair that gives the chunk replicas (`repair_step.rs`).
+        // This rebuild would fail again, and delay the repair that gives the chunk replicas (`planner/steps.rs`).
         let is_given_up = |id: &StoreId| state.is_declared_lost(*id) || state.stores.is_drained(*id);
         let is_in_vain = self.failed_jobs.damaged.contains_key(&handle)
             && state.chunks.copies(handle).iter().any(|(id, _)| is_given_up(id));
         require(!waits && !is_in_vain && state.stores.is_up(store), Code::Busy, strip)?;
         let position = strip.position().expect("it is a strip");
-        let store = placement::for_damaged(state, (handle, position), &self.leases.know_strips(state));
+        let stores = StoreView::of(state, self.leases.know_strips(state));
+        let store = Planner::new(state, &stores).store_for_damaged_strip(handle, position);
         let plan = JobPlan::Rebuild {
             position: position as u8,
-            store: store.map_err(|_| Refusal::new(Code::Busy, strip))?,
+            store: store.ok_or_else(|| Refusal::new(Code::Busy, strip))?,
         };
         Ok(Decision::Propose(Command::Recode { handle, epoch, plan }))
     }

@@ -1,8 +1,8 @@
-//! Drain and maintenance of servers. A drained server gets no new chunks, and each of its replicas leaves
+//! Drain and maintenance of servers. A drained server gets new chunks only if others are lacking, and each of its replicas leaves
 //! when another store has a new one. A server in maintenance keeps its replicas while it is down.
 
-use crate::{Chunk, Holders, Metadata};
-use common::limits::{MIN_REPLICAS, REPLICATION_MAX};
+use crate::{Chunk, Metadata};
+use common::limits::MIN_REPLICAS;
 use common::{ChunkHandle, ServerId, StoreId};
 use std::collections::BTreeSet;
 
@@ -29,32 +29,6 @@ impl Metadata {
         let from = self.repairs.tables().moves.get(&handle);
         let stays = |m: &StoreId| !self.stores.is_drained(*m) && from != Some(m);
         self.chunks.holders(chunk).stores().iter().copied().filter(stays).collect()
-    }
-
-    /// The replicas that have to leave a chunk now. Those that do not stay leave when enough others are live.
-    /// If the chunk has the maximum number of replicas, one of them leaves before its successor joins.
-    /// Replicas beyond the configured number leave, too.
-    pub fn leaving(&self, handle: ChunkHandle, chunk: &Chunk) -> Vec<StoreId> {
-        let Holders::Replicas { stores: members, want } = self.chunks.holders(chunk) else { return vec![] };
-        let mut staying = self.staying(handle, chunk);
-        let mut leaving: Vec<StoreId> = members.iter().copied().filter(|m| !staying.contains(m)).collect();
-        if staying.iter().filter(|m| self.stores.is_up(**m)).count() < want {
-            leaving.truncate((members.len() >= REPLICATION_MAX as usize) as usize);
-            return leaving;
-        }
-        let rack = |m: &StoreId| self.stores.get(m).map(|s| s.register.rack.as_str());
-        while staying.len() > want {
-            // Prefer one that is down, then one that shares a rack with another. The primary stays.
-            let shares = |m: &StoreId| staying.iter().filter(|o| rack(o) == rack(m)).count() > 1;
-            let others = || staying.iter().copied().filter(|m| *m != chunk.primary);
-            let down = |m: &StoreId| !self.stores.is_up(*m);
-            let surplus = others().rfind(down).or_else(|| others().rfind(shares));
-            let surplus = surplus.or_else(|| others().next_back());
-            let surplus = surplus.expect("at least two replicas stay, so one is not the primary");
-            staying.retain(|m| *m != surplus);
-            leaving.push(surplus);
-        }
-        leaving
     }
 
     /// The number of chunks with a replica on a server, and of its copies whose deletion is not confirmed

@@ -1,26 +1,18 @@
-//! Repair of chunks with missing replicas: chooses the store for a new replica, numbers the attempt, and adds
-//! the replica when its copy is complete. The masters remember which removed stores may still have an old
+//! Attempts to add a replica to a chunk or to replace one: numbers the attempt, and changes the replicas when the
+//! copy is complete. The masters remember which removed stores may still have an old
 //! copy. Such a store is the best place for the next replica, since it has the least to copy. When a chunk
 //! has all its replicas again, its old copies are deleted.
 
 use crate::chunks::index::SetAndWant;
 use crate::chunks::placement::{PlacementRequest, place_one};
-use crate::{Answer, Chunk, Holders, Job, Metadata, require};
+use crate::{Answer, Chunk, Holders, Job, Metadata, require, require_rules};
 use common::limits::{COPIES_FROM_STORE_MAX, MIN_REPLICAS, REPLICATION_MAX};
 use common::wire::chunk_master::{RepairInstruction, StoreReply};
 use common::{ChunkHandle, Code, Epoch, Feature, Refusal, StoreId};
 use std::collections::BTreeSet;
 
-/// The position at which the search for chunks to repair continues.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RepairCursor {
-    /// The turn of the last chunk that was found.
-    turn: usize,
-    /// Its replica set, and the number of replicas that it wants.
-    of: SetAndWant,
-    /// The chunk.
-    after: ChunkHandle,
-}
+/// Maximum number of chunks with a replica or strip that is marked to be replaced.
+const MARKS_MAX: usize = 2;
 
 impl Metadata {
     /// The chunks that a store has to copy.
@@ -39,55 +31,6 @@ impl Metadata {
             let holders = self.chunks.holders(c);
             !holders.is_complete() || self.staying(handle, c).len() < holders.stores().len()
         })
-    }
-
-    /// When the chunks of a set are repaired, if they have to be. Those with fewer live replicas have a lower
-    /// number. Those without any come last, because nothing can be done for them until a server returns.
-    fn turn_of(&self, of: SetAndWant, is_dead: &dyn Fn(StoreId) -> bool) -> Option<usize> {
-        let holders = self.chunks.holders_of(of);
-        let (members, live) = (holders.stores(), holders.live(|m| !is_dead(m)));
-        let all_stay =
-            self.stores.tables().draining.is_empty() || !members.iter().any(|m| self.stores.is_drained(*m));
-        let is_whole = all_stay && holders.is_complete() && live == holders.want();
-        (!is_whole).then_some(if live == 0 { usize::MAX } else { live })
-    }
-
-    /// Whether a chunk has missing or dead replicas, or some that have to leave.
-    pub fn is_to_repair(&self, handle: ChunkHandle, is_dead: &dyn Fn(StoreId) -> bool) -> bool {
-        let is_due = |chunk: &Chunk| self.turn_of((chunk.set, chunk.want), is_dead).is_some();
-        self.repairs.tables().moves.contains_key(&handle) || self.chunks.get(&handle).is_some_and(is_due)
-    }
-
-    /// Finds chunks with missing or dead replicas, or with some that have to leave: up to `limit` of them, in
-    /// the order in which they are to be repaired, each with its turn. Also returns where to continue, which
-    /// is `None` at the end. This examines the replica sets, of which there are far fewer than chunks, and
-    /// then only chunks that it returns.
-    pub fn chunks_to_repair(
-        &self,
-        from: RepairCursor,
-        limit: usize,
-        is_dead: &dyn Fn(StoreId) -> bool,
-    ) -> (Vec<(usize, ChunkHandle)>, Option<RepairCursor>) {
-        let due = self.chunks.index().counts().filter_map(|(of, _)| Some((self.turn_of(of, is_dead)?, of)));
-        let mut due: Vec<(usize, SetAndWant)> = due.filter(|due| *due >= (from.turn, from.of)).collect();
-        due.sort_unstable();
-        // The sets of chunks that are being moved may be whole. These are few, and one of them may leave a corrupt replica,
-        // so that one counts as missing.
-        let with_turn = |handle: &ChunkHandle| {
-            Some((self.chunks.holders(self.chunks.get(handle)?).live(|_| true).saturating_sub(1), *handle))
-        };
-        let mut found: Vec<_> = self.repairs.tables().moves.keys().filter_map(with_turn).collect();
-        for (turn, of) in due {
-            let is_begun = (turn, of) == (from.turn, from.of);
-            for handle in self.chunks.index().after(of, if is_begun { from.after } else { ChunkHandle::HOLE })
-            {
-                found.push((turn, handle));
-                if found.len() >= limit {
-                    return (found, Some(RepairCursor { turn, of, after: handle }));
-                }
-            }
-        }
-        (found, None)
     }
 
     /// The chunks of which a store has a replica or a strip.
@@ -123,7 +66,7 @@ impl Metadata {
         policy.and_then(|policy| policy.label.as_deref()).unwrap_or("")
     }
 
-    /// The store that would get the next replica of a chunk, or why no attempt can begin now. `salt` decides
+    /// The store that `Command::BeginRepair` would give the next replica of a chunk, or why no attempt can begin now. `salt` decides
     /// between equally good stores.
     pub fn repair_target(&self, handle: ChunkHandle, epoch: Epoch, salt: u64) -> Answer<StoreId> {
         let chunk = self.chunks.find(handle)?;
@@ -150,11 +93,8 @@ impl Metadata {
         // better than none.
         let label = if place(label, &BTreeSet::new()).is_none() { "" } else { label };
         let target = place(label, &busy);
-        // An old copy that is to be deleted cannot be the start of a new one. Wait until it is gone.
-        let ordered =
-            |t| self.removals.is_unconfirmed(t, handle) || self.removals.deletion(t, handle).is_some();
         match target {
-            Some(target) if busy.contains(&target) || ordered(target) => {
+            Some(target) if busy.contains(&target) || self.is_leaving(target, handle) => {
                 Err(Refusal::new(Code::Busy, target))
             }
             // Writes would wait for a suspected store, and the chunk has enough replicas without it.
@@ -178,13 +118,98 @@ impl Metadata {
         salt: u64,
     ) -> Answer<StoreReply> {
         let target = self.repair_target(handle, epoch, salt)?;
-        self.removals.add_old_copy(handle, target);
-        self.repairs.begin(handle, target, epoch, self.clock_ns);
-        self.stores.on_placed(target, self.clock_ns);
+        self.begin_attempt(handle, epoch, target);
         Ok(StoreReply::Done)
     }
 
-    /// Adds a new replica in a new epoch. Its copy has every acknowledged write, and the primary accepts no
+    fn begin_attempt(&mut self, handle: ChunkHandle, epoch: Epoch, target: StoreId) {
+        self.removals.add_old_copy(handle, target);
+        self.repairs.begin(handle, target, epoch, self.clock_ns);
+        self.stores.on_placed(target, self.clock_ns);
+    }
+
+    /// Whether a store has yet to confirm the removal or deletion of its copy. That cannot be the start of a new one.
+    fn is_leaving(&self, store: StoreId, handle: ChunkHandle) -> bool {
+        self.removals.is_unconfirmed(store, handle) || self.removals.deletion(store, handle).is_some()
+    }
+
+    /// Checks `Command::Copy`. No two replicas of an epoch may be on one server: a write would count as durable on two
+    /// servers, and be on one. The exception is a single replica, which stays the primary until its successor has joined.
+    pub(crate) fn may_copy(
+        &self,
+        handle: ChunkHandle,
+        epoch: Epoch,
+        target: StoreId,
+        replaces: Option<StoreId>,
+    ) -> Answer<()> {
+        require_rules(self.rules, Feature::Planner, "a copy to a store that the leader has chosen")?;
+        let chunk = self.chunks.find(handle)?;
+        let (members, server) = (self.chunks.holders(chunk).replicas(), self.stores.find(target)?.server);
+        let is_wanted = match replaces {
+            Some(replica) if replica == chunk.primary => members.len() == 1 && chunk.want == 1,
+            Some(replica) => members.contains(&replica),
+            None => (1..chunk.want.into()).contains(&members.len()),
+        };
+        let is_apart = |id: &StoreId| {
+            *id != target
+                && (Some(*id) == replaces || self.stores.get(id).is_none_or(|other| other.server != server))
+        };
+        let is_due = chunk.epoch == epoch && self.repair(handle).is_none() && self.stores.is_up(target);
+        require(is_due && is_wanted && members.iter().all(is_apart), Code::RepairVoid, handle)?;
+        let is_busy = self.repairs.busy_targets().contains(&target) || self.is_leaving(target, handle);
+        require(!is_busy, Code::Busy, target)
+    }
+
+    /// Begins an attempt to add a replica on this store, or to replace one.
+    pub(crate) fn begin_copy(
+        &mut self,
+        handle: ChunkHandle,
+        epoch: Epoch,
+        target: StoreId,
+        replaces: Option<StoreId>,
+    ) -> Answer<StoreReply> {
+        self.may_copy(handle, epoch, target, replaces)?;
+        match replaces {
+            Some(from) => self.repairs.begin_move(handle, from),
+            None => self.repairs.end_move(handle),
+        }
+        self.begin_attempt(handle, epoch, target);
+        Ok(StoreReply::Done)
+    }
+
+    /// Whether a replica or strip may be marked to be replaced now. Attempts that replace one do not count as marks.
+    pub(crate) fn may_move_from(&self, handle: ChunkHandle, chunk: &Chunk, from: StoreId) -> bool {
+        let is_mark = |(other, _): &(ChunkHandle, _)| {
+            !self.rules.has(Feature::Planner) || self.repair(*other).is_none()
+        };
+        self.chunks.holders(chunk).stores().contains(&from)
+            && !self.jobs.contains_key(&handle)
+            && !self.needs_repair(handle)
+            && self.moving().filter(is_mark).count() < MARKS_MAX
+    }
+
+    /// Marks a replica or strip to be replaced.
+    pub(crate) fn begin_move(
+        &mut self,
+        handle: ChunkHandle,
+        epoch: Epoch,
+        from: StoreId,
+    ) -> Answer<StoreReply> {
+        let chunk = self.chunks.find(handle)?;
+        require(chunk.epoch == epoch && self.may_move_from(handle, chunk, from), Code::RepairVoid, handle)?;
+        self.repairs.begin_move(handle, from);
+        Ok(StoreReply::Done)
+    }
+
+    /// Removes the mark of a chunk. An attempt that would have replaced the replica ends, too: it could be on the same server.
+    pub(crate) fn end_move(&mut self, handle: ChunkHandle) {
+        match self.rules.has(Feature::Planner) && self.repairs.tables().moves.contains_key(&handle) {
+            true => self.repairs.cancel(handle),
+            false => self.repairs.end_move(handle),
+        }
+    }
+
+    /// Adds a new replica in a new epoch, and removes the one that it replaces. Its copy has every acknowledged write, and the primary accepts no
     /// others until it has this answer. `RepairVoid` means that the attempt can never succeed, so the primary
     /// may continue.
     pub(crate) fn join(
@@ -200,13 +225,25 @@ impl Metadata {
         }
         let mut chunk = chunk.clone();
         let mut members = self.chunks.holders(&chunk).replicas().to_vec();
-        let good = self.repairs.end(handle, attempt).is_some_and(|r| r.target == replica)
+        let ended = self.repairs.end(handle, attempt);
+        let can_swap = ended.is_some() && self.rules.has(Feature::Planner);
+        let marked = self.repairs.tables().moves.get(&handle).copied().filter(|_| can_swap);
+        // Only the primary gets the answer, and it has to stay to tell the new replica of its epoch. It leaves as a surplus.
+        let replaced = marked.filter(|id| *id != chunk.primary);
+        let mut good = ended.is_some_and(|r| r.target == replica)
             && self.stores.is_up(replica)
             && !members.contains(&replica)
             && !self.removals.is_unconfirmed(replica, handle);
-        require(good, Code::RepairVoid, handle)?;
+        members.retain(|id| Some(*id) != replaced);
         members.push(replica);
+        let live = members.iter().filter(|id| self.stores.is_up(**id)).count();
+        good &= replaced.is_none() || live >= self.live_replicas_min(&chunk);
+        if replaced.is_some() || marked.is_some() && !good {
+            self.repairs.end_move(handle);
+        }
+        require(good, Code::RepairVoid, handle)?;
         chunk.epoch = epoch.next();
+        replaced.into_iter().for_each(|id| self.removals.instruct(&self.stores, id, handle, chunk.epoch));
         chunk.set = self.chunks.intern(members);
         self.chunks.put(handle, chunk);
         self.abandon_job(handle);

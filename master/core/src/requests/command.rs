@@ -82,7 +82,7 @@ pub enum Command {
         /// Length in bytes.
         length: u64,
     },
-    /// Begins an attempt to add a replica to a chunk.
+    /// Begins an attempt to add a replica to a chunk, on a store that this entry chooses.
     BeginRepair {
         /// The chunk.
         handle: ChunkHandle,
@@ -123,7 +123,7 @@ pub enum Command {
         /// Most inodes to delete.
         budget: u32,
     },
-    /// Begins to move a replica of a chunk to a better place.
+    /// Marks a replica or strip of a chunk to be replaced.
     Move {
         /// The chunk.
         handle: ChunkHandle,
@@ -244,6 +244,18 @@ pub enum Command {
     Fence {
         /// The client.
         holder: ClientId,
+    },
+    /// Begins an attempt to add a replica on a store that the leader has chosen. Masters accept it with `Feature::Planner`.
+    Copy {
+        /// The chunk.
+        handle: ChunkHandle,
+        /// Its epoch.
+        epoch: Epoch,
+        /// The store.
+        target: StoreId,
+        /// The replica that leaves in the entry in which the new one joins. It is not the primary, unless the chunk wants
+        /// only one replica: that leaves afterwards.
+        replaces: Option<StoreId>,
     },
 }
 

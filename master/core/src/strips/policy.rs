@@ -1,12 +1,12 @@
 //! Which files are coded. Unlike other policies, this one also applies to files that exist already, and follows a file that
 //! is moved.
 
-use super::placement::spare_servers;
 use crate::tree::Tree;
 use crate::{Answer, Metadata, require, require_rules};
 use common::wire::client_master::MasterReply;
 use common::wire::erasure::{ErasurePolicy, ErasureReport};
-use common::{Code, ErasureCode, Feature, FileId, Refusal};
+use common::{Code, ErasureCode, Feature, FileId, Refusal, ServerId};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Sets the policy of a directory. It is refused if no file there could be coded.
 pub(crate) fn set(state: &mut Metadata, path: &[u8], policy: Option<ErasurePolicy>) -> Answer<MasterReply> {
@@ -27,6 +27,38 @@ pub(crate) fn set(state: &mut Metadata, path: &[u8], policy: Option<ErasurePolic
         None => state.erasure_policies.remove(&directory),
     };
     Ok(MasterReply::Done)
+}
+
+/// The servers in each rack that a label allows, also those that are down.
+fn racks<'a>(state: &'a Metadata, label: &str) -> BTreeMap<&'a str, BTreeSet<ServerId>> {
+    let mut racks = BTreeMap::<_, BTreeSet<_>>::new();
+    for (_, store) in state.stores.in_use().filter(|(_, store)| store.register.rack.starts_with(label)) {
+        racks.entry(store.register.rack.as_str()).or_default().insert(store.server);
+    }
+    racks
+}
+
+/// The most strips in one rack. Replicas in two racks survive the loss of one, so strips must do that, too.
+fn rack_max(state: &Metadata, code: ErasureCode, label: &str) -> usize {
+    if racks(state, label).len() > 1 { code.parity() } else { code.strips() }
+}
+
+/// How many servers more there are than a code needs, or what the cluster lacks for it.
+fn spare_servers(state: &Metadata, code: ErasureCode, label: &str) -> Result<usize, String> {
+    let (racks, rack_max, strips) = (racks(state, label), rack_max(state, code, label), code.strips());
+    let servers = racks.values().flatten().collect::<BTreeSet<_>>().len();
+    let within =
+        if label.is_empty() { String::new() } else { format!(" in racks whose names begin with {label}") };
+    if servers < strips {
+        return Err(format!("{code} needs {strips} servers{within}, and there are {servers}"));
+    }
+    match racks.values().map(|servers| servers.len().min(rack_max)).sum::<usize>() {
+        places if places < strips => Err(format!(
+            "{code} needs {strips} servers{within} of which at most {rack_max} share a rack, and the {} racks have {places}",
+            racks.len()
+        )),
+        _ => Ok(servers - strips),
+    }
 }
 
 /// Whether strips take less space than so many replicas.

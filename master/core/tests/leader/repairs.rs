@@ -13,7 +13,6 @@ fn round(cluster: &mut Cluster, repairs: &mut Repairs, at: u64) -> Vec<Command> 
     repairs.find(ms(at), Span::from_ms(at).0, &cluster.state);
     repairs.list(ms(at), &cluster.state);
     let mut written = repairs.end_late_attempts(ms(at), &cluster.state);
-    written.extend(repairs.next_move(ms(at), &cluster.state));
     for command in written.clone() {
         cluster.apply(command);
     }
@@ -36,7 +35,8 @@ fn removal(config: &ChunkConfig, store: StoreId) -> Command {
 }
 
 fn begin(config: &ChunkConfig) -> Command {
-    Command::BeginRepair { handle: config.handle, epoch: config.epoch.next() }
+    let target = (1..).map(StoreId).find(|id| !config.members.contains(id)).unwrap();
+    Command::Copy { handle: config.handle, epoch: config.epoch.next(), target, replaces: None }
 }
 
 /// The reason why the only chunk in need of repair waits.
@@ -102,7 +102,8 @@ fn a_repair_pauses_while_too_few_replicas_are_live_in_version_2() {
     // The other one returns. The chunk is considered again one second after the last attempt.
     cluster.register(second, 2);
     assert_eq!(round(&mut cluster, &mut repairs, DEAD_MS + 1000), []);
-    assert_eq!(round(&mut cluster, &mut repairs, DEAD_MS + 1201), [removal(&config, first), begin(&config)]);
+    let begin = Command::BeginRepair { handle: config.handle, epoch: config.epoch.next() };
+    assert_eq!(round(&mut cluster, &mut repairs, DEAD_MS + 1201), [removal(&config, first), begin]);
     assert_eq!(why(&cluster, &mut repairs, DEAD_MS + 1201), "");
 }
 
@@ -115,7 +116,7 @@ fn one_store_makes_only_16_copies_at_a_time() {
     cluster.down(StoreId(3));
     round(&mut cluster, &mut repairs, 0);
     let begun = |commands: Vec<Command>| {
-        commands.into_iter().filter(|command| matches!(command, Command::BeginRepair { .. })).count()
+        commands.into_iter().filter(|command| matches!(command, Command::Copy { .. })).count()
     };
     assert_eq!(begun(round(&mut cluster, &mut repairs, DEAD_MS + 1)), COPIES_TO_STORE_MAX);
     assert_eq!(begun(round(&mut cluster, &mut repairs, DEAD_MS + 300)), 0);

@@ -189,14 +189,13 @@ fn a_corrupt_replica_that_must_not_leave_is_replaced_by_a_copy_of_another_one() 
     cluster.apply(move_away);
     assert_eq!(found(&mut cluster, 25_000, &[]), Err(Code::Frozen), "it is being moved");
 
-    // Now repair adds a replica, and removes the corrupt one.
+    // Now a new replica replaces the corrupt one.
     let joined = cluster.state.repair_target(handle, epoch, 1).unwrap();
     assert!(!before.members.contains(&joined));
-    cluster.apply(Command::BeginRepair { handle, epoch });
+    cluster.apply(Command::Copy { handle, epoch, target: joined, replaces: Some(corrupt) });
     let attempt = cluster.state.repair(handle).unwrap().attempt;
     cluster.apply(Command::Join { handle, epoch, replica: joined, attempt });
-    let chunk = cluster.state.chunk(handle).unwrap();
-    assert_eq!(cluster.state.leaving(handle, chunk), [corrupt]);
+    assert_eq!(cluster.state.config(handle).unwrap().members, [other, joined]);
 }
 
 #[test]

@@ -6,7 +6,9 @@ use common::wire::client_master::{
     ChangedFiles, MasterReply, MasterRequest, Mutation, Owner, SnapshotInfo, TrashEntry,
 };
 use common::*;
+use master_core::planner::{KnownStores, Plan, Planner, StoreView, Traffic};
 use master_core::{Answer, Command, LogCommand, Metadata, RULES, Reply};
+use std::collections::BTreeSet;
 
 /// The state, and the log that led to it.
 pub struct Driver {
@@ -82,6 +84,30 @@ impl Driver {
         let read = Metadata::decode(image(&self.state).iter().map(|part| &part[..])).expect("it decodes");
         read.check();
         read
+    }
+
+    /// The planner's view of the stores, of which those that are down count as dead.
+    pub fn store_view(&self) -> StoreView {
+        let stores = || self.state.all_stores();
+        let dead: BTreeSet<StoreId> =
+            stores().filter(|(_, store)| store.session().is_none()).map(|(id, _)| id).collect();
+        let able = stores().map(|(id, _)| id).collect();
+        let known = KnownStores { long_dead: dead.clone(), dead, able, ..KnownStores::default() };
+        StoreView::new(&self.state, &known, &Traffic::of(&self.state))
+    }
+
+    pub fn plan(&self, handle: ChunkHandle) -> Plan {
+        Planner::new(&self.state, &self.store_view()).plan(handle, 0)
+    }
+
+    /// The entry for the planner's next step.
+    pub fn planned(&self, handle: ChunkHandle) -> Command {
+        match self.plan(handle) {
+            Plan::Step(flaw, step) => {
+                step.command(&self.state, handle, flaw).expect("the masters would accept it")
+            }
+            other => panic!("{handle} has no step: {other:?}"),
+        }
     }
 
     pub fn servers(&mut self, racks: &[&str], used: impl Fn(usize) -> u64) {

@@ -3,11 +3,9 @@
 mod next_failure;
 mod problems;
 
-use crate::driver::{Driver, create, register};
-use common::wire::ChunkConfig;
-use common::wire::chunk_master::Register;
-use common::wire::client_master::{MasterReply, Mutation, Policy, Quota, ReplicaCount};
-use common::{ChunkHandle, ServerId, StoreId};
+use crate::driver::{Driver, create};
+use common::wire::client_master::{Mutation, Policy, Quota, ReplicaCount};
+use common::{ServerId, StoreId};
 use master_core::{Command, Metadata};
 
 fn down(d: &mut Driver, id: StoreId) {
@@ -87,43 +85,6 @@ fn only_live_stores_remain_when_one_is_declared_lost() {
     d.mutate(Mutation::DeclareLost { store: StoreId(1) });
     d.mutate(Mutation::DeclareLost { store: StoreId(3) });
     assert_eq!(without(&d), (0, 0, 1, vec![]));
-}
-
-/// A server has moved to the rack of another one: one replica of each chunk moves to a rack without any.
-#[test]
-fn replicas_in_the_same_rack_are_counted_and_spread_again() {
-    let mut d = Driver::new();
-    d.servers(&["r1", "r2", "r3"], |_| 0);
-    let MasterReply::AttrAndChunk { chunk: Some(chunk), .. } = d.mutate(create("/f", true)) else { panic!() };
-    let none = ChunkHandle(0);
-    assert_eq!((d.state.chunks_sharing_a_rack(), d.state.wanted_spread(none, 99).0), (0, None));
-    let moved = Register { store: Some(StoreId(3)), incarnation: 2, ..register(2, "r1", 0) };
-    d.apply(Command::Register(moved));
-    assert_eq!(d.state.chunks_sharing_a_rack(), 0, "there is no other rack");
-    d.apply(Command::Register(register(3, "r4", 0)));
-    assert_eq!(d.state.chunks_sharing_a_rack(), 1);
-    let (Some(command), _) = d.state.wanted_spread(none, 99) else { panic!("a chunk has to move") };
-    let Command::Move { from, .. } = command else { panic!("{command:?}") };
-    assert!([StoreId(1), StoreId(3)].contains(&from), "{from}");
-    d.apply(command);
-    let handle = chunk.config.handle;
-    assert_eq!(d.state.repair_target(handle, chunk.config.epoch, 1), Ok(StoreId(4)));
-}
-
-#[test]
-fn new_replicas_follow_the_label() {
-    let mut d = Driver::new();
-    d.servers(&["ssd-1", "ssd-2", "hdd-1", "hdd-2"], |_| 0);
-    let policy = Policy { replication: Some(2), label: Some("ssd".into()), ..Policy::default() };
-    d.mutate(Mutation::SetPolicy { path: b"/".into(), policy });
-    let MasterReply::AttrAndChunk { chunk: Some(chunk), .. } = d.mutate(create("/f", true)) else { panic!() };
-    assert_eq!(d.state.chunks_sharing_a_rack(), 0);
-    let ChunkConfig { handle, epoch, .. } = chunk.config;
-    d.mutate(Mutation::Drain { server: ServerId(1), on: true });
-    let target = d.state.repair_target(handle, epoch, 1).expect("a replica elsewhere is better than none");
-    assert!([StoreId(3), StoreId(4)].contains(&target));
-    d.apply(Command::Register(register(4, "ssd-3", 0)));
-    assert_eq!(d.state.repair_target(handle, epoch, 1), Ok(StoreId(5)));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Stores, and the repair of the chunks on them.
 
 mod details;
+mod planner;
 mod repair;
 mod survivor;

@@ -1,7 +1,6 @@
 //! Erasure coding as the masters see it: which chunks are converted, when they are switched, and what a recovery keeps.
 
 use crate::driver::{CAPACITY, Driver, code, create, image, register};
-use common::limits::has_space;
 use common::wire::ChunkConfig;
 use common::wire::chunk_master::{ListedCopy, ReplicaRemoval, ReportedChunk, StoreReply, StoreRequest};
 use common::wire::client_master::{MasterReply, Mutation};
@@ -201,10 +200,8 @@ fn chunks_get_replicas_again_only_as_far_as_all_of_them_fit() {
         assert!(c.ask_for_switch().is_ok());
         d = c.d;
     }
-    // Each store has space for one more chunk, and two chunks always share a store.
-    let used =
-        (0..CAPACITY >> 20).rev().map(|mib| mib << 20).find(|used| has_space(CAPACITY, *used, LENGTH.into()));
-    d.servers(&["r"; 4], |_| used.expect("an empty store has space"));
+    // Each store can take one more chunk before it is crowded, and two chunks always share a store.
+    d.servers(&["r"; 4], |_| CAPACITY / 1000 * master_core::CROWDED_PER_MILLE - u64::from(LENGTH));
     d.mutate(Mutation::SetErasure { path: b"/".into(), policy: Some(ErasurePolicy::Off) });
     let first = search(&d.state, OLD).0.pop().expect("one chunk fits");
     d.apply(first);

@@ -5,7 +5,8 @@ use common::wire::chunk_master::{Register, StoreDetails};
 use common::wire::client_master::{Mutation, Policy, RepairItem};
 use common::wire::health::{Problem, Severity};
 use common::{ChunkHandle, ServerId, StoreId};
-use master_core::{COPIES_FIRST, Command, LeaderView, MasterView, OLD_COPY_DOWN, REPLICA_DOWN, RepairCursor};
+use master_core::planner::{Flaw, KnownStores, Planner, RepairCursor, StoreView, Traffic};
+use master_core::{COPIES_FIRST, Command, LeaderView, MasterView, OLD_COPY_DOWN, REPLICA_DOWN};
 use std::collections::BTreeSet;
 
 const MINUTE: u64 = 60_000;
@@ -167,7 +168,6 @@ fn a_repair_that_waits_for_something_is_stalled_after_a_while() {
         item(2, HOUR, COPIES_FIRST),
         item(2, HOUR, REPLICA_DOWN),
         item(2, HOUR, OLD_COPY_DOWN),
-        item(3, HOUR, "it is moved"),
         item(0, HOUR, "no replica is live"),
         RepairItem { target: Some(StoreId(1)), ..item(2, HOUR, "no space") },
     ];
@@ -404,9 +404,18 @@ fn chunks_to_repair_are_found_by_their_stores_and_the_most_urgent_come_first() {
     assert!(!on_first.is_empty() && on_first.len() < 60);
 
     let find = |d: &Driver, dead: &[u32]| {
+        let mut state = d.state.clone();
+        let known =
+            KnownStores { dead: dead.iter().copied().map(StoreId).collect(), ..KnownStores::default() };
+        for store in known.dead.iter().copied() {
+            let command =
+                Command::StoreDown { store, session: state.stores().session_of(store).expect("it is up") };
+            state.apply(&master_core::LogCommand { stamp_ns: 0, wall_ns: 0, salt: 0, command });
+        }
+        let stores = StoreView::new(&state, &known, &Traffic::default());
         let (mut all, mut from) = (vec![], Some(RepairCursor::default()));
         while let Some(cursor) = from {
-            let (found, next) = d.state.chunks_to_repair(cursor, 7, &|id| dead.contains(&id.0));
+            let (found, next) = Planner::new(&state, &stores).find(cursor, 7);
             assert!(found.len() <= 7);
             all.extend(found);
             from = next;
@@ -422,11 +431,11 @@ fn chunks_to_repair_are_found_by_their_stores_and_the_most_urgent_come_first() {
         assert_eq!(found.iter().map(|(_, handle)| *handle).collect::<BTreeSet<_>>(), expected);
         for (turn, handle) in found {
             let live = 3 - replicas(&d, handle, dead);
-            assert_eq!(turn, if live == 0 { usize::MAX } else { live }, "{handle}");
-        }
-        for handle in handles() {
-            let is_found = d.state.is_to_repair(handle, &|id| dead.contains(&id.0));
-            assert_eq!(is_found, expected.contains(&handle));
+            assert_eq!(
+                turn,
+                if live == 0 { Flaw::Unreadable } else { Flaw::Missing { live: live as u8 } },
+                "{handle}"
+            );
         }
     }
     d.mutate(Mutation::Drain { server: ServerId(1), on: true });

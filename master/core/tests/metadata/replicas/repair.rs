@@ -6,7 +6,7 @@ use common::wire::ChunkConfig;
 use common::wire::chunk_master::{ReplicaRemoval, StoreReply};
 use common::wire::client_master::{MasterReply, Mutation};
 use common::*;
-use master_core::{Command, RepairCursor, Reply};
+use master_core::{Command, Reply};
 
 /// Four servers in three racks, and one file with three replicas.
 fn with_chunk() -> (Driver, ChunkConfig) {
@@ -227,65 +227,6 @@ fn a_drained_server_gets_no_chunks_and_its_replicas_move() {
     let used = (20..60).any(|n| new_chunk(&mut d, &format!("/{n}")).members.contains(&first));
     assert!(used, "the server gets chunks again");
     d.state.check();
-}
-
-#[test]
-fn chunks_move_from_a_full_store_to_an_empty_one() {
-    let mut d = Driver::new();
-    let tib = 1 << 40;
-    d.servers(&["r1", "r2", "r3"], |_| tib / 2);
-    let chunks: Vec<ChunkConfig> = (0..10).map(|n| new_chunk(&mut d, &format!("/{n}"))).collect();
-    let long = chunks[5].handle;
-    d.mutate(Mutation::ReportLength { handle: long, length: 1 << 20 });
-    assert_eq!(d.state.wanted_move(ChunkHandle(0), 100).0, None, "all stores are equally full");
-    d.apply(Command::Register(register(3, "r3", 0)));
-    let empty = d.state.stores().by_uuid(4).unwrap().0;
-    let (Some(Command::Move { handle, epoch, from }), _) = d.state.wanted_move(ChunkHandle(0), 100) else {
-        panic!("nothing is moved")
-    };
-    assert_eq!(handle, long, "a long chunk goes before short ones");
-    let before = chunks.iter().find(|c| c.handle == handle).unwrap();
-    assert!(before.members.contains(&from));
-    assert_eq!(store(&mut d, Command::Move { handle, epoch, from }), Ok(StoreReply::Done));
-    assert_eq!(
-        store(&mut d, Command::Move { handle, epoch, from }),
-        Err(Code::RepairVoid),
-        "the move is in progress"
-    );
-    store(&mut d, begin(before)).unwrap();
-    let repair = d.state.repair(handle).unwrap();
-    assert_eq!(repair.target, empty);
-    let four = config(store(&mut d, join(before, empty, repair.attempt)));
-    assert_eq!(d.state.leaving(handle, d.state.chunk(handle).unwrap()), [from]);
-    let (epoch, remove) = (four.epoch, vec![from]);
-    let three = config(store(&mut d, Command::Reconfigure { handle, epoch, remove, primary: None }));
-    assert!(three.members.contains(&empty) && !three.members.contains(&from));
-    assert!(d.state.moving().next().is_none() && !d.state.needs_repair(handle));
-    // A move that fails changes nothing.
-    let (Some(Command::Move { handle, epoch, from }), _) = d.state.wanted_move(handle, 100) else { panic!() };
-    store(&mut d, Command::Move { handle, epoch, from }).unwrap();
-    assert!(d.state.needs_repair(handle));
-    let (due, _) = d.state.chunks_to_repair(RepairCursor::default(), 100, &|_| false);
-    assert_eq!(due, [(2, handle)], "its turn comes as if the replica was missing, which may be corrupt");
-    store(&mut d, Command::EndMove { handle }).unwrap();
-    assert!(!d.state.needs_repair(handle));
-    d.state.check();
-}
-
-/// The fullest store cannot be relieved without putting two replicas into one rack, so another store is.
-#[test]
-fn balancing_within_a_rack_goes_on_although_another_rack_is_fuller() {
-    let mut d = Driver::new();
-    let tib = 1 << 40;
-    d.servers(&["r1", "r2", "r3"], |n| if n == 1 { tib / 10 * 7 } else { tib / 2 });
-    for n in 0..10 {
-        new_chunk(&mut d, &format!("/{n}"));
-    }
-    d.apply(Command::Register(register(3, "r1", 0)));
-    let (Some(Command::Move { from, .. }), _) = d.state.wanted_move(ChunkHandle(0), 100) else {
-        panic!("nothing is moved")
-    };
-    assert_eq!(d.state.store(from).unwrap().register.rack, "r1");
 }
 
 #[test]

@@ -5,7 +5,11 @@ use common::wire::ChunkConfig;
 use common::wire::chunk_master::StoreReply;
 use common::wire::client_master::{MasterReply, Mutation, Policy};
 use common::*;
-use master_core::{Command, RULES, Reply};
+use master_core::planner::{Flaw, Plan, Reason};
+use master_core::{Command, Reply};
+
+/// The last version in which a new replica joins before a dead one leaves.
+const UNPLANNED: u16 = Feature::Planner.version() - 1;
 
 fn chunk_of(mut d: Driver, replicas: u8, servers: usize) -> (Driver, ChunkConfig) {
     let racks: Vec<String> = (0..servers).map(|n| format!("r{n}")).collect();
@@ -47,18 +51,19 @@ fn the_last_live_member_leads_and_is_copied_before_the_dead_leave() {
     down(&mut d, b);
     let leave = |epoch| Command::Reconfigure { handle, epoch, remove: vec![a, b], primary: None };
     let begin = |epoch| Command::BeginRepair { handle, epoch };
-    assert_eq!(d.state.next_for_frozen(handle, 0).unwrap_err().code, Code::Frozen, "in version 0");
+    let blocked = |reason| Plan::Blocked(Flaw::Missing { live: 1 }, reason);
+    assert_eq!(d.plan(handle), blocked(Reason::Refused(Code::Frozen)), "in version 0");
     assert_eq!(done(&mut d, begin(whole.epoch)), Err(Code::RepairVoid));
-    d.apply(Command::Rules { number: RULES });
+    d.apply(Command::Rules { number: UNPLANNED });
 
     assert_eq!(whole.primary, a);
-    let lead = d.state.next_for_frozen(handle, 0).unwrap();
+    let lead = d.planned(handle);
     let led = done(&mut d, lead).unwrap().unwrap();
     assert_eq!((led.primary, &led.members), (c, &whole.members), "no replica is removed yet");
     assert_eq!(done(&mut d, leave(led.epoch)), Err(Code::Frozen));
-    assert_eq!(d.state.next_for_frozen(handle, 0).unwrap(), begin(led.epoch));
+    assert_eq!(d.planned(handle), begin(led.epoch));
     assert_eq!(done(&mut d, begin(led.epoch)), Ok(None));
-    assert_eq!(d.state.next_for_frozen(handle, 0).unwrap_err().code, Code::RepairVoid, "one at a time");
+    assert_eq!(d.plan(handle), blocked(Reason::Begun), "one at a time");
     let four = joined(&mut d, &led);
     assert_eq!((four.members.len(), four.primary), (4, c));
     let two = done(&mut d, leave(four.epoch)).unwrap().unwrap();
@@ -67,18 +72,18 @@ fn the_last_live_member_leads_and_is_copied_before_the_dead_leave() {
 
     // Without a live replica there is nothing to copy.
     two.members.iter().for_each(|m| down(&mut d, *m));
-    assert_eq!(d.state.next_for_frozen(handle, 0).unwrap_err().code, Code::Frozen);
+    assert_eq!(d.plan(handle), Plan::Blocked(Flaw::Unreadable, Reason::NoReplica));
 }
 
 #[test]
 fn a_dead_member_makes_room_if_there_can_be_no_more() {
-    let (mut d, whole) = chunk_of(Driver::new(), 5, 6);
+    let (mut d, whole) = chunk_of(Driver::at_rules(UNPLANNED), 5, 6);
     let handle = whole.handle;
     whole.members[1..].iter().for_each(|m| down(&mut d, *m));
-    let leave = d.state.next_for_frozen(handle, 0).unwrap();
+    let leave = d.planned(handle);
     let four = done(&mut d, leave).unwrap().unwrap();
     assert_eq!((four.members.len(), four.primary), (4, whole.primary));
-    let begin = d.state.next_for_frozen(handle, 0).unwrap();
+    let begin = d.planned(handle);
     assert_eq!(done(&mut d, begin), Ok(None));
     let five = joined(&mut d, &four);
     let remove = four.members[1..].to_vec();

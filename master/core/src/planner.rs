@@ -1,0 +1,271 @@
+//! The planner answers one question: where should this chunk be? It compares the stores of a chunk with what its policy asks,
+//! and names the most urgent step, or the reason why there is none. Repairs, drains, the spread over racks, labels and the
+//! balance are all such steps. It changes nothing, and runs only in the leader, outside `Metadata::apply`. So a better plan
+//! needs no new state machine version.
+//!
+//! No sequence of steps returns to its beginning. Once a chunk has all its replicas on stores that stay, each step leaves
+//! fewer of them outside their label; or as many, and fewer that share a server or rack; or as many, and brings the shares in
+//! use of two stores closer together.
+
+mod commands;
+pub(crate) mod forms;
+mod search;
+mod spread;
+mod steps;
+mod targets;
+mod traffic;
+mod view;
+
+pub use search::RepairCursor;
+pub use traffic::Traffic;
+pub use view::{KnownStores, StoreView};
+
+use crate::{Chunk, Holders, Metadata};
+use common::{ChunkHandle, Code, Mutant, StoreId};
+use spread::Spread;
+
+/// Why the repair of a chunk waits, if it will continue by itself: other copies have to end first.
+pub const COPIES_FIRST: &str = "the stores it could go to have enough to do";
+/// The same: one of its replicas is down, but does not count as dead. After `DEAD_MS` its server is in maintenance.
+pub const REPLICA_DOWN: &str = "a member is down, and may be back soon";
+/// The same for a store with an old copy.
+pub const OLD_COPY_DOWN: &str = "a store that holds an old copy is down, and may be back soon";
+
+/// How a chunk differs from what it should be, most urgent first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Flaw {
+    /// Replicas or strips are missing or dead, or one is marked to be replaced.
+    Missing {
+        /// How many losses would make the chunk unreadable (`Holders::live`).
+        live: u8,
+    },
+    /// It has more replicas than it wants.
+    Surplus,
+    /// One of its stores is being drained.
+    Draining,
+    /// Too many of its stores share a server or a rack.
+    Crowded,
+    /// One of its stores is outside its label.
+    WrongLabel,
+    /// One of its stores is much fuller than some other.
+    Unbalanced,
+    /// Too few of its stores are left to read it. This comes last, since nothing can be done until one returns.
+    Unreadable,
+}
+
+impl Flaw {
+    /// Whether the chunk is as safe as it should be, and nobody waits for its step.
+    pub fn can_wait(self) -> bool {
+        matches!(self, Flaw::WrongLabel | Flaw::Unbalanced)
+    }
+}
+
+/// A change of the stores of a chunk.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// These replicas leave.
+    Remove(Vec<StoreId>),
+    /// This replica becomes the primary, so that it can be copied, or the present one replaced.
+    Lead(StoreId),
+    /// A store copies the chunk.
+    Copy {
+        /// The store.
+        target: StoreId,
+        /// The replica that leaves when the new one joins.
+        replaces: Option<StoreId>,
+    },
+    /// A store builds a strip, which replaces the present one.
+    Rebuild {
+        /// The position of the strip.
+        position: u8,
+        /// The store.
+        target: StoreId,
+    },
+    /// Replicas on these stores replace the strips.
+    Decode(Vec<StoreId>),
+}
+
+/// Why no step mends a flaw now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reason {
+    /// A copy or a job of this chunk is in progress.
+    Begun,
+    /// Other copies have to end first.
+    Busy,
+    /// One of its stores is down, but does not count as dead.
+    ReplicaDown,
+    /// The same for a store with an old copy.
+    OldCopyDown,
+    /// All its replicas are down.
+    NoReplica,
+    /// Too many of its strips are down.
+    FewStrips,
+    /// Stores have recently given up a rebuild.
+    RebuildFailed,
+    /// No store can take a missing strip.
+    NoServerForStrip,
+    /// No store can take a replica or strip without becoming crowded.
+    NoRoom,
+    /// The same within its label.
+    NoRoomInLabel,
+    /// Only stores in racks that have enough of the chunk could take it.
+    NoRack,
+    /// The masters would refuse the step with this code.
+    Refused(Code),
+}
+
+impl Reason {
+    /// What an administrator reads.
+    pub fn text(self) -> &'static str {
+        match self {
+            Reason::Begun => "",
+            Reason::Busy => COPIES_FIRST,
+            Reason::ReplicaDown => REPLICA_DOWN,
+            Reason::OldCopyDown => OLD_COPY_DOWN,
+            Reason::NoReplica => "no replica is live: a server that has one must be started",
+            Reason::FewStrips => "too few strips are live: a server that has one must be started",
+            Reason::RebuildFailed => "its last rebuild found too many strips damaged, or a full disk",
+            Reason::NoServerForStrip => "no server without a strip of this chunk is up and has space",
+            Reason::NoRoom => {
+                "no other server is up and could take it without becoming nearly full; add a server or a disk"
+            }
+            Reason::NoRoomInLabel => {
+                "no other server within its label is up and could take it without becoming nearly full; add one, or copy the file"
+            }
+            Reason::NoRack => {
+                "it would no longer survive the loss of a rack; add a server in a rack that has less of this chunk"
+            }
+            Reason::Refused(code) => code.text(),
+        }
+    }
+
+    /// Whether the step will be possible as soon as copies in progress have ended.
+    pub fn is_brief(self) -> bool {
+        matches!(self, Reason::Begun | Reason::Busy)
+    }
+}
+
+/// What a chunk needs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Plan {
+    /// Nothing.
+    Fine,
+    /// This step, for the most urgent flaw that has one.
+    Step(Flaw, Step),
+    /// It has this flaw, and has to wait.
+    Blocked(Flaw, Reason),
+}
+
+/// Plans for the chunks of one state.
+#[derive(Clone, Copy)]
+pub struct Planner<'a> {
+    state: &'a Metadata,
+    stores: &'a StoreView,
+}
+
+/// A chunk, and what its policy asks of it.
+#[derive(Clone, Copy)]
+struct Case<'a> {
+    state: &'a Metadata,
+    stores: &'a StoreView,
+    handle: ChunkHandle,
+    chunk: &'a Chunk,
+    holders: Holders<'a>,
+    label: &'a str,
+}
+
+impl<'a> Planner<'a> {
+    /// `stores` must have been made from this state, or a slightly older one.
+    pub fn new(state: &'a Metadata, stores: &'a StoreView) -> Planner<'a> {
+        Planner { state, stores }
+    }
+
+    fn case(self, handle: ChunkHandle) -> Option<Case<'a>> {
+        let Planner { state, stores } = self;
+        let chunk = state.chunk(handle)?;
+        let (holders, label) = (state.chunks.holders(chunk), state.label_of(handle, chunk));
+        Some(Case { state, stores, handle, chunk, holders, label })
+    }
+
+    /// The most urgent flaw of a chunk. Unlike `plan`, this does not search the stores, so a chunk can be `Unbalanced`
+    /// although no store may take it.
+    pub fn flaw(self, handle: ChunkHandle) -> Option<Flaw> {
+        self.case(handle)?.flaws().next()
+    }
+
+    /// What a chunk needs now. `salt` decides between equally good stores.
+    pub fn plan(self, handle: ChunkHandle, salt: u64) -> Plan {
+        let Some(case) = self.case(handle) else { return Plan::Fine };
+        let mut plan = Plan::Fine;
+        for flaw in case.flaws() {
+            match case.step(flaw, salt) {
+                Ok(step) => return Plan::Step(flaw, step),
+                Err(reason) if reason.is_brief() => return Plan::Blocked(flaw, reason),
+                // The stores are as even as the rules for this chunk allow.
+                Err(_) if flaw == Flaw::Unbalanced => {}
+                // Health tells of crowded chunks by their sets, so a reason of the label says more.
+                Err(reason) if matches!(plan, Plan::Fine | Plan::Blocked(Flaw::Crowded, _)) => {
+                    plan = Plan::Blocked(flaw, reason)
+                }
+                Err(_) => {}
+            }
+        }
+        plan
+    }
+}
+
+/// The flaws that follow from the stores of a chunk alone, so that all chunks of a set have them.
+fn flaws_of_set(holders: Holders, stores: &StoreView) -> impl Iterator<Item = Flaw> {
+    let live = holders.live(|id| !stores[id].is_dead);
+    let lacks_some = live < holders.want() || holders.stores().iter().any(|id| stores[*id].is_dead);
+    let missing = if live == 0 { Flaw::Unreadable } else { Flaw::Missing { live: live as u8 } };
+    let is_draining = live > 0 && holders.stores().iter().any(|id| stores[*id].is_drained);
+    let has_surplus = live > 0 && holders.replicas().len() > holders.want();
+    [(lacks_some, missing), (has_surplus, Flaw::Surplus), (is_draining, Flaw::Draining)]
+        .into_iter()
+        .filter_map(|(has_it, flaw)| has_it.then_some(flaw))
+}
+
+impl Case<'_> {
+    /// All flaws, the most urgent first.
+    fn flaws(self) -> impl Iterator<Item = Flaw> {
+        // A marked replica may be corrupt, so it counts as missing.
+        let marked = self.marked().filter(|_| self.state.repair(self.handle).is_none());
+        let marked = marked.map(|_| Flaw::Missing { live: self.holders.live(|_| true) as u8 - 1 });
+        let has = move |flaw: &Flaw| match flaw {
+            Flaw::Crowded => self.is_crowded(),
+            Flaw::WrongLabel => {
+                !self.members().all(|id| self.is_in_label(id)) && !Mutant::LabelForgotten.on()
+            }
+            _ => self.chunk.length > 0 && self.members().any(|id| self.stores.is_much_fuller(id)),
+        };
+        let of_chunk = [Flaw::Crowded, Flaw::WrongLabel, Flaw::Unbalanced].into_iter().filter(has);
+        marked.into_iter().chain(flaws_of_set(self.holders, self.stores)).chain(of_chunk)
+    }
+
+    fn members(self) -> impl Iterator<Item = StoreId> {
+        self.holders.stores().iter().copied()
+    }
+
+    /// The store that the chunk has to leave (`Command::Move`).
+    fn marked(self) -> Option<StoreId> {
+        self.state.repairs.tables().moves.get(&self.handle).copied()
+    }
+
+    fn is_in_label(self, id: StoreId) -> bool {
+        self.stores.is_in_label(id, self.label)
+    }
+
+    fn spread(self, stores: impl IntoIterator<Item = StoreId>) -> Spread {
+        Spread::of(self.holders, stores.into_iter().map(|id| &self.stores[id]))
+    }
+
+    fn is_crowded(self) -> bool {
+        self.spread(self.members()).can_be_wider(self.holders, || self.stores.racks_in_use(self.label))
+    }
+
+    /// The bytes that one of its stores has.
+    fn bytes(self) -> u64 {
+        traffic::bytes_on_each(self.state, self.handle, self.chunk)
+    }
+}

@@ -1,0 +1,77 @@
+//! The log entries that carry out the planner's steps.
+
+use super::{Flaw, Reason, Step};
+use crate::chunks::placement::{PlacementRequest, place_one};
+use crate::{Answer, Command, JobPlan, Metadata, require};
+use common::limits::REPLICATION_MAX;
+use common::{ChunkHandle, Code, Feature, StoreId};
+use std::collections::BTreeSet;
+
+impl Step {
+    /// The entry for this step, which mends a flaw of a chunk.
+    ///
+    /// # Errors
+    /// The masters would refuse it now. It is checked here, so that no refused entry is written to the log.
+    pub fn command(self, state: &Metadata, handle: ChunkHandle, flaw: Flaw) -> Result<Command, Reason> {
+        if let (Flaw::Unbalanced, Step::Copy { target, replaces: Some(from) }) = (flaw, &self)
+            && !state.rules.has(Feature::Planner)
+            && target_v13(state, handle, *from) != Some(*target)
+        {
+            // The chunk would go to a store that is no emptier, and move on for ever.
+            return Err(Reason::NoRoom);
+        }
+        self.checked(state, handle).map_err(|refusal| match refusal.code {
+            Code::Busy => Reason::Busy,
+            code => Reason::Refused(code),
+        })
+    }
+
+    fn checked(self, state: &Metadata, handle: ChunkHandle) -> Answer<Command> {
+        let epoch = state.chunks.find(handle)?.epoch;
+        Ok(match self {
+            Step::Remove(remove) => Command::Reconfigure { handle, epoch, remove, primary: None },
+            Step::Lead(store) => Command::Reconfigure { handle, epoch, remove: vec![], primary: Some(store) },
+            Step::Copy { replaces, .. } if !state.rules.has(Feature::Planner) => {
+                copy_v13(state, handle, replaces)?
+            }
+            Step::Copy { target, replaces } => {
+                state.may_copy(handle, epoch, target, replaces)?;
+                Command::Copy { handle, epoch, target, replaces }
+            }
+            Step::Rebuild { position, target } => {
+                Command::Recode { handle, epoch, plan: JobPlan::Rebuild { position, store: target } }
+            }
+            Step::Decode(stores) => {
+                Command::Recode { handle, epoch, plan: JobPlan::Decode { stores, is_urgent: false } }
+            }
+        })
+    }
+}
+
+/// Before `Feature::Planner`, a copy takes several entries: the old replica is marked, the masters choose a store, and
+/// the planner removes the old replica as a surplus.
+fn copy_v13(state: &Metadata, handle: ChunkHandle, replaces: Option<StoreId>) -> Answer<Command> {
+    let chunk = &state.chunks[&handle];
+    let (epoch, is_full) =
+        (chunk.epoch, state.chunks.holders(chunk).stores().len() >= REPLICATION_MAX.into());
+    match replaces {
+        Some(from) if state.stores.is_up(from) && state.staying(handle, chunk).contains(&from) => {
+            require(!state.needs_repair(handle), Code::NoServers, handle)?;
+            require(state.may_move_from(handle, chunk, from), Code::Busy, handle)?;
+            Ok(Command::Move { handle, epoch, from })
+        }
+        Some(from) if is_full => {
+            Ok(Command::Reconfigure { handle, epoch, remove: vec![from], primary: None })
+        }
+        _ => state.repair_target(handle, epoch, 0).map(|_| Command::BeginRepair { handle, epoch }),
+    }
+}
+
+/// The store that the masters are likely to choose before `Feature::Planner`, if this replica is marked.
+fn target_v13(state: &Metadata, handle: ChunkHandle, from: StoreId) -> Option<StoreId> {
+    let chunk = &state.chunks[&handle];
+    let (members, label) = (state.chunks.holders(chunk).replicas(), state.label_of(handle, chunk));
+    let others: Vec<StoreId> = members.iter().copied().filter(|id| *id != from).collect();
+    let wish = PlacementRequest { replicas: 1, chunk_bytes: chunk.length, label, near: "", salt: handle.0 };
+    place_one(state, &wish, members, &others, &[], &BTreeSet::new())
+}

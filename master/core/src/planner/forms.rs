@@ -1,0 +1,139 @@
+//! Chooses the stores of a chunk that changes its form, from replicas to strips or back. All strips of a chunk are on
+//! different servers. If there are several racks, none gets more strips than may be lost.
+//!
+//! The choice depends on the chunk's present stores, not on chance. So the chunks of one replica set get the same stores,
+//! there are few lists of strips, and the simultaneous loss of any three stores rarely hits one of them.
+
+use super::targets::{Purpose, REBUILDS_MAX};
+pub(crate) use super::view::Fill;
+use super::view::{Fit, Store};
+use super::{Case, Planner, Reason, Step};
+use crate::chunks::placement::mix;
+use common::limits::MIN_REPLICAS;
+use common::{ChunkHandle, ErasureCode, Mutant, StoreId};
+
+/// Maximum number of coded chunks that get a replica on a store at a time.
+const DECODES_MAX: usize = 8;
+
+/// Why a job finds no stores.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Lack {
+    Servers,
+    Racks,
+    /// The stores have to finish other jobs first.
+    Turn,
+}
+
+/// The stores that may have space for something, best first.
+struct Candidates<'a>(Vec<(StoreId, &'a Store, Fit)>);
+
+impl<'a> Candidates<'a> {
+    fn new(case: Case<'a>, salt: u64, fit: impl Fn(&Store) -> Fit) -> Candidates<'a> {
+        let is_able = |(id, store): &(StoreId, &Store)| {
+            store.is_in_service() && store.knows_strips && case.is_in_label(*id)
+        };
+        let able = case.stores.all().filter(is_able).map(|(id, store)| (id, store, fit(store)));
+        let mut stores: Vec<_> = able.filter(|(.., fit)| *fit != Fit::No).collect();
+        stores.sort_by_key(|(id, store, fit)| {
+            (store.is_suspected, *fit, case.stores.is_above_average(store), mix(salt, *id))
+        });
+        Candidates(stores)
+    }
+
+    /// Up to `count` stores, each on another server. A rack gets as many as the first of `rack_limits`, and if that is not
+    /// enough, as many as the next one.
+    fn choose(&self, count: usize, rack_limits: impl IntoIterator<Item = usize>) -> Candidates<'a> {
+        let mut chosen: Vec<(StoreId, &Store, Fit)> = vec![];
+        for rack_max in rack_limits {
+            for candidate @ (_, store, _) in &self.0 {
+                let in_rack = chosen.iter().filter(|(_, other, _)| other.rack == store.rack).count();
+                let is_alone = chosen.iter().all(|(_, other, _)| other.server != store.server);
+                if chosen.len() < count && in_rack < rack_max && is_alone {
+                    chosen.push(*candidate);
+                }
+            }
+        }
+        Candidates(chosen)
+    }
+
+    /// Their ids, if all can begin now.
+    fn ready(self, is_idle: impl Fn(&Store) -> bool) -> Result<Vec<StoreId>, Lack> {
+        let ready =
+            |(id, store, fit)| if fit == Fit::Yes && is_idle(store) { Ok(id) } else { Err(Lack::Turn) };
+        self.0.into_iter().map(ready).collect()
+    }
+}
+
+impl Planner<'_> {
+    /// The stores for the strips of a chunk that has replicas. Strips free more space than they take, so they may use the
+    /// reserve of the stores if they must.
+    pub(crate) fn stores_for_strips(
+        self,
+        handle: ChunkHandle,
+        code: ErasureCode,
+    ) -> Result<Vec<StoreId>, Lack> {
+        let case = self.case(handle).expect("the chunk exists");
+        let (bytes, count) = (code.strip_bytes(case.chunk.length as u32).into(), code.strips());
+        // Replicas in two racks survive the loss of one, so strips must do that, too.
+        let rack_max = if self.stores.racks_in_use(case.label) > 1 { code.parity() } else { count };
+        let mut lack = Lack::Servers;
+        for fill in [Fill::Ordinary, Fill::Reserve] {
+            let fit = |store: &Store| if store.is_suspected { Fit::No } else { store.fit(bytes, fill) };
+            let candidates = Candidates::new(case, case.chunk.set.into(), fit);
+            let chosen = candidates.choose(count, [rack_max]);
+            if chosen.0.len() == count {
+                return chosen.ready(|_| true);
+            }
+            if candidates.choose(count, [count]).0.len() == count {
+                lack = Lack::Racks;
+            }
+        }
+        Err(lack)
+    }
+
+    /// The stores for the replicas of a coded chunk. With `Fill::Spare`, they survive as many losses as the strips, or as the
+    /// policy asks. Otherwise somebody waits, and fewer will do, as for a new chunk.
+    pub(crate) fn stores_for_replicas(self, handle: ChunkHandle, fill: Fill) -> Result<Vec<StoreId>, Lack> {
+        replicas_of(self.case(handle).expect("the chunk exists"), fill)
+    }
+
+    /// The store that replaces a damaged strip: its own, if that has space for a second copy. `None` if it has to wait.
+    pub(crate) fn store_for_damaged_strip(self, handle: ChunkHandle, position: usize) -> Option<StoreId> {
+        let case = self.case(handle)?;
+        let own = case.holders.stores()[position];
+        if self.stores[own].fit(case.bytes(), Fill::Ordinary) == Fit::No {
+            match case.replace(Purpose::Repair, |id| id == own, 0) {
+                Ok(Step::Rebuild { target, .. }) => return Some(target),
+                Err(Reason::Busy) => return None,
+                // The store itself knows best whether the strip still fits.
+                _ => {}
+            }
+        }
+        (self.stores[own].rebuilds < REBUILDS_MAX).then_some(own)
+    }
+
+    /// Whether some store could take the place of a replica.
+    pub(crate) fn can_replace(self, handle: ChunkHandle, replica: StoreId) -> bool {
+        let step = self.case(handle).map(|case| case.replace(Purpose::Repair, |id| id == replica, 0));
+        step.is_some_and(|step| step != Err(Reason::Refused(common::Code::NoServers)))
+    }
+}
+
+pub(super) fn replicas_of(case: Case, fill: Fill) -> Result<Vec<StoreId>, Lack> {
+    let coding = case.state.chunks.coding(case.handle).expect("it is coded");
+    let want = usize::from(coding.replicas);
+    // Sets are never forgotten. With the number of the present one, each round of conversions would add two.
+    let salt = case.holders.stores()[0].0.into();
+    let chosen =
+        Candidates::new(case, salt, |store| store.fit(coding.length.into(), fill)).choose(want, 1..=want);
+    let is_optional = fill == Fill::Spare && !Mutant::DecodedThin.on();
+    if chosen.0.len() < want.min(if is_optional { case.holders.want() } else { MIN_REPLICAS }) {
+        return Err(Lack::Servers);
+    }
+    let (before, after) = (case.spread(case.members()), case.spread(chosen.0.iter().map(|(id, ..)| *id)));
+    let can_survive_rack = want > 1 && case.stores.racks_in_use(case.label) > 1;
+    if is_optional && can_survive_rack && after.fatal_racks < before.fatal_racks.min(2) {
+        return Err(Lack::Racks);
+    }
+    chosen.ready(|store| store.decodes < DECODES_MAX)
+}

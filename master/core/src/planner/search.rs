@@ -1,0 +1,127 @@
+//! Finds the chunks that have flaws. Urgent ones follow from the sets of stores, of which there are far fewer than chunks.
+//! Labels and lengths differ within a set, so only a slow walk over all chunks finds the others.
+
+use super::{Flaw, Plan, Planner, Spread, flaws_of_set};
+use crate::chunks::index::SetAndWant;
+use common::ChunkHandle;
+use std::cmp::Reverse;
+
+/// Maximum number of crowded sets for which one search, or one count, looks for a store.
+const PLANNED_SETS_MAX: usize = 128;
+
+/// The position at which the search for urgent flaws continues: the flaw and the set of the last chunk that was found, and
+/// that chunk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RepairCursor(Option<((Flaw, SetAndWant), ChunkHandle)>);
+
+impl Planner<'_> {
+    /// Up to `limit` chunks whose flaws cannot wait, the most urgent first. Also returns where to continue, which is `None`
+    /// at the end. This examines all sets, and then only chunks that it returns.
+    pub fn find(self, from: RepairCursor, limit: usize) -> (Vec<(Flaw, ChunkHandle)>, Option<RepairCursor>) {
+        let (index, (begun, after)) = (self.state.chunks.index(), from.0.unzip());
+        let due = index.counts().filter_map(|(of, _)| Some((self.flaw_of_set(of)?, of)));
+        let mut due: Vec<(Flaw, SetAndWant)> = due.filter(|due| Some(*due) >= begun).collect();
+        due.sort_unstable();
+        // The sets of marked chunks may be whole. These chunks are few.
+        let marked = self.state.moving().filter(|(handle, _)| self.state.repair(*handle).is_none());
+        let mut found: Vec<_> = marked.filter_map(|(handle, _)| Some((self.flaw(handle)?, handle))).collect();
+        let mut planned = 0;
+        for set @ (flaw, of) in due {
+            if flaw == Flaw::Crowded {
+                planned += 1;
+                if planned > PLANNED_SETS_MAX {
+                    return (found, Some(RepairCursor(Some((set, ChunkHandle::HOLE)))));
+                }
+                if !self.can_spread(of) {
+                    continue;
+                }
+            }
+            for handle in index.after(of, after.filter(|_| Some(set) == begun).unwrap_or(ChunkHandle::HOLE)) {
+                found.push((flaw, handle));
+                if found.len() >= limit {
+                    return (found, Some(RepairCursor(Some((set, handle)))));
+                }
+            }
+        }
+        (found, None)
+    }
+
+    fn flaw_of_set(self, of: SetAndWant) -> Option<Flaw> {
+        let flaw = flaws_of_set(self.state.chunks.holders_of(of), self.stores).next();
+        flaw.or_else(|| self.has_open_rack(of).then_some(Flaw::Crowded))
+    }
+
+    /// Whether a set is crowded although more racks have space. Labels count as for its first chunk; the walk finds the others.
+    fn has_open_rack(self, of: SetAndWant) -> bool {
+        let holders = self.state.chunks.holders_of(of);
+        let spread = Spread::of(holders, holders.stores().iter().map(|id| &self.stores[*id]));
+        let can_be_wider = |label| spread.can_be_wider(holders, || self.stores.open_racks(label));
+        can_be_wider("")
+            && self
+                .first_of(of)
+                .and_then(|first| self.case(first))
+                .is_some_and(|case| can_be_wider(case.label))
+    }
+
+    fn first_of(self, of: SetAndWant) -> Option<ChunkHandle> {
+        self.state.chunks.index().after(of, ChunkHandle::HOLE).next()
+    }
+
+    /// Whether some store can take a replica or strip of the first chunk of a crowded set.
+    fn can_spread(self, of: SetAndWant) -> bool {
+        self.first_of(of).is_some_and(|first| match self.plan(first, 0) {
+            Plan::Step(flaw, _) => flaw == Flaw::Crowded,
+            Plan::Blocked(flaw, reason) => flaw == Flaw::Crowded && reason.is_brief(),
+            Plan::Fine => false,
+        })
+    }
+
+    /// The number of chunks of which too much is on one server or in one rack, although another one has space. With many
+    /// such sets, the first ones speak for the others.
+    pub fn crowded_chunks(self) -> u64 {
+        let mut sets = self.state.chunks.index().counts().filter(|(of, _)| self.has_open_rack(*of));
+        let planned = sets.by_ref().take(PLANNED_SETS_MAX).filter(|(of, _)| self.can_spread(*of));
+        match planned.map(|(_, chunks)| chunks).sum::<u64>() {
+            0 => 0,
+            movable => movable + sets.map(|(_, chunks)| chunks).sum::<u64>(),
+        }
+    }
+
+    /// Examines up to `limit` chunks after `after`, and returns up to `most` whose flaws `find` may miss. Also returns
+    /// where to continue.
+    pub fn walk(
+        self,
+        after: ChunkHandle,
+        limit: usize,
+        most: usize,
+    ) -> (Vec<(Flaw, ChunkHandle)>, ChunkHandle) {
+        let has_labels = self
+            .state
+            .file_policies
+            .values()
+            .any(|policy| policy.label.as_ref().is_some_and(|label| !label.is_empty()));
+        let is_uneven = self.stores.all().any(|(id, _)| self.stores.is_much_fuller(id));
+        let (mut found, mut last) = (vec![], after);
+        for (handle, chunk) in
+            self.state.chunks.after(after).take(if has_labels || is_uneven { limit } else { 0 })
+        {
+            if found.len() >= most {
+                break;
+            }
+            last = handle;
+            let Some(flaw) =
+                self.flaw(handle).filter(|flaw| (Flaw::Crowded..Flaw::Unreadable).contains(flaw))
+            else {
+                continue;
+            };
+            // A move ends the sharing of blocks with forks. And it takes a fraction of a second, however small the chunk is.
+            let snapshots = &self.state.snapshots;
+            let shares_blocks =
+                snapshots.origin_of(handle).is_some() || !snapshots.forks_of(handle).is_empty();
+            found.push((flaw, shares_blocks, Reverse(chunk.length), handle));
+        }
+        found.sort_unstable();
+        let next = if self.state.chunks.after(last).next().is_some() { last } else { ChunkHandle::HOLE };
+        (found.into_iter().map(|(flaw, .., handle)| (flaw, handle)).collect(), next)
+    }
+}

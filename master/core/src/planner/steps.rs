@@ -1,0 +1,141 @@
+//! The step that mends one flaw of a chunk: which of its replicas or strips is concerned, and what has to happen first.
+
+use super::targets::Purpose;
+use super::view::Fill;
+use super::{Case, Flaw, Reason, Step, forms};
+use crate::Holders;
+use common::{Code, StoreId};
+use std::cmp::Reverse;
+
+impl Case<'_> {
+    pub(super) fn step(self, flaw: Flaw, salt: u64) -> Result<Step, Reason> {
+        let is_coded = matches!(self.holders, Holders::Strips { .. });
+        if self.state.is_lost(self.handle) {
+            return Err(Reason::Refused(Code::Lost));
+        }
+        if self.holders.live(|id| self.stores[id].is_up) == 0 {
+            return Err(if is_coded { Reason::FewStrips } else { Reason::NoReplica });
+        }
+        // A repair ends a conversion, but a move leaves that to the chunk.
+        let yields = is_coded || flaw >= Flaw::Crowded;
+        if self.state.repair(self.handle).is_some() || yields && self.state.jobs.contains_key(&self.handle) {
+            return Err(Reason::Begun);
+        }
+        let is_drained = |id| self.stores[id].is_drained;
+        match flaw {
+            Flaw::Missing { .. } | Flaw::Unreadable if is_coded => self.mend_strips(salt),
+            Flaw::Missing { .. } | Flaw::Unreadable => self.mend_replicas(salt),
+            Flaw::Surplus => self.drop_one(),
+            Flaw::Draining if is_coded => self.rebuild(Purpose::Drain, is_drained, salt),
+            Flaw::Draining => self.move_one(Purpose::Drain, is_drained, salt),
+            Flaw::Crowded => self.move_one(Purpose::Spread, |_| true, salt),
+            Flaw::WrongLabel => self.move_one(Purpose::Label, |id| !self.is_in_label(id), salt),
+            Flaw::Unbalanced => self.move_one(Purpose::Balance, |id| self.stores.is_much_fuller(id), salt),
+        }
+    }
+
+    /// Moves one of the replicas or strips that may leave. A copy would wait for those that are down.
+    fn move_one(
+        self,
+        purpose: Purpose,
+        may_leave: impl Fn(StoreId) -> bool,
+        salt: u64,
+    ) -> Result<Step, Reason> {
+        if !self.members().all(|id| self.stores[id].is_up) {
+            return Err(Reason::ReplicaDown);
+        }
+        if purpose != Purpose::Drain && self.stores.is_paused(self.handle) {
+            return Err(Reason::RebuildFailed);
+        }
+        self.replace(purpose, may_leave, salt)
+    }
+
+    /// Dead replicas leave first, and then a new one is added. One that is down, but does not count as dead, is waited for.
+    fn mend_replicas(self, salt: u64) -> Result<Step, Reason> {
+        let dead: Vec<StoreId> = self.members().filter(|id| self.stores[*id].is_dead).collect();
+        if !dead.is_empty() {
+            return match self.state.may_remove(self.handle, &dead) {
+                Ok(()) => Ok(Step::Remove(dead)),
+                Err(_) => self.mend_frozen(salt),
+            };
+        }
+        if self.holders.stores().len() > self.holders.want() {
+            return self.drop_one();
+        }
+        if let Some(marked) = self.marked() {
+            return self.move_one(Purpose::Repair, |id| id == marked, salt);
+        }
+        if !self.members().all(|id| self.stores[id].is_up) {
+            return Err(Reason::ReplicaDown);
+        }
+        // A store with an old copy has the least to copy, so wait for it if it may return soon.
+        let may_return = |id: &StoreId| !self.stores[*id].is_up && !self.stores[*id].is_dead;
+        if self.state.removals.old_copies_of(self.handle).iter().any(may_return) {
+            return Err(Reason::OldCopyDown);
+        }
+        self.add(salt)
+    }
+
+    /// Too few replicas are live to remove the dead ones. A live one has every acknowledged write, so it is copied, and the
+    /// copy replaces a dead one.
+    fn mend_frozen(self, salt: u64) -> Result<Step, Reason> {
+        if !self.state.is_frozen(self.chunk) {
+            return Err(Reason::Refused(Code::Frozen));
+        }
+        if !self.stores[self.chunk.primary].is_up {
+            return self.members().find(|id| self.stores[*id].is_up).map(Step::Lead).ok_or(Reason::NoReplica);
+        }
+        self.replace(Purpose::Repair, |id| self.stores[id].is_dead, salt)
+    }
+
+    /// Removes the replica that the chunk needs least.
+    fn drop_one(self) -> Result<Step, Reason> {
+        let others = |gone: StoreId| self.members().filter(move |id| *id != gone);
+        let leaves_enough =
+            |gone: &StoreId| others(*gone).filter(|id| self.stores[*id].is_up).count() >= self.holders.want();
+        let need = |id: &StoreId| {
+            let store = &self.stores[*id];
+            let may_stay =
+                [Some(*id) != self.marked(), store.is_up, !store.is_drained, self.is_in_label(*id)];
+            let crowding = self.spread(others(*id)).crowding;
+            (may_stay, crowding, *id == self.chunk.primary, Reverse(store.share_without(0)))
+        };
+        let surplus = self.members().filter(leaves_enough).min_by_key(need);
+        surplus.map(|id| Step::Remove(vec![id])).ok_or(Reason::ReplicaDown)
+    }
+
+    /// Strips are rebuilt one at a time. That reads the whole chunk, and a strip counts again as soon as its store returns,
+    /// so it is waited for longer than a replica.
+    fn mend_strips(self, salt: u64) -> Result<Step, Reason> {
+        let can_spare_one = self.holders.live(|id| self.stores[id].is_up) > 1;
+        let is_missing =
+            |id| if can_spare_one { self.stores[id].is_long_dead } else { self.stores[id].is_dead };
+        match (self.members().any(is_missing), self.marked()) {
+            (true, _) => self.rebuild(Purpose::Repair, is_missing, salt),
+            (false, Some(marked)) if !self.stores.is_paused(self.handle) => {
+                self.replace(Purpose::Drain, |id| id == marked, salt)
+            }
+            (false, _) => Err(Reason::ReplicaDown),
+        }
+    }
+
+    /// Builds one of the strips that must not stay where they are.
+    fn rebuild(
+        self,
+        purpose: Purpose,
+        must_leave: impl Fn(StoreId) -> bool,
+        salt: u64,
+    ) -> Result<Step, Reason> {
+        if self.stores.is_paused(self.handle) {
+            return Err(Reason::RebuildFailed);
+        }
+        // If no store can return with the damaged block, no strip can be built any more. Replicas can, without that block.
+        if self.stores.is_damaged(self.handle)
+            && self.members().all(|id| self.stores[id].is_up || self.stores[id].is_lost)
+            && let Ok(stores) = forms::replicas_of(self, Fill::Ordinary)
+        {
+            return Ok(Step::Decode(stores));
+        }
+        self.replace(purpose, must_leave, salt)
+    }
+}

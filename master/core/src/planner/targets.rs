@@ -1,0 +1,258 @@
+//! Chooses the store for one replica or strip, and the one that it replaces.
+
+use super::spread::{Crowding, Spread};
+use super::view::{BALANCED_SHARE, Fill, Fit, SIMILAR_SHARE, Store};
+use super::{Case, Reason, Step};
+use crate::Holders;
+use crate::chunks::placement::mix;
+use common::limits::{COPIES_FROM_STORE_MAX, COPIES_TO_STORE_MAX, MIN_REPLICAS};
+use common::{Code, Mutant, StoreId};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+/// Maximum number of strips that are rebuilt on a store at a time.
+pub(super) const REBUILDS_MAX: usize = 4;
+/// Moves that can wait leave this many of a store's copies to repairs.
+const KEPT_FOR_REPAIRS: usize = 4;
+
+/// Why a store is needed. That decides what the step may cost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// Any store is better than none.
+    Repair,
+    /// Another label will do, and fewer racks, as long as the chunk still survives the loss of one.
+    Drain,
+    /// The chunk must become less crowded.
+    Spread,
+    /// The store must be within the label. The rule for racks is that of a drain.
+    Label,
+    /// Nothing may become worse.
+    Balance,
+}
+
+/// Compares choices. The order of the fields is the policy, and the lowest rank wins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    is_outside_label: bool,
+    /// Among the stores that stay, and then also among dead and drained ones, which may return.
+    crowding: [Crowding; 2],
+    is_suspected: bool,
+    fit: Fit,
+    /// For the balance: how much emptier the target is.
+    gap: Reverse<u64>,
+    /// Another replica has to become the primary first, and writes pause for that.
+    replaces_primary: bool,
+    lacks_old_copy: bool,
+    /// These are left out for strips. Their choice depends on the present stores, not on chance, so there are few lists of
+    /// strips, and the simultaneous loss of any three stores rarely hits one of them.
+    is_busy: bool,
+    widens_scatter: bool,
+    is_above_average: bool,
+    recent: u32,
+    tie: u64,
+}
+
+/// The spread of a chunk with a new store.
+#[derive(Clone, Copy)]
+struct Outcome {
+    /// Without dead stores.
+    spread: Spread,
+    crowding: [Crowding; 2],
+}
+
+/// A search for the best store.
+struct Search<'a> {
+    case: Case<'a>,
+    purpose: Purpose,
+    salt: u64,
+    bytes: u64,
+    before: Spread,
+    old_copies: Vec<StoreId>,
+    best: Option<(Rank, StoreId, Option<StoreId>)>,
+    /// Whether only the rule for racks has excluded some store.
+    lacks_rack: bool,
+}
+
+impl Case<'_> {
+    /// The step that adds a replica.
+    pub(super) fn add(self, salt: u64) -> Result<Step, Reason> {
+        let mut search = Search::new(self, Purpose::Repair, salt);
+        search.try_stores(None);
+        search.step()
+    }
+
+    /// The step that replaces one of the replicas or strips that may leave.
+    pub(super) fn replace(
+        self,
+        purpose: Purpose,
+        may_leave: impl Fn(StoreId) -> bool,
+        salt: u64,
+    ) -> Result<Step, Reason> {
+        let mut search = Search::new(self, purpose, salt);
+        self.members().filter(|id| may_leave(*id)).for_each(|id| search.try_stores(Some(id)));
+        search.step()
+    }
+}
+
+impl<'a> Search<'a> {
+    fn new(case: Case<'a>, purpose: Purpose, salt: u64) -> Search<'a> {
+        let before = case.spread(case.members().filter(|id| !case.stores[*id].is_dead));
+        let (salt, old_copies) = match case.holders {
+            Holders::Replicas { .. } => (salt, case.state.removals.old_copies_of(case.handle)),
+            Holders::Strips { .. } => (case.chunk.set.into(), vec![]),
+        };
+        Search { case, purpose, salt, bytes: case.bytes(), before, old_copies, best: None, lacks_rack: false }
+    }
+
+    fn is_coded(&self) -> bool {
+        matches!(self.case.holders, Holders::Strips { .. })
+    }
+
+    /// Considers each store as the successor of this one, or as a further one.
+    fn try_stores(&mut self, leaves: Option<StoreId>) {
+        let (case, stores) = (self.case, self.case.stores);
+        let others: Vec<StoreId> = case.members().filter(|id| Some(*id) != leaves).collect();
+        // A dead strip keeps no other from its server. A replica does until it has left, since writes still wait for it.
+        let takes_server = |id: &StoreId| match self.is_coded() {
+            true => Some(*id) != leaves && !stores[*id].is_dead,
+            false => Some(*id) != leaves || !stores.can_swap() || Mutant::NoMoveWithinServer.on(),
+        };
+        let taken: Vec<_> = case.members().filter(takes_server).map(|id| stores[id].server).collect();
+        // Stores that share the same with the others lead to the same outcome.
+        let mut outcomes = BTreeMap::new();
+        for (id, store) in stores.all() {
+            let fit = self.fit(id, store, leaves);
+            if fit == Fit::No || taken.contains(&store.server) || case.holders.stores().contains(&id) {
+                continue;
+            }
+            let shared = (
+                others.iter().position(|other| stores[*other].server == store.server),
+                others.iter().position(|other| stores[*other].rack == store.rack),
+            );
+            let outcome = *outcomes.entry(shared).or_insert_with(|| self.outcome(&others, id));
+            if !self.is_safe(outcome.spread) {
+                self.lacks_rack = true;
+                continue;
+            }
+            let rank = Rank { fit, ..self.rank(id, leaves, &others, outcome) };
+            if self.best.is_none_or(|(best, ..)| rank < best) {
+                self.best = Some((rank, id, leaves));
+            }
+        }
+    }
+
+    /// Whether a store can take the replica or strip, whatever the other stores of the chunk are.
+    fn fit(&self, id: StoreId, store: &Store, leaves: Option<StoreId>) -> Fit {
+        let case = self.case;
+        if !store.is_in_service() || self.is_coded() && !store.knows_strips {
+            return Fit::No;
+        }
+        let is_allowed = match self.purpose {
+            Purpose::Repair => return store.fit(self.bytes, Fill::Ordinary),
+            Purpose::Drain => true,
+            Purpose::Spread | Purpose::Label => case.is_in_label(id) && !store.is_suspected,
+            // The target must not become the fuller one, or the chunk could move back.
+            Purpose::Balance => leaves.map(|from| &case.stores[from]).is_some_and(|from| {
+                from.share_without(0) >= store.share_with(0) + BALANCED_SHARE
+                    && from.share_without(self.bytes) >= store.share_with(self.bytes)
+                    && case.is_in_label(id)
+                    && !store.is_suspected
+            }),
+        };
+        if is_allowed { store.fit(self.bytes, Fill::Spare) } else { Fit::No }
+    }
+
+    fn outcome(&self, others: &[StoreId], target: StoreId) -> Outcome {
+        let with = |counts: fn(&Store) -> bool| {
+            self.case
+                .spread(others.iter().copied().filter(|id| counts(&self.case.stores[*id])).chain([target]))
+        };
+        let staying = with(|store| !store.is_dead && !store.is_drained);
+        let crowding = [staying.crowding, with(|store| !store.is_lost).crowding];
+        Outcome { spread: with(|store| !store.is_dead), crowding }
+    }
+
+    /// Whether the purpose allows this spread after the step.
+    fn is_safe(&self, after: Spread) -> bool {
+        let before = self.before;
+        match self.purpose {
+            Purpose::Repair => true,
+            Purpose::Drain | Purpose::Label => {
+                after.fatal_racks >= before.fatal_racks.min(2)
+                    || self.case.stores.racks_in_use(self.case.label) < 2
+            }
+            Purpose::Spread => after.crowding < before.crowding && after.is_as_safe_as(before),
+            Purpose::Balance => {
+                after.crowding <= before.crowding && after.is_as_safe_as(before) || Mutant::BalanceCrowds.on()
+            }
+        }
+    }
+
+    fn rank(&self, id: StoreId, leaves: Option<StoreId>, others: &[StoreId], outcome: Outcome) -> Rank {
+        let (case, store, has_replicas) = (self.case, &self.case.stores[id], !self.is_coded());
+        let from = leaves.filter(|_| self.purpose == Purpose::Balance).map(|from| &case.stores[from]);
+        let steps = |share: u64| share / SIMILAR_SHARE;
+        let gap = from.map_or(0, |from| steps(from.share_without(0)) - steps(store.share_with(0)));
+        Rank {
+            is_outside_label: !case.is_in_label(id),
+            crowding: outcome.crowding,
+            is_suspected: store.is_suspected,
+            fit: Fit::Yes,
+            gap: Reverse(gap),
+            replaces_primary: has_replicas && leaves == Some(case.chunk.primary),
+            lacks_old_copy: !self.old_copies.contains(&id),
+            is_busy: has_replicas && self.is_busy(store),
+            widens_scatter: has_replicas && others.iter().any(|other| case.state.widens_scatter(*other, id)),
+            is_above_average: case.stores.is_above_average(store),
+            recent: if has_replicas { store.recent } else { 0 },
+            tie: mix(self.salt, id),
+        }
+    }
+
+    fn is_busy(&self, target: &Store) -> bool {
+        let kept =
+            if matches!(self.purpose, Purpose::Label | Purpose::Balance) { KEPT_FOR_REPAIRS } else { 0 };
+        match self.is_coded() {
+            true => target.rebuilds >= REBUILDS_MAX,
+            false => {
+                target.copies_to + kept >= COPIES_TO_STORE_MAX
+                    || self.case.stores[self.case.chunk.primary].copies_from + kept >= COPIES_FROM_STORE_MAX
+            }
+        }
+    }
+
+    fn step(self) -> Result<Step, Reason> {
+        let case = self.case;
+        let Some((rank, target, leaves)) = self.best else {
+            return Err(match self.purpose {
+                Purpose::Repair if self.is_coded() => Reason::NoServerForStrip,
+                Purpose::Repair => Reason::Refused(Code::NoServers),
+                _ if self.lacks_rack => Reason::NoRack,
+                Purpose::Label => Reason::NoRoomInLabel,
+                _ => Reason::NoRoom,
+            });
+        };
+        if rank.fit == Fit::Perhaps || self.is_busy(&case.stores[target]) {
+            return Err(Reason::Busy);
+        }
+        if self.is_coded() {
+            let position = case.members().position(|id| Some(id) == leaves).expect("a strip replaces one");
+            return Ok(Step::Rebuild { position: position as u8, target });
+        }
+        // Writes would wait for a suspected store, and the chunk has enough replicas without it.
+        let staying = case.members().filter(|id| Some(*id) != leaves && case.stores[*id].is_up).count();
+        match rank.is_suspected && staying >= MIN_REPLICAS.min(case.holders.want()) {
+            true => Err(Reason::Refused(Code::Doubted)),
+            false
+                if leaves == Some(case.chunk.primary)
+                    && case.holders.want() > 1
+                    && case.stores.can_swap() =>
+            {
+                let others = case.members().filter(|id| Some(*id) != leaves && case.stores[*id].is_up);
+                let doubts = |id: &StoreId| (case.stores[*id].is_suspected, case.stores[*id].is_drained);
+                others.min_by_key(doubts).map(Step::Lead).ok_or(Reason::Refused(Code::NoServers))
+            }
+            false => Ok(Step::Copy { target, replaces: leaves }),
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! The bytes that are on their way between stores. Stores report their use seconds late, and many moves end within that time.
+//! A planner that went by the reports alone would fill a store beyond its share, and then move chunks back.
+
+use crate::{Chunk, Job, JobPlan, Metadata};
+use common::{ChunkHandle, Epoch, Mutant, Span, StoreId, Time};
+use std::collections::{BTreeMap, VecDeque};
+
+/// The masters know the use of a store this long after it has changed.
+const REPORTED_AFTER: Span = Span::from_ms(5000);
+/// Moves that end within this time are added up, so that the memory does not grow with their number.
+const ENDED_TOGETHER: Span = Span::from_ms(1000);
+
+/// By how much the use of a store may differ from its last report, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Flow {
+    pub incoming: u64,
+    pub outgoing: u64,
+}
+
+/// The stores of one attempt or job, each with its flow.
+type Transfer = Vec<(StoreId, Flow)>;
+
+/// The attempts and jobs that are in progress, or have just ended.
+#[derive(Clone, Debug, Default)]
+pub struct Traffic {
+    /// By chunk, epoch, and the number of the attempt, which is 0 for a job.
+    running: BTreeMap<(ChunkHandle, Epoch, u64), Transfer>,
+    /// Sums of those that have ended, by the time at which the first of them did.
+    ended: VecDeque<(Time, BTreeMap<StoreId, Flow>)>,
+}
+
+impl Traffic {
+    /// What is in progress in a state, for those who know no more.
+    pub fn of(state: &Metadata) -> Traffic {
+        let attempts = state.repairs().map(|(handle, repair)| {
+            let bytes = state.chunks[&handle].length;
+            let from = state.repairs.tables().moves.get(&handle).map(|from| leaves(*from, bytes));
+            let transfer = from.into_iter().chain([arrives(repair.target, bytes)]);
+            ((handle, repair.epoch, repair.attempt), transfer.collect())
+        });
+        let jobs = state.jobs.iter().filter_map(|(handle, job)| match job {
+            Job::Building { epoch, plan, .. } => Some(((*handle, *epoch, 0), of_job(state, *handle, plan))),
+            Job::Settling { .. } => None,
+        });
+        Traffic { running: attempts.chain(jobs).collect(), ended: VecDeque::new() }
+    }
+
+    /// Takes note of what has begun and ended since the last call.
+    pub fn observe(&mut self, now: Time, state: &Metadata) {
+        let before = std::mem::replace(&mut self.running, Traffic::of(state).running);
+        self.ended
+            .retain(|(at, _)| now < *at + ENDED_TOGETHER + REPORTED_AFTER && !Mutant::TrafficForgotten.on());
+        for (_, transfer) in before.into_iter().filter(|(key, _)| !self.running.contains_key(key)) {
+            if self.ended.back().is_none_or(|(at, _)| now >= *at + ENDED_TOGETHER) {
+                self.ended.push_back((now, BTreeMap::new()));
+            }
+            add(&mut self.ended.back_mut().expect("it was just added").1, transfer);
+        }
+    }
+
+    pub(super) fn by_store(&self) -> BTreeMap<StoreId, Flow> {
+        let mut sums = BTreeMap::new();
+        add(&mut sums, self.running.values().flatten().copied());
+        add(&mut sums, self.ended.iter().flat_map(|(_, flows)| flows).map(|(store, flow)| (*store, *flow)));
+        sums
+    }
+}
+
+/// The bytes of one replica or strip of a chunk.
+pub(super) fn bytes_on_each(state: &Metadata, handle: ChunkHandle, chunk: &Chunk) -> u64 {
+    let coded = chunk.code().and_then(|code| Some(code.strip_bytes(state.chunks.coding(handle)?.length)));
+    coded.map_or(chunk.length, u64::from)
+}
+
+fn of_job(state: &Metadata, handle: ChunkHandle, plan: &JobPlan) -> Transfer {
+    let chunk = &state.chunks[&handle];
+    let (stores, each) = (state.chunks.holders(chunk).stores(), bytes_on_each(state, handle, chunk));
+    let (left, built) = match *plan {
+        JobPlan::Encode { code, .. } => (stores, code.strip_bytes(chunk.length as u32).into()),
+        JobPlan::Rebuild { position, .. } => (&stores[position.into()..=position.into()], each),
+        JobPlan::Decode { .. } => {
+            (stores, state.chunks.coding(handle).map_or(0, |coding| coding.length.into()))
+        }
+    };
+    let targets = plan.targets(handle).into_iter().map(|(store, _)| arrives(store, built));
+    left.iter().map(|store| leaves(*store, each)).chain(targets).collect()
+}
+
+fn arrives(store: StoreId, incoming: u64) -> (StoreId, Flow) {
+    (store, Flow { incoming, outgoing: 0 })
+}
+
+fn leaves(store: StoreId, outgoing: u64) -> (StoreId, Flow) {
+    (store, Flow { incoming: 0, outgoing })
+}
+
+fn add(sums: &mut BTreeMap<StoreId, Flow>, flows: impl IntoIterator<Item = (StoreId, Flow)>) {
+    for (store, flow) in flows {
+        let sum = sums.entry(store).or_default();
+        *sum = Flow { incoming: sum.incoming + flow.incoming, outgoing: sum.outgoing + flow.outgoing };
+    }
+}

@@ -1,0 +1,304 @@
+//! The stores as the planner sees them: the state, what only the leader knows, and the moves in progress.
+
+use super::traffic::Traffic;
+use crate::{CROWDED_PER_MILLE, Job, JobPlan, Metadata};
+use common::limits::{CHUNK_BYTES_MAX, has_space};
+use common::{ChunkHandle, Feature, ServerId, StoreId};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Shares of a store's capacity are counted in millionths.
+const WHOLE: u64 = 1_000_000;
+/// Chunks move for the balance only between stores whose shares in use differ by at least this.
+pub(super) const BALANCED_SHARE: u64 = WHOLE / 10;
+/// Stores whose shares in use differ by less than this count as equally full when one is chosen. Each store that crosses
+/// such a line leads to new sets of stores.
+pub(super) const SIMILAR_SHARE: u64 = WHOLE / 50;
+/// Steps that free space in the end may fill a store up to this share.
+const RESERVE_SHARE: u64 = WHOLE / 100 * 98;
+
+/// What only the leader knows of the stores.
+#[derive(Clone, Debug, Default)]
+pub struct KnownStores {
+    /// Their replicas are replaced, and their strips if the chunk would not survive another loss.
+    pub dead: BTreeSet<StoreId>,
+    /// All their strips are rebuilt.
+    pub long_dead: BTreeSet<StoreId>,
+    /// They know strips.
+    pub able: BTreeSet<StoreId>,
+    /// The chunks whose last job they have recently given up.
+    pub paused: BTreeSet<ChunkHandle>,
+    /// The chunks in which they have recently found a block that too many strips lack.
+    pub damaged: BTreeSet<ChunkHandle>,
+}
+
+/// How full a step may make a store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fill {
+    /// Up to the point from which the trash is given up.
+    Spare,
+    /// As full as new chunks make it: for missing replicas, and for writers that wait.
+    Ordinary,
+    /// Nearly full: for steps that free more space than they take.
+    Reserve,
+}
+
+/// Whether a store has space for something.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Fit {
+    Yes,
+    /// That depends on what the moves in progress leave.
+    Perhaps,
+    No,
+}
+
+/// One store.
+#[derive(Clone, Debug)]
+pub struct Store {
+    pub(super) server: ServerId,
+    /// The number of its rack.
+    pub(super) rack: u32,
+    pub(super) is_up: bool,
+    pub(super) is_suspected: bool,
+    pub(super) is_drained: bool,
+    pub(super) is_lost: bool,
+    /// As in `KnownStores`.
+    pub(super) is_dead: bool,
+    pub(super) is_long_dead: bool,
+    pub(super) knows_strips: bool,
+    /// Chunks that were placed here recently (`StoreRecord::recent`).
+    pub(super) recent: u32,
+    /// The attempts in progress that copy to it and from it, and the jobs that build a strip or a replica on it.
+    pub(super) copies_to: usize,
+    pub(super) copies_from: usize,
+    pub(super) rebuilds: usize,
+    pub(super) decodes: usize,
+    capacity: u64,
+    /// Its use in bytes: as it was reported, and what it is at least and at most after the moves that the report may lack.
+    used: u64,
+    least: u64,
+    most: u64,
+}
+
+/// A store that the masters have forgotten.
+static GONE: Store = Store {
+    server: ServerId(u32::MAX),
+    rack: u32::MAX,
+    is_up: false,
+    is_suspected: false,
+    is_drained: false,
+    is_lost: true,
+    is_dead: true,
+    is_long_dead: true,
+    knows_strips: false,
+    recent: 0,
+    copies_to: 0,
+    copies_from: 0,
+    rebuilds: 0,
+    decodes: 0,
+    capacity: 0,
+    used: 0,
+    least: 0,
+    most: 0,
+};
+
+impl Store {
+    fn share(&self, bytes: u64) -> u64 {
+        (u128::from(bytes) * u128::from(WHOLE) / u128::from(self.capacity.max(1))).min((2 * WHOLE).into())
+            as u64
+    }
+
+    /// The share that is in use at least, if these bytes leave.
+    pub(super) fn share_without(&self, bytes: u64) -> u64 {
+        self.share(self.least.saturating_sub(bytes))
+    }
+
+    /// The share that is in use at most, if these bytes arrive.
+    pub(super) fn share_with(&self, bytes: u64) -> u64 {
+        self.share(self.most.saturating_add(bytes))
+    }
+
+    pub(super) fn fit(&self, bytes: u64, fill: Fill) -> Fit {
+        let fits = |used: u64| match fill {
+            Fill::Spare => {
+                let uncrowded = self.capacity / 1000 * CROWDED_PER_MILLE;
+                // A small store is crowded when two chunks no longer fit. A tiny one always is, so it may be half full.
+                let reserve = (2 * CHUNK_BYTES_MAX).min(self.capacity / 2);
+                used.saturating_add(bytes) <= uncrowded.min(self.capacity - reserve)
+            }
+            Fill::Ordinary => has_space(self.capacity, used, bytes),
+            Fill::Reserve => self.share(used.saturating_add(bytes)) <= RESERVE_SHARE,
+        };
+        match (fits(self.most), fits(self.used)) {
+            (true, _) => Fit::Yes,
+            (false, true) => Fit::Perhaps,
+            (false, false) => Fit::No,
+        }
+    }
+
+    /// Whether it can get replicas or strips, if it has space.
+    pub(super) fn is_in_service(&self) -> bool {
+        self.is_up && !self.is_drained
+    }
+
+    /// Whether it can take a move that is not urgent.
+    fn is_open(&self) -> bool {
+        self.is_in_service() && !self.is_suspected && self.fit(0, Fill::Spare) != Fit::No
+    }
+}
+
+/// A rack, and the best of its stores.
+#[derive(Clone, Debug)]
+struct Rack {
+    name: String,
+    /// Whether it has a store that is neither drained nor declared lost.
+    is_in_use: bool,
+    is_open: bool,
+}
+
+/// All stores at one moment.
+#[derive(Clone, Debug)]
+pub struct StoreView {
+    stores: BTreeMap<StoreId, Store>,
+    racks: Vec<Rack>,
+    /// The lowest share in use among the open stores, and the average one.
+    emptiest: u64,
+    average: u64,
+    /// Whether one entry can swap a replica for a new one.
+    can_swap: bool,
+    paused: BTreeSet<ChunkHandle>,
+    damaged: BTreeSet<ChunkHandle>,
+    /// The version of the table of stores.
+    version: u64,
+}
+
+impl std::ops::Index<StoreId> for StoreView {
+    type Output = Store;
+
+    fn index(&self, id: StoreId) -> &Store {
+        self.stores.get(&id).unwrap_or(&GONE)
+    }
+}
+
+impl StoreView {
+    /// This takes time by the number of stores, and of attempts and jobs in progress.
+    pub fn new(state: &Metadata, known: &KnownStores, traffic: &Traffic) -> StoreView {
+        let (flows, mut numbers, mut racks) = (traffic.by_store(), BTreeMap::new(), Vec::<Rack>::new());
+        let mut stores = BTreeMap::new();
+        for (id, record) in state.all_stores() {
+            let (name, used) = (&record.register.rack, record.register.used);
+            let rack = *numbers.entry(name).or_insert_with(|| {
+                racks.push(Rack { name: name.clone(), is_in_use: false, is_open: false });
+                racks.len() - 1
+            });
+            let (flow, is_up) = (flows.get(&id).copied().unwrap_or_default(), record.session().is_some());
+            let is_lost = state.is_declared_lost(id);
+            let store = Store {
+                server: record.server,
+                rack: rack as u32,
+                is_up,
+                is_suspected: record.suspected,
+                is_drained: state.stores.is_drained(id),
+                is_lost,
+                // A store that counted as dead may have registered since.
+                is_dead: is_lost || !is_up && known.dead.contains(&id),
+                is_long_dead: is_lost || !is_up && known.long_dead.contains(&id),
+                knows_strips: known.able.contains(&id),
+                recent: record.recent(state.clock_ns),
+                capacity: record.register.capacity,
+                used,
+                least: used.saturating_sub(flow.outgoing),
+                most: used.saturating_add(flow.incoming),
+                ..GONE
+            };
+            racks[rack].is_in_use |= !store.is_lost && !store.is_drained;
+            racks[rack].is_open |= store.is_open();
+            stores.insert(id, store);
+        }
+        count_work(state, &mut stores);
+        let shares = |is_meant: fn(&Store) -> bool| {
+            stores.values().filter(move |store| is_meant(store)).map(|store| store.share_with(0))
+        };
+        let in_service = shares(Store::is_in_service).count().max(1) as u64;
+        StoreView {
+            emptiest: shares(Store::is_open).min().unwrap_or(WHOLE),
+            average: shares(Store::is_in_service).sum::<u64>() / in_service,
+            stores,
+            racks,
+            can_swap: state.rules.has(Feature::Planner),
+            paused: known.paused.clone(),
+            damaged: known.damaged.clone(),
+            version: state.stores.tables().version,
+        }
+    }
+
+    /// For those who do not know which stores are dead. `able` contains the stores that know strips.
+    pub fn of(state: &Metadata, able: BTreeSet<StoreId>) -> StoreView {
+        StoreView::new(state, &KnownStores { able, ..KnownStores::default() }, &Traffic::of(state))
+    }
+
+    /// Whether no store has come, gone or become suspected since this was made.
+    pub fn is_current(&self, state: &Metadata) -> bool {
+        self.version == state.stores.tables().version
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = (StoreId, &Store)> {
+        self.stores.iter().map(|(id, store)| (*id, store))
+    }
+
+    pub(super) fn is_in_label(&self, id: StoreId, label: &str) -> bool {
+        label.is_empty()
+            || self.racks.get(self[id].rack as usize).is_some_and(|rack| rack.name.starts_with(label))
+    }
+
+    /// The number of racks that a label allows, also those that are down or full.
+    pub(super) fn racks_in_use(&self, label: &str) -> usize {
+        self.racks.iter().filter(|rack| rack.is_in_use && rack.name.starts_with(label)).count()
+    }
+
+    /// The same without those that are down or full.
+    pub(super) fn open_racks(&self, label: &str) -> usize {
+        self.racks.iter().filter(|rack| rack.is_open && rack.name.starts_with(label)).count()
+    }
+
+    /// Whether some store is so much emptier that chunks should move there, if their rules allow it.
+    pub(super) fn is_much_fuller(&self, id: StoreId) -> bool {
+        self[id].is_in_service() && self[id].share_without(0) >= self.emptiest + BALANCED_SHARE
+    }
+
+    pub(super) fn is_above_average(&self, store: &Store) -> bool {
+        store.share_with(0) > self.average + SIMILAR_SHARE
+    }
+
+    pub(super) fn can_swap(&self) -> bool {
+        self.can_swap
+    }
+
+    pub(super) fn is_paused(&self, handle: ChunkHandle) -> bool {
+        self.paused.contains(&handle)
+    }
+
+    pub(super) fn is_damaged(&self, handle: ChunkHandle) -> bool {
+        self.damaged.contains(&handle)
+    }
+}
+
+fn count_work(state: &Metadata, stores: &mut BTreeMap<StoreId, Store>) {
+    let mut count = |id: StoreId, counter: fn(&mut Store) -> &mut usize| {
+        stores.get_mut(&id).into_iter().for_each(|store| *counter(store) += 1);
+    };
+    for (handle, repair) in state.repairs() {
+        count(repair.target, |store| &mut store.copies_to);
+        count(state.chunks[&handle].primary, |store| &mut store.copies_from);
+    }
+    for job in state.jobs.values() {
+        match job {
+            Job::Building { plan: JobPlan::Rebuild { store, .. }, .. } => {
+                count(*store, |store| &mut store.rebuilds)
+            }
+            Job::Building { plan: JobPlan::Decode { stores, .. }, .. } => {
+                stores.iter().for_each(|id| count(*id, |store| &mut store.decodes));
+            }
+            _ => {}
+        }
+    }
+}
