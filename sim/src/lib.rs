@@ -11,3 +11,4 @@ pub mod run;
 mod stats;
 pub mod world;
 pub mod write_behind;
+pub mod years;

@@ -9,7 +9,7 @@ use common::mutant::switch;
 use sim::run::{run, shrink};
 use sim::world::plan::{Options, Plan, scenarios};
 use sim::write_behind;
-use sim::{coherence, lengths};
+use sim::{coherence, lengths, years};
 
 /// Maximum number of runs for one fault: over all scenarios in turn, or in the scenario that suits it.
 const RUNS: u64 = 4000;
@@ -73,6 +73,8 @@ fn made_for(mutant: Mutant) -> Option<(&'static str, u64)> {
         Mutant::StripReadShort => Some(("coded", 0)),
         Mutant::OldReplicaRecovered => Some(("coded-recovery", 223)),
         Mutant::StripsStillServe => Some(("coded-net", 0)),
+        Mutant::LabelForgotten => Some(("years", 8)),
+        Mutant::DecodedThin => Some(("years", 22)),
         _ => None,
     }
 }
@@ -145,6 +147,18 @@ fn is_about_lengths(mutant: Mutant) -> bool {
     )
 }
 
+/// Whether a fault concerns the planner.
+fn is_about_places(mutant: Mutant) -> bool {
+    matches!(
+        mutant,
+        Mutant::BalanceCrowds
+            | Mutant::NoMoveWithinServer
+            | Mutant::LabelForgotten
+            | Mutant::TrafficForgotten
+            | Mutant::DecodedThin
+    )
+}
+
 /// Whether another test finds a fault. The first two need a message that is overtaken in a way that random runs hardly
 /// ever reach; scenarios in `chunkserver/core/tests` show them. The last one is tried on real mounts, in `cli/tests/servers`.
 fn is_found_elsewhere(mutant: Mutant) -> bool {
@@ -172,6 +186,11 @@ fn find(mutant: Mutant, runs: u64) -> Option<(String, u64, u64, String)> {
         None if is_about_lengths(mutant) => (0..runs).find_map(|seed| {
             let failure = lengths::run(seed).err()?;
             Some(("lengths".into(), seed, seed + 1, failure.what))
+        }),
+        None if is_about_places(mutant) => (0..runs).find_map(|n| {
+            let seed = made_for(mutant).map_or(0, |(_, first)| first) + n;
+            let failure = years::run(seed).err()?;
+            Some(("years".into(), seed, n + 1, failure.what))
         }),
         None => search(mutant, runs),
     };

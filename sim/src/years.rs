@@ -1,0 +1,251 @@
+//! Simulates the life of an uneven cluster: the real `Metadata`, planner and conversions, over disks that are only numbers. It
+//! fills up and is emptied, its policies change, and its disks fail, are added, replaced, drained and switched off.
+//! `checks.rs` says what must hold for each step, and whenever the cluster has come to rest.
+
+mod checks;
+mod cluster;
+
+use crate::run::{Failure, quietly};
+use cluster::{Cluster, Condition};
+use common::limits::CHUNK_BYTES_MAX;
+use common::wire::client_master::{Mutation, Owner, Policy};
+use common::wire::erasure::ErasurePolicy;
+use common::{Feature, Span, StoreId};
+use master_core::{Command, RULES};
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+
+/// Number of events in a run.
+const EVENTS: usize = 14;
+/// A run has no more chunks than this at a time, so only small clusters become full.
+const CHUNKS_MAX: usize = 250;
+const TIERS: [&str; 2] = ["ssd", "hdd"];
+const CODES: [&str; 3] = ["2+2", "3+2", "4+2"];
+/// The smallest disk, in bytes. The largest one is a hundred times as large.
+const CAPACITY_MIN: u64 = 512 << 20;
+
+/// What runs have done.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Done {
+    /// Replicas that were copied.
+    pub copies: u64,
+    /// Those of them that moved to another disk of their server.
+    pub within_servers: u64,
+    /// Conversions and rebuilds.
+    pub jobs: u64,
+    /// How often a directory was full.
+    pub refusals: u64,
+}
+
+impl std::ops::Add for Done {
+    type Output = Done;
+
+    fn add(self, other: Done) -> Done {
+        Done {
+            copies: self.copies + other.copies,
+            within_servers: self.within_servers + other.within_servers,
+            jobs: self.jobs + other.jobs,
+            refusals: self.refusals + other.refusals,
+        }
+    }
+}
+
+/// Runs one life.
+///
+/// # Errors
+/// A check has failed.
+pub fn run(seed: u64) -> Result<Done, Failure> {
+    let mut life = Life {
+        cluster: Cluster::new(seed),
+        rng: StdRng::seed_from_u64(seed),
+        racks: vec![],
+        directories: vec![],
+    };
+    let outcome = quietly(|| life.run());
+    outcome.map(|()| life.cluster.done).map_err(|what| Failure { what, trace: life.cluster.trace })
+}
+
+/// A cluster, and what happens to it.
+struct Life {
+    cluster: Cluster,
+    rng: StdRng,
+    racks: Vec<String>,
+    directories: Vec<String>,
+}
+
+impl Life {
+    fn run(&mut self) {
+        // Some clusters begin with the last version whose entries do not name their stores.
+        let upgrade_at = if self.rng.random_bool(0.2) { EVENTS / 2 } else { 0 };
+        self.cluster.apply(Command::Rules { number: Feature::Planner.version() - 1 });
+        self.found();
+        for event in 0..EVENTS {
+            if event == upgrade_at {
+                self.cluster.apply(Command::Rules { number: RULES });
+            }
+            if event < 2 {
+                self.fill()
+            } else {
+                self.happen()
+            }
+            match self.rng.random_bool(0.6) || event == EVENTS - 1 {
+                true => self.rest(),
+                false => self.cluster.pass(Span::from_ms(self.rng.random_range(0..30_000))),
+            }
+        }
+        self.cluster.state.check();
+    }
+
+    fn rest(&mut self) {
+        self.cluster.settle();
+        checks::at_rest(&mut self.cluster, &self.directories);
+    }
+
+    fn found(&mut self) {
+        let servers = if self.rng.random_bool(0.03) {
+            self.rng.random_range(20..150)
+        } else {
+            self.rng.random_range(2..9)
+        };
+        let tiers = &TIERS[..self.rng.random_range(1..=TIERS.len())];
+        for tier in tiers {
+            self.racks.extend((0..self.rng.random_range(1..5)).map(|number| format!("{tier}-{number}")));
+        }
+        for _ in 0..servers {
+            self.add_server();
+        }
+        for number in 0..self.rng.random_range(1..4) {
+            let path = format!("/{number}");
+            let owner = Owner::default();
+            self.cluster.mutate(Mutation::Mkdir {
+                path: path.clone().into(),
+                parents: false,
+                mode: 0o755,
+                owner,
+            });
+            self.directories.push(path.clone());
+            self.change_policy(path);
+        }
+    }
+
+    fn capacity(&mut self) -> u64 {
+        let most = if self.rng.random_bool(0.1) { 100 } else { 5 };
+        CAPACITY_MIN * self.rng.random_range(1..=most)
+    }
+
+    fn add_server(&mut self) {
+        let (server, rack) =
+            (self.cluster.disks().count() as u128, self.racks.choose(&mut self.rng).cloned());
+        for _ in 0..self.rng.random_range(1..=2) {
+            let capacity = self.capacity();
+            self.cluster.add_disk(server, rack.clone().expect("there are racks"), capacity);
+        }
+    }
+
+    /// Adds a disk to the server of another one.
+    fn add_disk(&mut self, beside: StoreId) -> StoreId {
+        let (capacity, other) = (self.capacity(), self.cluster.disk(beside).register.clone());
+        self.cluster.add_disk(other.server_uuid, other.rack, capacity)
+    }
+
+    fn change_policy(&mut self, path: String) {
+        let replication = *[1, 2, 2, 3, 3, 3, 3, 5].choose(&mut self.rng).expect("there are some");
+        let label = *["", "", TIERS[0], TIERS[1]].choose(&mut self.rng).expect("there are some");
+        let policy =
+            Policy { replication: Some(replication), label: Some(label.into()), ..Policy::default() };
+        self.cluster.set_policy(path, policy);
+    }
+
+    fn directory(&mut self) -> String {
+        self.directories.choose(&mut self.rng).expect("there are directories").clone()
+    }
+
+    fn fill(&mut self) {
+        let (directory, length_max) = (self.directory(), CHUNK_BYTES_MAX >> self.rng.random_range(0..2));
+        self.cluster.note(format!("{directory} is filled"));
+        let room = CHUNKS_MAX.saturating_sub(self.cluster.files().count());
+        for _ in 0..self.rng.random_range(0..=room) {
+            if !self.cluster.add_file(&directory, self.rng.random_range(length_max / 4..=length_max)) {
+                return;
+            }
+        }
+    }
+
+    fn happen(&mut self) {
+        let working: Vec<StoreId> = self
+            .cluster
+            .disks()
+            .filter(|(_, d)| d.condition != Condition::Failed)
+            .map(|(id, _)| id)
+            .collect();
+        let Some(&disk) = working.choose(&mut self.rng) else { return self.add_server() };
+        match self.rng.random_range(0..12) {
+            0 | 1 => self.fill(),
+            2 => {
+                let (files, share): (Vec<_>, f64) = (self.cluster.files().collect(), self.rng.random());
+                self.cluster.note(format!("{share:.2} of the files are deleted"));
+                files
+                    .into_iter()
+                    .filter(|_| self.rng.random_bool(share))
+                    .for_each(|file| self.cluster.delete(file));
+            }
+            3 => self.add_server(),
+            4 => {
+                self.rest();
+                let (moved, was_well) = (self.cluster.moved_bytes, checks::is_well(&self.cluster));
+                let added = self.add_disk(disk);
+                self.rest();
+                if was_well {
+                    checks::few_bytes_have_moved(&self.cluster, added, self.cluster.moved_bytes - moved);
+                }
+            }
+            5 | 6 => {
+                self.cluster.set_condition(disk, Condition::Failed);
+                if self.rng.random_bool(0.7) {
+                    self.add_disk(disk);
+                }
+                if self.rng.random_bool(0.3) {
+                    self.cluster.mutate(Mutation::DeclareLost { store: disk });
+                }
+            }
+            7 => {
+                let server = self.cluster.state.store(disk).expect("it has registered").server;
+                let undone = self.cluster.state.draining().next().filter(|_| self.rng.random_bool(0.7));
+                let drain = Mutation::Drain { server: undone.unwrap_or(server), on: undone.is_none() };
+                self.cluster.note(format!("{drain:?}"));
+                self.cluster.mutate(drain);
+            }
+            8 => {
+                let rack = self.cluster.disk(disk).register.rack.clone();
+                let off: Vec<StoreId> =
+                    working.into_iter().filter(|id| self.cluster.disk(*id).register.rack == rack).collect();
+                off.iter().for_each(|id| self.cluster.set_condition(*id, Condition::Off));
+                self.cluster.pass(Span::from_ms(self.rng.random_range(5000..90_000)));
+                if self.rng.random_bool(0.5) {
+                    self.fill();
+                }
+                off.iter().for_each(|id| self.cluster.set_condition(*id, Condition::Up));
+            }
+            9 => {
+                let directory = self.directory();
+                self.change_policy(directory);
+            }
+            _ => self.change_code(),
+        }
+    }
+
+    fn change_code(&mut self) {
+        let path = self.directory();
+        let policy = match self.rng.random_bool(0.35) {
+            true => ErasurePolicy::Off,
+            false => {
+                let code =
+                    CODES.choose(&mut self.rng).expect("there are some").parse().expect("it is a code");
+                ErasurePolicy::On { code, after_ms: 0 }
+            }
+        };
+        self.cluster.note(format!("{path}: {policy:?}"));
+        self.cluster.mutate(Mutation::SetErasure { path: path.into(), policy: Some(policy) });
+    }
+}

@@ -1,0 +1,232 @@
+//! What must hold in the life of a cluster. These checks share no code with the planner: they try all stores, one by one.
+
+use super::cluster::{Cluster, Condition};
+use common::limits::{CHUNK_BYTES_MAX, has_space};
+use common::{ChunkHandle, ErasureCode, Span, StoreId};
+use master_core::{Command, JobPlan, LeaderView, RULES};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Health reports a chunk that has waited for this long.
+const LONG: Span = Span::from_ms(16 * 60_000);
+
+/// The stores of a chunk, as they are or would be.
+#[derive(Clone)]
+struct Placed<'a> {
+    cluster: &'a Cluster,
+    handle: ChunkHandle,
+    stores: Vec<StoreId>,
+    code: Option<ErasureCode>,
+}
+
+impl<'a> Placed<'a> {
+    fn of(cluster: &'a Cluster, handle: ChunkHandle) -> Placed<'a> {
+        let config = cluster.state.config(handle).expect("it exists");
+        Placed { cluster, handle, code: config.code(), stores: config.members }
+    }
+
+    fn with(&self, from: Option<StoreId>, to: StoreId) -> Placed<'a> {
+        let stores = self.stores.iter().copied().filter(|id| Some(*id) != from).chain([to]).collect();
+        Placed { stores, ..self.clone() }
+    }
+
+    fn live(&self) -> impl Iterator<Item = StoreId> {
+        self.stores.iter().copied().filter(|id| is_up(self.cluster, *id))
+    }
+
+    /// The fewest servers or racks whose loss makes the chunk unreadable.
+    fn fatal<K: Ord>(&self, place: impl Fn(StoreId) -> K) -> usize {
+        let mut groups = BTreeMap::<K, usize>::new();
+        self.live().for_each(|id| *groups.entry(place(id)).or_default() += 1);
+        let (mut sizes, mut lost): (Vec<usize>, usize) = (groups.into_values().collect(), 0);
+        sizes.sort_unstable();
+        while sizes.iter().sum::<usize>() >= self.code.map_or(1, ErasureCode::data) {
+            sizes.pop();
+            lost += 1;
+        }
+        lost
+    }
+
+    fn fatal_servers(&self) -> usize {
+        self.fatal(|id| self.cluster.disk(id).register.server_uuid)
+    }
+
+    fn fatal_racks(&self) -> usize {
+        self.fatal(|id| self.rack(id))
+    }
+
+    fn rack(&self, id: StoreId) -> &'a str {
+        &self.cluster.disk(id).register.rack
+    }
+
+    fn is_in_label(&self, id: StoreId) -> bool {
+        self.rack(id).starts_with(&self.cluster.file(self.handle).label)
+    }
+
+    fn is_drained(&self, id: StoreId) -> bool {
+        self.cluster.state.stores().is_drained(id)
+    }
+
+    /// Whether a policy asks for this store to be left.
+    fn must_leave(&self, id: StoreId) -> bool {
+        self.is_drained(id) || !self.is_in_label(id)
+    }
+
+    /// Where a policy asks for a change, the chunk must still survive the loss of one rack, if it did and can.
+    fn fatal_racks_min(&self) -> usize {
+        let is_used = |id: &StoreId| !self.must_leave(*id) && !self.cluster.state.is_declared_lost(*id);
+        let racks: BTreeSet<&str> =
+            self.cluster.disks().map(|(id, _)| id).filter(is_used).map(|id| self.rack(id)).collect();
+        self.fatal_racks().min(racks.len()).min(2)
+    }
+
+    fn lacks_some(&self) -> bool {
+        self.live().count() < self.code.map_or(self.cluster.file(self.handle).replicas, ErasureCode::strips)
+    }
+
+    fn is_flawed(&self) -> bool {
+        self.lacks_some() || self.stores.iter().any(|id| self.must_leave(*id))
+    }
+
+    fn bytes(&self) -> u64 {
+        let length = self.cluster.length(self.handle);
+        self.code.map_or(length, |code| code.strip_bytes(length as u32).into())
+    }
+}
+
+fn is_up(cluster: &Cluster, id: StoreId) -> bool {
+    cluster.disk(id).condition == Condition::Up
+}
+
+/// Whether a disk with this use leaves the trash alone.
+fn is_uncrowded(cluster: &Cluster, id: StoreId, used: u64) -> bool {
+    let capacity = cluster.disk(id).register.capacity;
+    used <= capacity / 1000 * 900 && used + 2 * CHUNK_BYTES_MAX <= capacity
+}
+
+/// Safety: no step lowers the losses that a chunk survives, unless a policy asks for that, and only a repair or a conversion to
+/// strips fills a disk beyond the point at which the trash is given up.
+pub fn step(cluster: &Cluster, command: &Command) {
+    let (Command::Copy { handle, .. } | Command::Recode { handle, .. }) = command else { return };
+    let before = Placed::of(cluster, *handle);
+    let (from, after) = match command {
+        Command::Copy { target, replaces, .. } => (*replaces, before.with(*replaces, *target)),
+        Command::Recode { plan: JobPlan::Rebuild { position, store }, .. } => {
+            let from = Some(before.stores[usize::from(*position)]);
+            (from, before.with(from, *store))
+        }
+        Command::Recode { plan: JobPlan::Encode { code, stores, .. }, .. } => {
+            (None, Placed { stores: stores.clone(), code: Some(*code), ..before.clone() })
+        }
+        Command::Recode { plan: JobPlan::Decode { stores, .. }, .. } => {
+            (None, Placed { stores: stores.clone(), code: None, ..before.clone() })
+        }
+        _ => return,
+    };
+    let (replicas, is_decoded) =
+        (cluster.file(*handle).replicas, before.code.is_some() && after.code.is_none());
+    let asked = if is_decoded { replicas } else { usize::MAX };
+    let is_asked = before.code != after.code || from.is_some_and(|from| before.must_leave(from));
+    let racks_min = if is_asked { before.fatal_racks_min().min(asked) } else { before.fatal_racks() };
+    let is_marked = cluster.state.moving().any(|(marked, _)| marked == *handle);
+    assert!(
+        after.fatal_servers() >= before.fatal_servers().min(asked),
+        "{handle} would survive fewer lost servers"
+    );
+    assert!(after.fatal_racks() >= racks_min || is_marked, "{handle} would survive fewer lost racks");
+    if is_decoded || from.is_some_and(|from| is_up(cluster, from)) && !is_marked {
+        let incoming = cluster.incoming();
+        for id in after.stores.iter().filter(|id| is_decoded || !before.stores.contains(id)) {
+            let used = cluster.disk(*id).used() + incoming.get(id).unwrap_or(&0) + after.bytes();
+            assert!(is_uncrowded(cluster, *id, used), "{handle} would make {id} crowded");
+        }
+    }
+}
+
+/// Progress, rest and truth.
+pub fn at_rest(cluster: &mut Cluster, directories: &[String]) {
+    // Earlier versions choose their own stores, so some moves wait until that choice suits the planner.
+    if cluster.state.rules() < RULES {
+        return;
+    }
+    cluster.sleep(LONG);
+    cluster.files().for_each(|handle| no_step_is_left(&Placed::of(cluster, handle)));
+    let down = cluster.disks().filter(|(id, _)| !is_up(cluster, *id)).map(|(id, _)| (id, 0)).collect();
+    let view = LeaderView { down, repairs: cluster.waiting.clone(), ..LeaderView::default() };
+    let codes: Vec<String> =
+        cluster.state.health().report(&view).problems.into_iter().map(|problem| problem.code).collect();
+    let has = |wanted: &[&str]| codes.iter().any(|code| wanted.contains(&code.as_str()));
+    match cluster.files().find(|handle| Placed::of(cluster, *handle).is_flawed()) {
+        Some(handle) => {
+            let is_told =
+                has(&["REPAIR_STALLED", "REPLICAS_FEW", "SERVERS_FEW", "DATA_LOST", "DATA_UNAVAILABLE"]);
+            assert!(is_told, "{handle} is not where it should be, and health reports only {codes:?}");
+        }
+        None => assert!(!has(&["REPAIR_STALLED"]), "all chunks are well, and health reports {codes:?}"),
+    }
+    for directory in directories {
+        let handle = cluster.state.next_chunk();
+        match cluster.add_file(directory, 0) {
+            true => cluster.delete(handle),
+            false => assert!(
+                has(&["SPACE_FULL", "SERVERS_FEW", "SPACE_LOW"]),
+                "{directory} is full, and health reports {codes:?}"
+            ),
+        }
+    }
+}
+
+/// No store could take a replica or strip of this chunk, so that it would plainly be better off.
+fn no_step_is_left(chunk: &Placed) {
+    let (cluster, handle, bytes) = (chunk.cluster, chunk.handle, chunk.bytes());
+    let server = |id: StoreId| cluster.disk(id).register.server_uuid;
+    let dead: Vec<StoreId> = chunk.stores.iter().copied().filter(|id| !is_up(cluster, *id)).collect();
+    let is_candidate =
+        |id: &StoreId| is_up(cluster, *id) && !chunk.is_drained(*id) && !chunk.stores.contains(id);
+    for (to, disk) in cluster.disks().filter(|(id, _)| is_candidate(id) && chunk.fatal_servers() > 0) {
+        let neighbours: Vec<StoreId> = chunk.live().filter(|id| server(*id) == server(to)).collect();
+        let can_mend = neighbours.is_empty() && has_space(disk.register.capacity, disk.used(), bytes);
+        assert!(!chunk.lacks_some() || !can_mend, "{handle} lacks a replica or strip that {to} could take");
+        if !dead.is_empty() || !chunk.is_in_label(to) || !is_uncrowded(cluster, to, disk.used() + bytes) {
+            continue;
+        }
+        for from in chunk.stores.iter().copied().filter(|from| neighbours.iter().all(|id| id == from)) {
+            let (racks, after) = (chunk.fatal_racks(), chunk.with(Some(from), to).fatal_racks());
+            assert!(
+                !chunk.must_leave(from) || after < racks,
+                "{handle} stays on {from}, and {to} could take it"
+            );
+            // Strips are meant to survive the loss of one rack, and replicas as many as they can.
+            let is_spread = after <= racks || chunk.code.is_some() && racks > 1;
+            assert!(is_spread, "{handle} would survive more lost racks on {to} instead of {from}");
+            let share = |id, used: u64| used as f64 / cluster.disk(id).register.capacity as f64;
+            let (fuller, emptier) = (cluster.disk(from).used(), disk.used());
+            let is_uneven = share(from, fuller) > share(to, emptier) + 0.101
+                && share(from, fuller - bytes) > share(to, emptier + bytes) + 0.001;
+            let has_rack = chunk.rack(from) == chunk.rack(to)
+                || chunk.stores.iter().all(|id| chunk.rack(*id) != chunk.rack(to));
+            assert!(
+                !is_uneven || !has_rack || chunk.is_drained(from),
+                "{handle} could move from {from} to the emptier {to}"
+            );
+        }
+    }
+}
+
+/// Whether all chunks have their replicas, on disks that stay and are not crowded.
+pub fn is_well(cluster: &Cluster) -> bool {
+    let has_room = cluster.disks().all(|(id, disk)| is_uncrowded(cluster, id, disk.used() + CHUNK_BYTES_MAX));
+    has_room
+        && cluster.state.rules() == RULES
+        && !cluster.files().any(|handle| Placed::of(cluster, handle).is_flawed())
+}
+
+/// Rest: few bytes move but those that a new disk gets.
+pub fn few_bytes_have_moved(cluster: &Cluster, added: StoreId, moved: u64) {
+    let kept = cluster.disk(added).used();
+    assert!(
+        moved <= kept + kept / 2 + 2 * CHUNK_BYTES_MAX,
+        "{} MiB have moved, and {added} has {}",
+        moved >> 20,
+        kept >> 20
+    );
+}

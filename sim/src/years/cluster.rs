@@ -1,0 +1,432 @@
+//! The masters, and disks that carry out their instructions, and report their use late.
+
+use super::{Done, checks};
+use common::limits::REPLICATION_DEFAULT;
+use common::wire::chunk_master::{Register, StoreReply};
+use common::wire::client_master::{ExpectedKind, MasterReply, Mutation, Owner, Policy, RepairItem};
+use common::wire::strips::JobReport;
+use common::{ChunkHandle, ClientId, Epoch, RequestId, Span, StoreId, Time};
+use master_core::leader::{Conversions, NextRepair, Repairs, StripNews};
+use master_core::{Command, ExpiredBefore, Job, JobPlan, LogCommand, Metadata, Reply};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Time between two rounds of the leader while something moves, and otherwise.
+const TICK: Span = Span::from_ms(250);
+const IDLE_TICK: Span = Span::from_ms(2000);
+/// Stores report their use at this interval.
+const REPORT_EVERY: Span = Span::from_ms(2000);
+/// All strips of a store that has been down for so long are rebuilt.
+const STRIPS_DEAD_AFTER: Span = Span::from_ms(40_000);
+/// The cluster is at rest if the leader has proposed nothing for so long.
+const QUIET: Span = Span::from_ms(12_000);
+/// It must be at rest after this time.
+const SETTLES_WITHIN: Span = Span::from_ms(900_000);
+/// The chance that a copy or a part of a job ends in a round.
+const ENDS: f64 = 0.6;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Condition {
+    Up,
+    Off,
+    Failed,
+}
+
+pub struct Disk {
+    pub register: Register,
+    pub condition: Condition,
+    /// The length of each replica or strip that it has, and the epoch in which it was made.
+    copies: BTreeMap<ChunkHandle, (u64, Epoch)>,
+    used: u64,
+}
+
+impl Disk {
+    /// The bytes of its complete replicas and strips.
+    pub fn used(&self) -> u64 {
+        self.used
+    }
+
+    fn put(&mut self, copy: ChunkHandle, bytes: u64, epoch: Epoch) {
+        self.used =
+            self.used + bytes - self.copies.insert(copy, (bytes, epoch)).map_or(0, |(bytes, _)| bytes);
+    }
+}
+
+/// A file with one chunk.
+pub struct File {
+    path: String,
+    pub label: String,
+    pub replicas: usize,
+}
+
+pub struct Cluster {
+    pub state: Metadata,
+    pub done: Done,
+    pub trace: Vec<String>,
+    /// The bytes of all copies and rebuilds that have begun.
+    pub moved_bytes: u64,
+    /// What the leader tells administrators of the chunks that wait.
+    pub waiting: Vec<RepairItem>,
+    repairs: Repairs,
+    conversions: Conversions,
+    disks: BTreeMap<StoreId, Disk>,
+    files: BTreeMap<ChunkHandle, File>,
+    /// By directory.
+    policies: BTreeMap<String, Policy>,
+    rng: StdRng,
+    now: Time,
+    reported: Time,
+    /// When the leader last proposed something.
+    proposed: Time,
+    requests: u64,
+}
+
+impl Cluster {
+    pub fn new(seed: u64) -> Cluster {
+        let mut repairs = Repairs::default();
+        repairs.times.strips_dead_after = STRIPS_DEAD_AFTER;
+        let now = Time(0) + TICK;
+        Cluster {
+            state: Metadata::new(),
+            done: Done::default(),
+            trace: vec![],
+            moved_bytes: 0,
+            waiting: vec![],
+            repairs,
+            conversions: Conversions::default(),
+            disks: BTreeMap::new(),
+            files: BTreeMap::new(),
+            policies: BTreeMap::new(),
+            rng: StdRng::seed_from_u64(!seed),
+            now,
+            reported: now,
+            proposed: now,
+            requests: 0,
+        }
+    }
+
+    pub fn note(&mut self, what: String) {
+        self.trace.push(format!("{} ms: {what}", self.now.0 / 1_000_000));
+    }
+
+    pub fn apply(&mut self, command: Command) -> Reply {
+        self.state.apply(&LogCommand { stamp_ns: self.now.0, wall_ns: 0, salt: self.rng.random(), command })
+    }
+
+    pub fn mutate(&mut self, mutation: Mutation) -> Reply {
+        self.requests += 1;
+        let request = RequestId { client: ClientId(1), seq: self.requests };
+        self.apply(Command::Mutate { request, lowest: self.requests, mutation })
+    }
+
+    pub fn disks(&self) -> impl Iterator<Item = (StoreId, &Disk)> {
+        self.disks.iter().map(|(id, disk)| (*id, disk))
+    }
+
+    pub fn disk(&self, id: StoreId) -> &Disk {
+        &self.disks[&id]
+    }
+
+    pub fn files(&self) -> impl Iterator<Item = ChunkHandle> {
+        self.files.keys().copied()
+    }
+
+    pub fn file(&self, handle: ChunkHandle) -> &File {
+        &self.files[&handle]
+    }
+
+    pub fn add_disk(&mut self, server_uuid: u128, rack: String, capacity: u64) -> StoreId {
+        let number = self.disks.len();
+        let register = Register {
+            store: None,
+            uuid: number as u128,
+            server_uuid,
+            incarnation: 1,
+            boot_id: 1,
+            dev_ino: (1, number as u64),
+            rack,
+            addr: ([127, 0, 0, 1], 1).into(),
+            capacity,
+            used: 0,
+        };
+        let Reply::Store(StoreReply::Registered { store, server, .. }) =
+            self.apply(Command::Register(register.clone()))
+        else {
+            panic!("the masters refuse a new disk");
+        };
+        self.note(format!("{store} of {server} in {} has {} MiB", register.rack, capacity >> 20));
+        self.disks
+            .insert(store, Disk { register, condition: Condition::Up, copies: BTreeMap::new(), used: 0 });
+        store
+    }
+
+    pub fn set_condition(&mut self, store: StoreId, condition: Condition) {
+        self.note(format!("{store} is {condition:?}"));
+        let disk = self.disks.get_mut(&store).expect("it exists");
+        disk.condition = condition;
+        let register = Register { store: Some(store), used: disk.used, ..disk.register.clone() };
+        match self.state.stores().session_of(store) {
+            Some(session) => self.apply(Command::StoreDown { store, session }),
+            None => self.apply(Command::Register(register)),
+        };
+    }
+
+    /// The masters refuse a label that no rack has.
+    pub fn set_policy(&mut self, directory: String, policy: Policy) {
+        let reply =
+            self.mutate(Mutation::SetPolicy { path: directory.clone().into(), policy: policy.clone() });
+        if !matches!(reply, Reply::Client(MasterReply::Refused { .. })) {
+            self.note(format!("{directory}: {policy:?}"));
+            self.policies.insert(directory, policy);
+        }
+    }
+
+    /// Stores a file, unless the masters refuse it. Writers are slow, so the masters know the use of the stores.
+    pub fn add_file(&mut self, directory: &str, length: u64) -> bool {
+        self.report_use();
+        let path = format!("{directory}/{}", self.requests);
+        let (owner, near) = (Owner::default(), String::new());
+        let create = Mutation::Create {
+            path: path.clone().into(),
+            mode: 0o644,
+            owner,
+            exclusive: true,
+            parents: false,
+            chunk: true,
+            near,
+        };
+        let Reply::Client(MasterReply::AttrAndChunk { chunk: Some(chunk), .. }) = self.mutate(create) else {
+            self.done.refusals += 1;
+            return false;
+        };
+        let (handle, epoch) = (chunk.config.handle, chunk.config.epoch);
+        self.apply(Command::Seal { handle, epoch, length });
+        chunk
+            .config
+            .members
+            .iter()
+            .for_each(|id| self.disks.get_mut(id).expect("it exists").put(handle, length, epoch));
+        let policy = self.policies.get(directory).cloned().unwrap_or_default();
+        let (label, replicas) =
+            (policy.label.unwrap_or_default(), policy.replication.unwrap_or(REPLICATION_DEFAULT).into());
+        self.files.insert(handle, File { path, label, replicas });
+        self.report_use();
+        true
+    }
+
+    /// Deletes a file, and empties the trash.
+    pub fn delete(&mut self, handle: ChunkHandle) {
+        let file = self.files.remove(&handle).expect("it exists");
+        self.mutate(Mutation::Unlink {
+            path: file.path.into(),
+            recursive: false,
+            only: ExpectedKind::Anything,
+        });
+        let before = ExpiredBefore { trash_ns: u64::MAX, open_ns: u64::MAX, ..ExpiredBefore::default() };
+        self.apply(Command::Expire { before, budget: 16 });
+        assert!(self.state.chunk(handle).is_none(), "{handle} outlives its file");
+    }
+
+    /// The bytes that attempts and jobs have yet to add to each disk.
+    pub fn incoming(&self) -> BTreeMap<StoreId, u64> {
+        let mut bytes = BTreeMap::<StoreId, u64>::new();
+        for (handle, repair) in self.state.repairs() {
+            *bytes.entry(repair.target).or_default() += self.length(handle);
+        }
+        for (handle, job) in self.state.jobs() {
+            let Job::Building { plan, .. } = job else { continue };
+            for (store, _) in plan.targets(*handle) {
+                *bytes.entry(store).or_default() += self.built_bytes(*handle, plan);
+            }
+        }
+        bytes
+    }
+
+    pub fn length(&self, handle: ChunkHandle) -> u64 {
+        self.state.chunk(handle).expect("it exists").length
+    }
+
+    /// What a job adds to each of its stores.
+    pub fn built_bytes(&self, handle: ChunkHandle, plan: &JobPlan) -> u64 {
+        let code = match plan {
+            JobPlan::Encode { code, .. } => Some(*code),
+            JobPlan::Rebuild { .. } => self.state.chunk(handle).and_then(|chunk| chunk.code()),
+            JobPlan::Decode { .. } => None,
+        };
+        code.map_or(self.length(handle), |code| code.strip_bytes(self.length(handle) as u32).into())
+    }
+
+    fn report_use(&mut self) {
+        self.reported = self.now;
+        let incoming = self.incoming();
+        let up = self.disks().filter(|(_, disk)| disk.condition == Condition::Up);
+        let used = |(id, disk): (StoreId, &Disk)| {
+            (id, disk.register.capacity, disk.used + incoming.get(&id).unwrap_or(&0))
+        };
+        self.apply(Command::Usage { stores: up.map(used).collect() });
+    }
+
+    pub fn pass(&mut self, time: Span) {
+        let end = self.now + time;
+        while self.now < end {
+            self.tick();
+        }
+    }
+
+    /// Lets a long time pass, in which nothing may happen.
+    pub fn sleep(&mut self, time: Span) {
+        let proposed = self.proposed;
+        self.now = self.now + time;
+        self.pass(QUIET);
+        assert_eq!(self.proposed, proposed, "something moves in a quiet cluster");
+    }
+
+    /// Runs until nothing moves any more.
+    pub fn settle(&mut self) {
+        let began = self.now;
+        while self.now < (began + STRIPS_DEAD_AFTER).max(self.proposed) + QUIET || self.is_busy() {
+            assert!(self.now < began + SETTLES_WITHIN, "the cluster does not come to rest");
+            self.tick();
+        }
+    }
+
+    fn is_busy(&self) -> bool {
+        let is_building = |job: &Job| matches!(job, Job::Building { .. });
+        self.state.repairs().next().is_some()
+            || self.state.moving().next().is_some()
+            || self.state.jobs().values().any(is_building)
+    }
+
+    fn tick(&mut self) {
+        self.now =
+            self.now + if self.is_busy() || self.now < self.proposed + IDLE_TICK { TICK } else { IDLE_TICK };
+        if self.now >= self.reported + REPORT_EVERY {
+            self.report_use();
+        }
+        // Stores hear of jobs by their heartbeats, so none ends in the round in which it begins.
+        let jobs = self.state.jobs().keys().copied().collect();
+        self.lead();
+        self.end_copies();
+        self.end_jobs(&jobs);
+        self.delete_copies();
+    }
+
+    /// One round of the leader.
+    fn lead(&mut self) {
+        let now = self.now;
+        let able =
+            self.disks().filter(|(_, disk)| disk.condition == Condition::Up).map(|(id, _)| id).collect();
+        let news = StripNews { able, ..StripNews::default() };
+        self.repairs.on_news(&news);
+        self.repairs.find(now, now.0, &self.state);
+        if let Some((items, _)) = self.repairs.list(now, &self.state) {
+            self.waiting = items;
+        }
+        for command in self.repairs.end_late_attempts(now, &self.state) {
+            self.propose(command);
+        }
+        loop {
+            match self.repairs.next(now, &self.state, self.rng.random()) {
+                NextRepair::Nothing => break,
+                NextRepair::Skip => {}
+                NextRepair::Propose(chunk, command) => {
+                    self.note(format!("{:?}", chunk.0));
+                    let reply = self.propose(command);
+                    self.repairs.on_reply(now, chunk, &reply);
+                }
+            }
+        }
+        self.conversions.on_news(now, &self.state, news);
+        for command in self.conversions.end_late_jobs(now, &self.state) {
+            self.propose(command);
+        }
+        self.conversions.search(now, i64::MAX, &self.state);
+        while let Some(command) = self.conversions.next(now, i64::MAX, &self.state) {
+            self.propose(command);
+        }
+    }
+
+    fn propose(&mut self, command: Command) -> Reply {
+        self.note(format!("{command:?}"));
+        self.proposed = self.now;
+        checks::step(self, &command);
+        match &command {
+            Command::Copy { handle, target, replaces, .. } => {
+                let server = |id: &StoreId| self.disks[id].register.server_uuid;
+                self.done.within_servers += u64::from(replaces.as_ref().map(server) == Some(server(target)));
+                self.moved_bytes += self.length(*handle);
+            }
+            Command::Recode { handle, plan, .. } => self.moved_bytes += self.built_bytes(*handle, plan),
+            _ => {}
+        }
+        let reply = self.apply(command);
+        assert!(
+            !matches!(reply, Reply::Store(StoreReply::Refused { .. })),
+            "the leader's own entry gets {reply:?}"
+        );
+        reply
+    }
+
+    fn store(&mut self, id: StoreId, copy: ChunkHandle, bytes: u64) {
+        let epoch = self.state.chunk(copy.chunk()).expect("it exists").epoch;
+        let disk = self.disks.get_mut(&id).expect("it exists");
+        disk.put(copy, bytes, epoch);
+        // Earlier versions choose the stores of copies without regard to those in progress.
+        let may_overflow = self.state.rules() < master_core::RULES;
+        assert!(disk.used <= disk.register.capacity || may_overflow, "{id} overflows");
+    }
+
+    fn end_copies(&mut self) {
+        for (handle, repair) in self.state.repairs().collect::<Vec<_>>() {
+            if self.rng.random_bool(ENDS) {
+                let (epoch, replica, attempt) = (repair.epoch, repair.target, repair.attempt);
+                let primary = self.state.chunk(handle).expect("it exists").primary;
+                self.apply(Command::Join { handle, epoch, replica, attempt });
+                let stays = self.state.chunk(handle).is_some_and(|chunk| chunk.primary == primary);
+                assert!(stays, "nobody tells {replica} that it has joined {handle}");
+                self.store(replica, handle, self.length(handle));
+                self.done.copies += 1;
+            }
+        }
+    }
+
+    fn end_jobs(&mut self, known: &BTreeSet<ChunkHandle>) {
+        for (handle, job) in self.state.jobs().clone() {
+            let chunk = self.state.chunk(handle).expect("it exists").clone();
+            let report = |store, report| Command::Recoded { handle, epoch: chunk.epoch, store, report };
+            match job {
+                _ if !known.contains(&handle) || !self.rng.random_bool(ENDS) => {}
+                Job::Settling { .. } => _ = self.apply(report(chunk.primary, JobReport::TakenOver)),
+                Job::Building { plan, .. } => {
+                    let (targets, bytes) = (plan.targets(handle), self.built_bytes(handle, &plan));
+                    targets.iter().for_each(|(store, _)| _ = self.apply(report(*store, JobReport::Built)));
+                    if matches!(plan, JobPlan::Encode { .. }) {
+                        self.apply(report(chunk.primary, JobReport::Switch { length: chunk.length as u32 }));
+                    }
+                    targets.into_iter().for_each(|(store, copy)| self.store(store, copy, bytes));
+                    self.done.jobs += 1;
+                }
+            }
+        }
+    }
+
+    fn delete_copies(&mut self) {
+        for store in self.disks.keys().copied().collect::<Vec<_>>() {
+            let Some(session) = self.state.stores().session_of(store) else { continue };
+            let (removals, _) = self.state.removals_for(store, usize::MAX);
+            let disk = self.disks.get_mut(&store).expect("it exists");
+            for removal in removals.iter().filter(|removal| removal.discard) {
+                if let Some((bytes, _)) =
+                    disk.copies.get(&removal.handle).filter(|(_, epoch)| *epoch <= removal.epoch)
+                {
+                    disk.used -= bytes;
+                    disk.copies.remove(&removal.handle);
+                }
+            }
+            if !removals.is_empty() {
+                self.apply(Command::Confirmed { store, session, removals });
+            }
+        }
+    }
+}

@@ -1,0 +1,29 @@
+//! The lives of uneven clusters, with many seeds.
+
+mod seeds;
+
+use sim::years::{Done, run};
+
+const SEEDS: u64 = 40;
+
+#[test]
+fn chunks_get_to_their_places_safely_and_stay_there() {
+    let seeds = seeds::seeds(SEEDS);
+    let mut all = Done::default();
+    for seed in seeds.clone() {
+        match run(seed) {
+            Ok(done) => all = all + done,
+            Err(failure) => {
+                failure.trace.iter().for_each(|line| eprintln!("{line}"));
+                panic!("SEED={seed}: {}", failure.what);
+            }
+        }
+    }
+    println!("{all:?}");
+    if seeds.end - seeds.start >= SEEDS {
+        assert!(
+            all.within_servers > 0 && all.jobs > 0 && all.refusals > 0,
+            "some kind of event is lacking: {all:?}"
+        );
+    }
+}
