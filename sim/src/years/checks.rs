@@ -2,8 +2,9 @@
 
 use super::cluster::{Cluster, Condition};
 use common::limits::{CHUNK_BYTES_MAX, has_space};
+use common::wire::erasure::ErasurePolicy;
 use common::{ChunkHandle, ErasureCode, Span, StoreId};
-use master_core::{Command, JobPlan, LeaderView, RULES};
+use master_core::{Command, JobPlan, LeaderView, RULES, erasure_report};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Health reports a chunk that has waited for this long.
@@ -149,7 +150,10 @@ pub fn at_rest(cluster: &mut Cluster, directories: &[String]) {
         return;
     }
     cluster.sleep(LONG);
-    cluster.files().for_each(|handle| no_step_is_left(&Placed::of(cluster, handle)));
+    for chunk in cluster.files().map(|handle| Placed::of(cluster, handle)) {
+        no_step_is_left(&chunk);
+        no_strips_are_left(&chunk);
+    }
     let down = cluster.disks().filter(|(id, _)| !is_up(cluster, *id)).map(|(id, _)| (id, 0)).collect();
     let view = LeaderView { down, repairs: cluster.waiting.clone(), ..LeaderView::default() };
     let codes: Vec<String> =
@@ -209,6 +213,22 @@ fn no_step_is_left(chunk: &Placed) {
                 "{handle} could move from {from} to the emptier {to}"
             );
         }
+    }
+}
+
+/// A chunk whose code is switched off has replicas again, if each of them could get a rack of its own.
+fn no_strips_are_left(chunk: &Placed) {
+    let (cluster, file) = (chunk.cluster, chunk.cluster.file(chunk.handle));
+    let policy = erasure_report(&cluster.state, file.path.as_bytes()).expect("the file exists").policy;
+    if chunk.code.is_some() && chunk.fatal_servers() > 0 && policy == Some(ErasurePolicy::Off) {
+        let has_room =
+            |id: StoreId| is_uncrowded(cluster, id, cluster.disk(id).used() + cluster.length(chunk.handle));
+        let open = cluster
+            .disks()
+            .map(|(id, _)| id)
+            .filter(|id| is_up(cluster, *id) && !chunk.must_leave(*id) && has_room(*id));
+        let racks: BTreeSet<&str> = open.map(|id| chunk.rack(id)).collect();
+        assert!(racks.len() < file.replicas, "{} stays coded, although {racks:?} have room", chunk.handle);
     }
 }
 

@@ -55,7 +55,7 @@ impl Disk {
 
 /// A file with one chunk.
 pub struct File {
-    path: String,
+    pub path: String,
     pub label: String,
     pub replicas: usize,
 }

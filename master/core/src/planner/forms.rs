@@ -130,9 +130,9 @@ pub(super) fn replicas_of(case: Case, fill: Fill) -> Result<Vec<StoreId>, Lack> 
     if chosen.0.len() < want.min(if is_optional { case.holders.want() } else { MIN_REPLICAS }) {
         return Err(Lack::Servers);
     }
-    let (before, after) = (case.spread(case.members()), case.spread(chosen.0.iter().map(|(id, ..)| *id)));
     let can_survive_rack = want > 1 && case.stores.racks_in_use(case.label) > 1;
-    if is_optional && can_survive_rack && after.fatal_racks < before.fatal_racks.min(2) {
+    let share_rack = chosen.0.iter().all(|(_, store, _)| store.rack == chosen.0[0].1.rack);
+    if is_optional && can_survive_rack && share_rack && case.spread(case.members()).fatal_racks > 1 {
         return Err(Lack::Racks);
     }
     chosen.ready(|store| store.decodes < DECODES_MAX)
