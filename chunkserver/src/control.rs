@@ -16,6 +16,7 @@ mod store;
 pub use store::{repeat_failure, store};
 
 use crate::config::Config;
+use crate::directory::capacity::Devices;
 use crate::directory::credential::{self, CredentialCopy, OwnCredential};
 use crate::io::descriptors::Files;
 use crate::now;
@@ -67,6 +68,8 @@ pub struct Server {
     pub config: Arc<Config>,
     /// Limits on the open files of each store.
     pub files: Files,
+    /// Which stores share a file system.
+    pub devices: Devices,
     /// The chunkserver's certificates; empty in an open cluster.
     pub own: OwnCredential,
     /// Notified when the masters report a change of certificates or rights.
@@ -102,6 +105,7 @@ impl Server {
         let addrs = [&config.masters[..], &heard].concat();
         let masters = || Arc::new(credential::masters(cluster, own.to_masters.clone(), addrs.clone()));
         Server {
+            devices: Devices::default(),
             files: Files::allowed(config.data.len()),
             uuid: uuid.unwrap_or_else(rand::random),
             // Heartbeats have a connection of their own, so that they do not wait behind other requests.

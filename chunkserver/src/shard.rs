@@ -13,7 +13,7 @@ pub(crate) mod reader;
 pub(crate) mod slow;
 
 use crate::config::Config;
-use crate::directory::capacity::DiskShare;
+use crate::directory::capacity::{Devices, DiskShare};
 use crate::directory::{DataDir, Meta};
 use crate::io::descriptors::Files;
 use crate::io::disk::{Disk, Engine};
@@ -200,7 +200,9 @@ pub fn start(
     dir: DataDir,
     config: &Config,
     (files, credentials): (Files, Credentials),
+    devices: Devices,
 ) -> anyhow::Result<ShardHandle> {
+    devices.set(store, dir.dev_ino.0);
     let port = if config.port == 0 { 0 } else { config.port + store as u16 };
     let addr = SocketAddr::new(config.bind, port);
     let listener = common_net::listen(addr).with_context(|| format!("listen on the data port {addr}"))?;
@@ -223,7 +225,7 @@ pub fn start(
         validity_table: validity_table.clone(),
         ticket,
         dev_ino: dir.dev_ino,
-        share: DiskShare::new(&dir, config.stores_on_disk).context("ask the disk what is free")?,
+        share: DiskShare::new(&dir, config.stores_on_disk, devices).context("ask the disk what is free")?,
         truncation_cursor: TruncationCursor::default(),
         ended,
     };

@@ -132,6 +132,8 @@ metrics! {
     STORE_SCRUB_TIME = Gauge "cairn_store_scrub_timestamp_seconds" ["store"], "When the scrub last had verified all data, in seconds since 1970. A new store counts as verified.";
     STORE_COPIED = Counter "cairn_store_copied_bytes_total" ["store", "direction"], "Data copied for new replicas: `in` to this store, `out` to others.";
     STORE_COPIES = Gauge "cairn_store_copies_active" ["store"], "Chunks that are being copied to the store.";
+    STORE_MOVED = Counter "cairn_store_moved_bytes_total" ["store", "reason"], "Data moved within the store, for `defragmentation` or `compaction`.";
+    STORE_STRANDED = Gauge "cairn_store_stranded_bytes" ["store"], "Free space in runs that are too short for large writes. It counts as capacity once compaction has joined them.";
     STORE_REFUSALS = Counter "cairn_store_refusals_total" ["store", "code"], "Refused requests of clients by reason.";
 
     CLIENT_REQUESTS = Counter "cairn_client_requests_total" ["to", "op"], "Requests to masters and stores by kind.";

@@ -75,6 +75,10 @@ mutants! {
     PagesUnsynced,
     /// Small writes that were overwritten while they were written back replace the newer data (I8).
     HomeAnyway,
+    /// Blocks that were moved are reused while the older checkpoint still refers to them (I8).
+    MovedBlocksFreed,
+    /// Compaction moves the index to its copy of blocks that were overwritten in the meantime (I8).
+    MovedDespiteWrite,
     /// A joining replica keeps data of its old copy whose checksums are in no checkpoint (I10).
     CopyOnMoved,
     /// Recovery keeps the uncommitted records of a copy that the log replaces with a later one (I8).

@@ -61,7 +61,8 @@ pub fn run_with(plan: &Plan, fingerprint: bool) -> Result<RunStats, Failure> {
         world.check_snapshots();
         world.check_clones();
         let lost = world.stats.lost;
-        let gathered = world.defragmented_bytes();
+        let gathered = world.total(|stats| stats.defragmented_bytes);
+        let compacted_bytes = world.total(|stats| stats.compacted_bytes);
         world.kill_all();
         world.check_promises();
         world.check_snapshots();
@@ -73,6 +74,7 @@ pub fn run_with(plan: &Plan, fingerprint: bool) -> Result<RunStats, Failure> {
             acked: world.acked.len() as u64,
             lost,
             defragmented_bytes: gathered,
+            compacted_bytes,
             ms: world.ms(),
             fingerprint: world.fingerprint.as_ref().map_or(0, Fingerprint::value),
             ..world.stats

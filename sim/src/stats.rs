@@ -15,6 +15,8 @@ pub struct RunStats {
     pub lost: u64,
     /// Data that was defragmented, in bytes. Only the last process of each store counts.
     pub defragmented_bytes: u64,
+    /// The same for data that compaction has moved.
+    pub compacted_bytes: u64,
     /// Chunks that were created as clones of others.
     pub clones: u64,
     /// Uploads whose chunks were moved to another file.
@@ -43,6 +45,7 @@ impl std::ops::Add for RunStats {
             repairs: self.repairs + more.repairs,
             lost: self.lost + more.lost,
             defragmented_bytes: self.defragmented_bytes + more.defragmented_bytes,
+            compacted_bytes: self.compacted_bytes + more.compacted_bytes,
             clones: self.clones + more.clones,
             uploads: self.uploads + more.uploads,
             refused: self.refused + more.refused,

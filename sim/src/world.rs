@@ -487,10 +487,10 @@ impl World {
         world
     }
 
-    /// Data that was defragmented by the processes that are running now, in bytes.
-    pub fn defragmented_bytes(&self) -> u64 {
+    /// The sum of a counter over the processes that are running now.
+    pub fn total(&self, counter: fn(chunkserver_core::Stats) -> u64) -> u64 {
         let nodes = self.servers.iter().filter_map(|s| s.node.as_ref());
-        nodes.map(|node| node.stats().defragmented_bytes).sum()
+        nodes.map(|node| counter(node.stats())).sum()
     }
 
     /// Virtual milliseconds since the beginning.
@@ -680,6 +680,9 @@ impl World {
             FaultKind::Empty { chunk } => self.begin_truncation(chunk, Purpose::Empty),
             FaultKind::Complete { chunk } => self.begin_truncation(chunk, Purpose::Complete),
             FaultKind::Damage { chunk } => self.damage(chunk),
+            FaultKind::Checkpoint { store } if self.plan.options.compactions && self.plan.seed % 4 == 1 => {
+                self.tell(store, Input::Compact)
+            }
             FaultKind::Checkpoint { store } => self.tell(store, Input::Checkpoint { defragments: true }),
         }
     }

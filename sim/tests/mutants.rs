@@ -160,9 +160,17 @@ fn is_about_places(mutant: Mutant) -> bool {
 }
 
 /// Whether another test finds a fault. The first two need a message that is overtaken in a way that random runs hardly
-/// ever reach; scenarios in `chunkserver/core/tests` show them. The last one is tried on real mounts, in `cli/tests/servers`.
+/// ever reach; scenarios in `chunkserver/core/tests` show them. The third is tried on real mounts, in `cli/tests/servers`.
+/// The simulation of one store finds the others (`store/compaction.rs`).
 fn is_found_elsewhere(mutant: Mutant) -> bool {
-    matches!(mutant, Mutant::YoungForEver | Mutant::LateAnswer | Mutant::ReadAheadUnchecked)
+    matches!(
+        mutant,
+        Mutant::YoungForEver
+            | Mutant::LateAnswer
+            | Mutant::ReadAheadUnchecked
+            | Mutant::MovedBlocksFreed
+            | Mutant::MovedDespiteWrite
+    )
 }
 
 /// Searches a run that finds the fault. Returns its scenario, its seed, the number of runs, and the broken
@@ -209,12 +217,14 @@ fn search(mutant: Mutant, runs: u64) -> Option<(String, u64, u64, String)> {
     (0..runs).find_map(|n| {
         let (name, options) = &scenarios[(n % scenarios.len() as u64) as usize];
         let seed = first + n / scenarios.len() as u64;
-        // The seeds above were found with disks that do not fail, and with stores that ask about every chunk. These show
-        // most mistakes sooner.
+        // The seeds above were found with disks that do not fail, and with stores that ask about every chunk and do not
+        // compact. These show most mistakes sooner.
         let is_any_seed = made_for(mutant).is_none();
         let (rough_disks, young_chunks) =
             (options.rough_disks && is_any_seed, options.young_chunks && is_any_seed);
-        let plan = Plan::new(name, Options { rough_disks, young_chunks, ..options.clone() }, seed);
+        let compactions = options.compactions && is_any_seed;
+        let plan =
+            Plan::new(name, Options { rough_disks, young_chunks, compactions, ..options.clone() }, seed);
         let failure = run(&plan).err()?;
         if let Ok(file) = std::env::var("SAVE") {
             std::fs::write(file, serde_json::to_string_pretty(&shrink(&plan)).unwrap() + "\n").unwrap();

@@ -37,6 +37,8 @@ struct One {
     deleted: Vec<u64>,
     /// Refusals of another primary's writes.
     refused: Vec<Code>,
+    /// Whether the invariants are checked after each step. That takes too long with thousands of chunks.
+    checks: bool,
 }
 
 fn chunk(n: u64) -> ChunkConfig {
@@ -70,6 +72,7 @@ impl One {
             replies: vec![],
             deleted: vec![],
             refused: vec![],
+            checks: true,
         };
         one.renew(0, vec![]);
         one.settle();
@@ -88,7 +91,9 @@ impl One {
         self.now = self.now + Span::from_ms(1);
         let mut out = vec![];
         self.node.step(self.now, input, &mut out);
-        self.node.check();
+        if self.checks {
+            self.node.check();
+        }
         for output in out {
             match output {
                 Output::Disk(op) if (self.stall)(op.file) => self.stalled.push_back(op),
@@ -972,6 +977,8 @@ fn tombstones_are_forgotten_and_no_deleted_chunk_returns() {
 
 #[path = "store/changes.rs"]
 mod changes;
+#[path = "store/compaction.rs"]
+mod compaction;
 #[path = "store/gather.rs"]
 mod gather;
 #[path = "store/log_end.rs"]
@@ -980,3 +987,4 @@ mod log_end;
 mod read_errors;
 #[path = "store/room.rs"]
 mod room;
+mod seeds;

@@ -25,10 +25,11 @@ fn check(scenario: &str, default: u64) {
             }
         }
     }
-    let RunStats { repairs, lost, direct_reads: here, defragmented_bytes: gathered, .. } = all;
+    let RunStats { repairs, lost, direct_reads: here, defragmented_bytes: gathered, compacted_bytes, .. } =
+        all;
     println!(
         "{repairs} attempts to make a replica, {lost} chunks lost and said to be, {here} reads off disks, \
-         {gathered} bytes gathered"
+         {gathered} bytes gathered, {compacted_bytes} compacted"
     );
     // In these scenarios, direct reads succeed only by chance, because data moves all the time.
     let is_calm = options.replicas > 1 && scenario != "checkpoints";
@@ -43,6 +44,7 @@ fn check(scenario: &str, default: u64) {
         let jobs = [all.coded, all.decoded, all.rebuilt];
         assert!(!jobs.contains(&0) || options.policies == 0, "a kind of job never succeeded: {jobs:?}");
         assert!(gathered > 0 || !options.small, "nothing was ever defragmented");
+        assert!(compacted_bytes > 0 || options.checkpoints < 60, "nothing was ever compacted");
         assert!(options.kills == 0 || options.replicas == 1 || repairs > 0, "nothing was ever repaired");
     }
 }

@@ -104,6 +104,8 @@ pub(crate) struct WorkLists {
     pub acks: BTreeSet<ChunkHandle>,
     /// Chunks that may have lost data in a truncation. The store must ask the masters for their length.
     pub unconfirmed_lengths: BTreeSet<ChunkHandle>,
+    /// Old copies on which a copy to this store builds. That one refers to their blocks, so these must not move.
+    pub copy_bases: BTreeSet<ChunkHandle>,
     /// Chunks whose copy on this store is corrupt.
     pub corrupt: BTreeSet<ChunkHandle>,
     /// Those that an earlier process found corrupt. Perhaps only a read had failed, so they are reported only if this
@@ -126,6 +128,7 @@ pub(crate) struct Counters {
     pub written_bytes: u64,
     pub copied_bytes: u64,
     pub defragmented_bytes: u64,
+    pub compacted_bytes: u64,
     pub corrupt_reads: u64,
 }
 

@@ -147,6 +147,13 @@ pub enum Input {
         /// Whether the checkpoint defragments. Otherwise it ends soon.
         defragments: bool,
     },
+    /// Begins a round of compaction even if it gains nothing. Simulations have too little data to need one.
+    Compact,
+    /// The free space of the file system has changed. Others may use it, too.
+    DiskHasSpace {
+        /// Number of further extent segments that fit into the store's share.
+        segments: u32,
+    },
     /// The time of `deadline()` has come. An extra `Wake` does no harm.
     Wake,
 }

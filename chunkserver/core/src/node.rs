@@ -23,7 +23,7 @@ use crate::io::{Input, Outbox, Output};
 use crate::replica::{Chunk, ChunkMut, Primary, ReplicaMut};
 use crate::store::{OnDurable, OnWritten, Recovered, StoreEvent};
 use crate::strips::Strips;
-use crate::upkeep::{Checkpoint, Defrag, Inventory, Scrub, Upkeep};
+use crate::upkeep::{Checkpoint, Inventory, Mover, Scrub, Upkeep};
 use common::limits::CHUNK_CLIENTS_MAX;
 use common::{ChunkHandle, Code, Epoch, Span, StoreId, Time};
 use std::collections::BTreeSet;
@@ -60,7 +60,7 @@ impl Node {
             recovered.tombstones.extract_if(.., is_note).map(|(handle, _)| handle).collect();
         let upkeep = Upkeep {
             checkpoint: Checkpoint::new(recovered.checkpoint),
-            defrag: Defrag::recovered(recovered.of_older, &chunks),
+            mover: Mover::recovered(recovered.of_older, &chunks),
             scrub: Scrub::recovered(&corrupt),
             inventory: Inventory::default(),
         };
@@ -127,6 +127,8 @@ impl Node {
                 }
             }
             Input::Checkpoint { defragments } => self.upkeep.request_checkpoint(defragments),
+            Input::Compact => self.upkeep.mover.compaction.force(&self.cx),
+            Input::DiskHasSpace { segments } => self.cx.store.set_segments_on_disk(segments),
             Input::Wake => {}
         }
         self.settle();
@@ -178,7 +180,7 @@ impl Node {
         for chunk in std::mem::take(&mut cx.lists.acks).into_iter().filter_map(|handle| chunks.get(handle)) {
             chunk.acknowledge(cx);
         }
-        upkeep.checkpoint.drive(&mut upkeep.defrag, chunks, cx);
+        upkeep.checkpoint.drive(&mut upkeep.mover, chunks, cx);
         upkeep.scrub.drive(chunks, cx);
         upkeep.inventory.drive(cx);
         self.run_tasks();
@@ -213,7 +215,7 @@ impl Node {
                 Task::Scrubbed(read) => self.upkeep.scrub.on_read(read, chunks, cx),
                 Task::RangeRead(request, read) => strips.on_read(request, read, chunks, cx),
                 Task::ReadBack(request, read) => strips.on_read_back(request, read, chunks, cx),
-                Task::DefragRead(result) => self.upkeep.defrag.on_read(result, cx),
+                Task::MoveRead(index, result) => self.upkeep.mover.on_read(index, result, cx),
                 Task::PagesLoaded(request) => match chunks.open(request.handle()) {
                     Some(mut replica) => replica.on_pages_loaded(*request, cx),
                     None => self.on_unknown_chunk(*request),
@@ -256,7 +258,7 @@ impl Node {
             Timer::Copy(handle) => self.incoming.on_timer(handle, chunks, cx),
             Timer::SendCopy(handle) => self.outgoing.on_timer(handle, chunks, cx),
             // `settle` continues the checkpoint after every step.
-            Timer::Defrag => {}
+            Timer::Move => {}
         }
     }
 
@@ -291,9 +293,9 @@ impl Node {
             StoreEvent::Written(OnWritten::Built(handle, blocks)) => {
                 self.strips.on_written(handle, blocks, cx)
             }
-            StoreEvent::Written(OnWritten::Defragmented) => upkeep.defrag.on_written(),
+            StoreEvent::Written(OnWritten::Moved) => upkeep.mover.on_written(),
             StoreEvent::Read(job, result) => cx.on_read(job, result),
-            StoreEvent::Checkpoint(done) => upkeep.checkpoint.on_done(done, &mut upkeep.defrag, cx),
+            StoreEvent::Checkpoint(done) => upkeep.checkpoint.on_done(done, &mut upkeep.mover, cx),
         }
     }
 

@@ -69,6 +69,7 @@ impl Lease<'_> {
     pub async fn renew(mut self) -> anyhow::Result<()> {
         let (mut known, mut progress) = (Known::default(), Progress::default());
         let mut fitness = Fitness(Ok(()));
+        let mut told_segments = None;
         let mut ticks = interval(Duration::from_millis(HEARTBEAT_MS));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -82,6 +83,11 @@ impl Lease<'_> {
             let Some(report) = probe(self.shard).await else { continue };
             let capacity = self.shard.share.capacity(&report.stats);
             self.server.monitor.on_report(self.shard.index, report, capacity);
+            let segments = self.shard.share.segments();
+            if told_segments.replace(segments) != Some(segments) {
+                // If the shard has ended, the next probe notices that.
+                let _ = self.shard.to.send(ToShard::Node(Input::DiskHasSpace { segments }));
+            }
             if report.health.oldest_disk_op_ms >= LATE_LOOK.as_millis() as u64 {
                 ticks.reset_after(LATE_LOOK);
             }

@@ -208,6 +208,12 @@ fn export(page: &mut Page, id: &str, report: &Report) {
     for (direction, bytes) in [("in", stats.copied_bytes), ("out", counters.copied_out)] {
         page.add(&STORE_COPIED, &[id, direction], bytes);
     }
+    for (reason, bytes) in
+        [("defragmentation", stats.defragmented_bytes), ("compaction", stats.compacted_bytes)]
+    {
+        page.add(&STORE_MOVED, &[id, reason], bytes);
+    }
+    page.add(&STORE_STRANDED, &[id], stats.stranded_bytes);
     page.add(&STORE_COPIES, &[id], stats.copies);
     for (code, n) in counters.refusals.iter() {
         page.add(&STORE_REFUSALS, &[id, code.name()], n);

@@ -135,6 +135,9 @@ pub struct Options {
     /// they ask all the same, since many more queries then meet the faults.
     #[serde(default)]
     pub young_chunks: bool,
+    /// Whether with every fourth seed each additional checkpoint is a round of compaction instead.
+    #[serde(default)]
+    pub compactions: bool,
     /// How often the erasure policy is set. If at all, writers rest at times, and chunks are converted meanwhile.
     #[serde(default)]
     pub policies: u32,
@@ -322,6 +325,7 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
         checkpoints: 2,
         rough_disks: true,
         young_chunks: true,
+        compactions: true,
         ..Options::default()
     };
     let repair = Options { stores: 5, writes: 40, span_ms: 800, kills: 8, checkpoints: 8, ..calm.clone() };
@@ -387,6 +391,7 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
                 slow_links: 3,
                 varied: true,
                 young_chunks: true,
+                compactions: true,
                 set_backs: 1,
                 policies: 3,
                 fences: 12,

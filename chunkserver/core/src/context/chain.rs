@@ -2,7 +2,7 @@
 //! one, and confirms it when the rest of the chain has it, too. No chunk is involved until the `Write` arrives.
 
 use crate::context::{Context, Upstream, piece_len};
-use crate::store::{OnWritten, SpaceClass};
+use crate::store::OnWritten;
 use bytes::Bytes;
 use common::erasure::STRIPS_MAX;
 use common::limits::{REPLICATION_MAX, WRITE_BYTES_MAX};
@@ -45,8 +45,8 @@ impl Context {
             if self.staged.is_full(data.len()) {
                 return self.notify_upstream(request, index, upstream, Some(Code::Busy));
             }
-            let take = |bytes| self.store.take(bytes, SpaceClass::Normal);
-            match self.staged.add(self.now, request, (index, total), piece.clone(), (next, upstream), take) {
+            let store = &mut self.store;
+            match self.staged.add(self.now, request, (index, total), piece.clone(), (next, upstream), store) {
                 Ok(blocks) => {
                     let ticket = OnWritten::Staged(request, index);
                     self.store.write_piece(blocks, data.clone(), ticket, &mut self.out);

@@ -18,7 +18,7 @@ pub(crate) type CopyRequestId = (StoreId, CopyId, u64);
 #[derive(Clone, Debug)]
 pub(crate) enum ReadFor {
     Scrub,
-    Defrag,
+    Move(usize),
     Client { to: ReplyTo, began: Time, len: u32 },
     Copy { request: CopyRequestId, at: u32, committed: LogPoint, length: u32 },
     Fetch { to: StoreId, epoch: Epoch, op: WriteOp, index: u16 },
@@ -61,7 +61,7 @@ impl Context {
             ReadFor::Scrub => self.defer(Task::Scrubbed(result)),
             ReadFor::Gather { number, position } => self.defer(Task::RangeRead((number, position), result)),
             ReadFor::Built { handle, number } => self.defer(Task::ReadBack((handle, number), result)),
-            ReadFor::Defrag => self.defer(Task::DefragRead(result)),
+            ReadFor::Move(index) => self.defer(Task::MoveRead(index, result)),
             ReadFor::Locate(request) => self.defer(Task::PagesLoaded(request)),
             ReadFor::Client { to: ReplyTo(conn, request), began, len } => {
                 if len <= SMALL_READ_BYTES {

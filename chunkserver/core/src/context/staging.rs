@@ -4,9 +4,10 @@
 use crate::context::ReplyTo;
 use crate::store::alloc::Blocks;
 use crate::store::format::{RecordPlace, Run};
+use crate::store::{SpaceClass, Store};
 use common::limits::{PIECE_BYTES_MAX, STAGED_BYTES_MAX, STAGED_MS};
 use common::wire::Piece;
-use common::{ChunkHandle, RequestId, Span, StoreId, Time};
+use common::{ChunkHandle, Code, RequestId, Span, StoreId, Time};
 use std::collections::BTreeMap;
 
 /// The sender of a fragment. It gets a notification when this store and all later ones in the chain have
@@ -84,19 +85,19 @@ impl StagedPieces {
         self.writes.get(&request).map(|w| w.total)
     }
 
-    /// Adds a fragment. `take` allocates blocks.
-    pub fn add<E>(
+    /// Adds a fragment, and allocates its blocks.
+    pub fn add(
         &mut self,
         now: Time,
         request: RequestId,
         (index, total): (u16, u32),
         piece: Piece,
         (awaits, upstream): (Option<StoreId>, Upstream),
-        mut take: impl FnMut(u32) -> Result<Blocks, E>,
-    ) -> Result<Blocks, E> {
+        store: &mut Store,
+    ) -> Result<Blocks, Code> {
         let known = self.writes.contains_key(&request);
         if !known {
-            let together = take(total).ok();
+            let together = store.take_together(total);
             let pieces = BTreeMap::new();
             self.writes.insert(request, StagedWrite { total, since: now, together, wanted_by: None, pieces });
         }
@@ -107,7 +108,7 @@ impl StagedPieces {
                 let count = piece.len.div_ceil(common::limits::BLOCK_BYTES as u32);
                 Blocks { segment: all.segment, block: all.block + first, count }
             }
-            None => match take(piece.len) {
+            None => match store.take(piece.len, SpaceClass::Normal) {
                 Ok(blocks) => blocks,
                 Err(e) => {
                     if write.pieces.is_empty() {

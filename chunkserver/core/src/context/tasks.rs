@@ -26,8 +26,8 @@ pub(crate) enum Task {
     Corrupt(ChunkHandle),
     /// The scrub's read is complete.
     Scrubbed(ReadResult),
-    /// The read of data to defragment is complete.
-    DefragRead(ReadResult),
+    /// The read of the data with this index in the mover's batch is complete.
+    MoveRead(usize, ReadResult),
     /// The checksums for this `Locate` are in memory.
     PagesLoaded(Box<ClientRequest>),
     /// A range at this position has been read for the request with this number (`strips/gather.rs`).

@@ -32,8 +32,8 @@ pub(crate) enum Timer {
     Corrupt(ChunkHandle),
     /// Some clients have been idle for so long that their answers can be dropped.
     Forget(ChunkHandle),
-    /// The defragmentation may move the next data.
-    Defrag,
+    /// The mover or the compaction may take its next step.
+    Move,
     /// The masters have not decided about the switch to strips.
     Switch(ChunkHandle),
     /// This store's parts in the job of a chunk take their next step.
@@ -57,7 +57,7 @@ impl Timer {
                 | Fork(_)
                 | SendAgain(_)
                 | Forget(_)
-                | Defrag
+                | Move
                 | Switch(_)
                 | Job(_)
                 | Gather(_)

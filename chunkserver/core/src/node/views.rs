@@ -31,8 +31,10 @@ pub struct Stats {
     pub chunks: u64,
     /// Bytes used by data in extents.
     pub used_bytes: u64,
-    /// Free bytes in the existing segments for new writes of any length.
+    /// Free bytes in the existing segments for new writes of any length, including those that compaction is about to free.
     pub room_bytes: u64,
+    /// Further free bytes, in runs that are too short for that until compaction has joined them.
+    pub stranded_bytes: u64,
     /// Number of segments that can still be allocated, if the disk has space for them.
     pub segments_left: u32,
     /// Bytes of the log since the last checkpoint.
@@ -52,6 +54,8 @@ pub struct Stats {
     pub copy_rate: u64,
     /// Bytes defragmented since the process started.
     pub defragmented_bytes: u64,
+    /// Bytes that compaction has moved since the process started.
+    pub compacted_bytes: u64,
     /// Number of complete scrubs since the process started.
     pub scrubs: u64,
     /// Bytes that the scrub has read since the process started.
@@ -75,8 +79,17 @@ impl Stats {
     pub fn of(store: &Store) -> Stats {
         let (room_bytes, segments_left) = store.room();
         let (used_bytes, log_bytes, batches) = (store.used_bytes(), store.log.used(), store.log.batches);
-        let log_position = store.log.acknowledged();
-        Stats { used_bytes, room_bytes, segments_left, log_bytes, log_position, batches, ..Stats::default() }
+        let (log_position, stranded_bytes) = (store.log.acknowledged(), store.stranded_bytes());
+        Stats {
+            used_bytes,
+            room_bytes,
+            stranded_bytes,
+            segments_left,
+            log_bytes,
+            log_position,
+            batches,
+            ..Stats::default()
+        }
     }
 }
 
@@ -132,7 +145,11 @@ impl Node {
     /// The current statistics.
     pub fn stats(&self) -> Stats {
         let (cx, scrub) = (&self.cx, &self.upkeep.scrub);
+        // Otherwise the masters would take the store for fuller while it makes space.
+        let (store, freeing) = (Stats::of(&cx.store), self.upkeep.mover.compaction.freeing_bytes());
         Stats {
+            used_bytes: store.used_bytes.saturating_sub(freeing),
+            room_bytes: store.room_bytes + freeing,
             chunks: self.chunks.len() as u64,
             staged_bytes: cx.staged.bytes() as u64,
             snapshot: cx.snapshot,
@@ -140,6 +157,7 @@ impl Node {
             copied_bytes: cx.counters.copied_bytes,
             copy_rate: cx.copy_throttle.rate().unwrap_or(0),
             defragmented_bytes: cx.counters.defragmented_bytes,
+            compacted_bytes: cx.counters.compacted_bytes,
             scrubs: scrub.passes,
             scrubbed_bytes: scrub.bytes,
             scrub_per_mille: scrub.progress(&self.chunks, cx),
@@ -147,7 +165,7 @@ impl Node {
             tombstones: cx.tombstones.all().len() as u64,
             writes: cx.counters.writes,
             written_bytes: cx.counters.written_bytes,
-            ..Stats::of(&cx.store)
+            ..store
         }
     }
 
@@ -159,6 +177,11 @@ impl Node {
     /// Whether neither the log nor a checkpoint is being written.
     pub fn is_idle(&self) -> bool {
         self.cx.store.log.is_idle() && self.upkeep.checkpoint.is_idle()
+    }
+
+    /// Whether a round of compaction is in progress.
+    pub fn is_compacting(&self) -> bool {
+        self.upkeep.mover.compaction.is_at_work()
     }
 
     /// Panics if an invariant does not hold.

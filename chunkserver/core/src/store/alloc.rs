@@ -6,9 +6,11 @@ use common::limits::{BLOCK_BYTES, PIECE_BYTES_MAX, WRITE_BYTES_MAX};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Runs of at least this many blocks have space for the largest write.
-const ROOMY_BLOCKS: u32 = (WRITE_BYTES_MAX / BLOCK_BYTES) as u32;
+pub(crate) const ROOMY_BLOCKS: u32 = (WRITE_BYTES_MAX / BLOCK_BYTES) as u32;
 /// Runs of fewer blocks have no space for a full fragment.
-const PIECE_BLOCKS: u32 = (PIECE_BYTES_MAX / BLOCK_BYTES) as u32;
+pub(crate) const PIECE_BLOCKS: u32 = (PIECE_BYTES_MAX / BLOCK_BYTES) as u32;
+/// Number of blocks in a window.
+pub(crate) const WINDOW_BLOCKS: u32 = 4 * ROOMY_BLOCKS;
 
 /// Short writes first use up short runs if more than this part (one eighth) of all blocks is in such runs.
 /// Otherwise they get consecutive space, so that data written together stays together.
@@ -27,6 +29,30 @@ pub struct Blocks {
     pub count: u32,
 }
 
+impl Blocks {
+    /// The window of the first block.
+    pub(crate) fn window(self) -> Window {
+        Window { segment: self.segment, number: self.block / WINDOW_BLOCKS }
+    }
+
+    /// The run, cut at the borders of windows.
+    pub(crate) fn by_window(self) -> impl Iterator<Item = Blocks> {
+        let end = self.block + self.count;
+        (self.block / WINDOW_BLOCKS..end.div_ceil(WINDOW_BLOCKS)).map(move |number| {
+            let block = self.block.max(number * WINDOW_BLOCKS);
+            Blocks { block, count: end.min((number + 1) * WINDOW_BLOCKS) - block, ..self }
+        })
+    }
+}
+
+/// A part of a segment that compaction empties as a whole.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Window {
+    pub segment: u32,
+    /// Its position in the segment.
+    pub number: u32,
+}
+
 /// Free blocks, segment by segment.
 #[derive(Clone, Debug)]
 pub struct Alloc {
@@ -42,6 +68,10 @@ pub struct Alloc {
     roomy_blocks: u64,
     /// Free blocks in runs that are too short for a full fragment.
     short_blocks: u64,
+    /// Free blocks in holes (`is_hole`).
+    hole_blocks: u64,
+    /// The windows that compaction is emptying. New data goes there only if it finds no other space.
+    victims: BTreeSet<Window>,
     /// Where the last allocation ended. The next search starts there.
     rover: (u32, u32),
     /// Where the next search for a short run starts.
@@ -64,6 +94,8 @@ impl Alloc {
             free_blocks,
             roomy_blocks,
             short_blocks,
+            hole_blocks: 0,
+            victims: BTreeSet::new(),
             rover,
             short_rover,
             shared,
@@ -79,6 +111,44 @@ impl Alloc {
     /// Blocks of a segment that can hold data.
     fn data_blocks(&self) -> u32 {
         (self.segment_bytes / BLOCK_BYTES as u64) as u32 - self.head_blocks()
+    }
+
+    /// The blocks of a segment that can hold data.
+    pub(crate) fn data_of(&self, segment: u32) -> Blocks {
+        Blocks { segment, block: self.head_blocks(), count: self.data_blocks() }
+    }
+
+    /// Whether a free run is a hole: it is too short for the largest write, and data follows it. A rest at the end of a
+    /// segment is none, since large writes would leave it again.
+    pub(crate) fn is_hole(&self, run: Blocks) -> bool {
+        run.count < ROOMY_BLOCKS && u64::from(run.block + run.count) < self.segment_bytes / BLOCK_BYTES as u64
+    }
+
+    /// Free bytes in holes.
+    pub(crate) fn hole_bytes(&self) -> u64 {
+        self.hole_blocks * BLOCK_BYTES as u64
+    }
+
+    /// Compaction is emptying these windows, and no others.
+    pub(crate) fn set_victims(&mut self, victims: BTreeSet<Window>) {
+        self.victims = victims;
+    }
+
+    pub(crate) fn has_victims(&self) -> bool {
+        !self.victims.is_empty()
+    }
+
+    pub(crate) fn is_victim(&self, window: Window) -> bool {
+        self.victims.contains(&window)
+    }
+
+    fn touches_victim(&self, at: Blocks) -> bool {
+        self.has_victims() && at.by_window().any(|part| self.is_victim(part.window()))
+    }
+
+    /// Number of allocated segments without data.
+    pub(crate) fn empty_segments(&self) -> u32 {
+        self.empty.len() as u32
     }
 
     /// The segment to allocate next: a released one if there is any, or else a new one.
@@ -141,7 +211,7 @@ impl Alloc {
     /// Adds a free run.
     fn insert(&mut self, segment: u32, block: u32, count: u32) {
         self.free[segment as usize].insert(block, count);
-        self.count(count, 1);
+        self.count(Blocks { segment, block, count }, 1);
         if count == self.data_blocks() {
             self.empty.insert(segment);
         }
@@ -150,14 +220,15 @@ impl Alloc {
     /// Removes a free run, and returns its length.
     fn remove(&mut self, segment: u32, block: u32) -> Option<u32> {
         let count = self.free[segment as usize].remove(&block)?;
-        self.count(count, -1);
+        self.count(Blocks { segment, block, count }, -1);
         if count == self.data_blocks() {
             self.empty.remove(&segment);
         }
         Some(count)
     }
 
-    fn count(&mut self, count: u32, sign: i64) {
+    fn count(&mut self, run: Blocks, sign: i64) {
+        let count = run.count;
         let add = |blocks: &mut u64| {
             let sum = blocks.checked_add_signed(sign * i64::from(count));
             *blocks = sum.expect("free blocks were counted when they were added");
@@ -168,6 +239,9 @@ impl Alloc {
         }
         if count < PIECE_BLOCKS {
             add(&mut self.short_blocks);
+        }
+        if self.is_hole(run) {
+            add(&mut self.hole_blocks);
         }
     }
 
@@ -181,6 +255,25 @@ impl Alloc {
     /// short runs instead if there are many of them, or if `is_last` says that no more segments can be
     /// allocated.
     pub fn take(&mut self, count: u32, is_last: bool) -> Option<Blocks> {
+        let mut found = self.take_outside_victims(count, is_last);
+        if found.is_none() && self.has_victims() {
+            let victims = std::mem::take(&mut self.victims);
+            found = self.take_outside_victims(count, is_last);
+            self.victims = victims;
+        }
+        found
+    }
+
+    /// Whether `count` blocks do not fit behind the last allocation, and would leave a hole there that fragments can fill.
+    pub(crate) fn would_leave_hole(&self, count: u32) -> bool {
+        let (segment, block) = self.rover;
+        let rest = self.free.get(segment as usize).and_then(|runs| runs.get(&block));
+        rest.is_some_and(|&rest| {
+            (PIECE_BLOCKS..count).contains(&rest) && self.is_hole(Blocks { segment, block, count: rest })
+        })
+    }
+
+    fn take_outside_victims(&mut self, count: u32, is_last: bool) -> Option<Blocks> {
         let (short, there_are) = match is_last {
             // Leave runs that can hold a full fragment to the fragments.
             true => (PIECE_BLOCKS, self.short_blocks >= u64::from(count)),
@@ -201,7 +294,8 @@ impl Alloc {
                 (segment + step) % n
             };
             let from = if step == 0 { block } else { 0 };
-            let fits = self.free[seg as usize].range(from..).find(|(_, c)| **c >= count);
+            let is_spared = |block: u32| self.touches_victim(Blocks { segment: seg, block, count });
+            let fits = self.free[seg as usize].range(from..).find(|(b, c)| **c >= count && !is_spared(**b));
             if let Some(first) = fits.map(|(b, _)| *b) {
                 return Some(self.carve(seg, first, count));
             }
@@ -254,7 +348,8 @@ impl Alloc {
             match self.free[segment as usize].range(from..).next().map(|(b, c)| (*b, *c)) {
                 Some((block, len)) => {
                     from = block + len;
-                    if (count..short).contains(&len) {
+                    if (count..short).contains(&len) && !self.touches_victim(Blocks { segment, block, count })
+                    {
                         found = Some(Blocks { segment, block, count });
                         // Continue with the rest of this run the next time.
                         from = block + count;
@@ -269,17 +364,19 @@ impl Alloc {
         Some(at)
     }
 
+    /// Those of these blocks that are free, in order.
+    pub(crate) fn free_within(&self, at: Blocks) -> impl Iterator<Item = Blocks> {
+        let end = at.block + at.count;
+        let runs = self.free.get(at.segment as usize).into_iter().flat_map(move |free| {
+            free.range(..=at.block).next_back().into_iter().chain(free.range(at.block + 1..end))
+        });
+        let parts = runs.map(move |(block, count)| (at.block.max(*block), end.min(block + count)));
+        parts.filter(|(from, to)| from < to).map(move |(block, to)| Blocks { block, count: to - block, ..at })
+    }
+
     /// Allocates those of these blocks that are free.
     pub fn take_rest(&mut self, at: Blocks) -> Vec<Blocks> {
-        let Some(free) = self.free.get(at.segment as usize) else { return vec![] };
-        let end = at.block + at.count;
-        let before = free.range(..=at.block).next_back();
-        let runs = before.into_iter().chain(free.range(at.block + 1..end));
-        let parts = runs.map(|(block, count)| (at.block.max(*block), end.min(block + count)));
-        let rest: Vec<Blocks> = parts
-            .filter(|(from, to)| from < to)
-            .map(|(block, to)| Blocks { segment: at.segment, block, count: to - block })
-            .collect();
+        let rest: Vec<Blocks> = self.free_within(at).collect();
         for blocks in &rest {
             assert!(self.take_exactly(*blocks), "it is free");
         }
@@ -375,6 +472,8 @@ mod tests {
                 let sum = |least: u32| runs().filter(|c| **c >= least).map(|c| u64::from(*c)).sum::<u64>();
                 assert_eq!((alloc.free_blocks, alloc.roomy_blocks), (sum(1), sum(ROOMY_BLOCKS)));
                 assert_eq!(alloc.short_blocks, sum(1) - sum(PIECE_BLOCKS));
+                let holes = alloc.free_within(alloc.data_of(0)).filter(|run| alloc.is_hole(*run));
+                assert_eq!(alloc.hole_blocks, holes.map(|run| u64::from(run.count)).sum::<u64>());
                 assert!(alloc.roomy_bytes() == 0 || alloc.clone().take(ROOMY_BLOCKS, which % 2 == 0).is_some());
             }
         }

@@ -70,6 +70,8 @@ pub(super) struct Loaded {
     pub sequence: u64,
     /// Incarnation of the store that wrote it, or 0 if it does not say.
     by: u64,
+    /// Whether that checkpoint is a full one.
+    pub is_full: bool,
     /// Log position at which replay starts.
     pub position: u64,
     /// Number of extent segments.
@@ -184,6 +186,7 @@ impl Reader<'_, '_> {
                     Loaded {
                         sequence,
                         by,
+                        is_full: true,
                         position,
                         segments,
                         chunks,
@@ -195,7 +198,7 @@ impl Reader<'_, '_> {
                 }
                 (Some(before), Some(since)) if since == before.sequence && by == before.by => {
                     let (floors, of) = (BTreeMap::new(), ChunkHandle::HOLE);
-                    Loaded { sequence, position, segments, tombstones: floors, of, ..before }
+                    Loaded { sequence, is_full: false, position, segments, tombstones: floors, of, ..before }
                 }
                 // The file was rewritten from its start. What follows is left over from before.
                 (before, _) => return Ok(before.ok_or(0)),

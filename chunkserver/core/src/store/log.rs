@@ -164,6 +164,11 @@ impl<T> Log<T> {
         self.flight.as_ref().map_or(&[], |(tickets, _)| tickets)
     }
 
+    /// Tickets of the records that are in no batch yet.
+    pub fn waiting(&self) -> impl Iterator<Item = &T> {
+        self.queue.iter().map(|queued| &queued.ticket)
+    }
+
     /// Whether no record is queued or being written.
     pub fn is_idle(&self) -> bool {
         self.flight.is_none() && self.queue.is_empty()

@@ -12,6 +12,7 @@ pub mod log;
 mod page_versions;
 pub mod read;
 pub mod recover;
+pub(crate) mod reservation;
 pub mod state;
 
 use crate::io::{DiskDone, DiskKind, DiskOp, FileRef, Outbox, Output, Token};
@@ -163,8 +164,8 @@ pub enum OnWritten {
     Copied(CopyId, Blocks),
     /// Data that a checkpoint writes back from the log.
     WrittenBack(u64),
-    /// Data that a checkpoint defragments.
-    Defragmented,
+    /// Data that a checkpoint moves to other blocks.
+    Moved,
     /// A fragment of a strip or replica that a job builds for this chunk.
     Built(ChunkHandle, Blocks),
 }
@@ -248,6 +249,8 @@ pub struct Store {
     spare: Option<Time>,
     /// When the file system last refused a new segment; `None` if there has been space since then.
     full: Option<Time>,
+    /// Number of further segments for which the file system had space when it was last asked.
+    segments_on_disk: u32,
     failed: Option<String>,
 }
 
@@ -273,6 +276,7 @@ impl Store {
             resizing: false,
             spare: None,
             full: None,
+            segments_on_disk: u32::MAX,
             failed: None,
         }
     }
@@ -313,7 +317,7 @@ impl Store {
 
     /// Free bytes without the reserve for admitted writes. The reserve is kept from the first segment on: it
     /// is too late for that once the file system is full.
-    fn free_for_new(&self) -> u64 {
+    pub(crate) fn free_for_new(&self) -> u64 {
         self.alloc.free_bytes().saturating_sub(self.kept())
     }
 
@@ -322,6 +326,33 @@ impl Store {
     pub fn room(&self) -> (u64, u32) {
         let left = self.config.segments_max.saturating_sub(self.alloc.present());
         (self.alloc.roomy_bytes().min(self.free_for_new()), left)
+    }
+
+    /// Free bytes in holes, as far as they would add to the room if they were in long runs.
+    pub fn stranded_bytes(&self) -> u64 {
+        self.alloc.hole_bytes().min(self.free_for_new() - self.room().0)
+    }
+
+    /// Free bytes for new data in runs of any length, and in the segments that can still be allocated.
+    pub(crate) fn all_free_bytes(&self) -> u64 {
+        let further = if self.is_full() { 0 } else { self.room().1.min(self.segments_on_disk) };
+        self.free_for_new().saturating_add(self.config.extent_segment_bytes.saturating_mul(further.into()))
+    }
+
+    /// The file system has space for this many further segments.
+    pub(crate) fn set_segments_on_disk(&mut self, segments: u32) {
+        self.segments_on_disk = segments;
+    }
+
+    /// How many more segments the store would give back if they were empty. They count from half of `release_ms` on, so
+    /// that there is time to empty them.
+    pub(crate) fn surplus_segments(&self, now: Time) -> u32 {
+        if self.spare.is_none_or(|since| now.since(since) < Span::from_ms(self.config.release_ms / 2)) {
+            return 0;
+        }
+        let len = self.config.extent_segment_bytes;
+        let surplus = self.alloc.roomy_bytes().saturating_sub(self.kept() + len) / len;
+        (surplus as u32).saturating_sub(self.alloc.empty_segments())
     }
 
     fn kept(&self) -> u64 {
@@ -343,14 +374,37 @@ impl Store {
         if self.is_full() && !self.fits(bytes, sort) { Err(Code::DiskFull) } else { Ok(()) }
     }
 
-    /// Allocates a run of blocks for `bytes`. `Busy` means that another segment is being allocated.
+    /// Allocates a run of blocks for `bytes`. `Busy` means that another segment is being allocated, or that compaction
+    /// is making space.
     pub fn take(&mut self, bytes: u32, sort: SpaceClass) -> Result<Blocks, Code> {
-        let none = if self.is_full() { Code::DiskFull } else { Code::Busy };
+        let none = if self.is_full() && !self.alloc.has_victims() { Code::DiskFull } else { Code::Busy };
         if !self.fits(bytes, sort) {
             return Err(none);
         }
         let is_last = self.is_full();
         self.alloc.take(bytes.div_ceil(BLOCK_BYTES as u32), is_last).ok_or(none)
+    }
+
+    /// Allocates one run for new data of several fragments. `None` if they should get their blocks one by one: there is no
+    /// such run, or they can use up the rest of the current one.
+    pub(crate) fn take_together(&mut self, bytes: u32) -> Option<Blocks> {
+        if self.alloc.would_leave_hole(bytes.div_ceil(BLOCK_BYTES as u32)) {
+            return None;
+        }
+        self.take(bytes, SpaceClass::Normal).ok()
+    }
+
+    /// Allocates just these blocks. Returns false if some are in use, or belong to the reserve.
+    pub(crate) fn take_exactly(&mut self, at: Blocks) -> bool {
+        self.fits(at.count * BLOCK_BYTES as u32, SpaceClass::Normal) && self.alloc.take_exactly(at)
+    }
+
+    /// The chunks whose `Install` record waits for a batch. A checkpoint would lie before that record.
+    pub(crate) fn installing(&self) -> impl Iterator<Item = ChunkHandle> {
+        self.log.waiting().filter_map(|ticket| match ticket {
+            OnDurable::Installed(CopyId { handle, .. }, _) | OnDurable::Built(handle, ..) => Some(*handle),
+            _ => None,
+        })
     }
 
     /// Replaces the references to the blocks `held` by references to `wanted`. Additional references are
@@ -605,12 +659,11 @@ impl Store {
         // At least one segment's worth of space stays free. A new segment is allocated only below half of
         // that, so the store does not allocate and release in turn.
         let len = self.config.extent_segment_bytes;
-        let segment = self.alloc.last_empty().filter(|_| self.alloc.roomy_bytes() >= self.kept() + 2 * len);
-        let since = segment.map(|_| self.spare.unwrap_or(now));
+        let since = (self.alloc.roomy_bytes() >= self.kept() + 2 * len).then(|| self.spare.unwrap_or(now));
         self.spare = since;
         let is_due = since.is_some_and(|since| now.since(since) >= Span::from_ms(self.config.release_ms));
         let is_used = |segment: &u32| self.resizing || self.crcs.is_writing(*segment);
-        if let Some(segment) = segment.filter(|segment| is_due && !is_used(segment)) {
+        if let Some(segment) = self.alloc.last_empty().filter(|segment| is_due && !is_used(segment)) {
             self.alloc.hollow_out(segment);
             // Their pages would need new space, and a full disk has none.
             self.crcs.forget(segment);

@@ -98,3 +98,19 @@ fn short_writes_reuse_the_blocks_that_they_free() {
     let segments = store.alloc.segments();
     assert!(segments <= 12, "{segments} segments for what fills 9");
 }
+
+/// Two strips are built at the same time, and one of them is deleted.
+#[test]
+fn data_that_arrives_in_fragments_leaves_long_runs() {
+    let (mut store, piece) = (store(1), common::limits::PIECE_BYTES_MAX as u32);
+    settle(&mut store, Time(0), true);
+    let (mut strips, mut deleted) = ([(); 2].map(|()| reservation::Reservation::default()), vec![]);
+    for left in (2..=16).rev().map(|pieces| pieces * piece) {
+        deleted.push(strips[0].take(piece, left, &mut store).expect("there is space"));
+        strips[1].take(piece, left, &mut store).expect("there is space");
+    }
+    // The first one ends before its last fragment.
+    strips[0].release(&mut store);
+    store.free(deleted);
+    assert_eq!((store.alloc.hole_bytes(), store.used_bytes()), (0, 16 * u64::from(piece)));
+}

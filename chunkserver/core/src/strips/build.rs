@@ -12,8 +12,9 @@ use crate::replica::Chunk;
 use crate::store::alloc::Blocks;
 use crate::store::format::{Record, RecordPlace, Run};
 use crate::store::read::{ReadResult, lost_block, parts_of};
+use crate::store::reservation::Reservation;
 use crate::store::state::ChunkState;
-use crate::store::{OnDurable, OnWritten, SpaceClass};
+use crate::store::{OnDurable, OnWritten};
 use bytes::Bytes;
 use common::checksum::Crc64;
 use common::limits::PIECE_BYTES_MAX;
@@ -53,6 +54,7 @@ pub(super) struct Build {
     /// What has been written so far, with the handle of the strip or chunk and the epoch of the job.
     state: ChunkState,
     runs: Vec<Run>,
+    reservation: Reservation,
     source: BuildSource,
     is_urgent: bool,
     label: Option<Label>,
@@ -80,6 +82,7 @@ impl Build {
         Build {
             state: ChunkState::new(config),
             runs: vec![],
+            reservation: Reservation::default(),
             source,
             is_urgent,
             label: None,
@@ -192,7 +195,8 @@ impl Build {
         let len = self.next_range(label).1.min(range.len);
         let is_left_out = is_lost && !self.id().0.is_strip() && self.lost_blocks.len() < LOST_BLOCKS_MAX;
         let read = if is_left_out { Ok(lost_block(len)) } else { result.map(|parts| parts.wanted(range)) };
-        let fetched = read.and_then(|read| Ok((read, env.cx.store.take(len, SpaceClass::Normal)?)));
+        let left = self.state.length - self.verified;
+        let fetched = read.and_then(|read| Ok((read, self.reservation.take(len, left, &mut env.cx.store)?)));
         let ((mut piece, mut data), blocks) = match (fetched, &self.source) {
             (Ok(fetched), _) => fetched,
             // These last, and other jobs would wait for this one.
@@ -304,6 +308,7 @@ impl Build {
             // This store has not heard yet that the chunk was coded.
             chunks.remove_replica(ReplicaRemoval { handle, epoch, discard: false }, OnDurable::None, cx);
         }
+        self.reservation.release(&mut cx.store);
         // A replica serves nothing until an epoch names it.
         self.state.removed = !handle.is_strip();
         let freed = chunks.get(handle).map_or(vec![], |old| old.state.blocks());
@@ -328,6 +333,7 @@ impl Build {
 
     /// Frees the blocks, unless the record is in the log. Those that are being written are freed when that has ended.
     pub fn free_blocks(&mut self, cx: &mut Context) {
+        self.reservation.release(&mut cx.store);
         if matches!(self.step, Step::Writing(_)) {
             self.runs.pop();
         }

@@ -23,6 +23,7 @@ use crate::store::format::{
 };
 use crate::store::state::ChunkState;
 use crate::upkeep::defrag::Defrag;
+use crate::upkeep::mover::Mover;
 use crate::upkeep::write_back::{OPS_MAX, WriteBack};
 use common::limits::BLOCK_BYTES;
 use common::{ChunkHandle, Epoch, Mutant, Span, Time};
@@ -37,6 +38,9 @@ const DUE_EIGHTHS: u64 = 2;
 const QUIET_MS: u64 = 5000;
 /// Minimum number of bytes in the log for that.
 const QUIET_BYTES: u64 = 1024 * 1024;
+/// A checkpoint for the compaction writes back at full speed if less than this part of the ring is in use. Otherwise
+/// clients come first, which can take seconds.
+const UNPACED_PARTS: u64 = 32;
 /// Maximum number of tombstones in one entry.
 const TOMBSTONES_PER_ENTRY: usize = 4096;
 
@@ -50,8 +54,8 @@ enum CheckpointPhase {
         with_checkpoint: bool,
         paced: bool,
     },
-    /// Fragmented data is moved.
-    Defragmenting,
+    /// Data is moved to other blocks.
+    Moving,
     Pages {
         todo: Vec<PageKey>,
         left: usize,
@@ -139,26 +143,33 @@ impl Checkpoint {
     }
 
     /// Starts a write-back, and a checkpoint with it, if that is due. Returns whether it did.
-    fn begin(&mut self, defrag: &mut Defrag, chunks: &Chunks, cx: &Context) -> bool {
-        let is_quiet = self.is_quiet(defrag, cx);
-        let is_due = cx.store.log.used() > cx.store.log.capacity() / 8 * DUE_EIGHTHS
-            || cx.tombstones.are_many()
-            || defrag.is_overdue(cx.now);
-        let with_checkpoint = is_quiet || is_due || self.wanted.is_some();
+    fn begin(&mut self, mover: &mut Mover, chunks: &Chunks, cx: &mut Context) -> bool {
+        let is_quiet = self.is_quiet(&mover.defrag, cx);
+        let is_long = cx.store.log.used() > cx.store.log.capacity() / 8 * DUE_EIGHTHS;
+        let compacts =
+            !is_long && self.wanted.is_none() && mover.compaction.advance(mover.holds_blocks(), chunks, cx);
+        let is_due = is_long || cx.tombstones.are_many() || mover.is_overdue(cx.now);
+        let with_checkpoint = is_quiet || is_due || compacts || self.wanted.is_some();
         if !with_checkpoint && !self.write_back.is_due(cx) {
             return false;
         }
         self.write_back.begin(cx);
-        let inline = chunks_to_write_back(defrag, chunks);
-        let paced = !is_quiet && self.wanted.is_none();
+        let inline = chunks_to_write_back(&mut mover.defrag, chunks);
+        let paced = !is_quiet && self.wanted.is_none() && (!compacts || is_much(&inline, cx));
         if with_checkpoint {
-            match self.wanted.take().unwrap_or(is_quiet || defrag.is_light(cx.now)) {
-                true => defrag.begin(chunks, cx),
-                false => defrag.skip(cx.now),
+            if self.wanted == Some(false) {
+                mover.stop();
+            }
+            match self.wanted.take().unwrap_or(!compacts && (is_quiet || mover.defrag.is_light(cx.now))) {
+                true => mover.begin_defragmentation(chunks, cx),
+                false => mover.defrag.skip(cx.now),
+            }
+            if compacts {
+                mover.begin_compaction();
             }
             // Even if nothing was logged since the last checkpoint, there may be data to write back:
             // writes that were not committed then may be by now, and a commit need not be logged.
-            if inline.is_empty() && !cx.store.log_moved() && !defrag.has_work() {
+            if inline.is_empty() && !cx.store.log_moved() && !mover.has_work() {
                 return false;
             }
         }
@@ -168,14 +179,14 @@ impl Checkpoint {
     }
 
     /// Starts a checkpoint when one is due, and continues the current one.
-    pub fn drive(&mut self, defrag: &mut Defrag, chunks: &mut Chunks, cx: &mut Context) {
+    pub fn drive(&mut self, mover: &mut Mover, chunks: &mut Chunks, cx: &mut Context) {
         if cx.store.failed().is_some() {
             return;
         }
         loop {
             match &mut self.phase {
                 CheckpointPhase::Idle => {
-                    if !self.begin(defrag, chunks, cx) {
+                    if !self.begin(mover, chunks, cx) {
                         return;
                     }
                 }
@@ -183,17 +194,22 @@ impl Checkpoint {
                     match self.write_back.drive(paced && self.wanted.is_none(), chunks, cx) {
                         false => return,
                         true if !with_checkpoint => self.phase = CheckpointPhase::Idle,
-                        true if defrag.has_chunks() => self.phase = CheckpointPhase::Defragmenting,
-                        true => self.freeze_content(defrag, chunks, cx),
+                        true if mover.has_moves() => self.phase = CheckpointPhase::Moving,
+                        true => self.freeze_content(mover, chunks, cx),
                     }
                 }
-                CheckpointPhase::Defragmenting => {
-                    if !defrag.drive(chunks, cx) {
+                CheckpointPhase::Moving => {
+                    if !mover.drive(chunks, cx) {
                         return;
                     }
                     // Clients may have written in the meantime.
-                    self.write_back.set_chunks(chunks_to_write_back(defrag, chunks));
-                    self.phase = CheckpointPhase::WritingBack { with_checkpoint: true, paced: false };
+                    let inline = chunks_to_write_back(&mut mover.defrag, chunks);
+                    let paced = mover.compaction.is_at_work() && is_much(&inline, cx);
+                    if paced {
+                        self.write_back.begin(cx);
+                    }
+                    self.write_back.set_chunks(inline);
+                    self.phase = CheckpointPhase::WritingBack { with_checkpoint: true, paced };
                 }
                 CheckpointPhase::Pages { todo, left } => {
                     if *left == 0 && Mutant::PagesUnsynced.on() {
@@ -254,16 +270,16 @@ impl Checkpoint {
     }
 
     /// Step 2: freezes the content of the checkpoint.
-    fn freeze_content(&mut self, defrag: &Defrag, chunks: &mut Chunks, cx: &mut Context) {
+    fn freeze_content(&mut self, mover: &Mover, chunks: &mut Chunks, cx: &mut Context) {
         let todo = cx.store.crcs.freeze();
         let (queued, in_batches) = cx.store.log.records();
         cx.tombstones.prune(queued, in_batches, |handle| chunks.contains(handle));
         let file = self.file();
         // The log can be replayed from any checkpoint in a file, but it does not say which blocks
-        // defragmentation has given up. These may be reused only when no checkpoint refers to them, or
+        // the mover has given up. These may be reused only when no checkpoint refers to them, or
         // recovery could go back to such a one if newer ones are damaged. So write a full checkpoint, which
         // replaces the file.
-        let after = self.written[file].filter(|w| !w.is_long() && !defrag.holds_blocks());
+        let after = self.written[file].filter(|w| !w.is_long() && !mover.holds_blocks());
         chunks.freeze(file, after.is_none());
         self.position = cx.store.log.head();
         self.push(&CheckpointEntry::Head {
@@ -294,7 +310,7 @@ impl Checkpoint {
         cx.store.checkpoint_write(FileRef::Extents(key.0), offset, data, &mut cx.out);
     }
 
-    pub fn on_done(&mut self, done: CheckpointDone, defrag: &mut Defrag, cx: &mut Context) {
+    pub fn on_done(&mut self, done: CheckpointDone, mover: &mut Mover, cx: &mut Context) {
         match (done, &mut self.phase) {
             (CheckpointDone::PageRead(key, Some(page)), _) => self.write_page(key, &page, cx),
             (CheckpointDone::PageRead(key, None), CheckpointPhase::Pages { left, .. }) => {
@@ -328,7 +344,7 @@ impl Checkpoint {
                 self.written[file] = Some(Written::after(after, sequence, next_block));
                 self.sequence = sequence;
                 cx.store.checkpoint_counts(self.position);
-                let free = defrag.checkpoint_counts(cx.now);
+                let free = mover.checkpoint_counts(cx.now);
                 cx.store.free(free);
                 self.phase = CheckpointPhase::Idle;
             }
@@ -367,6 +383,11 @@ impl Checkpoint {
         let offset = index as u64 * CHECKPOINT_BLOCK_BYTES as u64;
         cx.store.checkpoint_write(file, offset, block.into(), &mut cx.out);
     }
+}
+
+/// Whether these chunks may have much data to write back.
+fn is_much(inline: &VecDeque<ChunkHandle>, cx: &Context) -> bool {
+    !inline.is_empty() && cx.store.log.used() > cx.store.log.capacity() / UNPACED_PARTS
 }
 
 /// The chunks with data that must be written back. Only chunks that have changed can have such data, or

@@ -1,7 +1,9 @@
-//! Tests of disks that are full of deleted files.
+//! Tests of disks that are full of deleted files, or of the holes that these have left.
 
 use crate::faults::health::problems;
+use crate::faults::metrics::get;
 use crate::support::test_cluster::TestCluster;
+use crate::support::wait::{ensure, within};
 use common::limits::CLIENT_DEADLINE_MS;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -53,5 +55,58 @@ fn a_writer_waits_for_the_space_of_deleted_files() {
         write(b"/d/second").await
     };
     c.runtime.block_on(done).unwrap();
+    c.cluster.stop_all().unwrap();
+}
+
+/// Every second one of many small files is deleted, and the chunkserver is killed while it compacts.
+#[test]
+fn a_large_file_fits_where_small_ones_were_deleted() {
+    let mut c = TestCluster::start_with(1, 1, "capacity_bytes = 134217728\n");
+    c.ok(&["admin", "policy", "/", "--replication", "1", "--chunk-mib", "4"]);
+    let http = c.cluster.chunkserver_config("cs1").unwrap().http.unwrap();
+    let metric = |series: &str| {
+        let (_, page) = get(&http, "/metrics")?;
+        page.lines()
+            .find_map(|line| line.strip_prefix(series)?.trim().parse::<f64>().ok())
+            .map(|n| n as usize)
+    };
+    let content = |n: usize, len: usize| {
+        (0..len.div_ceil(8)).flat_map(|at| [n as u32, at as u32]).flat_map(u32::to_le_bytes).collect()
+    };
+    let small = |n: usize| -> Vec<u8> { content(n, 100_000 + n * 7919 % 200_000) };
+    let put = async |path: &str, data: &[u8]| {
+        c.client.create(path.as_bytes(), true).await?;
+        let file = client::OpenFile::new(&c.client, &c.client.stat_with_layout(path.as_bytes()).await?);
+        for (part, at) in data.chunks(MIB).zip((0..).step_by(MIB)) {
+            file.write(at, part).await?;
+        }
+        file.sync().await
+    };
+    const FILES: usize = 520;
+    const LIMIT: Duration = Duration::from_secs(120);
+    for n in 0..FILES {
+        c.runtime.block_on(put(&format!("/{n}"), &small(n))).unwrap();
+    }
+    let deleted: usize = (0..FILES).step_by(2).map(|n| small(n).len()).sum();
+    let paths = (0..FILES).step_by(2).map(|n| format!("/{n}"));
+    c.ok(&["rm".to_owned()].into_iter().chain(paths).collect::<Vec<_>>());
+    c.ok(&["admin", "empty-trash"]);
+    within(LIMIT, || {
+        let moved = metric(r#"cairn_store_moved_bytes_total{store="s1",reason="compaction"}"#);
+        ensure(moved > Some(0), || "the store does not compact".into())
+    });
+    c.cluster.kill("cs1").unwrap();
+    c.cluster.start("cs1").unwrap();
+    let large: Vec<u8> = content(FILES, deleted);
+    within(LIMIT, || {
+        let space = c.runtime.block_on(c.client.space(b"/")).map_err(|error| error.to_string())?;
+        let free = space.map_or(0, |space| space.free);
+        ensure(free >= deleted as u64, || format!("{free} bytes are free, and {deleted} were deleted"))
+    });
+    c.runtime.block_on(put("/large", &large)).unwrap();
+    assert!(c.ok(&["cat", "/large"]) == large);
+    let kept = (1..FILES).step_by(2);
+    let cat: Vec<_> = ["cat".to_owned()].into_iter().chain(kept.clone().map(|n| format!("/{n}"))).collect();
+    assert!(c.ok(&cat) == kept.flat_map(small).collect::<Vec<_>>());
     c.cluster.stop_all().unwrap();
 }

@@ -17,8 +17,9 @@ use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
 /// These stay as they are, or need a fault that other tests (`rare_problems`, `stores`) or drills (`disk-slow`) inject,
-/// or change only for a moment. Those of erasure coding need more servers (`erasure_reports`).
-const NOT_MOVED: [&str; 16] = [
+/// or change only for a moment. Those of erasure coding need more servers (`erasure_reports`), and those of
+/// compaction a full disk (`full_disks`).
+const NOT_MOVED: [&str; 18] = [
     "cairn_cluster_coded_chunks",
     "cairn_cluster_coded_bytes",
     "cairn_cluster_coded_stored_bytes",
@@ -35,6 +36,8 @@ const NOT_MOVED: [&str; 16] = [
     "cairn_store_capacity_bytes",
     "cairn_store_disk_oldest_seconds",
     "cairn_store_staged_bytes",
+    "cairn_store_moved_bytes_total",
+    "cairn_store_stranded_bytes",
 ];
 /// Time limit for all others to move, on a busy machine.
 const LIMIT: Duration = Duration::from_secs(120);

@@ -1,0 +1,292 @@
+//! Compaction. Deleted small files leave holes: free runs that are too short for a large write, and so do not count as
+//! capacity. And a little data keeps a whole segment from giving its space back. Compaction empties such places.
+//!
+//! It works in rounds, and only while the allocator's counters say that there is enough to gain:
+//! 1. Survey the free runs, and choose victims and destinations (`survey.rs`). New data avoids the victims from then on.
+//! 2. Scan the index for the extents in the victims (`holders.rs`).
+//! 3. Let checkpoints move these (`mover.rs`).
+//! 4. Ask for checkpoints until none refers to the old blocks, which frees them.
+//!
+//! All of its state is in memory. After a crash, the store begins a new round if it still needs one.
+
+mod holders;
+mod survey;
+
+pub(super) use holders::LiveRun;
+
+use crate::chunks::Chunks;
+use crate::context::{Context, Timer};
+use crate::store::alloc::Blocks;
+use crate::upkeep::mover::AGAIN;
+use common::limits::{BLOCK_BYTES, PIECE_BYTES_MAX, WRITE_BYTES_MAX};
+use common::{Span, Time};
+use holders::Holders;
+use std::collections::{BTreeSet, VecDeque};
+use survey::{Goal, Plan, Survey};
+
+/// Fewer stranded bytes than this are not worth two checkpoints.
+const STRANDED_BYTES_MIN: u64 = 4 << 20;
+/// A round begins if more than this part of all free space is stranded: a sixteenth, or a quarter while clients write. It
+/// aims at half of that.
+const STRANDED_PARTS: u64 = 16;
+const STRANDED_PARTS_BUSY: u64 = 4;
+/// Clients that write more than this many bytes per second keep the store busy.
+const BUSY_BYTES_PER_S: u64 = 1 << 20;
+/// While there is something to gain, the store looks this often at what clients do. It also waits so long after a
+/// checkpoint that had to end soon, since a copy or the end of the process waits for a time without one.
+const LOOK_EVERY: Span = Span::from_ms(1000);
+/// A round waits while the use falls by more than this part of the stranded bytes between two looks, since it would move
+/// data that is about to be deleted. It waits at most `DELETIONS_AWAITED`.
+const DELETED_PARTS: u64 = 32;
+const DELETIONS_AWAITED: Span = Span::from_ms(20_000);
+/// Pause between two steps of a survey or scan.
+const STEP_PAUSE: Span = Span::from_ms(1);
+/// Pause after a round, in which reads of the old blocks end, so that these are free.
+const ROUND_PAUSE: Span = Span::from_ms(100);
+/// Maximum number of blocks that one disk operation writes.
+const BATCH_BLOCKS_MAX: u32 = (PIECE_BYTES_MAX / BLOCK_BYTES) as u32;
+
+/// The store at a time when it had something to gain.
+#[derive(Clone, Copy, Debug)]
+struct Look {
+    at: Time,
+    /// Since when it has had that.
+    since: Time,
+    used_bytes: u64,
+    written_bytes: u64,
+}
+
+/// A round for a goal that achieved little or nothing.
+#[derive(Clone, Copy, Debug)]
+struct Setback {
+    goal: Goal,
+    at: Time,
+}
+
+impl Setback {
+    /// Whether a round for this goal would only repeat it: little time has passed, and little has changed.
+    fn discourages(&self, goal: Goal, now: Time) -> bool {
+        let is_same = match (self.goal, goal) {
+            (Goal::JoinHoles { stranded: before, .. }, Goal::JoinHoles { stranded, .. }) => {
+                before.abs_diff(stranded) < (before / 8).max(WRITE_BYTES_MAX as u64)
+            }
+            (before, goal) => before == goal,
+        };
+        is_same && now.since(self.at) < AGAIN
+    }
+}
+
+/// A round whose victims are chosen.
+#[derive(Clone, Debug)]
+struct Round {
+    goal: Goal,
+    /// Where the data goes, in this order. Others may have taken some of these blocks since the survey.
+    destinations: VecDeque<Blocks>,
+    holders: Holders,
+    /// Blocks that were in use in the victims, and blocks that were moved.
+    live: u64,
+    moved: u64,
+}
+
+impl Round {
+    /// The next free blocks for a batch.
+    fn next_room(&mut self, cx: &Context) -> Option<Blocks> {
+        loop {
+            if let Some(free) = cx.store.alloc.free_within(*self.destinations.front()?).next() {
+                return Some(Blocks { count: free.count.min(BATCH_BLOCKS_MAX), ..free });
+            }
+            self.destinations.pop_front();
+        }
+    }
+
+    /// The next data to move, and the blocks that were allocated for it. `None` if data or space is at its end.
+    fn next_runs(&mut self, chunks: &Chunks, cx: &mut Context) -> Option<(Vec<LiveRun>, Blocks)> {
+        let free = self.next_room(cx)?;
+        // The log would bring the old places of these chunks back: it has, or will get, a record with all their extents.
+        let pinned: BTreeSet<_> = cx.store.installing().chain(cx.lists.copy_bases.iter().copied()).collect();
+        let (mut runs, mut count) = (vec![], 0);
+        while count < free.count
+            && let Some(run) = self.holders.next_run(free.count - count, &pinned, chunks, &cx.store.alloc)
+        {
+            count += run.bytes().div_ceil(BLOCK_BYTES as u32);
+            runs.push(run);
+        }
+        let room = Blocks { count, ..free };
+        (count > 0 && cx.store.take_exactly(room)).then_some((runs, room))
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+enum Phase {
+    #[default]
+    Idle,
+    Surveying(Box<Survey>),
+    Scanning(Round),
+    Moving(Round),
+    Freeing,
+}
+
+/// The state of the compaction.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Compaction {
+    phase: Phase,
+    /// Nothing happens before this time.
+    next: Time,
+    /// The last look, as long as there is something to gain.
+    look: Option<Look>,
+    /// At most one for each kind of goal.
+    setbacks: Vec<Setback>,
+    /// Bytes of the old blocks that the present checkpoint gives up, and of those that the last one gave up.
+    given_up_bytes: u64,
+    of_older_bytes: u64,
+    /// Somebody waits for the end of the checkpoints.
+    is_interrupted: bool,
+}
+
+impl Compaction {
+    /// Begins a round whatever it gains, unless one is in progress.
+    pub fn force(&mut self, cx: &Context) {
+        if !self.is_at_work() {
+            self.phase = Phase::Surveying(Box::new(Survey::new(Goal::Any, &cx.store)));
+            self.next = cx.now;
+        }
+    }
+
+    /// Whether a round is in progress.
+    pub fn is_at_work(&self) -> bool {
+        !matches!(self.phase, Phase::Idle)
+    }
+
+    /// Makes a pause after the next checkpoint.
+    pub(super) fn interrupt(&mut self) {
+        self.is_interrupted = self.is_at_work();
+    }
+
+    /// Bytes of old blocks that are free within two checkpoints.
+    pub fn freeing_bytes(&self) -> u64 {
+        self.given_up_bytes + self.of_older_bytes
+    }
+
+    pub(super) fn checkpoint_counts(&mut self, now: Time) {
+        self.of_older_bytes = std::mem::take(&mut self.given_up_bytes);
+        if std::mem::take(&mut self.is_interrupted) {
+            self.next = now + LOOK_EVERY;
+        }
+    }
+
+    pub(super) fn has_moves(&self) -> bool {
+        matches!(self.phase, Phase::Moving(_))
+    }
+
+    /// Does what is due between two checkpoints. Returns whether it needs another one. `holds_blocks` says whether old
+    /// blocks wait for that.
+    pub(super) fn advance(&mut self, holds_blocks: bool, chunks: &Chunks, cx: &mut Context) -> bool {
+        if cx.now >= self.next {
+            self.phase = match std::mem::take(&mut self.phase) {
+                Phase::Idle => {
+                    let survey = self.look(cx).map(|goal| Box::new(Survey::new(goal, &cx.store)));
+                    survey.map_or(Phase::Idle, Phase::Surveying)
+                }
+                Phase::Surveying(survey) => self.survey(survey, cx),
+                Phase::Scanning(mut round) => {
+                    self.next = cx.now + STEP_PAUSE;
+                    match round.holders.scan(chunks, &cx.store.alloc) {
+                        true => Phase::Moving(round),
+                        false => Phase::Scanning(round),
+                    }
+                }
+                Phase::Freeing if !holds_blocks => {
+                    cx.store.alloc.set_victims(BTreeSet::new());
+                    self.next = cx.now + ROUND_PAUSE;
+                    Phase::Idle
+                }
+                phase @ (Phase::Moving(_) | Phase::Freeing) => {
+                    self.phase = phase;
+                    return true;
+                }
+            };
+        }
+        if self.next > cx.now {
+            cx.timers.set(self.next, Timer::Move);
+        }
+        false
+    }
+
+    /// The goal for a round, if one is due. Without something to gain, this only compares a few counters.
+    fn look(&mut self, cx: &Context) -> Option<Goal> {
+        let (store, now) = (&cx.store, cx.now);
+        let (stranded, free) = (store.stranded_bytes(), store.all_free_bytes());
+        let join_holes = |parts: u64| {
+            let is_due = stranded >= STRANDED_BYTES_MIN && stranded > free / parts;
+            is_due.then(|| Goal::JoinHoles { stranded, bytes: stranded - free / parts / 2 })
+        };
+        let surplus = store.surplus_segments(now);
+        let empty_segments = (surplus > 0).then_some(Goal::EmptySegments(surplus));
+        if join_holes(STRANDED_PARTS).or(empty_segments).is_none() {
+            self.look = None;
+            return None;
+        }
+        let (used_bytes, written_bytes) = (store.used_bytes(), cx.counters.written_bytes);
+        let since = self.look.map_or(now, |look| look.since);
+        let before = self.look.replace(Look { at: now, since, used_bytes, written_bytes });
+        self.next = now + LOOK_EVERY;
+        let before = before?;
+        let deleted = before.used_bytes.saturating_sub(used_bytes);
+        if deleted > stranded / DELETED_PARTS && now.since(since) < DELETIONS_AWAITED {
+            return None;
+        }
+        let elapsed_ms = now.since(before.at).0 / Span::from_ms(1).0;
+        let goals = match written_bytes - before.written_bytes > BUSY_BYTES_PER_S * elapsed_ms / 1000 {
+            true => [join_holes(STRANDED_PARTS_BUSY), None],
+            false => [join_holes(STRANDED_PARTS), empty_segments],
+        };
+        let is_promising = |goal: &Goal| !self.setbacks.iter().any(|last| last.discourages(*goal, now));
+        let goal = goals.into_iter().flatten().find(is_promising)?;
+        self.next = now + STEP_PAUSE;
+        Some(goal)
+    }
+
+    fn survey(&mut self, mut survey: Box<Survey>, cx: &mut Context) -> Phase {
+        self.next = cx.now + STEP_PAUSE;
+        if !survey.advance(&cx.store.alloc) {
+            return Phase::Surveying(survey);
+        }
+        let goal = survey.goal();
+        let Some(Plan { victims, destinations, live }) = survey.plan() else {
+            self.note_setback(goal, cx.now);
+            self.next = cx.now + LOOK_EVERY;
+            return Phase::Idle;
+        };
+        cx.store.alloc.set_victims(victims);
+        Phase::Scanning(Round { goal, destinations, holders: Holders::default(), live, moved: 0 })
+    }
+
+    fn note_setback(&mut self, goal: Goal, at: Time) {
+        self.setbacks.retain(|last| std::mem::discriminant(&last.goal) != std::mem::discriminant(&goal));
+        self.setbacks.push(Setback { goal, at });
+    }
+
+    /// The next data to move, and the blocks that were allocated for it. `None` ends the moves of the round.
+    pub(super) fn next_runs(&mut self, chunks: &Chunks, cx: &mut Context) -> Option<(Vec<LiveRun>, Blocks)> {
+        let Phase::Moving(round) = &mut self.phase else { return None };
+        let runs = round.next_runs(chunks, cx);
+        if runs.is_none() {
+            let Round { goal, live, moved, .. } = *round;
+            if moved * 2 < live {
+                self.note_setback(goal, cx.now);
+            }
+            self.phase = Phase::Freeing;
+        }
+        runs
+    }
+
+    /// The index refers to this many new blocks.
+    pub(super) fn on_moved(&mut self, blocks: u32, cx: &mut Context) {
+        let bytes = u64::from(blocks) * BLOCK_BYTES as u64;
+        cx.counters.compacted_bytes += bytes;
+        self.given_up_bytes += bytes;
+        if let Phase::Moving(round) = &mut self.phase {
+            round.moved += u64::from(blocks);
+        }
+    }
+}

@@ -1,0 +1,221 @@
+//! Chooses the victims of a round of compaction, and the destinations for their data.
+//!
+//! Victims are the windows with the least data for each block in holes, or the emptiest segments. Their data goes into
+//! large holes first: that uses up holes without moving anything else. The rest is packed into long runs. Small holes would
+//! cut the data into many extents, so they serve only a store that has too few long runs to begin with.
+
+use crate::store::Store;
+use crate::store::alloc::{Alloc, Blocks, PIECE_BLOCKS, ROOMY_BLOCKS, WINDOW_BLOCKS, Window};
+use crate::upkeep::mover::BYTES_MAX;
+use common::limits::BLOCK_BYTES;
+use std::collections::{BTreeSet, VecDeque};
+
+const BLOCK: u64 = BLOCK_BYTES as u64;
+/// Maximum number of blocks that a round moves.
+const MOVED_BLOCKS_MAX: u64 = BYTES_MAX / BLOCK;
+/// A window is no victim if it has more than this many blocks of data for each block in holes.
+const COST_MAX: u64 = 15;
+/// A segment is a victim if at most this part of it (a quarter) is in use.
+const SEGMENT_PARTS: u64 = 4;
+/// A round takes at most this part (one half) of the long runs, and of all free space. Clients keep the rest.
+const ROOM_PARTS: u64 = 2;
+/// A store with fewer blocks than this in long runs may use small holes, for this many blocks in a round.
+const CRAMPED_BLOCKS: u64 = 4 * WINDOW_BLOCKS as u64;
+/// Number of the best victims that a survey remembers.
+const CANDIDATES_MAX: usize = 1024;
+/// A step ends with the segment in which it has seen this many runs and windows.
+const STEP_ITEMS: usize = 4096;
+
+/// What a round is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Goal {
+    /// Make this many of the stranded bytes usable.
+    JoinHoles { stranded: u64, bytes: u64 },
+    /// Empty this many segments, so that they can give their space back.
+    EmptySegments(u32),
+    /// Empty one window, whatever that gains.
+    Any,
+}
+
+/// Consecutive windows that could be emptied. The cheapest sorts first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate {
+    cost: u64,
+    first: Window,
+    last: Window,
+    /// Blocks in use, and blocks in holes.
+    live: u64,
+    holes: u64,
+}
+
+/// Free runs of one kind, in order. None crosses the border of a window.
+#[derive(Clone, Debug, Default)]
+struct Destinations {
+    runs: Vec<Blocks>,
+    blocks: u64,
+}
+
+impl Destinations {
+    /// Adds a run, unless there are enough for any round, whichever of them its victims contain.
+    fn add(&mut self, run: Blocks, needed_max: u64) {
+        if self.blocks < 4 * needed_max {
+            self.runs.push(run);
+            self.blocks += u64::from(run.count);
+        }
+    }
+
+    fn blocks_in(&self, victim: &Candidate) -> u64 {
+        let first = self.runs.partition_point(|run| run.window() < victim.first);
+        let inside = self.runs[first..].iter().take_while(|run| run.window() <= victim.last);
+        inside.map(|run| u64::from(run.count)).sum()
+    }
+}
+
+/// The result of a survey.
+pub(super) struct Plan {
+    pub victims: BTreeSet<Window>,
+    /// Free runs outside the victims, in the order in which they are to be filled.
+    pub destinations: VecDeque<Blocks>,
+    /// Number of blocks in use in the victims.
+    pub live: u64,
+}
+
+/// A walk over all free runs, a few segments in each step. The store changes meanwhile, so its numbers are estimates.
+#[derive(Clone, Debug)]
+pub(super) struct Survey {
+    goal: Goal,
+    next_segment: u32,
+    /// Blocks in long runs that new data may take, and all blocks that it may take.
+    room: u64,
+    free: u64,
+    candidates: BTreeSet<Candidate>,
+    small_holes: Destinations,
+    large_holes: Destinations,
+    long_runs: Destinations,
+}
+
+impl Survey {
+    pub fn new(goal: Goal, store: &Store) -> Survey {
+        Survey {
+            goal,
+            next_segment: 0,
+            room: store.room().0 / BLOCK,
+            free: store.free_for_new() / BLOCK,
+            candidates: BTreeSet::new(),
+            small_holes: Destinations::default(),
+            large_holes: Destinations::default(),
+            long_runs: Destinations::default(),
+        }
+    }
+
+    pub fn goal(&self) -> Goal {
+        self.goal
+    }
+
+    /// Examines the next segments. Returns true when it has seen all.
+    pub fn advance(&mut self, alloc: &Alloc) -> bool {
+        let mut seen = 0;
+        while seen < STEP_ITEMS && self.next_segment < alloc.segments() {
+            let segment = self.next_segment;
+            self.next_segment += 1;
+            // Data that goes into an empty segment keeps that one from giving its space back.
+            let is_spared = matches!(self.goal, Goal::EmptySegments(_)) && alloc.is_empty(segment);
+            if alloc.is_present(segment) && !is_spared {
+                seen += self.examine(alloc.data_of(segment), alloc);
+            }
+        }
+        self.next_segment >= alloc.segments()
+    }
+
+    /// Notes the candidates and destinations among the data blocks of a segment. Returns the number of runs and windows.
+    fn examine(&mut self, all: Blocks, alloc: &Alloc) -> usize {
+        let in_use = |part: Blocks| {
+            let window = part.window();
+            Candidate { cost: 0, first: window, last: window, live: part.count.into(), holes: 0 }
+        };
+        let mut windows: Vec<Candidate> = all.by_window().map(in_use).collect();
+        let (mut seen, first) = (windows.len(), all.window());
+        for run in alloc.free_within(all) {
+            seen += 1;
+            for part in run.by_window() {
+                let window = &mut windows[(part.window().number - first.number) as usize];
+                window.live -= u64::from(part.count);
+                window.holes += if alloc.is_hole(run) { u64::from(part.count) } else { 0 };
+                match run.count {
+                    ROOMY_BLOCKS.. => self.long_runs.add(part, MOVED_BLOCKS_MAX),
+                    _ if !alloc.is_hole(run) => {}
+                    PIECE_BLOCKS.. => self.large_holes.add(part, MOVED_BLOCKS_MAX),
+                    _ => self.small_holes.add(part, CRAMPED_BLOCKS),
+                }
+            }
+        }
+        if let Goal::EmptySegments(_) = self.goal {
+            let live: u64 = windows.iter().map(|window| window.live).sum();
+            let last = windows.last().map_or(first, |window| window.last);
+            if live * SEGMENT_PARTS <= all.count.into() {
+                self.propose(Candidate { cost: live, first, last, live, holes: 0 });
+            }
+            return seen;
+        }
+        for window in windows.into_iter().filter(|window| window.live > 0) {
+            if window.live <= window.holes * COST_MAX || self.goal == Goal::Any {
+                self.propose(Candidate { cost: window.live * 1000 / (window.holes + 1), ..window });
+            }
+        }
+        seen
+    }
+
+    fn propose(&mut self, candidate: Candidate) {
+        self.candidates.insert(candidate);
+        if self.candidates.len() > CANDIDATES_MAX {
+            self.candidates.pop_last();
+        }
+    }
+
+    /// The victims and destinations. `None` if no round would gain enough.
+    pub fn plan(&self) -> Option<Plan> {
+        let (small, large) = (&self.small_holes, &self.large_holes);
+        match self.goal {
+            Goal::JoinHoles { .. } if self.room < CRAMPED_BLOCKS => self
+                .choose(&[large], MOVED_BLOCKS_MAX)
+                .or_else(|| self.choose(&[large, small], CRAMPED_BLOCKS)),
+            Goal::JoinHoles { .. } | Goal::EmptySegments(_) => self.choose(&[large], MOVED_BLOCKS_MAX),
+            Goal::Any => self.choose(&[large, small], MOVED_BLOCKS_MAX),
+        }
+    }
+
+    /// Takes the cheapest candidates whose data fits into these holes and the long runs, up to `moved_max` blocks.
+    fn choose(&self, holes: &[&Destinations], moved_max: u64) -> Option<Plan> {
+        let mut in_holes: u64 = holes.iter().map(|kind| kind.blocks).sum();
+        let mut in_long_runs = self.long_runs.blocks;
+        let (mut victims, mut chosen, mut live, mut joined) = (BTreeSet::new(), 0, 0, 0);
+        for victim in &self.candidates {
+            let holes_left = in_holes - holes.iter().map(|kind| kind.blocks_in(victim)).sum::<u64>();
+            let long_runs_left = in_long_runs - self.long_runs.blocks_in(victim);
+            let space = holes_left + long_runs_left.min(self.room / ROOM_PARTS);
+            if live + victim.live > space.min(self.free / ROOM_PARTS).min(moved_max) {
+                continue;
+            }
+            (in_holes, in_long_runs) = (holes_left, long_runs_left);
+            (chosen, live, joined) = (chosen + 1, live + victim.live, joined + victim.holes);
+            let numbers = victim.first.number..=victim.last.number;
+            victims.extend(numbers.map(|number| Window { number, ..victim.first }));
+            let is_enough = match self.goal {
+                Goal::JoinHoles { bytes, .. } => joined + live.min(in_holes) >= bytes / BLOCK,
+                Goal::EmptySegments(count) => chosen >= count,
+                Goal::Any => true,
+            };
+            if is_enough {
+                break;
+            }
+        }
+        // The rest of the last long run can become a hole. A round must gain more than that, or rounds might never end.
+        let gains = joined + live.min(in_holes) >= ROOMY_BLOCKS.into();
+        if chosen == 0 || matches!(self.goal, Goal::JoinHoles { .. }) && !gains {
+            return None;
+        }
+        let runs = holes.iter().flat_map(|kind| &kind.runs).chain(&self.long_runs.runs);
+        let destinations = runs.filter(|run| !victims.contains(&run.window())).copied().collect();
+        Some(Plan { victims, destinations, live })
+    }
+}

@@ -1,0 +1,301 @@
+//! Moves committed data to other blocks, as a step of a checkpoint. Defragmentation (`defrag.rs`) and compaction
+//! (`compaction.rs`) choose the data and its new place.
+//!
+//! As when data is written back from the log, the data is in its new place before the index refers to it. No
+//! response depends on the move, so the log does not contain it. But an older checkpoint still refers to the
+//! old blocks. They become free when both checkpoint files are newer, since the log may be replayed from
+//! either.
+
+use crate::chunks::Chunks;
+use crate::context::{Context, ReadFor, Timer};
+use crate::store::alloc::Blocks;
+use crate::store::read::{Part, ReadResult, one_piece};
+use crate::store::{OnWritten, SpaceClass};
+use crate::upkeep::compaction::{Compaction, LiveRun};
+use crate::upkeep::defrag::{Defrag, Fragments};
+use bytes::Bytes;
+use common::limits::BLOCK_BYTES;
+use common::{ChunkHandle, Mutant, Span, Time};
+
+/// Maximum number of bytes that one checkpoint moves: about four times what the log contains when a
+/// checkpoint starts.
+pub(super) const BYTES_MAX: u64 = 256 << 20;
+/// Defragmentation takes at most this part (a quarter) of the free space, since the data exists twice for a while.
+const ROOM_PARTS: u64 = 4;
+/// Maximum rate in bytes per second. It protects clients that read the store's files directly, which
+/// `CopyThrottle` does not see.
+const BYTES_PER_S: u64 = 64 << 20;
+/// Pause after an attempt that failed for lack of time or space. Blocks that wait for another checkpoint also
+/// cause one after this time.
+pub(super) const AGAIN: Span = Span::from_ms(60_000);
+/// Moves end when this many eighths of the log's ring are in use. The rest must last until the index is written, or
+/// new writes would be refused. Compaction ends sooner, since it also runs while clients write much.
+const DEFRAG_EIGHTHS: u64 = 3;
+const COMPACTION_EIGHTHS: u64 = 2;
+
+/// Why a checkpoint moves data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Purpose {
+    Defragment,
+    Compact,
+}
+
+/// Data to move, with the extents that refer to it.
+#[derive(Clone, Debug)]
+enum Source {
+    Fragments(Fragments),
+    Run(LiveRun),
+}
+
+impl Source {
+    /// What to read, and the chunk that is corrupt if that fails.
+    fn parts(&self) -> (ChunkHandle, Vec<Part>) {
+        match self {
+            Source::Fragments(fragments) => fragments.parts(),
+            Source::Run(run) => run.parts(),
+        }
+    }
+
+    fn bytes(&self) -> u32 {
+        match self {
+            Source::Fragments(fragments) => fragments.bytes(),
+            Source::Run(run) => run.bytes(),
+        }
+    }
+}
+
+/// Data that is being moved, and the blocks for it.
+#[derive(Clone, Debug)]
+struct Relocation {
+    source: Source,
+    room: Blocks,
+    /// The checksums of the data, once it has been read and verified.
+    crcs: Option<Vec<u32>>,
+}
+
+/// Relocations to consecutive blocks, which one disk operation writes.
+#[derive(Clone, Debug)]
+struct Batch {
+    room: Blocks,
+    relocations: Vec<Relocation>,
+    /// The data of each relocation, until it is written. It is empty if the read is in progress or has failed.
+    data: Vec<Bytes>,
+    reads_left: usize,
+}
+
+impl Batch {
+    /// The data of all relocations, each from the start of its blocks on.
+    fn take_data(&mut self) -> Bytes {
+        let mut data = std::mem::take(&mut self.data);
+        if data.len() == 1 {
+            return data.remove(0);
+        }
+        let mut all = vec![0; self.room.count as usize * BLOCK_BYTES];
+        for (relocation, bytes) in self.relocations.iter().zip(data) {
+            let at = (relocation.room.block - self.room.block) as usize * BLOCK_BYTES;
+            all[at..at + bytes.len()].copy_from_slice(&bytes);
+        }
+        all.into()
+    }
+}
+
+/// The moves in progress, and the blocks that earlier ones have left.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Mover {
+    pub defrag: Defrag,
+    pub compaction: Compaction,
+    /// Why this checkpoint moves data. `None` if it does not, or has finished that.
+    purpose: Option<Purpose>,
+    /// The data that is being read or written.
+    batch: Option<Batch>,
+    /// Data that has been written, and to which the index does not refer yet.
+    written: Vec<Relocation>,
+    /// Number of bytes that this checkpoint may still move.
+    left: u64,
+    /// When the next data may be read.
+    next: Time,
+    /// Blocks that this checkpoint gives up, blocks to which only the older checkpoint refers, and since when
+    /// there are any of the latter.
+    given_up: Vec<Blocks>,
+    of_older: Vec<Blocks>,
+    held_since: Option<Time>,
+}
+
+impl Mover {
+    /// After the start of a store. Only its older checkpoint refers to the blocks `of_older`.
+    pub fn recovered(of_older: Vec<Blocks>, chunks: &Chunks) -> Mover {
+        let held_since = (!of_older.is_empty()).then_some(Time(0));
+        Mover { defrag: Defrag::recovered(chunks), of_older, held_since, ..Mover::default() }
+    }
+
+    /// Whether there are blocks to which a checkpoint file still refers, although the log does not say what
+    /// became of them.
+    pub fn holds_blocks(&self) -> bool {
+        !self.given_up.is_empty() || !self.of_older.is_empty()
+    }
+
+    /// Whether this checkpoint may still move data.
+    pub fn has_moves(&self) -> bool {
+        self.purpose.is_some()
+    }
+
+    /// Whether this alone is a reason for a checkpoint.
+    pub fn has_work(&self) -> bool {
+        self.has_moves() || self.held_since.is_some()
+    }
+
+    /// Returns true if freed blocks have waited for a checkpoint for too long. It then starts even while
+    /// clients write.
+    pub fn is_overdue(&self, now: Time) -> bool {
+        self.held_since.is_some_and(|since| now.since(since) >= AGAIN)
+    }
+
+    /// The checkpoint must end soon, and no other should follow at once.
+    pub fn stop(&mut self) {
+        self.left = 0;
+        self.compaction.interrupt();
+    }
+
+    /// A checkpoint is durable. Returns the blocks to which no checkpoint refers any more.
+    pub fn checkpoint_counts(&mut self, now: Time) -> Vec<Blocks> {
+        let mut free = std::mem::replace(&mut self.of_older, std::mem::take(&mut self.given_up));
+        if Mutant::MovedBlocksFreed.on() {
+            free.append(&mut self.of_older);
+        }
+        self.held_since = (!self.of_older.is_empty()).then_some(now);
+        self.defrag.checkpoint_counts(now);
+        self.compaction.checkpoint_counts(now);
+        free
+    }
+
+    /// The checkpoint that begins defragments.
+    pub fn begin_defragmentation(&mut self, chunks: &Chunks, cx: &Context) {
+        self.purpose = self.defrag.begin(chunks).then_some(Purpose::Defragment);
+        self.left = BYTES_MAX.min(cx.store.alloc.roomy_bytes() / ROOM_PARTS);
+    }
+
+    /// The checkpoint that begins serves the compaction.
+    pub fn begin_compaction(&mut self) {
+        self.purpose = self.compaction.has_moves().then_some(Purpose::Compact);
+        self.left = BYTES_MAX;
+    }
+
+    /// Moves the next data. Returns true if nothing is left, so that the checkpoint can continue.
+    pub fn drive(&mut self, chunks: &mut Chunks, cx: &mut Context) -> bool {
+        while self.batch.is_none() {
+            let Some(purpose) = self.purpose else { return true };
+            if purpose == Purpose::Compact {
+                self.update_index(chunks, cx);
+            }
+            if self.next > cx.now && self.left > 0 {
+                cx.timers.set(self.next, Timer::Move);
+                return false;
+            }
+            match purpose {
+                Purpose::Defragment => self.defragment(chunks, cx),
+                Purpose::Compact => self.compact(chunks, cx),
+            }
+        }
+        false
+    }
+
+    /// Begins to move the next fragments of a chunk, or finishes the chunk. The index is changed once for each chunk,
+    /// since each change makes clients that read it directly ask again where it is.
+    fn defragment(&mut self, chunks: &mut Chunks, cx: &mut Context) {
+        let mut due = None;
+        if let Some(fragments) = self.defrag.next_fragments(chunks, &cx.store.alloc) {
+            let bytes = fragments.bytes().next_multiple_of(BLOCK_BYTES as u32);
+            let has_time = self.left >= bytes as u64 && log_is_within(DEFRAG_EIGHTHS, cx);
+            if let Some(Ok(room)) = has_time.then(|| cx.store.take(bytes, SpaceClass::Normal)) {
+                return self.begin_batch(vec![Source::Fragments(fragments)], room, cx);
+            }
+            due = Some(cx.now + AGAIN);
+        } else if self.defrag.next_chunk() {
+            return self.update_index(chunks, cx);
+        }
+        self.update_index(chunks, cx);
+        // The blocks that were given up become free only with one more checkpoint.
+        self.defrag.end(if self.given_up.is_empty() { due } else { Some(cx.now) });
+        self.purpose = None;
+    }
+
+    /// Begins to move the next data out of the victims. What this checkpoint has no time for is left to the next one.
+    fn compact(&mut self, chunks: &Chunks, cx: &mut Context) {
+        let has_time = self.left > 0 && log_is_within(COMPACTION_EIGHTHS, cx);
+        match has_time.then(|| self.compaction.next_runs(chunks, cx)).flatten() {
+            Some((runs, room)) => self.begin_batch(runs.into_iter().map(Source::Run).collect(), room, cx),
+            None => self.purpose = None,
+        }
+    }
+
+    /// Reads data for the blocks `room`, which are allocated. Each source begins with a block of its own.
+    fn begin_batch(&mut self, sources: Vec<Source>, room: Blocks, cx: &mut Context) {
+        let bytes = u64::from(room.count) * BLOCK_BYTES as u64;
+        self.left = self.left.saturating_sub(bytes);
+        let least = cx.now + Span(bytes * 1_000_000_000 / BYTES_PER_S);
+        self.next = cx.copy_throttle.reserve(cx.now, bytes).max(least);
+        let (mut relocations, mut block) = (vec![], room.block);
+        for (index, source) in sources.into_iter().enumerate() {
+            let (handle, parts) = source.parts();
+            cx.read(handle, parts, ReadFor::Move(index));
+            let count = source.bytes().div_ceil(BLOCK_BYTES as u32);
+            relocations.push(Relocation { source, room: Blocks { block, count, ..room }, crcs: None });
+            block += count;
+        }
+        assert_eq!(block, room.block + room.count, "the sources fill their room");
+        let reads_left = relocations.len();
+        self.batch = Some(Batch { room, relocations, data: vec![Bytes::new(); reads_left], reads_left });
+    }
+
+    /// The data of the relocation with this index has been read and verified. If that has failed, the data stays where it
+    /// is, and the read has reported a corrupt chunk.
+    pub fn on_read(&mut self, index: usize, result: ReadResult, cx: &mut Context) {
+        let batch = self.batch.as_mut().expect("data is being moved");
+        if let Ok((piece, bytes)) = result.map(one_piece) {
+            (batch.relocations[index].crcs, batch.data[index]) = (Some(piece.crcs), bytes);
+        }
+        batch.reads_left -= 1;
+        if batch.reads_left > 0 {
+            return;
+        }
+        match batch.relocations.iter().any(|relocation| relocation.crcs.is_some()) {
+            true => cx.store.write_piece(batch.room, batch.take_data(), OnWritten::Moved, &mut cx.out),
+            false => {
+                cx.store.free(vec![batch.room]);
+                self.batch = None;
+            }
+        }
+    }
+
+    /// The data is in its new place.
+    pub fn on_written(&mut self) {
+        let batch = self.batch.take().expect("data is being moved");
+        self.written.extend(batch.relocations);
+    }
+
+    /// Makes the index refer to the new places, except where the data has changed in the meantime.
+    fn update_index(&mut self, chunks: &mut Chunks, cx: &mut Context) {
+        for Relocation { source, room, crcs } in std::mem::take(&mut self.written) {
+            let left = crcs.as_ref().and_then(|crcs| match &source {
+                Source::Fragments(fragments) => fragments.move_to(room, crcs, chunks),
+                Source::Run(run) => run.move_to(room, chunks, cx),
+            });
+            let (Some(crcs), Some(left)) = (crcs, left) else {
+                cx.store.free(vec![room]);
+                continue;
+            };
+            cx.store.crcs.set(room.segment, room.block, &crcs);
+            self.given_up.extend(left);
+            match source {
+                Source::Fragments(fragments) => {
+                    cx.counters.defragmented_bytes += u64::from(fragments.bytes())
+                }
+                Source::Run(_) => self.compaction.on_moved(room.count, cx),
+            }
+        }
+    }
+}
+
+fn log_is_within(eighths: u64, cx: &Context) -> bool {
+    cx.store.log.used() <= cx.store.log.capacity() / 8 * eighths
+}
