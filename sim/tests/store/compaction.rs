@@ -274,6 +274,21 @@ fn a_restart_keeps_the_blocks_that_a_replay_from_the_older_checkpoint_needs() {
     assert!(One::open(calm(3), one.disk).expect("case H").has_files(&[(1, MIB), (2, MIB)]));
 }
 
+#[test]
+fn case_k_checkpoints_from_before_a_compaction_are_refused() {
+    let mut one = empty(calm(1));
+    one.write(1, Some(0), &bytes(1, MIB));
+    one.checkpoint();
+    let (before, position) = (one.disk.clone(), one.node.stats().log_position);
+    one.compact();
+    assert!(one.node.stats().log_position > position, "the masters could not recognise an older log");
+    for file in [0, 1].map(FileRef::Checkpoint) {
+        let len = before.len(file);
+        one.disk = one.disk.with_file(file, &before.read(file, 0, len as u32), len);
+    }
+    assert_eq!(One::open(calm(2), one.disk).err(), Some(RecoverError::CheckpointOlder));
+}
+
 /// A store that compacts nearly all the time, while chunks are written, forked and deleted, and the power fails.
 struct Churn {
     one: One,

@@ -159,6 +159,20 @@ pub enum Record {
 }
 
 impl Record {
+    /// Says that checkpoints before this one refer to blocks that get other data, although the log does not say so. It
+    /// has the form of a commit point of no chunk, which earlier builds skip.
+    pub(crate) fn needing_checkpoint(sequence: u64) -> Record {
+        Record::Committed { handle: ChunkHandle::HOLE, serial: Serial(sequence) }
+    }
+
+    /// The sequence number, if `needing_checkpoint` has made this record.
+    pub(super) fn needed_checkpoint(&self) -> Option<u64> {
+        match self {
+            Record::Committed { handle: ChunkHandle::HOLE, serial } => Some(serial.0),
+            _ => None,
+        }
+    }
+
     /// The chunks that the record changes.
     pub fn handles(&self) -> impl Iterator<Item = ChunkHandle> {
         let fork = match self {

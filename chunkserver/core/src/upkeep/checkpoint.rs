@@ -15,13 +15,14 @@
 use crate::chunks::Chunks;
 use crate::context::Context;
 use crate::io::FileRef;
-use crate::store::CheckpointDone;
 use crate::store::checkpoint::{Written, checkpoint_block};
 use crate::store::crc::PageKey;
 use crate::store::format::{
     CHECKPOINT_BLOCK_BYTES, CHECKPOINT_HEAD_BYTES, CheckpointEntry, FormatVersion, PAGE_PAIR_BYTES, Page,
+    Record,
 };
 use crate::store::state::ChunkState;
+use crate::store::{CheckpointDone, OnDurable};
 use crate::upkeep::defrag::Defrag;
 use crate::upkeep::mover::Mover;
 use crate::upkeep::write_back::{OPS_MAX, WriteBack};
@@ -344,8 +345,14 @@ impl Checkpoint {
                 self.written[file] = Some(Written::after(after, sequence, next_block));
                 self.sequence = sequence;
                 cx.store.checkpoint_counts(self.position);
+                let frees_victims = mover.compaction.has_blocks_of_older();
                 let free = mover.checkpoint_counts(cx.now);
-                cx.store.free(free);
+                match frees_victims {
+                    // With this record, a copy of the directory is refused if its checkpoints or its log are from
+                    // before the moves. It would have other chunks' data under valid checksums.
+                    true => cx.store.record(&Record::needing_checkpoint(sequence - 1), OnDurable::Free(free)),
+                    false => cx.store.free(free),
+                }
                 self.phase = CheckpointPhase::Idle;
             }
             (done, phase) => panic!("{done:?} in {phase:?}"),

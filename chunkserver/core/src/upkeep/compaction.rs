@@ -167,6 +167,11 @@ impl Compaction {
         self.given_up_bytes + self.of_older_bytes
     }
 
+    /// Whether the last checkpoint has moved blocks, which the next one frees.
+    pub(super) fn has_blocks_of_older(&self) -> bool {
+        self.of_older_bytes > 0
+    }
+
     pub(super) fn checkpoint_counts(&mut self, now: Time) {
         self.of_older_bytes = std::mem::take(&mut self.given_up_bytes);
         if std::mem::take(&mut self.is_interrupted) {
