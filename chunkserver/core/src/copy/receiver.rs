@@ -11,9 +11,8 @@ use crate::context::{Context, CopyRequestId, Timer};
 use crate::replica::Chunk;
 use crate::store::alloc::Blocks;
 use crate::store::format::{Record, RecordPlace, Run};
-use crate::store::reservation::Reservation;
 use crate::store::state::ChunkState;
-use crate::store::{OnDurable, OnWritten};
+use crate::store::{OnDurable, OnWritten, SpaceClass};
 use crate::upkeep::Upkeep;
 use bytes::Bytes;
 use common::limits::{BLOCK_BYTES, COPIES_TO_STORE_MAX, LOG_BATCH_BYTES_MAX};
@@ -45,7 +44,6 @@ struct IncomingCopy {
     /// The blocks that were allocated for the copy, and the data that was written to them.
     taken: Vec<Blocks>,
     runs: Vec<Run>,
-    reservation: Reservation,
     /// The data that is being written to disk: its offset in the chunk, its place, and the last committed
     /// record.
     writing: Option<(u32, Run, LogPoint)>,
@@ -141,7 +139,6 @@ impl IncomingCopy {
             return false;
         }
         self.installed = true;
-        self.reservation.release(&mut cx.store);
         cx.lists.corrupt.remove(&handle);
         let mut held = std::mem::take(&mut self.taken);
         held.extend(chunks.get(handle).iter().flat_map(|old| old.state.blocks()));
@@ -233,7 +230,6 @@ impl IncomingCopies {
             state,
             taken: vec![],
             runs: vec![],
-            reservation: Reservation::default(),
             writing: None,
             since,
             round: None,
@@ -254,9 +250,8 @@ impl IncomingCopies {
 
     /// Ends a copy, finished or not. Frees the blocks that it allocated, unless its record is in the log.
     pub fn end(&mut self, handle: ChunkHandle, chunks: &mut Chunks, cx: &mut Context) {
-        let Some(mut incoming) = self.0.remove(&handle) else { return };
+        let Some(incoming) = self.0.remove(&handle) else { return };
         cx.lists.copy_bases.remove(&handle);
-        incoming.reservation.release(&mut cx.store);
         if incoming.installed {
             return forget_applies(handle, chunks, cx);
         }
@@ -329,8 +324,7 @@ impl IncomingCopies {
             incoming.end_round(committed, length);
             return incoming.request(chunks, cx);
         };
-        let Ok(blocks) = incoming.reservation.take(piece.len, length.saturating_sub(at), &mut cx.store)
-        else {
+        let Ok(blocks) = cx.store.take(piece.len, SpaceClass::Normal) else {
             // There is no space now, perhaps because the next segment is still being allocated. The request
             // is repeated. If the disk is full, this goes on until the masters end the attempt and choose
             // another store.

@@ -1,4 +1,4 @@
-//! Space for data that arrives one fragment at a time, such as a strip or a copy. Several of these are written in turn. If
+//! Space for data that arrives one fragment at a time, such as a strip. Several of these are written in turn. If
 //! each fragment got the next free blocks, the deletion of one strip would leave only runs that are too short for a large
 //! write.
 
