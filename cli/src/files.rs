@@ -1,5 +1,6 @@
 //! Commands on files, directories and snapshots. They use the client library, and `transfer` for copies.
 
+mod accounts;
 pub(crate) mod owners;
 pub(crate) mod snapshot;
 pub(crate) mod tree;
@@ -67,6 +68,7 @@ pub async fn run(client: Client, command: Fs, json: bool) -> anyhow::Result<()> 
             tree::tree(&client, &existing(&client, &or_begin(&client, p)).await?, json).await
         }
         Fs::Du { path: p, .. } => du(&client, &existing(&client, &or_begin(&client, p)).await?, json).await,
+        Fs::Df { accounts: true, .. } => accounts::list(&client, json).await,
         Fs::Df { path: p, .. } => df(&client, &follow(&client, &or_begin(&client, p)).await?.0, json).await,
         Fs::Append { lines, path: p, text } => {
             let file = Target::find(&client, &p, FollowLinks::ToAll).await?.of(b"", false)?;

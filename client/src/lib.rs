@@ -26,6 +26,7 @@ pub use client_core::ReadAhead;
 pub use client_core::file_view;
 pub use client_core::names::{KernelDrop, KernelTimes};
 pub use client_core::write_behind;
+pub use common::wire::accounts::{Accounts, AccountsPage, QuotaAccounts};
 pub use common::wire::chunk_master::StoreDetails;
 pub use common::wire::client_master::{
     Attr, ChangedFiles, ChunkInfo, ChunkReport, DrainItem, Entry, FileKind, HEALTH_RULES, Health, LockItem,
@@ -58,6 +59,7 @@ use chunk::ChunkIo;
 use common::wire::client_master::{MasterReply, MasterRequest, Mutation};
 use common::{ClusterId, Refusal};
 use file::abandoned::Uploads;
+use file::holds::Holds;
 use file::open::{Budget, Timer};
 use futures::future::BoxFuture;
 use layout::Layouts;
@@ -65,7 +67,6 @@ use masters::Masters;
 use metadata::length_reports::Reports;
 use metadata::open_lengths::LastChunks;
 use metadata::seals::Seals;
-use objects::Holds;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;

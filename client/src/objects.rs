@@ -1,8 +1,7 @@
 //! Objects: the files below a directory, which are put, read, listed and deleted by their keys. Each change is
-//! atomic, and can have a condition. This folder owns `Holds`, and builds on `file` and all below it.
+//! atomic, and can have a condition. This folder builds on `file` and all below it.
 
 mod content_type;
-mod holds;
 mod lengths;
 mod parts;
 mod reader;
@@ -13,7 +12,6 @@ pub use common::wire::objects::{
     ObjectInfo, ObjectPage, S3Key, UPLOADS, Version, names_of_key,
 };
 pub use content_type::implied_content_type;
-pub(crate) use holds::Holds;
 pub use reader::{DataState, ObjectReader};
 pub use writer::{ObjectWriter, Staged};
 

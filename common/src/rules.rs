@@ -145,6 +145,13 @@ features! {
     Fences = 14,
     /// A deleted file is kept until each mount has had the time to say that it has the file open.
     TrashGrace = 14,
+    /// Quotas also count open deleted files, unfinished puts and extended attributes, and limit their trash. The masters
+    /// accept `Mutation::BeginPut` and `Command::Reclaim`.
+    Ledger = 14,
+    /// Near a quota, a new chunk may be as long as its file, up to half of what is left.
+    GrowingChunks = 14,
+    /// A crowded store prevents only the delegation of directories whose files it can get.
+    DelegationsBesideCrowdedStores = 14,
     /// The reply to `Mutation::ReportWrites` of a limited client names the files that were left out.
     BindingAnnouncements = 14,
     /// `Mutation::Empty` can place the new chunk of a file that loses one on stores that take no other chunks.

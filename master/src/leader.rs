@@ -30,6 +30,7 @@ use openraft::errors::{ClientWriteError, Fatal, ForwardToLeader, LinearizableRea
 use openraft::{ReadPolicy, ServerState};
 use std::collections::BTreeSet;
 use std::io;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, RwLockReadGuard};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
@@ -84,6 +85,8 @@ pub struct Leader {
     pub observations: Observations,
     /// When deleted files last occupied space that can become free.
     pub reclaimable_space_seen: Mutex<Option<Instant>>,
+    /// The log time up to which the trash has nothing that could free space on the crowded stores, or 0.
+    pub useless_trash_ns: AtomicU64,
     /// When a client last asked whether full disks will soon have space.
     pub space_requested: Mutex<Option<Instant>>,
     /// The clients that wait for locks, and those that have to return lock delegations.
@@ -139,6 +142,7 @@ impl Leader {
             waiting_for_strips: Mutex::default(),
             observations: Observations::default(),
             reclaimable_space_seen: Mutex::default(),
+            useless_trash_ns: AtomicU64::default(),
             space_requested: Mutex::default(),
             locks: Arc::default(),
             cache_wakes: CacheWakes::default(),

@@ -162,6 +162,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         tokio::spawn(tasks::join_group::join_group(master.clone()));
     }
     tokio::spawn(tasks::run(master.clone()));
+    tokio::spawn(tasks::reclaim::run(master.clone()));
     tokio::spawn(tasks::keep_report(master.clone()));
     tokio::spawn(delegations.watch());
     // The master with the lowest id founds a new cluster. The others wait until they hear from it.

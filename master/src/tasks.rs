@@ -6,6 +6,7 @@ pub(crate) mod digests;
 pub(crate) mod handover;
 pub(crate) mod join_group;
 pub(crate) mod membership;
+pub(crate) mod reclaim;
 pub(crate) mod repair;
 pub(crate) mod version_upgrade;
 
@@ -25,8 +26,6 @@ const TICK: Duration = Duration::from_millis(50);
 const USAGE_EVERY: Duration = Duration::from_secs(2);
 /// The same while some disks are almost full, since writers may wait for space.
 const USAGE_EVERY_CROWDED: Duration = Duration::from_millis(500);
-/// How long it takes until the space of deleted trash is counted. More trash is deleted only then.
-const SPACE_COUNTED_AFTER: Duration = Duration::from_millis(1200);
 /// How often expired things are deleted.
 const EXPIRE_EVERY: Duration = Duration::from_millis(500);
 /// Most inodes that one entry deletes.
@@ -44,7 +43,7 @@ const REPORT_EVERY: Duration = Duration::from_secs(5);
 pub async fn run(master: Arc<Master>) {
     let leader = &master.leader;
     let (mut used, mut reported) = (Instant::now(), BTreeMap::new());
-    let (mut crowded, mut made_room) = (false, None);
+    let mut crowded = false;
     let mut expired = Instant::now();
     let (mut repairs, mut conversions) = (Repairs::default(), Conversions::default());
     let mut lapsed = BTreeSet::new();
@@ -71,7 +70,7 @@ pub async fn run(master: Arc<Master>) {
         if used.elapsed() > every || has_filled_up(leader, &reported) {
             used = Instant::now();
             put_usage(leader, std::mem::take(&mut reported)).await;
-            crowded = delete_trash_early(leader, &mut made_room).await;
+            crowded = leader.state().stores().excess_bytes() > 0;
         }
         let is_due = expired.elapsed() > EXPIRE_EVERY;
         // Programs may be waiting for the locks.
@@ -207,26 +206,6 @@ async fn expire(leader: &Leader) {
             return;
         }
     }
-}
-
-/// When disks are almost full, deletes the oldest trash early. Returns whether they are.
-async fn delete_trash_early(leader: &Leader, made: &mut Option<Instant>) -> bool {
-    let claimed_ns = claimed_ns(leader);
-    let (crowded, wanted) = {
-        let state = leader.state();
-        if state.has_reclaimable_space() {
-            *leader.reclaimable_space_seen.lock().expect("never poisoned") = Some(Instant::now());
-        }
-        (state.stores().excess_bytes() > 0, state.trash_to_delete_early(EXPIRE_BUDGET as usize, claimed_ns))
-    };
-    let is_seen = made.is_none_or(|at| at.elapsed() > SPACE_COUNTED_AFTER);
-    if let Some(trash_ns) = wanted.filter(|_| is_seen) {
-        *made = Some(Instant::now());
-        tracing::warn!("disks are nearly full: deleting the oldest files in the trash now");
-        let before = ExpiredBefore { trash_ns, ..Default::default() };
-        let _ = leader.propose(Command::Expire { before, budget: EXPIRE_BUDGET }, None).await;
-    }
-    crowded
 }
 
 /// Keeps the last report on the cluster's health, for metrics. Runs forever.

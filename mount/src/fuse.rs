@@ -652,13 +652,13 @@ impl Filesystem for Dispatcher {
         });
     }
 
-    fn statfs(&self, req: &Request, _ino: INodeNo, reply: ReplyStatfs) {
+    fn statfs(&self, req: &Request, ino: INodeNo, reply: ReplyStatfs) {
         let Some((call, reply)) = self.call(req, Op::Statfs, reply) else { return };
-        let root = self.identity.root_id;
-        let space = call.run(async move |mount| mount.space(root).await);
+        let (id, root) = (self.view.id(ino), self.identity.root_id);
+        let space = call.run(async move |mount| mount.space(id, root).await);
         call.spawn(async move |mount| {
             let space = timeout(ROOT_WAIT, space).await;
-            mount.view().reply_space(reply, space.ok().and_then(Result::ok));
+            mount.view().reply_space(reply, id, space.ok().and_then(Result::ok));
         });
     }
 

@@ -16,6 +16,7 @@ mod open;
 mod orphans;
 mod reads;
 mod saving;
+mod space;
 mod succession;
 pub(crate) mod writes;
 mod xattrs;
@@ -31,7 +32,7 @@ use crate::{Cache, Options};
 use client::{Attr, Client, OpenFile};
 use common::FileId;
 use common::limits::NAME_BYTES_MAX;
-use common::wire::path::{entry_path, inode_path};
+use common::wire::path::entry_path;
 use create::CreateRetries;
 use fuser::FileHandle;
 use futures::future::join_all;
@@ -128,20 +129,6 @@ impl Mount {
 
     fn open_file(&self, id: FileId) -> Outcome<Arc<OpenFile>> {
         self.handles.get(id).ok_or(Errno::EBADF)
-    }
-
-    /// The size and the free space of a directory, in bytes.
-    pub async fn space(&self, root: FileId) -> Outcome<(u64, u64)> {
-        if let Some(space) = self.client.space(&inode_path(root)).await? {
-            return Ok((space.total, space.free));
-        }
-        let stores = self.client.stores().await?;
-        let policy = self.client.policy(&inode_path(root)).await?;
-        let replicas = u64::from(policy.replication.unwrap_or(1).max(1));
-        let live = || stores.iter().filter(|s| s.up);
-        let capacity: u64 = live().map(|s| s.capacity).sum();
-        let used: u64 = live().map(|s| s.used).sum();
-        Ok((capacity / replicas, capacity.saturating_sub(used) / replicas))
     }
 }
 

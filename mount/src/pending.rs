@@ -151,6 +151,11 @@ impl Pending {
         sender.send_all().await
     }
 
+    /// The inode if the masters know it, and otherwise the nearest directory above it that they know.
+    pub fn known_above(&self, id: FileId) -> FileId {
+        self.sender.as_ref().map_or(id, |sender| sender.core().known_above(id))
+    }
+
     /// Refuses writes after changes were lost.
     pub fn check_lost(&self) -> Outcome<()> {
         self.sender.as_ref().map_or(Ok(()), |sender| sender.check())

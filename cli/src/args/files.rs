@@ -199,7 +199,8 @@ pub enum Fs {
     /// The figures are bytes of files: they allow for the directory's number of replicas, and for quotas. A coded file
     /// counts as less, by the space that it saves.
     ///
-    /// JSON: `path`, `total`, `used`, `free`.
+    /// JSON: `path`, `total`, `used`, `free`. With --accounts, one object per line: `path` (null for the cluster),
+    /// `max_bytes`, `files`, `open`, `unfinished`, `trash`, `snapshots`.
     #[command(disable_help_flag = true)]
     Df {
         /// Print help
@@ -208,6 +209,10 @@ pub enum Fs {
         /// Accepted as by df(1); sizes are always readable
         #[arg(short = 'h', long, hide = true)]
         human_readable: bool,
+        /// Show what takes the space of the cluster and of each quota: files, open deleted files, unfinished puts, trash and
+        /// snapshots
+        #[arg(long, conflicts_with = "path")]
+        accounts: bool,
         /// Directory [default: in a mount the working directory, else / or the one to which this client is limited]
         path: Option<OsString>,
     },

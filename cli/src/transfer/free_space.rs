@@ -76,7 +76,9 @@ pub async fn check(client: &Client, to: &[u8], what: &str, size: Size) -> anyhow
     // Masters of an earlier build do not say it.
     let Ok(Some(space)) = client.space(dir).await else { return Ok(()) };
     // If no chunk can be placed at all, the first write says why.
-    let is_of_disks = space.total > 0 && space.free < least;
+    // A quota counts more than the files, and then its limit is the total. The masters judge that when the data comes.
+    let is_of_quota = usages.iter().any(|(_, usage)| usage.quota.bytes == Some(space.total));
+    let is_of_disks = space.total > 0 && space.free < least && !is_of_quota;
     if is_of_disks
         && is_short(space, replaced, size.data)
         && (size.data > space.total || !client.frees_space().await)

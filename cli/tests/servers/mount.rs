@@ -17,4 +17,5 @@ mod races;
 mod sealed_files;
 mod shared_files;
 mod snapshots;
+mod space;
 mod write_behind;

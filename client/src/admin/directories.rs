@@ -4,6 +4,7 @@ use crate::masters::unpack;
 use crate::support::error::{if_supported, needs_upgrade};
 use crate::{Client, Error, Result};
 use common::limits::LIST_PAGE_MAX;
+use common::wire::accounts::AccountsPage;
 use common::wire::client_master::{
     MasterReply, MasterRequest, Mutation, Policy, Quota, QuotaItem, SnapshotInfo, Space, Usage,
 };
@@ -37,6 +38,26 @@ impl Client {
         let mut all = if_supported(all.await)?.ok_or_else(|| needs_upgrade(why))?;
         all.sort_by(|a, b| a.path.cmp(&b.path));
         Ok(all)
+    }
+
+    /// What takes the space of the cluster, and of each directory with a quota, in the order of their paths. A client that is
+    /// limited to a directory gets only the quotas within it.
+    pub async fn accounts(&self) -> Result<AccountsPage> {
+        let mut all = AccountsPage::default();
+        loop {
+            let after = all.quotas.last().map_or(FileId(0), |item| item.directory);
+            let reply =
+                if_supported(self.ask(MasterRequest::Accounts { after, limit: LIST_PAGE_MAX }).await)?;
+            let why =
+                "the leading master is of an earlier build, which keeps no accounts: upgrade the masters";
+            let page = unpack!(reply.ok_or_else(|| needs_upgrade(why))?, Accounts, "accounts")?;
+            all.cluster = all.cluster.or(page.cluster);
+            if page.quotas.is_empty() {
+                all.quotas.sort_by(|a, b| a.path.cmp(&b.path));
+                return Ok(all);
+            }
+            all.quotas.extend(page.quotas);
+        }
     }
 
     /// Sets the quota of a directory, including everything below it. An empty quota removes the limits.

@@ -3,6 +3,7 @@
 use crate::Client;
 use common::FileId;
 use common::wire::path::inode_path;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -18,6 +19,8 @@ const DELETED_WITHIN: Duration = Duration::from_secs(10);
 pub(crate) struct Uploads {
     /// Each writer of a file has a reference.
     pub writers: Arc<()>,
+    /// Whether the masters are known to accept `Mutation::BeginPut`.
+    pub can_be_renewed: AtomicBool,
     deletions: Mutex<JoinSet<()>>,
 }
 

@@ -1,5 +1,6 @@
 //! Writes a new file as a stream, and gives it its name when all data is durable.
 
+use super::holds::Hold;
 use crate::masters::unpack;
 use crate::{CachedStat, Client, Error, Result};
 use bytes::{Bytes, BytesMut};
@@ -7,8 +8,9 @@ use client_core::InFlightLimit;
 use common::limits::WRITE_BYTES_MAX;
 use common::wire::ChunkConfig;
 use common::wire::client_master::{Attr, ChunkInfo, KEEP_ATTRIBUTES, MasterReply, Mutation};
-use common::{ChunkHandle, FileId};
+use common::{ChunkHandle, Code, Feature, FileId};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
@@ -16,10 +18,16 @@ use tokio::task::JoinSet;
 pub const HOLE_BYTES_MIN: u64 = 1024 * 1024;
 
 /// Writes a new file from its beginning. The file has no name until `finish`. Without that, its data is deleted.
+/// A task renews the file meanwhile, so the runtime has to keep running.
 pub struct FileWriter {
     client: Client,
     path: Vec<u8>,
     file: Option<FileId>,
+    /// Renews the file, also while the program waits for its input.
+    hold: Option<Hold>,
+    /// The length that the masters are told when the file is created. `None` if all data is there by then: such a file gets
+    /// its name within moments, which saves asking for the masters' version.
+    announced: Option<u64>,
     chunk_bytes: u64,
     chunk: Option<ChunkInfo>,
     /// Length of the file before the current chunk, and length of the data for that chunk.
@@ -50,6 +58,8 @@ impl Client {
             client: self.clone(),
             path: path.into(),
             file: None,
+            hold: None,
+            announced: Some(0),
             chunk_bytes: 0,
             chunk: None,
             before: 0,
@@ -62,20 +72,50 @@ impl Client {
 }
 
 impl FileWriter {
+    /// Says before the first data that the file will have at least this length. If a quota has no room for that, the first
+    /// write that sends data is refused. Masters of an earlier version refuse only `finish`.
+    pub fn announce(&mut self, length: u64) {
+        self.announced = Some(length);
+    }
+
+    /// Creates the file and its first chunk now, so that a refusal comes before any data is read.
+    pub async fn prepare(&mut self) -> Result<()> {
+        self.file(true).await.map(drop)
+    }
+
     /// The file. It is created when it is first needed, together with its first chunk if there is data.
     async fn file(&mut self, has_bytes: bool) -> Result<FileId> {
         if let Some(file) = self.file {
             return Ok(file);
         }
-        let near = self.client.inner.config.rack.clone();
-        let mutation = Mutation::CreateUnnamed { like: self.path.clone(), chunk: has_bytes, near };
-        let reply = self.client.inner.layouts.make_chunk(mutation, false).await?;
-        let CachedStat { attr, chunk, .. } = CachedStat::of_reply(reply, "create")?;
+        let CachedStat { attr, chunk, .. } = CachedStat::of_reply(self.create(has_bytes).await?, "create")?;
         if has_bytes && chunk.is_none() {
             return Err(Error::Unexpected("create a file with a chunk"));
         }
         (self.file, self.chunk_bytes, self.chunk) = (Some(attr.file), attr.chunk_bytes, chunk);
+        self.hold = Some(Hold::new(&self.client, attr.file));
         Ok(attr.file)
+    }
+
+    async fn create(&self, chunk: bool) -> Result<MasterReply> {
+        let inner = &self.client.inner;
+        let (path, near, known) =
+            (self.path.clone(), inner.config.rack.clone(), &inner.uploads.can_be_renewed);
+        // The earliest masters end a client whose first change they have refused unread, so it is not tried in vain.
+        if let Some(length) = self.announced
+            && (known.load(Ordering::Relaxed) || self.client.status().await?.knows(Feature::Ledger))
+        {
+            let begin = Mutation::BeginPut { path: path.clone(), length, chunk, near: near.clone() };
+            let begun = inner.layouts.make_chunk(begin, false).await;
+            // The cluster may have been recovered from a backup of an earlier version.
+            let is_unknown =
+                matches!(&begun, Err(e) if matches!(e.code(), Some(Code::UnknownVersion | Code::BadBody)));
+            known.store(!is_unknown, Ordering::Relaxed);
+            if !is_unknown {
+                return begun;
+            }
+        }
+        inner.layouts.make_chunk(Mutation::CreateUnnamed { like: path, chunk, near }, false).await
     }
 
     /// Number of bytes written so far.
@@ -215,13 +255,9 @@ impl FileWriter {
         Ok(())
     }
 
-    /// The file, once it has been created.
-    pub(crate) fn id(&self) -> Option<FileId> {
-        self.file
-    }
-
     /// Waits until all data is durable. Returns the file and its length; the caller must name or delete it.
     pub(crate) async fn into_unnamed(mut self) -> Result<(FileId, u64)> {
+        self.announced = None;
         self.drain().await?;
         let file = self.file(false).await?;
         self.file = None;
@@ -231,6 +267,7 @@ impl FileWriter {
     /// Waits until all data is durable, and gives the file its name. If there is a file with this name, its contents
     /// are replaced: its owner, mode, attributes and other names stay.
     pub async fn finish(mut self, mode: u32, mtime_ns: i64, parents: bool) -> Result<Attr> {
+        self.announced = None;
         self.drain().await?;
         let length = self.before + self.in_chunk;
         let file = self.file(false).await?;

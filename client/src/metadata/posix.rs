@@ -139,6 +139,16 @@ impl Client {
         self.mutate(Mutation::SetXattr { path, name, value, there }).await.map(drop)
     }
 
+    /// Checks that a range of a file with this length could be filled with data now. Nothing is reserved, and masters of an
+    /// earlier build check nothing.
+    ///
+    /// # Errors
+    /// `QuotaExceeded` or `DiskFull`.
+    pub async fn check_room(&self, file: FileId, length: u64, range: std::ops::Range<u64>) -> Result<()> {
+        let request = MasterRequest::RoomFor { file, length, start: range.start, end: range.end };
+        crate::support::error::if_supported(self.ask(request).await).map(drop)
+    }
+
     /// Extends the life of those of these open files that have no name any more.
     pub async fn hold(&self, files: &[FileId]) -> Result<()> {
         for files in self.orphans_among(files).await?.chunks(ORPHANS_MAX) {

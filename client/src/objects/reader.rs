@@ -1,8 +1,8 @@
 //! Reads an object, also after another one has taken its key.
 
-use super::holds::Hold;
 use super::lengths::set_length;
 use super::{Bucket, Object, ObjectInfo, Put};
+use crate::file::holds::Hold;
 use crate::{CachedStat, Error, FileKind, FileReader, Result};
 use bytes::Bytes;
 use client_core::Layout;

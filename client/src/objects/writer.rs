@@ -1,7 +1,7 @@
 //! Stores the data of an object, before it gets its key.
 
-use super::holds::Hold;
 use super::{Bucket, Deletion, ObjectReader};
+use crate::file::holds::Hold;
 use crate::layout::clones::may_clone;
 use crate::masters::unpack;
 use crate::metadata::length_reports::nanos;
@@ -20,7 +20,6 @@ use std::time::SystemTime;
 pub struct ObjectWriter {
     bucket: Bucket,
     file: FileWriter,
-    hold: Option<Hold>,
     /// Set while data is added. It stays set if that fails or is cancelled.
     lacks_data: bool,
 }
@@ -38,16 +37,25 @@ impl Bucket {
     /// Begins to write data, with the policy that applies to this key. Nothing is sent before the first data.
     pub fn writer(&self, key: &[u8]) -> ObjectWriter {
         let file = self.client.put(&self.path_of(key));
-        ObjectWriter { bucket: self.clone(), file, hold: None, lacks_data: false }
+        ObjectWriter { bucket: self.clone(), file, lacks_data: false }
     }
 }
 
 impl ObjectWriter {
+    /// Like `FileWriter::announce`.
+    pub fn announce(&mut self, length: u64) {
+        self.file.announce(length);
+    }
+
+    /// Like `FileWriter::prepare`. It is of no use before `copy`, which needs no chunk of its own.
+    pub async fn prepare(&mut self) -> Result<()> {
+        self.file.prepare().await
+    }
+
     /// Adds data. It returns when the data is being sent, not when it is durable.
     pub async fn write(&mut self, data: Bytes) -> Result<()> {
         self.begin()?;
         self.file.write_block(data).await?;
-        self.hold();
         self.lacks_data = false;
         Ok(())
     }
@@ -58,12 +66,6 @@ impl ObjectWriter {
             return Err(Refusal::new(Code::BadArgument, why).into());
         }
         Ok(())
-    }
-
-    fn hold(&mut self) {
-        if let (None, Some(file)) = (&self.hold, self.file.id()) {
-            self.hold = Some(Hold::new(&self.bucket.client, file));
-        }
     }
 
     /// Adds a range of another object. Large chunks that lie wholly in it are copied by reference.
@@ -85,7 +87,6 @@ impl ObjectWriter {
                     self.file.write(&data).await?;
                 }
             }
-            self.hold();
         }
         self.lacks_data = false;
         Ok(())

@@ -319,6 +319,25 @@ pub enum MasterRequest {
         /// The path.
         path: Vec<u8>,
     },
+    /// A page of the accounts, in the order of `Quotas`. Masters of earlier versions answer `BadBody`.
+    Accounts {
+        /// Begin after this directory; 0 requests the first page.
+        after: FileId,
+        /// Maximum number of directories; at most `LIST_PAGE_MAX`.
+        limit: u32,
+    },
+    /// Whether a range of a file could be filled with data now. The answer is `Done`, or a refusal with `QuotaExceeded`
+    /// or `DiskFull`. Nothing is reserved. Masters of earlier versions answer `BadBody`.
+    RoomFor {
+        /// The file.
+        file: FileId,
+        /// Its length as the client knows it, which can be more than was reported.
+        length: u64,
+        /// The offset of the range.
+        start: u64,
+        /// The offset behind it.
+        end: u64,
+    },
 }
 
 impl MasterRequest {
@@ -501,6 +520,8 @@ pub enum MasterReply {
     Time(i64),
     /// The state of erasure coding.
     Erasure(super::erasure::ErasureReport),
+    /// A page of the accounts.
+    Accounts(super::accounts::AccountsPage),
 }
 
 impl MasterReply {

@@ -1,6 +1,7 @@
 //! The wire format. `common/WIRE.md` describes every byte of it.
 
 pub mod access;
+pub mod accounts;
 pub mod cache;
 pub mod chunk_chunk;
 pub mod chunk_master;

@@ -422,6 +422,18 @@ pub enum Mutation {
         /// The holder.
         holder: ClientId,
     },
+    /// Like `CreateUnnamed`, for a writer that renews the file with `KeepOrphans` until it has a name. Masters accept it
+    /// with `Feature::Ledger`.
+    BeginPut {
+        /// The path that the file is to get.
+        path: PathBytes,
+        /// The length that it will have at least, or 0. Quotas count that from now on, or refuse it.
+        length: u64,
+        /// Also add the first chunk.
+        chunk: bool,
+        /// Rack or host of the client.
+        near: String,
+    },
 }
 
 /// A change that can remove a name of another user's file.

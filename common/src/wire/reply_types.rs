@@ -313,8 +313,8 @@ pub struct ChunkReport {
 pub struct Quota {
     /// Maximum number of files, directories and symlinks.
     pub entries: Option<u64>,
-    /// Maximum number of bytes in files, including holes. A file can exceed it by what still fits into its
-    /// last chunk, which is small near the limit.
+    /// Maximum number of bytes in files, including holes, extended attributes, open deleted files and unfinished puts. A
+    /// file can exceed it by what still fits into its last chunk, which is small near the limit.
     pub bytes: Option<u64>,
 }
 

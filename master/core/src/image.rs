@@ -19,7 +19,8 @@ use crate::chunks::attempts::RepairAttempts;
 use crate::chunks::removals::RemovalTables;
 use crate::chunks::table::{Chunks, Coding};
 use crate::namespace::clones::Cloning;
-use crate::namespace::trash::Trashed;
+use crate::namespace::ledger::books::Charge;
+use crate::namespace::trash::{TrashKey, Trashed};
 use crate::namespace::unnamed::UnnamedReason;
 use crate::sharing::changes::RecentChanges;
 use crate::sharing::delegations::DelegationHolder;
@@ -28,6 +29,7 @@ use crate::sharing::overwriting::Mark;
 use crate::snapshots::table::{Forking, Snapshot, SnapshotHead, SnapshotTables, Snapshots};
 use crate::stores::AcceptedSize;
 use crate::tree::Tree;
+use crate::tree::attribute_totals::AttributeTotals;
 use crate::tree::inode::Extra;
 use crate::tree::name::Name;
 use crate::tree::packed::Packed;
@@ -172,6 +174,11 @@ enum Part {
     ErasurePolicies(Vec<(FileId, ErasurePolicy)>),
     /// Fences by their numbers. Empty before `Feature::Fences`, because earlier builds cannot decode it.
     Fences(Vec<(u64, ClientId)>),
+    /// Empty before `Feature::Ledger`, like the next two, because earlier builds cannot decode them.
+    Charges(Vec<(FileId, Charge)>),
+    /// They follow the charges.
+    OpenReports(Vec<((FileId, FileId), u64)>),
+    TrashQuotas(Vec<(TrashKey, FileId)>),
 }
 
 impl Metadata {
@@ -292,6 +299,9 @@ impl Metadata {
         parts(all(&self.jobs), Part::Jobs, &mut out)?;
         parts(all(&self.erasure_policies), Part::ErasurePolicies, &mut out)?;
         owned_parts(locks.fences.after(0).map(|fence| (fence.number, fence.last)), Part::Fences, &mut out)?;
+        parts(self.ledger.charges(), Part::Charges, &mut out)?;
+        parts(all(self.ledger.reports()), Part::OpenReports, &mut out)?;
+        parts(all(self.trash.quotas_of_entries()), Part::TrashQuotas, &mut out)?;
         stores.accepted_size.map(Part::AcceptedSize).map_or(Ok(()), &mut out)
     }
 
@@ -360,6 +370,13 @@ impl Metadata {
                     for (file, (seen, why)) in list {
                         state.unnamed.put(file, seen, why);
                     }
+                }
+                Part::Charges(list) => list.into_iter().for_each(|(id, charge)| state.ledger.add(id, charge)),
+                Part::OpenReports(list) => {
+                    list.into_iter().for_each(|((top, file), at_ns)| state.ledger.report(top, file, at_ns))
+                }
+                Part::TrashQuotas(list) => {
+                    list.into_iter().for_each(|(key, quota)| state.trash.set_quota(key, Some(quota)))
                 }
                 Part::Extra(id, extra) => drop(state.tree.extras.insert(id, extra)),
                 Part::OtherExtra(id, extra) => {
@@ -467,6 +484,8 @@ impl Metadata {
         (state.removals, state.locks) = (Removals::restore(removals), Locks::restore(locks));
         state.recent_changes = RecentChanges::from(state.clock_ns);
         state.tree.uploads = UploadIndex::of(&state.tree);
+        state.tree.attribute_totals = AttributeTotals::of(&state.tree);
+        state.settle_ledger();
         state.access.count_roots();
         Ok(state)
     }

@@ -35,11 +35,12 @@ pub use leader::decisions::Decision;
 pub use leader::failure_detector::{FailureDetector, FailureReport, StoreLiveness, Verdict};
 pub use leader::health::{CORRUPTION_MS, HealthCheck, LeaderView, MasterView};
 pub use leader::members;
+pub use namespace::ledger::crowded::{CrowdedFinding, CrowdedSearch};
 pub use namespace::unnamed::{claimed_before, open_before};
 pub use planner::{COPIES_FIRST, OLD_COPY_DOWN, REPLICA_DOWN};
 pub use requests::command;
 pub use requests::command::{
-    AccessCommand, AuthorityKey, Command, ExpiredBefore, Founder, JobPlan, LogCommand, Reply,
+    AccessCommand, AuthorityKey, Command, ExpiredBefore, Founder, JobPlan, LogCommand, Reclaim, Reply,
 };
 pub use requests::{
     Answerer, Asker, Audit, DelegationConflict, Description, Limits, Need, describe, describe_mutation,
@@ -60,6 +61,7 @@ use common::wire::client_master::{MasterReply, Quota};
 use common::wire::erasure::ErasurePolicy;
 use common::{ChunkHandle, Code, Feature, FileId, Refusal, Rules};
 use imbl::OrdMap;
+use namespace::ledger::books::Ledger;
 use namespace::trash::Trash;
 use namespace::unnamed::Unnamed;
 use snapshots::table::{SnapshotTables, Snapshots};
@@ -101,6 +103,7 @@ pub struct Metadata {
     quotas: OrdMap<FileId, Quota>,
     trash: Trash,
     unnamed: Unnamed,
+    ledger: Ledger,
     /// For an inode without a name: the nearest directory above it that a client was limited to when the inode
     /// lost its name. Empty while no client is limited.
     homes: OrdMap<FileId, FileId>,
@@ -168,6 +171,7 @@ impl Metadata {
             quotas: OrdMap::new(),
             trash: Trash::default(),
             unnamed: Unnamed::default(),
+            ledger: Ledger::default(),
             homes: OrdMap::new(),
             stores: Stores::restore(stores),
             chunks: Chunks::restore(ChunkTables::new()),
@@ -197,6 +201,7 @@ impl Metadata {
             self.remember_changes(Some(requests::command::NO_CLIENT), next);
         }
         let reply = self.dispatch(entry);
+        self.settle_ledger();
         self.remember_changes(entry.command.author(), next);
         self.applied += 1;
         self.digest = mix(self.digest, &reply);
@@ -268,6 +273,10 @@ impl Metadata {
             Command::Condemn { handle, epoch, store: id } => store(self.condemn(*handle, *epoch, *id)),
             Command::Expire { before, budget } => {
                 self.expire(before, *budget, entry.wall_ns);
+                Reply::Client(MasterReply::Done)
+            }
+            Command::Reclaim(reclaim) => {
+                self.reclaim(reclaim);
                 Reply::Client(MasterReply::Done)
             }
             Command::StoreDetails { store: id, details } => {
@@ -401,6 +410,7 @@ impl Metadata {
         self.delegations.check(&self.tree);
         self.check_homes();
         self.check_objects();
+        self.check_ledger();
         self.trash.check(&self.tree, self.rules);
         for (store, handle) in self.removals.tables().unconfirmed.keys() {
             if self.chunks.contains_key(&handle.chunk()) {

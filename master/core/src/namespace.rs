@@ -1,4 +1,4 @@
-//! Changes of names and files. It owns `Trash`, `Unnamed`, the quotas and the unfinished clones, and changes
+//! Changes of names and files. It owns `Trash`, `Unnamed`, `Ledger`, the quotas and the unfinished clones, and changes
 //! the live tree. `try_mutate` also passes all other changes of clients on to their folders.
 
 pub(crate) mod acl;
@@ -6,6 +6,7 @@ pub(crate) mod attributes;
 pub(crate) mod clones;
 pub(crate) mod files;
 pub(crate) mod holes;
+pub(crate) mod ledger;
 pub(crate) mod lookup;
 pub(crate) mod quota;
 pub(crate) mod trash;
@@ -15,12 +16,13 @@ use crate::requests::{UsedPath, describe_mutation};
 use crate::tree::inode::{Body, Inode, is_symlink_target};
 use crate::tree::totals::Totals;
 use crate::tree::{or_not_found, refuse, require_at, route};
-use crate::{Answer, Limits, LogCommand, Metadata, require};
+use crate::{Answer, Limits, LogCommand, Metadata, require, require_rules};
 use common::limits::LINKS_MAX;
 use common::wire::client_master::{ExpectedKind, FileKind, MasterReply, Mutation, NameChange, Owner};
 use common::wire::objects::ObjectReply;
 use common::wire::path::{Route, entry_path};
 use common::{Code, Feature, FileId};
+use trash::Trashed;
 use unnamed::UnnamedReason;
 
 /// What happens to a file when another one takes its name.
@@ -86,7 +88,11 @@ impl Metadata {
                 now,
             ),
             Mutation::CreateUnnamed { like, chunk, near } => {
-                self.create_unnamed(like, chunk.then_some((near.as_str(), entry.salt)), now)
+                self.begin_put(like, None, chunk.then_some((near.as_str(), entry.salt)), now)
+            }
+            Mutation::BeginPut { path, length, chunk, near } => {
+                require_rules(self.rules, Feature::Ledger, "it")?;
+                self.begin_put(path, Some(*length), chunk.then_some((near.as_str(), entry.salt)), now)
             }
             Mutation::Publish { file, path, length, mode, owner, mtime_ns, parents } => {
                 self.publish(*file, path, *length, (*mode, *owner), *mtime_ns, *parents, now)
@@ -319,9 +325,9 @@ impl Metadata {
         if let Some(old) = old {
             self.tree.refuse_others(user, to_parent, old, to)?;
         }
-        let minus = old.map_or(Totals::NOTHING, |old| self.tree.weight(old));
+        let minus = old.map_or(Totals::NOTHING, |old| self.cost(old));
         // `count_links` checks the quotas for a file with several names.
-        let plus = if self.tree.names(id) == 1 { self.tree.weight(id) } else { Totals::NOTHING };
+        let plus = if self.tree.names(id) == 1 { self.cost(id) } else { Totals::NOTHING };
         let above: Vec<FileId> = self.tree.upwards(from_parent).collect();
         self.within_quotas(to_parent, minus, plus, |dir| above.contains(&dir))?;
         if let Some(old) = old {
@@ -355,7 +361,7 @@ impl Metadata {
         self.tree.refuse_others(user, other_parent, other, b)?;
         self.tree.refuse_into_itself(one, other_parent, b)?;
         self.tree.refuse_into_itself(other, one_parent, a)?;
-        let weights = [one, other].map(|id| self.tree.weight(id));
+        let weights = [one, other].map(|id| self.cost(id));
         let both = |at: FileId| self.tree.upwards(at).collect::<Vec<_>>();
         let (above_one, above_other) = (both(one_parent), both(other_parent));
         self.within_quotas(other_parent, weights[1], weights[0], |dir| above_one.contains(&dir))?;
@@ -374,12 +380,11 @@ impl Metadata {
         require_at(self.tree.child(parent, &name).is_none(), Code::Exists, to)?;
         match self.tree.names(id) {
             0 if !self.unnamed.can_be_named(id) => return refuse(Code::NotFound, from),
-            0 => self.within_quotas(parent, Totals::NOTHING, self.tree.weight(id), |_| false)?,
+            0 => self.may_name(id, parent, Totals::NOTHING, self.cost(id))?,
             LINKS_MAX.. => return refuse(Code::TooManyLinks, from),
             _ => {}
         }
-        self.unnamed.remove(id);
-        self.homes.remove(&id);
+        self.end_namelessness(id);
         self.tree.link(parent, name, id, now);
         Ok(self.attr_and_chunk(self.attr(id)))
     }
@@ -408,6 +413,7 @@ impl Metadata {
         self.delegations.take(old);
         if !named {
             self.remember_home(old, parent);
+            self.charge(old, parent);
         }
         (old, named)
     }
@@ -451,12 +457,13 @@ impl Metadata {
             return self.replace_entry(parent, name, now);
         }
         let (old, named) = self.remove_entry(parent, name, now);
-        if !named {
-            self.trash.add(old, path, now, self.clock_ns);
-        } else if self.rules.has(Feature::TrashKeepsNames) {
-            // The directory decides which limited clients may see this name.
-            self.trash.add(old, &entry_path(parent, name), now, self.clock_ns);
+        if named && !self.rules.has(Feature::TrashKeepsNames) {
+            return;
         }
+        // For a file that has other names, the directory decides which limited clients may see this one.
+        let path = if named { entry_path(parent, name) } else { path.to_vec() };
+        let quota = self.quotas_to_charge(parent).first().copied();
+        self.trash.add((self.clock_ns, old), Trashed { path, deleted_ns: now }, quota);
     }
 
     fn symlink(
@@ -471,7 +478,7 @@ impl Metadata {
         let (parent, name) = self.parent_of(path, parents, now)?;
         let old = self.tree.child(parent, &name);
         require_at(old.is_none_or(|old| parents && !self.tree.is_directory(old)), Code::Exists, path)?;
-        let minus = old.map_or(Totals::NOTHING, |old| self.tree.weight(old));
+        let minus = old.map_or(Totals::NOTHING, |old| self.cost(old));
         self.within_quotas(parent, minus, Totals::of_entries(1), |_| false)?;
         if old.is_some() {
             match self.rules.has(Feature::TrashKeepsNames) {

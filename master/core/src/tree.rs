@@ -2,6 +2,7 @@
 //! The maps of a tree share their structure with copies, so copying it takes no time, and a copy never
 //! changes.
 
+pub(crate) mod attribute_totals;
 pub(crate) mod inode;
 pub(crate) mod name;
 pub(crate) mod packed;
@@ -11,6 +12,7 @@ pub(crate) mod totals;
 pub(crate) mod uploads;
 
 use crate::{Answer, ROOT};
+use attribute_totals::AttributeTotals;
 use common::limits::{CHUNK_BYTES_MAX, PATH_BYTES_MAX, REPLICATION_DEFAULT};
 use common::wire::client_master::{Policy, SetTime};
 use common::wire::path::Route;
@@ -33,6 +35,8 @@ pub(crate) struct Tree {
     pub policies: OrdMap<FileId, Policy>,
     /// The totals of everything below each directory that is not empty.
     pub totals: OrdMap<FileId, Totals>,
+    /// The same for extended attributes. Only those of the live tree are complete.
+    pub attribute_totals: AttributeTotals,
     /// The attributes that few inodes have.
     pub extras: OrdMap<FileId, Arc<Extra>>,
     /// Digests of the data of objects. Whatever may change the data of a file drops them.
@@ -41,6 +45,8 @@ pub(crate) struct Tree {
     pub uploads: UploadIndex,
     /// Inodes that the present entry has changed, and whether they got or lost a name.
     pub changed: Vec<(FileId, bool)>,
+    /// Inodes without a name whose totals or extended attributes the present entry has changed.
+    pub reweighed: Vec<FileId>,
 }
 
 /// The policy that applies where no directory sets another one.
@@ -91,10 +97,12 @@ impl Tree {
             dentries: OrdMap::new(),
             policies: OrdMap::new(),
             totals: OrdMap::new(),
+            attribute_totals: AttributeTotals::default(),
             extras: OrdMap::new(),
             tags: Tags::new(),
             uploads: UploadIndex::default(),
             changed: vec![],
+            reweighed: vec![],
         }
     }
 
@@ -254,13 +262,22 @@ impl Tree {
 
     /// Makes `parent` the owning directory of an inode; with `NOWHERE`, it has none.
     fn settle(&mut self, id: FileId, parent: FileId) {
-        let (weight, before) = (self.weight(id), self.inodes[&id].parent);
+        self.count_in(id, parent);
+        self.changed.push((id, false));
+    }
+
+    /// The same without telling mounts of a change.
+    pub fn count_in(&mut self, id: FileId, parent: FileId) {
+        let (weight, attributes, before) =
+            (self.weight(id), self.attribute_bytes(id), self.inodes[&id].parent);
         if before != NOWHERE {
             self.weigh(before, weight, Totals::NOTHING);
+            self.weigh_attributes(before, attributes, 0);
         }
-        self.change(id, |inode| inode.parent = parent);
+        self.inodes.get_mut(&id).expect("the inode exists").parent = parent;
         if parent != NOWHERE {
             self.weigh(parent, Totals::NOTHING, weight);
+            self.weigh_attributes(parent, 0, attributes);
         }
     }
 
@@ -289,9 +306,17 @@ impl Tree {
     /// Changes the attributes that few inodes have.
     pub fn change_extra(&mut self, id: FileId, how: impl FnOnce(&mut Extra)) {
         let mut extra = self.extras.remove(&id).unwrap_or_default();
+        let before = extra.xattr_bytes() as u64;
         how(Arc::make_mut(&mut extra));
+        let now = extra.xattr_bytes() as u64;
         if *extra != Extra::default() {
             self.extras.insert(id, extra);
+        }
+        if now != before {
+            match self.inodes[&id].parent {
+                NOWHERE => self.on_weighed(&[id]),
+                parent => self.weigh_attributes(parent, before, now),
+            }
         }
     }
 
@@ -364,6 +389,12 @@ impl Tree {
     /// The same, beginning with the inode itself.
     pub fn upwards(&self, id: FileId) -> impl Iterator<Item = FileId> {
         std::iter::once(id).chain(self.above(id))
+    }
+
+    /// The last of these: the root, or an inode without a name.
+    pub fn top_of(&self, id: FileId) -> FileId {
+        // The directories of a damaged image can form a circle.
+        self.above(id).take(self.inodes.len()).last().unwrap_or(id)
     }
 
     /// Whether an inode is `root`, or its owning directory lies within that.

@@ -62,6 +62,7 @@ fn configs(reply: &MasterReply) -> Vec<&ChunkConfig> {
         | MasterReply::Usage(_)
         | MasterReply::Snapshots(_)
         | MasterReply::Quotas(_)
+        | MasterReply::Accounts(_)
         | MasterReply::Version(_)
         | MasterReply::Xattrs(_)
         | MasterReply::Orphans(_)
@@ -87,7 +88,7 @@ fn configs(reply: &MasterReply) -> Vec<&ChunkConfig> {
         | MasterReply::Health(_)
         | MasterReply::Figures(_)
         | MasterReply::Scrubs(_)
-| MasterReply::Erasure(_)
+        | MasterReply::Erasure(_)
         | MasterReply::SlowRequests(_)
         | MasterReply::Cache(_)
         // The answer in it is judged before.

@@ -16,6 +16,7 @@ use master_core::leader::WantedRange;
 use master_core::{
     Answerer, Asker, Command, Decision, Description, Limits, Metadata, Reply, describe_mutation, require,
 };
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// How often to check whether all stores know of a snapshot or a fence.
@@ -78,14 +79,21 @@ impl Rpc {
             MasterRequest::Quotas { .. } => {
                 self.query_clone(move |s, _| s.answer(by.as_ref(), request)).await
             }
+            MasterRequest::Accounts { after, limit } => {
+                let page =
+                    move |state: &Metadata, now_ns| Ok(state.accounts(by.as_ref(), after, limit, now_ns));
+                self.query_clone(page).await.map(MasterReply::Accounts)
+            }
             _ if answerer == Answerer::Names => self.look_up(caller, by, (asker, cache), request).await,
             _ if answerer == Answerer::State => self.query(|s| s.answer(by.as_ref(), request)).await,
             MasterRequest::SpaceExpected => {
                 *self.leader.space_requested.lock().expect("never poisoned") = Some(Instant::now());
                 let took = *self.leader.reclaimable_space_seen.lock().expect("never poisoned");
                 let comes = took.is_some_and(|took| took.elapsed() < ROOM_TOLD);
-                let check =
-                    |state: &Metadata| require(comes || state.has_reclaimable_space(), Code::DiskFull, "");
+                let useless_ns = self.leader.useless_trash_ns.load(Ordering::Relaxed);
+                let check = |state: &Metadata| {
+                    require(comes || state.has_reclaimable_space_beside(useless_ns), Code::DiskFull, "")
+                };
                 self.query(check).await.map(|()| MasterReply::Done)
             }
             MasterRequest::Time => {

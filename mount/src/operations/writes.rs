@@ -283,6 +283,11 @@ impl Mount {
         let _guard = self.pending.flush_for(&[], &[id]).await?;
         check_wanted()?;
         let others = file.known_errors();
+        if mode & ZEROING == 0 {
+            // Programs allocate to learn early that their data will not fit.
+            self.client.check_room(id, file.length().await?, range.clone()).await?;
+            check_wanted()?;
+        }
         // A quota can refuse this step, and the data must be unchanged then.
         if mode & libc::FALLOC_FL_KEEP_SIZE == 0 {
             file.extend(range.end).await?;

@@ -257,6 +257,13 @@ impl KernelInodes {
             .collect()
     }
 
+    /// A directory in which the kernel knows an inode, unless that is a directory itself.
+    pub fn directory_of_file(&self, id: FileId) -> Option<FileId> {
+        let table = self.table();
+        let inode = table.inodes.get(&id).filter(|inode| inode.class != Some(Class::Directory))?;
+        inode.names.iter().map(|name| name.0).min()
+    }
+
     /// The last attributes of an inode that is no regular file.
     pub fn last_attr(&self, id: FileId) -> Option<FileAttr> {
         self.table().inodes.get(&id)?.attr.as_ref().map(LastAttr::get)

@@ -288,11 +288,11 @@ impl KernelView {
         (fitted, sent)
     }
 
-    /// Answers with the size and free space of the file system, or with the last that are known.
-    pub fn reply_space(&self, reply: ReplyStatfs, space: Option<(u64, u64)>) {
+    /// Answers with the size and free space for an inode, or with the last that are known of the mounted directory.
+    pub fn reply_space(&self, reply: ReplyStatfs, id: FileId, space: Option<(u64, u64)>) {
         let mut last = self.last_space.lock().expect("never poisoned");
-        *last = space.or(*last);
-        let Some((capacity, free)) = *last else { return reply.error(fuser::Errno::EIO) };
+        *last = if id == self.root { space.or(*last) } else { last.or(space) };
+        let Some((capacity, free)) = space.or(*last) else { return reply.error(fuser::Errno::EIO) };
         let (blocks, free) = (capacity / u64::from(BLOCK_BYTES), free / u64::from(BLOCK_BYTES));
         let inodes = u32::MAX.into();
         reply.statfs(blocks, free, free, inodes, inodes, BLOCK_BYTES, NAME_BYTES_MAX as u32, BLOCK_BYTES);

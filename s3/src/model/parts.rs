@@ -135,6 +135,17 @@ pub fn choose(list: &[Chosen], files: &[Listed]) -> Result<(Vec<Part>, Vec<FileI
     Ok((used, unused))
 }
 
+/// The files of an upload for whose part there is a later one.
+pub fn superseded(files: &[Listed]) -> Vec<Listed> {
+    let mut parts: Vec<Part> = files.iter().filter_map(Part::of).collect();
+    parts.sort_by_key(|part| (part.number, part.file.info.mtime_ns, part.file.info.version.file));
+    parts
+        .windows(2)
+        .filter(|pair| pair[0].number == pair[1].number)
+        .map(|pair| pair[0].file.clone())
+        .collect()
+}
+
 /// The CRC of all data, if the parts have CRCs of one kind. It takes up to 0.1 ms a part.
 pub fn whole_crc(parts: &[Part]) -> Option<Checksum> {
     let (first, rest) = parts.split_first()?;

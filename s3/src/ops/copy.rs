@@ -171,6 +171,7 @@ async fn stage(call: &Call, source: &Source, range: Range<u64>) -> Result<Option
     let Some(reader) = source.reader.as_ref().filter(|_| !range.is_empty()) else { return Ok(None) };
     let _memory = call.memory.reserve(range.end - range.start).await?;
     let mut writer = call.bucket.writer(call.key().as_bytes());
+    writer.announce(range.end - range.start);
     screened(call, writer.copy(reader, range).await).await?;
     screened(call, writer.finish().await).await.map(Some)
 }

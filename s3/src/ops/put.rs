@@ -12,6 +12,7 @@ use crate::model::conditions::{etag, etag_of_md5};
 use crate::model::metadata::{self, Note};
 use crate::model::parts::part_number;
 use client::objects::{Attributes, Content, ObjectInfo, Staged};
+use common::{Code, Refusal};
 
 /// Maximum size of a body, and of a part.
 pub const BODY_BYTES_MAX: u64 = 5 << 30;
@@ -74,6 +75,10 @@ async fn receive(
         return Ok((None, reader.finish().await?));
     }
     let mut writer = call.bucket.writer(call.key().as_bytes());
+    writer.announce(length);
+    if length >= ASK_FIRST_BYTES_MIN {
+        screened(call, writer.prepare().await).await?;
+    }
     while let Some(data) = reader.next().await? {
         screened(call, writer.write(data).await).await?;
     }
@@ -87,7 +92,13 @@ pub async fn screened<T>(call: &Call, stored: client::Result<T>) -> Result<T> {
     if matches!(stored, Err(client::Error::Refused(_))) {
         call.present(call.key()).await?;
     }
-    Ok(stored?)
+    match stored {
+        // The figures can be those of a directory that the S3 key may not see.
+        Err(error) if error.code() == Some(Code::QuotaExceeded) => {
+            Err(client::Error::from(Refusal::new(Code::QuotaExceeded, "it has no room for this data")).into())
+        }
+        stored => Ok(stored?),
+    }
 }
 
 pub fn content(staged: &Option<Staged>) -> Content<'_> {

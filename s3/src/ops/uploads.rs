@@ -52,8 +52,27 @@ impl Upload {
 
     pub async fn add(&self, number: u16, staged: &Option<Staged>, digests: &Digests) -> Result<ObjectInfo> {
         let name = parts::name(number, staged.as_ref().map_or(0, Staged::length), digests);
-        let added = self.directory.put(name.as_bytes(), content(staged), Put::default()).await;
+        let put = || self.directory.put(name.as_bytes(), content(staged), Put::default());
+        let mut added = put().await;
+        if matches!(&added, Err(error) if error.code() == Some(Code::QuotaExceeded)) {
+            // Even if there is nothing to delete, a request for another part may just have made room.
+            self.drop_superseded().await?;
+            added = put().await;
+        }
         added.map_err(|error| of_upload(Error::of_change(error)))
+    }
+
+    /// Deletes the parts that were sent again with other data. They stay as long as the
+    /// quota allows, since a late request can be the last one although the client has chosen another.
+    async fn drop_superseded(&self) -> Result<()> {
+        let deletion = |file: Listed| Deletion::Key {
+            key: file.key.into(),
+            condition: Condition::Is(file.info.version),
+        };
+        let deletions: Vec<Deletion> =
+            parts::superseded(&self.files("").await?).into_iter().map(deletion).collect();
+        // Another request may have deleted some of them, which makes room just the same.
+        self.directory.delete(deletions).await.map(drop).map_err(|error| of_upload(error.into()))
     }
 
     /// Its files in the order of their names, from the first one after `after`.

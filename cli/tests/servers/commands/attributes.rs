@@ -121,8 +121,9 @@ fn ls_shows_owners_and_df_shows_space() {
     assert!(ok(&c, "ls -o ~/tree/file").starts_with("-rw------- root "));
     assert!(ok(&c, "ls -n ~/tree/file").starts_with("-rw------- 0 "));
 
+    // The quota counts 8 bytes of data, and 95 of extended attributes.
     ok(&c, "admin quota ~ --bytes 1000");
     let space: Value = serde_json::from_str(&ok(&c, "--json df -h ~/tree")).unwrap();
     let path = c.cluster.path("tree");
-    assert_eq!(space, serde_json::json!({"path": path, "total": 1000, "used": 8, "free": 992}));
+    assert_eq!(space, serde_json::json!({"path": path, "total": 1000, "used": 103, "free": 897}));
 }

@@ -1,10 +1,11 @@
 //! Tests of disks that are full of deleted files, or of the holes that these have left.
 
+use crate::HANG;
 use crate::faults::health::problems;
 use crate::faults::metrics::get;
-use crate::support::test_cluster::TestCluster;
+use crate::support::test_cluster::{TestCluster, wait_for_latest_rules};
 use crate::support::wait::{ensure, within};
-use common::limits::CLIENT_DEADLINE_MS;
+use common::limits::{CLIENT_DEADLINE_MS, ORPHAN_UNEXTENDED_FULL_MS};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -109,4 +110,45 @@ fn a_large_file_fits_where_small_ones_were_deleted() {
     let cat: Vec<_> = ["cat".to_owned()].into_iter().chain(kept.clone().map(|n| format!("/{n}"))).collect();
     assert!(c.ok(&cat) == kept.flat_map(small).collect::<Vec<_>>());
     c.cluster.stop_all().unwrap();
+}
+
+/// When the time for reports has passed, the oldest trash of a quota goes, and the put of a killed program no longer counts. A
+/// put that began before it, and whose program waits for its input, still does.
+#[test]
+fn a_quota_gets_back_the_space_of_old_trash_and_of_a_killed_put() {
+    let c = TestCluster::start(1, 3);
+    wait_for_latest_rules(&c.runtime, &c.client);
+    c.ok(&["mkdir", "/q"]);
+    c.ok(&["admin", "quota", "/q", "--bytes", "10MiB"]);
+    for name in ["/q/old", "/q/new"] {
+        c.runtime.block_on(c.client.create_with(name.as_bytes(), &[7; 6 * MIB])).unwrap();
+        c.ok(&["rm", name]);
+    }
+    let begin = |client: &client::Client, path: &[u8]| {
+        let mut writer = client.put(path);
+        writer.announce(5 * MIB as u64);
+        writer
+    };
+    let mut waiting = begin(&c.client, b"/q/waiting");
+    c.runtime.block_on(waiting.prepare()).unwrap();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let mut killed =
+        begin(&runtime.block_on(client::Client::open_cluster(c.cluster.dir())).unwrap(), b"/q/killed");
+    runtime.block_on(killed.prepare()).unwrap();
+    // Without its runtime, a writer neither renews its file nor deletes it.
+    drop(runtime);
+    let accounts = || {
+        let lines = String::from_utf8(c.ok(&["--json", "df", "--accounts"])).unwrap();
+        let quota: serde_json::Value = serde_json::from_str(lines.lines().last().unwrap()).unwrap();
+        let free = c.runtime.block_on(c.client.space(b"/q")).unwrap().unwrap().free;
+        [free, quota["trash"].as_u64().unwrap()].map(|bytes| bytes as usize / MIB)
+    };
+    within(Duration::from_millis(ORPHAN_UNEXTENDED_FULL_MS) + HANG, || {
+        std::thread::sleep(Duration::from_secs(1));
+        let found = accounts();
+        ensure(found == [5, 6], || format!("{found:?} MiB"))
+    });
+    c.runtime.block_on(waiting.write(&[7; 4 * MIB])).unwrap();
+    c.runtime.block_on(waiting.finish(0o644, 0, false)).unwrap();
+    c.ok(&["undelete", "/q/new"]);
 }

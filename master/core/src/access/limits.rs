@@ -42,6 +42,7 @@ fn mutation_paths(mutation: &mut Mutation) -> Vec<&mut PathBytes> {
         Mutation::Mkdir { path, .. }
         | Mutation::Create { path, .. }
         | Mutation::CreateUnnamed { like: path, .. }
+        | Mutation::BeginPut { path, .. }
         | Mutation::Symlink { path, .. }
         | Mutation::MakeSpecial { path, .. }
         | Mutation::SetAttr { path, .. }
@@ -414,9 +415,10 @@ impl Metadata {
                 let is_hidden = code == Code::QuotaExceeded && self.is_foreign_quota(by, &mutation);
                 MasterReply::Refused { code, about: if is_hidden { String::new() } else { about }, leader }
             }
-            (MasterReply::AttrAndChunk { attr, chunk }, Mutation::CreateUnnamed { .. })
-                if by.root != FileId::ROOT =>
-            {
+            (
+                MasterReply::AttrAndChunk { attr, chunk },
+                Mutation::CreateUnnamed { .. } | Mutation::BeginPut { .. },
+            ) if by.root != FileId::ROOT => {
                 self.homes.insert(attr.file, by.root);
                 MasterReply::AttrAndChunk { attr, chunk }
             }

@@ -6,7 +6,7 @@ use common::limits::LIST_PAGE_MAX;
 use common::wire::ChunkConfig;
 use common::wire::client_master::{MasterReply, MasterRequest, ORPHANS_MAX};
 use common::wire::objects::ObjectReply;
-use common::{ChunkHandle, Code};
+use common::{ChunkHandle, Code, Refusal};
 
 impl Metadata {
     /// Answers a request that only reads the state. `by` is the client if it is limited to a directory: this
@@ -38,6 +38,11 @@ impl Metadata {
             MasterRequest::Policy { path } => self.tree.policy_at(&path).map(MasterReply::Policy),
             MasterRequest::Usage { path } => self.usage_of(&path).map(MasterReply::Usage),
             MasterRequest::Space { path } => self.space_at(&path).map(MasterReply::Space),
+            MasterRequest::RoomFor { file, length, start, end } => {
+                // The figures can be those of a quota that a limited client may not see.
+                let hide = |refusal: Refusal| if by.is_some() { refusal.code.into() } else { refusal };
+                self.has_room_for(file, length, start..end).map(|()| MasterReply::Done).map_err(hide)
+            }
             MasterRequest::Orphans { files } => {
                 require(files.len() <= ORPHANS_MAX, Code::BadArgument, "at most 1000 files")?;
                 Ok(MasterReply::Orphans(self.orphans_among(&files)))

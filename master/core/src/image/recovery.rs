@@ -288,6 +288,7 @@ impl Metadata {
             files.sort();
             files.dedup();
         }
+        self.settle_ledger();
         Ok(done)
     }
 

@@ -1,5 +1,6 @@
 //! Changes of attributes: times, extended attributes and policies.
 
+use crate::namespace::quota::admission::Demand;
 use crate::tree::{refuse, require_at};
 use crate::{Answer, Metadata};
 use common::limits::{NAME_BYTES_MAX, XATTR_BYTES_MAX};
@@ -50,6 +51,8 @@ impl Metadata {
         let freed = at.map_or(0, |at| name.len() + known[at].1.len());
         let taken = value.map_or(0, |value| name.len() + value.len());
         require_at(taken <= freed || bytes - freed + taken <= XATTR_BYTES_MAX, Code::AttributesTooBig, name)?;
+        let [minus, plus] = [freed, taken].map(|bytes| self.attribute_cost(bytes as u64));
+        self.may_change(id, Demand { adds_attributes: true, ..Demand::new(minus, plus) })?;
         let value = match value {
             Some(value) if !self.on_xattr(id, name, value)? => None,
             value => value,

@@ -78,7 +78,7 @@ impl Metadata {
         self.chunks.put(to, crate::Chunk { epoch, file, length: 0, sealed: false, ..of });
         self.push_part(file, to, 0);
         self.set_length(to, length, true);
-        self.unnamed.keep(file, self.clock_ns);
+        self.on_writer_seen(file);
         let index = self.tree.file(file).expect("a part was just added").parts().len() - 1;
         Ok(MasterReply::Chunk(self.chunk_info(file, index)?))
     }

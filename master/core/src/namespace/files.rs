@@ -1,10 +1,12 @@
 //! Files: how they are created, and get their chunks and length.
 
 use crate::chunks::placement::Room;
+use crate::namespace::quota::admission::Demand;
+use crate::namespace::quota::credit::Destination;
 use crate::namespace::unnamed::UnnamedReason;
-use crate::tree::inode::{Body, FilePart, Inode, NOWHERE};
+use crate::tree::inode::{Body, FilePart, Inode};
 use crate::tree::totals::Totals;
-use crate::tree::{refuse, require_at};
+use crate::tree::{refuse, require_at, route};
 use crate::{Answer, Metadata, require};
 use common::limits::CHUNK_BYTES_MAX;
 use common::wire::client_master::{KEEP_ATTRIBUTES, MasterReply, Owner, Policy, WriteReport};
@@ -43,13 +45,34 @@ impl Metadata {
         self.opened(id)
     }
 
-    pub(crate) fn create_unnamed(
+    /// Creates the file of a put to a path. A writer that announces a length, even 0, renews the file.
+    pub(crate) fn begin_put(
         &mut self,
-        like: &[u8],
+        path: &[u8],
+        announced: Option<u64>,
         chunk: Option<(&str, u64)>,
         now: i64,
     ) -> Answer<MasterReply> {
-        let id = self.new_file_with_chunk(Inode::file(0o600, now, 0), self.tree.policy_at(like)?, chunk)?;
+        let (policy, route) = (self.tree.policy_at(path)?, route(path)?);
+        let destination = Destination::new(&self.tree, route.from, &route.names);
+        self.may_put(&destination, announced.unwrap_or(0))?;
+        let id = self.new_file_with_chunk(Inode::file(0o600, now, 0), policy, chunk)?;
+        self.unnamed.put(id, self.clock_ns, announced.map_or(UnnamedReason::Upload, |_| UnnamedReason::Put));
+        self.charge_put(id, destination, announced.unwrap_or(0));
+        self.on_writer_seen(id);
+        self.opened(id)
+    }
+
+    /// Creates a file with the policy of a directory, for a name that is not known yet.
+    pub(crate) fn reserve_file(
+        &mut self,
+        like: &[u8],
+        near: &str,
+        salt: u64,
+        now: i64,
+    ) -> Answer<MasterReply> {
+        let policy = self.tree.policy_at(like)?;
+        let id = self.new_file_with_chunk(Inode::file(0o600, now, 0), policy, Some((near, salt)))?;
         self.unnamed.put(id, self.clock_ns, UnnamedReason::Upload);
         self.opened(id)
     }
@@ -96,7 +119,7 @@ impl Metadata {
         room: Room,
     ) -> Answer<ChunkHandle> {
         let policy = self.file_policies[&self.tree.inodes[&id].policy].clone();
-        self.may_change(id, minus, plus)?;
+        self.may_change(id, Demand::new(minus, plus))?;
         self.new_chunk(id, &policy, near, salt, room)
     }
 
@@ -105,17 +128,9 @@ impl Metadata {
         self.tree.change_file(id, |inode| inode.push(handle, length));
     }
 
-    /// Checks that a file may grow by `more`. For a file without a name, quotas are checked when it gets one.
+    /// Checks that a file may grow by `more`.
     pub(crate) fn may_grow(&self, id: FileId, more: Totals) -> Answer<()> {
-        self.may_change(id, Totals::NOTHING, more)
-    }
-
-    /// The same for a file that loses `minus` at the same time.
-    fn may_change(&self, id: FileId, minus: Totals, plus: Totals) -> Answer<()> {
-        match self.tree.inodes[&id].parent {
-            NOWHERE => Ok(()),
-            parent => self.within_quotas(parent, minus, plus, |_| false),
-        }
+        self.may_change(id, Demand::new(Totals::NOTHING, more))
     }
 
     fn opened(&self, id: FileId) -> Answer<MasterReply> {
@@ -141,12 +156,13 @@ impl Metadata {
         let (parent, name) = self.parent_of(path, parents, now)?;
         let old = self.tree.child(parent, &name);
         require_at(old.is_none_or(|old| !self.tree.is_directory(old)), Code::IsADirectory, path)?;
-        let minus = old.map_or(Totals::NOTHING, |old| self.tree.weight(old));
-        let plus = Totals { entries: 1, bytes: length.into() };
+        let minus = old.map_or(Totals::NOTHING, |old| self.cost(old));
         let keeps = self.rules.has(Feature::KeepAttributes) && mode & KEEP_ATTRIBUTES != 0;
         let rewritten = old.filter(|old| keeps && self.tree.file(*old).is_some());
         let counted_in = rewritten.map_or(parent, |old| self.tree.inodes[&old].parent);
-        self.within_quotas(counted_in, minus, plus, |_| false)?;
+        let attributes = rewritten.filter(|old| self.tree.has_xattrs(*old)).unwrap_or(file);
+        let attributes = self.attribute_cost(self.tree.attribute_bytes(attributes));
+        self.may_name(file, counted_in, minus, Totals { entries: 1, bytes: length.into() } + attributes)?;
         self.declare_length(file, length);
         let mut inode = self.tree.inodes[&file].clone();
         inode.mtime_ns = mtime_ns;
@@ -166,8 +182,7 @@ impl Metadata {
                 false => self.replace_entry(parent, &name, now),
             }
         }
-        self.unnamed.remove(file);
-        self.homes.remove(&file);
+        self.end_namelessness(file);
         for (dir, name) in names {
             self.tree.link(dir, name, file, now);
         }
@@ -250,7 +265,7 @@ impl Metadata {
             self.set_length(last, length, true);
         }
         self.push_part(id, handle, 0);
-        self.unnamed.keep(id, self.clock_ns);
+        self.on_writer_seen(id);
         Ok(MasterReply::Chunk(self.chunk_info(id, count)?))
     }
 
@@ -359,6 +374,8 @@ impl Metadata {
     ) {
         self.tree.put_file(id, inode);
         self.tree.touch(id, now, now);
+        // A writer that gives up empties its file.
+        self.ledger.forget_put(id);
         self.drop_description(id);
         for handle in lost.into_iter().filter(|handle| *handle != ChunkHandle::HOLE) {
             self.record_truncation(handle);

@@ -81,7 +81,7 @@ impl Metadata {
         self.push_part(id, ChunkHandle::HOLE, gap);
         self.push_part(id, handle, 0);
         self.tree.touch(id, now, now);
-        self.unnamed.keep(id, self.clock_ns);
+        self.on_writer_seen(id);
         Ok(MasterReply::Chunk(self.chunk_info(id, index)?))
     }
 

@@ -57,7 +57,7 @@ impl Metadata {
                 attr.count = file.parts().len() as u64;
                 let whole = self.file_policies[&inode.policy].chunk_bytes.unwrap_or(CHUNK_BYTES_MAX);
                 attr.chunk_bytes = match id.snapshot_and_file().0 {
-                    0 => self.chunk_bytes_within_quota(inode.parent, file, whole),
+                    0 => self.chunk_bytes_within_quota(inner, file, whole),
                     _ => whole,
                 };
                 if let Some((handle, chunk)) = self.open_in(id.snapshot_and_file().0, inode) {

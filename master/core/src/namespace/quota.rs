@@ -1,84 +1,19 @@
-//! Quotas, which limit the entries and bytes below a directory (`Tree::totals`).
+//! Quotas, which limit the entries and bytes below a directory (`Tree::totals`), together with what the ledger charges to it.
 
+pub(crate) mod admission;
+pub(crate) mod credit;
 mod links;
+mod room;
 
 use crate::snapshots::PathTarget;
-use crate::tree::inode::{FileBody, NOWHERE};
 use crate::tree::refuse;
 use crate::tree::totals::Totals;
 use crate::{Answer, Limits, Metadata, page};
-use common::limits::CHUNK_BYTES_UNIT;
-use common::wire::client_master::{MasterReply, Quota, QuotaItem, Space, Usage};
-use common::{Code, Feature, FileId, Refusal};
+use common::wire::client_master::{MasterReply, Quota, QuotaItem, Usage};
+use common::{Code, FileId};
 use std::ops::Bound;
 
-/// Writers may extend a file by this fraction of what is left of a quota (1/64) before they ask again.
-const SHARES: u64 = 64;
-/// The lengths of such chunks are multiples of this, in bytes.
-const SHORT_UNIT: u64 = 64 * 1024;
-
 impl Metadata {
-    /// The length up to which the last chunk of a file may grow, as its writers are told. Within a chunk,
-    /// they extend the file without asking the masters, so many files together could exceed a quota by a
-    /// whole chunk each. Therefore chunks are shorter where little is left.
-    pub(crate) fn chunk_bytes_within_quota(&self, parent: FileId, file: &FileBody, whole: u64) -> u64 {
-        if !self.rules.has(Feature::ShortChunks) || self.quotas.is_empty() || parent == NOWHERE {
-            return whole;
-        }
-        let Some((_, rest)) = self.tightest_quota(parent) else { return whole };
-        // Not much less than what programs write at a time, because each new chunk takes a request to the
-        // masters.
-        let share = (rest / SHARES / SHORT_UNIT * SHORT_UNIT).max(SHORT_UNIT);
-        // Existing data of the last chunk can still be overwritten.
-        let last = file.parts().last().map_or(0, |part| part.length);
-        let bytes = share.max(last);
-        // Avoid lengths that a policy can set, so that a mount can tell that the file's other chunks may be
-        // longer.
-        let is_whole = bytes.is_multiple_of(CHUNK_BYTES_UNIT);
-        (if is_whole { bytes + SHORT_UNIT } else { bytes }).min(whole)
-    }
-
-    /// Of the quotas that limit the bytes in a directory, the one with the least left: its limit, and what is
-    /// left.
-    pub(crate) fn tightest_quota(&self, directory: FileId) -> Option<(u64, u64)> {
-        let limits = self.tree.upwards(directory).filter_map(|id| {
-            let max = self.quotas.get(&id)?.bytes?;
-            let used = u64::try_from(self.tree.totals_of(id).bytes).unwrap_or(u64::MAX);
-            Some((max, max.saturating_sub(used)))
-        });
-        limits.min_by_key(|(_, rest)| *rest)
-    }
-
-    /// Checks the quotas for a change in a directory that removes `minus` and adds `plus`. Directories that
-    /// `skip` selects contain both already. A change that only shrinks is always allowed.
-    pub(crate) fn within_quotas(
-        &self,
-        directory: FileId,
-        minus: Totals,
-        plus: Totals,
-        skip: impl Fn(FileId) -> bool,
-    ) -> Answer<()> {
-        if self.quotas.is_empty() {
-            return Ok(());
-        }
-        for id in self.tree.upwards(directory).filter(|id| !skip(*id)) {
-            let Some(quota) = self.quotas.get(&id) else { continue };
-            let now = self.tree.totals_of(id);
-            let over = |max: Option<u64>, now: u128, minus: u128, plus: u128| {
-                max.filter(|max| plus > minus && now + plus - minus > u128::from(*max))
-            };
-            let entries = over(quota.entries, now.entries.into(), minus.entries.into(), plus.entries.into());
-            let bytes = over(quota.bytes, now.bytes, minus.bytes, plus.bytes);
-            let about = match (entries, bytes) {
-                (Some(max), _) => format!("it holds {} of {max} entries", now.entries),
-                (_, Some(max)) => format!("it holds {} of {max} bytes", now.bytes),
-                _ => continue,
-            };
-            return Err(Refusal::new(Code::QuotaExceeded, about));
-        }
-        Ok(())
-    }
-
     /// Sets the quota of a directory. An empty one removes it.
     pub(crate) fn set_quota(&mut self, path: &[u8], quota: &Quota) -> Answer<MasterReply> {
         let id = self.tree.directory_at(path)?;
@@ -117,17 +52,5 @@ impl Metadata {
         };
         let quota = self.quotas.get(&id).copied().unwrap_or_default();
         Usage { entries, bytes: bytes.try_into().unwrap_or(u64::MAX), quota }
-    }
-
-    /// The total and the free space at a path.
-    pub fn space_at(&self, path: &[u8]) -> Answer<Space> {
-        let policy = self.tree.policy_at(path)?;
-        let space = self.stores.space_for(self.stores.replicas_for(&policy), &policy);
-        let id = self.tree.resolve(path)?;
-        Ok(match self.tightest_quota(id) {
-            Some((max, rest)) if rest < space.free => Space { total: max, free: rest },
-            Some((max, _)) => Space { total: max.min(space.total), ..space },
-            None => space,
-        })
     }
 }

@@ -10,13 +10,16 @@ use common::limits::{LINKS_MAX, TRASH_MS};
 use common::wire::client_master::TrashEntry;
 use common::wire::path::Route;
 use common::{ChunkHandle, Code, Feature, FileId, Rules};
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 /// How many deletions above each other are searched for a path. `rm -r` on a mount deletes a directory after what is
 /// in it, so a deep tree has many.
 const DELETIONS_MAX: usize = 100;
+
+/// An entry of the trash: the log time of the deletion, and the inode.
+pub(crate) type TrashKey = (u64, FileId);
 
 /// A deleted file or tree, or one of a file's names.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -49,6 +52,11 @@ pub(crate) struct Trash {
     /// By the log time of the deletion. What has the time 0 is only marked for deletion.
     entries: OrdMap<(u64, FileId), Trashed>,
     by_file: OrdMap<(FileId, u64), ()>,
+    /// The nearest directory that had a quota, for the entries that were deleted below one.
+    quotas: OrdMap<TrashKey, FileId>,
+    by_quota: OrdSet<(FileId, TrashKey)>,
+    /// The number of entries of each such directory.
+    counts: OrdMap<FileId, u64>,
     /// Trash from before this log time cannot be restored. `Metadata::trash_before` says when it is deleted.
     emptied_ns: u64,
 }
@@ -71,25 +79,77 @@ impl Trash {
         self.by_file.insert((key.1, key.0), ());
     }
 
-    fn take(&mut self, key: (u64, FileId)) {
+    /// Removes an entry. Returns the quota to whose trash it belonged.
+    fn take(&mut self, key: (u64, FileId)) -> Option<FileId> {
         self.entries.remove(&key);
         self.by_file.remove(&(key.1, key.0));
+        let quota = self.quotas.remove(&key)?;
+        self.by_quota.remove(&(quota, key));
+        match self.count_of(quota) - 1 {
+            0 => self.counts.remove(&quota),
+            count => self.counts.insert(quota, count),
+        };
+        Some(quota)
+    }
+
+    /// Adds an entry that belongs to no quota yet to the trash of one.
+    pub fn set_quota(&mut self, key: TrashKey, quota: Option<FileId>) {
+        if let Some(quota) = quota {
+            self.quotas.insert(key, quota);
+            self.by_quota.insert((quota, key));
+            *self.counts.entry(quota).or_default() += 1;
+        }
+    }
+
+    pub fn quotas_of_entries(&self) -> &OrdMap<TrashKey, FileId> {
+        &self.quotas
+    }
+
+    pub fn quota_of(&self, key: TrashKey) -> Option<FileId> {
+        self.quotas.get(&key).copied()
+    }
+
+    /// The directories that have a trash of their own.
+    pub fn quotas(&self) -> impl Iterator<Item = FileId> {
+        self.counts.keys().copied()
+    }
+
+    pub fn count_of(&self, quota: FileId) -> u64 {
+        self.counts.get(&quota).copied().unwrap_or(0)
+    }
+
+    /// The entries of such a directory, oldest first.
+    pub fn entries_of(&self, quota: FileId) -> impl Iterator<Item = TrashKey> {
+        let rest = self.by_quota.range((quota, (0, FileId(0)))..);
+        rest.take_while(move |(of, _)| *of == quota).map(|(_, key)| *key)
+    }
+
+    /// Each inode that has entries, once.
+    pub fn files(&self) -> impl Iterator<Item = FileId> {
+        let mut last = None;
+        self.by_file.keys().map(|(file, _)| *file).filter(move |file| last.replace(*file) != Some(*file))
     }
 
     /// When a file was last moved into the trash, if it is there.
-    fn last_trashed(&self, file: FileId) -> Option<u64> {
+    pub fn last_trashed(&self, file: FileId) -> Option<u64> {
         self.by_file.range((file, 0)..=(file, u64::MAX)).next_back().map(|((_, at), ())| *at)
     }
 
-    pub fn add(&mut self, file: FileId, path: &[u8], deleted_ns: i64, clock_ns: u64) {
-        let path = path.to_vec();
+    /// Adds an entry, to the trash of this quota if there is one.
+    pub fn add(&mut self, key: TrashKey, trashed: Trashed, quota: Option<FileId>) {
+        let (clock_ns, file) = key;
         // One log entry can delete several names of a file. The last one stays the newest, and none is newer than a
         // directory that is deleted after them.
         if let Some(earlier) = self.entries.get(&(clock_ns, file)).cloned() {
             let free = (1..clock_ns).rev().find(|at| !self.entries.contains_key(&(*at, file)));
-            free.into_iter().for_each(|at| self.put((at, file), earlier.clone()));
+            let quota = self.take(key);
+            if let Some(at) = free {
+                self.put((at, file), earlier);
+                self.set_quota((at, file), quota);
+            }
         }
-        self.put((clock_ns, file), Trashed { path, deleted_ns });
+        self.put(key, trashed);
+        self.set_quota(key, quota);
     }
 
     /// Marks an inode for deletion at the next opportunity. It cannot be restored.
@@ -113,9 +173,12 @@ impl Trash {
             self.entries.range(from..).map(|(key, trashed)| (*key, trashed.clone())).collect();
         // They keep their order, by which the newest entry of a name is found.
         let times = clock_ns.saturating_sub(visible.len() as u64)..;
-        visible.iter().for_each(|(key, _)| self.take(*key));
-        for ((key, trashed), at) in visible.into_iter().zip(times) {
-            self.put((at.max(key.0), key.1), trashed);
+        let quotas: Vec<_> = visible.iter().map(|(key, _)| self.take(*key)).collect();
+        for (((key, trashed), quota), at) in visible.into_iter().zip(quotas).zip(times) {
+            let key = (at.max(key.0), key.1);
+            self.take(key);
+            self.put(key, trashed);
+            self.set_quota(key, quota);
         }
     }
 
@@ -137,6 +200,16 @@ impl Trash {
         }
         let by_file = self.entries.keys().map(|(at, file)| (*file, *at)).collect::<BTreeSet<_>>();
         assert!(self.by_file.keys().eq(by_file.iter()), "the index of the trash is wrong");
+        let mut anew = Trash::default();
+        for (key, quota) in &self.quotas {
+            assert!(self.entries.contains_key(key), "{key:?} belongs to a quota, and is not in the trash");
+            anew.set_quota(*key, Some(*quota));
+        }
+        assert_eq!(
+            (&anew.by_quota, &anew.counts),
+            (&self.by_quota, &self.counts),
+            "the trash of quotas is wrong"
+        );
     }
 }
 
@@ -146,8 +219,11 @@ impl Metadata {
     pub(crate) fn keep_orphans(&mut self, files: &[FileId]) {
         for file in self.orphans_among(files) {
             match self.unnamed.contains(file) {
-                true => self.unnamed.keep(file, self.clock_ns),
+                true => self.on_writer_seen(file),
                 false => self.unnamed.put(file, self.clock_ns, UnnamedReason::Trashed),
+            }
+            if !self.ledger.is_empty() && !self.unnamed.is_upload(file) {
+                self.ledger.report(self.tree.top_of(file), file, self.clock_ns);
             }
         }
     }
@@ -177,7 +253,7 @@ impl Metadata {
 
     /// Whether an entry of the trash is only a name of a file that exists without it: the file has another name, or
     /// lost one later.
-    fn is_spare_name(&self, (at, file): (u64, FileId)) -> bool {
+    pub(super) fn is_spare_name(&self, (at, file): (u64, FileId)) -> bool {
         self.tree.inodes.contains_key(&file)
             && (self.tree.names(file) > 0 || self.trash.last_trashed(file) > Some(at))
     }
@@ -186,6 +262,29 @@ impl Metadata {
     pub(crate) fn delete_unnamed(&mut self, file: FileId, now: i64) {
         self.unnamed.remove(file);
         self.delete_trashed(0, file, now);
+    }
+
+    /// Has a file that `Unnamed` keeps deleted at the next opportunity.
+    pub(crate) fn discard_unnamed(&mut self, file: FileId) {
+        self.unnamed.remove(file);
+        self.trash.mark_for_deletion(file);
+        self.ledger.forget_put(file);
+        self.ledger.touch(file);
+    }
+
+    /// Ends an entry of the trash before its time, if it is still there.
+    pub(super) fn end_trashed(&mut self, key: TrashKey) {
+        if self.trash.entries.contains_key(&key) {
+            if !self.is_spare_name(key) {
+                self.trash.mark_for_deletion(key.1);
+            }
+            self.take_from_trash(key);
+        }
+    }
+
+    fn take_from_trash(&mut self, key: TrashKey) {
+        self.trash.take(key);
+        self.ledger.touch(key.1);
     }
 
     /// A page of the trash, oldest first. A limited client gets only what it may see.
@@ -293,15 +392,14 @@ impl Metadata {
         let (parent, name) = self.parent_of(to, true, now)?;
         require_at(self.tree.child(parent, &name).is_none(), Code::Exists, to)?;
         match self.tree.names(key.1) {
-            0 => self.within_quotas(parent, Totals::NOTHING, self.tree.weight(key.1), |_| false)?,
+            0 => self.may_name(key.1, parent, Totals::NOTHING, self.cost(key.1))?,
             LINKS_MAX.. => return refuse(Code::TooManyLinks, path),
             _ => {}
         }
         self.trash.take(key);
         // Another of its names may have been in a directory that is being deleted.
         self.trash.take((0, key.1));
-        self.unnamed.remove(key.1);
-        self.homes.remove(&key.1);
+        self.end_namelessness(key.1);
         self.tree.link(parent, name, key.1, now);
         Ok(key.1)
     }
@@ -315,7 +413,7 @@ impl Metadata {
         for _ in 0..budget {
             let Some(file) = self.unnamed.expired(before) else { break };
             if self.unnamed.remove(file) != Some(UnnamedReason::Trashed) {
-                self.trash.mark_for_deletion(file);
+                self.discard_unnamed(file);
             }
         }
         for _ in 0..budget {
@@ -337,14 +435,21 @@ impl Metadata {
     /// Whether deleted files still take space that can become free: in the trash, which is emptied when
     /// stores are crowded; as files that no client seems to have open; or on a store that has to delete them.
     pub fn has_reclaimable_space(&self) -> bool {
+        self.has_reclaimable_space_beside(0)
+    }
+
+    /// The same without what went into the trash up to this log time (`CrowdedFinding::useless_until_ns`).
+    pub fn has_reclaimable_space_beside(&self, useless_until_ns: u64) -> bool {
         let in_service = self.stores.keys().copied().filter(|id| self.stores.is_up(*id));
-        !self.trash.entries.is_empty()
+        self.trash.entries.get_min().is_some_and(|(key, _)| key.0 == 0)
+            || self.trash.entries.get_max().is_some_and(|(key, _)| key.0 > useless_until_ns)
             || self.unnamed.has_unextended(self.clock_ns)
             || self.removals.deletions_on(in_service).next().is_some()
     }
 
     /// If stores are crowded: the log time before which trash has to go to free enough space. At most
     /// `budget` entries are older than that. Trash stays until it is older than `claimed_ns` (`claimed_before`).
+    /// This is for masters without `Feature::Ledger`, which can only delete the trash in its order.
     pub fn trash_to_delete_early(&self, budget: usize, claimed_ns: u64) -> Option<u64> {
         let mut wanted = self.stores.excess_bytes();
         let mut before = None;
@@ -362,13 +467,15 @@ impl Metadata {
 
     /// Deletes one inode of the trash. The entries of a directory are marked for deletion one by one first.
     fn delete_trashed(&mut self, at: u64, file: FileId, now: i64) {
-        let Some(inode) = self.tree.inodes.get(&file).cloned() else { return self.trash.take((at, file)) };
+        let Some(inode) = self.tree.inodes.get(&file).cloned() else {
+            return self.take_from_trash((at, file));
+        };
         if self.rules.has(Feature::TrashKeepsNames) && self.is_spare_name((at, file)) {
-            return self.trash.take((at, file));
+            return self.take_from_trash((at, file));
         }
         if self.unnamed.contains(file) {
             // A client has it open. It is deleted when none has.
-            self.trash.take((at, file));
+            self.take_from_trash((at, file));
             return self.unnamed.put(file, self.clock_ns, UnnamedReason::Open);
         }
         if let Body::Directory { entries: 1.., .. } = inode.body {
@@ -380,6 +487,7 @@ impl Metadata {
             let now = if !self.rules.has(Feature::LimitedClients) { inode.mtime_ns } else { now };
             if !self.tree.unlink(file, &name, now).1 {
                 self.remember_home(child, file);
+                self.charge(child, file);
                 self.trash.mark_for_deletion(child);
             }
             return;
@@ -389,7 +497,7 @@ impl Metadata {
                 self.release_chunk(part.handle);
             }
         }
-        self.trash.take((at, file));
+        self.take_from_trash((at, file));
         self.tree.inodes.remove(&file);
         self.tree.policies.remove(&file);
         self.tree.extras.remove(&file);

@@ -35,6 +35,26 @@ pub(crate) enum UnnamedReason {
     Open,
     /// Like `Open`, and it is in the trash or in a deleted tree, too.
     Trashed,
+    /// Like `Upload`, and its writer renews it as if it were open.
+    Put,
+}
+
+/// The files that expire by the same rule.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Queue {
+    Deleted,
+    Uploads,
+    Puts,
+}
+
+impl UnnamedReason {
+    fn queue(self) -> Queue {
+        match self {
+            UnnamedReason::Open | UnnamedReason::Trashed => Queue::Deleted,
+            UnnamedReason::Upload => Queue::Uploads,
+            UnnamedReason::Put => Queue::Puts,
+        }
+    }
 }
 
 /// The time to record for a file that loses its name now: it expires after `ORPHAN_UNEXTENDED_MS`, unless a
@@ -49,7 +69,7 @@ fn unextended_since(now: u64) -> u64 {
 pub(crate) struct Unnamed {
     /// The log time of the last write or request to keep it, and why it stays.
     files: OrdMap<FileId, (u64, UnnamedReason)>,
-    by_time: OrdMap<(bool, u64, FileId), ()>,
+    by_time: OrdMap<(Queue, u64, FileId), ()>,
 }
 
 impl Unnamed {
@@ -64,7 +84,26 @@ impl Unnamed {
 
     /// Whether a file has no name yet.
     pub fn is_upload(&self, file: FileId) -> bool {
-        self.files.get(&file).is_some_and(|(_, why)| *why == UnnamedReason::Upload)
+        self.files.get(&file).is_some_and(|(_, why)| why.queue() != Queue::Deleted)
+    }
+
+    /// Whether a file is that of a put whose writer renews it.
+    pub fn is_put(&self, file: FileId) -> bool {
+        self.is_put_before(file, u64::MAX)
+    }
+
+    /// Whether a file is that of a put whose writer has last renewed it before this log time.
+    pub fn is_put_before(&self, file: FileId, ns: u64) -> bool {
+        self.files.get(&file).is_some_and(|(at, why)| *why == UnnamedReason::Put && *at < ns)
+    }
+
+    /// All such files, oldest first.
+    pub fn puts_before(&self, ns: u64) -> impl Iterator<Item = FileId> {
+        self.before(Queue::Puts, ns)
+    }
+
+    fn before(&self, queue: Queue, ns: u64) -> impl Iterator<Item = FileId> {
+        self.by_time.range((queue, 0, FileId(0))..(queue, ns, FileId(0))).map(|((_, _, file), ())| *file)
     }
 
     /// Extends the time of a file that is here.
@@ -77,7 +116,7 @@ impl Unnamed {
     pub fn put(&mut self, file: FileId, now: u64, why: UnnamedReason) {
         self.remove(file);
         self.files.insert(file, (now, why));
-        self.by_time.insert((why == UnnamedReason::Upload, now, file), ());
+        self.by_time.insert((why.queue(), now, file), ());
     }
 
     /// Adds a file that has just lost its name, and that no client has asked to keep yet.
@@ -87,23 +126,27 @@ impl Unnamed {
 
     /// Whether there is a file that no client has asked to keep.
     pub fn has_unextended(&self, now: u64) -> bool {
-        let first = self.by_time.range((false, 0, FileId(0))..).next();
-        first.is_some_and(|((upload, at, _), ())| !upload && *at <= unextended_since(now))
+        self.unextended(now).next().is_some()
+    }
+
+    /// All such files.
+    pub fn unextended(&self, now: u64) -> impl Iterator<Item = FileId> {
+        self.before(Queue::Deleted, unextended_since(now) + 1)
     }
 
     /// Removes a file, and returns why it was kept, if it was.
     pub fn remove(&mut self, file: FileId) -> Option<UnnamedReason> {
         let (at, why) = self.files.remove(&file)?;
-        self.by_time.remove(&(why == UnnamedReason::Upload, at, file));
+        self.by_time.remove(&(why.queue(), at, file));
         Some(why)
     }
 
     /// A file that has expired, if there is one.
     pub fn expired(&self, before: &ExpiredBefore) -> Option<FileId> {
-        let oldest = |upload| self.by_time.range((upload, 0, FileId(0))..).next().map(|(key, ())| *key);
-        let uploads = oldest(true).filter(|(_, at, _)| *at < before.uploads_ns);
-        let open = oldest(false).filter(|(upload, at, _)| !upload && *at < before.open_ns);
-        uploads.or(open).map(|(_, _, file)| file)
+        let oldest = |queue, ns| self.before(queue, ns).next();
+        oldest(Queue::Uploads, before.uploads_ns)
+            .or_else(|| oldest(Queue::Deleted, before.open_ns))
+            .or_else(|| oldest(Queue::Puts, before.open_ns.max(before.uploads_ns)))
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (FileId, &(u64, UnnamedReason))> {

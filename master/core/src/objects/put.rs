@@ -3,6 +3,7 @@
 use super::ATTRIBUTE_PREFIX;
 use super::parts::Parts;
 use super::place::{Bucket, Intent, Place};
+use crate::namespace::quota::admission::{Demand, Goal};
 use crate::tree::inode::{Inode, Origin};
 use crate::tree::totals::Totals;
 use crate::tree::uploads::is_uploads;
@@ -10,7 +11,9 @@ use crate::tree::{or_not_found, refuse, require_at};
 use crate::{Answer, Limits, Metadata, require, require_rules};
 use common::limits::{NAME_BYTES_MAX, XATTR_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
 use common::wire::client_master::Owner;
-use common::wire::objects::{Attributes, Condition, ContentTag, ObjectInfo, PutObject, Source};
+use common::wire::objects::{
+    Attributes, Condition, ContentTag, ObjectInfo, PutObject, Source, UPLOAD_KEY_XATTR,
+};
 use common::{Code, Feature, FileId, Refusal};
 use std::collections::BTreeMap;
 
@@ -37,6 +40,12 @@ struct Growth {
     added: Totals,
     /// What a directory loses because the data comes from there.
     source: Option<(FileId, Totals)>,
+    /// The bytes of the extended attributes that the put brings.
+    attribute_bytes: u64,
+}
+
+fn bytes_of(attributes: &Attributes) -> u64 {
+    attributes.iter().map(|(name, value)| (name.len() + value.len()) as u64).sum()
 }
 
 impl Metadata {
@@ -66,6 +75,7 @@ impl Metadata {
         let id = or_not_found(self.object_at(place), place.key)?;
         self.meets(put.condition, Some(id), place.key)?;
         let attributes = self.attributes_after(Some(id), &put.attributes)?;
+        self.may_describe(id, &attributes)?;
         self.describe_anew(id, attributes, self.tree.tags.get(id), now);
         Ok(id)
     }
@@ -77,11 +87,19 @@ impl Metadata {
         self.meets(put.condition, object, place.key)?;
         let attributes = self.attributes_after(there, &put.attributes)?;
         if let Some(id) = there {
+            self.may_describe(id, &attributes)?;
             self.describe_anew(id, attributes, put.tag, now);
             return Ok(id);
         }
         let missing = self.missing_directories(place, place.names.len())?;
-        let growth = Growth { replaced: Totals::NOTHING, added: Totals::of_entries(missing), source: None };
+        // An upload is one entry, also with the directory of all uploads.
+        let is_first_upload = self.rules.has(Feature::Ledger)
+            && (missing, place.names.len()) == (2, 2)
+            && is_uploads(place.names[0])
+            && attributes.iter().any(|(name, _)| name == UPLOAD_KEY_XATTR);
+        let added = Totals::of_entries(missing - u64::from(is_first_upload));
+        let growth =
+            Growth { replaced: Totals::NOTHING, added, source: None, attribute_bytes: bytes_of(&attributes) };
         self.has_room(bucket, place, &growth)?;
         let id = self.make_directories(bucket, place, place.names.len(), now);
         self.tree.change(id, |inode| inode.set_origin(Origin::Key));
@@ -123,7 +141,13 @@ impl Metadata {
         {
             return Ok(*file);
         }
-        self.has_room(bucket, place, &self.growth(&data, old, missing, upload.as_ref()))?;
+        // A moved object keeps the attributes that it has.
+        let attribute_bytes = if matches!(data, Data::Moved(..)) { 0 } else { bytes_of(&attributes) };
+        self.has_room(
+            bucket,
+            place,
+            &Growth { attribute_bytes, ..self.growth(&data, old, missing, upload.as_ref()) },
+        )?;
 
         // Nothing is refused from here on.
         if old.is_some() {
@@ -137,8 +161,7 @@ impl Metadata {
             }
             Data::File(file, length) => {
                 self.declare_length(file, length);
-                self.unnamed.remove(file);
-                self.homes.remove(&file);
+                self.end_namelessness(file);
                 (file, None)
             }
             Data::Empty => (self.new_file(parent, None, now), None),
@@ -189,7 +212,7 @@ impl Metadata {
 
     fn growth(&self, data: &Data, old: Option<FileId>, directories: u64, upload: Option<&Place>) -> Growth {
         // A file with several names still counts where one of the others is.
-        let weight = |id| if self.tree.names(id) == 1 { self.tree.weight(id) } else { Totals::NOTHING };
+        let weight = |id| if self.tree.names(id) == 1 { self.cost(id) } else { Totals::NOTHING };
         let (file, source) = match data {
             Data::Empty => (Totals::of_entries(1), upload),
             Data::File(_, length) | Data::Parts(Parts { length, .. }) => {
@@ -201,6 +224,7 @@ impl Metadata {
             replaced: old.map_or(Totals::NOTHING, weight),
             added: file + Totals::of_entries(directories),
             source: source.and_then(|from| Some((from.entry().0, weight(from.found()?)))),
+            attribute_bytes: 0,
         }
     }
 
@@ -213,7 +237,10 @@ impl Metadata {
         for directory in self.tree.upwards(deepest).filter(|directory| self.quotas.contains_key(directory)) {
             let source = growth.source.filter(|(source, _)| self.tree.encloses(directory, *source));
             let minus = growth.replaced + source.map_or(Totals::NOTHING, |(_, weight)| weight);
-            self.within_quotas(directory, minus, growth.added, |at| at != directory).map_err(|refusal| {
+            let plus = growth.added + self.attribute_cost(growth.attribute_bytes);
+            let goal = Goal::Name { directory: deepest };
+            let demand = Demand { minus, plus, goal, adds_attributes: growth.attribute_bytes > 0 };
+            self.check_quota(directory, &demand).map_err(|refusal| {
                 let depth = place.trail.iter().position(|at| *at == directory);
                 let about = match depth.filter(|depth| bucket.shows(&place.trail[..=*depth])) {
                     None => "a directory above".into(),
@@ -224,6 +251,16 @@ impl Metadata {
             })?;
         }
         Ok(())
+    }
+
+    /// Checks the quotas for other attributes of an object. The request may not be allowed to see their figures.
+    fn may_describe(&self, id: FileId, attributes: &Attributes) -> Answer<()> {
+        let known = self.tree.extras.get(&id).into_iter().flat_map(|extra| &extra.xattrs);
+        let replaced: Attributes =
+            known.filter(|(name, _)| name.starts_with(ATTRIBUTE_PREFIX)).cloned().collect();
+        let [minus, plus] = [&replaced, attributes].map(|all| self.attribute_cost(bytes_of(all)));
+        self.may_change(id, Demand { adds_attributes: true, ..Demand::new(minus, plus) })
+            .map_err(|refusal| Refusal::new(refusal.code, "it has no room for this metadata"))
     }
 
     /// How many of the first `depth` names of a key have to be created as directories.

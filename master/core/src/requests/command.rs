@@ -8,8 +8,8 @@ use common::wire::client_master::{MasterReply, Mutation};
 use common::wire::s3_keys::NewS3Key;
 use common::wire::strips::JobReport;
 use common::{
-    ChunkHandle, ClientId, ClientNumber, Epoch, ErasureCode, Principal, PublicKey, Refusal, RequestId,
-    Secret, ServerId, SessionId, StoreId,
+    ChunkHandle, ClientId, ClientNumber, Epoch, ErasureCode, FileId, Principal, PublicKey, Refusal,
+    RequestId, Secret, ServerId, SessionId, StoreId,
 };
 
 /// One entry of the log.
@@ -257,6 +257,20 @@ pub enum Command {
         /// only one replica: that leaves afterwards.
         replaces: Option<StoreId>,
     },
+    /// Ends trash and unfinished puts before their time. Masters accept it with `Feature::Ledger`.
+    Reclaim(Reclaim),
+}
+
+/// What the leader has chosen to delete early, because a quota or a store needs the space.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Reclaim {
+    /// Only what was deleted or last renewed before this log time goes. Open deleted files and puts whose last report is
+    /// older no longer count towards quotas.
+    pub claimed_ns: u64,
+    /// Entries of the trash: the log time of the deletion, and the inode.
+    pub trash: Vec<(u64, FileId)>,
+    /// The files of puts.
+    pub puts: Vec<FileId>,
 }
 
 /// What a job does with a chunk.

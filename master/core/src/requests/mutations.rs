@@ -80,6 +80,9 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
         Mutation::CreateUnnamed { like, near, .. } => {
             writer().near(near).path(like, Use::Imitates).without_subject()
         }
+        Mutation::BeginPut { path, near, .. } => {
+            writer().since(Feature::Ledger).near(near).path(path, Use::Imitates).without_subject()
+        }
         Mutation::Publish { file, path, parents, .. } => writer()
             .path(path, Use::Creates)
             .parents(*parents)

@@ -45,6 +45,7 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         | MasterRequest::Snapshots { .. }
         | MasterRequest::Quotas { .. }
         | MasterRequest::ChangedByOthers { .. } => reader(State),
+        MasterRequest::Accounts { .. } => reader(Process),
         MasterRequest::Cache(_) => reader(LongPoll),
         MasterRequest::HealthReport | MasterRequest::Time => reader(Process),
 
@@ -63,7 +64,9 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         }
 
         // The data of files.
-        MasterRequest::Layout { file, .. } => reader(State).file(*file, FileUse::Reads),
+        MasterRequest::Layout { file, .. } | MasterRequest::RoomFor { file, .. } => {
+            reader(State).file(*file, FileUse::Reads)
+        }
         MasterRequest::Config { handle, snapshot } => reader(State).chunk(*handle, *snapshot),
         MasterRequest::PrimarySilent { handle, .. } => {
             reader(Process).chunk(*handle, 0).limited(Limited::Request(Metadata::limit_silent))

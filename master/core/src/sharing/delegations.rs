@@ -6,7 +6,7 @@
 //! - A batch is carried out as a whole or not at all, and only once: each holder numbers its batches.
 //! - The masters never have a reason to refuse a change of a holder, because nobody else can change the directory.
 //!   Where snapshots or the sticky bit could be such a reason, nothing is delegated, nor where new inodes can inherit
-//!   access control lists, nor while disks are almost full (`Stores::excess_bytes`).
+//!   access control lists, nor while a store that their files can use is crowded.
 //! - Batches count towards quotas, but no quota refuses them. So a directory is delegated only while its quotas have
 //!   room (`quotas.rs`).
 //! - A client that is limited to a directory gets delegations only there, and returns them before they leave it.
@@ -262,6 +262,8 @@ impl Metadata {
                     (by, &reply)
                 {
                     self.homes.extend(files.iter().map(|(file, _)| (*file, by.root)));
+                    // A mount can use these files in any directory, so only the quotas of its own are certain.
+                    files.iter().for_each(|(file, _)| self.charge(*file, by.root));
                 }
                 Ok(reply)
             }
@@ -296,7 +298,7 @@ impl Metadata {
                     && attr.device == 0
                     && attr.count <= DELEGATED_ENTRIES_MAX
                     && has_room
-                    && self.stores.excess_bytes() == 0
+                    && !self.meets_crowded_store(directory)
                     && self.refuse_with_snapshots(directory, &path).is_ok()
                     && known.directories < DIRECTORIES_MAX;
                 require(can_be_delegated, Code::Locked, directory)?;
@@ -304,6 +306,13 @@ impl Metadata {
             }
         }
         Ok((attr, self.tree.policy_of(directory)))
+    }
+
+    fn meets_crowded_store(&self, directory: FileId) -> bool {
+        match self.rules.has(Feature::DelegationsBesideCrowdedStores) {
+            true => self.stores.is_crowded_for(&self.tree.policy_of(directory)),
+            false => self.stores.excess_bytes() > 0,
+        }
     }
 
     fn reserve(
@@ -323,8 +332,7 @@ impl Metadata {
             let like = inode_path(like);
             for n in 0..u64::from(files) {
                 // Each chunk gets replicas of its own.
-                let chunk = Some((near, salt.wrapping_add(n)));
-                match self.create_unnamed(&like, chunk, now) {
+                match self.reserve_file(&like, near, salt.wrapping_add(n), now) {
                     Ok(MasterReply::AttrAndChunk { attr, chunk: Some(chunk) }) => {
                         chunk_bytes = attr.chunk_bytes;
                         made.push((attr.file, chunk));

@@ -6,7 +6,7 @@ use crate::Answer;
 use common::limits::{CHUNK_BYTES_MAX, FULL_PERMILLE, MIN_REPLICAS, REPLICATION_DEFAULT};
 use common::wire::chunk_master::Register;
 use common::wire::client_master::{Policy, Space};
-use common::{Code, Refusal, ServerId};
+use common::{Code, Refusal, ServerId, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The space of the trash is needed when a store is fuller than this, in thousandths.
@@ -16,6 +16,14 @@ pub const CROWDED_PER_MILLE: u64 = 900;
 fn most(capacity: u64, chunk_bytes: u64) -> u64 {
     let full = (u128::from(capacity) * u128::from(FULL_PERMILLE) / 1000) as u64;
     full.min(capacity.saturating_sub(2 * chunk_bytes))
+}
+
+/// The bytes by which a store is too full. The limit is lower for a small one, which gets new chunks only while there is
+/// space for two.
+fn excess(Register { capacity, used, .. }: &Register) -> u64 {
+    used.saturating_sub(
+        (capacity / 1000 * CROWDED_PER_MILLE).min(capacity.saturating_sub(2 * CHUNK_BYTES_MAX)),
+    )
 }
 
 /// The most data of which this many replicas can be stored, if each must be in another one of these `rooms`.
@@ -94,17 +102,20 @@ impl Stores {
         places
     }
 
-    /// By how many bytes the stores in service are too full, together.
-    pub fn excess_bytes(&self) -> u128 {
+    /// The stores in service that are too full, each with the bytes by which it is.
+    pub fn crowded(&self) -> impl Iterator<Item = (StoreId, u64)> {
         let in_service = self.all().filter(|(_, store)| store.session().is_some());
-        let registers = in_service.map(|(_, store)| &store.register);
-        let excess = |r: &Register| {
-            // The limit is lower for a small store, which gets new chunks only while there is space for two.
-            let most =
-                (r.capacity / 1000 * CROWDED_PER_MILLE).min(r.capacity.saturating_sub(2 * CHUNK_BYTES_MAX));
-            r.used.saturating_sub(most)
-        };
-        registers.map(excess).map(u128::from).sum()
+        in_service.map(|(id, store)| (id, excess(&store.register))).filter(|(_, bytes)| *bytes > 0)
+    }
+
+    /// These bytes together.
+    pub fn excess_bytes(&self) -> u128 {
+        self.crowded().map(|(_, bytes)| u128::from(bytes)).sum()
+    }
+
+    /// Whether such a store is among those for new chunks with this policy.
+    pub(crate) fn is_crowded_for(&self, policy: &Policy) -> bool {
+        self.stores_for(policy).any(|store| excess(&store.register) > 0)
     }
 
     /// Refuses a label that no rack begins with: no file in the directory could be stored any more.

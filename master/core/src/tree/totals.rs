@@ -2,6 +2,7 @@
 //! time.
 
 use super::Tree;
+use crate::ROOT;
 use crate::tree::inode::Body;
 use bincode::{Decode, Encode};
 use common::FileId;
@@ -38,6 +39,18 @@ impl std::ops::Add for Totals {
     }
 }
 
+/// Stops at zero.
+impl std::ops::Sub for Totals {
+    type Output = Totals;
+
+    fn sub(self, other: Totals) -> Totals {
+        Totals {
+            entries: self.entries.saturating_sub(other.entries),
+            bytes: self.bytes.saturating_sub(other.bytes),
+        }
+    }
+}
+
 impl Tree {
     /// The totals of everything below a directory.
     pub fn totals_of(&self, directory: FileId) -> Totals {
@@ -56,12 +69,18 @@ impl Tree {
         }
     }
 
+    /// The totals of these inodes change, which are those of `upwards`.
+    pub(super) fn on_weighed(&mut self, upwards: &[FileId]) {
+        self.reweighed.extend(upwards.last().filter(|top| **top != ROOT));
+    }
+
     /// Updates the totals of a directory, and of all directories above it.
-    pub fn weigh(&mut self, directory: FileId, minus: Totals, plus: Totals) {
+    pub(super) fn weigh(&mut self, directory: FileId, minus: Totals, plus: Totals) {
         if minus == plus {
             return;
         }
         let all: Vec<FileId> = self.upwards(directory).collect();
+        self.on_weighed(&all);
         for id in all {
             let before = self.totals_of(id);
             let now = Totals {

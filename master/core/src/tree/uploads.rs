@@ -33,6 +33,10 @@ impl UploadIndex {
         }
     }
 
+    pub fn contains(&self, directory: FileId) -> bool {
+        self.0.contains(&directory)
+    }
+
     /// The directories with higher numbers than this one.
     pub fn after(&self, directory: FileId) -> impl Iterator<Item = FileId> {
         self.0.range((Bound::Excluded(directory), Bound::Unbounded)).copied()

@@ -4,6 +4,7 @@ mod access;
 mod driver;
 mod health;
 mod image;
+mod ledger;
 mod limits;
 mod locks;
 mod namespace;

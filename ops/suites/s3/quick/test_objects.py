@@ -233,3 +233,15 @@ def test_a_quota_refuses_objects_and_parts(cluster, bucket):
     bucket.put("fits", bytes(70_000))
     bucket.delete("fits")
     bucket.put("more", bytes(60_000))
+
+
+def test_a_quota_counts_an_upload_as_the_object_that_it_becomes(cluster, bucket):
+    cluster.run("admin", "quota", bucket.path, "--bytes", "16MiB", "--entries", "2")
+    bucket.put("k", bytes(14 * MIB))
+    with refused(403, "QuotaExceeded", saying="no room for this data"):
+        bucket.put("other", bytes(3 * MIB))
+    upload = Upload(bucket, "k")
+    # The first part is sent three times, each time with other bytes.
+    first = [upload.part(1, bytes([attempt]) * (5 * MIB)) for attempt in range(3)]
+    upload.complete([first[-1], upload.part(2, bytes(5 * MIB))])
+    assert bucket.get("k") == bytes([2]) * (5 * MIB) + bytes(5 * MIB)

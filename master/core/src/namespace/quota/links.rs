@@ -5,7 +5,6 @@
 
 use crate::requests::{Description, Use, UsedPath};
 use crate::tree::route;
-use crate::tree::totals::Totals;
 use crate::{Answer, Metadata, ROOT};
 use common::wire::client_master::Mutation;
 use common::wire::objects::Source;
@@ -90,7 +89,7 @@ impl Metadata {
             concerned.extend(new.difference(&old));
         }
         concerned.into_iter().try_for_each(|directory| {
-            let (old, new) = (before.tree.totals_of(directory), self.tree.totals_of(directory));
+            let (old, new) = (before.counted(directory), self.counted(directory));
             before.within_quotas(directory, old, new, |at| at != directory)
         })
     }
@@ -125,10 +124,7 @@ impl Metadata {
         }
         if chosen != owner {
             // Programs see no change of the file, so mounts have nothing to drop.
-            let weight = self.tree.weight(file);
-            self.tree.weigh(owner, weight, Totals::NOTHING);
-            self.tree.inodes.get_mut(&file).expect("it has names").parent = chosen;
-            self.tree.weigh(chosen, Totals::NOTHING, weight);
+            self.tree.count_in(file, chosen);
         }
     }
 

@@ -34,9 +34,9 @@ impl Metadata {
             true => changes.iter().try_for_each(|change| {
                 self.judge_delegated(by, change)?;
                 // No quota refuses what a program has already seen done.
-                let quotas = std::mem::take(&mut self.quotas);
+                self.ledger.waive_limits(true);
                 let done = self.change_delegated(holder, change);
-                self.quotas = quotas;
+                self.ledger.waive_limits(false);
                 done
             }),
             false => Err(Refusal::new(Code::OutsideWindow, format!("batch {number} after {last}"))),
@@ -123,8 +123,7 @@ impl Metadata {
             }
             ChangeKind::Discard { file } => {
                 if self.unnamed.is_upload(*file) {
-                    self.unnamed.remove(*file);
-                    self.trash.mark_for_deletion(*file);
+                    self.discard_unnamed(*file);
                 }
             }
         }
@@ -180,8 +179,7 @@ impl Metadata {
         debug_assert_eq!(inode.parent, NOWHERE);
         inode.set_mode((mode & 0o7777) as u16);
         self.tree.inodes.insert(file, inode.owned(owner, &self.tree.inodes[&place.directory]));
-        self.unnamed.remove(file);
-        self.homes.remove(&file);
+        self.end_namelessness(file);
         self.tree.link(place.directory, place.name.clone(), file, now);
         Ok(())
     }

@@ -89,7 +89,7 @@ fn no_change_brings_a_name_of_a_large_file_under_a_quota() {
     }
     done(&mut d, remove_tree("/spool/gone"));
     done(&mut d, unlink("/spool/deleted"));
-    let unnamed = Mutation::CreateUnnamed { like: "/ann".into(), chunk: false, near: String::new() };
+    let unnamed = Mutation::CreateUnnamed { like: "/spool".into(), chunk: false, near: String::new() };
     let unnamed = attr(&d.mutate(unnamed)).file;
     done(&mut d, Mutation::AddHole { file: unnamed, index: 0, length: 300 });
     for change in [

@@ -6,7 +6,7 @@ use common::limits::{ORPHAN_MS, ORPHAN_UNEXTENDED_FULL_MS, ORPHAN_UNEXTENDED_MS}
 use common::wire::client_master::{ExpectedKind, Mutation, Policy};
 use common::wire::path::inode_path;
 use common::{Feature, FileId, StoreId};
-use master_core::{Command, ExpiredBefore, claimed_before, open_before};
+use master_core::{Command, CrowdedSearch, ExpiredBefore, claimed_before, open_before};
 
 const NS_PER_MS: u64 = 1_000_000;
 const EMPTY_TRASH: Mutation = Mutation::EmptyTrash { before_ns: u64::MAX };
@@ -27,8 +27,8 @@ struct Cluster {
 impl Cluster {
     fn new(mut d: Driver) -> Cluster {
         d.ahead_ns = 2 * ORPHAN_MS * NS_PER_MS;
-        d.servers(&["r1"], |_| 0);
-        let file = attr(&d.mutate(create("/d/sub/f", false))).file;
+        d.servers(&["r1", "r2", "r3"], |_| 0);
+        let file = attr(&d.mutate(create("/d/sub/f", true))).file;
         Cluster { d, file }
     }
 
@@ -71,10 +71,15 @@ impl Cluster {
         self.d.ahead_ns += ms * NS_PER_MS;
         let now_ns = self.d.state.clock_ns() + ms * NS_PER_MS;
         let claimed_ns = claimed_before(now_ns, u64::MAX);
-        let early_ns = self.d.state.trash_to_delete_early(100, claimed_ns).unwrap_or(0);
-        let trash_ns = self.d.state.trash_before(now_ns, claimed_ns).max(early_ns);
+        let trash_ns = self.d.state.trash_before(now_ns, claimed_ns);
         let before = ExpiredBefore { trash_ns, open_ns: open_before(now_ns, true), ..Default::default() };
-        self.d.apply(Command::Expire { before, budget: 100 });
+        // A file can have to lose its claim, and then two entries of the trash.
+        for _ in 0..3 {
+            if let Some(reclaim) = CrowdedSearch::default().run_round(&self.d.state, claimed_ns).reclaim {
+                self.d.apply(Command::Reclaim(reclaim));
+            }
+            self.d.apply(Command::Expire { before, budget: 100 });
+        }
         self.d.state = self.d.reread();
         self.d.state.stat(&inode_path(self.file)).is_ok()
     }

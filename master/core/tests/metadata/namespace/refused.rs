@@ -56,6 +56,9 @@ fn refusals(seed: u64) -> (usize, usize) {
                 chunk: rng.random(),
                 near,
             },
+            4 if rng.random() => {
+                Mutation::BeginPut { path: one, length: rng.random_range(0..3000), chunk: rng.random(), near }
+            }
             4 => Mutation::CreateUnnamed { like: one, chunk: rng.random(), near },
             5 | 6 => Mutation::Publish {
                 file: unnamed,
@@ -128,7 +131,10 @@ fn refusals(seed: u64) -> (usize, usize) {
         };
         let before = content(&d.state);
         let reply = d.mutate(mutation.clone());
-        if let (Mutation::CreateUnnamed { .. }, MasterReply::AttrAndChunk { attr, .. }) = (&mutation, &reply)
+        if let (
+            Mutation::CreateUnnamed { .. } | Mutation::BeginPut { .. },
+            MasterReply::AttrAndChunk { attr, .. },
+        ) = (&mutation, &reply)
         {
             unnamed = attr.file;
         }
@@ -221,9 +227,9 @@ fn files_grow_in_small_steps_when_a_quota_is_almost_used_up() {
     assert!((max - (1 << 20)..=max + (1 << 20)).contains(&used), "{used}");
 }
 
-/// The chunks before the last one are full, which must not affect how much the last one may grow.
+/// The chunks before the last one are full, and the last one must still not be.
 #[test]
-fn a_long_file_grows_in_steps_as_small_as_a_short_one() {
+fn a_long_file_grows_by_at_most_half_of_what_its_quota_has_left() {
     let mut d = Driver::new();
     d.servers(&["r1", "r2", "r3"], |_| 0);
     let MasterReply::AttrAndChunk { attr, .. } = d.mutate(create("/long", true)) else { panic!() };
@@ -235,7 +241,7 @@ fn a_long_file_grows_in_steps_as_small_as_a_short_one() {
     for length in [10, 1 << 20, 3 << 20] {
         d.mutate(Mutation::ReportLength { handle: last.config.handle, length });
         let most = d.state.attr(attr.file).chunk_bytes;
-        assert!((length..=length + (1 << 20)).contains(&most), "{most} with {length}");
+        assert!((length..=length + (10 << 20)).contains(&most), "{most} with {length}");
         assert!(!most.is_multiple_of(CHUNK_BYTES_UNIT), "{most} could be a policy's");
     }
 }

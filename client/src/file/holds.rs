@@ -21,7 +21,7 @@ struct Held {
 }
 
 /// A file stays until this is dropped.
-pub(super) struct Hold {
+pub(crate) struct Hold {
     client: Client,
     file: FileId,
 }

@@ -1,0 +1,44 @@
+//! What takes the space of a cluster, or of a directory with a quota.
+
+use super::path::PathBytes;
+use super::reply_types::Quota;
+use crate::FileId;
+use bincode::{Decode, Encode};
+
+/// Bytes by their purpose. Each byte is in the first account that fits. Holes and extended attributes count, further
+/// replicas do not.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Accounts {
+    /// Puts in progress, and the parts of uploads.
+    pub unfinished: u64,
+    /// Files with a name.
+    pub files: u64,
+    /// Deleted files that a client has reported as open.
+    pub open: u64,
+    /// The trash, and other deleted files whose data is still there.
+    pub trash: u64,
+    /// Data that only snapshots keep.
+    pub snapshots: u64,
+}
+
+/// The accounts of a directory with a quota. They include those of the quotas below it.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct QuotaAccounts {
+    /// The directory.
+    pub directory: FileId,
+    /// Its present path.
+    pub path: PathBytes,
+    /// Its limits.
+    pub quota: Quota,
+    /// Its accounts. `snapshots` has those of this directory and below, and is 0 for a limited client.
+    pub accounts: Accounts,
+}
+
+/// An answer to `MasterRequest::Accounts`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct AccountsPage {
+    /// The whole cluster. Only the first page has it, and limited clients do not get it.
+    pub cluster: Option<Accounts>,
+    /// Empty after the last page.
+    pub quotas: Vec<QuotaAccounts>,
+}

@@ -1,0 +1,131 @@
+//! The ledger says whose bytes those are that have no name. What has one counts in the totals of its directories.
+//!
+//! An inode is *charged* to the quotas that apply to it when it loses its last name, or when a put begins. The charge of a
+//! directory covers the tree below it. Without a quota there is no charge, and so no memory for one.
+//!
+//! | Inode without a name | Account | Counts towards its quotas |
+//! |---|---|---|
+//! | A put is writing it | `unfinished` | Yes, apart from its credit (`quota/credit.rs`) |
+//! | The same, but its writer has stopped renewing it | `silent_puts` | No, but a crowded store deletes it first |
+//! | A client has just reported it open | `open` | Yes |
+//! | Any other | `deleted` | No, but the trash of a quota is limited (`reclaim.rs`) |
+//!
+//! Only the charges and the reports are stored. The sums follow from them and from the tree: `settle_ledger` books again
+//! whatever an entry of the log has touched.
+
+pub(crate) mod accounts;
+pub(crate) mod books;
+pub(crate) mod crowded;
+pub(crate) mod reclaim;
+
+use crate::Metadata;
+use crate::namespace::quota::credit::Destination;
+use crate::tree::attribute_totals::AttributeTotals;
+use crate::tree::inode::NOWHERE;
+use crate::tree::totals::Totals;
+use books::{Amount, Booking, Charge, Ledger, Purpose, Put};
+use common::{Feature, FileId};
+use std::collections::BTreeSet;
+
+impl Metadata {
+    /// The directories whose quotas apply to an inode, or to what is in it, the nearest first.
+    pub(crate) fn quotas_above(&self, id: FileId) -> impl Iterator<Item = FileId> {
+        self.tree.upwards(id).flat_map(|at| {
+            let charged = self.ledger.charge(at).map_or(&[][..], |charge| &charge.quotas);
+            Some(at).filter(|at| self.quotas.contains_key(at)).into_iter().chain(charged.iter().copied())
+        })
+    }
+
+    /// The same for a new charge.
+    pub(crate) fn quotas_to_charge(&self, directory: FileId) -> Box<[FileId]> {
+        match self.rules.has(Feature::Ledger) && !self.quotas.is_empty() {
+            true => self.quotas_above(directory).collect(),
+            false => Box::default(),
+        }
+    }
+
+    /// Charges an inode that has no name to the quotas of this directory.
+    pub(crate) fn charge(&mut self, id: FileId, directory: FileId) {
+        let quotas = self.quotas_to_charge(directory);
+        self.ledger.add(id, Charge { quotas, put: None });
+    }
+
+    /// Charges the file of a put, which will have at least `announced` bytes.
+    pub(crate) fn charge_put(&mut self, file: FileId, destination: Destination, announced: u64) {
+        let quotas = self.quotas_to_charge(destination.directory());
+        self.ledger.add(file, Charge { quotas, put: Some(Box::new(Put { destination, announced })) });
+    }
+
+    /// Extends the life of a file without a name, because its writer has shown that it is alive.
+    pub(crate) fn on_writer_seen(&mut self, file: FileId) {
+        self.unnamed.keep(file, self.clock_ns);
+        if self.unnamed.is_put(file) {
+            self.ledger.report(file, file, self.clock_ns);
+        }
+    }
+
+    /// An inode without a name is about to get one.
+    pub(crate) fn end_namelessness(&mut self, id: FileId) {
+        self.unnamed.remove(id);
+        self.homes.remove(&id);
+        self.ledger.remove(id);
+    }
+
+    /// Brings the sums up to date with what was changed since the last call.
+    pub(crate) fn settle_ledger(&mut self) {
+        let mut touched: BTreeSet<FileId> = self.ledger.take_touched();
+        let reweighed = std::mem::take(&mut self.tree.reweighed);
+        if self.ledger.is_empty() {
+            return;
+        }
+        let changed = self.tree.changed.iter().map(|(id, _)| *id).chain(reweighed);
+        touched.extend(changed.filter(|id| self.ledger.charge(*id).is_some()));
+        while let Some(top) = touched.pop_first() {
+            // An open file can leave its tree while that is taken apart, or by another name.
+            for (file, at_ns) in self.ledger.reports_in(top).collect::<Vec<_>>() {
+                let now = self.tree.inodes.contains_key(&file).then(|| self.tree.top_of(file));
+                if now != Some(top) {
+                    self.ledger.drop_report(top, file);
+                    now.into_iter().for_each(|now| self.ledger.report(now, file, at_ns));
+                }
+            }
+            match self.tree.inodes.get(&top).is_some_and(|inode| inode.parent == NOWHERE) {
+                true => self.ledger.book(top, self.booking(top)),
+                false => self.ledger.remove(top),
+            }
+            touched.extend(self.ledger.take_touched());
+        }
+    }
+
+    /// What an inode without a name adds to the sums of its quotas.
+    fn booking(&self, top: FileId) -> Booking {
+        let whole = self.cost(top);
+        if self.unnamed.is_upload(top) {
+            let put = self.ledger.charge(top).and_then(|charge| charge.put.as_ref());
+            let bytes = whole.bytes.max(put.map_or(0, |put| put.announced).into());
+            let rest = Amount::of(Totals { entries: 0, bytes });
+            let is_silent = self.unnamed.is_put(top) && self.ledger.reports_in(top).next().is_none();
+            let purpose = if is_silent { Purpose::SilentPut } else { Purpose::Unfinished };
+            return Booking { purpose, rest, ..Booking::default() };
+        }
+        let open = self.ledger.reports_in(top).fold(Totals::NOTHING, |sum, (file, _)| sum + self.cost(file));
+        let entry = self.trash.last_trashed(top).and_then(|at| self.trash.quota_of((at, top)));
+        Booking {
+            purpose: entry.map_or(Purpose::Deleted, Purpose::TrashOf),
+            open: Amount::of(open),
+            rest: Amount::of(whole - open),
+            attribute_bytes: self.tree.attribute_bytes(top),
+        }
+    }
+
+    /// Panics if the sums differ from those that a master computes from an image.
+    pub(crate) fn check_ledger(&self) {
+        assert_eq!(self.tree.attribute_totals, AttributeTotals::of(&self.tree), "wrong totals of attributes");
+        let mut anew = self.clone();
+        anew.ledger = Ledger::default();
+        self.ledger.charges().for_each(|(id, charge)| anew.ledger.add(id, charge.clone()));
+        self.ledger.reports().iter().for_each(|((top, file), at_ns)| anew.ledger.report(*top, *file, *at_ns));
+        anew.settle_ledger();
+        assert_eq!(self.ledger, anew.ledger, "the ledger is not settled");
+    }
+}

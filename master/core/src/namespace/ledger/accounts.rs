@@ -1,0 +1,96 @@
+//! The accounts as users see them. Those of the cluster are added up on request, from the whole trash, so call this on a clone.
+
+use crate::namespace::unnamed::UnnamedReason;
+use crate::tree::inode::NOWHERE;
+use crate::{Limits, Metadata, ROOT};
+use common::FileId;
+use common::limits::{LIST_PAGE_MAX, ORPHAN_UNEXTENDED_FULL_MS};
+use common::wire::accounts::{Accounts, AccountsPage, QuotaAccounts};
+use common::wire::client_master::QuotaItem;
+use std::collections::BTreeMap;
+
+/// Sums for directories, each with all that is below it.
+#[derive(Default)]
+struct Below(BTreeMap<FileId, u128>);
+
+impl Below {
+    fn new(state: &Metadata, amounts: impl Iterator<Item = (FileId, u128)>) -> Below {
+        let mut below = Below::default();
+        for (directory, bytes) in amounts {
+            state.tree.upwards(directory).for_each(|at| *below.0.entry(at).or_default() += bytes);
+        }
+        below
+    }
+
+    fn of(&self, directory: FileId) -> u128 {
+        self.0.get(&directory).copied().unwrap_or(0)
+    }
+}
+
+/// The bytes without a name.
+#[derive(Default)]
+struct Nameless {
+    unfinished: u128,
+    open: u128,
+    deleted: u128,
+}
+
+impl Metadata {
+    /// Answers `MasterRequest::Accounts` at this log time. `by` is the client if it is limited to a directory.
+    pub fn accounts(&self, by: Option<&Limits>, after: FileId, limit: u32, now_ns: u64) -> AccountsPage {
+        let buckets = self.tree.uploads.after(NOWHERE).filter(|bucket| !self.is_in_uploads(*bucket));
+        let parts =
+            |bucket| self.uploads_in(bucket, usize::MAX).map(|(upload, _)| self.cost(upload).bytes).sum();
+        let uploads = Below::new(self, buckets.map(|bucket| (bucket, parts(bucket))));
+        // What a snapshot keeps also depends on files that have left the directory of a limited client.
+        let kept = self.snapshots.values().filter(|_| by.is_none());
+        let snapshots =
+            Below::new(self, kept.map(|snapshot| (snapshot.head.root, snapshot.head.kept.1.into())));
+        let accounts = |directory: FileId, nameless: Nameless| {
+            let short = |bytes: u128| u64::try_from(bytes).unwrap_or(u64::MAX);
+            Accounts {
+                unfinished: short(nameless.unfinished + uploads.of(directory)),
+                files: short(self.named_below(directory).bytes.saturating_sub(uploads.of(directory))),
+                open: short(nameless.open),
+                trash: short(nameless.deleted),
+                snapshots: short(snapshots.of(directory)),
+            }
+        };
+        let of_quota = |QuotaItem { directory, path, usage }| {
+            let sums = self.ledger.sums(directory);
+            let nameless = Nameless {
+                unfinished: (sums.unfinished + sums.silent_puts).bytes,
+                open: sums.open.bytes,
+                deleted: sums.deleted.bytes,
+            };
+            QuotaAccounts { directory, path, quota: usage.quota, accounts: accounts(directory, nameless) }
+        };
+        let quotas = self.quotas_for(by, after, limit.clamp(1, LIST_PAGE_MAX) as usize);
+        let shows_cluster = after == NOWHERE && by.is_none_or(|by| by.root == ROOT);
+        AccountsPage {
+            cluster: shows_cluster.then(|| accounts(ROOT, self.all_nameless(now_ns))),
+            quotas: quotas.into_iter().map(of_quota).collect(),
+        }
+    }
+
+    /// Adds up all that has no name, with a quota or without.
+    fn all_nameless(&self, now_ns: u64) -> Nameless {
+        let reported_ns = now_ns.saturating_sub(ORPHAN_UNEXTENDED_FULL_MS * 1_000_000);
+        let is_top = |id: &FileId| self.tree.inodes.get(id).is_some_and(|inode| inode.parent == NOWHERE);
+        let trashed = self.trash.files().filter(|id| is_top(id) && !self.unnamed.contains(*id));
+        let mut all =
+            Nameless { deleted: trashed.map(|id| self.cost(id).bytes).sum(), ..Nameless::default() };
+        for (id, (at_ns, why)) in self.unnamed.iter().filter(|(id, _)| self.tree.inodes.contains_key(id)) {
+            let bytes = self.cost(id).bytes;
+            if matches!(why, UnnamedReason::Upload | UnnamedReason::Put) {
+                all.unfinished += bytes.max(self.ledger.booking(id).rest.totals().bytes);
+                continue;
+            }
+            all.deleted += if is_top(&id) { bytes } else { 0 };
+            let is_open =
+                *at_ns >= reported_ns && self.tree.file(id).is_some() && self.tree.top_of(id) != ROOT;
+            all.open += if is_open { bytes } else { 0 };
+        }
+        Nameless { deleted: all.deleted.saturating_sub(all.open), ..all }
+    }
+}

@@ -1,0 +1,254 @@
+//! The tables of the ledger: the charges, the reports of open files, and their sums for each quota.
+
+use crate::namespace::quota::credit::Destination;
+use crate::tree::totals::Totals;
+use bincode::{Decode, Encode};
+use common::FileId;
+use imbl::{OrdMap, OrdSet};
+use std::collections::BTreeSet;
+
+const LAST: FileId = FileId(u64::MAX);
+
+/// Who answers for an inode without a name.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct Charge {
+    /// The directories that had a quota, the nearest first. They stay the same if directories are moved or deleted.
+    pub quotas: Box<[FileId]>,
+    pub put: Option<Box<Put>>,
+}
+
+/// What is known of a put before its file gets its name.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct Put {
+    pub destination: Destination,
+    /// The file counts with at least this length.
+    pub announced: u64,
+}
+
+/// `Totals` in half the memory. Only trees of sparse files exceed it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Amount {
+    entries: u64,
+    bytes: u64,
+}
+
+impl Amount {
+    pub fn of(totals: Totals) -> Amount {
+        Amount { entries: totals.entries, bytes: totals.bytes.try_into().unwrap_or(u64::MAX) }
+    }
+
+    pub fn totals(self) -> Totals {
+        Totals { entries: self.entries, bytes: self.bytes.into() }
+    }
+}
+
+/// Why an inode has no name.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Unfinished,
+    /// A put whose writer has stopped renewing it. The program may have died, or only be paused.
+    SilentPut,
+    /// It is in the trash of the directory with this quota.
+    TrashOf(FileId),
+    /// It cannot be restored, and waits for its deletion.
+    #[default]
+    Deleted,
+}
+
+/// What a charge adds to the sums.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Booking {
+    pub purpose: Purpose,
+    /// The files that are reported as open.
+    pub open: Amount,
+    /// All else.
+    pub rest: Amount,
+    /// The part of both that is in extended attributes.
+    pub attribute_bytes: u64,
+}
+
+impl Booking {
+    /// The bytes with which a put counts.
+    pub fn unfinished_bytes(&self) -> u128 {
+        if self.purpose == Purpose::Unfinished { self.rest.totals().bytes } else { 0 }
+    }
+}
+
+/// The sums of a quota.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Sums {
+    /// It has only bytes: a put becomes an entry with its name.
+    pub unfinished: Totals,
+    pub silent_puts: Totals,
+    pub open: Totals,
+    pub deleted: Totals,
+    /// What is in the trash, and under no nearer quota.
+    pub own_trash: Totals,
+    /// The extended attributes of all that is deleted, open or not.
+    pub deleted_attributes: Totals,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Ledger {
+    charges: OrdMap<FileId, (Charge, Booking)>,
+    /// The log time of the last report of an open file or a put, by the charged inode and the file, which is that or lies in it.
+    reports: OrdMap<(FileId, FileId), u64>,
+    reports_by_time: OrdSet<(u64, FileId, FileId)>,
+    /// The files of puts, by quota.
+    puts: OrdSet<(FileId, FileId)>,
+    sums: OrdMap<FileId, Sums>,
+    /// The charges that the present entry has to book again.
+    touched: BTreeSet<FileId>,
+    /// Whether changes are being applied that no quota may refuse. It is false between log entries.
+    waives_limits: bool,
+}
+
+impl Ledger {
+    pub fn is_empty(&self) -> bool {
+        self.charges.is_empty()
+    }
+
+    pub fn charges(&self) -> impl Iterator<Item = (FileId, &Charge)> {
+        self.charges.iter().map(|(id, (charge, _))| (*id, charge))
+    }
+
+    pub fn charge(&self, id: FileId) -> Option<&Charge> {
+        self.charges.get(&id).map(|(charge, _)| charge)
+    }
+
+    pub fn booking(&self, id: FileId) -> Booking {
+        self.charges.get(&id).map(|(_, booking)| *booking).unwrap_or_default()
+    }
+
+    pub fn sums(&self, quota: FileId) -> Sums {
+        self.sums.get(&quota).copied().unwrap_or_default()
+    }
+
+    /// The files of the puts that are charged to a quota.
+    pub fn puts_of(&self, quota: FileId) -> impl Iterator<Item = (FileId, &Put)> {
+        let files = self.puts.range((quota, FileId(0))..=(quota, LAST));
+        files.filter_map(|(_, file)| Some((*file, self.charge(*file)?.put.as_deref()?)))
+    }
+
+    /// Adds a charge, unless it names no quota.
+    pub fn add(&mut self, id: FileId, charge: Charge) {
+        self.remove(id);
+        if charge.quotas.is_empty() {
+            return;
+        }
+        if charge.put.is_some() {
+            self.puts.extend(charge.quotas.iter().map(|quota| (*quota, id)));
+        }
+        self.charges.insert(id, (charge, Booking::default()));
+        self.touched.insert(id);
+    }
+
+    /// Removes the charge of an inode, if it has one.
+    pub fn remove(&mut self, id: FileId) {
+        if self.charges.contains_key(&id) {
+            self.book(id, Booking::default());
+            self.reports_in(id)
+                .collect::<Vec<_>>()
+                .into_iter()
+                .for_each(|(file, _)| self.drop_report(id, file));
+            self.forget_put(id);
+            self.charges.remove(&id);
+            self.touched.remove(&id);
+        }
+    }
+
+    /// A put is given up, so its announced length and its credit end.
+    pub fn forget_put(&mut self, file: FileId) {
+        let Some(charge) = self.charge(file).filter(|charge| charge.put.is_some()) else { return };
+        for quota in charge.quotas.clone() {
+            self.puts.remove(&(quota, file));
+        }
+        self.charges.get_mut(&file).expect("just seen").0.put = None;
+        self.touched.insert(file);
+    }
+
+    /// Replaces what a charge adds to the sums.
+    pub fn book(&mut self, id: FileId, new: Booking) {
+        let Some((charge, old)) = self.charges.get(&id).filter(|(_, old)| *old != new).cloned() else {
+            return;
+        };
+        self.post(&charge.quotas, old, |sum, amount| sum - amount);
+        self.post(&charge.quotas, new, |sum, amount| sum + amount);
+        self.charges.insert(id, (charge, new));
+    }
+
+    fn post(&mut self, quotas: &[FileId], booking: Booking, apply: fn(Totals, Totals) -> Totals) {
+        let mut change = |quota: FileId, sum: fn(&mut Sums) -> &mut Totals, amount: Totals| {
+            if amount == Totals::NOTHING {
+                return;
+            }
+            let mut sums = self.sums.remove(&quota).unwrap_or_default();
+            *sum(&mut sums) = apply(*sum(&mut sums), amount);
+            if sums != Sums::default() {
+                self.sums.insert(quota, sums);
+            }
+        };
+        for quota in quotas.iter().copied() {
+            match booking.purpose {
+                Purpose::Unfinished => change(quota, |sums| &mut sums.unfinished, booking.rest.totals()),
+                Purpose::SilentPut => change(quota, |sums| &mut sums.silent_puts, booking.rest.totals()),
+                _ => change(quota, |sums| &mut sums.deleted, booking.rest.totals()),
+            }
+            change(quota, |sums| &mut sums.open, booking.open.totals());
+            change(quota, |sums| &mut sums.deleted_attributes, Totals::of_bytes(booking.attribute_bytes));
+        }
+        if let Purpose::TrashOf(quota) = booking.purpose {
+            change(quota, |sums| &mut sums.own_trash, booking.rest.totals());
+        }
+    }
+
+    /// Has the charge of an inode booked again, if it has one.
+    pub fn touch(&mut self, id: FileId) {
+        if self.charges.contains_key(&id) {
+            self.touched.insert(id);
+        }
+    }
+
+    pub(super) fn take_touched(&mut self) -> BTreeSet<FileId> {
+        std::mem::take(&mut self.touched)
+    }
+
+    pub fn reports(&self) -> &OrdMap<(FileId, FileId), u64> {
+        &self.reports
+    }
+
+    /// The open files that a charge covers, with the times of their reports.
+    pub fn reports_in(&self, top: FileId) -> impl Iterator<Item = (FileId, u64)> {
+        self.reports.range((top, FileId(0))..=(top, LAST)).map(|((_, file), at_ns)| (*file, *at_ns))
+    }
+
+    /// Records that a file is open, if the inode at the top of its tree has a charge.
+    pub fn report(&mut self, top: FileId, file: FileId, at_ns: u64) {
+        if self.charges.contains_key(&top) {
+            self.drop_report(top, file);
+            self.reports.insert((top, file), at_ns);
+            self.reports_by_time.insert((at_ns, top, file));
+            self.touched.insert(top);
+        }
+    }
+
+    pub(super) fn drop_report(&mut self, top: FileId, file: FileId) {
+        if let Some(at_ns) = self.reports.remove(&(top, file)) {
+            self.reports_by_time.remove(&(at_ns, top, file));
+            self.touch(top);
+        }
+    }
+
+    /// The oldest report, if it is from before this log time: the charged inode, and the file.
+    pub(super) fn report_before(&self, ns: u64) -> Option<(FileId, FileId)> {
+        self.reports_by_time.get_min().filter(|(at_ns, ..)| *at_ns < ns).map(|(_, top, file)| (*top, *file))
+    }
+
+    pub fn waives_limits(&self) -> bool {
+        self.waives_limits
+    }
+
+    pub fn waive_limits(&mut self, waives: bool) {
+        self.waives_limits = waives;
+    }
+}

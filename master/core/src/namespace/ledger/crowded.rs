@@ -1,0 +1,199 @@
+//! Finds what a crowded store can give up: puts whose writers are silent, and then the oldest entries of the trash. Only
+//! those go whose deletion frees space on such a store.
+//!
+//! No index leads from a store to the trash, so the leader searches it, a bounded part at a time.
+
+use super::reclaim::RECLAIMED_MAX;
+use crate::namespace::trash::TrashKey;
+use crate::tree::name::Name;
+use crate::{Holders, Metadata, Reclaim};
+use common::{FileId, StoreId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+/// One round looks at about this many inodes and chunks.
+const ROUND_STEPS: usize = 50_000;
+/// A search that has reached the end of a long trash begins anew after this time. Chunks move, and snapshots are deleted.
+const AGAIN_NS: u64 = 60_000_000_000;
+/// A chunk takes at least this much space, in bytes. The masters may not know the length of an open one.
+const CHUNK_BYTES_MIN: u64 = 4096;
+
+/// The state of the leader's search.
+#[derive(Clone, Debug, Default)]
+pub struct CrowdedSearch {
+    /// The entries up to this one were of no use. It advances only if a round cannot get past them otherwise, so a short
+    /// trash is always searched from its beginning.
+    after: Option<TrashKey>,
+    /// The tree in which the last round has ended.
+    walk: Option<Walk>,
+    /// The stores that have been crowded since the search began.
+    stores: BTreeSet<StoreId>,
+    /// When it first reached the end.
+    ended_ns: Option<u64>,
+}
+
+/// The result of a round.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CrowdedFinding {
+    /// What has to go now.
+    pub reclaim: Option<Reclaim>,
+    /// Nothing that went into the trash up to this log time can free space on the crowded stores.
+    pub useless_until_ns: u64,
+}
+
+/// A search of a deleted file or tree that can be interrupted.
+#[derive(Clone, Debug)]
+struct Walk {
+    entry: TrashKey,
+    /// The directories that are still to be read, each from this name on.
+    directories: Vec<(FileId, Vec<u8>)>,
+}
+
+/// One round.
+struct Round<'a> {
+    state: &'a Metadata,
+    /// The bytes that each crowded store still has too much.
+    excess: BTreeMap<StoreId, u64>,
+    steps_left: usize,
+}
+
+impl CrowdedSearch {
+    /// Searches on. `claimed_ns` is from `claimed_before`. Stores have to report their use again before the next round.
+    pub fn run_round(&mut self, state: &Metadata, claimed_ns: u64) -> CrowdedFinding {
+        let mut round = Round { state, excess: state.stores.crowded().collect(), steps_left: ROUND_STEPS };
+        if round.excess.is_empty() {
+            return CrowdedFinding::default();
+        }
+        let is_old = self.ended_ns.is_some_and(|at| claimed_ns > at.saturating_add(AGAIN_NS));
+        if is_old {
+            *self = CrowdedSearch::default();
+        } else if round.excess.keys().any(|store| !self.stores.contains(store)) {
+            *self = CrowdedSearch { stores: std::mem::take(&mut self.stores), ..CrowdedSearch::default() };
+        }
+        self.stores.extend(round.excess.keys());
+        round.count_surplus_of_tenants();
+        let puts = state.silent_puts(claimed_ns).filter(|file| round.count_data(*file));
+        let mut reclaim = Reclaim { claimed_ns, puts: puts.take(RECLAIMED_MAX).collect(), trash: vec![] };
+        round.steps_left = ROUND_STEPS;
+        let is_complete = self.search_trash(&mut round, &mut reclaim);
+        if is_complete {
+            self.ended_ns.get_or_insert(claimed_ns);
+        }
+        let reclaim = Some(reclaim).filter(|reclaim| !reclaim.trash.is_empty() || !reclaim.puts.is_empty());
+        let useless_until_ns = if is_complete && reclaim.is_none() { state.clock_ns } else { 0 };
+        CrowdedFinding { reclaim, useless_until_ns }
+    }
+
+    /// Adds entries to `reclaim`. Returns whether it has seen all, and none can be of use later.
+    fn search_trash(&mut self, round: &mut Round, reclaim: &mut Reclaim) -> bool {
+        let state = round.state;
+        // What has the time 0 is being deleted already.
+        let mut passed = self.after.unwrap_or((0, FileId(u64::MAX)));
+        let mut interrupted = self.walk.take();
+        for (key, _) in state.trash.entries().range((Bound::Excluded(passed), Bound::Unbounded)) {
+            if round.excess.is_empty() || reclaim.trash.len() == RECLAIMED_MAX {
+                return false;
+            }
+            let resumed = interrupted.take().filter(|walk| walk.entry == *key);
+            let (is_resumed, is_due) = (resumed.is_some(), key.0 < reclaim.claimed_ns);
+            let (is_of_use, rest) = round.search(*key, resumed);
+            match (is_of_use, is_due) {
+                (true, true) => reclaim.trash.push(*key),
+                (true, false) => return false,
+                (false, true) if rest.is_none() => passed = *key,
+                (false, _) => {}
+            }
+            if reclaim.trash.is_empty() && (is_resumed || round.steps_left == 0) {
+                (self.after, self.walk) = (Some(passed), rest.filter(|_| is_due));
+            }
+            if round.steps_left == 0 {
+                return false;
+            }
+        }
+        true
+    }
+}
+
+impl Round<'_> {
+    /// Subtracts what tenants have deleted beyond their trash. It only waits for the reports of open files, and must not cost
+    /// others their trash meanwhile.
+    fn count_surplus_of_tenants(&mut self) {
+        let state = self.state;
+        let mut beyond = state.trash.quotas().flat_map(|quota| state.trash_beyond(quota, u64::MAX));
+        while let Some(entry) = beyond.next().filter(|_| self.steps_left > 0) {
+            self.search(entry, None);
+        }
+        let is_charged =
+            |file: &FileId| state.ledger.charge(*file).is_some() && state.unnamed.can_be_named(*file);
+        let mut replaced = state.unnamed.unextended(state.clock_ns).take(ROUND_STEPS).filter(is_charged);
+        while let Some(file) = replaced.next().filter(|_| self.steps_left > 0) {
+            self.count_data(file);
+        }
+    }
+
+    /// Counts the space that an entry of the trash would free. Returns whether there is any, and what is left to search if
+    /// the round ends before.
+    fn search(&mut self, entry: TrashKey, resumed: Option<Walk>) -> (bool, Option<Walk>) {
+        let tree = &self.state.tree;
+        self.steps_left = self.steps_left.saturating_sub(1);
+        if !tree.inodes.contains_key(&entry.1) || self.state.is_spare_name(entry) {
+            return (false, None);
+        }
+        if !tree.is_directory(entry.1) {
+            return (self.count_deleted(entry.1), None);
+        }
+        let mut walk = resumed.unwrap_or_else(|| Walk { entry, directories: vec![(entry.1, vec![])] });
+        let mut is_of_use = false;
+        while let Some((directory, from)) = walk.directories.pop() {
+            let rest = tree.dentries.range((directory, Name::new(&from))..);
+            for ((_, name), child) in rest.take_while(|((at, _), _)| *at == directory) {
+                if self.steps_left == 0 {
+                    walk.directories.push((directory, name.bytes().to_vec()));
+                    return (is_of_use, Some(walk));
+                }
+                self.steps_left -= 1;
+                match tree.is_directory(*child) {
+                    true => walk.directories.push((*child, vec![])),
+                    false => is_of_use |= self.count_deleted(*child),
+                }
+            }
+        }
+        (is_of_use, None)
+    }
+
+    /// Like `count_data`, unless the file would stay: because it is open, or has a name that is not deleted.
+    fn count_deleted(&mut self, file: FileId) -> bool {
+        let Metadata { tree, unnamed, .. } = self.state;
+        let names = tree.names(file);
+        self.steps_left = self.steps_left.saturating_sub(names.saturating_sub(1) as usize);
+        let has_live_name = names > 1 && tree.parents(file).into_iter().any(|at| tree.is_live(at));
+        !unnamed.contains(file) && !has_live_name && self.count_data(file)
+    }
+
+    /// Subtracts what the deletion of a file frees on crowded stores. Returns whether it frees anything there.
+    fn count_data(&mut self, file: FileId) -> bool {
+        let state = self.state;
+        let parts = state.tree.file(file).map_or(&[][..], |body| body.parts());
+        self.steps_left = self.steps_left.saturating_sub(parts.len());
+        let mut is_of_use = false;
+        for part in parts {
+            let Some(chunk) = state.chunks.get(&part.handle) else { continue };
+            let holders = state.chunks.holders(chunk);
+            if !holders.stores().iter().any(|store| self.excess.contains_key(store))
+                || state.is_needed(part.handle)
+            {
+                continue;
+            }
+            let bytes = match holders {
+                Holders::Replicas { .. } => chunk.length,
+                Holders::Strips { code, .. } => chunk.length / code.data() as u64,
+            };
+            for store in holders.stores() {
+                let left = self.excess.remove(store).unwrap_or(0).saturating_sub(bytes.max(CHUNK_BYTES_MIN));
+                self.excess.extend((left > 0).then_some((*store, left)));
+            }
+            is_of_use = true;
+        }
+        is_of_use
+    }
+}

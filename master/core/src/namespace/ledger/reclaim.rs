@@ -1,0 +1,67 @@
+//! Deletes trash and unfinished puts before their time. The leader chooses them: here for quotas, and in `crowded.rs` for
+//! stores. Its log entry names them, and applying it only checks that their clients have had the time to keep them.
+
+use crate::namespace::ledger::books::Purpose;
+use crate::namespace::trash::TrashKey;
+use crate::tree::totals::Totals;
+use crate::{Metadata, Reclaim};
+use common::FileId;
+use common::limits::ORPHAN_UNEXTENDED_FULL_MS;
+use common::wire::client_master::Quota;
+
+/// One log entry ends at most this many entries of the trash, as many puts, and as many reports.
+pub(super) const RECLAIMED_MAX: usize = 1000;
+/// The leader looks at no more silent puts than this at a time, the oldest ones.
+const SILENT_PUTS_MAX: usize = 10_000;
+
+impl Metadata {
+    /// What has to go because of quotas, if anything does. `claimed_ns` is from `claimed_before`.
+    pub fn reclaim_for_quotas(&self, claimed_ns: u64) -> Option<Reclaim> {
+        let beyond = self.trash.quotas().flat_map(|quota| self.trash_beyond(quota, claimed_ns));
+        let trash: Vec<TrashKey> = beyond.take(RECLAIMED_MAX).collect();
+        let is_idle = trash.is_empty() && self.ledger.report_before(claimed_ns).is_none();
+        (!is_idle).then_some(Reclaim { claimed_ns, trash, puts: vec![] })
+    }
+
+    /// The oldest entries in the trash of a quota, as far as it has more than the limits allow. The newest one stays.
+    pub(super) fn trash_beyond(&self, quota: FileId, claimed_ns: u64) -> impl Iterator<Item = TrashKey> {
+        let limits = || self.quotas_above(quota).filter_map(|at| self.quotas.get(&at));
+        let nearest = |limit: fn(&Quota) -> Option<u64>| limits().find_map(limit);
+        let (entries_max, bytes_max) = (nearest(|quota| quota.entries), nearest(|quota| quota.bytes));
+        // A deleted name of a file that has others is an entry of the trash without an inode.
+        let (mut names, mut kept) = (self.trash.count_of(quota), self.ledger.sums(quota).own_trash);
+        self.trash.entries_of(quota).take_while(move |key| {
+            let is_over = entries_max.is_some_and(|max| kept.entries.max(names) > max)
+                || bytes_max.is_some_and(|max| kept.bytes > max.into());
+            let goes = is_over && names > 1 && key.0 < claimed_ns;
+            let booking = self.ledger.booking(key.1);
+            let has_data = booking.purpose == Purpose::TrashOf(quota) && !self.is_spare_name(*key);
+            (names, kept) =
+                (names - 1, kept - if has_data { booking.rest.totals() } else { Totals::NOTHING });
+            goes
+        })
+    }
+
+    /// The puts whose writers should have renewed them since this log time, and have not.
+    pub(super) fn silent_puts(&self, claimed_ns: u64) -> impl Iterator<Item = FileId> {
+        self.unnamed.puts_before(claimed_ns).take(SILENT_PUTS_MAX)
+    }
+
+    /// Carries out `Command::Reclaim`. What it ends is deleted by `expire`, in bounded steps.
+    pub(crate) fn reclaim(&mut self, reclaim: &Reclaim) {
+        let claimed_ns =
+            reclaim.claimed_ns.min(self.clock_ns.saturating_sub(ORPHAN_UNEXTENDED_FULL_MS * 1_000_000));
+        for _ in 0..RECLAIMED_MAX {
+            let Some((top, file)) = self.ledger.report_before(claimed_ns) else { break };
+            self.ledger.drop_report(top, file);
+        }
+        for key in reclaim.trash.iter().copied().filter(|key| (1..claimed_ns).contains(&key.0)) {
+            self.end_trashed(key);
+        }
+        for file in reclaim.puts.iter().copied() {
+            if self.unnamed.is_put_before(file, claimed_ns) {
+                self.discard_unnamed(file);
+            }
+        }
+    }
+}

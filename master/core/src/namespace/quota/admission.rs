@@ -1,0 +1,182 @@
+//! Decides whether quotas allow a change. One that does not raise what they count is always allowed.
+
+use super::credit::Destination;
+use crate::tree::totals::Totals;
+use crate::{Answer, Metadata};
+use common::{Code, Feature, FileId, Refusal};
+
+/// What a change asks of a quota.
+#[derive(Clone, Copy)]
+pub(crate) struct Demand<'a> {
+    pub minus: Totals,
+    pub plus: Totals,
+    pub goal: Goal<'a>,
+    /// Whether `plus` has extended attributes that are new in the cluster.
+    pub adds_attributes: bool,
+}
+
+/// What the added entries and bytes are for.
+#[derive(Clone, Copy)]
+pub(crate) enum Goal<'a> {
+    Other,
+    /// Something that is stored already gets a name in this directory. Unfinished puts do not count against it: of those that
+    /// were admitted together, the first to finish must succeed.
+    Name {
+        directory: FileId,
+    },
+    /// They belong to a put that counts with this many bytes so far.
+    Put {
+        destination: &'a Destination,
+        bytes: u128,
+    },
+}
+
+impl Demand<'_> {
+    pub fn new(minus: Totals, plus: Totals) -> Demand<'static> {
+        Demand { minus, plus, goal: Goal::Other, adds_attributes: false }
+    }
+}
+
+impl Metadata {
+    /// What quotas count for an inode and everything below it.
+    pub(crate) fn cost(&self, id: FileId) -> Totals {
+        self.tree.weight(id) + self.attribute_cost(self.tree.attribute_bytes(id))
+    }
+
+    /// What they count for this many bytes of extended attributes.
+    pub(crate) fn attribute_cost(&self, bytes: u64) -> Totals {
+        Totals::of_bytes(if self.rules.has(Feature::Ledger) { bytes } else { 0 })
+    }
+
+    /// What they count for everything with a name below a directory.
+    pub(crate) fn named_below(&self, directory: FileId) -> Totals {
+        self.tree.totals_of(directory) + self.attribute_cost(self.tree.attribute_bytes_below(directory))
+    }
+
+    /// All that the quota of a directory counts, before any credit.
+    pub(super) fn counted(&self, quota: FileId) -> Totals {
+        let sums = self.ledger.sums(quota);
+        self.named_below(quota) + sums.open + sums.unfinished
+    }
+
+    /// Checks the quotas for a change in a directory that removes `minus` and adds `plus`. Directories that
+    /// `skip` selects contain both already.
+    pub(crate) fn within_quotas(
+        &self,
+        directory: FileId,
+        minus: Totals,
+        plus: Totals,
+        skip: impl Fn(FileId) -> bool,
+    ) -> Answer<()> {
+        if self.quotas.is_empty() {
+            return Ok(());
+        }
+        let demand = Demand::new(minus, plus);
+        self.tree.upwards(directory).filter(|at| !skip(*at)).try_for_each(|at| self.check_quota(at, &demand))
+    }
+
+    /// Checks that an inode without a name may get one in a directory, where it adds `plus` and replaces `minus`.
+    pub(crate) fn may_name(&self, id: FileId, directory: FileId, minus: Totals, plus: Totals) -> Answer<()> {
+        if self.quotas.is_empty() {
+            return Ok(());
+        }
+        self.tree.upwards(directory).try_for_each(|at| {
+            let is_charged = self.ledger.charge(id).is_some_and(|charge| charge.quotas.contains(&at));
+            let open = if is_charged { self.ledger.booking(id).open.totals() } else { Totals::NOTHING };
+            self.check_quota(
+                at,
+                &Demand { goal: Goal::Name { directory }, ..Demand::new(minus + open, plus) },
+            )
+        })
+    }
+
+    /// Checks that a put of this many bytes may begin.
+    pub(crate) fn may_put(&self, destination: &Destination, bytes: u64) -> Answer<()> {
+        let goal = Goal::Put { destination, bytes: 0 };
+        let demand = Demand { goal, ..Demand::new(Totals::NOTHING, Totals::of_bytes(bytes)) };
+        self.quotas_to_charge(destination.directory())
+            .iter()
+            .try_for_each(|at| self.check_quota(*at, &demand))
+    }
+
+    /// Checks a change of the data or the extended attributes of an inode, with a name or without.
+    pub(crate) fn may_change(&self, id: FileId, mut demand: Demand) -> Answer<()> {
+        if self.quotas.is_empty() || demand.plus.bytes <= demand.minus.bytes {
+            return Ok(());
+        }
+        self.tree.above(id).try_for_each(|at| self.check_quota(at, &demand))?;
+        let top = self.tree.top_of(id);
+        let Some(charge) = self.ledger.charge(top) else { return Ok(()) };
+        if let Some(put) = &charge.put {
+            let (bytes, after) =
+                (self.ledger.booking(id).unfinished_bytes(), self.cost(id) + demand.plus - demand.minus);
+            let plus = Totals { entries: 0, bytes: after.bytes.saturating_sub(bytes) };
+            let goal = Goal::Put { destination: &put.destination, bytes };
+            let demand = Demand { minus: Totals::NOTHING, plus, goal, ..demand };
+            return charge.quotas.iter().try_for_each(|at| self.check_quota(*at, &demand));
+        }
+        demand.plus.bytes += self.unreported_bytes(id);
+        charge.quotas.iter().try_for_each(|at| self.check_quota(*at, &demand))
+    }
+
+    /// The bytes of a deleted file that its quotas do not count, because no client has reported it open. It can grow only
+    /// as far as it could after a report.
+    pub(super) fn unreported_bytes(&self, id: FileId) -> u128 {
+        if self.ledger.is_empty() || self.tree.file(id).is_none() || self.unnamed.is_upload(id) {
+            return 0;
+        }
+        let top = self.tree.top_of(id);
+        let is_unreported =
+            self.ledger.charge(top).is_some() && !self.ledger.reports().contains_key(&(top, id));
+        if is_unreported { self.cost(id).bytes } else { 0 }
+    }
+
+    /// Checks the quota of one directory, if it has one.
+    pub(crate) fn check_quota(&self, directory: FileId, demand: &Demand) -> Answer<()> {
+        let Some(quota) = self.quotas.get(&directory).filter(|_| !self.ledger.waives_limits()) else {
+            return Ok(());
+        };
+        let refuse = |about: String| Err(Refusal::new(Code::QuotaExceeded, about));
+        let sums = self.ledger.sums(directory);
+        // The masters keep deleted files in memory for some seconds at least, however many they are.
+        let deleted = sums.deleted_attributes.bytes;
+        if demand.adds_attributes && quota.bytes.is_some_and(|max| deleted > max.into()) {
+            return refuse(format!(
+                "its deleted files have {deleted} bytes of extended attributes; try again in a minute"
+            ));
+        }
+        let ignored =
+            if matches!(demand.goal, Goal::Name { .. }) { sums.unfinished } else { Totals::NOTHING };
+        let mut before = self.counted(directory) - ignored;
+        let mut after = before + demand.plus - demand.minus;
+        let mut entries = quota.entries.filter(|max| after.entries > before.entries.max(*max));
+        let mut bytes = quota.bytes.filter(|max| after.bytes > before.bytes.max((*max).into()));
+        if entries.or(bytes).is_some() && self.rules.has(Feature::Ledger) {
+            let without_puts = before - sums.unfinished;
+            before = before - self.credit(directory, demand, Totals::NOTHING);
+            after = after - self.credit(directory, demand, demand.plus - demand.minus);
+            // Where a quota is exceeded, only a put gets credit, and only while the other puts have theirs. A tenant could
+            // otherwise rename one object again and again, and get its credit each time.
+            let is_put = matches!(demand.goal, Goal::Put { .. });
+            let tolerated = if is_put { before.bytes.min(without_puts.bytes) } else { 0 };
+            entries = entries.filter(|max| after.entries > *max);
+            bytes = bytes.filter(|max| after.bytes > tolerated.max((*max).into()));
+        }
+        let listed = self.tree.totals_of(directory);
+        let hint =
+            |has_more: bool| if has_more { ", more than its files (see `cairn df --accounts`)" } else { "" };
+        match (entries, bytes) {
+            (Some(max), _) => refuse(format!(
+                "it holds {} of {max} entries{}",
+                before.entries,
+                hint(before.entries > listed.entries)
+            )),
+            (_, Some(max)) => refuse(format!(
+                "it holds {} of {max} bytes{}",
+                before.bytes,
+                hint(before.bytes > listed.bytes)
+            )),
+            (None, None) => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! What a quota does not count of unfinished data, because it will not be there in the end.
+//!
+//! - Data is credited with the object that it will replace, and an upload with the puts that carry its parts or copy them.
+//!   So each destination counts with the largest of these. Its largest put is weighed against its other ones, because a
+//!   writer may try again before the masters have noticed its first failure.
+//! - An upload is one entry. Its parts are none, as far as they have the size that S3 demands: otherwise a tenant could keep
+//!   any number of files there.
+//!
+//! Both are computed when a quota would refuse a change without them, so they need no state.
+
+use super::admission::{Demand, Goal};
+use crate::Metadata;
+use crate::tree::Tree;
+use crate::tree::inode::NOWHERE;
+use crate::tree::totals::Totals;
+use bincode::{Decode, Encode};
+use common::FileId;
+use common::limits::NAME_BYTES_MAX;
+use common::wire::objects::{UPLOAD_KEY_XATTR, UPLOADS};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The least size of each part of an upload but the last.
+const PART_BYTES_MIN: u128 = 5 << 20;
+/// One check follows no more names than this for the paths of buckets, of uploads, and of puts. Others get no credit.
+const SEARCHED_MAX: usize = 5000;
+
+/// What is left of `SEARCHED_MAX`. Tenants choose how deep their directories and keys are.
+struct Steps(usize);
+
+impl Steps {
+    /// Pays for the way from the root to a directory, and on along a path. Returns whether enough was left.
+    fn pay(&mut self, tree: &Tree, directory: FileId, path: &[u8]) -> bool {
+        let names = path.iter().filter(|byte| **byte == b'/').count() + path.len() / NAME_BYTES_MAX;
+        self.0 = self.0.saturating_sub(tree.upwards(directory).take(self.0).count() + names);
+        self.0 > 0
+    }
+}
+
+/// The place where a file is to get its name.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub(crate) struct Destination {
+    /// The last directory of its path that exists.
+    directory: FileId,
+    /// The path from there.
+    rest: Vec<u8>,
+}
+
+impl Destination {
+    /// Follows these names from a directory.
+    pub fn new(tree: &Tree, mut directory: FileId, mut names: &[&[u8]]) -> Destination {
+        while let Some((name, rest)) = names.split_first()
+            && let Some(child) = tree.child(directory, name).filter(|child| tree.is_directory(*child))
+        {
+            (directory, names) = (child, rest);
+        }
+        Destination { directory, rest: names.join(&b'/') }
+    }
+
+    fn of_key(tree: &Tree, directory: FileId, key: &[u8]) -> Destination {
+        Destination::new(tree, directory, &Vec::from_iter(key.split(|byte| *byte == b'/')))
+    }
+
+    /// The same place, after directories may have been created.
+    fn now(&self, tree: &Tree) -> Destination {
+        Destination::of_key(tree, self.directory, &self.rest)
+    }
+
+    pub fn directory(&self) -> FileId {
+        self.directory
+    }
+}
+
+/// The bytes that are on their way to one destination.
+#[derive(Default)]
+struct Rivals {
+    uploads: u128,
+    puts: u128,
+    largest_put: u128,
+}
+
+impl Rivals {
+    /// What does not count, if the destination has an object with this many bytes.
+    fn credit(&self, object: u128) -> u128 {
+        let other_puts = self.puts.saturating_sub(self.largest_put);
+        let counted = object.max(self.uploads).max(self.largest_put).max(other_puts);
+        (object + self.uploads + self.puts).saturating_sub(counted)
+    }
+}
+
+impl Metadata {
+    /// The credit of a quota for a change with this goal, after the change has added `added`.
+    pub(super) fn credit(&self, quota: FileId, demand: &Demand, added: Totals) -> Totals {
+        let mut rivals: BTreeMap<Destination, Rivals> = BTreeMap::new();
+        let mut entries = 0;
+        // The quota is usually that of the bucket, so that comes first.
+        let [mut for_buckets, mut for_uploads, mut for_puts] = [SEARCHED_MAX; 3].map(Steps);
+        let others =
+            self.tree.uploads.after(NOWHERE).take_while(|bucket| for_buckets.pay(&self.tree, *bucket, b""));
+        let others = others.filter(|bucket| *bucket != quota && self.tree.encloses(quota, *bucket));
+        let buckets = std::iter::once(quota).chain(others).filter(|bucket| !self.is_in_uploads(*bucket));
+        let uploads = buckets.flat_map(|bucket| {
+            self.uploads_in(bucket, SEARCHED_MAX).enumerate().map(move |(n, upload)| (bucket, n == 0, upload))
+        });
+        let uploads = uploads.take_while(|(bucket, _, (_, key))| for_uploads.pay(&self.tree, *bucket, key));
+        for (bucket, is_first, (upload, key)) in uploads {
+            let is_goal = matches!(demand.goal, Goal::Name { directory, .. } if directory == upload);
+            let parts = self.tree.totals_of(upload) + if is_goal { added } else { Totals::NOTHING };
+            // The directory of all uploads is no entry either.
+            entries +=
+                u128::from(parts.entries).min(parts.bytes / PART_BYTES_MIN + 1) as u64 + u64::from(is_first);
+            rivals.entry(Destination::of_key(&self.tree, bucket, key)).or_default().uploads += parts.bytes;
+        }
+        if !matches!(demand.goal, Goal::Name { .. }) {
+            for (file, put) in self.ledger.puts_of(quota) {
+                if !for_puts.pay(&self.tree, put.destination.directory, &put.destination.rest) {
+                    break;
+                }
+                let bytes = self.ledger.booking(file).unfinished_bytes();
+                let rivals = rivals.entry(put.destination.now(&self.tree)).or_default();
+                (rivals.puts, rivals.largest_put) = (rivals.puts + bytes, rivals.largest_put.max(bytes));
+            }
+        }
+        if let Goal::Put { destination, bytes } = demand.goal {
+            let rivals = rivals.entry(destination.now(&self.tree)).or_default();
+            rivals.puts += added.bytes;
+            rivals.largest_put = rivals.largest_put.max(bytes + added.bytes);
+        }
+        // A file with several names gives its credit once.
+        let mut replaced = BTreeSet::new();
+        let credits = rivals.iter().map(|(destination, rivals)| {
+            let object = self.replaced_file(quota, destination).filter(|file| replaced.insert(*file));
+            rivals.credit(object.map_or(0, |file| self.tree.weight(file).bytes))
+        });
+        Totals { entries, bytes: credits.sum() }
+    }
+
+    /// The file at a destination, if this quota counts it.
+    fn replaced_file(&self, quota: FileId, Destination { directory, rest }: &Destination) -> Option<FileId> {
+        let file = self.tree.child(*directory, rest).filter(|file| self.tree.file(*file).is_some())?;
+        let owner = self.tree.inodes[&file].parent;
+        // A part has its own credit, so a chain of uploads that replace each other's parts would cost nothing.
+        (self.tree.encloses(quota, owner) && !self.is_in_uploads(owner)).then_some(file)
+    }
+
+    /// The uploads of a bucket with their keys, among at most this many entries.
+    pub(crate) fn uploads_in(&self, bucket: FileId, most: usize) -> impl Iterator<Item = (FileId, &[u8])> {
+        let all =
+            self.tree.child(bucket, UPLOADS.as_bytes()).into_iter().flat_map(|all| self.tree.entries(all));
+        all.take(most).filter(|(id, _)| self.tree.is_directory(*id)).filter_map(|(id, _)| {
+            let (_, key) =
+                self.tree.extras.get(&id)?.xattrs.iter().find(|(name, _)| name == UPLOAD_KEY_XATTR)?;
+            Some((id, &key[..]))
+        })
+    }
+
+    /// Whether a directory is that of the uploads of a bucket, or lies in one.
+    pub(crate) fn is_in_uploads(&self, directory: FileId) -> bool {
+        self.tree.upwards(directory).zip(self.tree.above(directory)).any(|(child, parent)| {
+            self.tree.uploads.contains(parent) && self.tree.child(parent, UPLOADS.as_bytes()) == Some(child)
+        })
+    }
+}

@@ -1,0 +1,88 @@
+//! Deletes trash and unfinished puts early, where a quota or a crowded store needs their space. `master_core` chooses them.
+
+use super::{EXPIRE_BUDGET, claimed_ns};
+use crate::leader::Leader;
+use crate::server::Master;
+use common::Feature;
+use master_core::{Command, CrowdedFinding, CrowdedSearch, ExpiredBefore};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+/// How often the leader looks.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// How long it takes until the space of deleted trash is counted. More trash is deleted only then.
+const SPACE_COUNTED_AFTER: Duration = Duration::from_millis(1700);
+/// How often a search that has found nothing goes on.
+const SEARCH_EVERY: Duration = Duration::from_millis(450);
+/// Most entries of the log for quotas at a time, so that crowded stores get their turn.
+const ENTRIES_MAX: usize = 20;
+
+/// Runs forever, and acts while this master is the leader.
+pub async fn run(master: Arc<Master>) {
+    let leader = &master.leader;
+    let (mut search, mut search_at) = (CrowdedSearch::default(), Instant::now());
+    loop {
+        tokio::time::sleep(LOOK_EVERY).await;
+        let Some(term) = leader.begin_if_new() else {
+            search = CrowdedSearch::default();
+            leader.useless_trash_ns.store(0, Ordering::Relaxed);
+            continue;
+        };
+        if leader.state().has_reclaimable_space_beside(leader.useless_trash_ns.load(Ordering::Relaxed)) {
+            *leader.reclaimable_space_seen.lock().expect("never poisoned") = Some(Instant::now());
+        }
+        reclaim_for_quotas(leader, term).await;
+        if Instant::now() < search_at {
+            continue;
+        }
+        let command = choose_for_stores(leader, &mut search).await;
+        search_at = Instant::now() + if command.is_some() { SPACE_COUNTED_AFTER } else { SEARCH_EVERY };
+        if let Some(command) = command {
+            let stores: Vec<String> =
+                leader.state().stores().crowded().map(|(id, _)| id.to_string()).collect();
+            tracing::warn!(
+                stores = stores.join(" "),
+                "disks are nearly full: deleting the oldest files in the trash now"
+            );
+            // Without a majority nothing is decided, and the next round tries again.
+            let _ = leader.propose(command, Some(term)).await;
+        }
+    }
+}
+
+async fn reclaim_for_quotas(leader: &Leader, term: u64) {
+    let claimed_ns = claimed_ns(leader);
+    for _ in 0..ENTRIES_MAX {
+        let Some(reclaim) = leader.state().reclaim_for_quotas(claimed_ns) else { return };
+        // Without a majority nothing is decided, and the next round tries again.
+        if leader.propose(Command::Reclaim(reclaim), Some(term)).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// The entry that frees space on crowded stores, if there is one.
+async fn choose_for_stores(leader: &Leader, search: &mut CrowdedSearch) -> Option<Command> {
+    let claimed_ns = claimed_ns(leader);
+    let crowded =
+        Some(leader.state()).filter(|state| state.stores().excess_bytes() > 0).map(|state| state.clone());
+    let Some(state) = crowded else {
+        leader.useless_trash_ns.store(0, Ordering::Relaxed);
+        return None;
+    };
+    if !state.has(Feature::Ledger) {
+        let trash_ns = state.trash_to_delete_early(EXPIRE_BUDGET as usize, claimed_ns)?;
+        return Some(Command::Expire {
+            before: ExpiredBefore { trash_ns, ..Default::default() },
+            budget: EXPIRE_BUDGET,
+        });
+    }
+    let mut taken = std::mem::take(search);
+    let round = tokio::task::spawn_blocking(move || (taken.run_round(&state, claimed_ns), taken));
+    // The round is cancelled only when the master ends.
+    let (CrowdedFinding { reclaim, useless_until_ns }, searched) = round.await.ok()?;
+    *search = searched;
+    leader.useless_trash_ns.store(useless_until_ns, Ordering::Relaxed);
+    reclaim.map(Command::Reclaim)
+}

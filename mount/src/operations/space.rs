@@ -1,0 +1,34 @@
+//! The size and the free space that statfs(2) reports. They depend on the quotas and the label of the directory that is asked.
+
+use crate::kernel::Outcome;
+use crate::operations::Mount;
+use common::wire::path::inode_path;
+use common::{Code, FileId};
+
+impl Mount {
+    /// The size and the free space for an inode, in bytes. `root` is the mounted directory.
+    pub async fn space(&self, id: FileId, root: FileId) -> Outcome<(u64, u64)> {
+        // A question about a file would recall the delegation of its directory.
+        let asked = self.pending.known_above(self.view.inodes().directory_of_file(id).unwrap_or(id));
+        match self.space_of(asked).await {
+            // It lies in a snapshot, or is gone.
+            Err(error) if asked != root && error.code() == Some(Code::NoSuchFileId) => {
+                Ok(self.space_of(root).await?)
+            }
+            space => Ok(space?),
+        }
+    }
+
+    async fn space_of(&self, id: FileId) -> client::Result<(u64, u64)> {
+        if let Some(space) = self.client.space(&inode_path(id)).await? {
+            return Ok((space.total, space.free));
+        }
+        let stores = self.client.stores().await?;
+        let policy = self.client.policy(&inode_path(id)).await?;
+        let replicas = u64::from(policy.replication.unwrap_or(1).max(1));
+        let live = || stores.iter().filter(|s| s.up);
+        let capacity: u64 = live().map(|s| s.capacity).sum();
+        let used: u64 = live().map(|s| s.used).sum();
+        Ok((capacity / replicas, capacity.saturating_sub(used) / replicas))
+    }
+}
