@@ -371,13 +371,17 @@ impl Store {
 
     /// Refuses data that does not fit if no further segment can be allocated.
     pub fn has_room(&self, bytes: u32, sort: SpaceClass) -> Result<(), Code> {
-        if self.is_full() && !self.fits(bytes, sort) { Err(Code::DiskFull) } else { Ok(()) }
+        if self.is_full() && !self.fits(bytes, sort) { Err(self.lack_of_room()) } else { Ok(()) }
     }
 
-    /// Allocates a run of blocks for `bytes`. `Busy` means that another segment is being allocated, or that compaction
-    /// is making space.
+    /// `Busy` means that another segment is being allocated, or that compaction is making space.
+    fn lack_of_room(&self) -> Code {
+        if self.is_full() && !self.alloc.has_victims() { Code::DiskFull } else { Code::Busy }
+    }
+
+    /// Allocates a run of blocks for `bytes`.
     pub fn take(&mut self, bytes: u32, sort: SpaceClass) -> Result<Blocks, Code> {
-        let none = if self.is_full() && !self.alloc.has_victims() { Code::DiskFull } else { Code::Busy };
+        let none = self.lack_of_room();
         if !self.fits(bytes, sort) {
             return Err(none);
         }
