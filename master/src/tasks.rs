@@ -60,6 +60,10 @@ pub async fn run(master: Arc<Master>) {
             }
             continue;
         };
+        if leader.leads_majority() {
+            let now_ns = leader.stamp_ns();
+            leader.decide(|leadership, _, _| leadership.expiry.on_served(now_ns));
+        }
         end_lapsed(leader, term, &mut lapsed).await;
         let news = leader.decide(|leadership, state, now| leadership.strip_news(now, state));
         repairs.on_news(&news);
@@ -175,9 +179,15 @@ fn fills_up(known: (u64, u64), said: (u64, u64)) -> bool {
     takes_chunks(known) && !takes_chunks(said)
 }
 
+/// The log time by which things expire. It locks the state.
+fn expiry_ns(leader: &Leader) -> u64 {
+    let now_ns = leader.stamp_ns();
+    leader.decide(|leadership, _, _| leadership.expiry.time_ns(now_ns))
+}
+
 /// Mounts have had the time to keep the open files that were deleted before this log time. It locks the state.
 fn claimed_ns(leader: &Leader) -> u64 {
-    claimed_before(leader.stamp_ns(), leader.led_for().as_millis() as u64)
+    claimed_before(expiry_ns(leader), leader.led_for().as_millis() as u64)
 }
 
 async fn expire(leader: &Leader) {
@@ -185,7 +195,7 @@ async fn expire(leader: &Leader) {
     let leads_long = leader.led_for() > Duration::from_millis(ORPHAN_UNEXTENDED_FULL_MS);
     let wanted = *leader.space_requested.lock().expect("never poisoned");
     let is_space_needed = leads_long && wanted.is_some_and(|at| at.elapsed() < SPACE_NEEDED_FOR);
-    let now_ns = leader.stamp_ns();
+    let now_ns = expiry_ns(leader);
     let claimed_ns = claimed_ns(leader);
     loop {
         let before = {

@@ -9,6 +9,7 @@ mod cache_leases;
 mod conversions;
 pub(crate) mod decisions;
 mod delegation_leases;
+mod expiry_clock;
 pub(crate) mod failure_detector;
 pub(crate) mod health;
 mod hot_directories;
@@ -25,6 +26,7 @@ mod suspicions;
 pub use cache_leases::{Author, CacheBounds, CacheLeases};
 pub use conversions::{ConversionLimits, Conversions};
 pub use delegation_leases::{DelegationLeases, Poll};
+pub use expiry_clock::ExpiryClock;
 pub use leases::{KnownAccess, Leases};
 pub use lock_queues::{LockQueues, RangeState, WantedRange};
 pub use recalls::{HolderEnd, Recalls};
@@ -55,6 +57,8 @@ pub struct Leadership {
     pub suspicions: Suspicions,
     /// The caches of mounts.
     pub caches: CacheLeases,
+    /// The time by which puts and open deleted files expire.
+    pub expiry: ExpiryClock,
     /// When each client with lock delegations was last heard of.
     holders: BTreeMap<ClientId, Time>,
     failed_jobs: strip_requests::FailedJobs,
@@ -77,6 +81,7 @@ impl Leadership {
             leases,
             suspicions,
             caches,
+            expiry: ExpiryClock::default(),
             holders: BTreeMap::new(),
             failed_jobs: strip_requests::FailedJobs::default(),
         }

@@ -171,3 +171,19 @@ fn a_part_gives_no_credit() {
         40 * MIB + 2 * UPLOAD_KEY_XATTR.len() as u64 + 1 + part.len() as u64
     );
 }
+
+#[test]
+fn nothing_expires_for_the_time_in_which_the_leader_had_no_majority() {
+    const S: u64 = 1000 * NS_PER_MS;
+    let mut clock = master_core::leader::ExpiryClock::default();
+    let mut serve = |seconds: std::ops::Range<u64>| {
+        let before = clock.time_ns(seconds.start * S) / S;
+        seconds.clone().for_each(|second| clock.on_served(second * S));
+        [before, clock.time_ns(seconds.end * S) / S]
+    };
+    assert_eq!(serve(100..105), [100, 105]);
+    assert_eq!(serve(110..120), [110, 120], "clients get over a short outage");
+    assert_eq!(serve(200..210), [119, 119]);
+    assert_eq!(serve(300..319), [119, 119], "they had too little time between the outages");
+    assert_eq!(serve(319..321), [119, 321]);
+}

@@ -1,0 +1,39 @@
+//! The time by which puts and open deleted files expire. Clients keep them alive by entries of the log, which they cannot add
+//! while the leader has no majority, or is paused. The log's time goes on meanwhile, so this clock stands still until clients have
+//! had their time again. A new leader needs no such care, since the log's time does not advance without one.
+
+use common::limits::ORPHAN_UNEXTENDED_FULL_MS;
+
+/// The time that clients have for a report, in nanoseconds.
+const REPORT_NS: u64 = ORPHAN_UNEXTENDED_FULL_MS * 1_000_000;
+/// A shorter outage leaves them enough of it.
+const OUTAGE_MIN_NS: u64 = REPORT_NS / 2;
+
+/// All its times are those of the log.
+#[derive(Clone, Debug, Default)]
+pub struct ExpiryClock {
+    /// When the leader last had a majority.
+    served_ns: Option<u64>,
+    /// After an outage the clock shows the start of this range, until its end.
+    stopped_ns: std::ops::Range<u64>,
+}
+
+impl ExpiryClock {
+    /// The leader has a majority at this time.
+    pub fn on_served(&mut self, now_ns: u64) {
+        if self.outage_start(now_ns).is_some() {
+            self.stopped_ns = self.time_ns(now_ns)..now_ns + REPORT_NS;
+        }
+        self.served_ns = Some(now_ns);
+    }
+
+    /// What the clock shows at this time.
+    pub fn time_ns(&self, now_ns: u64) -> u64 {
+        let ns = self.outage_start(now_ns).unwrap_or(now_ns);
+        if self.stopped_ns.contains(&ns) { self.stopped_ns.start } else { ns }
+    }
+
+    fn outage_start(&self, now_ns: u64) -> Option<u64> {
+        self.served_ns.filter(|served_ns| now_ns.saturating_sub(*served_ns) > OUTAGE_MIN_NS)
+    }
+}
