@@ -13,6 +13,8 @@ use std::ops::Range;
 const SHARES: u64 = 64;
 /// The lengths of such chunks are multiples of this, in bytes.
 const SHORT_UNIT: u64 = 64 * 1024;
+/// A trash with more entries than this is not added up for a request.
+const WEIGHED_MAX: usize = 10_000;
 
 impl Metadata {
     /// The length up to which the last chunk of a file may grow, as its writers are told. Within a chunk,
@@ -91,8 +93,16 @@ impl Metadata {
         }
         let policy = &self.file_policies[&self.tree.inodes[&id].policy];
         let Space { total, free } = self.stores.space_for(self.stores.replicas_for(policy), policy);
-        // While too few servers are up, their space is not known.
         let about = format_args!("{id} needs {needed} bytes, and {free} are free");
-        require(needed <= free || total == 0, Code::DiskFull, about)
+        let fits = needed <= free || needed <= total && self.trash_may_have(needed - free);
+        // While too few servers are up, their space is not known.
+        require(fits || total == 0, Code::DiskFull, about)
+    }
+
+    /// Whether the trash can have this many bytes. It would make way for a writer.
+    fn trash_may_have(&self, bytes: u64) -> bool {
+        let deleted = self.trash.files().take(WEIGHED_MAX).filter(|id| self.tree.inodes.contains_key(id));
+        self.trash_count() > WEIGHED_MAX as u64
+            || deleted.map(|id| self.tree.weight(id).bytes).sum::<u128>() >= bytes.into()
     }
 }

@@ -54,3 +54,15 @@ fn a_range_has_room_if_its_quota_and_its_stores_can_take_what_is_missing() {
     assert_eq!(refusal(slow, 0, 0, end + 1), None, "its stores have space");
     assert_eq!([free, free + 1].map(|bytes| refusal(sparse, 0, 7, 7 + bytes)), [None, full]);
 }
+
+#[test]
+fn the_trash_counts_as_room_for_a_range() {
+    let mut c = Cluster::new();
+    let file = c.write("/ssd/f", 0);
+    c.write("/ssd/old", 10 * MIB);
+    c.delete("/ssd/old");
+    c.crowd(SSD, 0);
+    let most = c.free("/ssd") + 10 * MIB;
+    let has_room = |end| c.d.state.ask(MasterRequest::RoomFor { file, length: 0, start: 0, end }).is_ok();
+    assert_eq!([most, most + 1].map(has_room), [true, false]);
+}
