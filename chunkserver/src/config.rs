@@ -1,10 +1,12 @@
 //! The chunkserver's configuration: a TOML file, of which every field is checked.
 
 use common::limits::{
-    CHUNK_BYTES_MAX, EXTENT_SEGMENT_BYTES, LOG_BATCH_BYTES_MAX, LOG_SEGMENT_BYTES, SCRUB_PERIOD_S,
+    CHUNK_BYTES_MAX, EXTENT_SEGMENT_BYTES, LOG_BATCH_BYTES_MAX, LOG_SEGMENT_BYTES, NAME_BYTES_MAX,
+    SCRUB_PERIOD_S,
 };
 use common_net::config;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::{Path, PathBuf};
 
@@ -62,6 +64,9 @@ pub struct Config {
     /// Address on which the chunkserver serves its metrics by HTTP: "address:port". By default it does not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<String>,
+    /// The labels of data directories, such as `ssd`. Policies choose stores by them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<PathBuf, String>,
 }
 
 fn default_bind() -> IpAddr {
@@ -95,9 +100,11 @@ impl Config {
     pub fn read(path: &Path) -> Result<Config, String> {
         let text = std::fs::read_to_string(path).map_err(|e| format!("read {}: {e}", path.display()))?;
         let mut config = Config::parse(&text).map_err(|why| format!("{}: {why}", path.display()))?;
+        let mut labels = std::mem::take(&mut config.labels);
         for dir in &mut config.data {
             let resolved = common_net::paths::beside(path, dir, "meta.toml");
             config::check_path("data", dir, &resolved).map_err(|why| format!("{}: {why}", path.display()))?;
+            config.labels.extend(labels.remove(dir).map(|label| (resolved.clone(), label)));
             *dir = resolved;
         }
         Ok(config)
@@ -173,6 +180,15 @@ impl Config {
         if self.rack.is_empty() || self.rack.len() > 255 {
             return Some("rack: 1-255 bytes".into());
         }
+        if let Some(dir) = self.labels.keys().find(|dir| !self.data.contains(dir)) {
+            return Some(format!("labels: {dir:?} is not in `data`; write it as there, or delete its label"));
+        }
+        let is_label = |label: &str| (1..=NAME_BYTES_MAX).contains(&label.len()) && label == label.trim();
+        if let Some((dir, _)) = self.labels.iter().find(|(_, label)| !is_label(label)) {
+            return Some(format!(
+                "labels: that of {dir:?} must have 1-255 bytes, without spaces around them"
+            ));
+        }
         if self.stores_on_disk == 0 {
             return Some("stores_on_disk: 1, or as many as lie on one disk".into());
         }
@@ -228,6 +244,22 @@ mod tests {
         let found = with("data = ['d1', 'd1/']\nscrub_period_s = 14").unwrap().mistakes();
         assert!(found.len() == 2 && found[0].contains("the same directory"), "{found:?}");
         assert!(found[1].contains("every 14 seconds"), "{found:?}");
+    }
+
+    #[test]
+    fn labels_belong_to_data_directories() {
+        let dir = tempfile::tempdir().unwrap();
+        let with = |labels: &str| {
+            let text =
+                format!("masters = ['m1:7000']\nrack = 'r'\ndata = ['a', 'b']\nlabels = {{ {labels} }}");
+            std::fs::write(dir.path().join("config.toml"), text).unwrap();
+            Config::read(&dir.path().join("config.toml"))
+        };
+        let config = with("'b/' = 'ssd'").unwrap();
+        assert_eq!(config.labels, BTreeMap::from([(config.data[1].clone(), "ssd".to_owned())]));
+        assert_eq!(Config::parse(&toml::to_string(&config).unwrap()).unwrap().labels, config.labels);
+        assert!(with("c = 'ssd'").unwrap_err().contains("\"c\" is not in `data`"));
+        assert!(with("a = ''").unwrap_err().contains("1-255 bytes"));
     }
 
     #[test]

@@ -77,11 +77,22 @@ async fn run_connected(client: Client, command: Admin, json: bool) -> anyhow::Re
         Admin::Locate { path: p, offset } => {
             chunks::locate(&client, &follow(&client, &p).await?.0, offset, json).await
         }
-        Admin::Policy { path: p, replication, chunk_mib, label, trash, inherit, erasure, after } => {
+        Admin::Policy {
+            path: p,
+            replication,
+            chunk_mib,
+            label,
+            trash,
+            inherit,
+            erasure,
+            cold_label,
+            after,
+            existing,
+        } => {
             let chunk_bytes = chunk_mib.map(|m| m * 1024 * 1024);
             let given = Policy { replication, chunk_bytes, memory: None, label, trash };
             let (dir, _) = follow(&client, &p).await?;
-            let change = policy::Change { given, erasure, after_ms: after, inherit };
+            let change = policy::Change { given, erasure, cold_label, after_ms: after, inherit, existing };
             policy::show_or_set(&client, &dir, change, json).await
         }
         Admin::Quota { path: None, .. } => quotas::list(&client, json).await,

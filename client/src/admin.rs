@@ -10,3 +10,4 @@ pub(crate) mod probe;
 pub(crate) mod replicas;
 pub(crate) mod s3_keys;
 pub(crate) mod stores;
+pub(crate) mod tiers;

@@ -26,7 +26,6 @@ pub use client_core::ReadAhead;
 pub use client_core::file_view;
 pub use client_core::names::{KernelDrop, KernelTimes};
 pub use client_core::write_behind;
-pub use common::wire::accounts::{Accounts, AccountsPage, QuotaAccounts};
 pub use common::wire::chunk_master::StoreDetails;
 pub use common::wire::client_master::{
     Attr, ChangedFiles, ChunkInfo, ChunkReport, DrainItem, Entry, FileKind, HEALTH_RULES, Health, LockItem,
@@ -36,6 +35,7 @@ pub use common::wire::client_master::{
 pub use common::wire::erasure::{CodedTotals, ErasurePolicy, ErasureReport, WaitingChunks};
 pub use common::wire::figures::StoreScrub;
 pub use common::wire::health::{HealthReport, Problem, Severity};
+pub use common::wire::space::{Accounts, AccountsPage, ColdPolicy, QuotaAccounts, TierReport};
 pub use common::{Code, ErasureCode};
 pub use common_net::Credentials;
 pub use config::Config;

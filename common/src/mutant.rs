@@ -31,6 +31,8 @@ mutants! {
     TrafficForgotten,
     /// Strips are replaced by fewer replicas than they are worth, although no writer waits.
     DecodedThin,
+    /// The trash of a quota has no limit, so one tenant can fill the cluster with it.
+    TrashUnlimited,
     /// A log batch counts as durable before it is flushed (I1).
     AckBeforeFlush,
     /// A log batch that refers to extents counts as durable without a flush of these extents (I1).

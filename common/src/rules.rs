@@ -150,6 +150,11 @@ features! {
     Ledger = 14,
     /// Near a quota, a new chunk may be as long as its file, up to half of what is left.
     GrowingChunks = 14,
+    /// Stores have labels of their own, and directories cold policies. Existing files can adopt a policy. The masters
+    /// remember when the data of a file has last changed, if that differs from its change time.
+    Tiers = 14,
+    /// A store that has recently got far more new chunks than the average comes after the others.
+    ManyRecent = 14,
     /// A crowded store prevents only the delegation of directories whose files it can get.
     DelegationsBesideCrowdedStores = 14,
     /// The reply to `Mutation::ReportWrites` of a limited client names the files that were left out.

@@ -1,11 +1,13 @@
-//! Tells the masters on which host, directory and disk a store is, for administrators who look for a disk.
+//! Tells the masters on which host, directory and disk a store is, for administrators who look for a disk, and
+//! which label it has.
 
 use crate::control::{ask, rules};
 use crate::directory::Meta;
-use common::Feature;
 use common::limits::{NAME_BYTES_MAX, TEXT_BYTES_MAX};
 use common::wire::chunk_master::{StoreDetails, StoreReply, StoreRequest};
+use common::{Feature, StoreId};
 use common_net::Masters;
+use std::convert::Infallible;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -14,6 +16,9 @@ const LIMIT: Duration = Duration::from_secs(5);
 /// First and longest pause before another attempt. The masters accept the request only when all of them run a
 /// new enough build.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));
+
+/// The longest pause for a label, since policies cannot use the store without it.
+const LABEL_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// Sends the details once. Masters of earlier builds do not understand the request, so this asks for their
 /// state machine version first.
@@ -30,6 +35,25 @@ pub async fn tell(masters: &Masters, meta: &Meta, dir: &Path) {
         }
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(PAUSE.1);
+    }
+}
+
+/// Sends the label of a store once. Masters of an earlier version have none on record, so they need not hear that it has none.
+pub async fn tell_label(masters: &Masters, store: StoreId, label: String) -> Infallible {
+    let (has_label, request, mut pause) = (!label.is_empty(), StoreRequest::Label { store, label }, PAUSE.0);
+    loop {
+        let is_done = match rules(masters, Instant::now() + LIMIT).await {
+            Some(rules) if rules.has(Feature::Tiers) => {
+                matches!(ask(masters, &request, LIMIT).await, Ok(StoreReply::Done))
+            }
+            Some(_) => !has_label,
+            None => false,
+        };
+        if is_done {
+            return std::future::pending().await;
+        }
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(LABEL_PAUSE_MAX);
     }
 }
 

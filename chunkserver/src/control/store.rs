@@ -5,7 +5,7 @@ use crate::control::heartbeat::{LATE_LOOK, Lease, probe};
 use crate::control::master_state_file::MasterStateFile;
 use crate::control::position::PositionReports;
 use crate::control::{
-    ASK_LIMIT, BEAT_LIMIT, JOIN_AGAIN, Server, ask, boot_id, callers_file, load, moved_disk,
+    ASK_LIMIT, BEAT_LIMIT, JOIN_AGAIN, Server, ask, boot_id, callers_file, details, load, moved_disk,
 };
 use crate::directory::credential::OwnCredential;
 use crate::now;
@@ -230,7 +230,7 @@ async fn keep_session(
         if local.is_empty() {
             let (dir, board) = (shard.path.clone(), shard.validity_table.clone());
             let (asked, meta, path) = (server.masters.clone(), shard.meta.clone(), shard.path.clone());
-            local.spawn(async move { crate::control::details::tell(&asked, &meta, &path).await });
+            local.spawn(async move { details::tell(&asked, &meta, &path).await });
             let (access, conns_max) =
                 ((shard.ticket, server.own.to_others.clone()), server.files.local_conns);
             local.spawn(direct_read::serve(masters.cluster(), store, dir, board, access, conns_max));
@@ -238,6 +238,7 @@ async fn keep_session(
         // Other masters may answer in the next lease, for example after a restore.
         let takes_late_fields = &AtomicBool::new(true);
         let reports = load::report(server, shard.index, (store, session), takes_late_fields);
+        let label = config.labels.get(&config.data[shard.index]).cloned().unwrap_or_default();
         let lease = Lease {
             server,
             shard,
@@ -252,6 +253,7 @@ async fn keep_session(
         tokio::select! {
             ended = lease.renew() => ended?,
             never = reports => match never {},
+            never = details::tell_label(&server.masters, store, label) => match never {},
             never = positions.follow(&server.masters, (store, session)) => match never {},
         }
         server.monitor.on_lapsed(shard.index);

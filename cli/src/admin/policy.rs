@@ -2,12 +2,12 @@
 
 use crate::admin::strips;
 use crate::args::{DAY_MS, Erasure};
-use crate::support::output::{format_age, format_bytes, notice, print, printable};
+use crate::support::output::{format_age, format_bytes, notice, plural, print, printable};
 use anyhow::Context;
-use client::{Client, ErasurePolicy, ErasureReport, Policy};
+use client::{Client, Code, ColdPolicy, ErasurePolicy, ErasureReport, Policy};
 use serde_json::json;
 
-/// A file is coded when it has not changed for this time, unless the administrator names another.
+/// A file is cold when it has not changed for this time, unless the administrator names another.
 const AFTER_DEFAULT_MS: u64 = 7 * DAY_MS;
 
 /// The settings that the command line names.
@@ -16,23 +16,46 @@ pub struct Change {
     pub given: Policy,
     /// Whether cold files are coded.
     pub erasure: Option<Erasure>,
+    /// The label for cold files.
+    pub cold_label: Option<String>,
     /// After which time without a change a file is cold.
     pub after_ms: Option<u64>,
     /// Whether all settings of the directory are removed.
     pub inherit: bool,
+    /// Whether existing files get the replication and the label of new ones.
+    pub existing: bool,
+}
+
+/// What holds for a directory.
+struct Settings {
+    files: Policy,
+    /// `None` if the masters do not tell this client.
+    erasure: Option<ErasureReport>,
+    cold: Option<ColdPolicy>,
+    /// The number of existing files that have just got the policy.
+    existing_files: Option<u64>,
 }
 
 pub async fn show_or_set(client: &Client, dir: &[u8], change: Change, json: bool) -> anyhow::Result<()> {
-    let Change { given, erasure, after_ms, inherit } = change;
+    let Change { given, erasure, cold_label, after_ms, inherit, existing } = change;
     anyhow::ensure!(
-        erasure != Some(Erasure::Off) || after_ms.is_none(),
+        erasure != Some(Erasure::Off) || after_ms.is_none() || cold_label.is_some(),
         "`--erasure off` takes effect at once: leave out --after"
     );
     let changes_files = given != Policy::default() || inherit;
-    let policy = match changes_files {
+    let is_changed = changes_files || erasure.is_some() || cold_label.is_some();
+    let files = match changes_files {
         true => client.set_policy(dir, given).await?,
         false => client.policy(dir).await?,
     };
+    // A code is checked against the stores of cold files, so their label comes first.
+    let mut cold = cold_policy(client, dir).await?;
+    if cold_label.is_some() || (inherit && cold.is_some()) {
+        let after_ms = after_ms.or(cold.map(|before| before.after_ms)).unwrap_or(AFTER_DEFAULT_MS);
+        let set = client.set_cold_policy(dir, cold_label.map(|label| ColdPolicy { label, after_ms })).await;
+        set.with_context(|| format!("set the label for cold files in {}", printable(dir)))?;
+        cold = cold_policy(client, dir).await?;
+    }
     let mut report = strips::report(client, dir).await?;
     let before = report.as_ref().and_then(|report| report.policy);
     if erasure.is_some() || (inherit && before.is_some()) {
@@ -41,18 +64,42 @@ pub async fn show_or_set(client: &Client, dir: &[u8], change: Change, json: bool
         set.with_context(|| format!("set erasure coding for {}", printable(dir)))?;
         report = strips::report(client, dir).await?;
     }
-    if (changes_files || erasure.is_some()) && !json {
+    if is_changed && !json {
         println!("changed the policy of {}", printable(dir));
     }
-    show(dir, &policy, report.as_ref(), json);
-    if let Some(ErasureReport { policy: Some(ErasurePolicy::On { code, .. }), spare_servers: 0, .. }) = report
-    {
+    let mut settings = Settings { files, erasure: report, cold, existing_files: None };
+    if existing {
+        let applied = client.apply_policy_to_existing(dir).await;
+        let what = || format!("give the files below {} their policy; repeat the command", printable(dir));
+        settings.existing_files = Some(applied.with_context(what)?);
+    }
+    show(dir, &settings, json);
+    let Some(ErasureReport { policy: Some(ErasurePolicy::On { code, .. }), spare_servers, .. }) =
+        settings.erasure
+    else {
+        return Ok(());
+    };
+    let replicas = settings.files.replication.unwrap_or(0);
+    if usize::from(replicas) > code.parity() + 1 {
+        notice(format_args!(
+            "new files here are not coded, since {replicas} replicas survive more losses than {code}"
+        ));
+    }
+    if spare_servers == 0 {
         notice(format_args!(
             "there is no spare server for {code}: while one is down, its strips cannot be rebuilt, and no chunk \
              is coded. Add a server, or choose a shorter code"
         ));
     }
     Ok(())
+}
+
+/// `None` also if this client is no administrator.
+async fn cold_policy(client: &Client, dir: &[u8]) -> client::Result<Option<ColdPolicy>> {
+    match client.tiers(dir).await {
+        Err(error) if error.code() == Some(Code::NoRight) => Ok(None),
+        report => Ok(report?.cold),
+    }
 }
 
 /// The new policy of a directory. It keeps the time of the policy `before`, unless another one is named.
@@ -67,7 +114,8 @@ fn erasure_policy(erasure: Erasure, after_ms: Option<u64>, before: Option<Erasur
     }
 }
 
-fn show(dir: &[u8], policy: &Policy, erasure: Option<&ErasureReport>, json: bool) {
+fn show(dir: &[u8], settings: &Settings, json: bool) {
+    let (policy, erasure, cold) = (&settings.files, settings.erasure.as_ref(), settings.cold.as_ref());
     let (replication, chunk) = (policy.replication.unwrap_or(0), policy.chunk_bytes.unwrap_or(0));
     let label = policy.label.clone().unwrap_or_default();
     let trash = policy.trash != Some(false);
@@ -82,13 +130,18 @@ fn show(dir: &[u8], policy: &Policy, erasure: Option<&ErasureReport>, json: bool
                 Some(ErasurePolicy::Off) => ("off".into(), json!(null), json!(null)),
                 None => (json!(null), json!(null), json!(null)),
             };
+            all["cold_label"] = json!(cold.map(|cold| &cold.label));
+            all["cold_after_ms"] = json!(cold.map(|cold| cold.after_ms));
+        }
+        if let Some(count) = settings.existing_files {
+            all["existing_files"] = count.into();
         }
         return print(&all);
     }
     println!(
-        "replication {replication}, chunks of {}, racks {}, {}",
+        "replication {replication}, chunks of {}, label {}, {}",
         format_bytes(chunk),
-        if label.is_empty() { "any" } else { &label },
+        if label.is_empty() { "any".into() } else { printable(label.as_bytes()) },
         if trash { "deleted files stay in the trash for a day" } else { "deleted files are not kept" }
     );
     match erasure.and_then(|report| report.policy) {
@@ -98,5 +151,16 @@ fn show(dir: &[u8], policy: &Policy, erasure: Option<&ErasureReport>, json: bool
         }
         Some(ErasurePolicy::Off) => println!("erasure coding is off: coded files get replicas again"),
         None => {}
+    }
+    match cold.map(|cold| (printable(cold.label.as_bytes()), cold.after_ms)) {
+        Some((label, 0)) => println!("files move to the label {label} without a wait"),
+        Some((label, ms)) => {
+            println!("files move to the label {label} when they have not changed for {}", format_age(ms))
+        }
+        None => {}
+    }
+    if let Some(count) = settings.existing_files {
+        let files = plural(count, "existing file", "existing files");
+        println!("applied to {files}; the data moves in the background, as `cairn admin repair` shows");
     }
 }

@@ -12,7 +12,13 @@ type Row<'a> = (&'a StoreInfo, Option<&'a StoreDetails>, bool, Option<&'a StoreS
 
 /// Prints one line for each store. In a narrow terminal, its place and its scrub get lines of their own.
 pub async fn run(client: &Client, json: bool) -> anyhow::Result<()> {
-    let stores = client.stores().await?;
+    let mut stores = client.stores().await?;
+    let labels: BTreeMap<_, _> = client.tiers(b"/").await?.labels.into_iter().collect();
+    if !json {
+        for store in &mut stores {
+            store.rack.extend(labels.get(&store.store).map(|label| format!(" ({label})")));
+        }
+    }
     let drained: BTreeSet<ServerId> = client.drains().await?.iter().map(|drain| drain.server).collect();
     let details: BTreeMap<_, _> = client.store_details().await?.into_iter().collect();
     let scrubs: BTreeMap<_, _> =
@@ -22,7 +28,11 @@ pub async fn run(client: &Client, json: bool) -> anyhow::Result<()> {
         rows.push((s, details.get(&s.store), drained.contains(&s.server), scrubs.get(&s.store)));
     }
     if json {
-        rows.iter().for_each(|row| print(&as_json(row)));
+        for row in &rows {
+            let mut all = as_json(row);
+            all["label"] = json!(labels.get(&row.0.store));
+            print(&all);
+        }
         return Ok(());
     }
     let lines = wide(&rows);

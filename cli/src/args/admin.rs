@@ -66,9 +66,9 @@ pub enum Admin {
     /// of the present pass is done; a restart begins it anew. `scrubbed` is when the last pass ended, or when
     /// the store was new. They are `?` for a store that is down or has not reported yet, which takes 5 s.
     ///
-    /// JSON, one object per store: `store`, `server`, `rack`, `addr`, `up`, `doubted` (suspected, and avoided),
-    /// `drained`, `given_up` (declared lost), `used`, `capacity`, `host`, `dir`, `disk`, `version`,
-    /// `scrub_percent`, `scrubbed_ago_ms`, `scrub_period_ms` (null: unknown).
+    /// JSON, one object per store: `store`, `server`, `rack`, `label`, `addr`, `up`, `doubted` (suspected, and
+    /// avoided), `drained`, `given_up` (declared lost), `used`, `capacity`, `host`, `dir`, `disk`,
+    /// `version`, `scrub_percent`, `scrubbed_ago_ms`, `scrub_period_ms` (null: unknown).
     Servers,
     /// Check this machine, its disks and its network, also before a cluster exists; exits with 1 if there is an error
     ///
@@ -180,14 +180,18 @@ pub enum Admin {
     },
     /// Show the policy for the files in a directory, or change the settings that are named
     ///
-    /// Erasure coding also applies to the files that exist already, and to those that are moved there. The other
-    /// settings apply to new files.
+    /// Erasure coding and the label for cold files also apply to the files that exist already, and to those that are moved
+    /// there. The other settings apply to new files, unless --existing is given.
     ///
     /// JSON: `path`, `replication`, `chunk_bytes`, `label`, `durability`, `trash`. For administrators also
     /// `erasure` (a code, `off`, or null if no directory sets it), `erasure_after_ms` and `spare_servers`
-    /// (both null without a code).
+    /// (both null without a code), and `cold_label` and `cold_after_ms` (both null without one). With --existing also
+    /// `existing_files`.
     #[command(after_help = "Examples:\n  cairn admin policy /scratch --replication 2 --trash off\n  \
-                      cairn admin policy /archive --erasure 4+2 --after 7d\n  cairn admin policy /scratch --inherit")]
+                      cairn admin policy /archive --erasure 4+2 --after 7d\n  \
+                      cairn admin policy /data --label ssd --cold-label hdd --after 30d\n  \
+                      cairn admin policy /project --replication 2 --existing\n  cairn admin policy /scratch --inherit")]
+    #[command(group(clap::ArgGroup::new("cold").args(["erasure", "cold_label"]).multiple(true)))]
     Policy {
         /// Directory
         path: OsString,
@@ -195,12 +199,12 @@ pub enum Admin {
         #[arg(long)]
         replication: Option<u8>,
         /// Remove the directory's own policy, so that it follows its parent again
-        #[arg(long, conflicts_with_all = ["replication", "chunk_mib", "label", "trash", "erasure"])]
+        #[arg(long, conflicts_with_all = ["replication", "chunk_mib", "label", "trash", "erasure", "cold_label"])]
         inherit: bool,
         /// Maximum size of a chunk in MiB, 1 to 64
         #[arg(long)]
         chunk_mib: Option<u64>,
-        /// Use only racks whose name starts with this
+        /// Use only stores that have this label, or whose rack begins with it
         #[arg(long)]
         label: Option<String>,
         /// Keep deleted files in the trash for a day
@@ -214,9 +218,16 @@ pub enum Admin {
         #[arg(long, value_name = "CODE|off", value_parser = erasure)]
         #[arg(conflicts_with_all = ["replication", "chunk_mib", "label", "trash"])]
         erasure: Option<Erasure>,
-        /// With --erasure: code a file when it has not changed for this time: 0, 90s, 30m, 12h, 7d [default: as before, or 7d]
-        #[arg(long, value_name = "TIME", value_parser = time_ms, requires = "erasure")]
+        /// Move cold files to the stores with this label; "" switches that off
+        #[arg(long, value_name = "LABEL")]
+        cold_label: Option<String>,
+        /// With --erasure or --cold-label: a file is cold when its data has not changed for this time: 0, 90s, 30m, 12h, 7d
+        /// [default: as before, or 7d]
+        #[arg(long, value_name = "TIME", value_parser = time_ms, requires = "cold")]
         after: Option<u64>,
+        /// Also give the files that exist below the directory the replication and the label that new ones would get
+        #[arg(long)]
+        existing: bool,
     },
     /// Show or limit the entries and bytes below a directory, or list all quotas
     ///

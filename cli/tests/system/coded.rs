@@ -5,3 +5,4 @@ mod mounts;
 mod reads;
 mod repairs;
 mod space;
+mod tiers;

@@ -4,11 +4,11 @@ use crate::masters::unpack;
 use crate::support::error::{if_supported, needs_upgrade};
 use crate::{Client, Error, Result};
 use common::limits::LIST_PAGE_MAX;
-use common::wire::accounts::AccountsPage;
 use common::wire::client_master::{
     MasterReply, MasterRequest, Mutation, Policy, Quota, QuotaItem, SnapshotInfo, Space, Usage,
 };
 use common::wire::erasure::{ErasurePolicy, ErasureReport};
+use common::wire::space::AccountsPage;
 use common::{Feature, FileId};
 
 impl Client {

@@ -481,6 +481,13 @@ pub enum StoreRequest {
         /// The list begins after this chunk; `HOLE` comes before all others.
         after: ChunkHandle,
     },
+    /// The label of a store, sent once under each lease. Masters accept it with `Feature::Tiers`.
+    Label {
+        /// The store.
+        store: StoreId,
+        /// Its label; empty if it has none.
+        label: String,
+    },
 }
 
 /// The version of `Feature::Overwritten`.

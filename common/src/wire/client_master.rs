@@ -338,6 +338,11 @@ pub enum MasterRequest {
         /// The offset behind it.
         end: u64,
     },
+    /// The cold policy of a path, and the labels of stores. Masters of earlier versions answer `BadBody`.
+    Tiers {
+        /// The path.
+        path: Vec<u8>,
+    },
 }
 
 impl MasterRequest {
@@ -521,7 +526,11 @@ pub enum MasterReply {
     /// The state of erasure coding.
     Erasure(super::erasure::ErasureReport),
     /// A page of the accounts.
-    Accounts(super::accounts::AccountsPage),
+    Accounts(super::space::AccountsPage),
+    /// The answer to `MasterRequest::Tiers`.
+    Tiers(super::space::TierReport),
+    /// The files of a `Mutation::AdoptPolicy` that have further chunks.
+    Unfinished(Vec<FileId>),
 }
 
 impl MasterReply {

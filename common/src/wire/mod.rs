@@ -1,7 +1,6 @@
 //! The wire format. `common/WIRE.md` describes every byte of it.
 
 pub mod access;
-pub mod accounts;
 pub mod cache;
 pub mod chunk_chunk;
 pub mod chunk_master;
@@ -22,6 +21,7 @@ pub mod path;
 mod reply_types;
 pub mod s3_keys;
 pub mod slow;
+pub mod space;
 pub mod strips;
 
 pub use late::{LATE_FIELDS_RULES, Late};

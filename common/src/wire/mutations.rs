@@ -434,6 +434,20 @@ pub enum Mutation {
         /// Rack or host of the client.
         near: String,
     },
+    /// Sets where the files below a directory go when they are cold. Masters accept it with `Feature::Tiers`.
+    SetColdPolicy {
+        /// The directory.
+        path: PathBytes,
+        /// `None`: the directory follows its parent.
+        policy: Option<super::space::ColdPolicy>,
+    },
+    /// Gives files the replication and the label that their directories have now. Masters accept it with `Feature::Tiers`.
+    AdoptPolicy {
+        /// The files, at most `ADOPTING_FILES_MAX`. Those without a name are left out.
+        files: Vec<FileId>,
+        /// The index of the first of `ADOPTED_CHUNKS_MAX` chunks that change in each file.
+        first: u32,
+    },
 }
 
 /// A change that can remove a name of another user's file.

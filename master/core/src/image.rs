@@ -44,6 +44,7 @@ use common::wire::chunk_master::StoreDetails;
 use common::wire::client_master::{Policy, Quota};
 use common::wire::erasure::ErasurePolicy;
 use common::wire::objects::ContentTag;
+use common::wire::space::ColdPolicy;
 use common::{
     ChunkHandle, ClientId, ClientNumber, Code, Epoch, FileId, Lockable, Principal, PublicKey, Rules, Secret,
     ServerId, SessionId, StoreId,
@@ -179,6 +180,10 @@ enum Part {
     /// They follow the charges.
     OpenReports(Vec<((FileId, FileId), u64)>),
     TrashQuotas(Vec<(TrashKey, FileId)>),
+    /// Empty before `Feature::Tiers`, like the next two, because earlier builds cannot decode them.
+    StoreLabels(Vec<(StoreId, String)>),
+    ColdPolicies(Vec<(FileId, ColdPolicy)>),
+    DataTimes(Vec<(FileId, u32)>),
 }
 
 impl Metadata {
@@ -302,6 +307,9 @@ impl Metadata {
         parts(self.ledger.charges(), Part::Charges, &mut out)?;
         parts(all(self.ledger.reports()), Part::OpenReports, &mut out)?;
         parts(all(self.trash.quotas_of_entries()), Part::TrashQuotas, &mut out)?;
+        parts(all(&stores.labels), Part::StoreLabels, &mut out)?;
+        parts(all(&self.cold_policies), Part::ColdPolicies, &mut out)?;
+        owned_parts(self.tree.data_times.iter(), Part::DataTimes, &mut out)?;
         stores.accepted_size.map(Part::AcceptedSize).map_or(Ok(()), &mut out)
     }
 
@@ -433,6 +441,11 @@ impl Metadata {
                 }
                 Part::Contended(list) => locks.contended.extend(list),
                 Part::Clones(list) => state.clones.extend(list),
+                Part::StoreLabels(list) => stores.labels.extend(list),
+                Part::ColdPolicies(list) => state.cold_policies.extend(list),
+                Part::DataTimes(list) => {
+                    list.into_iter().for_each(|(id, second)| state.tree.data_times.put(id, second))
+                }
                 Part::StoreDetails(list) => stores.details.extend(list),
                 Part::StorePositions(list) => stores.positions.extend(list),
                 Part::Access(version, authorities, next_client) => {

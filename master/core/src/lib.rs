@@ -21,6 +21,7 @@ mod sharing;
 mod snapshots;
 mod stores;
 mod strips;
+mod tiers;
 mod tree;
 
 pub use access::{Access, ClientRecord, MemberRecord, RecoveredMaster};
@@ -59,6 +60,7 @@ use common::limits::PAGE_BYTES_MAX;
 use common::wire::chunk_master::StoreReply;
 use common::wire::client_master::{MasterReply, Quota};
 use common::wire::erasure::ErasurePolicy;
+use common::wire::space::ColdPolicy;
 use common::{ChunkHandle, Code, Feature, FileId, Refusal, Rules};
 use imbl::OrdMap;
 use namespace::ledger::books::Ledger;
@@ -114,6 +116,7 @@ pub struct Metadata {
     jobs: OrdMap<ChunkHandle, Job>,
     /// The directories that say whether the files below them are coded.
     erasure_policies: OrdMap<FileId, ErasurePolicy>,
+    cold_policies: OrdMap<FileId, ColdPolicy>,
     snapshots: Snapshots,
     /// Unfinished clones, by the handle of the fork.
     clones: OrdMap<ChunkHandle, namespace::clones::Cloning>,
@@ -177,6 +180,7 @@ impl Metadata {
             chunks: Chunks::restore(ChunkTables::new()),
             jobs: OrdMap::new(),
             erasure_policies: OrdMap::new(),
+            cold_policies: OrdMap::new(),
             removals: Removals::default(),
             repairs: RepairAttempts::restore(AttemptTables { next_attempt: 1, ..Default::default() }),
             snapshots: Snapshots::restore(SnapshotTables { next_snapshot: 1, ..Default::default() }),
@@ -197,6 +201,7 @@ impl Metadata {
         // No two entries have the same time.
         self.clock_ns = (self.clock_ns + 1).max(entry.stamp_ns);
         let next = self.next_file;
+        self.tree.data_times.keep_new_ones(self.does_age_matter());
         if self.end_overwriting() {
             self.remember_changes(Some(requests::command::NO_CLIENT), next);
         }
@@ -281,6 +286,9 @@ impl Metadata {
             }
             Command::StoreDetails { store: id, details } => {
                 store(self.stores.record_details(self.rules, *id, details))
+            }
+            Command::StoreLabel { store: id, label } => {
+                store(self.stores.record_label(self.rules, *id, label))
             }
             Command::StorePosition { store: id, session, position } => {
                 store(self.stores.record_position(self.rules, *id, (*session, *position)))
@@ -411,6 +419,7 @@ impl Metadata {
         self.check_homes();
         self.check_objects();
         self.check_ledger();
+        self.check_tiers();
         self.trash.check(&self.tree, self.rules);
         for (store, handle) in self.removals.tables().unconfirmed.keys() {
             if self.chunks.contains_key(&handle.chunk()) {

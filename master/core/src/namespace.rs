@@ -164,6 +164,8 @@ impl Metadata {
                 Ok(MasterReply::Done)
             }
             Mutation::SetPolicy { path, policy } => self.set_policy(path, policy),
+            Mutation::SetColdPolicy { path, policy } => self.set_cold_policy(path, policy.as_ref()),
+            Mutation::AdoptPolicy { files, first } => self.adopt_policy(files, *first),
             Mutation::SetErasure { path, policy } => crate::strips::policy::set(self, path, *policy),
             Mutation::SetQuota { path, quota } => self.set_quota(path, quota),
             Mutation::EmptyTrash { before_ns } => {

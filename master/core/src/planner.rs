@@ -130,7 +130,7 @@ impl Reason {
                 "no other server is up and could take it without becoming nearly full; add a server or a disk"
             }
             Reason::NoRoomInLabel => {
-                "no other server within its label is up and could take it without becoming nearly full; add one, or copy the file"
+                "no other server within its label is up and could take it without becoming nearly full; add one, or change the label with `cairn admin policy --existing`"
             }
             Reason::NoRack => {
                 "it would no longer survive the loss of a rack; add a server in a rack that has less of this chunk"
@@ -183,7 +183,8 @@ impl<'a> Planner<'a> {
     fn case(self, handle: ChunkHandle) -> Option<Case<'a>> {
         let Planner { state, stores } = self;
         let chunk = state.chunk(handle)?;
-        let (holders, label) = (state.chunks.holders(chunk), state.label_of(handle, chunk));
+        let (holders, label) =
+            (state.chunks.holders(chunk), state.wanted_label(handle, chunk, stores.wall_ns()));
         Some(Case { state, stores, handle, chunk, holders, label })
     }
 
@@ -237,7 +238,7 @@ impl Case<'_> {
             Flaw::WrongLabel => {
                 !self.members().all(|id| self.is_in_label(id)) && !Mutant::LabelForgotten.on()
             }
-            _ => self.chunk.length > 0 && self.members().any(|id| self.stores.is_much_fuller(id)),
+            _ => self.chunk.length > 0 && self.members().any(|id| self.is_much_fuller(id)),
         };
         let of_chunk = [Flaw::Crowded, Flaw::WrongLabel, Flaw::Unbalanced].into_iter().filter(has);
         marked.into_iter().chain(flaws_of_set(self.holders, self.stores)).chain(of_chunk)
@@ -254,6 +255,10 @@ impl Case<'_> {
 
     fn is_in_label(self, id: StoreId) -> bool {
         self.stores.is_in_label(id, self.label)
+    }
+
+    fn is_much_fuller(self, id: StoreId) -> bool {
+        self.stores.is_much_fuller(id, self.label)
     }
 
     fn spread(self, stores: impl IntoIterator<Item = StoreId>) -> Spread {

@@ -1,6 +1,7 @@
 //! Owns `Stores`: the stores, their chunkservers, and their leases, which are called sessions in the code. It
 //! knows nothing of chunks or files, and no code outside this folder can change it but by its methods.
 
+pub(crate) mod labels;
 mod outages;
 mod recovery;
 mod reports;
@@ -54,7 +55,7 @@ pub(crate) struct AcceptedSize {
 /// Chunks that were placed recently count half after ten seconds.
 const RECENT_HALVED_NS: u64 = 10_000_000_000;
 /// One chunk in `StoreRecord::recent`.
-const RECENT_ONE: u32 = 256;
+pub(crate) const RECENT_ONE: u32 = 256;
 
 impl StoreRecord {
     /// Its lease, if it has one.
@@ -85,6 +86,8 @@ pub(crate) struct StoreTables {
     pub servers: OrdMap<u128, ServerId>,
     /// What stores have reported of their hosts, directories and disks.
     pub details: OrdMap<StoreId, StoreDetails>,
+    /// The labels of the stores that have one.
+    pub labels: OrdMap<StoreId, String>,
     /// The last position of its log that each store has reported, and the lease under which it did.
     pub positions: OrdMap<StoreId, (SessionId, u64)>,
     /// Servers that are drained.

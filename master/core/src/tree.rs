@@ -3,6 +3,7 @@
 //! changes.
 
 pub(crate) mod attribute_totals;
+mod data_times;
 pub(crate) mod inode;
 pub(crate) mod name;
 pub(crate) mod packed;
@@ -17,6 +18,7 @@ use common::limits::{CHUNK_BYTES_MAX, PATH_BYTES_MAX, REPLICATION_DEFAULT};
 use common::wire::client_master::{Policy, SetTime};
 use common::wire::path::Route;
 use common::{Code, FileId, Refusal};
+use data_times::DataTimes;
 use imbl::OrdMap;
 use inode::{Body, Extra, FileBody, FilePart, Inode, NOWHERE};
 use name::Name;
@@ -41,6 +43,8 @@ pub(crate) struct Tree {
     pub extras: OrdMap<FileId, Arc<Extra>>,
     /// Digests of the data of objects. Whatever may change the data of a file drops them.
     pub tags: Tags,
+    /// Only those of the live tree are complete.
+    pub data_times: DataTimes,
     /// The directories with uploads in parts. Only that of the live tree is complete.
     pub uploads: UploadIndex,
     /// Inodes that the present entry has changed, and whether they got or lost a name.
@@ -100,6 +104,7 @@ impl Tree {
             attribute_totals: AttributeTotals::default(),
             extras: OrdMap::new(),
             tags: Tags::new(),
+            data_times: DataTimes::new(),
             uploads: UploadIndex::default(),
             changed: vec![],
             reweighed: vec![],
@@ -183,6 +188,7 @@ impl Tree {
         if owning_dir == NOWHERE {
             self.settle(child, parent);
         } else {
+            self.keep_data_time(child, now);
             self.change_extra(child, |extra| {
                 if extra.names.is_empty() {
                     extra.count_name(owning_dir, 1);
@@ -200,6 +206,7 @@ impl Tree {
         let child = child.expect("the caller looked the name up");
         self.uploads.on_unlink(parent, name);
         self.count_entry(parent, child, -1, now);
+        self.keep_data_time(child, now);
         self.change(child, |inode| inode.on_change(now));
         self.changed.push((child, true));
         if self.names(child) == 1 {
@@ -329,16 +336,22 @@ impl Tree {
     pub fn change_file(&mut self, id: FileId, how: impl FnOnce(&mut Inode)) {
         let before = self.weight(id);
         self.change(id, how);
-        self.tags.set(id, None);
+        self.on_data_changed(id);
         let parent = self.inodes[&id].parent;
         if parent != NOWHERE {
             self.weigh(parent, before, self.weight(id));
         }
     }
 
+    /// Drops what is known of the data of a file.
+    pub fn on_data_changed(&mut self, id: FileId) {
+        self.tags.set(id, None);
+        self.data_times.forget(id);
+    }
+
     /// The contents of a file have changed at `mtime_ns`; `now` becomes the change time.
     pub fn touch(&mut self, id: FileId, mtime_ns: i64, now: i64) {
-        self.tags.set(id, None);
+        self.on_data_changed(id);
         self.keep_atime(id);
         self.change(id, |inode| (inode.mtime_ns, inode.ctime_ns) = (mtime_ns, now));
     }
@@ -371,7 +384,7 @@ impl Tree {
             }
             self.change(id, |inode| inode.mtime_ns = mtime);
             // A mount that has set the time reports no time for the writes before.
-            self.tags.set(id, None);
+            self.on_data_changed(id);
         }
         if let Some(atime) = atime {
             let agree = atime == self.inodes[&id].mtime_ns;

@@ -63,6 +63,8 @@ fn configs(reply: &MasterReply) -> Vec<&ChunkConfig> {
         | MasterReply::Snapshots(_)
         | MasterReply::Quotas(_)
         | MasterReply::Accounts(_)
+        | MasterReply::Tiers(_)
+        | MasterReply::Unfinished(_)
         | MasterReply::Version(_)
         | MasterReply::Xattrs(_)
         | MasterReply::Orphans(_)

@@ -5,6 +5,7 @@ use super::caches::Dropped;
 use super::capabilities::list_for;
 use super::denied::Denied;
 use crate::leader::NotServing;
+use common::limits::NAME_BYTES_MAX;
 use common::wire::Late;
 use common::wire::chunk_master::{
     LateBeat, LateRenewal, LogEntry, StoreDetails, StoreHeartbeat, StoreReply, StoreRequest, TruncationCursor,
@@ -15,7 +16,7 @@ use common::{
     ChunkHandle, Code, Epoch, Feature, PeerIdentity, Refusal, ServerId, SessionId, Span, StoreId, Time,
 };
 use master_core::leader::{Heartbeat, Judgement, KnownAccess, Leadership, Renewed, ReplicaReport};
-use master_core::{Answer, Command, Decision, FailureReport, Metadata, Reply};
+use master_core::{Answer, Command, Decision, FailureReport, Metadata, Reply, require};
 use std::time::Instant;
 
 /// The answer to a store, or the reply with which its request has ended early.
@@ -115,6 +116,7 @@ impl Rpc {
             StoreRequest::Details { uuid, incarnation, details } => {
                 self.details(uuid, incarnation, details).await?
             }
+            StoreRequest::Label { store, label } => self.label(store, label).await?,
             StoreRequest::CheckLog { store, last_known: heard } => self.check_log(store, heard).await?,
             StoreRequest::Silent { store: reporter, handle, epoch, suspects } => {
                 let what = FailureReport::Silent;
@@ -306,6 +308,26 @@ impl Rpc {
         });
         let Some(store) = news.await? else { return Ok(StoreReply::Done) };
         Ok(self.propose(Command::StoreDetails { store, details }, None).await)
+    }
+
+    /// A store reports its label. Nothing is written to the log if that is known already.
+    async fn label(&self, store: StoreId, label: String) -> Outcome {
+        let is_news = self.read(|state| {
+            require(label.len() <= NAME_BYTES_MAX, Code::BadArgument, "a label has at most 255 bytes")?;
+            require(state.store(store).is_some(), Code::NoSuchStore, store)?;
+            let is_news = state.stores().label(store) != label;
+            require(
+                !is_news || state.has(Feature::Tiers),
+                Code::UnknownVersion,
+                "not all masters know it yet",
+            )?;
+            Ok(is_news)
+        });
+        Ok(if is_news.await? {
+            self.propose(Command::StoreLabel { store, label }, None).await
+        } else {
+            StoreReply::Done
+        })
     }
 
     /// The parent of a chunkserver has seen it exit. `place` is its machine's boot id, and its directory's device and inode.

@@ -1,6 +1,6 @@
 //! Repair, a background task of the leading master: writes to the log what `master_core::leader::Repairs` decides.
 
-use crate::leader::Leader;
+use crate::leader::{Leader, wall_ns};
 use master_core::leader::{NextRepair, Repairs};
 
 /// Goes through one round. It ends early if no majority of the masters accepts a command.
@@ -9,6 +9,7 @@ pub async fn run_round(repairs: &mut Repairs, leader: &Leader, term: u64) {
     let clock_ns = leader.stamp_ns();
     // Each of these may take a while, so others can change the state in between.
     let state = || leader.state();
+    repairs.set_wall_clock(wall_ns());
     repairs.find(leader.now(), clock_ns, &state());
     let list = repairs.list(leader.now(), &state());
     if let Some(list) = list {

@@ -45,6 +45,7 @@ impl Metadata {
             | StoreRequest::Uncode { store, .. }
             | StoreRequest::Overwritten { store, .. }
             | StoreRequest::ListCopies { store, .. }
+            | StoreRequest::Label { store, .. }
             | StoreRequest::Figures { store, .. }
             | StoreRequest::SlowRequests { store, .. }
             | StoreRequest::RecordPosition { store, .. }

@@ -65,6 +65,7 @@ impl Metadata {
             MasterRequest::StoreDetails { after, limit } => {
                 Ok(MasterReply::StoreDetails(self.stores.list_details(after, entries(limit))))
             }
+            MasterRequest::Tiers { path } => self.tier_report(&path).map(MasterReply::Tiers),
             MasterRequest::Locks { after, limit } => Ok(self.locks.list(&self.tree, after, limit)),
             MasterRequest::ListObjects(request) => {
                 Ok(MasterReply::Object(ObjectReply::Page(self.list_objects(by, &request)?)))

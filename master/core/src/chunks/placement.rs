@@ -1,6 +1,7 @@
 //! Chooses the stores of new chunks and replicas: a pure function of the stores, the policy, the client and a
 //! random number. All replicas of a chunk are on different servers, and in different racks if possible.
 
+use crate::stores::RECENT_ONE;
 use crate::{Metadata, StoreRecord};
 use common::limits::has_space;
 use common::{Feature, ServerId, StoreId};
@@ -11,6 +12,8 @@ use std::collections::BTreeSet;
 pub const SCATTER_WIDTH: usize = 16;
 /// A store counts as average if its use exceeds the average by at most this, in thousandths of its capacity.
 const AVERAGE_SLACK_PERMILLE: u64 = 5;
+/// A store comes after others if it has recently got more than this many times the average of new chunks, and more than two.
+const RECENT_FACTOR_MAX: u64 = 4;
 
 /// Requirements for the stores of a chunk.
 #[derive(Clone, Debug)]
@@ -19,7 +22,7 @@ pub struct PlacementRequest<'a> {
     pub replicas: usize,
     /// Bytes that the chunk may grow to.
     pub chunk_bytes: u64,
-    /// Only racks whose names begin with this are allowed.
+    /// Only stores within this label are allowed.
     pub label: &'a str,
     /// The client's rack. The primary is placed there if possible.
     pub near: &'a str,
@@ -34,6 +37,9 @@ struct Score {
     suspected: bool,
     /// The store, or one that is already chosen, would share chunks with more than `SCATTER_WIDTH` others.
     widens_scatter: bool,
+    /// The store has recently got far more chunks than the average. Otherwise a new server among full ones would get a replica
+    /// of each new chunk.
+    many_recent: bool,
     /// The store is fuller than the average.
     above_average: bool,
     /// Chunks that were placed there recently.
@@ -63,7 +69,7 @@ pub fn place(state: &Metadata, wish: &PlacementRequest) -> Vec<StoreId> {
 pub(crate) fn place_within(state: &Metadata, wish: &PlacementRequest, room: Room) -> Vec<StoreId> {
     let stores = |is_drained: bool| {
         let all = state.all_stores().filter(move |(id, _)| state.stores.is_drained(*id) == is_drained);
-        all.filter(|(_, store)| can_take(store, wish, room))
+        all.filter(|(id, store)| can_take(state, *id, store, wish, room))
     };
     let mut chosen = vec![];
     choose(state, wish, &stores(false).collect::<Vec<_>>(), &mut chosen);
@@ -94,6 +100,9 @@ fn choose<'a>(
 ) {
     let total: u64 = candidates.iter().map(|(_, s)| s.permille()).sum();
     let average = total / candidates.len().max(1) as u64;
+    let recent: u64 = candidates.iter().map(|(_, s)| u64::from(s.recent(state.clock_ns))).sum();
+    let recent_max =
+        (RECENT_FACTOR_MAX * recent / candidates.len().max(1) as u64).max(2 * u64::from(RECENT_ONE));
     while chosen.len() < wish.replicas {
         let servers: BTreeSet<ServerId> = chosen.iter().map(|(_, s)| s.server).collect();
         let racks: BTreeSet<&str> = chosen.iter().map(|(_, s)| s.register.rack.as_str()).collect();
@@ -103,6 +112,8 @@ fn choose<'a>(
         let score = |id: StoreId, store: &StoreRecord| Score {
             suspected: store.suspected,
             widens_scatter: chosen.iter().any(|(c, _)| state.widens_scatter(*c, id)),
+            many_recent: state.rules.has(Feature::ManyRecent)
+                && u64::from(store.recent(state.clock_ns)) > recent_max,
             above_average: store.permille() > average + AVERAGE_SLACK_PERMILLE,
             recent: store.recent(state.clock_ns),
             permille: store.permille(),
@@ -131,7 +142,9 @@ pub(crate) fn place_one(
     let racks: BTreeSet<&str> = staying.iter().filter_map(of).map(|s| s.register.rack.as_str()).collect();
     let taken = |s: &StoreRecord| racks.contains(s.register.rack.as_str());
     let free = |id: StoreId, s: &StoreRecord| {
-        can_take(s, wish, Room::Ordinary) && !state.stores.is_drained(id) && !servers.contains(&s.server)
+        can_take(state, id, s, wish, Room::Ordinary)
+            && !state.stores.is_drained(id)
+            && !servers.contains(&s.server)
     };
     let left = || state.all_stores().filter(|(id, s)| free(*id, s));
     let other_rack = left().any(|(_, s)| !taken(s));
@@ -155,13 +168,13 @@ pub(crate) fn place_one(
     allowed.min_by_key(|(id, s)| score(*id, s)).map(|(id, _)| id)
 }
 
-fn can_take(store: &StoreRecord, wish: &PlacementRequest, room: Room) -> bool {
+fn can_take(state: &Metadata, id: StoreId, store: &StoreRecord, wish: &PlacementRequest, room: Room) -> bool {
     let (capacity, used) = (store.register.capacity, store.register.used);
     let fits = match room {
         Room::Ordinary => has_space(capacity, used, wish.chunk_bytes),
         Room::Reserve => capacity.saturating_sub(used) >= wish.chunk_bytes,
     };
-    store.session().is_some() && fits && store.register.rack.starts_with(wish.label)
+    store.session().is_some() && fits && state.stores.is_in_label(id, wish.label)
 }
 
 pub(crate) fn mix(salt: u64, id: StoreId) -> u64 {

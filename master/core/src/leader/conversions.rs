@@ -123,19 +123,19 @@ struct Tried {
     failure: Option<JobFailure>,
     /// How many jobs in a row have failed for a cause that is likely to last.
     in_vain: u32,
-    /// The change time of its file when the job began. A change may remove that cause.
-    ctime_ns: i64,
+    /// When the data of its file had last changed as the job began. A change may remove that cause.
+    changed_ns: i64,
 }
 
 impl Tried {
-    /// The failures that count, if the file now has this change time.
-    fn in_vain(&self, ctime_ns: i64) -> u32 {
-        if self.failure.is_some() && self.ctime_ns == ctime_ns { self.in_vain } else { 0 }
+    /// The failures that count, if the data of the file has last changed at this time.
+    fn in_vain(&self, changed_ns: i64) -> u32 {
+        if self.failure.is_some() && self.changed_ns == changed_ns { self.in_vain } else { 0 }
     }
 
     /// Whether the next job has to wait, if the usual pause is this long.
-    fn is_recent(&self, now: Time, pause: Span, ctime_ns: i64) -> bool {
-        let doubled = pause.0.saturating_mul(1 << self.in_vain(ctime_ns).saturating_sub(1).min(32));
+    fn is_recent(&self, now: Time, pause: Span, changed_ns: i64) -> bool {
+        let doubled = pause.0.saturating_mul(1 << self.in_vain(changed_ns).saturating_sub(1).min(32));
         now.since(self.at) < Span(doubled).min(AGAIN_MAX)
     }
 }
@@ -210,6 +210,7 @@ impl Conversions {
 
     /// Examines the next chunks, if that is due. `wall_ns` is the time by which files get their change times.
     pub fn search(&mut self, now: Time, wall_ns: i64, state: &Metadata) {
+        self.stores.wall_ns = wall_ns;
         let (after, last) = self.searched;
         if last.is_some_and(|last| now.since(last) < self.limits.search_every) {
             return;
@@ -229,8 +230,12 @@ impl Conversions {
                 let stores = stores.get_or_insert_with(|| self.view(state));
                 let lack = || stores_for(Planner::new(state, stores), handle, code).err();
                 // Chunks of a similar length have the same answer.
-                let kind =
-                    (code, state.label_of(handle, chunk), chunk.want, chunk.length.next_power_of_two());
+                let kind = (
+                    code,
+                    state.wanted_label(handle, chunk, wall_ns),
+                    chunk.want,
+                    chunk.length.next_power_of_two(),
+                );
                 match (*lacks.entry(kind).or_insert_with(lack), code) {
                     (None | Some(Lack::Turn), None) => Ok(Wait::TurnForReplicas),
                     (None | Some(Lack::Turn), Some(_)) => Ok(Wait::Turn),
@@ -273,8 +278,8 @@ impl Conversions {
             return None;
         }
         let holders = state.chunks.holders(chunk);
-        let (policy, ctime_ns) = policy_of(state, handle, chunk, policies)?;
-        let recent = |pause| self.tried.get(&handle).filter(|tried| tried.is_recent(now, pause, ctime_ns));
+        let (policy, changed_ns) = policy_of(state, handle, chunk, policies)?;
+        let recent = |pause| self.tried.get(&handle).filter(|tried| tried.is_recent(now, pause, changed_ns));
         let (code, after_ms) = match (policy, holders) {
             (ErasurePolicy::On { code, after_ms }, Holders::Replicas { .. }) => (code, after_ms),
             (ErasurePolicy::Off, Holders::Strips { .. }) => {
@@ -293,7 +298,7 @@ impl Conversions {
             _ if !policy::saves_space(code, holders.want()) => Err(Wait::FewReplicas(code)),
             _ if holders.want() > code.parity() + 1 => Err(Wait::ManyReplicas(code)),
             _ if matches!(state.jobs.get(&handle), Some(Job::Building { .. })) => Err(Wait::Turn),
-            _ if i128::from(wall_ns) - i128::from(ctime_ns) < i128::from(after_ms) * 1_000_000 => {
+            _ if i128::from(wall_ns) - i128::from(changed_ns) < i128::from(after_ms) * 1_000_000 => {
                 Err(Wait::Young)
             }
             Some(tried) => Err(Wait::After(tried.failure)),
@@ -305,6 +310,7 @@ impl Conversions {
 
     /// The next job to begin.
     pub fn next(&mut self, now: Time, wall_ns: i64, state: &Metadata) -> Option<Command> {
+        self.stores.wall_ns = wall_ns;
         // The caller may just have begun a job, which can end before the next round.
         if self.considers < CONSIDERED_MAX {
             self.traffic.observe(now, state);
@@ -332,9 +338,10 @@ impl Conversions {
                 None => Some(JobPlan::Decode { stores, is_urgent: false }),
             };
             if let Some(plan) = plan {
-                let ctime_ns = policy_of(state, handle, chunk, &mut Policies::new()).map_or(0, |(_, ns)| ns);
-                let in_vain = self.tried.get(&handle).map_or(0, |tried| tried.in_vain(ctime_ns));
-                self.tried.insert(handle, Tried { at: now, failure: None, in_vain, ctime_ns });
+                let changed_ns =
+                    policy_of(state, handle, chunk, &mut Policies::new()).map_or(0, |(_, ns)| ns);
+                let in_vain = self.tried.get(&handle).map_or(0, |tried| tried.in_vain(changed_ns));
+                self.tried.insert(handle, Tried { at: now, failure: None, in_vain, changed_ns });
                 return Some(Command::Recode { handle, epoch: chunk.epoch, plan });
             }
         }
@@ -366,7 +373,7 @@ fn stores_for(
     }
 }
 
-/// The policy of a chunk's file, and the file's change time. A file without a name has none, since it may be an upload whose
+/// The policy of a chunk's file, and when its data has changed. A file without a name has none, since it may be an upload whose
 /// writer decides the length. If only a snapshot still has the file, that tells where it was.
 fn policy_of(
     state: &Metadata,
@@ -374,12 +381,12 @@ fn policy_of(
     chunk: &Chunk,
     policies: &mut Policies,
 ) -> Option<(ErasurePolicy, i64)> {
+    let tree = state.tree_with(handle, chunk)?;
+    let changed_ns = tree.data_time_ns(chunk.file)?;
     let Some(inode) = state.tree.inodes.get(&chunk.file) else {
-        let tree = &state.snapshots.get(&state.snapshots.kept_for(handle)?)?.tree;
-        return policy::of(state, tree, chunk.file)
-            .zip(tree.inodes.get(&chunk.file).map(|inode| inode.ctime_ns));
+        return Some((policy::of(state, tree, chunk.file)?, changed_ns));
     };
     let of_directory =
         || policy::of(state, &state.tree, chunk.file).filter(|_| state.tree.is_live(chunk.file));
-    Some(((*policies.entry(inode.parent).or_insert_with(of_directory))?, inode.ctime_ns))
+    Some(((*policies.entry(inode.parent).or_insert_with(of_directory))?, changed_ns))
 }

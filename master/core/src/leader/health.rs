@@ -606,9 +606,9 @@ impl HealthCheck<'_> {
         let (policy, wanted) = self.main_policy();
         let label = policy.label.as_deref().unwrap_or("");
         let racks_of = |is_counted: &dyn Fn(StoreId) -> bool| -> BTreeSet<&str> {
-            let counted = self.stores.iter().filter(|(id, _)| is_counted(**id));
-            let racks = counted.map(|(_, store)| store.register.rack.as_str());
-            racks.filter(|rack| rack.starts_with(label)).collect()
+            let counted =
+                self.stores.all().filter(|(id, _)| is_counted(*id) && self.stores.is_in_label(*id, label));
+            counted.map(|(_, store)| store.register.rack.as_str()).collect()
         };
         let all = racks_of(&|_| true).len() as u64;
         let used = racks_of(&|id| !self.stores.is_declared_lost(id) && !self.stores.is_drained(id));
@@ -710,7 +710,7 @@ fn few_servers(few: FewServers, view: &LeaderView) -> Option<Problem> {
     let (racks, or_change) = match label.is_empty() {
         true => (String::new(), ""),
         false => (
-            format!(" in racks whose names begin with {label}"),
+            format!(" within the label {label}"),
             ", or change the label with `cairn admin policy / --label PREFIX`",
         ),
     };

@@ -235,6 +235,11 @@ impl Repairs {
         }
     }
 
+    /// Learns the time by which files get their change times. It decides which files are cold.
+    pub fn set_wall_clock(&mut self, wall_ns: i64) {
+        self.stores.known.wall_ns = wall_ns;
+    }
+
     /// Learns which stores can get strips, and which chunks have to wait.
     pub fn on_news(&mut self, news: &StripNews) {
         let known = &mut self.stores.known;

@@ -16,6 +16,7 @@ impl Metadata {
         (atime, mtime): (SetTime, SetTime),
         now: i64,
     ) {
+        self.tree.keep_data_time(id, now);
         self.tree.change(id, |inode| {
             inode.set_mode(mode.map_or(inode.mode(), |mode| (mode & 0o7777) as u16));
             inode.uid = uid.unwrap_or(inode.uid);
@@ -58,6 +59,7 @@ impl Metadata {
             value => value,
         };
         self.tree.change_extra(id, |extra| extra.set_xattr(name, value));
+        self.tree.keep_data_time(id, now);
         self.tree.change(id, |inode| inode.on_change(now));
         Ok(MasterReply::Done)
     }

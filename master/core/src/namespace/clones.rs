@@ -11,7 +11,7 @@ use crate::{Answer, Metadata, require};
 use bincode::{Decode, Encode};
 use common::limits::{CHUNK_BYTES_MAX, CLONE_MS, CLONES_MAX};
 use common::wire::client_master::MasterReply;
-use common::{ChunkHandle, Code, Epoch, FileId, Refusal};
+use common::{ChunkHandle, Code, Epoch, FileId, Refusal, StoreId};
 
 /// A clone in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -46,7 +46,7 @@ impl Metadata {
         self.takes_clone(file, at, chunk.length)?;
         let policy = &self.file_policies[&self.tree.inodes[&file].policy];
         let label = policy.label.as_deref().unwrap_or("");
-        let suits = |id| self.stores.get(id).is_some_and(|store| store.register.rack.starts_with(label));
+        let suits = |id: &StoreId| self.stores.contains_key(id) && self.stores.is_in_label(*id, label);
         // A coded chunk has no replicas, and its `want` fits no policy.
         let fits_policy = policy.replication == Some(chunk.want) && members.iter().all(suits);
         require(fits_policy, Code::BadArgument, "the file's chunks must lie elsewhere")?;

@@ -54,7 +54,7 @@ impl Metadata {
         inode.file_mut().fill(index, handle, from - start, to - from);
         self.tree.inodes.insert(id, inode);
         self.drop_description_of_put(id);
-        self.tree.tags.set(id, None);
+        self.tree.on_data_changed(id);
         self.chunks.change(handle, |chunk| (chunk.length, chunk.sealed) = (to - from, true));
         let index = index + usize::from(from > start);
         Ok(MasterReply::Chunk(self.chunk_info(id, index)?))

@@ -504,6 +504,8 @@ impl Metadata {
         self.tree.tags.set(file, None);
         self.quotas.remove(&file);
         self.erasure_policies.remove(&file);
+        self.cold_policies.remove(&file);
+        self.tree.data_times.forget(file);
         self.forget_home(file);
     }
 

@@ -95,12 +95,13 @@ impl Planner<'_> {
         limit: usize,
         most: usize,
     ) -> (Vec<(Flaw, ChunkHandle)>, ChunkHandle) {
-        let has_labels = self
-            .state
-            .file_policies
-            .values()
-            .any(|policy| policy.label.as_ref().is_some_and(|label| !label.is_empty()));
-        let is_uneven = self.stores.all().any(|(id, _)| self.stores.is_much_fuller(id));
+        let has_labels = !self.state.cold_policies.is_empty()
+            || self
+                .state
+                .file_policies
+                .values()
+                .any(|policy| policy.label.as_ref().is_some_and(|label| !label.is_empty()));
+        let is_uneven = self.stores.all().any(|(id, _)| self.stores.is_much_fuller(id, ""));
         let (mut found, mut last) = (vec![], after);
         for (handle, chunk) in
             self.state.chunks.after(after).take(if has_labels || is_uneven { limit } else { 0 })

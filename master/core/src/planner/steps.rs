@@ -30,7 +30,7 @@ impl Case<'_> {
             Flaw::Draining => self.move_one(Purpose::Drain, is_drained, salt),
             Flaw::Crowded => self.move_one(Purpose::Spread, |_| true, salt),
             Flaw::WrongLabel => self.move_one(Purpose::Label, |id| !self.is_in_label(id), salt),
-            Flaw::Unbalanced => self.move_one(Purpose::Balance, |id| self.stores.is_much_fuller(id), salt),
+            Flaw::Unbalanced => self.move_one(Purpose::Balance, |id| self.is_much_fuller(id), salt),
         }
     }
 

@@ -1,6 +1,7 @@
 //! The stores as the planner sees them: the state, what only the leader knows, and the moves in progress.
 
 use super::traffic::Traffic;
+use crate::stores::labels::allows;
 use crate::{CROWDED_PER_MILLE, Job, JobPlan, Metadata};
 use common::limits::{CHUNK_BYTES_MAX, has_space};
 use common::{ChunkHandle, Feature, ServerId, StoreId};
@@ -29,6 +30,8 @@ pub struct KnownStores {
     pub paused: BTreeSet<ChunkHandle>,
     /// The chunks in which they have recently found a block that too many strips lack.
     pub damaged: BTreeSet<ChunkHandle>,
+    /// The wall clock, in nanoseconds since 1970. With 0, only chunks that have reached their cold label count as cold.
+    pub wall_ns: i64,
 }
 
 /// How full a step may make a store.
@@ -57,6 +60,8 @@ pub struct Store {
     pub(super) server: ServerId,
     /// The number of its rack.
     pub(super) rack: u32,
+    /// The index of its group within that.
+    group: usize,
     pub(super) is_up: bool,
     pub(super) is_suspected: bool,
     pub(super) is_drained: bool,
@@ -83,6 +88,7 @@ pub struct Store {
 static GONE: Store = Store {
     server: ServerId(u32::MAX),
     rack: u32::MAX,
+    group: 0,
     is_up: false,
     is_suspected: false,
     is_drained: false,
@@ -146,13 +152,34 @@ impl Store {
     }
 }
 
-/// A rack, and the best of its stores.
+/// The stores of a rack that have the same label of their own, and the best of them.
+#[derive(Clone, Debug)]
+struct Group {
+    label: String,
+    /// Whether it has a store that is neither drained nor declared lost.
+    is_in_use: bool,
+    /// The lowest share in use among its open stores.
+    emptiest: Option<u64>,
+}
+
 #[derive(Clone, Debug)]
 struct Rack {
     name: String,
-    /// Whether it has a store that is neither drained nor declared lost.
-    is_in_use: bool,
-    is_open: bool,
+    groups: Vec<Group>,
+}
+
+impl Rack {
+    /// The index of the group with this label, which may be new.
+    fn group(&mut self, label: &str) -> usize {
+        self.groups.iter().position(|group| group.label == label).unwrap_or_else(|| {
+            self.groups.push(Group { label: label.into(), is_in_use: false, emptiest: None });
+            self.groups.len() - 1
+        })
+    }
+
+    fn within<'a>(&'a self, label: &'a str) -> impl Iterator<Item = &'a Group> {
+        self.groups.iter().filter(move |group| allows(label, &self.name, &group.label))
+    }
 }
 
 /// All stores at one moment.
@@ -167,6 +194,7 @@ pub struct StoreView {
     can_swap: bool,
     paused: BTreeSet<ChunkHandle>,
     damaged: BTreeSet<ChunkHandle>,
+    wall_ns: i64,
     /// The version of the table of stores.
     version: u64,
 }
@@ -187,7 +215,7 @@ impl StoreView {
         for (id, record) in state.all_stores() {
             let (name, used) = (&record.register.rack, record.register.used);
             let rack = *numbers.entry(name).or_insert_with(|| {
-                racks.push(Rack { name: name.clone(), is_in_use: false, is_open: false });
+                racks.push(Rack { name: name.clone(), groups: vec![] });
                 racks.len() - 1
             });
             let (flow, is_up) = (flows.get(&id).copied().unwrap_or_default(), record.session().is_some());
@@ -195,6 +223,7 @@ impl StoreView {
             let store = Store {
                 server: record.server,
                 rack: rack as u32,
+                group: racks[rack].group(state.stores.label(id)),
                 is_up,
                 is_suspected: record.suspected,
                 is_drained: state.stores.is_drained(id),
@@ -210,8 +239,10 @@ impl StoreView {
                 most: used.saturating_add(flow.incoming),
                 ..GONE
             };
-            racks[rack].is_in_use |= !store.is_lost && !store.is_drained;
-            racks[rack].is_open |= store.is_open();
+            let group = &mut racks[rack].groups[store.group];
+            group.is_in_use |= !store.is_lost && !store.is_drained;
+            group.emptiest =
+                group.emptiest.into_iter().chain(store.is_open().then(|| store.share_with(0))).min();
             stores.insert(id, store);
         }
         count_work(state, &mut stores);
@@ -227,6 +258,7 @@ impl StoreView {
             can_swap: state.rules.has(Feature::Planner),
             paused: known.paused.clone(),
             damaged: known.damaged.clone(),
+            wall_ns: known.wall_ns,
             version: state.stores.tables().version,
         }
     }
@@ -246,23 +278,31 @@ impl StoreView {
     }
 
     pub(super) fn is_in_label(&self, id: StoreId, label: &str) -> bool {
-        label.is_empty()
-            || self.racks.get(self[id].rack as usize).is_some_and(|rack| rack.name.starts_with(label))
+        let is_allowed = |rack: &Rack| allows(label, &rack.name, &rack.groups[self[id].group].label);
+        label.is_empty() || self.racks.get(self[id].rack as usize).is_some_and(is_allowed)
     }
 
     /// The number of racks that a label allows, also those that are down or full.
     pub(super) fn racks_in_use(&self, label: &str) -> usize {
-        self.racks.iter().filter(|rack| rack.is_in_use && rack.name.starts_with(label)).count()
+        self.racks.iter().filter(|rack| rack.within(label).any(|group| group.is_in_use)).count()
     }
 
     /// The same without those that are down or full.
     pub(super) fn open_racks(&self, label: &str) -> usize {
-        self.racks.iter().filter(|rack| rack.is_open && rack.name.starts_with(label)).count()
+        self.racks.iter().filter(|rack| rack.within(label).any(|group| group.emptiest.is_some())).count()
     }
 
-    /// Whether some store is so much emptier that chunks should move there, if their rules allow it.
-    pub(super) fn is_much_fuller(&self, id: StoreId) -> bool {
-        self[id].is_in_service() && self[id].share_without(0) >= self.emptiest + BALANCED_SHARE
+    /// Whether some store within a label is so much emptier that chunks should move there, if their rules allow it.
+    pub(super) fn is_much_fuller(&self, id: StoreId, label: &str) -> bool {
+        let exceeds = |share: u64| self[id].share_without(0) >= share + BALANCED_SHARE;
+        let mut groups = self.racks.iter().flat_map(|rack| rack.within(label));
+        self[id].is_in_service()
+            && exceeds(self.emptiest)
+            && groups.any(|group| group.emptiest.is_some_and(exceeds))
+    }
+
+    pub(super) fn wall_ns(&self) -> i64 {
+        self.wall_ns
     }
 
     pub(super) fn is_above_average(&self, store: &Store) -> bool {

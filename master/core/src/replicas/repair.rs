@@ -57,8 +57,7 @@ impl Metadata {
         Ok(reply)
     }
 
-    /// The label of the chunk's file: replicas belong in racks whose names start with it. If only a snapshot
-    /// still has the file, the label comes from there.
+    /// The label of the chunk's file. If only a snapshot still has the file, the label comes from there.
     pub(crate) fn label_of(&self, handle: ChunkHandle, chunk: &Chunk) -> &str {
         let kept = || self.snapshots.get(&self.snapshots.kept_for(handle)?)?.tree.inodes.get(&chunk.file);
         let inode = self.tree.inodes.get(&chunk.file).or_else(kept);

@@ -259,6 +259,13 @@ pub enum Command {
     },
     /// Ends trash and unfinished puts before their time. Masters accept it with `Feature::Ledger`.
     Reclaim(Reclaim),
+    /// A store has another label than before. Masters accept it with `Feature::Tiers`.
+    StoreLabel {
+        /// The store.
+        store: StoreId,
+        /// Its label; empty if it has none.
+        label: String,
+    },
 }
 
 /// What the leader has chosen to delete early, because a quota or a store needs the space.

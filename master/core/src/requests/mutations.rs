@@ -235,6 +235,14 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
         Mutation::SetErasure { path, .. } => {
             unlimited(Need::Admin).since(Feature::Erasure).path(path, Use::Enters)
         }
+        Mutation::SetColdPolicy { path, policy } => {
+            let label = policy.as_ref().map_or("", |policy| &policy.label);
+            unlimited(Need::Admin)
+                .since(Feature::Tiers)
+                .path(path, Use::Enters)
+                .text(label.as_bytes(), NAME_BYTES_MAX)
+        }
+        Mutation::AdoptPolicy { .. } => unlimited(Need::Admin).since(Feature::Tiers),
         Mutation::Drain { .. } | Mutation::Maintain { .. } => unlimited(Need::Admin),
         Mutation::AcceptSize { .. } => unlimited(Need::Admin).since(Feature::AcceptSize),
         Mutation::DeclareLost { .. } | Mutation::Forget { .. } => unlimited(Need::Admin).also_on_full_disk(),

@@ -94,6 +94,7 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         | MasterRequest::Scrubs
         | MasterRequest::Figures { .. } => admin_asks(Process),
         MasterRequest::Erasure { path } => admin_asks(Process).path(path, Use::Imitates),
+        MasterRequest::Tiers { path } => admin_asks(State).path(path, Use::Imitates),
         MasterRequest::Explain { handle } => admin_asks(Process).chunk(*handle, 0),
         MasterRequest::Condemn { handle, .. } => unlimited(Need::Admin).chunk(*handle, 0),
         MasterRequest::TransferLeader { .. } => unlimited(Need::Admin),

@@ -89,6 +89,7 @@ impl Stores {
         self.tables.records.remove(&store);
         self.tables.details.remove(&store);
         self.tables.positions.remove(&store);
+        self.tables.labels.remove(&store);
         // Its open instructions are dropped like those of stores that are declared lost.
         self.tables.declared_lost.insert(store, ());
         if !self.has_stores(server) {

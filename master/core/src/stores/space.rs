@@ -2,11 +2,10 @@
 //! not limit that: replicas share a rack when the others are full.
 
 use super::{StoreRecord, Stores};
-use crate::Answer;
 use common::limits::{CHUNK_BYTES_MAX, FULL_PERMILLE, MIN_REPLICAS, REPLICATION_DEFAULT};
 use common::wire::chunk_master::Register;
 use common::wire::client_master::{Policy, Space};
-use common::{Code, Refusal, ServerId, StoreId};
+use common::{ServerId, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The space of the trash is needed when a store is fuller than this, in thousandths.
@@ -54,7 +53,9 @@ impl Stores {
         let is_in_use = |store: &StoreRecord| {
             store.session().is_some() && !self.tables.draining.contains_key(&store.server)
         };
-        self.values().filter(move |store| is_in_use(store) && store.register.rack.starts_with(label))
+        self.all()
+            .filter(move |(id, store)| is_in_use(store) && self.is_in_label(*id, label))
+            .map(|(_, store)| store)
     }
 
     /// The number of their servers.
@@ -116,20 +117,6 @@ impl Stores {
     /// Whether such a store is among those for new chunks with this policy.
     pub(crate) fn is_crowded_for(&self, policy: &Policy) -> bool {
         self.stores_for(policy).any(|store| excess(&store.register) > 0)
-    }
-
-    /// Refuses a label that no rack begins with: no file in the directory could be stored any more.
-    pub(crate) fn refuse_label(&self, label: &str) -> Answer<()> {
-        /// How many racks the refusal lists.
-        const NAMED: usize = 10;
-        let stores = self.all().filter(|(id, _)| !self.is_declared_lost(*id));
-        let racks: BTreeSet<&str> = stores.map(|(_, store)| store.register.rack.as_str()).collect();
-        if label.is_empty() || racks.iter().any(|rack| rack.starts_with(label)) {
-            return Ok(());
-        }
-        let more = if racks.len() > NAMED { ", ..." } else { "" };
-        let named = racks.into_iter().take(NAMED).collect::<Vec<_>>().join(", ");
-        Err(Refusal::new(Code::BadArgument, format!("no rack begins with {label}; there are {named}{more}")))
     }
 }
 

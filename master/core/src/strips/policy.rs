@@ -18,7 +18,7 @@ pub(crate) fn set(state: &mut Metadata, path: &[u8], policy: Option<ErasurePolic
         let why =
             format_args!("{code} needs more space than the {replicas} replicas of these files, or as much");
         require(saves_space(code, replicas.into()), Code::BadArgument, why)?;
-        spare_servers(state, code, of_files.label.as_deref().unwrap_or("")).map_err(|lack| {
+        spare_servers(state, code, &state.label_when_cold(directory)).map_err(|lack| {
             Refusal::new(Code::BadArgument, format!("{lack}; add servers, or choose a shorter code"))
         })?;
     }
@@ -32,7 +32,7 @@ pub(crate) fn set(state: &mut Metadata, path: &[u8], policy: Option<ErasurePolic
 /// The servers in each rack that a label allows, also those that are down.
 fn racks<'a>(state: &'a Metadata, label: &str) -> BTreeMap<&'a str, BTreeSet<ServerId>> {
     let mut racks = BTreeMap::<_, BTreeSet<_>>::new();
-    for (_, store) in state.stores.in_use().filter(|(_, store)| store.register.rack.starts_with(label)) {
+    for (_, store) in state.stores.in_use().filter(|(id, _)| state.stores.is_in_label(*id, label)) {
         racks.entry(store.register.rack.as_str()).or_default().insert(store.server);
     }
     racks
@@ -47,8 +47,7 @@ fn rack_max(state: &Metadata, code: ErasureCode, label: &str) -> usize {
 fn spare_servers(state: &Metadata, code: ErasureCode, label: &str) -> Result<usize, String> {
     let (racks, rack_max, strips) = (racks(state, label), rack_max(state, code, label), code.strips());
     let servers = racks.values().flatten().collect::<BTreeSet<_>>().len();
-    let within =
-        if label.is_empty() { String::new() } else { format!(" in racks whose names begin with {label}") };
+    let within = if label.is_empty() { String::new() } else { format!(" within the label {label}") };
     if servers < strips {
         return Err(format!("{code} needs {strips} servers{within}, and there are {servers}"));
     }
@@ -77,8 +76,7 @@ pub fn erasure_report(state: &Metadata, path: &[u8]) -> Answer<ErasureReport> {
     let policy = of(state, &state.tree, inode);
     let spare = match policy {
         Some(ErasurePolicy::On { code, .. }) => {
-            spare_servers(state, code, state.tree.policy_of(inode).label.as_deref().unwrap_or(""))
-                .unwrap_or(0)
+            spare_servers(state, code, &state.label_when_cold(inode)).unwrap_or(0)
         }
         _ => 0,
     };

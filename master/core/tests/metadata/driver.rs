@@ -16,6 +16,8 @@ pub struct Driver {
     pub log: Vec<LogCommand>,
     /// Is added to the time of each entry, in nanoseconds.
     pub ahead_ns: u64,
+    /// The wall clock of the next entries, in nanoseconds since 1970.
+    pub wall_ns: i64,
     seq: u64,
     /// The last request of `mutate_for` that was answered by the log.
     limited_seq: u64,
@@ -35,6 +37,7 @@ impl Driver {
             state: Metadata::new(),
             log: vec![],
             ahead_ns: 0,
+            wall_ns: 5,
             seq: 0,
             limited_seq: 0,
             salt: 1,
@@ -48,7 +51,7 @@ impl Driver {
     pub fn apply(&mut self, command: Command) -> Reply {
         self.salt = self.salt.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         let stamp_ns = self.log.len() as u64 * 1000 + self.ahead_ns;
-        let entry = LogCommand { stamp_ns, wall_ns: 5, salt: self.salt, command };
+        let entry = LogCommand { stamp_ns, wall_ns: self.wall_ns, salt: self.salt, command };
         self.recorder.add(&entry);
         self.log.push(entry.clone());
         self.state.apply(&entry)
@@ -92,7 +95,13 @@ impl Driver {
         let dead: BTreeSet<StoreId> =
             stores().filter(|(_, store)| store.session().is_none()).map(|(id, _)| id).collect();
         let able = stores().map(|(id, _)| id).collect();
-        let known = KnownStores { long_dead: dead.clone(), dead, able, ..KnownStores::default() };
+        let known = KnownStores {
+            long_dead: dead.clone(),
+            dead,
+            able,
+            wall_ns: self.wall_ns,
+            ..KnownStores::default()
+        };
         StoreView::new(&self.state, &known, &Traffic::of(&self.state))
     }
 

@@ -8,11 +8,11 @@ mod room;
 
 use crate::driver::{CAPACITY, Driver, Queries, code, create};
 use common::limits::{ORPHAN_MS, ORPHAN_UNEXTENDED_FULL_MS};
-use common::wire::accounts::Accounts;
 use common::wire::client_master::{
     Attr, ExpectedKind, MasterReply, MasterRequest, Mutation, Owner, Policy, Quota,
 };
 use common::wire::path::inode_path;
+use common::wire::space::Accounts;
 use common::{Code, Feature, FileId, StoreId};
 use master_core::{
     Command, CrowdedFinding, CrowdedSearch, ExpiredBefore, RULES, claimed_before, open_before,

@@ -4,3 +4,4 @@ mod details;
 mod planner;
 mod repair;
 mod survivor;
+mod tiers;

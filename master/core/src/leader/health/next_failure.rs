@@ -56,7 +56,7 @@ impl HealthCheck<'_> {
     /// The number of their servers, in the racks that the root directory allows.
     pub(super) fn servers_in_use(&self) -> u64 {
         let label = self.main_policy().0.label.unwrap_or_default();
-        let allowed = self.stores.in_use().filter(|(_, store)| store.register.rack.starts_with(&label));
+        let allowed = self.stores.in_use().filter(|(id, _)| self.stores.is_in_label(*id, &label));
         allowed.map(|(_, store)| store.server).collect::<BTreeSet<ServerId>>().len() as u64
     }
 

@@ -5,8 +5,8 @@ use crate::tree::inode::NOWHERE;
 use crate::{Limits, Metadata, ROOT};
 use common::FileId;
 use common::limits::{LIST_PAGE_MAX, ORPHAN_UNEXTENDED_FULL_MS};
-use common::wire::accounts::{Accounts, AccountsPage, QuotaAccounts};
 use common::wire::client_master::QuotaItem;
+use common::wire::space::{Accounts, AccountsPage, QuotaAccounts};
 use std::collections::BTreeMap;
 
 /// Sums for directories, each with all that is below it.

@@ -5,9 +5,9 @@ use crate::namespace::ledger::books::Purpose;
 use crate::namespace::trash::TrashKey;
 use crate::tree::totals::Totals;
 use crate::{Metadata, Reclaim};
-use common::FileId;
 use common::limits::ORPHAN_UNEXTENDED_FULL_MS;
 use common::wire::client_master::Quota;
+use common::{FileId, Mutant};
 
 /// One log entry ends at most this many entries of the trash, as many puts, and as many reports.
 pub(super) const RECLAIMED_MAX: usize = 1000;
@@ -33,7 +33,7 @@ impl Metadata {
         self.trash.entries_of(quota).take_while(move |key| {
             let is_over = entries_max.is_some_and(|max| kept.entries.max(names) > max)
                 || bytes_max.is_some_and(|max| kept.bytes > max.into());
-            let goes = is_over && names > 1 && key.0 < claimed_ns;
+            let goes = is_over && names > 1 && key.0 < claimed_ns && !Mutant::TrashUnlimited.on();
             let booking = self.ledger.booking(key.1);
             let has_data = booking.purpose == Purpose::TrashOf(quota) && !self.is_spare_name(*key);
             (names, kept) =

@@ -345,7 +345,7 @@ fn too_few_servers_for_new_chunks_are_reported() {
     d.apply(Command::Register(Register { incarnation: 2, ..register(2, "r4", 0) }));
     assert!(d.state.health().is_space_low());
     let problem = named(&d, &few(MINUTE), "SERVERS_FEW");
-    assert_eq!(problem.items, ["0 of 1 server in racks whose names begin with r3"]);
+    assert_eq!(problem.items, ["0 of 1 server within the label r3"]);
     assert!(problem.remedy.ends_with("with `cairn admin policy / --label PREFIX`."), "{}", problem.remedy);
 }
 

@@ -1,8 +1,8 @@
-//! What takes the space of a cluster, or of a directory with a quota.
+//! What administrators learn and set about space: whose bytes take it, and between which stores files move as they age.
 
 use super::path::PathBytes;
 use super::reply_types::Quota;
-use crate::FileId;
+use crate::{FileId, StoreId};
 use bincode::{Decode, Encode};
 
 /// Bytes by their purpose. Each byte is in the first account that fits. Holes and extended attributes count, further
@@ -41,4 +41,27 @@ pub struct AccountsPage {
     pub cluster: Option<Accounts>,
     /// Empty after the last page.
     pub quotas: Vec<QuotaAccounts>,
+}
+
+/// Maximum number of files in one `Mutation::AdoptPolicy`.
+pub const ADOPTING_FILES_MAX: usize = 256;
+/// One `Mutation::AdoptPolicy` changes at most this many chunks of each file.
+pub const ADOPTED_CHUNKS_MAX: u32 = 64;
+
+/// Where the files below a directory go when their data has not changed for some time.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct ColdPolicy {
+    /// The label of their stores. If it is empty, files stay where they are, whatever a directory above says.
+    pub label: String,
+    /// That time in milliseconds.
+    pub after_ms: u64,
+}
+
+/// The cold policy of a path, and the labels of stores.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct TierReport {
+    /// The policy of the path, which it may inherit.
+    pub cold: Option<ColdPolicy>,
+    /// The stores that have a label of their own.
+    pub labels: Vec<(StoreId, String)>,
 }

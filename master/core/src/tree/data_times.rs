@@ -1,0 +1,69 @@
+//! When the data of files has last changed. The modification time does not say that, since programs set it at will. The change
+//! time usually does, but a new name, owner or mode advances it, too. So the earlier change time is kept here when that
+//! happens, in 4 bytes.
+
+use super::Tree;
+use super::packed::Packed;
+use common::FileId;
+
+const NS_PER_S: i64 = 1_000_000_000;
+
+#[derive(Clone, Debug)]
+pub(crate) struct DataTimes {
+    /// The second since 1970 in which the data changed.
+    seconds: Packed<FileId, u32>,
+    /// Whether times are added. Each entry of the log sets this first.
+    keeps_new_ones: bool,
+}
+
+fn second_of(ns: i64) -> u32 {
+    (ns / NS_PER_S).clamp(0, u32::MAX.into()) as u32
+}
+
+impl DataTimes {
+    pub fn new() -> DataTimes {
+        DataTimes { seconds: Packed::new(), keeps_new_ones: false }
+    }
+
+    pub fn keep_new_ones(&mut self, keeps: bool) {
+        self.keeps_new_ones = keeps;
+    }
+
+    pub fn put(&mut self, id: FileId, second: u32) {
+        self.seconds.insert(id, second);
+    }
+
+    pub fn forget(&mut self, id: FileId) {
+        // Removing copies a block that a snapshot shares, even if the file is not in it.
+        if self.seconds.contains_key(&id) {
+            self.seconds.remove(&id);
+        }
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (FileId, u32)> {
+        self.seconds.iter().map(|(id, second)| (id, *second))
+    }
+}
+
+impl Tree {
+    /// Call this before the change time of an inode becomes `now` although its data stays.
+    pub fn keep_data_time(&mut self, id: FileId, now: i64) {
+        if self.data_times.keeps_new_ones
+            && self.file(id).is_some()
+            && !self.data_times.seconds.contains_key(&id)
+        {
+            let second = second_of(self.inodes[&id].ctime_ns);
+            // Programs that copy a file set its mode and times at once. That takes no memory.
+            if second < second_of(now) {
+                self.data_times.put(id, second);
+            }
+        }
+    }
+
+    /// A time since which the data of a file has not changed, in nanoseconds since 1970.
+    pub fn data_time_ns(&self, id: FileId) -> Option<i64> {
+        let kept =
+            self.data_times.seconds.get(&id).map_or(i64::MAX, |second| (i64::from(*second) + 1) * NS_PER_S);
+        Some(self.inodes.get(&id)?.ctime_ns.min(kept))
+    }
+}
