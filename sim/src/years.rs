@@ -1,9 +1,11 @@
 //! Simulates the life of an uneven cluster: the real `Metadata`, planner and conversions, over disks that are only numbers. It
 //! fills up and is emptied, its policies change, and its disks fail, are added, replaced, drained and switched off.
-//! `checks.rs` says what must hold for each step, and whenever the cluster has come to rest.
+//! `checks.rs` says what must hold for each step, and whenever the cluster has come to rest. Every fifth life is that of
+//! tenants instead (`tenants.rs`).
 
 mod checks;
 mod cluster;
+mod tenants;
 
 use crate::run::{Failure, quietly};
 use cluster::{Cluster, Condition};
@@ -21,6 +23,7 @@ const EVENTS: usize = 14;
 /// A run has no more chunks than this at a time, so only small clusters become full.
 const CHUNKS_MAX: usize = 250;
 const TIERS: [&str; 2] = ["ssd", "hdd"];
+const LABELS: [&str; 4] = ["", "", TIERS[0], TIERS[1]];
 const CODES: [&str; 3] = ["2+2", "3+2", "4+2"];
 /// The smallest disk, in bytes. The largest one is a hundred times as large.
 const CAPACITY_MIN: u64 = 512 << 20;
@@ -62,7 +65,8 @@ pub fn run(seed: u64) -> Result<Done, Failure> {
         racks: vec![],
         directories: vec![],
     };
-    let outcome = quietly(|| life.run());
+    let outcome =
+        quietly(|| if seed % 5 == 4 { tenants::run(&mut life.cluster, &mut life.rng) } else { life.run() });
     outcome.map(|()| life.cluster.done).map_err(|what| Failure { what, trace: life.cluster.trace })
 }
 
@@ -151,7 +155,7 @@ impl Life {
 
     fn change_policy(&mut self, path: String) {
         let replication = *[1, 2, 2, 3, 3, 3, 3, 5].choose(&mut self.rng).expect("there are some");
-        let label = *["", "", TIERS[0], TIERS[1]].choose(&mut self.rng).expect("there are some");
+        let label = *LABELS.choose(&mut self.rng).expect("there are some");
         let policy =
             Policy { replication: Some(replication), label: Some(label.into()), ..Policy::default() };
         self.cluster.set_policy(path, policy);
@@ -180,7 +184,7 @@ impl Life {
             .map(|(id, _)| id)
             .collect();
         let Some(&disk) = working.choose(&mut self.rng) else { return self.add_server() };
-        match self.rng.random_range(0..12) {
+        match self.rng.random_range(0..15) {
             0 | 1 => self.fill(),
             2 => {
                 let (files, share): (Vec<_>, f64) = (self.cluster.files().collect(), self.rng.random());
@@ -230,6 +234,20 @@ impl Life {
             9 => {
                 let directory = self.directory();
                 self.change_policy(directory);
+            }
+            10 => {
+                let directory = self.directory();
+                self.change_policy(directory.clone());
+                self.cluster.apply_policy_to_existing(&directory);
+            }
+            11 => {
+                let directory = self.directory();
+                self.cluster.set_cold_label(directory, LABELS.choose(&mut self.rng).expect("there are some"));
+            }
+            12 => {
+                for disk in working {
+                    self.cluster.set_label(disk, LABELS.choose(&mut self.rng).expect("there are some"));
+                }
             }
             _ => self.change_code(),
         }

@@ -156,6 +156,7 @@ fn is_about_places(mutant: Mutant) -> bool {
             | Mutant::LabelForgotten
             | Mutant::TrafficForgotten
             | Mutant::DecodedThin
+            | Mutant::TrashUnlimited
     )
 }
 

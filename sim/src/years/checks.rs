@@ -60,7 +60,8 @@ impl<'a> Placed<'a> {
     }
 
     fn is_in_label(&self, id: StoreId) -> bool {
-        self.rack(id).starts_with(&self.cluster.file(self.handle).label)
+        let label = self.cluster.label(self.handle);
+        self.rack(id).starts_with(label) || self.cluster.disk(id).label == label
     }
 
     fn is_drained(&self, id: StoreId) -> bool {

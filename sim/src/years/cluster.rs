@@ -4,10 +4,13 @@ use super::{Done, checks};
 use common::limits::REPLICATION_DEFAULT;
 use common::wire::chunk_master::{Register, StoreReply};
 use common::wire::client_master::{ExpectedKind, MasterReply, Mutation, Owner, Policy, RepairItem};
+use common::wire::space::ColdPolicy;
 use common::wire::strips::JobReport;
 use common::{ChunkHandle, ClientId, Epoch, RequestId, Span, StoreId, Time};
 use master_core::leader::{Conversions, NextRepair, Repairs, StripNews};
-use master_core::{Command, ExpiredBefore, Job, JobPlan, LogCommand, Metadata, Reply};
+use master_core::{
+    Command, CrowdedSearch, ExpiredBefore, Job, JobPlan, LogCommand, Metadata, Reply, claimed_before,
+};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,6 +39,7 @@ pub enum Condition {
 pub struct Disk {
     pub register: Register,
     pub condition: Condition,
+    pub label: &'static str,
     /// The length of each replica or strip that it has, and the epoch in which it was made.
     copies: BTreeMap<ChunkHandle, (u64, Epoch)>,
     used: u64,
@@ -56,7 +60,8 @@ impl Disk {
 /// A file with one chunk.
 pub struct File {
     pub path: String,
-    pub label: String,
+    directory: String,
+    label: String,
     pub replicas: usize,
 }
 
@@ -74,6 +79,8 @@ pub struct Cluster {
     files: BTreeMap<ChunkHandle, File>,
     /// By directory.
     policies: BTreeMap<String, Policy>,
+    cold_labels: BTreeMap<String, &'static str>,
+    crowded: CrowdedSearch,
     rng: StdRng,
     now: Time,
     reported: Time,
@@ -98,6 +105,8 @@ impl Cluster {
             disks: BTreeMap::new(),
             files: BTreeMap::new(),
             policies: BTreeMap::new(),
+            cold_labels: BTreeMap::new(),
+            crowded: CrowdedSearch::default(),
             rng: StdRng::seed_from_u64(!seed),
             now,
             reported: now,
@@ -156,8 +165,10 @@ impl Cluster {
             panic!("the masters refuse a new disk");
         };
         self.note(format!("{store} of {server} in {} has {} MiB", register.rack, capacity >> 20));
-        self.disks
-            .insert(store, Disk { register, condition: Condition::Up, copies: BTreeMap::new(), used: 0 });
+        self.disks.insert(
+            store,
+            Disk { register, condition: Condition::Up, label: "", copies: BTreeMap::new(), used: 0 },
+        );
         store
     }
 
@@ -180,6 +191,54 @@ impl Cluster {
             self.note(format!("{directory}: {policy:?}"));
             self.policies.insert(directory, policy);
         }
+    }
+
+    /// The masters refuse this before their version has tiers, like the next two.
+    pub fn set_label(&mut self, store: StoreId, label: &'static str) {
+        if self.apply(Command::StoreLabel { store, label: label.into() }) == Reply::Store(StoreReply::Done) {
+            self.note(format!("{store} has the label {label}"));
+            self.disks.get_mut(&store).expect("it exists").label = label;
+        }
+    }
+
+    /// All files of the directory are cold at once.
+    pub fn set_cold_label(&mut self, directory: String, label: &'static str) {
+        let policy = Some(ColdPolicy { label: label.into(), after_ms: 0 });
+        let reply = self.mutate(Mutation::SetColdPolicy { path: directory.clone().into(), policy });
+        if reply == Reply::Client(MasterReply::Done) {
+            self.note(format!("{directory}: cold label {label:?}"));
+            self.cold_labels.insert(directory, label);
+        }
+    }
+
+    pub fn apply_policy_to_existing(&mut self, directory: &str) {
+        let handles: Vec<_> =
+            self.files().filter(|handle| self.file(*handle).directory == directory).collect();
+        let files = handles.iter().map(|handle| self.state.chunk(*handle).expect("it exists").file).collect();
+        if self.mutate(Mutation::AdoptPolicy { files, first: 0 })
+            == Reply::Client(MasterReply::Unfinished(vec![]))
+        {
+            self.note(format!("{directory}: its files adopt its policy"));
+            for handle in handles {
+                self.files.insert(handle, self.new_file(directory, self.file(handle).path.clone()));
+            }
+        }
+    }
+
+    /// The label within which a chunk belongs.
+    pub fn label(&self, handle: ChunkHandle) -> &str {
+        let file = self.file(handle);
+        self.cold_labels
+            .get(&file.directory)
+            .copied()
+            .filter(|label| !label.is_empty())
+            .unwrap_or(&file.label)
+    }
+
+    fn new_file(&self, directory: &str, path: String) -> File {
+        let policy = self.policies.get(directory).cloned().unwrap_or_default();
+        let replicas = policy.replication.unwrap_or(REPLICATION_DEFAULT).into();
+        File { path, directory: directory.into(), label: policy.label.unwrap_or_default(), replicas }
     }
 
     /// Stores a file, unless the masters refuse it. Writers are slow, so the masters know the use of the stores.
@@ -207,22 +266,31 @@ impl Cluster {
             .members
             .iter()
             .for_each(|id| self.disks.get_mut(id).expect("it exists").put(handle, length, epoch));
-        let policy = self.policies.get(directory).cloned().unwrap_or_default();
-        let (label, replicas) =
-            (policy.label.unwrap_or_default(), policy.replication.unwrap_or(REPLICATION_DEFAULT).into());
-        self.files.insert(handle, File { path, label, replicas });
+        self.files.insert(handle, self.new_file(directory, path));
         self.report_use();
         true
     }
 
+    pub fn move_to_trash(&mut self, handle: ChunkHandle) {
+        let path = self.file(handle).path.clone().into();
+        self.mutate(Mutation::Unlink { path, recursive: false, only: ExpectedKind::Anything });
+    }
+
+    /// The leader deletes the trash that quotas and crowded stores cannot keep.
+    pub fn reclaim(&mut self) {
+        let claimed_ns = claimed_before(self.now.0, u64::MAX);
+        let for_stores = self.crowded.run_round(&self.state, claimed_ns).reclaim;
+        for reclaim in self.state.reclaim_for_quotas(claimed_ns).into_iter().chain(for_stores) {
+            self.apply(Command::Reclaim(reclaim));
+        }
+        self.apply(Command::Expire { before: ExpiredBefore::default(), budget: 1000 });
+        self.files.retain(|handle, _| self.state.chunk(*handle).is_some());
+    }
+
     /// Deletes a file, and empties the trash.
     pub fn delete(&mut self, handle: ChunkHandle) {
-        let file = self.files.remove(&handle).expect("it exists");
-        self.mutate(Mutation::Unlink {
-            path: file.path.into(),
-            recursive: false,
-            only: ExpectedKind::Anything,
-        });
+        self.move_to_trash(handle);
+        self.files.remove(&handle);
         let before = ExpiredBefore { trash_ns: u64::MAX, open_ns: u64::MAX, ..ExpiredBefore::default() };
         self.apply(Command::Expire { before, budget: 16 });
         assert!(self.state.chunk(handle).is_none(), "{handle} outlives its file");

@@ -1,0 +1,74 @@
+//! Tenants with quotas share a cluster in which all quotas fit twice. One of them deletes a single file, and the others write and
+//! delete as much as they can. None may cost another its trash or a write, and the accounts must add up to the chunks.
+
+use super::cluster::Cluster;
+use common::limits::{CHUNK_BYTES_MAX, ORPHAN_UNEXTENDED_FULL_MS};
+use common::wire::client_master::{Mutation, Owner, Quota};
+use common::{ChunkHandle, FileId, Span};
+use master_core::{Command, RULES};
+use rand::RngExt;
+use rand::rngs::StdRng;
+
+const ROUNDS: usize = 12;
+/// The size of the smallest disk, and of the largest file, in bytes.
+const CAPACITY_MIN: u64 = 1 << 30;
+const FILE_BYTES_MAX: u64 = 16 << 20;
+/// Stores delete chunks, and report their use, within this time.
+const REPORTED_WITHIN: Span = Span::from_ms(5000);
+
+pub fn run(cluster: &mut Cluster, rng: &mut StdRng) {
+    cluster.apply(Command::Rules { number: RULES });
+    for server in 0..rng.random_range(3..5) {
+        let factor = if server == 0 { 1 } else { rng.random_range(1..4) };
+        cluster.add_disk(server, format!("rack-{server}"), factor * CAPACITY_MIN);
+    }
+    let tenants: Vec<String> = (0..rng.random_range(2..5)).map(|number| format!("/{number}")).collect();
+    // Each disk has at most one replica of a chunk, so all fits if it fits the smallest one.
+    let quota = (CAPACITY_MIN - 2 * CHUNK_BYTES_MAX) / 2 / tenants.len() as u64 - FILE_BYTES_MAX;
+    for path in &tenants {
+        cluster.mutate(Mutation::Mkdir {
+            path: path.clone().into(),
+            parents: false,
+            mode: 0o755,
+            owner: Owner::default(),
+        });
+        cluster.mutate(Mutation::SetQuota {
+            path: path.clone().into(),
+            quota: Quota { entries: None, bytes: Some(quota) },
+        });
+    }
+    let kept = fill(cluster, rng, &tenants[0], quota)[0];
+    cluster.move_to_trash(kept);
+    for _ in 0..ROUNDS {
+        let busy =
+            tenants[1..].iter().flat_map(|tenant| fill(cluster, rng, tenant, quota)).collect::<Vec<_>>();
+        accounts_add_up(cluster);
+        busy.into_iter().for_each(|handle| cluster.move_to_trash(handle));
+        cluster.pass(Span::from_ms(ORPHAN_UNEXTENDED_FULL_MS + 1));
+        cluster.reclaim();
+        cluster.pass(REPORTED_WITHIN);
+        assert!(cluster.state.chunk(kept).is_some(), "others have pushed out the trash of {}", tenants[0]);
+        accounts_add_up(cluster);
+    }
+    cluster.state.check();
+}
+
+/// Stores files in an empty directory, as many as its quota allows.
+fn fill(cluster: &mut Cluster, rng: &mut StdRng, tenant: &str, quota: u64) -> Vec<ChunkHandle> {
+    let (mut files, mut bytes) = (vec![], 0);
+    while bytes + FILE_BYTES_MAX < quota {
+        let length = rng.random_range(FILE_BYTES_MAX / 4..=FILE_BYTES_MAX);
+        files.push(cluster.state.next_chunk());
+        assert!(cluster.add_file(tenant, length), "{tenant} is refused with {bytes} of {quota} bytes");
+        bytes += length;
+    }
+    files
+}
+
+fn accounts_add_up(cluster: &Cluster) {
+    let page = cluster.state.accounts(None, FileId(0), u32::MAX, cluster.state.clock_ns());
+    let all = page.cluster.expect("the first page has them");
+    let of_quotas: u64 = page.quotas.iter().map(|quota| quota.accounts.files + quota.accounts.trash).sum();
+    let chunks: u64 = cluster.files().map(|handle| cluster.length(handle)).sum();
+    assert_eq!([all.files + all.trash, of_quotas], [chunks; 2], "the accounts differ from the chunks");
+}
