@@ -1,6 +1,7 @@
 //! Drills run a cluster of real processes under load, and kill, pause or disconnect some of them. Afterwards,
 //! all acknowledged data is checked. The result is the longest time that clients had to wait.
 
+mod aged;
 mod away;
 mod clients;
 mod close;
@@ -60,6 +61,11 @@ pub const DRILLS: &[Drill] = &[
     drill("rolling-restart", DrillKind::Rolling, "every server is stopped and started, one after another"),
     drill("drain", DrillKind::Drain, "a chunkserver is drained, and then used again"),
     drill("grow", DrillKind::Grow, "an empty chunkserver joins full ones"),
+    drill(
+        "aged",
+        DrillKind::Aged,
+        "uneven disks are filled, emptied, added, replaced and drained, with kills during moves and compaction",
+    ),
     drill("worker-kill", DrillKind::Worker, "kill -9 of a chunkserver's worker; its parent sees it"),
     drill("server-kill", DrillKind::Server, "kill -9 of a chunkserver's parent; the worker dies with it"),
     drill("server-pause", DrillKind::Pause, "SIGSTOP of a chunkserver's worker for 6 s"),
@@ -276,6 +282,7 @@ pub fn run<'a>(
             match drill.kind {
                 DrillKind::FullDisk => full_disk::run(setup, &mut outcome).await,
                 DrillKind::Coded(fault) => coded::run(fault, setup, &mut outcome).await,
+                DrillKind::Aged => aged::run(setup, &mut outcome).await,
                 DrillKind::Away => away::run(setup, &mut outcome).await,
                 DrillKind::Snapshots => snapshots::run(setup, &mut outcome).await,
                 DrillKind::Files => files::run(setup, &mut outcome).await,

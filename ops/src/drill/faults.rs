@@ -18,6 +18,7 @@ pub(super) enum DrillKind {
     Rolling,
     Drain,
     Grow,
+    Aged,
     Worker,
     Server,
     Pause,

@@ -1,0 +1,247 @@
+//! The life of an uneven cluster in a few minutes. Its disks are filled to the brim, and half of the files are deleted. Then disks
+//! are added and replaced, and a server is drained, while a client overwrites files. Servers are killed during compaction and
+//! moves. In the end all data is right, health is well, and nothing moves.
+
+use super::load::noise;
+use super::outcome::Outcome;
+use super::{Setup, kill_and_report, leader, number};
+use crate::cluster::{Cluster, Spec};
+use anyhow::{Context, bail, ensure};
+use client::{Client, Error, Policy};
+use common::wire::{ChunkConfig, StoreInfo};
+use common::{Code, Feature, ServerId};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+const MIB: u64 = 1 << 20;
+/// The size of each disk of the first three servers, and of the fourth.
+const CAPACITIES: [u64; 4] = [256 * MIB, 288 * MIB, 320 * MIB, 768 * MIB];
+/// The lengths of files, in bytes. Their deletion leaves holes that only compaction makes usable.
+const LENGTHS: std::ops::Range<usize> = 100_000..900_000;
+/// Time limit for each phase.
+const WITHIN: Duration = Duration::from_secs(180);
+/// The cluster is at rest if no chunk changes its stores for this long. The planner forgets its moves sooner.
+const REST: Duration = Duration::from_secs(8);
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+
+/// The acknowledged content of each file.
+type Files = BTreeMap<String, Vec<u8>>;
+
+/// Runs all repeats.
+pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
+    for round in 0..setup.repeats {
+        let seed = number("SEED", rand::random)?;
+        one(setup, round, seed, outcome).await.with_context(|| format!("round {round}, SEED={seed}"))?;
+    }
+    Ok(())
+}
+
+async fn one(setup: Setup<'_>, round: u32, seed: u64, outcome: &mut Outcome) -> anyhow::Result<()> {
+    let mut rng = StdRng::seed_from_u64(seed);
+    let mut cluster = Cluster::open(&setup.home.join(round.to_string()), &spec(CAPACITIES[3]), setup.binary)?;
+    for (name, capacity) in cluster.chunkservers()?.iter().zip(CAPACITIES) {
+        configure(&cluster, name, "capacity_bytes", &capacity.to_string())?;
+    }
+    cluster.start_all()?;
+    let client = cluster.wait_until_healthy().await?;
+    client.wait_for_feature(Feature::Planner, |_| {}).await?;
+    client.set_policy(b"/", Policy { chunk_bytes: Some(MIB), ..Policy::default() }).await?;
+    let mut files = fill(&client, &mut rng).await?;
+    let full = client.stores().await?.swap_remove(0);
+    for (path, _) in files.extract_if(.., |_, _| rng.random()) {
+        client.unlink(path.as_bytes(), false).await?;
+    }
+    client.empty_trash().await?;
+    let is_emptied = async || Ok(client.stores().await?[0].used < full.used / 3 * 2);
+    wait("the deleted files keep their space", is_emptied).await?;
+
+    let (mut life, is_over) =
+        (Life { cluster, client: &client, rng: StdRng::seed_from_u64(!seed) }, Cell::new(false));
+    let events = async {
+        life.grow_old(&full).await?;
+        is_over.set(true);
+        anyhow::Ok(())
+    };
+    let ((), (writes, longest)) =
+        tokio::try_join!(events, overwrite(&client, &mut files, &mut rng, &is_over))?;
+    come_to_rest(&client, &files).await?;
+    for (path, data) in &files {
+        let found = client.open(path.as_bytes()).await?.read_at(0, MIB).await?;
+        ensure!(found == *data, "{path} is corrupt");
+    }
+    outcome.add_wait_after_fault("overwrites", longest);
+    outcome.count("overwrites acknowledged", writes);
+    outcome.count("files verified", files.len() as u64);
+    life.cluster.stop_all()
+}
+
+fn spec(capacity: u64) -> Spec {
+    let chunkserver_extra =
+        format!("segment_bytes = 16777216\nlog_segment_bytes = 8388608\ncapacity_bytes = {capacity}\n");
+    Spec { chunkserver_extra, ..Spec::small(3, 3) }
+}
+
+/// Changes a key in the configuration of a chunkserver.
+fn configure(cluster: &Cluster, name: &str, key: &str, value: &str) -> anyhow::Result<()> {
+    let path = cluster.config_of(name);
+    let text = std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
+    let others = text.lines().filter(|line| line.split(' ').next() != Some(key));
+    crate::files::replace(&path, &format!("{}\n{key} = {value}\n", others.collect::<Vec<_>>().join("\n")))
+}
+
+async fn wait(what: &str, is_done: impl AsyncFn() -> anyhow::Result<bool>) -> anyhow::Result<()> {
+    let began = Instant::now();
+    while !is_done().await? {
+        ensure!(began.elapsed() < WITHIN, "{what}");
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+    Ok(())
+}
+
+/// Stores files until the cluster refuses one.
+async fn fill(client: &Client, rng: &mut StdRng) -> anyhow::Result<Files> {
+    let mut files = Files::new();
+    while files.len() < CAPACITIES[2] as usize / LENGTHS.start {
+        let (path, data) = (format!("/{}", files.len()), noise(rng.random(), rng.random_range(LENGTHS)));
+        let put = async {
+            let mut writer = client.put(path.as_bytes());
+            writer.write(&data).await?;
+            writer.finish(0o644, 0, false).await
+        };
+        match put.await {
+            Ok(_) => _ = files.insert(path, data),
+            Err(Error::Refused(r)) if matches!(r.code, Code::DiskFull | Code::NoServers) => return Ok(files),
+            // A disk became full between a write and its answer. The file has got no name.
+            Err(Error::Unknown { last, .. }) if last.contains(Code::DiskFull.text()) => return Ok(files),
+            Err(error) => return Err(error).context("a full cluster answers with another error"),
+        }
+    }
+    bail!("the cluster is never full")
+}
+
+/// Overwrites parts of files, and reads each one back. Returns the number of writes, and how long the longest took.
+async fn overwrite(
+    client: &Client,
+    files: &mut Files,
+    rng: &mut StdRng,
+    is_over: &Cell<bool>,
+) -> anyhow::Result<(u64, Duration)> {
+    let (mut writes, mut longest) = (0, Duration::ZERO);
+    while !is_over.get() {
+        let index = rng.random_range(0..files.len());
+        let (path, content) = files.iter_mut().nth(index).expect("there are so many");
+        let data = noise(rng.random(), rng.random_range(1..20_000));
+        let (at, began) = (rng.random_range(0..content.len() - data.len()), Instant::now());
+        client
+            .write_at(path.as_bytes(), at as u64, &data)
+            .await
+            .with_context(|| format!("overwrite {path}"))?;
+        (writes, longest) = (writes + 1, longest.max(began.elapsed()));
+        content[at..at + data.len()].copy_from_slice(&data);
+        let found = client.open(path.as_bytes()).await?.read_at(0, MIB).await?;
+        ensure!(found == *content, "{path} is corrupt after a write");
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+    Ok((writes, longest))
+}
+
+/// What happens to the cluster.
+struct Life<'a> {
+    cluster: Cluster,
+    client: &'a Client,
+    rng: StdRng,
+}
+
+impl Life<'_> {
+    /// `full` is the smallest store when it was full.
+    async fn grow_old(&mut self, full: &StoreInfo) -> anyhow::Result<()> {
+        let client = self.client;
+        // The holes are missing from the capacity until they are joined, which begins within two seconds.
+        tokio::time::sleep(Duration::from_millis(self.rng.random_range(500..2500))).await;
+        self.crash("cs1").await?;
+        let is_compacted = async || Ok(client.stores().await?[0].capacity > full.capacity / 10 * 9);
+        wait("the holes of the deleted files stay unusable", is_compacted).await?;
+
+        for name in self.cluster.chunkservers()? {
+            self.restart_with(&name, "second").await?;
+        }
+        self.crash_during_move("cs2").await?;
+        let have_data =
+            async || Ok(client.stores().await?.iter().all(|store| store.used > store.capacity / 10));
+        wait("an added disk gets no data", have_data).await?;
+
+        self.restart_with("cs1", "replacement").await?;
+        let stores = client.stores().await?;
+        let failed =
+            stores.iter().find(|s| s.server == full.server && !s.up).context("the removed disk is up")?.store;
+        client.give_up(failed).await?;
+        super::wait_until_repaired(client).await?;
+
+        self.cluster.add_chunkserver(&spec(CAPACITIES[3]), client).await?;
+        let drained = ServerId(3);
+        client.drain(drained, true).await?;
+        self.crash_during_move(&leader(client).await?).await?;
+        let is_empty =
+            async || Ok(client.drains().await?.iter().all(|drain| drain.chunks + drain.copies == 0));
+        wait("the drain does not end", is_empty).await?;
+        Ok(client.drain(drained, false).await?)
+    }
+
+    /// Starts a chunkserver again with its first disk and a new one.
+    async fn restart_with(&mut self, name: &str, disk: &str) -> anyhow::Result<()> {
+        let known = self.client.stores().await?.len();
+        self.cluster.stop_server(name)?;
+        std::fs::create_dir(self.cluster.dir().join(name).join(disk))?;
+        configure(&self.cluster, name, "data", &format!("[\"data\", \"{disk}\"]"))?;
+        self.cluster.start(name)?;
+        wait("a new disk does not register", async || Ok(self.client.stores().await?.len() > known)).await?;
+        self.cluster.wait_until_healthy().await.map(drop)
+    }
+
+    async fn crash_during_move(&mut self, name: &str) -> anyhow::Result<()> {
+        let is_moving = async || Ok(self.client.repairs().await?.0.iter().any(|item| item.target.is_some()));
+        wait("nothing moves", is_moving).await?;
+        self.crash(name).await
+    }
+
+    async fn crash(&mut self, name: &str) -> anyhow::Result<()> {
+        match name.starts_with("cs") {
+            true => kill_and_report(&mut self.cluster, name).await?,
+            false => self.cluster.kill(name)?,
+        }
+        self.cluster.start(name)?;
+        self.cluster.wait_until_healthy().await.map(drop)
+    }
+}
+
+async fn configs(client: &Client, files: &Files) -> anyhow::Result<Vec<ChunkConfig>> {
+    let mut all = vec![];
+    for path in files.keys() {
+        let layout = client.layout(client.lookup(path.as_bytes()).await?.file).await?;
+        all.extend(layout.chunks().iter().map(|chunk| ChunkConfig { wait_ms: 0, ..chunk.config.clone() }));
+    }
+    Ok(all)
+}
+
+/// Waits until no chunk changes any more. Then each must have its replicas on three servers, and health must be well.
+async fn come_to_rest(client: &Client, files: &Files) -> anyhow::Result<()> {
+    let rests = async || {
+        super::wait_until_repaired(client).await?;
+        let before = configs(client, files).await?;
+        tokio::time::sleep(REST).await;
+        Ok(before == configs(client, files).await?)
+    };
+    wait("chunks go on moving", rests).await?;
+    let servers: BTreeMap<_, _> = client.stores().await?.iter().map(|s| (s.store, s.server)).collect();
+    for config in configs(client, files).await? {
+        let of_chunk: std::collections::BTreeSet<_> =
+            config.members.iter().map(|id| servers.get(id)).collect();
+        ensure!(of_chunk.len() == 3 && config.members.len() == 3, "{config:?} is not on three servers");
+    }
+    let problems = client.health_report().await?.problems;
+    ensure!(problems.is_empty(), "health reports {problems:?}");
+    Ok(())
+}
