@@ -191,7 +191,7 @@ fn claimed_ns(leader: &Leader) -> u64 {
 }
 
 async fn expire(leader: &Leader) {
-    // While there was no leader, clients could not report which files they have open.
+    // Clients could not report their files while there was no leader, or while the last one had no majority.
     let leads_long = leader.led_for() > Duration::from_millis(ORPHAN_UNEXTENDED_FULL_MS);
     let wanted = *leader.space_requested.lock().expect("never poisoned");
     let is_space_needed = leads_long && wanted.is_some_and(|at| at.elapsed() < SPACE_NEEDED_FOR);
@@ -203,8 +203,8 @@ async fn expire(leader: &Leader) {
             let ago = |ms: u64| now_ns.saturating_sub(ms * 1_000_000);
             let before = ExpiredBefore {
                 trash_ns: state.trash_before(now_ns, claimed_ns),
-                uploads_ns: ago(UPLOAD_MS),
-                open_ns: open_before(now_ns, is_space_needed),
+                uploads_ns: if leads_long { ago(UPLOAD_MS) } else { 0 },
+                open_ns: if leads_long { open_before(now_ns, is_space_needed) } else { 0 },
                 clients_ns: ago(CLIENT_ANSWERS_MS),
             };
             if !state.has_expired(&before) {

@@ -1,6 +1,6 @@
 //! The time by which puts and open deleted files expire. Clients keep them alive by entries of the log, which they cannot add
 //! while the leader has no majority, or is paused. The log's time goes on meanwhile, so this clock stands still until clients have
-//! had their time again. A new leader needs no such care, since the log's time does not advance without one.
+//! had their time again. A new leader knows of no outage, so it lets no such file expire at first.
 
 use common::limits::ORPHAN_UNEXTENDED_FULL_MS;
 
