@@ -48,12 +48,15 @@ pub async fn show_or_set(client: &Client, dir: &[u8], change: Change, json: bool
         true => client.set_policy(dir, given).await?,
         false => client.policy(dir).await?,
     };
+    let changed = if changes_files { "; only the settings for new files were changed" } else { "" };
     // A code is checked against the stores of cold files, so their label comes first.
     let mut cold = cold_policy(client, dir).await?;
+    let changed_for_code =
+        if cold_label.is_some() { "; only the label for cold files was changed" } else { "" };
     if cold_label.is_some() || (inherit && cold.is_some()) {
         let after_ms = after_ms.or(cold.map(|before| before.after_ms)).unwrap_or(AFTER_DEFAULT_MS);
         let set = client.set_cold_policy(dir, cold_label.map(|label| ColdPolicy { label, after_ms })).await;
-        set.with_context(|| format!("set the label for cold files in {}", printable(dir)))?;
+        set.with_context(|| format!("set the label for cold files in {}{changed}", printable(dir)))?;
         cold = cold_policy(client, dir).await?;
     }
     let mut report = strips::report(client, dir).await?;
@@ -61,17 +64,23 @@ pub async fn show_or_set(client: &Client, dir: &[u8], change: Change, json: bool
     if erasure.is_some() || (inherit && before.is_some()) {
         let wanted = erasure.map(|erasure| erasure_policy(erasure, after_ms, before));
         let set = client.set_erasure(dir, wanted).await;
-        set.with_context(|| format!("set erasure coding for {}", printable(dir)))?;
+        set.with_context(|| format!("set erasure coding for {}{changed_for_code}", printable(dir)))?;
         report = strips::report(client, dir).await?;
     }
     if is_changed && !json {
         println!("changed the policy of {}", printable(dir));
     }
+    let cold = cold.filter(|cold| !cold.label.is_empty());
     let mut settings = Settings { files, erasure: report, cold, existing_files: None };
     if existing {
         let applied = client.apply_policy_to_existing(dir).await;
-        let what = || format!("give the files below {} their policy; repeat the command", printable(dir));
+        let what = || format!("give the files below {} their policy", printable(dir));
         settings.existing_files = Some(applied.with_context(what)?);
+        if settings.files.replication == Some(1) {
+            notice(format_args!(
+                "existing data that has several replicas keeps two of them; a copy of a file gets one"
+            ));
+        }
     }
     show(dir, &settings, json);
     let Some(ErasureReport { policy: Some(ErasurePolicy::On { code, .. }), spare_servers, .. }) =

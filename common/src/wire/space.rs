@@ -60,7 +60,7 @@ pub struct ColdPolicy {
 /// The cold policy of a path, and the labels of stores.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct TierReport {
-    /// The policy of the path, which it may inherit.
+    /// The policy of the path, which it may inherit. Its label can be empty.
     pub cold: Option<ColdPolicy>,
     /// The stores that have a label of their own.
     pub labels: Vec<(StoreId, String)>,

@@ -130,7 +130,7 @@ impl Reason {
                 "no other server is up and could take it without becoming nearly full; add a server or a disk"
             }
             Reason::NoRoomInLabel => {
-                "no other server within its label is up and could take it without becoming nearly full; add one, or change the label with `cairn admin policy --existing`"
+                "no other server within its label is up and could take it without becoming nearly full; add one, or change the label with `cairn admin policy`"
             }
             Reason::NoRack => {
                 "it would no longer survive the loss of a rack; add a server in a rack that has less of this chunk"

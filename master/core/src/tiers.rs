@@ -5,9 +5,13 @@
 use crate::chunks::table::Coding;
 use crate::tree::Tree;
 use crate::{Answer, Chunk, Metadata, require, require_rules};
+use common::limits::MIN_REPLICAS;
 use common::wire::client_master::{MasterReply, Policy};
 use common::wire::space::{ADOPTED_CHUNKS_MAX, ADOPTING_FILES_MAX, ColdPolicy, TierReport};
 use common::{ChunkHandle, Code, Feature, FileId};
+
+/// A file with several names adopts the highest replication of at most this many of its directories.
+const DIRECTORIES_MAX: usize = 64;
 
 impl Metadata {
     pub(crate) fn set_cold_policy(
@@ -27,15 +31,18 @@ impl Metadata {
         Ok(MasterReply::Done)
     }
 
-    /// The policy of the nearest directory that has one, unless that switches it off.
+    /// The policy of the nearest directory that has one.
+    fn nearest_cold_policy(&self, tree: &Tree, inode: FileId) -> Option<&ColdPolicy> {
+        tree.upwards(inode).find_map(|at| self.cold_policies.get(&at))
+    }
+
+    /// The same, unless that switches it off.
     fn cold_policy(&self, tree: &Tree, inode: FileId) -> Option<&ColdPolicy> {
-        tree.upwards(inode)
-            .find_map(|at| self.cold_policies.get(&at))
-            .filter(|policy| !policy.label.is_empty())
+        self.nearest_cold_policy(tree, inode).filter(|policy| !policy.label.is_empty())
     }
 
     pub(crate) fn tier_report(&self, path: &[u8]) -> Answer<TierReport> {
-        let cold = self.cold_policy(&self.tree, self.tree.resolve(path)?).cloned();
+        let cold = self.nearest_cold_policy(&self.tree, self.tree.resolve(path)?).cloned();
         let labels = self.stores.tables().labels.iter().map(|(id, label)| (*id, label.clone())).collect();
         Ok(TierReport { cold, labels })
     }
@@ -100,8 +107,14 @@ impl Metadata {
             let handles: Vec<ChunkHandle> = parts.by_ref().take(ADOPTED_CHUNKS_MAX as usize).collect();
             unfinished.extend(parts.next().map(|_| id));
             drop(parts);
-            let Policy { replication, label, .. } = self.tree.policy_of(id);
+            let Policy { mut replication, label, .. } = self.tree.policy_of(id);
             let own = self.file_policies[&self.tree.inodes[&id].policy].clone();
+            // The administrator may know only one name of a file, and must not take replicas from the others.
+            if self.tree.names(id) > 1 {
+                let directories = self.tree.parents(id).into_iter().take(DIRECTORIES_MAX);
+                replication =
+                    directories.map(|at| self.tree.policy_of(at).replication).fold(own.replication, Ord::max);
+            }
             let number = self.file_policies.intern(Policy { replication, label, ..own });
             if number != self.tree.inodes[&id].policy {
                 self.tree.inodes.get_mut(&id).expect("it was just seen").policy = number;
@@ -113,19 +126,18 @@ impl Metadata {
         Ok(MasterReply::Unfinished(unfinished))
     }
 
-    /// A coded chunk keeps its strips, and gets so many replicas if it is written to.
+    /// A chunk is never reduced to one replica: nobody has read that one, and it may be damaged. A coded chunk keeps its strips,
+    /// and gets so many replicas if it is written to.
     fn want_replicas(&mut self, handle: ChunkHandle, replicas: u8) {
         let chunk = self.chunks[&handle].clone();
+        let before = self.chunks.coding(handle).map_or(chunk.want, |coding| coding.replicas);
+        let replicas = replicas.max(before.min(MIN_REPLICAS as u8));
         match chunk.code().zip(self.chunks.coding(handle)) {
             Some((code, coding)) => {
                 let stores = self.chunks.holders(&chunk).stores().to_vec();
                 self.chunks.put_coded(handle, chunk, (code, stores), Coding { replicas, ..coding });
             }
             None if chunk.want != replicas => {
-                // A copy in progress was checked against the former number.
-                if self.repair(handle).is_some() {
-                    self.repairs.cancel(handle);
-                }
                 self.chunks.put(handle, Chunk { want: replicas, ..chunk });
                 self.discard_old_copies(handle);
             }

@@ -220,7 +220,9 @@ impl Cluster {
         {
             self.note(format!("{directory}: its files adopt its policy"));
             for handle in handles {
-                self.files.insert(handle, self.new_file(directory, self.file(handle).path.clone()));
+                let (before, new) =
+                    (self.file(handle), self.new_file(directory, self.file(handle).path.clone()));
+                self.files.insert(handle, File { replicas: new.replicas.max(before.replicas.min(2)), ..new });
             }
         }
     }

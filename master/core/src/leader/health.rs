@@ -14,7 +14,9 @@ use crate::{Access, Holders, Metadata, ROOT, Stores};
 use common::limits::{MIN_REPLICAS, REPLICATION_DEFAULT};
 use common::wire::client_master::{Policy, RepairItem, ReplicaCount, Space};
 use common::wire::health::{HealthReport, PROBLEM_ITEMS_MAX, Problem, Severity};
-use common::{ChunkHandle, ServerId, StoreId};
+use common::wire::space::ColdPolicy;
+use common::{ChunkHandle, FileId, ServerId, StoreId};
+use imbl::OrdMap;
 use next_failure::{has_majority_without, host_of, is_loopback};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -193,13 +195,14 @@ pub struct HealthCheck<'a> {
     repairs: &'a RepairAttempts,
     tree: &'a Tree,
     access: &'a Access,
+    cold_policies: &'a OrdMap<FileId, ColdPolicy>,
 }
 
 impl Metadata {
     /// Examines the cluster's health.
     pub fn health(&self) -> HealthCheck<'_> {
-        let Metadata { stores, chunks, repairs, tree, access, .. } = self;
-        HealthCheck { stores, chunks, repairs, tree, access }
+        let Metadata { stores, chunks, repairs, tree, access, cold_policies, .. } = self;
+        HealthCheck { stores, chunks, repairs, tree, access, cold_policies }
     }
 
     /// How many chunks have how many live replicas, fewest first. Surplus replicas do not count.
@@ -271,13 +274,18 @@ impl HealthCheck<'_> {
             || self.low_labels().next().is_some()
     }
 
-    /// The policies of directories with another label than the root whose stores have little space left, and that space.
+    /// The policies of directories with another label than the root, for new or for cold files, whose stores have little
+    /// space left, and that space.
     fn low_labels(&self) -> impl Iterator<Item = (Policy, Space)> {
         let labelled =
             self.tree.policies.iter().filter(|(at, own)| own.label.is_some() && self.tree.is_live(**at));
         let main_label = self.main_policy().0.label;
+        let cold =
+            self.cold_policies.iter().filter(|(at, cold)| !cold.label.is_empty() && self.tree.is_live(**at));
+        let cold =
+            cold.map(|(at, cold)| Policy { label: Some(cold.label.clone()), ..self.tree.policy_of(*at) });
         let policies: BTreeSet<Policy> =
-            labelled.map(|(directory, _)| self.tree.policy_of(*directory)).collect();
+            labelled.map(|(directory, _)| self.tree.policy_of(*directory)).chain(cold).collect();
         let with_space = |policy: Policy| {
             let space = self.stores.space_for(self.stores.replicas_for(&policy), &policy);
             (policy, space)
@@ -293,7 +301,9 @@ impl HealthCheck<'_> {
         let (mut items, mut is_full) = (vec![], false);
         for (policy, Space { free, total }) in self.low_labels() {
             let least = policy.replication.unwrap_or(REPLICATION_DEFAULT).min(MIN_REPLICAS as u8);
-            is_full |= self.stores.space_for(least.into(), &policy).free == 0;
+            // Cold files stay where they are if their label is full.
+            let is_for_new_files = self.tree.policies.values().any(|own| own.label == policy.label);
+            is_full |= is_for_new_files && self.stores.space_for(least.into(), &policy).free == 0;
             let label = policy.label.unwrap_or_default();
             let item = format!("label {label}: {} of {} MiB free", free >> 20, total >> 20);
             items.push((item, view.low_space_ms.unwrap_or(0)));

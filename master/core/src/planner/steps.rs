@@ -95,8 +95,13 @@ impl Case<'_> {
             |gone: &StoreId| others(*gone).filter(|id| self.stores[*id].is_up).count() >= self.holders.want();
         let need = |id: &StoreId| {
             let store = &self.stores[*id];
-            let may_stay =
-                [Some(*id) != self.marked(), store.is_up, !store.is_drained, self.is_in_label(*id)];
+            let may_stay = [
+                Some(*id) != self.marked(),
+                store.is_up,
+                !store.is_suspected,
+                !store.is_drained,
+                self.is_in_label(*id),
+            ];
             let crowding = self.spread(others(*id)).crowding;
             (may_stay, crowding, *id == self.chunk.primary, Reverse(store.share_without(0)))
         };

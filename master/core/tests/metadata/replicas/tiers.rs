@@ -6,7 +6,7 @@ use common::wire::client_master::{ExpectedKind, MasterReply, MasterRequest, Muta
 use common::wire::space::{ADOPTED_CHUNKS_MAX, ADOPTING_FILES_MAX, ColdPolicy};
 use common::*;
 use master_core::planner::Plan;
-use master_core::{Command, RULES};
+use master_core::{Command, LeaderView, RULES};
 
 const DAY_NS: i64 = 86_400_000_000_000;
 
@@ -112,7 +112,7 @@ fn a_directory_can_opt_out_and_the_trash_does_not_return_to_the_fast_stores() {
     let Ok(MasterReply::Tiers(report)) = d.state.ask(MasterRequest::Tiers { path: b"/hot".into() }) else {
         panic!()
     };
-    assert_eq!((report.cold, report.labels.len()), (None, 6));
+    assert_eq!((report.cold.unwrap().label.as_str(), report.labels.len()), ("", 6));
 }
 
 #[test]
@@ -153,4 +153,35 @@ fn a_new_server_among_full_ones_does_not_get_a_replica_of_each_chunk() {
         let count = on_new.count();
         assert!(expected.contains(&count), "{count} of 100 in version {rules}");
     }
+}
+
+#[test]
+fn existing_chunks_keep_two_replicas_and_those_of_linked_files_all() {
+    let mut d = tiered();
+    let [(single, alone), (linked, shared)] = ["/f", "/g"].map(|path| add_file(&mut d, path));
+    d.mutate(Mutation::Link { from: b"/g".into(), to: b"/link".into() });
+    set_policy(&mut d, "ssd", 1);
+    d.mutate(Mutation::AdoptPolicy { files: vec![single, linked], first: 0 });
+    assert_eq!([alone, shared].map(|handle| settle(&mut d, handle)), ["ssd ssd", "ssd ssd ssd"]);
+}
+
+#[test]
+fn health_warns_of_a_full_cold_label() {
+    let mut d = tiered();
+    let codes = |d: &Driver| -> Vec<String> {
+        d.state
+            .health()
+            .report(&LeaderView::default())
+            .problems
+            .into_iter()
+            .map(|problem| problem.code)
+            .collect()
+    };
+    assert!(!codes(&d).contains(&"SPACE_LOW".into()));
+    d.apply(Command::Usage { stores: [2, 4, 6].map(|id| (StoreId(id), CAPACITY, CAPACITY)).into() });
+    assert!(
+        codes(&d).contains(&"SPACE_LOW".into()) && !codes(&d).contains(&"SPACE_FULL".into()),
+        "{:?}",
+        codes(&d)
+    );
 }
