@@ -191,7 +191,13 @@ fn no_step_is_left(chunk: &Placed) {
         let neighbours: Vec<StoreId> = chunk.live().filter(|id| server(*id) == server(to)).collect();
         let can_mend = neighbours.is_empty() && has_space(disk.register.capacity, disk.used(), bytes);
         assert!(!chunk.lacks_some() || !can_mend, "{handle} lacks a replica or strip that {to} could take");
-        if !dead.is_empty() || !chunk.is_in_label(to) || !is_uncrowded(cluster, to, disk.used() + bytes) {
+        // The last of several replicas stays where it is: a swap needs another one as the primary.
+        let is_last = chunk.stores.len() == 1 && chunk.lacks_some();
+        if is_last
+            || !dead.is_empty()
+            || !chunk.is_in_label(to)
+            || !is_uncrowded(cluster, to, disk.used() + bytes)
+        {
             continue;
         }
         for from in chunk.stores.iter().copied().filter(|from| neighbours.iter().all(|id| id == from)) {
