@@ -31,17 +31,16 @@ fn append(two: &Two<Cluster>, name: &str) {
     File::options().append(true).open(two.a(name)).unwrap().write_all(b"more\n").unwrap();
 }
 
-/// Uses all but the store's reserve of two chunks. A writer that goes on until it is refused would use a part of the
-/// reserve, too, since the masters learn of the use only with the next heartbeat.
+/// Fills two chunks. The store has eight segments of 32 MiB, so less than its reserve of two chunks is left. A writer that
+/// goes on until it is refused would use a part of that, too, since the masters learn of the use only with the next heartbeat.
 fn fill(two: &Two<Cluster>) {
-    let store = || two.a.runtime.block_on(two.a.client.stores()).unwrap().remove(0);
-    let before = store();
-    let bytes = before.capacity - before.used - 2 * CHUNK_BYTES_MAX + (8 << 20);
     let mut file = File::create(two.a("fill")).unwrap();
-    file.write_all(&vec![7; bytes as usize]).and_then(|()| file.sync_all()).unwrap();
+    file.write_all(&vec![7; 2 * CHUNK_BYTES_MAX as usize - (1 << 20)])
+        .and_then(|()| file.sync_all())
+        .unwrap();
     until("the masters do not learn that the store is full", || {
-        let now = store();
-        !has_space(now.capacity, now.used, CHUNK_BYTES_MAX)
+        let stores = two.a.runtime.block_on(two.a.client.stores()).unwrap();
+        stores.iter().all(|store| !has_space(store.capacity, store.used, CHUNK_BYTES_MAX))
     });
 }
 
