@@ -6,6 +6,12 @@ use sim::years::{Done, run};
 
 const SEEDS: u64 = 40;
 
+/// Before state machine version 14, a fifth replica left its store for the balance, and returned there, for ever.
+#[test]
+fn a_life_that_failed_once() {
+    run(458).unwrap_or_else(|failure| panic!("{}", failure.what));
+}
+
 #[test]
 fn chunks_get_to_their_places_safely_and_stay_there() {
     let seeds = seeds::seeds(SEEDS);

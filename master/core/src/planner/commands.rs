@@ -71,6 +71,10 @@ fn copy_v13(state: &Metadata, handle: ChunkHandle, replaces: Option<StoreId>) ->
 fn target_v13(state: &Metadata, handle: ChunkHandle, from: StoreId) -> Option<StoreId> {
     let chunk = &state.chunks[&handle];
     let (members, label) = (state.chunks.holders(chunk).replicas(), state.label_of(handle, chunk));
+    if members.len() >= REPLICATION_MAX.into() {
+        // The replica has to leave first, and its store is then preferred for its old copy.
+        return Some(from);
+    }
     let others: Vec<StoreId> = members.iter().copied().filter(|id| *id != from).collect();
     let wish = PlacementRequest { replicas: 1, chunk_bytes: chunk.length, label, near: "", salt: handle.0 };
     place_one(state, &wish, members, &others, &[], &BTreeSet::new())
