@@ -176,6 +176,7 @@ fn plans_that_failed_once() {
         include_str!("plans/clone-of-a-lost-chunk.json"),
         include_str!("plans/answer-to-an-earlier-lease.json"),
         include_str!("plans/truncation-at-a-new-primary.json"),
+        include_str!("plans/dropped-batch-in-the-next-segment.json"),
         include_str!("plans/truncation-at-a-former-replica.json"),
         include_str!("plans/truncation-at-a-primary-that-was-down.json"),
         include_str!("plans/takeover-for-a-snapshot.json"),
