@@ -208,6 +208,7 @@ impl<'a> Planner<'a> {
                 Err(reason) if matches!(plan, Plan::Fine | Plan::Blocked(Flaw::Crowded, _)) => {
                     plan = Plan::Blocked(flaw, reason)
                 }
+                // The plan has the reason of a more urgent flaw.
                 Err(_) => {}
             }
         }

@@ -377,6 +377,7 @@ impl Repairs {
             }
             Err(Reason::Begun | Reason::Busy) => {}
             Err(_) if flaw >= Flaw::Crowded && flaw != Flaw::Unreadable => _ = self.flawed.remove(&handle),
+            // The search finds this urgent flaw, too, and records its reason then.
             Err(_) => {}
         }
         NextRepair::Skip

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 const LAST: FileId = FileId(u64::MAX);
 
-/// Who answers for an inode without a name.
+/// The quotas to which an inode without a name is charged.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Charge {
     /// The directories that had a quota, the nearest first. They stay the same if directories are moved or deleted.
