@@ -6,10 +6,15 @@ use sim::years::{Done, run};
 
 const SEEDS: u64 = 40;
 
-/// Before state machine version 14, a fifth replica left its store for the balance, and returned there, for ever.
 #[test]
-fn a_life_that_failed_once() {
-    run(458).unwrap_or_else(|failure| panic!("{}", failure.what));
+fn lives_that_failed_once() {
+    for (seed, fault) in [
+        (458, "before state machine version 14, a fifth replica leaves its store and returns, for ever"),
+        (957, "a crowded chunk stays where it is, because the rack that it should leave is full"),
+        (2787, "a nearly full store that returns with old copies gets one replica in eight seconds"),
+    ] {
+        run(seed).unwrap_or_else(|failure| panic!("{fault}: {}", failure.what));
+    }
 }
 
 #[test]

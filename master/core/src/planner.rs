@@ -267,7 +267,9 @@ impl Case<'_> {
     }
 
     fn is_crowded(self) -> bool {
-        self.spread(self.members()).can_be_wider(self.holders, || self.stores.racks_in_use(self.label))
+        let spread = self.spread(self.members());
+        let filled = if self.holders.replicas().is_empty() { 1 } else { spread.racks };
+        spread.can_be_wider(|| self.stores.racks_in_use(self.label) > filled)
     }
 
     /// The bytes that one of its stores has.

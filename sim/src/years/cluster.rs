@@ -87,6 +87,8 @@ pub struct Cluster {
     /// When the leader last proposed something.
     proposed: Time,
     requests: u64,
+    /// The last attempt whose store the masters have chosen themselves, as versions before the planner do.
+    last_unplanned: u64,
 }
 
 impl Cluster {
@@ -112,6 +114,7 @@ impl Cluster {
             reported: now,
             proposed: now,
             requests: 0,
+            last_unplanned: 0,
         }
     }
 
@@ -430,7 +433,11 @@ impl Cluster {
             Command::Recode { handle, plan, .. } => self.moved_bytes += self.built_bytes(*handle, plan),
             _ => {}
         }
+        let is_unplanned = matches!(command, Command::BeginRepair { .. });
         let reply = self.apply(command);
+        if is_unplanned {
+            self.last_unplanned = self.state.repairs().map(|(_, repair)| repair.attempt).max().unwrap_or(0);
+        }
         assert!(
             !matches!(reply, Reply::Store(StoreReply::Refused { .. })),
             "the leader's own entry gets {reply:?}"
@@ -440,11 +447,13 @@ impl Cluster {
 
     fn store(&mut self, id: StoreId, copy: ChunkHandle, bytes: u64) {
         let epoch = self.state.chunk(copy.chunk()).expect("it exists").epoch;
-        let disk = self.disks.get_mut(&id).expect("it exists");
-        disk.put(copy, bytes, epoch);
-        // Earlier versions choose the stores of copies without regard to those in progress.
+        self.disks.get_mut(&id).expect("it exists").put(copy, bytes, epoch);
+    }
+
+    /// Earlier versions choose the stores of copies without regard to those in progress.
+    fn check_use(&self, id: StoreId) {
         let may_overflow = self.state.rules() < master_core::RULES;
-        assert!(disk.used <= disk.register.capacity || may_overflow, "{id} overflows");
+        assert!(self.disk(id).used <= self.disk(id).register.capacity || may_overflow, "{id} overflows");
     }
 
     fn end_copies(&mut self) {
@@ -456,6 +465,9 @@ impl Cluster {
                 let stays = self.state.chunk(handle).is_some_and(|chunk| chunk.primary == primary);
                 assert!(stays, "nobody tells {replica} that it has joined {handle}");
                 self.store(replica, handle, self.length(handle));
+                if attempt > self.last_unplanned {
+                    self.check_use(replica);
+                }
                 self.done.copies += 1;
             }
         }
@@ -474,7 +486,10 @@ impl Cluster {
                     if matches!(plan, JobPlan::Encode { .. }) {
                         self.apply(report(chunk.primary, JobReport::Switch { length: chunk.length as u32 }));
                     }
-                    targets.into_iter().for_each(|(store, copy)| self.store(store, copy, bytes));
+                    for (store, copy) in targets {
+                        self.store(store, copy, bytes);
+                        self.check_use(store);
+                    }
                     self.done.jobs += 1;
                 }
             }

@@ -1,6 +1,7 @@
 //! Finds the chunks that have flaws. Urgent ones follow from the sets of stores, of which there are far fewer than chunks.
 //! Labels and lengths differ within a set, so only a slow walk over all chunks finds the others.
 
+use super::spread::rack_max;
 use super::{Flaw, Plan, Planner, Spread, flaws_of_set};
 use crate::chunks::index::SetAndWant;
 use common::ChunkHandle;
@@ -51,11 +52,13 @@ impl Planner<'_> {
         flaw.or_else(|| self.has_open_rack(of).then_some(Flaw::Crowded))
     }
 
-    /// Whether a set is crowded although more racks have space. Labels count as for its first chunk; the walk finds the others.
+    /// Whether a set is crowded although a rack with too little of it has space. Labels count as for its first chunk; the walk finds the others.
     fn has_open_rack(self, of: SetAndWant) -> bool {
         let holders = self.state.chunks.holders_of(of);
         let spread = Spread::of(holders, holders.stores().iter().map(|id| &self.stores[*id]));
-        let can_be_wider = |label| spread.can_be_wider(holders, || self.stores.open_racks(label));
+        let in_rack = |rack| holders.stores().iter().filter(|id| self.stores[**id].rack == rack).count();
+        let has_rack = |label| self.stores.open_racks(label).any(|rack| in_rack(rack) < rack_max(holders));
+        let can_be_wider = |label| spread.can_be_wider(|| has_rack(label));
         can_be_wider("")
             && self
                 .first_of(of)
@@ -102,10 +105,11 @@ impl Planner<'_> {
                 .values()
                 .any(|policy| policy.label.as_ref().is_some_and(|label| !label.is_empty()));
         let is_uneven = self.stores.all().any(|(id, _)| self.stores.is_much_fuller(id, ""));
+        // A store may have space for some chunks of a crowded set, but not for its first one.
+        let is_crowded = || self.state.chunks.index().counts().any(|(of, _)| self.has_open_rack(of));
+        let limit = if has_labels || is_uneven || is_crowded() { limit } else { 0 };
         let (mut found, mut last) = (vec![], after);
-        for (handle, chunk) in
-            self.state.chunks.after(after).take(if has_labels || is_uneven { limit } else { 0 })
-        {
+        for (handle, chunk) in self.state.chunks.after(after).take(limit) {
             if found.len() >= most {
                 break;
             }

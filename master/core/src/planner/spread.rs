@@ -2,7 +2,11 @@
 
 use super::view::Store;
 use crate::Holders;
+use common::erasure::STRIPS_MAX;
 use std::cmp::Reverse;
+
+/// No chunk has more replicas than a code can have strips, and a plan adds one store.
+const GROUPS_MAX: usize = STRIPS_MAX + 1;
 
 /// What the stores of a chunk have in common.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -12,7 +16,8 @@ pub(super) struct Spread {
     /// The same for racks.
     pub fatal_racks: usize,
     pub crowding: Crowding,
-    racks: usize,
+    /// The number of its racks.
+    pub racks: usize,
 }
 
 /// How many replicas or strips would have to move. Unlike the fatal losses, this improves with each of these moves.
@@ -27,25 +32,25 @@ pub(super) struct Crowding {
 impl Spread {
     /// The spread of a chunk of the form of `holders` on these stores.
     pub fn of<'a>(holders: Holders, stores: impl Iterator<Item = &'a Store>) -> Spread {
-        let (needed, rack_max) = match holders {
-            Holders::Replicas { .. } => (1, 1),
-            Holders::Strips { code, .. } => (code.data(), code.parity()),
-        };
-        let (servers, racks): (Vec<u32>, Vec<u32>) = stores.map(|store| (store.server.0, store.rack)).unzip();
-        let (servers, racks) = (group_sizes(servers), group_sizes(racks));
+        let needed = if let Holders::Strips { code, .. } = holders { code.data() } else { 1 };
+        let (mut servers, mut racks) = (Groups::default(), Groups::default());
+        for store in stores {
+            servers.add(store.server.0);
+            racks.add(store.rack);
+        }
+        let (servers, racks) = (servers.sizes(), racks.sizes());
         let beyond = |sizes: &[usize], most| sizes.iter().map(|size| size.saturating_sub(most)).sum();
         Spread {
-            fatal_servers: fatal(&servers, needed),
-            fatal_racks: fatal(&racks, needed),
-            crowding: Crowding { on_servers: beyond(&servers, 1), in_racks: beyond(&racks, rack_max) },
+            fatal_servers: fatal(servers, needed),
+            fatal_racks: fatal(racks, needed),
+            crowding: Crowding { on_servers: beyond(servers, 1), in_racks: beyond(racks, rack_max(holders)) },
             racks: racks.len(),
         }
     }
 
-    /// Whether the chunk would be less crowded on other stores, if there are this many racks.
-    pub fn can_be_wider(self, holders: Holders, racks: impl FnOnce() -> usize) -> bool {
-        let racks_needed = if holders.replicas().is_empty() { 2 } else { self.racks + 1 };
-        self.crowding.on_servers > 0 || self.crowding.in_racks > 0 && racks() >= racks_needed
+    /// Whether the chunk would be less crowded on other stores. `has_rack` says whether some rack may get more of it.
+    pub fn can_be_wider(self, has_rack: impl FnOnce() -> bool) -> bool {
+        self.crowding.on_servers > 0 || self.crowding.in_racks > 0 && has_rack()
     }
 
     /// Whether the chunk survives all that it would survive with the other spread.
@@ -54,12 +59,31 @@ impl Spread {
     }
 }
 
-/// How often each value occurs, most first.
-fn group_sizes(mut values: Vec<u32>) -> Vec<usize> {
-    values.sort_unstable();
-    let mut sizes: Vec<usize> = values.chunk_by(|a, b| a == b).map(<[u32]>::len).collect();
-    sizes.sort_unstable_by_key(|size| Reverse(*size));
-    sizes
+/// The most replicas or strips of a chunk that a rack should have.
+pub(super) fn rack_max(holders: Holders) -> usize {
+    if let Holders::Strips { code, .. } = holders { code.parity() } else { 1 }
+}
+
+/// How many stores of a chunk are on each server, or in each rack. Each plan needs many of these, so they allocate nothing.
+#[derive(Default)]
+struct Groups {
+    names: [u32; GROUPS_MAX],
+    sizes: [usize; GROUPS_MAX],
+    count: usize,
+}
+
+impl Groups {
+    fn add(&mut self, name: u32) {
+        let at = self.names[..self.count].iter().position(|known| *known == name).unwrap_or(self.count);
+        (self.names[at], self.count) = (name, self.count.max(at + 1));
+        self.sizes[at] += 1;
+    }
+
+    /// The largest first.
+    fn sizes(&mut self) -> &[usize] {
+        self.sizes[..self.count].sort_unstable_by_key(|size| Reverse(*size));
+        &self.sizes[..self.count]
+    }
 }
 
 /// The fewest of these groups without which less than `needed` is left.

@@ -148,7 +148,11 @@ impl<'a> Search<'a> {
             return Fit::No;
         }
         let is_allowed = match self.purpose {
-            Purpose::Repair => return store.fit(self.bytes, Fill::Ordinary),
+            // A store with an old copy mostly needs no more space, so it does not wait for the copies before it.
+            Purpose::Repair => match store.fit(self.bytes, Fill::Ordinary) {
+                Fit::Perhaps if self.old_copies.contains(&id) => return Fit::Yes,
+                fit => return fit,
+            },
             Purpose::Drain => true,
             Purpose::Spread | Purpose::Label => case.is_in_label(id) && !store.is_suspected,
             // The target must not become the fuller one, or the chunk could move back.

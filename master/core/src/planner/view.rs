@@ -109,8 +109,7 @@ static GONE: Store = Store {
 
 impl Store {
     fn share(&self, bytes: u64) -> u64 {
-        (u128::from(bytes) * u128::from(WHOLE) / u128::from(self.capacity.max(1))).min((2 * WHOLE).into())
-            as u64
+        ((bytes as f64 * WHOLE as f64 / self.capacity.max(1) as f64) as u64).min(2 * WHOLE)
     }
 
     /// The share that is in use at least, if these bytes leave.
@@ -185,7 +184,8 @@ impl Rack {
 /// All stores at one moment.
 #[derive(Clone, Debug)]
 pub struct StoreView {
-    stores: BTreeMap<StoreId, Store>,
+    /// By id.
+    stores: Vec<(StoreId, Store)>,
     racks: Vec<Rack>,
     /// The lowest share in use among the open stores, and the average one.
     emptiest: u64,
@@ -203,7 +203,10 @@ impl std::ops::Index<StoreId> for StoreView {
     type Output = Store;
 
     fn index(&self, id: StoreId) -> &Store {
-        self.stores.get(&id).unwrap_or(&GONE)
+        // The ids count from 1, and mostly have no gaps.
+        let guess = self.stores.get((id.0 as usize).wrapping_sub(1)).filter(|(found, _)| *found == id);
+        let search = || self.stores.binary_search_by_key(&id, |(id, _)| *id).ok().map(|at| &self.stores[at]);
+        guess.or_else(search).map_or(&GONE, |(_, store)| store)
     }
 }
 
@@ -253,7 +256,7 @@ impl StoreView {
         StoreView {
             emptiest: shares(Store::is_open).min().unwrap_or(WHOLE),
             average: shares(Store::is_in_service).sum::<u64>() / in_service,
-            stores,
+            stores: stores.into_iter().collect(),
             racks,
             can_swap: state.rules.has(Feature::Planner),
             paused: known.paused.clone(),
@@ -287,9 +290,10 @@ impl StoreView {
         self.racks.iter().filter(|rack| rack.within(label).any(|group| group.is_in_use)).count()
     }
 
-    /// The same without those that are down or full.
-    pub(super) fn open_racks(&self, label: &str) -> usize {
-        self.racks.iter().filter(|rack| rack.within(label).any(|group| group.emptiest.is_some())).count()
+    /// The numbers of the racks in which a label allows a store that is up and has space.
+    pub(super) fn open_racks<'a>(&'a self, label: &'a str) -> impl Iterator<Item = u32> {
+        let is_open = |rack: &Rack| rack.within(label).any(|group| group.emptiest.is_some());
+        (0..).zip(&self.racks).filter_map(move |(number, rack)| is_open(rack).then_some(number))
     }
 
     /// Whether some store within a label is so much emptier that chunks should move there, if their rules allow it.
