@@ -18,6 +18,7 @@ mod page;
 mod repair;
 mod report;
 mod s3;
+mod space;
 mod workloads;
 
 use anyhow::Context;
@@ -28,6 +29,7 @@ pub use load::LoadPlan;
 pub use memory::memory;
 pub use repair::repair;
 pub use s3::S3Job;
+pub use space::space;
 use std::fs::File;
 use std::io::IsTerminal;
 use std::path::PathBuf;

@@ -444,6 +444,14 @@ impl Cluster {
         self.dir.join(name).join("config.toml")
     }
 
+    /// Changes a key in the configuration of a chunkserver, for its next start. The value is TOML.
+    pub fn configure(&self, name: &str, key: &str, value: &str) -> anyhow::Result<()> {
+        let path = self.config_of(name);
+        let text = std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
+        let others = text.lines().filter(|line| line.split(' ').next() != Some(key));
+        crate::files::replace(&path, &format!("{}\n{key} = {value}\n", others.collect::<Vec<_>>().join("\n")))
+    }
+
     /// The process of a server. For a chunkserver it is the parent.
     pub fn pid(&self, name: &str) -> Option<u32> {
         self.processes.iter().find(|p| p.name == name).map(|p| p.child.id())

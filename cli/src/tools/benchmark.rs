@@ -14,6 +14,10 @@ pub fn run(cluster: &Option<String>, args: Bench, json: bool) -> anyhow::Result<
             let dir = dir.unwrap_or_else(std::env::temp_dir);
             return runtime()?.block_on(bench::erasure(chunks, &dir, &std::env::current_exe()?, json));
         }
+        BenchCommand::Space { chunks, dir } => {
+            let dir = dir.unwrap_or_else(std::env::temp_dir);
+            return runtime()?.block_on(bench::space(chunks, &dir, &std::env::current_exe()?, json));
+        }
         BenchCommand::Gfs { servers, clients, seconds, link, trunk, unencrypted, dir } => {
             ops::net::enter_namespace()?;
             let links = ops::net::Links { host_mbit: link, trunk_mbit: trunk };

@@ -43,7 +43,7 @@ async fn one(setup: Setup<'_>, round: u32, seed: u64, outcome: &mut Outcome) -> 
     let mut rng = StdRng::seed_from_u64(seed);
     let mut cluster = Cluster::open(&setup.home.join(round.to_string()), &spec(CAPACITIES[3]), setup.binary)?;
     for (name, capacity) in cluster.chunkservers()?.iter().zip(CAPACITIES) {
-        configure(&cluster, name, "capacity_bytes", &capacity.to_string())?;
+        cluster.configure(name, "capacity_bytes", &capacity.to_string())?;
     }
     cluster.start_all()?;
     let client = cluster.wait_until_healthy().await?;
@@ -82,14 +82,6 @@ fn spec(capacity: u64) -> Spec {
     let chunkserver_extra =
         format!("segment_bytes = 16777216\nlog_segment_bytes = 8388608\ncapacity_bytes = {capacity}\n");
     Spec { chunkserver_extra, ..Spec::small(3, 3) }
-}
-
-/// Changes a key in the configuration of a chunkserver.
-fn configure(cluster: &Cluster, name: &str, key: &str, value: &str) -> anyhow::Result<()> {
-    let path = cluster.config_of(name);
-    let text = std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
-    let others = text.lines().filter(|line| line.split(' ').next() != Some(key));
-    crate::files::replace(&path, &format!("{}\n{key} = {value}\n", others.collect::<Vec<_>>().join("\n")))
 }
 
 async fn wait(what: &str, is_done: impl AsyncFn() -> anyhow::Result<bool>) -> anyhow::Result<()> {
@@ -195,7 +187,7 @@ impl Life<'_> {
         let known = self.client.stores().await?.len();
         self.cluster.stop_server(name)?;
         std::fs::create_dir(self.cluster.dir().join(name).join(disk))?;
-        configure(&self.cluster, name, "data", &format!("[\"data\", \"{disk}\"]"))?;
+        self.cluster.configure(name, "data", &format!("[\"data\", \"{disk}\"]"))?;
         self.cluster.start(name)?;
         wait("a new disk does not register", async || Ok(self.client.stores().await?.len() > known)).await?;
         self.cluster.wait_until_healthy().await.map(drop)

@@ -119,6 +119,15 @@ pub enum BenchCommand {
         #[arg(long)]
         dir: Option<PathBuf>,
     },
+    /// Speed of the balance beside that of a repair, and what moves and compaction cost, in new clusters of three chunkservers
+    Space {
+        /// Chunks of 64 MiB on each server; the clusters need up to six times as much space
+        #[arg(long, default_value_t = 48, value_parser = clap::value_parser!(u64).range(8..=1024))]
+        chunks: u64,
+        /// Directory for the clusters [default: the temporary directory of the system]
+        #[arg(long)]
+        dir: Option<PathBuf>,
+    },
     /// The benchmark of the GFS paper, in a new cluster on hosts (network namespaces) with equal links; needs root
     Gfs {
         /// Chunkservers
@@ -228,6 +237,7 @@ impl BenchCommand {
             BenchCommand::Memory { .. }
             | BenchCommand::Repair { .. }
             | BenchCommand::Erasure { .. }
+            | BenchCommand::Space { .. }
             | BenchCommand::Gfs { .. }
             | BenchCommand::GfsPart { .. } => return None,
         })
