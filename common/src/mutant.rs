@@ -81,6 +81,8 @@ mutants! {
     MovedBlocksFreed,
     /// Compaction moves the index to its copy of blocks that were overwritten in the meantime (I8).
     MovedDespiteWrite,
+    /// A replica of a truncated chunk also drops data before the new end (I11).
+    TrimmedTooFar,
     /// A joining replica keeps data of its old copy whose checksums are in no checkpoint (I10).
     CopyOnMoved,
     /// Recovery keeps the uncommitted records of a copy that the log replaces with a later one (I8).

@@ -167,4 +167,6 @@ features! {
     Planner = 14,
     /// A new chunk that would have too few replicas gets one on a drained server, unless that is empty already.
     DrainsFillIn = 14,
+    /// A clone fails if its source was truncated meanwhile, since the stores may have dropped the removed data.
+    TruncationEndsClone = 14,
 }

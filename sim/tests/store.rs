@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use chunkserver_core::Node;
-use chunkserver_core::io::{DiskKind, DiskOp, FileRef, Input, Output};
+use chunkserver_core::io::{DiskKind, DiskOp, FileRef, Input, MasterQuery, Output, QueryKind};
 use chunkserver_core::renewal::HeartbeatAnswer;
 use chunkserver_core::store::StoreConfig;
 use chunkserver_core::store::recover::RecoverError;
@@ -35,6 +35,8 @@ struct One {
     replies: Vec<(u64, ClientChunkReply, Vec<u8>)>,
     /// Chunks that the masters have deleted.
     deleted: Vec<u64>,
+    /// The lengths to which the masters have truncated chunks.
+    truncated: std::collections::BTreeMap<u64, u64>,
     /// Refusals of another primary's writes.
     refused: Vec<Code>,
     /// Whether the invariants are checked after each step. That takes too long with thousands of chunks.
@@ -71,6 +73,7 @@ impl One {
             stalled: VecDeque::new(),
             replies: vec![],
             deleted: vec![],
+            truncated: Default::default(),
             refused: vec![],
             checks: true,
         };
@@ -84,6 +87,18 @@ impl One {
         let next_chunk = ChunkHandle(next);
         let mut answer = HeartbeatAnswer::extending(SessionId(1), self.now, u64::MAX, next_chunk);
         answer.renewal.removals = removals;
+        self.step(Input::HeartbeatAnswered(answer));
+    }
+
+    fn at_masters(&self, n: u64) -> ChunkConfig {
+        ChunkConfig { sealed: self.truncated.get(&n).copied(), ..chunk(n) }
+    }
+
+    /// The masters report a truncation.
+    fn truncate(&mut self, n: u64, length: usize) {
+        self.truncated.insert(n, length as u64);
+        let mut answer = HeartbeatAnswer::extending(SessionId(1), self.now, u64::MAX, ChunkHandle(0));
+        answer.truncated = Some(vec![ChunkHandle(n)]);
         self.step(Input::HeartbeatAnswered(answer));
     }
 
@@ -104,20 +119,23 @@ impl One {
                     let answer = Err(Refusal::new(Code::NoSuchChunk, ask.handle));
                     self.step(Input::Master { handle: ask.handle, number: ask.number, answer });
                 }
+                Output::Master(MasterQuery { handle, number, kind: QueryKind::Fork { epoch } }) => {
+                    self.step(Input::Fork { handle, number, epoch, to: None, snapshot: 0 })
+                }
                 Output::Master(ask) => {
                     let now = self.node.chunk_view(ask.handle).map_or(chunk(ask.handle.0), |v| v.config);
                     let epoch = match ask.kind {
-                        chunkserver_core::io::QueryKind::Takeover { epoch } => epoch.next(),
+                        QueryKind::Takeover { epoch } => epoch.next(),
                         _ if now.epoch.number() == 0 => Epoch::first(0),
                         _ => now.epoch,
                     };
-                    if let chunkserver_core::io::QueryKind::Corrupt { .. } = ask.kind {
+                    if let QueryKind::Corrupt { .. } = ask.kind {
                         // This is the only replica, so the masters keep it.
                         let answer = Err(Code::Frozen.into());
                         self.step(Input::Master { handle: ask.handle, number: ask.number, answer });
                         continue;
                     }
-                    let answer = Ok(ChunkConfig { epoch, ..chunk(ask.handle.0) });
+                    let answer = Ok(ChunkConfig { epoch, ..self.at_masters(ask.handle.0) });
                     self.step(Input::Master { handle: ask.handle, number: ask.number, answer });
                 }
                 Output::Peer { msg: Peer::ApplyRefused { code, .. }, .. } => self.refused.push(code),
@@ -175,7 +193,7 @@ impl One {
             offset,
             len: data.len() as u32,
             inline,
-            create: Some(chunk(n)),
+            create: Some(self.at_masters(n)),
         };
         let id = self.seq;
         self.step(Input::Client { conn: 1, request: id, epoch, snapshot: 0, msg, data: payload });
@@ -261,7 +279,9 @@ impl One {
     fn read_all(&mut self, n: u64) -> Result<Vec<u8>, Code> {
         let mut all = vec![];
         loop {
-            let part = self.read(n, all.len() as u64, PIECE_BYTES_MAX as u32)?;
+            let left = self.truncated.get(&n).map_or(u64::MAX, |length| length - all.len() as u64);
+            let len = left.min(PIECE_BYTES_MAX as u64) as u32;
+            let part = if len == 0 { vec![] } else { self.read(n, all.len() as u64, len)? };
             if part.is_empty() {
                 return Ok(all);
             }
@@ -988,3 +1008,5 @@ mod read_errors;
 #[path = "store/room.rs"]
 mod room;
 mod seeds;
+#[path = "store/trim.rs"]
+mod trim;

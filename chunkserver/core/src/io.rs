@@ -147,7 +147,8 @@ pub enum Input {
         /// Whether the checkpoint defragments. Otherwise it ends soon.
         defragments: bool,
     },
-    /// Begins a round of compaction even if it gains nothing. Simulations have too little data to need one.
+    /// Trims truncated chunks at once, and begins a round of compaction even if it gains nothing. Simulations are too short
+    /// and have too little data to need either.
     Compact,
     /// The free space of the file system has changed. Others may use it, too.
     DiskHasSpace {

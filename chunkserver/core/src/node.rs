@@ -113,6 +113,9 @@ impl Node {
             Input::SelfFenced => self.self_fence(),
             Input::BeginInventories => self.upkeep.inventory.begin(self.cx.now),
             Input::Listed { after, list } => {
+                if let Ok(list) = &list {
+                    self.upkeep.mover.trims.on_list(list, &self.chunks, self.cx.now);
+                }
                 self.upkeep.inventory.on_list(after, list, &self.chunks, &mut self.cx)
             }
             Input::FileLost(why) => self.cx.store.fail(why),
@@ -127,7 +130,10 @@ impl Node {
                 }
             }
             Input::Checkpoint { defragments } => self.upkeep.request_checkpoint(defragments),
-            Input::Compact => self.upkeep.mover.compaction.force(&self.cx),
+            Input::Compact => {
+                self.upkeep.mover.trims.force();
+                self.upkeep.mover.compaction.force(&self.cx)
+            }
             Input::DiskHasSpace { segments } => self.cx.store.set_segments_on_disk(segments),
             Input::Wake => {}
         }
@@ -183,6 +189,7 @@ impl Node {
         upkeep.checkpoint.drive(&mut upkeep.mover, chunks, cx);
         upkeep.scrub.drive(chunks, cx);
         upkeep.inventory.drive(cx);
+        upkeep.mover.trims.ask_masters(chunks, cx);
         self.run_tasks();
         self.cx.store.settle(self.cx.now, &mut self.cx.out);
         if let Some(why) = self.cx.store.failed().filter(|_| !self.reported_failure).map(str::to_owned) {
@@ -210,7 +217,10 @@ impl Node {
                     chunks.replace(Chunk::new(state), cx).chunk.has_unsaved_checksums = has_unsaved_checksums
                 }
                 Task::Remove(order) => self.remove(order, OnDurable::None),
-                Task::EpochChanged(handle, epoch) => self.incoming.end_before(handle, epoch, chunks, cx),
+                Task::Configured(handle, epoch) => {
+                    self.incoming.end_before(handle, epoch, chunks, cx);
+                    self.upkeep.mover.trims.on_config(handle, chunks, cx.now);
+                }
                 Task::Corrupt(handle) => self.on_corrupt(handle),
                 Task::Scrubbed(read) => self.upkeep.scrub.on_read(read, chunks, cx),
                 Task::RangeRead(request, read) => strips.on_read(request, read, chunks, cx),

@@ -324,7 +324,7 @@ impl Strips {
                     if let (Some(build), Ok(answers)) =
                         (build, common::wire::from_slice::<Vec<Answers>>(&data))
                     {
-                        build.on_label(&label, &answers, env);
+                        build.on_label(from, &label, &answers, env);
                     }
                 })
             }

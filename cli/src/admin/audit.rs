@@ -276,12 +276,14 @@ async fn compare_once(
         return coded::check_once(client, (code, &config), pace).await.map(Some);
     }
     let before = client.replica(&config, config.primary).await?;
+    // Each replica drops what a truncation has removed in its own time.
+    let length = before.length.min(config.sealed.unwrap_or(u64::MAX));
     let mut served: BTreeMap<StoreId, Vec<u8>> = config.members.iter().map(|m| (*m, vec![])).collect();
     let mut damaged = vec![];
     let mut differ_at = None;
     let mut at = 0;
-    while at < before.length && !served.is_empty() {
-        let len = (before.length - at).min(PIECE_BYTES_MAX as u64);
+    while at < length && !served.is_empty() {
+        let len = (length - at).min(PIECE_BYTES_MAX as u64);
         pace.pass(len * served.len() as u64).await;
         let reads = served.keys().map(async |member| {
             match client.read_replica(&config, *member, at, len as u32).await {
@@ -304,7 +306,7 @@ async fn compare_once(
         }
         at += len;
     }
-    let (handle, bytes, sound) = (config.handle, before.length, served.len());
+    let (handle, bytes, sound) = (config.handle, length, served.len());
     let mut camps: BTreeMap<Vec<u8>, Vec<StoreId>> = BTreeMap::new();
     for (member, digest) in served {
         camps.entry(digest).or_default().push(member);

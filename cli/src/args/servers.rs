@@ -76,7 +76,7 @@ pub struct Master {
     /// `/lost+found`), `unnamed` (files there that had no name yet), `left` (chunks that could not be put there),
     /// `missing` (paths of files that lack a chunk), `outdated` (paths of files with only outdated copies of a
     /// chunk), `outdated_used`, `to_do` (text; null: nothing), `uncertain` (chunks whose only copy may lack changes),
-    /// `maybe_longer` (paths).
+    /// `maybe_longer` and `truncated` (paths).
     #[arg(long, value_name = "DIR|FILE", conflicts_with_all = ["init", "join"])]
     pub recover: Option<PathBuf>,
     /// With --recover and a backup: the `credential.toml` of a master of the cluster, if it has certificates

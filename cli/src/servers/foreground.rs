@@ -166,6 +166,10 @@ fn recover_master(
         println!("chunks of unknown files that could not be put there: {}", done.left);
     }
     println!("{}", list("files with a missing chunk (deleted since, or lost)", &done.missing));
+    if !done.truncated.is_empty() {
+        let what = "files that were truncated since (what is gone is left out, or reads as zeros)";
+        println!("{}", list(what, &done.truncated));
+    }
     if !done.outdated.is_empty() {
         println!("{}", list(about_outdated(accepted), &done.outdated));
         println!("{}", to_do(config, accepted));
@@ -214,6 +218,7 @@ fn recovered_json(config: &Config, done: &Recovered, accepted: &AcceptedLoss) ->
         }))),
         "left": done.left,
         "missing": paths(&done.missing),
+        "truncated": paths(&done.truncated),
         "outdated": paths(&done.outdated),
         "outdated_used": accepted.changes,
         "to_do": (!done.outdated.is_empty()).then(|| to_do(config, accepted)),

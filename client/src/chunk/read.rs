@@ -11,7 +11,7 @@ use client_core::{ChunkRange, InFlightLimit, Layout, strip_choice};
 use common::limits::{INLINE_BYTES_MAX, PIECE_BYTES_MAX};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::wire::{ChunkConfig, Piece};
-use common::{ChunkHandle, Code, StoreId};
+use common::{ChunkHandle, Code, Refusal, StoreId};
 use common_net::{NetError, Patience};
 use futures::future::BoxFuture;
 use futures::stream::{FuturesOrdered, FuturesUnordered};
@@ -94,10 +94,14 @@ impl ChunkIo {
     /// The data of a span. Where the chunk has less than its length in the layout, the rest is zeros.
     async fn read_span(self: &Arc<Self>, layout: &Layout, span: ChunkRange) -> Result<Vec<Bytes>> {
         let config = &layout.chunks()[span.chunk].config;
+        // After a recovery of the masters, a snapshot can refer to more than is left of a chunk.
+        let end = config.sealed.filter(|_| layout.snapshot() > 0).unwrap_or(u64::MAX);
+        let len = span.len.min(end.saturating_sub(span.offset)) as u32;
         let mut parts = match config.handle {
             ChunkHandle::HOLE => vec![],
+            _ if len == 0 => vec![],
             handle => {
-                let read = self.read_chunk(config, layout.snapshot(), span.offset, span.len as u32);
+                let read = self.read_chunk(config, layout.snapshot(), span.offset, len);
                 let what = std::fmt::from_fn(|f| write!(f, "a store to read {handle}"));
                 self.masters.waits().on(what, read).await?
             }
@@ -140,7 +144,15 @@ impl ChunkIo {
                 }
                 self.retries.fetch_add(1, Ordering::Relaxed);
                 // The other replicas may need the primary's commit point. The masters replace it only if it is gone.
+                let known = config.sealed.take();
                 self.refresh(&mut config, snapshot, tries % 2 == 1, deadline).await?;
+                if snapshot == 0 && config.sealed.is_some_and(|sealed| sealed < offset + u64::from(len)) {
+                    // The stores drop what a truncation has removed, and it must not pass for a hole.
+                    return Err(
+                        Refusal::new(Code::BeyondEnd, "the file was truncated while it was read").into()
+                    );
+                }
+                config.sealed = known.or(config.sealed);
                 // No replica has answered. The servers may have restarted with other addresses.
                 self.stores().await?;
                 order.iter().for_each(|store| self.conns.needs(self.masters.cluster(), *store));

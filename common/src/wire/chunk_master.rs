@@ -535,7 +535,7 @@ pub enum StoreReply {
         renewal: Renewal,
         /// The truncations of which the store has heard after this message.
         heard: TruncationCursor,
-        /// Truncated chunks of which the store is or was the primary. `None` means that it may be any of
+        /// Truncated chunks of which the store has a replica, or was the primary. `None` means that it may be any of
         /// them.
         truncated: Option<Vec<ChunkHandle>>,
         /// What stores of earlier builds do not get.

@@ -37,10 +37,16 @@ impl World {
     fn read_part(&mut self, handle: ChunkHandle, store: StoreId, offset: u64) -> Result<Vec<u8>, Code> {
         let deadline = self.now + READ_LIMIT;
         let mut refused = None;
-        let len = PIECE_BYTES_MAX as u32;
         while self.now < deadline {
-            if !self.config(handle).members.contains(&store) {
+            let config = self.config(handle);
+            if !config.members.contains(&store) {
                 return Err(Code::StaleEpoch);
+            }
+            // Replicas drop what a truncation has removed. Strips keep it.
+            let end = config.sealed.filter(|_| config.code().is_none()).unwrap_or(u64::MAX);
+            let len = end.saturating_sub(offset).min(PIECE_BYTES_MAX as u64) as u32;
+            if len == 0 {
+                return Ok(vec![]);
             }
             self.caught = None;
             let read = ClientChunk::Read { handle, offset, len, stale: false };

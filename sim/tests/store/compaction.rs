@@ -14,18 +14,18 @@ const MIB: usize = 1 << 20;
 type Model = BTreeMap<u64, Vec<u8>>;
 
 /// A store of 128 MiB whose scrub reads little.
-fn calm(incarnation: u64) -> StoreConfig {
+pub fn calm(incarnation: u64) -> StoreConfig {
     StoreConfig { scrub_period_s: 1 << 30, release_ms: 60_000, ..config(incarnation) }
 }
 
-fn empty(config: StoreConfig) -> One {
+pub fn empty(config: StoreConfig) -> One {
     let disk = empty_disk(&config);
     One::open(config, disk).expect("an empty store opens")
 }
 
 impl One {
     /// Lets this many seconds pass.
-    fn idle(&mut self, seconds: u64) {
+    pub fn idle(&mut self, seconds: u64) {
         let end = self.now + Span::from_ms(seconds * 1000);
         while self.now < end {
             self.now = self.now.max(self.node.deadline().unwrap_or(end).min(end));
@@ -97,6 +97,7 @@ impl One {
         self.settle();
         assert!(self.node.chunk_view(ChunkHandle(to)).is_some(), "the fork was not created");
         let content = content.clone();
+        self.truncated.extend(self.truncated.get(&n).map(|length| (to, *length)));
         model.insert(to, content);
     }
 
@@ -289,7 +290,7 @@ fn case_k_checkpoints_from_before_a_compaction_are_refused() {
     assert_eq!(One::open(calm(2), one.disk).err(), Some(RecoverError::CheckpointOlder));
 }
 
-/// A store that compacts nearly all the time, while chunks are written, forked and deleted, and the power fails.
+/// A store that compacts nearly all the time, while chunks are written, forked, truncated and deleted, and the power fails.
 struct Churn {
     one: One,
     model: Model,
@@ -329,10 +330,9 @@ impl Churn {
     fn overwrite(&mut self, n: u64) {
         let content = self.model.get_mut(&n).expect("the chunk exists");
         let len = if self.rng.random_bool(0.8) { INLINE_BYTES_MAX } else { 2 * INLINE_BYTES_MAX };
-        let (at, data) = (
-            self.rng.random_range(0..content.len()),
-            bytes(self.rng.random(), self.rng.random_range(1..len)),
-        );
+        let at = self.rng.random_range(0..content.len());
+        let most = if self.one.truncated.contains_key(&n) { content.len() - at } else { usize::MAX };
+        let data = bytes(self.rng.random(), self.rng.random_range(1..len).min(most));
         let is_log_idle = self.one.asks.iter().all(|op| !matches!(op.file, FileRef::Log(_)));
         let waiting = is_log_idle && data.len() <= INLINE_BYTES_MAX;
         let mut held_back = if waiting { std::mem::take(&mut self.one.asks) } else { VecDeque::new() };
@@ -340,6 +340,16 @@ impl Churn {
         self.one.write(n, Some(at as u64), &data);
         self.one.asks.append(&mut held_back);
         model_put(content, at, &data);
+    }
+
+    fn truncate(&mut self, n: u64) {
+        let content = self.model.get_mut(&n).expect("the chunk exists");
+        content.truncate(self.rng.random_range(0..content.len()).max(b"forked".len()));
+        self.one.truncate(n, content.len());
+    }
+
+    fn open(&self, incarnation: u64, disk: MemDisk) -> Result<One, RecoverError> {
+        Ok(One { truncated: self.one.truncated.clone(), ..One::open(Churn::config(incarnation), disk)? })
     }
 
     fn crash(&mut self) -> Result<(), String> {
@@ -351,7 +361,7 @@ impl Churn {
             true => disk.power_lost(&mut self.rng),
             false => disk.process_lost(&mut self.rng),
         }
-        self.one = One::open(Churn::config(self.incarnation), disk).map_err(|e| e.to_string())?;
+        self.one = self.open(self.incarnation, disk).map_err(|e| e.to_string())?;
         self.one.differs(&self.model).map_or(Ok(()), |n| Err(format!("chunk {n} differs after a crash")))
     }
 
@@ -362,7 +372,7 @@ impl Churn {
             return Ok(());
         }
         disk.flip(file, 40, 2);
-        match One::open(Churn::config(self.incarnation + 1), disk).map(|mut one| one.differs(&self.model)) {
+        match self.open(self.incarnation + 1, disk).map(|mut one| one.differs(&self.model)) {
             Ok(None) | Err(RecoverError::LogCorrupt { case: 'F', .. } | RecoverError::NoCheckpoint) => Ok(()),
             Ok(Some(n)) => Err(format!("chunk {n} differs without {file:?}")),
             Err(other) => Err(other.to_string()),
@@ -384,7 +394,7 @@ impl Churn {
             churn.work();
             let any = churn.model.keys().copied().choose(&mut churn.rng);
             let writable = any.filter(|n| !churn.forks.contains(n));
-            match (churn.rng.random_range(0..20), any, writable) {
+            match (churn.rng.random_range(0..23), any, writable) {
                 (0..2, ..) => churn.crash()?,
                 (2..5, ..) => churn.lose_checkpoint()?,
                 (5..7, _, Some(n)) => {
@@ -393,6 +403,7 @@ impl Churn {
                     churn.one.write_and_fork(n, churn.next_chunk, churn.incarnation, &mut churn.model);
                 }
                 (7..14, _, Some(n)) => churn.overwrite(n),
+                (14..17, _, Some(n)) if churn.model[&n].len() > 5000 => churn.truncate(n),
                 (_, Some(n), _) if churn.model.len() > 8 => {
                     churn.model.remove(&n);
                     churn.one.delete(n);

@@ -20,8 +20,8 @@ pub(crate) enum Task {
     AddFork { state: Box<ChunkState>, has_unsaved_checksums: bool },
     /// Remove a replica from this store.
     Remove(ReplicaRemoval),
-    /// The chunk has a configuration of this epoch, so a copy to this store for an older one ends.
-    EpochChanged(ChunkHandle, Epoch),
+    /// The chunk has a configuration of this epoch, so a copy to this store for an older one ends. Its length may be shorter.
+    Configured(ChunkHandle, Epoch),
     /// A read has found that the data of this chunk does not match its checksums.
     Corrupt(ChunkHandle),
     /// The scrub's read is complete.

@@ -101,6 +101,9 @@ impl Node {
         if Mutant::CutUnheard.on() {
             return;
         }
+        for handle in handles.iter().flatten() {
+            self.upkeep.mover.trims.on_truncated(*handle, &self.chunks);
+        }
         // A response of the masters that is on its way may make this store a primary, and may be older than
         // the truncation.
         let may_lead = self.chunks.iter().filter(|chunk| chunk.primary().is_some() || chunk.has_open_query());

@@ -40,7 +40,7 @@ impl ReplicaMut<'_> {
     }
 
     /// The extents in the requested range, if all writes to the chunk are committed and all of this data is
-    /// in extents.
+    /// in extents. None of it may be trimmed.
     fn at_rest(&self, request: &ClientRequest) -> Option<Vec<Extent>> {
         let ClientChunk::Locate { offset, len, .. } = request.msg else { unreachable!() };
         let state = &self.chunk.state;
@@ -48,6 +48,9 @@ impl ReplicaMut<'_> {
             return None;
         }
         let to = (offset + u64::from(len)).min(u64::from(state.length));
+        if to > state.kept_length().into() {
+            return None;
+        }
         let extents = state.extents.range(offset as u32, (to as u32).max(offset as u32));
         let on_disk = |e: &Extent| matches!(e.location, Location::Disk { .. });
         extents.iter().all(on_disk).then_some(extents)

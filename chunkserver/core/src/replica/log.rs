@@ -13,14 +13,17 @@ impl ChunkMut<'_> {
     /// Replaces the configuration. The new one is durable with the next batch of the log.
     pub(super) fn set_config(&mut self, config: ChunkConfig, ticket: OnDurable, cx: &mut Context) {
         let config = ChunkConfig { wait_ms: 0, ..config };
+        let is_new_epoch = config.epoch != self.epoch();
         cx.store.record(&Record::Config(config.clone()), ticket);
         let state = self.state_mut();
         (state.config, state.removed) = (config, false);
         if cx.lists.is_corrupt(self.handle()) {
             self.note_corrupt(cx);
         }
-        cx.defer(Task::EpochChanged(self.handle(), self.epoch()));
-        self.forget_applies(cx);
+        cx.defer(Task::Configured(self.handle(), self.epoch()));
+        if is_new_epoch {
+            self.forget_applies(cx);
+        }
     }
 
     /// Adds the next record to the uncommitted ones and to the log.

@@ -190,13 +190,17 @@ impl Chunk {
         if from >= to {
             return cx.reply(request.reply_to, ClientChunkReply::Data { pieces: vec![] });
         }
+        if to > self.state.kept_length() {
+            // The file was truncated, and the reader has not heard of it.
+            return cx.refuse(request, Code::BeyondEnd);
+        }
         let parts = parts_of(self.state.extents.range(from, to), from, to);
         cx.read(handle, parts, ReadFor::Client { to: request.reply_to, began: cx.now, len: to - from });
     }
 
     fn stat_now(&self, request: &ClientRequest, cx: &mut Context) {
         let msg = ClientChunkReply::Stat {
-            length: self.state.length as u64,
+            length: self.state.kept_length().into(),
             epoch: self.epoch(),
             committed: self.state.committed(),
             applied: self.durable,

@@ -246,6 +246,35 @@ impl Extents {
         found.map(|(start, end)| (start, end.min(start + max)))
     }
 
+    /// The end of the last extent.
+    pub fn end(&self) -> u32 {
+        self.leaves.last().map_or(0, |leaf| end_of(leaf))
+    }
+
+    /// The end after `trim`, or `None` if no data reaches this length. If a hole lies there, one byte behind it stays, so
+    /// that the hole can still be told from what was dropped.
+    pub fn end_for(&self, length: u32) -> Option<u32> {
+        Some(length.max(self.iter_from(length.checked_sub(1)?).next()?.offset + 1))
+    }
+
+    /// Drops the data behind this length. Returns the blocks to which that has referred.
+    pub fn trim(&mut self, length: u32) -> Vec<Blocks> {
+        let Some(end) = self.end_for(length) else { return vec![] };
+        let first = self.leaves.partition_point(|leaf| end_of(leaf) < end);
+        let (mut kept, mut freed) = (vec![], Freed::default());
+        for old in self.leaves.drain(first..).flatten() {
+            let head = match old.end() <= end {
+                true => Some(old.clone()),
+                false => (old.offset < end).then(|| old.head(end - old.offset)),
+            };
+            account(&old, head.as_ref(), None, &mut freed);
+            kept.extend(head);
+        }
+        self.leaves.push(kept);
+        self.inline = self.leaves.iter().map(|leaf| inline_among(leaf)).sum();
+        freed.free
+    }
+
     /// Adds the data of a write, which replaces what was there.
     pub fn put(&mut self, offset: u32, place: &RecordPlace, last: LogPoint) -> Freed {
         let mut freed = Freed::default();

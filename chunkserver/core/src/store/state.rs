@@ -86,9 +86,24 @@ impl ChunkState {
         self.tail.iter().map(end).fold(self.length as u64, u64::max)
     }
 
+    /// The length of the committed data that this store still has. Writes are never empty, so data ends a chunk unless it
+    /// is trimmed (`upkeep/trim.rs`).
+    pub fn kept_length(&self) -> u32 {
+        self.length.min(self.extents.end())
+    }
+
+    /// The length of the committed data that files and snapshots can use, as far as this store knows. It is shorter than
+    /// `length` after a truncation.
+    pub fn used_length(&self) -> u32 {
+        self.config.sealed.map_or(self.length, |sealed| sealed.min(self.length.into()) as u32)
+    }
+
     /// This copy, as it is reported to masters that are being recovered.
     pub fn reported(&self) -> ReportedChunk {
-        ReportedChunk { config: self.config.clone(), removed: self.removed, length: self.length as u64 }
+        // The fork of a trimmed chunk may not know its length yet.
+        let (length, is_trimmed) = (self.kept_length().into(), self.kept_length() < self.length);
+        let sealed = self.config.sealed.map(|sealed| if is_trimmed { sealed.min(length) } else { sealed });
+        ReportedChunk { config: ChunkConfig { sealed, ..self.config.clone() }, removed: self.removed, length }
     }
 
     /// The same for a strip.

@@ -22,7 +22,7 @@ use common::wire::chunk_chunk::Answers;
 use common::wire::chunk_master::ReplicaRemoval;
 use common::wire::strips::{BuildSource, JobFailure, JobReport, Label, StripMessage};
 use common::wire::{ChunkConfig, Piece};
-use common::{ChunkHandle, Code, Epoch, Mutant, Span, Time};
+use common::{ChunkHandle, Code, Epoch, Mutant, Span, StoreId, Time};
 
 /// Maximum number of lost blocks in a replica. More point to a disk or cable that fails as a whole and may work again, so the
 /// strips are kept.
@@ -166,10 +166,11 @@ impl Build {
         self.advance(env);
     }
 
-    pub fn on_label(&mut self, label: &Label, answers: &[Answers], env: &mut Env) {
+    pub fn on_label(&mut self, from: StoreId, label: &Label, answers: &[Answers], env: &mut Env) {
         let position = self.id().0.position();
         let fits = match &self.source {
-            BuildSource::Primary(_) => true,
+            // The primary also gets the label of its witness, which may differ.
+            BuildSource::Primary(primary) => from == *primary,
             BuildSource::Strips(coded) => (coded.code, coded.coded_length) == (label.code, label.length),
         };
         let is_awaited = matches!(self.step, Step::AskLabel { .. }) && label.epoch == self.label_epoch();

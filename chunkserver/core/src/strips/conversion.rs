@@ -7,7 +7,7 @@
 //! 3. When all have reported to the masters, the primary asks for the switch (`replica/primary/switch.rs`).
 //!
 //! The replicas are deleted after that, so none of these checks may be left out. A write before the switch is served as
-//! usual, and ends the conversion.
+//! usual, and ends the conversion. So does a truncation.
 
 use super::codec;
 use super::gather::{GatherFor, Gathered, Sources, StripRange};
@@ -95,7 +95,7 @@ impl Conversion {
         };
         let (state, cx) = (&replica.chunk.state, &mut *env.cx);
         if let Phase::Computing { label, .. } | Phase::Comparing(label) | Phase::Ready(label) = &self.phase
-            && state.last_point() != label.last
+            && (state.last_point(), state.used_length()) != (label.last, label.length)
             && !Mutant::RecodedWithWrite.on()
         {
             // Only the primary can tell a write from the end of its takeover.
@@ -158,7 +158,7 @@ impl Conversion {
 
     /// The first phase for a replica whose records are all committed.
     fn begin(&self, state: &ChunkState, cx: &Context) -> Phase {
-        let (code, length) = (self.code, state.length);
+        let (code, length) = (self.code, state.used_length());
         match self.lead {
             None if length == 0 => return Phase::Failed(JobFailure::NoSaving),
             Some(_)
@@ -215,10 +215,11 @@ impl Conversion {
             && self.lead.is_some_and(|lead| lead.witness == from)
             && (own.epoch, own.last) == (theirs.epoch, theirs.last)
         {
-            self.phase = if own == theirs {
-                Phase::Ready(own.clone())
-            } else {
-                Phase::Failed(JobFailure::ReplicasDiffer)
+            self.phase = match own == theirs {
+                true => Phase::Ready(own.clone()),
+                // Only one of the two has heard of a truncation.
+                false if own.length != theirs.length => Phase::Failed(JobFailure::Written),
+                false => Phase::Failed(JobFailure::ReplicasDiffer),
             };
             self.advance(env);
         }

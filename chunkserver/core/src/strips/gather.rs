@@ -37,14 +37,15 @@ pub(super) enum Sources {
     Stores { stores: Vec<StoreId>, doubted: Vec<usize> },
     /// This store has the strip, or computes it. Nothing is decoded.
     Only(StoreId),
-    /// The data strips are parts of this store's replica, and have this many bytes. That ends with the next write.
-    OwnReplica { strip_bytes: u32, last: LogPoint },
+    /// The data strips are parts of the first `length` bytes of this store's replica. That ends with the next write or
+    /// truncation.
+    OwnReplica { strip_bytes: u32, length: u32, last: LogPoint },
 }
 
 impl Sources {
     /// The replica from which this label was computed.
     pub fn own_replica(label: &Label) -> Sources {
-        Sources::OwnReplica { strip_bytes: label.strip_bytes(), last: label.last }
+        Sources::OwnReplica { strip_bytes: label.strip_bytes(), length: label.length, last: label.last }
     }
 }
 
@@ -341,20 +342,21 @@ pub(super) fn own_strip(chunks: &Chunks, strip: ChunkHandle, label: Epoch) -> Op
 fn read_own(number: u64, position: usize, gather: &Gather, chunks: &Chunks, cx: &mut Context) -> bool {
     let StripRange { strip, label, offset, len, .. } = gather.range;
     let found = match gather.sources {
-        Sources::OwnReplica { strip_bytes, last } => {
-            let replica = chunks
-                .get(strip.chunk())
-                .filter(|replica| (replica.epoch(), replica.state.last) == (label, last));
-            replica.map(|replica| (&*replica.state, position as u32 * strip_bytes + offset))
+        Sources::OwnReplica { strip_bytes, length, last } => {
+            let replica = chunks.get(strip.chunk()).filter(|replica| {
+                (replica.epoch(), replica.state.last) == (label, last)
+                    && replica.state.kept_length() >= length
+            });
+            replica.map(|replica| (&*replica.state, position as u32 * strip_bytes + offset, length))
         }
         _ => {
             let strip = own_strip(chunks, strip.strip(position), label);
-            strip.filter(|strip| offset + len <= strip.length).map(|strip| (strip, offset))
+            strip.filter(|strip| offset + len <= strip.length).map(|strip| (strip, offset, strip.length))
         }
     };
-    let Some((state, from)) = found else { return false };
+    let Some((state, from, length)) = found else { return false };
     // Zeros follow the end of a replica.
-    let end = (from + len).min(state.length);
+    let end = (from + len).min(length);
     let extents = if from < end { state.extents.range(from, end) } else { vec![] };
     cx.read(state.config.handle, parts_of(extents, from, from + len), ReadFor::Gather { number, position });
     true

@@ -39,7 +39,7 @@ const DUE_EIGHTHS: u64 = 2;
 const QUIET_MS: u64 = 5000;
 /// Minimum number of bytes in the log for that.
 const QUIET_BYTES: u64 = 1024 * 1024;
-/// A checkpoint for the compaction writes back at full speed if less than this part of the ring is in use. Otherwise
+/// A checkpoint that frees space writes back at full speed if less than this part of the ring is in use. Otherwise
 /// clients come first, which can take seconds.
 const UNPACED_PARTS: u64 = 32;
 /// Maximum number of tombstones in one entry.
@@ -149,14 +149,16 @@ impl Checkpoint {
         let is_long = cx.store.log.used() > cx.store.log.capacity() / 8 * DUE_EIGHTHS;
         let compacts =
             !is_long && self.wanted.is_none() && mover.compaction.advance(mover.holds_blocks(), chunks, cx);
-        let is_due = is_long || cx.tombstones.are_many() || mover.is_overdue(cx.now);
+        let is_due =
+            is_long || cx.tombstones.are_many() || mover.is_overdue(cx.now) || mover.trims.needs_checkpoint();
         let with_checkpoint = is_quiet || is_due || compacts || self.wanted.is_some();
         if !with_checkpoint && !self.write_back.is_due(cx) {
             return false;
         }
         self.write_back.begin(cx);
         let inline = chunks_to_write_back(&mut mover.defrag, chunks);
-        let paced = !is_quiet && self.wanted.is_none() && (!compacts || is_much(&inline, cx));
+        let frees_space = compacts || !is_long && mover.trims.needs_checkpoint();
+        let paced = !is_quiet && self.wanted.is_none() && (!frees_space || is_much(&inline, cx));
         if with_checkpoint {
             if self.wanted == Some(false) {
                 mover.stop();
@@ -187,6 +189,7 @@ impl Checkpoint {
         loop {
             match &mut self.phase {
                 CheckpointPhase::Idle => {
+                    mover.trim(chunks, cx);
                     if !self.begin(mover, chunks, cx) {
                         return;
                     }
@@ -345,9 +348,10 @@ impl Checkpoint {
                 self.written[file] = Some(Written::after(after, sequence, next_block));
                 self.sequence = sequence;
                 cx.store.checkpoint_counts(self.position);
+                let frees_trimmed = mover.trims.checkpoint_counts();
                 let frees_victims = mover.compaction.has_blocks_of_older();
                 let free = mover.checkpoint_counts(cx.now);
-                match frees_victims {
+                match frees_victims || frees_trimmed {
                     // With this record, a copy of the directory is refused if its checkpoints or its log are from
                     // before the moves. It would have other chunks' data under valid checksums.
                     true => cx.store.record(&Record::needing_checkpoint(sequence - 1), OnDurable::Free(free)),

@@ -13,6 +13,7 @@ use crate::store::read::{Part, ReadResult, one_piece};
 use crate::store::{OnWritten, SpaceClass};
 use crate::upkeep::compaction::{Compaction, LiveRun};
 use crate::upkeep::defrag::{Defrag, Fragments};
+use crate::upkeep::trim::Trims;
 use bytes::Bytes;
 use common::limits::BLOCK_BYTES;
 use common::{ChunkHandle, Mutant, Span, Time};
@@ -104,6 +105,7 @@ impl Batch {
 pub(crate) struct Mover {
     pub defrag: Defrag,
     pub compaction: Compaction,
+    pub trims: Trims,
     /// Why this checkpoint moves data. `None` if it does not, or has finished that.
     purpose: Option<Purpose>,
     /// The data that is being read or written.
@@ -125,7 +127,13 @@ impl Mover {
     /// After the start of a store. Only its older checkpoint refers to the blocks `of_older`.
     pub fn recovered(of_older: Vec<Blocks>, chunks: &Chunks) -> Mover {
         let held_since = (!of_older.is_empty()).then_some(Time(0));
-        Mover { defrag: Defrag::recovered(chunks), of_older, held_since, ..Mover::default() }
+        let (defrag, trims) = (Defrag::recovered(chunks), Trims::recovered(chunks));
+        Mover { defrag, trims, of_older, held_since, ..Mover::default() }
+    }
+
+    /// Trims truncated chunks, if that is due. Their blocks wait for checkpoints like those of moved data.
+    pub fn trim(&mut self, chunks: &mut Chunks, cx: &Context) {
+        self.given_up.extend(self.trims.run_round(chunks, cx));
     }
 
     /// Whether there are blocks to which a checkpoint file still refers, although the log does not say what
@@ -141,7 +149,7 @@ impl Mover {
 
     /// Whether this alone is a reason for a checkpoint.
     pub fn has_work(&self) -> bool {
-        self.has_moves() || self.held_since.is_some()
+        self.has_moves() || self.held_since.is_some() || self.trims.needs_checkpoint()
     }
 
     /// Returns true if freed blocks have waited for a checkpoint for too long. It then starts even while

@@ -59,3 +59,40 @@ fn strips_take_half_the_space_and_a_new_format_only_under_a_policy() {
     wait_for_use(&c, 3 * data.len());
     assert!(c.ok(&["cat", "/archive/f"]) == data);
 }
+
+/// A snapshot keeps what it needs, and a reader that knows the old length gets an error instead of zeros.
+#[test]
+fn a_truncation_frees_the_space_of_replicas_and_of_strips() {
+    let c = TestCluster::start_by(&cairn(), erasure::spec(1));
+    let (client, data) = (&c.client, seeded(32 * MIB, 2));
+    let (paths, left) = (["/replicated", "/archive/coded", "/kept/f"], 2 * MIB + 77);
+    let readers = c.runtime.block_on(async {
+        client.mkdir(b"/archive", false, 0o755).await.unwrap();
+        client.mkdir(b"/kept", false, 0o755).await.unwrap();
+        let mut readers = vec![];
+        for path in paths {
+            client.write(path, &data).await.unwrap();
+        }
+        code(client, paths[1]).await;
+        client.take_snapshot(b"/kept", b"before").await.unwrap();
+        for path in paths {
+            readers.push(client.open(path.as_bytes()).await.unwrap());
+            client.truncate(path.as_bytes(), left as u64).await.unwrap();
+        }
+        readers
+    });
+    within(HANG, || {
+        let stores = c.runtime.block_on(client.stores()).unwrap();
+        let (used, needed) = (stores.iter().map(|s| s.used as usize).sum(), 3 * data.len() + left * 9 / 2);
+        ensure(needed.abs_diff(used) < MIB, || format!("the stores use {used} bytes, not {needed}"))
+    });
+    for (path, reader) in paths.into_iter().zip(readers) {
+        assert!(c.ok(&["cat", path]) == data[..left], "{path}");
+        match c.runtime.block_on(reader.read_at(20 * MIB as u64, 4096)) {
+            Ok(found) => assert!(path == paths[2] && found == data[20 * MIB..][..4096], "{path}"),
+            Err(error) => assert_eq!(error.code(), Some(common::Code::BeyondEnd), "{path}: {error}"),
+        }
+    }
+    assert!(c.ok(&["cat", "/kept/.snapshot/before/f"]) == data);
+    c.ok(&["admin", "audit"]);
+}

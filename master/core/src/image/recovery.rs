@@ -18,6 +18,7 @@ use common::wire::objects::{UPLOAD_KEY_XATTR, UPLOADS};
 use common::wire::path::{entry_path, inode_path};
 use common::wire::strips::{RememberedCluster, ReportedStrip};
 use common::{ChunkHandle, Epoch, Feature, FileId, Mutant, PublicKey, Refusal, Rules, ServerId, StoreId};
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The directory for chunks that no file refers to. They belong to the files that were created last.
@@ -154,7 +155,9 @@ impl Survey {
             return;
         }
         copies.length = copies.length.max(copy.length);
-        if copies.config.as_ref().is_none_or(|known| known.epoch < copy.config.epoch) {
+        // Within an epoch, only some replicas may have heard of a truncation.
+        let age = |config: &ChunkConfig| (config.epoch, config.sealed.map(Reverse));
+        if copies.config.as_ref().is_none_or(|known| age(known) < age(&copy.config)) {
             copies.config = Some(copy.config);
         }
     }
@@ -214,6 +217,8 @@ pub struct Recovered {
     pub uncertain: u64,
     /// Files whose last chunk was sealed since. They may have had more chunks, which are in `FOUND` then.
     pub maybe_longer: Vec<Vec<u8>>,
+    /// Files with a chunk that was truncated since. Its stores may have dropped the removed data.
+    pub truncated: Vec<Vec<u8>>,
 }
 
 impl Metadata {
@@ -283,7 +288,7 @@ impl Metadata {
                 done.left += 1;
             }
         }
-        for files in [&mut done.missing, &mut done.outdated, &mut done.maybe_longer] {
+        for files in [&mut done.missing, &mut done.outdated, &mut done.maybe_longer, &mut done.truncated] {
             // A file can be listed for several chunks.
             files.sort();
             files.dedup();
@@ -353,6 +358,11 @@ impl Metadata {
             // of whose end the stores of these strips have not heard.
             done.uncertain += u64::from(may_hide_writes);
             let (length, was_sealed) = (strips.length, chunk.sealed);
+            // Strips are also shorter than a chunk that ends with a hole, so the lengths stay.
+            let were_longer = self.chunks.coding(handle).map_or(chunk.length, |known| known.length.into());
+            if was_sealed && u64::from(length) < were_longer.min(chunk.length) {
+                done.truncated.extend(self.tree.path_of(chunk.file));
+            }
             strips.adopt(self, handle, chunk);
             if !was_sealed {
                 done.maybe_longer.extend(self.tree.path_of(self.chunks[&handle].file));
@@ -409,7 +419,32 @@ impl Metadata {
             done.maybe_longer.extend(self.tree.path_of(self.chunks[&handle].file));
             self.set_length(handle, length, true);
         }
+        let sealed = config.and_then(|config| config.sealed);
+        if let Some(length) = sealed.filter(|length| *length < self.chunks[&handle].length) {
+            done.truncated.extend(self.tree.path_of(self.chunks[&handle].file));
+            self.repeat_truncation(handle, length);
+        }
         self.sort_copies(handle, copies);
+    }
+
+    /// Shortens a chunk as the lost masters did, since its stores drop the rest. If other chunks follow, a hole keeps them
+    /// at their offsets.
+    fn repeat_truncation(&mut self, handle: ChunkHandle, length: u64) {
+        let file = self.chunks[&handle].file;
+        let parts = self.tree.file(file).map_or(vec![], |body| body.parts().to_vec());
+        let Some(at) = parts.iter().position(|part| part.handle == handle) else { return };
+        self.chunks.change(handle, |chunk| chunk.length = length);
+        if parts[at].length <= length {
+            return;
+        }
+        let mut inode = self.tree.inodes[&file].clone();
+        let body = inode.file_mut();
+        body.keep(at + 1, Some(length));
+        if at + 1 < parts.len() {
+            body.push(ChunkHandle::HOLE, parts[at].length - length);
+            parts[at + 1..].iter().for_each(|part| body.push(part.handle, part.length));
+        }
+        self.tree.put_file(file, inode);
     }
 
     /// All that stores have of a chunk becomes an old copy, unless the chunk continues with it.

@@ -5,6 +5,7 @@
 //! nothing more to do.
 
 use super::StripNews;
+use crate::chunks::table::Coding;
 use crate::planner::forms::{Fill, Lack};
 use crate::planner::{KnownStores, Planner, StoreView, Traffic};
 use crate::strips::policy;
@@ -27,6 +28,8 @@ const JOBS_MIN: usize = 4;
 /// A chunk whose job has failed waits for the time of its policy, but no longer than this. If the cause is likely to last,
 /// it waits twice as long each time.
 const AGAIN_MAX: Span = Span::from_ms(3_600_000);
+/// A coded chunk is coded anew if a truncation has removed at least this part of it (a quarter).
+const TRUNCATED_PARTS: u64 = 4;
 
 /// The limits of conversions. The simulator uses lower ones than the masters.
 #[derive(Clone, Copy, Debug)]
@@ -150,6 +153,8 @@ pub struct Conversions {
     pub limits: ConversionLimits,
     /// The stores that know strips.
     stores: KnownStores,
+    /// As in `StripNews`.
+    untrimmed: BTreeSet<StoreId>,
     traffic: Traffic,
     /// The last chunk that was examined, and when.
     searched: (ChunkHandle, Option<Time>),
@@ -171,7 +176,7 @@ pub struct Conversions {
 impl Conversions {
     /// Begins a round.
     pub fn on_news(&mut self, now: Time, state: &Metadata, news: StripNews) {
-        (self.stores.able, self.considers) = (news.able, CONSIDERED_MAX);
+        (self.stores.able, self.untrimmed, self.considers) = (news.able, news.untrimmed, CONSIDERED_MAX);
         self.traffic.observe(now, state);
         for handle in state.jobs.keys() {
             self.tried.entry(*handle).or_default().at = now;
@@ -282,7 +287,9 @@ impl Conversions {
         let recent = |pause| self.tried.get(&handle).filter(|tried| tried.is_recent(now, pause, changed_ns));
         let (code, after_ms) = match (policy, holders) {
             (ErasurePolicy::On { code, after_ms }, Holders::Replicas { .. }) => (code, after_ms),
-            (ErasurePolicy::Off, Holders::Strips { .. }) => {
+            (_, Holders::Strips { .. })
+                if policy == ErasurePolicy::Off || self.is_truncated(state, handle, chunk) =>
+            {
                 return Some(match recent(self.limits.again_min).and_then(|tried| tried.failure) {
                     _ if holders.live(|id| state.stores.is_up(id)) == 0 => Err(Wait::Repair),
                     Some(why) => Err(Wait::After(Some(why))),
@@ -294,6 +301,9 @@ impl Conversions {
         let pause = Span::from_ms(after_ms.min(AGAIN_MAX.ms_up())).max(self.limits.again_min);
         let is_well =
             holders.stores().iter().all(|id| state.stores.is_up(*id)) && !state.needs_repair(handle);
+        // Replicas that code different lengths of a truncated chunk would seem to differ.
+        let trims = |id: &StoreId| !self.untrimmed.contains(id);
+        let can_code = |id: &StoreId| self.stores.able.contains(id) && trims(id) == trims(&chunk.primary);
         Some(match recent(pause) {
             _ if !policy::saves_space(code, holders.want()) => Err(Wait::FewReplicas(code)),
             _ if holders.want() > code.parity() + 1 => Err(Wait::ManyReplicas(code)),
@@ -303,8 +313,18 @@ impl Conversions {
             }
             Some(tried) => Err(Wait::After(tried.failure)),
             None if self.is_paused || !is_well => Err(Wait::Repair),
-            None if !holders.stores().iter().all(|id| self.stores.able.contains(id)) => Err(Wait::Upgrade),
+            None if !holders.stores().iter().all(can_code) => Err(Wait::Upgrade),
             None => Ok(Some(code)),
+        })
+    }
+
+    /// Whether a coded chunk has lost so much in a truncation that it should be coded anew. Its parity depends on the
+    /// removed bytes, so it first gets replicas, whose stores then drop these.
+    fn is_truncated(&self, state: &Metadata, handle: ChunkHandle, chunk: &Chunk) -> bool {
+        state.chunks.coding(handle).is_some_and(|Coding { length, .. }| {
+            let removed = u64::from(length).saturating_sub(chunk.length);
+            removed >= self.limits.bytes_min.max(u64::from(length) / TRUNCATED_PARTS)
+                && self.untrimmed.is_empty()
         })
     }
 

@@ -146,6 +146,14 @@ impl Leases {
         with_lease(state).filter(knows).map(|(id, _)| id).collect()
     }
 
+    /// The stores with a lease whose build does not trim truncated chunks. Such a build knows no fences either.
+    pub fn keep_truncated_data(&self, state: &Metadata) -> BTreeSet<StoreId> {
+        let is_earlier = |(id, session): &(StoreId, SessionId)| {
+            self.known(*id, *session).is_some_and(|known| known.fences.is_none())
+        };
+        with_lease(state).filter(is_earlier).map(|(id, _)| id).collect()
+    }
+
     /// Whether every store with a lease has heard of a snapshot.
     pub fn all_know_snapshot(&self, state: &Metadata, number: u64) -> bool {
         with_lease(state).all(|(id, session)| self.known(id, session).is_some_and(|k| k.snapshot >= number))

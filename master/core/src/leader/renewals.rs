@@ -31,7 +31,7 @@ pub struct Renewed {
     pub renewal: Renewal,
     /// The truncations of which the store has heard after this answer.
     pub heard: TruncationCursor,
-    /// Truncated chunks of which the store is or was the primary. `None` means that it may be any of them.
+    /// Truncated chunks of which the store has a replica, or was the primary. `None` means that it may be any of them.
     pub truncated: Option<Vec<ChunkHandle>>,
     /// Its parts in the jobs for coded chunks.
     pub jobs: Vec<JobPart>,

@@ -48,6 +48,8 @@ impl FailedJobs {
 pub struct StripNews {
     /// The stores with a lease that know strips.
     pub able: BTreeSet<StoreId>,
+    /// The stores with a lease that also code what a truncation has removed.
+    pub untrimmed: BTreeSet<StoreId>,
     /// The jobs that stores have given up since the last round.
     pub failures: Vec<(ChunkHandle, JobFailure)>,
     /// The chunks whose last job has recently failed for lack of sound strips or of space.
@@ -64,7 +66,8 @@ impl Leadership {
         damaged.retain(|_, until| now < *until);
         let damaged = damaged.keys().copied().collect();
         let (failures, paused) = (std::mem::take(news), paused.keys().copied().collect());
-        StripNews { able: self.leases.know_strips(state), failures, paused, damaged }
+        let (able, untrimmed) = (self.leases.know_strips(state), self.leases.keep_truncated_data(state));
+        StripNews { able, untrimmed, failures, paused, damaged }
     }
 
     /// A store reports how its part in a job has ended.

@@ -11,7 +11,7 @@ use crate::{Answer, Metadata, require};
 use bincode::{Decode, Encode};
 use common::limits::{CHUNK_BYTES_MAX, CLONE_MS, CLONES_MAX};
 use common::wire::client_master::MasterReply;
-use common::{ChunkHandle, Code, Epoch, FileId, Refusal, StoreId};
+use common::{ChunkHandle, Code, Epoch, Feature, FileId, Refusal, StoreId};
 
 /// A clone in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -100,6 +100,9 @@ impl Metadata {
         let has_same_epoch = self.chunks.get(of).is_some_and(|chunk| chunk.epoch == *epoch);
         require(has_same_epoch && *snapshot == self.last_snapshot(), Code::StaleEpoch, of)?;
         require(length != 0 && length <= CHUNK_BYTES_MAX, Code::BadArgument, "a chunk has 1 byte to 64 MiB")?;
+        let is_truncated = self.chunks[of].sealed && self.chunks[of].length < length;
+        let is_refused = is_truncated && self.rules.has(Feature::TruncationEndsClone);
+        require(!is_refused, Code::BeyondEnd, format_args!("{of} was truncated"))?;
         self.takes_clone(*file, *at, length)
     }
 

@@ -1,5 +1,6 @@
 //! Recent truncations. A client that truncates a file informs the primaries of the chunks itself. If it dies
-//! before that, they learn of the truncation when they renew their leases.
+//! before that, they learn of the truncation when they renew their leases. So do the other replicas, which then free the
+//! blocks behind the new end.
 
 use crate::Metadata;
 use common::wire::chunk_master::TruncationCursor;
@@ -51,7 +52,7 @@ impl Metadata {
     }
 
     /// What the leader of a term tells a store at a renewal: up to which truncation the store is informed
-    /// then, and which truncated chunks it is the primary of that it had not heard of. The latter is `None`
+    /// then, and which truncated chunks concern it that it had not heard of. The latter is `None`
     /// if it is unknown, for example because another leader informed the store last, whose numbers differ.
     pub fn truncations_for(
         &self,
@@ -60,11 +61,12 @@ impl Metadata {
         heard: TruncationCursor,
     ) -> (TruncationCursor, Option<Vec<ChunkHandle>>) {
         let since = if heard.term == term { self.recent_truncations.since(heard.number) } else { None };
-        let leads = |truncation: &Truncation| {
-            self.chunk(truncation.handle).map_or(truncation.primary, |chunk| chunk.primary) == store
+        let concerns = |truncation: &Truncation| match self.chunk(truncation.handle) {
+            Some(chunk) => chunk.primary == store || self.chunks.holders(chunk).replicas().contains(&store),
+            None => truncation.primary == store,
         };
-        let led = since.map(|cuts| cuts.filter(leads).map(|cut| cut.handle).collect());
-        (TruncationCursor { term, number: self.recent_truncations.number }, led)
+        let handles = since.map(|cuts| cuts.filter(concerns).map(|cut| cut.handle).collect());
+        (TruncationCursor { term, number: self.recent_truncations.number }, handles)
     }
 }
 

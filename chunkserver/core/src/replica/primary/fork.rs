@@ -144,6 +144,10 @@ impl Primary {
             }
             (Some(_), _) => chunk.park(request, cx),
             (None, Some(length)) => cx.reply(request.reply_to, ClientChunkReply::Forked { length }),
+            // Some replicas may have dropped the end of a truncated chunk.
+            (None, None) if chunk.state.used_length() < chunk.state.length => {
+                cx.refuse(&request, Code::BeyondEnd)
+            }
             (None, None) => {
                 let (why, step) = (ForkReason::Clone(vec![request.reply_to]), ForkStep::Resting(to.clone()));
                 self.pauses.forking = Some(Box::new(Forking { why, since: cx.now, step }));
@@ -208,7 +212,10 @@ impl Primary {
                 }
                 request_forks(chunk, &to, &awaiting, cx);
             }
-            ForkStep::Made(to) => chunk.query_masters(QueryKind::Forked { epoch, to: to.handle, length }, cx),
+            ForkStep::Made(to) => {
+                let length = chunk.state.used_length().into();
+                chunk.query_masters(QueryKind::Forked { epoch, to: to.handle, length }, cx)
+            }
         }
         cx.timer_in(again, Timer::Fork(chunk.handle()));
     }

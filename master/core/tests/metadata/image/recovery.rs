@@ -439,3 +439,33 @@ fn files_that_got_their_name_after_the_backup_are_found() {
         cluster.d.state.chunk(ChunkHandle(1)).is_some() && cluster.d.state.chunk(ChunkHandle(2)).is_none()
     );
 }
+
+/// The stores drop what a truncation has removed, so the old length must not return.
+#[test]
+fn a_truncation_since_the_backup_is_repeated() {
+    let mut d = Driver::new();
+    d.servers(&["r1", "r2", "r3"], |_| 0);
+    let MasterReply::AttrAndChunk { attr, .. } = d.mutate(create("/f", false)) else { panic!("no file") };
+    let (file, mut backups) = (attr.file, vec![]);
+    for index in 0..2 {
+        d.mutate(Mutation::AddChunk { file, index, declare: None, near: String::new() });
+        let ChunkConfig { handle, epoch, .. } = d.state.config(ChunkHandle(u64::from(index) + 1)).unwrap();
+        d.apply(Command::Seal { handle, epoch, length: 9000 });
+        backups.push(d.state.clone());
+    }
+    let config = d.state.config(ChunkHandle(1)).unwrap();
+    for (mut state, lengths) in backups.into_iter().zip([vec![4000], vec![4000, 5000, 9000]]) {
+        let mut survey = Survey::default();
+        state.all_stores().for_each(|(id, store)| survey.store(id, store.register.clone(), None));
+        // Only the second replica has heard of it.
+        for (store, length) in config.members.iter().zip([9000, 4000, 9000]) {
+            let config = ChunkConfig { sealed: Some(length), ..config.clone() };
+            survey.add_copy(*store, ReportedChunk { config, removed: false, length });
+        }
+        assert_eq!(state.recover(survey, &[], 7).unwrap().truncated, [b"/f"]);
+        assert_eq!(state.config(config.handle).unwrap().sealed, Some(4000));
+        let Ok(MasterReply::Layout { chunks, .. }) = state.layout(file, 0, 9) else { panic!("no layout") };
+        assert_eq!(chunks.iter().map(|chunk| chunk.length).collect::<Vec<_>>(), lengths);
+        state.check();
+    }
+}

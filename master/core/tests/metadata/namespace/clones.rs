@@ -3,6 +3,7 @@
 use crate::driver::{Driver, code, create, image};
 use common::limits::CLONE_MS;
 use common::wire::ChunkConfig;
+use common::wire::chunk_master::TruncationCursor;
 use common::wire::client_master::{MasterReply, Mutation, Policy};
 use common::*;
 use master_core::{Command, ExpiredBefore};
@@ -166,4 +167,21 @@ fn a_clone_needs_a_suitable_target() {
     assert!(matches!(end(&mut d, &to), MasterReply::Chunk(c) if c.index == 0));
     assert_eq!(chunks(&d, open).len(), 1);
     d.state.check();
+}
+
+/// Its replicas drop the removed data, each in its own time, so the forks could differ.
+#[test]
+fn a_clone_fails_if_its_source_is_truncated_meanwhile() {
+    let mut d = Driver::new();
+    d.servers(&["r1", "r2", "r3"], |_| 0);
+    let (of, copy) = (source(&mut d), file(&mut d, "/copy", false));
+    let to = begin(&mut d, &of, copy, 0).unwrap();
+    let heard = d.state.truncations_for(of.primary, 1, TruncationCursor::default()).0;
+    let file = d.state.stat(b"/source").unwrap().file;
+    assert_eq!(code(&d.mutate(Mutation::Truncate { file, length: LENGTH - 1 })), None);
+    for store in &of.members {
+        assert_eq!(d.state.truncations_for(*store, 1, heard).1, Some(vec![of.handle]));
+    }
+    assert_eq!(code(&end(&mut d, &to)), Some(Code::BeyondEnd));
+    assert!(is_discarded(&d, &to));
 }

@@ -1,0 +1,157 @@
+//! Frees the blocks behind the end of a truncated chunk.
+//!
+//! The masters shorten a sealed chunk only when no snapshot needs the rest, and never lengthen it again, not even
+//! in a recovery from a backup. So each replica can
+//! drop what lies behind the length in its configuration, without a word to the others. It keeps its own length and its
+//! records, so that takeovers, forks and copies work between trimmed replicas and others. It refuses reads of the dropped
+//! part, which would otherwise pass for a hole (`ChunkState::kept_length`).
+//!
+//! Like a move (`mover.rs`), this changes the index without a record in the log, and the blocks are free after two checkpoints.
+//! After a crash in between, the chunk is trimmed again.
+
+use crate::chunks::Chunks;
+use crate::context::Context;
+use crate::io::QueryKind;
+use crate::store::alloc::Blocks;
+use crate::store::state::ChunkState;
+use common::wire::chunk_master::{CopyList, ListedCopy};
+use common::{ChunkHandle, Mutant, Span, Time};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The data stays for this long, so that reads which have begun before the truncation can end.
+const GRACE: Span = Span::from_ms(10_000);
+/// The first round waits for this much longer.
+const GATHERED: Span = Span::from_ms(5000);
+/// Least time between two rounds. Each one costs two checkpoints of the whole index.
+const ROUND_EVERY: Span = Span::from_ms(30_000);
+/// A chunk is not trimmed for fewer bytes than this.
+const BYTES_MIN: u32 = 64 << 10;
+/// Maximum number of chunks that one round trims.
+const ROUND_CHUNKS_MAX: usize = 16_384;
+/// The masters are asked for the lengths of at most this many chunks at a time, and this often.
+const ASKED_MAX: usize = 64;
+const ASK_EVERY: Span = Span::from_ms(100);
+
+/// The chunks that may have data behind their end.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Trims {
+    /// The masters may know a shorter length of these than their configuration here.
+    outdated: BTreeSet<ChunkHandle>,
+    next_query: Time,
+    /// These have such data, and it can go from this time on.
+    due: BTreeMap<ChunkHandle, Time>,
+    /// No round begins before this time.
+    next_round: Time,
+    /// The checkpoints that it takes until the blocks of the last round are free.
+    checkpoints_left: u8,
+}
+
+/// Whether a replica would drop enough, if its chunk had this length.
+fn is_worth_it(state: &ChunkState, sealed: Option<u64>) -> bool {
+    let is_replica = !state.removed && !state.config.handle.is_strip();
+    let end = sealed.and_then(|sealed| state.extents.end_for(sealed as u32));
+    is_replica && end.is_some_and(|end| state.extents.end() - end >= BYTES_MIN)
+}
+
+/// Whether a write from before the truncation has yet to be committed.
+fn has_write_behind_end(state: &ChunkState) -> bool {
+    let end = state.config.sealed.unwrap_or(u64::MAX);
+    state.tail.iter().any(|record| record.op.offset + u64::from(record.op.len) > end)
+}
+
+impl Trims {
+    /// After the start of a store.
+    pub fn recovered(chunks: &Chunks) -> Trims {
+        let truncated = chunks.iter().filter(|chunk| is_worth_it(&chunk.state, chunk.config().sealed));
+        Trims { due: truncated.map(|chunk| (chunk.handle(), Time(0))).collect(), ..Trims::default() }
+    }
+
+    /// The masters report that a file was truncated within this chunk.
+    pub fn on_truncated(&mut self, handle: ChunkHandle, chunks: &Chunks) {
+        if chunks.get(handle).is_some_and(|chunk| is_worth_it(&chunk.state, Some(1))) {
+            self.outdated.insert(handle);
+        }
+    }
+
+    /// The inventory has got a page. It shows the truncations of which this store has not heard.
+    pub fn on_list(&mut self, list: &CopyList, chunks: &Chunks, now: Time) {
+        for copy in &list.copies {
+            if let ListedCopy::Replica(config) = copy
+                && chunks.get(config.handle).is_some_and(|chunk| is_worth_it(&chunk.state, config.sealed))
+            {
+                self.outdated.insert(config.handle);
+                self.on_config(config.handle, chunks, now);
+            }
+        }
+    }
+
+    /// A replica has got another configuration.
+    pub fn on_config(&mut self, handle: ChunkHandle, chunks: &Chunks, now: Time) {
+        if chunks.get(handle).is_some_and(|chunk| is_worth_it(&chunk.state, chunk.config().sealed)) {
+            if self.due.is_empty() {
+                // The next round also takes the truncations of the next few seconds.
+                self.next_round = self.next_round.max(now + GRACE + GATHERED);
+            }
+            self.due.entry(handle).or_insert(now + GRACE);
+        }
+    }
+
+    /// Ends all waiting.
+    pub fn force(&mut self) {
+        self.due.values_mut().for_each(|due| *due = Time(0));
+        self.next_round = Time(0);
+    }
+
+    /// Asks the masters for the next outdated configurations. An answer that is lost is left to the inventory.
+    pub fn ask_masters(&mut self, chunks: &mut Chunks, cx: &mut Context) {
+        if self.outdated.is_empty() || cx.now < self.next_query || cx.in_session().is_none() {
+            return;
+        }
+        self.next_query = cx.now + ASK_EVERY;
+        // The answer to an open query may be older than the truncation.
+        let is_free = |handle: &ChunkHandle| chunks.get(*handle).is_none_or(|chunk| !chunk.has_open_query());
+        for handle in self.outdated.extract_if(.., is_free).take(ASKED_MAX).collect::<Vec<_>>() {
+            if let Some(mut replica) = chunks.open(handle).filter(|replica| !replica.chunk.state.removed) {
+                replica.chunk.query_masters(QueryKind::Confirm, cx);
+            }
+        }
+    }
+
+    /// Trims the chunks that are due, if it is time for a round, and returns the blocks that they have given up. No
+    /// checkpoint may be in progress.
+    pub(super) fn run_round(&mut self, chunks: &mut Chunks, cx: &Context) -> Vec<Blocks> {
+        if self.due.is_empty() || cx.now < self.next_round || self.checkpoints_left > 0 {
+            return vec![];
+        }
+        self.next_round = cx.now + ROUND_EVERY;
+        // The log would bring the blocks of these chunks back: it has a record with all their extents.
+        let installing: BTreeSet<_> = cx.store.installing().collect();
+        let is_due = |handle: &ChunkHandle, due: &mut Time| {
+            let may_grow = chunks.get(*handle).is_some_and(|chunk| has_write_behind_end(&chunk.state));
+            *due <= cx.now && !installing.contains(handle) && !may_grow
+        };
+        let mut blocks = vec![];
+        for (handle, _) in self.due.extract_if(.., is_due).take(ROUND_CHUNKS_MAX).collect::<Vec<_>>() {
+            let Some(mut chunk) = chunks.open(handle).map(|replica| replica.chunk) else { continue };
+            let sealed = chunk.config().sealed.filter(|sealed| is_worth_it(&chunk.state, Some(*sealed)));
+            if let Some(sealed) = sealed {
+                let length = if Mutant::TrimmedTooFar.on() { sealed.div_ceil(2) } else { sealed };
+                blocks.extend(chunk.state_mut().extents.trim(length as u32));
+            }
+        }
+        self.checkpoints_left = if blocks.is_empty() { 0 } else { 2 };
+        blocks
+    }
+
+    /// Whether blocks wait for a checkpoint.
+    pub(super) fn needs_checkpoint(&self) -> bool {
+        self.checkpoints_left > 0
+    }
+
+    /// A checkpoint is durable. Returns whether that frees the blocks of a round.
+    pub(super) fn checkpoint_counts(&mut self) -> bool {
+        let frees = self.checkpoints_left == 1;
+        self.checkpoints_left = self.checkpoints_left.saturating_sub(1);
+        frees
+    }
+}
