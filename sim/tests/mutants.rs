@@ -65,7 +65,7 @@ fn made_for(mutant: Mutant) -> Option<(&'static str, u64)> {
         Mutant::NeededPartsMoved => Some(("uploads-snapshots", 0)),
         Mutant::RecodedWithWrite => Some(("coded-net", 2)),
         Mutant::RecodedGoesOn => Some(("coded-net", 212)),
-        Mutant::RefusalNotFinal => Some(("coded-net", 92)),
+        Mutant::RefusalNotFinal => Some(("coded-net", 794)),
         Mutant::AnswersDropped => Some(("coded-net", 30)),
         Mutant::CodedMadeEmpty => Some(("coded", 0)),
         Mutant::StripsNotAwaited => Some(("coded-power", 1)),

@@ -94,14 +94,10 @@ impl ChunkIo {
     /// The data of a span. Where the chunk has less than its length in the layout, the rest is zeros.
     async fn read_span(self: &Arc<Self>, layout: &Layout, span: ChunkRange) -> Result<Vec<Bytes>> {
         let config = &layout.chunks()[span.chunk].config;
-        // After a recovery of the masters, a snapshot can refer to more than is left of a chunk.
-        let end = config.sealed.filter(|_| layout.snapshot() > 0).unwrap_or(u64::MAX);
-        let len = span.len.min(end.saturating_sub(span.offset)) as u32;
         let mut parts = match config.handle {
             ChunkHandle::HOLE => vec![],
-            _ if len == 0 => vec![],
             handle => {
-                let read = self.read_chunk(config, layout.snapshot(), span.offset, len);
+                let read = self.read_chunk(config, layout.snapshot(), span.offset, span.len as u32);
                 let what = std::fmt::from_fn(|f| write!(f, "a store to read {handle}"));
                 self.masters.waits().on(what, read).await?
             }
@@ -120,7 +116,7 @@ impl ChunkIo {
         config: &'a ChunkConfig,
         snapshot: u64,
         offset: u64,
-        len: u32,
+        mut len: u32,
     ) -> BoxFuture<'a, Result<Vec<Bytes>>> {
         Box::pin(async move {
             let deadline = self.masters.deadline();
@@ -146,11 +142,23 @@ impl ChunkIo {
                 // The other replicas may need the primary's commit point. The masters replace it only if it is gone.
                 let known = config.sealed.take();
                 self.refresh(&mut config, snapshot, tries % 2 == 1, deadline).await?;
-                if snapshot == 0 && config.sealed.is_some_and(|sealed| sealed < offset + u64::from(len)) {
+                match config
+                    .sealed
+                    .map(|sealed| sealed.saturating_sub(offset))
+                    .filter(|left| *left < len.into())
+                {
+                    None => {}
                     // The stores drop what a truncation has removed, and it must not pass for a hole.
-                    return Err(
-                        Refusal::new(Code::BeyondEnd, "the file was truncated while it was read").into()
-                    );
+                    Some(_) if snapshot == 0 => {
+                        return Err(Refusal::new(
+                            Code::BeyondEnd,
+                            "the file was truncated while it was read",
+                        )
+                        .into());
+                    }
+                    // After a recovery of the masters, a snapshot can refer to more than is left of a chunk.
+                    Some(0) => return Ok(vec![]),
+                    Some(left) => len = left as u32,
                 }
                 config.sealed = known.or(config.sealed);
                 // No replica has answered. The servers may have restarted with other addresses.
