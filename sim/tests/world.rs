@@ -154,6 +154,7 @@ fn runs_with_the_same_seed_are_equal() {
 /// - A store is set back to a strip of an earlier conversion. Only its label keeps it from being read.
 /// - A late refusal of a fork told the reader of a snapshot that the chunk does not exist.
 /// - A checkpoint had the deletion of a chunk whose seal and last write followed it in the log. The store did not open.
+/// - An old copy was brought up to date from a trimmed replica, and served outdated bytes behind the end of the file.
 #[test]
 fn plans_that_failed_once() {
     for text in [
@@ -190,6 +191,7 @@ fn plans_that_failed_once() {
         include_str!("plans/copy-begun-before-a-takeover.json"),
         include_str!("plans/strip-of-an-earlier-conversion.json"),
         include_str!("plans/deleted-before-its-records-were-written.json"),
+        include_str!("plans/old-copy-of-a-trimmed-chunk.json"),
     ] {
         let plan: Plan = serde_json::from_str(text).unwrap();
         plan.check().unwrap();

@@ -132,6 +132,10 @@ impl IncomingCopy {
         if !Mutant::NoAnswersCopied.on() {
             self.state.set_answers(answers);
         }
+        if let Some(sealed) = self.state.config.sealed {
+            // The primary may have dropped what a truncation has removed. An old copy would have outdated data there.
+            self.state.extents.trim(sealed as u32);
+        }
         // The copy serves nothing until an epoch names this store as a replica.
         self.state.removed = true;
         let record = Record::Install { dump: self.state.dump(), runs: self.runs.clone() };
@@ -189,7 +193,12 @@ impl IncomingCopies {
         let (handle, epoch) = (config.handle, config.epoch);
         let id = CopyId { handle, epoch, attempt };
         let is_sound = config.invalid().is_none() && !config.members.contains(&cx.id);
-        if !is_sound || cx.tombstones.of(handle) > epoch || self.get_mut(id).is_some() {
+        if !is_sound || cx.tombstones.of(handle) > epoch {
+            return;
+        }
+        if let Some(incoming) = self.get_mut(id) {
+            // The file may have been truncated since the copy has begun.
+            incoming.state.config.sealed = config.sealed;
             return;
         }
         self.end(handle, chunks, cx);
