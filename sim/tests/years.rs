@@ -12,6 +12,8 @@ fn lives_that_failed_once() {
         (458, "before state machine version 14, a fifth replica leaves its store and returns, for ever"),
         (957, "a crowded chunk stays where it is, because the rack that it should leave is full"),
         (2787, "a nearly full store that returns with old copies gets one replica in eight seconds"),
+        (16476, "a drain moves a strip into a rack that has another, just after a third one has gone down"),
+        (17215, "a store overflows, because a copy that was given up counts as one that needs no space"),
     ] {
         run(seed).unwrap_or_else(|failure| panic!("{fault}: {}", failure.what));
     }

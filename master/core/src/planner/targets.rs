@@ -55,10 +55,14 @@ struct Rank {
 /// The spread of a chunk with a new store.
 #[derive(Clone, Copy)]
 struct Outcome {
-    /// Without dead stores.
-    spread: Spread,
+    spreads: Spreads,
     crowding: [Crowding; 2],
 }
+
+/// The spread of a chunk among the stores that are up, and among those that are not dead. A store that has just gone down
+/// may return or not, so a step must be safe in both cases.
+type Spreads = [Spread; 2];
+const PRESENT: [fn(&Store) -> bool; 2] = [|store| store.is_up, |store| !store.is_dead];
 
 /// A search for the best store.
 struct Search<'a> {
@@ -66,7 +70,7 @@ struct Search<'a> {
     purpose: Purpose,
     salt: u64,
     bytes: u64,
-    before: Spread,
+    before: Spreads,
     old_copies: Vec<StoreId>,
     best: Option<(Rank, StoreId, Option<StoreId>)>,
     /// Whether only the rule for racks has excluded some store.
@@ -96,7 +100,7 @@ impl Case<'_> {
 
 impl<'a> Search<'a> {
     fn new(case: Case<'a>, purpose: Purpose, salt: u64) -> Search<'a> {
-        let before = case.spread(case.members().filter(|id| !case.stores[*id].is_dead));
+        let before = PRESENT.map(|counts| case.spread(case.members().filter(|id| counts(&case.stores[*id]))));
         let (salt, old_copies) = match case.holders {
             Holders::Replicas { .. } => (salt, case.state.removals.old_copies_of(case.handle)),
             Holders::Strips { .. } => (case.chunk.set.into(), vec![]),
@@ -130,7 +134,12 @@ impl<'a> Search<'a> {
                 others.iter().position(|other| stores[*other].rack == store.rack),
             );
             let outcome = *outcomes.entry(shared).or_insert_with(|| self.outcome(&others, id));
-            if !self.is_safe(outcome.spread) {
+            if !self
+                .before
+                .into_iter()
+                .zip(outcome.spreads)
+                .all(|(before, after)| self.is_safe(before, after))
+            {
                 self.lacks_rack = true;
                 continue;
             }
@@ -148,9 +157,12 @@ impl<'a> Search<'a> {
             return Fit::No;
         }
         let is_allowed = match self.purpose {
-            // A store with an old copy mostly needs no more space, so it does not wait for the copies before it.
+            // A store with an old copy mostly needs no more space, so it may count on its reserve. It may need all the
+            // space, though: a copy that was given up is an old copy, too.
             Purpose::Repair => match store.fit(self.bytes, Fill::Ordinary) {
-                Fit::Perhaps if self.old_copies.contains(&id) => return Fit::Yes,
+                Fit::Perhaps if self.old_copies.contains(&id) => {
+                    return store.fit(self.bytes, Fill::Reserve).min(Fit::Perhaps);
+                }
                 fit => return fit,
             },
             Purpose::Drain => true,
@@ -173,12 +185,11 @@ impl<'a> Search<'a> {
         };
         let staying = with(|store| !store.is_dead && !store.is_drained);
         let crowding = [staying.crowding, with(|store| !store.is_lost).crowding];
-        Outcome { spread: with(|store| !store.is_dead), crowding }
+        Outcome { spreads: PRESENT.map(with), crowding }
     }
 
-    /// Whether the purpose allows this spread after the step.
-    fn is_safe(&self, after: Spread) -> bool {
-        let before = self.before;
+    /// Whether the purpose allows a step that changes the spread in this way.
+    fn is_safe(&self, before: Spread, after: Spread) -> bool {
         match self.purpose {
             Purpose::Repair => true,
             Purpose::Drain | Purpose::Label => {
