@@ -7,6 +7,7 @@ pub(crate) mod certificates;
 pub(crate) mod chunks;
 pub(crate) mod diag;
 pub(crate) mod doctor;
+pub(crate) mod events;
 pub(crate) mod explain;
 pub(crate) mod health;
 pub(crate) mod locks;
@@ -29,7 +30,7 @@ use crate::support::failures::with_remedy;
 use crate::support::find_cluster::find;
 use crate::support::paths::{follow, path};
 use client::{Client, Policy, Quota};
-use common::{ChunkHandle, ServerId, StoreId};
+use common::{ChunkHandle, StoreId};
 use repair::Maintenance;
 use std::time::Duration;
 
@@ -46,7 +47,7 @@ pub fn run(command: Admin, cluster: &Option<String>, json: bool) -> anyhow::Resu
         Admin::Slow { request } => runtime()?.block_on(slow::run(find(cluster)?, request.as_deref(), json)),
         command => {
             let mut config = find(cluster)?;
-            if matches!(command, Admin::Servers | Admin::Top { .. }) {
+            if matches!(command, Admin::Servers | Admin::Top { .. } | Admin::Events { .. }) {
                 config.deadline = config.deadline.min(LOOK_WITHIN);
             }
             with_config(config, |client| run_connected(client, command, json)).map_err(with_remedy)
@@ -66,7 +67,8 @@ async fn run_connected(client: Client, command: Admin, json: bool) -> anyhow::Re
         }
         Admin::AcceptSize { undo } => health::accept_size(&client, undo, json).await,
         Admin::Servers => stores::run(&client, json).await,
-        Admin::Top { once } => top::run(&client, once, json).await,
+        Admin::Top { once, clients } => top::run(&client, top::Options { once, clients, json }).await,
+        Admin::Events { since, follow } => events::run(&client, since, follow, json).await,
         Admin::Chunks { path: p } => chunks::list(&client, &follow(&client, &p).await?.0, json).await,
         Admin::Explain { chunk } => explain::run(&client, ChunkHandle(chunk), json).await,
         Admin::Audit { path: p, from, rate, repair, save } => {
@@ -106,19 +108,24 @@ async fn run_connected(client: Client, command: Admin, json: bool) -> anyhow::Re
         Admin::Master { command } => masters::change(&client, command, json).await,
         Admin::Repair { wait, all } => repair::repair(&client, wait, all, json).await,
         Admin::Drain { server, undo, wait } => {
-            repair::drain(&client, server.map(ServerId), undo, wait, json).await
+            repair::drain(&client, stores::server(&client, server).await?, undo, wait, json).await
         }
         Admin::Maintenance { server, minutes, end, force } => {
             let what = match end {
                 true => Maintenance::End,
                 false => Maintenance::Begin { time: Duration::from_secs(minutes * 60), force },
             };
-            repair::maintenance(&client, server.map(ServerId), what, json).await
+            repair::maintenance(&client, stores::server(&client, server).await?, what, json).await
         }
         Admin::Backup { file, replace } => backup::run(&client, &file, replace, json).await,
         Admin::Locks => locks::list(&client, json).await,
         Admin::AcceptLoss { store, yes } => repair::accept_loss(&client, StoreId(store), yes, json).await,
-        Admin::Forget { store } => repair::forget(&client, StoreId(store)).await,
+        Admin::Forget { store } => {
+            for store in stores::named(&client, store).await? {
+                repair::forget(&client, store).await?;
+            }
+            Ok(())
+        }
         Admin::EmptyTrash => Ok(client.empty_trash().await?),
     }
 }

@@ -10,7 +10,7 @@ mod tools;
 
 pub use admin::erasure::Erasure;
 pub use admin::security::{CertsCommand, ClientCommand, DAY_MS, NewClient, SecurityCommand};
-pub use admin::{Admin, MasterCommand};
+pub use admin::{Admin, MasterCommand, ServerName, StoreName};
 pub use files::{Fs, Snapshot};
 pub use mount::Mount;
 pub use servers::{Chunkserver, Master, Up, s3};
@@ -95,7 +95,19 @@ pub enum Command {
     },
     /// Measure the performance of a running cluster
     Bench(Bench),
-    /// Cause a failure in a new cluster under load, and verify all data
+    /// Cause a failure in a new cluster under load, or watch a running one while you do; then verify all data
+    ///
+    /// `watch` causes no failure. It runs a light load in a directory of its own, shows each pause beside the cluster's
+    /// events, and ends after --seconds or with Ctrl-C. Then it verifies all that was acknowledged, and removes its files. It
+    /// can run on several machines at once.
+    ///
+    /// Exits with 1 if a drill fails.
+    ///
+    /// JSON, one object per drill: `drill`, `repeats`, `passed`, `reason`, `gap_ms`, `pauses` (`at_ms`, `ms`, `kinds`),
+    /// `counts`, `healthy_ms`, `all_members_ms`, `notes`, and `lost`, `duplicated` and `corrupt` (0, or null if it failed).
+    #[command(
+        after_help = "Examples:\n  cairn drill list\n  cairn drill leader-kill --report drill.html\n  cairn drill watch --seconds 600 --report cables.html"
+    )]
     Drill(Drill),
     /// Simulate clusters with random failures, and check every guarantee
     Sim(Sim),
@@ -124,9 +136,15 @@ pub fn parse() -> Cairn {
         .unwrap_or_else(|error| with_admin_command(error).exit())
 }
 
-/// Suggests `cairn admin status` to somebody who typed `cairn status`.
+/// Suggests `cairn admin status` to somebody who typed `cairn status`, and a mount to somebody who typed `cairn chown`.
 fn with_admin_command(mut error: clap::Error) -> clap::Error {
     let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidSubcommand) else { return error };
+    if matches!(typed.as_str(), "chown" | "chgrp" | "chmod" | "setfacl") {
+        let tip = format!("mount the cluster with `cairn mount`, and use {typed}(1) there");
+        error.remove(ContextKind::SuggestedSubcommand);
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+        return error;
+    }
     let found =
         Cairn::command().find_subcommand("admin").is_some_and(|admin| admin.find_subcommand(typed).is_some());
     if found {
@@ -145,7 +163,7 @@ fn nonempty_path() -> impl TypedValueParser<Value = OsString> {
 
 /// The number of a store: `s3`, or `3`.
 fn store_id(text: &str) -> Result<u32, String> {
-    let number = text.strip_prefix('s').unwrap_or(text);
+    let number = text.strip_prefix(['s', 'S']).unwrap_or(text);
     number.parse().map_err(|_| "a store is named as `admin servers` shows it: s3".into())
 }
 
@@ -208,6 +226,8 @@ mod tests {
             let error = with_admin_command(Cairn::try_parse_from(["cairn", typed]).err().unwrap());
             assert!(error.to_string().contains(&format!("admin {typed}")), "{error}");
         }
+        let error = with_admin_command(Cairn::try_parse_from(["cairn", "chown"]).err().unwrap()).to_string();
+        assert!(error.contains("chown(1)") && !error.contains("down"), "{error}");
     }
 
     /// The manual pages are made from the help.

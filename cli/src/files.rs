@@ -2,15 +2,15 @@
 
 mod accounts;
 pub(crate) mod owners;
+mod sizes;
 pub(crate) mod snapshot;
+mod trash;
 pub(crate) mod tree;
 pub(crate) mod undelete;
 
 use crate::args::Fs;
 use crate::support::failures::{Failures, code_of};
-use crate::support::output::{
-    attr_json, format_bytes, format_time, mode, not_text, plural, print, print_as, printable, with_seconds,
-};
+use crate::support::output::{attr_json, format_bytes, format_time, local_time, mode, print, printable};
 use crate::support::paths::{
     FollowLinks, Target, existing, follow, in_directory, join, name, parent, path, resolve, telling_of_made,
 };
@@ -24,14 +24,12 @@ use indicatif::ProgressBar;
 use owners::Owners;
 use serde_json::json;
 use std::ffi::{OsStr, OsString};
-use std::io::{BufRead, IsTerminal, Write};
+use std::io::{BufRead, Write};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// How many records `append` reads while an earlier one is being stored.
 const RECORDS_AHEAD: usize = 64;
-/// How many entries of the trash a terminal shows: those that were deleted last.
-const TRASH_LINES: usize = 20;
 
 pub async fn run(client: Client, command: Fs, json: bool) -> anyhow::Result<()> {
     match command {
@@ -67,7 +65,10 @@ pub async fn run(client: Client, command: Fs, json: bool) -> anyhow::Result<()> 
         Fs::Tree { path: p } => {
             tree::tree(&client, &existing(&client, &or_begin(&client, p)).await?, json).await
         }
-        Fs::Du { path: p, .. } => du(&client, &existing(&client, &or_begin(&client, p)).await?, json).await,
+        Fs::Du { paths, depth, .. } if paths.is_empty() => {
+            sizes::run(&client, &[or_begin(&client, None)], depth, json).await
+        }
+        Fs::Du { paths, depth, .. } => sizes::run(&client, &paths, depth, json).await,
         Fs::Df { accounts: true, .. } => accounts::list(&client, json).await,
         Fs::Df { path: p, .. } => df(&client, &follow(&client, &or_begin(&client, p)).await?.0, json).await,
         Fs::Append { lines, path: p, text } => {
@@ -80,7 +81,7 @@ pub async fn run(client: Client, command: Fs, json: bool) -> anyhow::Result<()> 
             regular(&full, &attr)?;
             Ok(client.truncate(&full, length).await.map(drop)?)
         }
-        Fs::Undelete { path: Some(from), to } => {
+        Fs::Undelete { path: Some(from), to, list: false } => {
             let from = resolve(&client, &from).await?;
             let to = match to {
                 Some(to) => {
@@ -90,7 +91,7 @@ pub async fn run(client: Client, command: Fs, json: bool) -> anyhow::Result<()> 
             };
             telling_of_made(&client, &to, undelete::run(&client, &from, &to, json)).await
         }
-        Fs::Undelete { path: None, .. } => trash(&client, json).await,
+        Fs::Undelete { path: below, list, .. } => trash::list(&client, below.as_deref(), list, json).await,
     }
 }
 
@@ -168,7 +169,7 @@ fn line(full: &[u8], entry: &Entry, form: &mut Form) {
     let owner = owners.as_mut().map_or("", |owners| owners.columns(attr));
     let target =
         if attr.target.is_empty() { String::new() } else { format!(" -> {}", printable(&attr.target)) };
-    let (time, name) = (format_time(attr.mtime_ns), printable(&entry.name));
+    let (time, name) = (local_time(attr.mtime_ns), printable(&entry.name));
     println!("{}{owner} {size:>12} {time} {name}{slash}{target}", mode(attr));
 }
 
@@ -279,15 +280,6 @@ async fn rm(client: &Client, recursive: bool, force: bool, typed: &OsStr) -> any
     Ok(client.unlink(&full, recursive).await?)
 }
 
-async fn du(client: &Client, root: &[u8], json: bool) -> anyhow::Result<()> {
-    let usage = client.usage(root).await?;
-    let (path, entries) = (printable(root), plural(usage.entries, "entry", "entries"));
-    let quota = json!({"bytes": usage.quota.bytes, "entries": usage.quota.entries});
-    let all = json!({"path": path, "bytes": usage.bytes, "entries": usage.entries, "quota": quota});
-    print_as(json, &all, format!("{} in {entries}  {path}", format_bytes(usage.bytes)));
-    Ok(())
-}
-
 async fn df(client: &Client, dir: &[u8], json: bool) -> anyhow::Result<()> {
     let space = client.space(dir).await?;
     let space =
@@ -357,23 +349,4 @@ async fn touch(client: &Client, typed: &OsStr) -> anyhow::Result<()> {
         }
         done => Ok(done?),
     }
-}
-
-async fn trash(client: &Client, json: bool) -> anyhow::Result<()> {
-    let all = client.trash().await?;
-    // Programs get the whole list.
-    let is_read_by_user = !json && std::io::stdout().is_terminal();
-    let older = if is_read_by_user { all.len().saturating_sub(TRASH_LINES) } else { 0 };
-    for t in &all[older..] {
-        if json {
-            print(&with_seconds(json!({"path": String::from_utf8_lossy(&t.path),
-                "path_bytes": not_text(&t.path), "id": t.file.0, "deleted_ns": t.deleted_ns})));
-        } else {
-            println!("{}  {}", format_time(t.deleted_ns), printable(&t.path));
-        }
-    }
-    if older > 0 {
-        println!("and {older} deleted before; `cairn undelete | less` shows all");
-    }
-    Ok(())
 }

@@ -11,7 +11,7 @@ mod tools;
 mod transfer;
 
 use anyhow::Context;
-use args::{Cairn, Command};
+use args::{Cairn, Command, Fs};
 use clap::CommandFactory;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::process::ExitCode;
@@ -65,8 +65,11 @@ fn begin(command: &Command) -> anyhow::Result<Option<Log>> {
     if matches!(command, Command::Up(_) | Command::Master(_) | Command::Chunkserver(_)) {
         return Ok(None);
     }
-    // A mount and a gateway go on when nobody reads their log any more.
-    if !matches!(command, Command::Mount(args::Mount { detach: false, .. }) | Command::S3(_)) {
+    // A mount and a gateway go on when nobody reads their log any more, and a drill cleans up and writes its report.
+    if !matches!(
+        command,
+        Command::Mount(args::Mount { detach: false, .. }) | Command::S3(_) | Command::Drill(_)
+    ) {
         chunkserver::parent::end_on_broken_pipe();
     }
     let level = match command {
@@ -98,9 +101,27 @@ fn survive_hangups(command: &Command) {
     }
 }
 
+/// What administrators see of a command in the list of clients. Arguments are left out, since they name files.
+fn program_name(command: &Command) -> &'static str {
+    match command {
+        Command::Up(_) => "cairn up",
+        Command::Mount(_) => "cairn mount",
+        Command::S3(_) => "cairn s3",
+        Command::Admin { .. } => "cairn admin",
+        Command::Bench(_) => "cairn bench",
+        Command::Drill(_) => "cairn drill",
+        Command::Fs(Fs::Put { .. }) => "cairn put",
+        Command::Fs(Fs::Get { .. }) => "cairn get",
+        Command::Fs(Fs::Cp { .. }) => "cairn cp",
+        Command::Fs(Fs::Append { .. }) => "cairn append",
+        _ => "cairn",
+    }
+}
+
 fn run(mut args: Cairn) -> anyhow::Result<()> {
     through_mount::translate(&mut args)?;
     let Cairn { command, cluster, json } = args;
+    client::set_program_name(program_name(&command));
     match command {
         Command::Up(up) => servers::up::up(up, cluster.as_deref()),
         Command::Down { dir } => servers::up::down(&servers::up::local_dir(dir, cluster)),

@@ -1,6 +1,7 @@
 //! Requests of administrators: masters, stores, replicas, quotas, snapshots, members, keys and backups. This
 //! folder has no state, and may import all others.
 
+pub(crate) mod activity;
 pub(crate) mod backup;
 pub(crate) mod certificates;
 pub(crate) mod directories;

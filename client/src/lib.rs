@@ -45,6 +45,7 @@ pub use file::reader::FileReader;
 pub use file::tokio_file::File;
 pub use file::whole_files::Copied;
 pub use file::writer::{FileWriter, HOLE_BYTES_MIN};
+pub use masters::activity::set_program_name;
 pub use masters::credentials::{CredentialFile as ClientFile, credentials_dir, read_client_file};
 pub use masters::name_cache::DropInKernel;
 pub use metadata::posix::Changes;

@@ -1,6 +1,7 @@
 //! Requests to the masters; changes are carried out exactly once. `Masters` owns the connection, and what goes
 //! with each request: the certificate, capabilities and the cache of names. It knows neither stores nor `Client`.
 
+pub(crate) mod activity;
 pub(crate) mod capabilities;
 pub(crate) mod certificate;
 pub(crate) mod credentials;
@@ -71,6 +72,7 @@ pub(crate) struct Masters {
     names: OnceLock<Arc<NameCache>>,
     waits: Waits,
     counts: RequestCounts,
+    reported: activity::Reported,
     /// Whether the log says that requests wait.
     is_slow: AtomicBool,
     /// Whether a change was sent more than once.
@@ -118,6 +120,7 @@ impl Masters {
             names: OnceLock::new(),
             waits,
             counts: RequestCounts::default(),
+            reported: Default::default(),
             is_slow: AtomicBool::default(),
             has_repeated: AtomicBool::default(),
         }
@@ -422,6 +425,7 @@ impl Masters {
     /// Ends this client. After that, the masters would carry out a late copy of one of its first requests, so
     /// they forget a client that has sent any more than once only after an hour.
     pub async fn end(self: &Arc<Self>) {
+        self.report_last().await;
         if !self.have_late_copies() {
             // Errors do not matter, since the masters forget idle clients by themselves.
             let _ = self.mutate(Mutation::EndClient).await;

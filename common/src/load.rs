@@ -1,7 +1,7 @@
 //! Rates and durations from the counters that stores report. `cairn admin top` and the dashboard show them.
 
 use crate::metrics::{BUCKETS, TIME_BOUNDS_US};
-use crate::wire::figures::{StoreFigures, StoreHistory};
+use crate::wire::figures::{Minute, StoreFigures, StoreHistory};
 
 /// The load of one or more stores within a period.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -50,6 +50,27 @@ impl Load {
     pub fn latest(history: &StoreHistory) -> Option<(u64, Load)> {
         let [(age, later), (earlier_age, earlier), ..] = &history.samples[..] else { return None };
         Some((*age, Load::between(earlier, later, earlier_age.saturating_sub(*age))?))
+    }
+
+    /// The load of some stores together, each with the mean of all its reports. `None` if none has reported twice.
+    pub fn of_all(histories: &[StoreHistory]) -> Option<Load> {
+        let of_store = |history: &StoreHistory| {
+            let pairs = history.samples.windows(2);
+            let loads = pairs.filter_map(|pair| {
+                Load::between(&pair[1].1, &pair[0].1, pair[1].0.saturating_sub(pair[0].0))
+            });
+            let loads: Vec<Load> = loads.collect();
+            loads.iter().copied().reduce(|sum, load| sum.plus(&load)).map(|sum| sum.mean(loads.len() as u32))
+        };
+        histories.iter().filter_map(of_store).reduce(|sum, load| sum.plus(&load))
+    }
+
+    /// What is done in a minute with this load.
+    pub fn in_a_minute(&self) -> Minute {
+        let [reads, writes, read_bytes, written_bytes] =
+            [self.reads, self.writes, self.read_bytes, self.written_bytes]
+                .map(|rate| (rate * 60.0).round() as u64);
+        Minute { reads, writes, read_bytes, written_bytes, p99_us: self.p99_us() }
     }
 
     /// Operations per second.
@@ -146,5 +167,9 @@ mod tests {
         let sum = one.plus(&one);
         assert_eq!((sum.reads, sum.durations[2]), (10.0, 10));
         assert_eq!((sum.mean(2).reads, sum.mean(2).durations[2]), (5.0, 10));
+        let samples = vec![(0, figures(300, &[])), (5000, figures(200, &[])), (10_000, figures(0, &[]))];
+        let stores = [1, 2].map(|id| StoreHistory { store: StoreId(id), samples: samples.clone() });
+        assert_eq!(Load::of_all(&stores).unwrap().in_a_minute().reads, 2 * 30 * 60);
+        assert_eq!(Load::of_all(&[]), None);
     }
 }

@@ -169,4 +169,6 @@ features! {
     DrainsFillIn = 14,
     /// A clone fails if its source was truncated meanwhile, since the stores may have dropped the removed data.
     TruncationEndsClone = 14,
+    /// The masters keep events, and the load of the last day.
+    Events = 14,
 }

@@ -1,4 +1,4 @@
-//! Sizes and ages as people read them, in the output of commands and on the dashboard.
+//! Sizes, ages and names as people read them, in the output of commands and on the dashboard.
 
 /// A number of bytes with a unit.
 pub fn format_bytes(bytes: u64) -> String {
@@ -20,6 +20,13 @@ pub fn format_age(ms: u64) -> String {
         seconds @ 7200..172_800 => format!("{} h", seconds / 3600),
         seconds => format!("{} days", seconds / 86_400),
     }
+}
+
+/// A name for display: control characters and bytes that are not UTF-8 are escaped.
+pub fn printable(name: &[u8]) -> String {
+    let text = String::from_utf8_lossy(name);
+    let clean = !text.contains(char::REPLACEMENT_CHARACTER) && !text.chars().any(char::is_control);
+    if clean { text.into_owned() } else { format!("{}", name.escape_ascii()) }
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 //! to make. It never waits for the master's own thread, which keeps leases alive, or makes that wait.
 
 pub(crate) mod dashboard;
+pub mod html;
 
 use crate::server::Master;
 use common::StoreId;
@@ -84,7 +85,7 @@ fn export(master: &Master, page: &mut Page) {
     }
     let written = master.images.written().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
     page.add(&MASTER_SNAPSHOT, &[], written.map_or(0, |at| at.as_secs()));
-    page.add(&PLAIN_CONNECTIONS, &[], master.callers.count());
+    page.add(&PLAIN_CONNECTIONS, &[], master.callers.plain_count());
     let disk = master.log.disk_watchdog();
     page.add_histogram(&MASTER_COMMIT, &[], &master.leader.commit_times.get());
     page.add_histogram(&MASTER_DISK, &[], &disk.times.get());

@@ -16,6 +16,7 @@ pub use certificates::founding;
 use config::Config;
 pub use directory::recover::{AcceptedLoss, Awaited, Source, recover};
 pub use directory::{ADMINISTRATOR, backup, credential, init, prepare};
+pub use http::html;
 use leader::delegation_waits::DelegationRecaller;
 use master_core::RULES;
 pub use master_core::recovery::{FOUND, FoundUpload, Recovered};
@@ -67,7 +68,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     let monitored = Arc::new(OnceLock::new());
     if let Some(addr) = &config.http {
         let addr = common_net::http::parse_address(addr).map_err(anyhow::Error::msg)?;
-        let dashboard = http::dashboard::Dashboard::new(addr.ip(), config.http_token_file.clone());
+        let dashboard = http::dashboard::Dashboard::new(addr, config.http_token_file.clone());
         common_net::http::start(addr, http::routes(monitored.clone(), dashboard))?;
     }
     let (credentials, founding) =
@@ -138,6 +139,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         histories: Default::default(),
         counters: Default::default(),
         last_health: Default::default(),
+        event_log: Default::default(),
     });
     let closing = Arc::new(certificates::enable::Closing::new(config.dir.clone()));
     let delegations = Arc::new(DelegationRecaller::new(leader.clone()));
@@ -163,7 +165,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     }
     tokio::spawn(tasks::run(master.clone()));
     tokio::spawn(tasks::reclaim::run(master.clone()));
-    tokio::spawn(tasks::keep_report(master.clone()));
+    tokio::spawn(tasks::watch::run(master.clone()));
     tokio::spawn(delegations.watch());
     // The master with the lowest id founds a new cluster. The others wait until they hear from it.
     let founds = config.initial.iter().map(|m| m.id).min() == Some(config.id);

@@ -3,7 +3,6 @@
 
 mod access;
 mod admin;
-mod audit;
 mod backup;
 mod caches;
 mod capabilities;
@@ -12,6 +11,7 @@ mod client;
 mod client_ids;
 mod delegations;
 mod denied;
+mod events;
 mod locks;
 mod members;
 mod s3_keys;
@@ -25,13 +25,13 @@ use crate::raft::network::{self, Inbound};
 use crate::raft::state_machine::LastEntry;
 use crate::server::Master;
 use crate::server::callers::Listed;
-use crate::server::last_use::LastUse;
 use backup::Backups;
 use client_ids::ClientIds;
+use common::wire::Caller;
 use common::wire::chunk_master::{StoreReply, StoreRequest};
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common::wire::frame::Kind;
-use common::{Code, PeerIdentity, PublicKey};
+use common::{Code, PeerIdentity};
 use common_net::{Frame, Handler, Peer, Reply, ReplyFuture};
 use slow::{SlowRequests, Steps};
 use std::sync::Arc;
@@ -57,6 +57,8 @@ pub struct Rpc {
     last_entry: LastEntry,
     /// Delegations of directories that other clients need.
     delegations: Arc<DelegationRecaller>,
+    /// The callers whose refusals were events a moment ago.
+    refusals: events::RecentRefusals,
     /// The next number for `Attr::shift_if_overwritten`. It begins anywhere, so that masters do not repeat each other.
     shifts: AtomicU32,
 }
@@ -70,7 +72,7 @@ impl Rpc {
         delegations: Arc<DelegationRecaller>,
     ) -> Rpc {
         let leader = master.leader.clone();
-        let (slow, acceptance, client_ids, backups) = Default::default();
+        let (slow, acceptance, client_ids, backups, refusals) = Default::default();
         let shifts = AtomicU32::new(rand::random());
         Rpc {
             master,
@@ -82,6 +84,7 @@ impl Rpc {
             backups,
             last_entry,
             delegations,
+            refusals,
             shifts,
         }
     }
@@ -92,46 +95,32 @@ pub struct RequestHandler(pub Arc<Rpc>);
 
 /// What is stored for each connection.
 pub struct Connection {
-    caller: PeerIdentity,
-    /// The authority that has signed the caller's certificate.
-    authority: Option<PublicKey>,
     inbound: Inbound,
-    listed: Option<Listed>,
-    last_use: Option<Arc<LastUse>>,
+    listed: Listed,
 }
 
 impl Handler for RequestHandler {
     type State = Connection;
 
     fn connected(&self, identity: &PeerIdentity) -> Connection {
-        Connection {
-            caller: *identity,
-            authority: None,
-            inbound: Inbound::new(self.0.master.images.clone()),
-            listed: None,
-            last_use: None,
-        }
+        self.connected_as(&Peer { identity: *identity, authority: None, caller: Caller::Client, addr: None })
     }
 
     fn connected_as(&self, peer: &Peer) -> Connection {
-        let is_removed = self.0.leader.state().is_removed(&peer.identity);
+        let listed = self.0.master.callers.add(peer);
         // A forged certificate must not hide the member's own.
-        let last_use = if is_removed { None } else { self.0.master.last_uses.add(peer) };
-        let (listed, authority) = (self.0.master.callers.add(peer), peer.authority);
-        Connection { listed, authority, last_use, ..self.connected(&peer.identity) }
+        if !self.0.leader.state().is_removed(&peer.identity) {
+            self.0.master.last_uses.add(&listed.connected);
+        }
+        Connection { inbound: Inbound::new(self.0.master.images.clone()), listed }
     }
 
     fn handle(&self, state: &mut Connection, frame: Frame) -> ReplyFuture {
-        let rpc = self.0.clone();
-        let (received, caller) = (Instant::now(), state.caller);
-        if let Some(listed) = &state.listed {
-            listed.on_request(received);
-        }
-        if let Some(last_use) = &state.last_use {
-            last_use.on_request(received);
-        }
+        let (rpc, connected) = (self.0.clone(), state.listed.connected.clone());
+        let (received, caller) = (Instant::now(), connected.peer.identity);
+        connected.on_request(received);
         match frame.header.kind {
-            Kind::Raft if !rpc.may_replicate(&caller, state.authority) => refused(Code::NoRight),
+            Kind::Raft if !rpc.may_replicate(&caller, connected.peer.authority) => refused(Code::NoRight),
             Kind::Raft => {
                 rpc.master.contacts.on_call(network::is_append(&frame));
                 network::handle(&rpc.leader.raft, rpc.master.contacts.votes(), &mut state.inbound, frame)
@@ -141,7 +130,7 @@ impl Handler for RequestHandler {
                 Ok(request) => Box::pin(async move {
                     rpc.master.counters.on_client(&request);
                     let mut steps = Steps::new(received);
-                    let reply = rpc.client_of(caller, request, &mut steps).await;
+                    let reply = rpc.client_of(&connected, request, &mut steps).await;
                     rpc.slow.answered(steps, &frame.body, &rpc.leader.state);
                     if let MasterReply::Refused { code, .. } = &reply {
                         rpc.master.counters.on_refusal(*code);

@@ -3,6 +3,7 @@
 
 pub(crate) mod callers;
 pub(crate) mod contacts;
+pub(crate) mod events;
 pub(crate) mod last_use;
 pub(crate) mod load_history;
 pub(crate) mod metrics;
@@ -31,6 +32,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+
+/// Space in a full Raft log that is neither for clients nor for events, in bytes.
+pub const LOG_KEPT_BYTES: u64 = 2 * 1024 * 1024;
 
 /// A running master.
 pub struct Master {
@@ -64,7 +68,7 @@ pub struct Master {
     pub cluster: ClusterId,
     /// The certificate of this master. Without one, the cluster is open.
     pub credentials: Credentials,
-    /// The callers that are connected without a certificate.
+    /// The callers that are connected.
     pub callers: Arc<Callers>,
     /// The last connection of each member.
     pub last_uses: LastUses,
@@ -76,6 +80,8 @@ pub struct Master {
     pub counters: Counters,
     /// The last report on the cluster's health, if this master leads.
     pub last_health: Mutex<Option<HealthReport>>,
+    /// Writes events to the log of this process.
+    pub event_log: events::EventLog,
 }
 
 impl Master {

@@ -9,10 +9,12 @@ pub(crate) mod membership;
 pub(crate) mod reclaim;
 pub(crate) mod repair;
 pub(crate) mod version_upgrade;
+pub(crate) mod watch;
 
 use crate::leader::Leader;
 use crate::server::{DiskUsage, Master};
 use common::limits::{CHUNK_BYTES_MAX, CLIENT_ANSWERS_MS, ORPHAN_UNEXTENDED_FULL_MS, has_space};
+use common::wire::health::events::{EventKind, Note};
 use common::{Principal, SessionId, StoreId};
 use master_core::leader::{Conversions, HolderEnd, Repairs};
 use master_core::{AccessCommand, Command, ExpiredBefore, claimed_before, open_before};
@@ -36,8 +38,6 @@ const SPACE_NEEDED_FOR: Duration = Duration::from_secs(1);
 const UPLOAD_MS: u64 = 3600 * 1000;
 /// Most clients that are removed at a time because their time is over.
 const EXPIRED_CLIENTS_MAX: usize = 64;
-/// How often the leader reports problems for its metrics.
-const REPORT_EVERY: Duration = Duration::from_secs(5);
 
 /// Runs forever, and acts while this master is the leader.
 pub async fn run(master: Arc<Master>) {
@@ -85,7 +85,7 @@ pub async fn run(master: Arc<Master>) {
             expired = Instant::now();
             leader.observations.update(leader);
             expire(leader).await;
-            end_certificates(leader, term).await;
+            end_certificates(&master, term).await;
             add_secrets(leader, term).await;
             leader.end_suspicions().await;
         }
@@ -107,14 +107,17 @@ async fn end_lapsed(leader: &Leader, term: u64, logged: &mut BTreeSet<(StoreId, 
 }
 
 /// Removes clients whose time is over. Then the stores hear of it, too.
-async fn end_certificates(leader: &Leader, term: u64) {
+async fn end_certificates(master: &Arc<Master>, term: u64) {
+    let leader = &master.leader;
     let now = leader.stamp_ns();
     let expired = leader.state().access().expired(now, EXPIRED_CLIENTS_MAX);
     for id in expired {
+        let name = leader.state().access().name_of(Principal::Client(id));
         let command = Command::Access(AccessCommand::Remove { who: Principal::Client(id) });
         // Without a majority nothing is decided, and the next round tries again.
         if leader.propose(command, Some(term)).await.is_ok() {
-            tracing::info!(client = %id, "the time of this client is over");
+            let text = format!("the time of the client {name} is over");
+            master.record_soon(Note::new(EventKind::Access, "MEMBER_REMOVED", &name, &text));
         }
     }
 }
@@ -215,19 +218,6 @@ async fn expire(leader: &Leader) {
         if leader.propose(Command::Expire { before, budget: EXPIRE_BUDGET }, None).await.is_err() {
             return;
         }
-    }
-}
-
-/// Keeps the last report on the cluster's health, for metrics. Runs forever.
-pub async fn keep_report(master: Arc<Master>) {
-    loop {
-        tokio::time::sleep(REPORT_EVERY).await;
-        // Another master leads, or no majority follows this one. Then nothing is known.
-        let report = match master.leader.leading_term() {
-            Some(_) => master.health_report().await.ok(),
-            None => None,
-        };
-        *master.last_health.lock().expect("never poisoned") = report;
     }
 }
 

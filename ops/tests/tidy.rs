@@ -18,8 +18,8 @@ const EDGES: &[(&str, &[&str])] = &[
     ("client/core", &["common"]),
     ("client", &["common", "common-net", "client-core"]),
     ("sim", &["common", "master-core", "chunkserver-core", "client-core"]),
-    // `bench` measures the memory of the masters' state.
-    ("bench", &["common", "client", "master-core", "ops"]),
+    // `bench` measures the memory of the masters' state, and its report has the looks of their dashboard.
+    ("bench", &["common", "client", "master", "master-core", "ops"]),
     // `ops` checks the configurations of servers, and reports the exit of chunkservers as their parents
     // would.
     ("ops", &["common", "client", "chunkserver", "master"]),
@@ -99,7 +99,7 @@ const LAYERS: &[Layers] = &[
     },
     Layers {
         krate: "master/core",
-        order: "leader planner image answers objects sharing namespace legacy tiers snapshots replicas strips chunks access stores requests tree",
+        order: "leader planner image events answers objects sharing namespace legacy tiers snapshots replicas strips chunks access stores requests tree",
         // A description of a request names the code that finds what mounts must drop for it (`Places`), so
         // that all that is known of a request stands in one place.
         exceptions: &[("requests", "sharing")],

@@ -26,7 +26,8 @@ const HELLO_LIMIT: Duration = Duration::from_secs(5);
 /// How long to wait for a table of stores that contains a store which has greeted.
 const TABLE_LIMIT: Duration = Duration::from_secs(1);
 /// Refusal for a caller without TLS.
-const NEEDS_CREDENTIAL: &str = "this cluster needs a credential file: cairn admin client add";
+const NEEDS_CREDENTIAL: &str =
+    "this cluster needs a credential file; an administrator makes one with `cairn admin client add`";
 
 /// Accepts connections. Those from this host come over a unix socket.
 pub async fn accept(shard: Rc<Shard>, listener: std::net::TcpListener) {

@@ -1,6 +1,6 @@
 //! `cairn admin client` and `cairn admin certs`: the members of a cluster with certificates.
 
-use crate::admin::s3_keys;
+use crate::admin::{s3_keys, top};
 use crate::args::{CertsCommand, ClientCommand, DAY_MS, NewClient};
 use crate::support::failures::code_of;
 use crate::support::output::{eprint_line, print, print_as, printable};
@@ -8,10 +8,12 @@ use crate::support::paths::follow;
 use anyhow::{Context, anyhow, bail, ensure};
 use client::{Client, ClientFile, FileKind, Security};
 use common::wire::access::{MemberItem, Rights, Role};
+use common::wire::figures::clients::ClientLoad;
 use common::wire::path::inode_path;
 use common::{Code, FileId, Principal};
 use ops::files::NewPrivateFile;
 use serde_json::json;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::path::PathBuf;
 
@@ -23,7 +25,9 @@ pub async fn clients(client: &Client, command: ClientCommand, json: bool) -> any
             let members = client.members().await?;
             let clients = members.iter().filter(|member| matches!(member.who, Principal::Client(_)));
             show(client, clients, json).await?;
-            client.list_s3_keys(None).await?.iter().for_each(|key| s3_keys::show(key, json));
+            let keys = client.list_s3_keys(None).await?;
+            let roots = Roots::find(client, keys.iter().map(|key| key.root)).await?;
+            keys.iter().for_each(|key| s3_keys::show(key, &roots, json));
             Ok(())
         }
         ClientCommand::Remove { name, yes } => {
@@ -197,18 +201,43 @@ pub fn ends_in(ms: Option<u64>) -> String {
     ms.map_or(String::new(), |ms| format!(", ends in {:.1} days", ms as f64 / DAY_MS as f64))
 }
 
+/// The paths of the directories to which members are limited.
+pub struct Roots(BTreeMap<FileId, Vec<u8>>);
+
+impl Roots {
+    async fn find(client: &Client, roots: impl Iterator<Item = FileId>) -> client::Result<Roots> {
+        let roots: Vec<FileId> = BTreeSet::from_iter(roots).into_iter().collect();
+        Ok(Roots(client.paths_of_directories(&roots).await?))
+    }
+
+    /// `None` if it is deleted, or if the masters are of an earlier build.
+    pub fn path(&self, root: FileId) -> Option<String> {
+        self.0.get(&root).map(|path| printable(path))
+    }
+
+    /// Its path, or else its id.
+    pub fn name(&self, root: FileId) -> String {
+        self.path(root).unwrap_or_else(|| root.to_string())
+    }
+}
+
 async fn show<'a>(
     client: &Client,
-    members: impl Iterator<Item = &'a MemberItem>,
+    members: impl Iterator<Item = &'a MemberItem> + Clone,
     json: bool,
 ) -> anyhow::Result<()> {
     let (gateways, keepers) = (client.gateways().await?, client.history_keepers().await?);
+    let roots = Roots::find(client, members.clone().filter_map(|member| Some(member.rights?.root))).await?;
+    let loads = client.client_loads().await?.unwrap_or_default();
     for MemberItem { who, key, name, rights, ms, last_use, is_outdated } in members {
         let root = rights.map(|rights| rights.root).filter(|root| *root != FileId::ROOT);
         let is_gateway = matches!(who, Principal::Client(id) if gateways.contains(id));
         let keeps_history = matches!(who, Principal::Client(id) if keepers.contains(id));
+        let connected = loads.iter().filter(|load| load.who == Some(*who) && load.connections > 0);
         if json {
             print(&json!({
+                "root_path": root.and_then(|root| roots.path(root)),
+                "connected": Vec::from_iter(connected.map(top::clients::as_json)),
                 "member": who.to_string(), "name": name, "key": key.to_string(),
                 "write": rights.map(|rights| rights.write), "admin": rights.map(|rights| rights.admin),
                 "root": root.map(|root| root.to_string()),
@@ -230,10 +259,23 @@ async fn show<'a>(
             None => "not used since this master leads".into(),
         };
         let end = ends_in(*ms);
-        let within = root.map_or(String::new(), |root| format!(", only in {root}"));
+        let within = root.map_or(String::new(), |root| format!(", only in {}", roots.name(root)));
         let keeps = if keeps_history { ", keeps history" } else { "" };
         let old = if *is_outdated { ", has an old certificate" } else { "" };
-        println!("{:<9} {name:<20} {may:<15} {used}{within}{keeps}{end}{old}", who.to_string());
+        let connected = connections(&Vec::from_iter(connected));
+        println!("{:<9} {name:<20} {may:<15} {used}{within}{keeps}{end}{old}{connected}", who.to_string());
     }
     Ok(())
+}
+
+/// The connected processes of a client, for the end of its line.
+fn connections(loads: &[&ClientLoad]) -> String {
+    const NAMED_MAX: usize = 3;
+    let named = loads.iter().take(NAMED_MAX).map(|load| match load.process {
+        Some(_) => format!("; connected from {}: {}, version {}", load.place(), load.program(), load.build()),
+        None => format!("; connected from {}", load.place()),
+    });
+    named
+        .chain((loads.len() > NAMED_MAX).then(|| format!("; and {} more", loads.len() - NAMED_MAX)))
+        .collect()
 }

@@ -96,8 +96,8 @@ pub async fn show_or_set(client: &Client, dir: &[u8], change: Change, json: bool
     }
     if spare_servers == 0 {
         notice(format_args!(
-            "there is no spare server for {code}: while one is down, its strips cannot be rebuilt, and no chunk \
-             is coded. Add a server, or choose a shorter code"
+            "the policy is in effect. There is no spare server for {code}, so while a server is down, its strips wait for it, \
+             and further chunks wait to be coded. Another server or a shorter code avoids that"
         ));
     }
     Ok(())

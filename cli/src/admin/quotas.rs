@@ -1,6 +1,6 @@
 //! `cairn admin quota`: shows or sets the quota of a directory, or lists all quotas.
 
-use crate::support::output::{format_bytes, plural, print, printable};
+use crate::support::output::{format_bytes, notice, plural, print, printable};
 use client::{Client, Quota, QuotaItem, Usage};
 use serde_json::{Value, json};
 
@@ -19,6 +19,9 @@ pub async fn show_or_set(
         usage = client.set_quota(dir, quota).await?;
         if !json {
             println!("changed the quota of {}", printable(dir));
+        }
+        if new.bytes == Some(0) || new.entries == Some(0) {
+            notice(format_args!("a limit of 0 lets nothing more be stored there; --remove means no limit"));
         }
     }
     if json {

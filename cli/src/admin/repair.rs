@@ -468,7 +468,10 @@ fn show_repairs(
         return;
     }
     let copied = items.iter().filter(|i| i.target.is_some()).count();
-    println!("{} being repaired or moved, {copied} of them now:", replicas::chunks(count));
+    println!(
+        "{} being repaired or moved, {copied} of them now:",
+        replicas::chunks(count.max(items.len() as u64))
+    );
     let shown = if all { items.len() } else { LISTED };
     for i in items.iter().take(shown) {
         let state = match (i.target, i.why.as_str()) {

@@ -2,7 +2,7 @@
 
 pub mod env_file;
 
-use crate::admin::certificates::{self, ends_in};
+use crate::admin::certificates::{self, Roots, ends_in};
 use crate::args::NewClient;
 use crate::support::output::print;
 use anyhow::ensure;
@@ -61,7 +61,7 @@ pub async fn add(client: &Client, new: &NewClient, root: FileId, json: bool) -> 
 }
 
 /// Prints an S3 key, in the columns and with the fields of other clients.
-pub fn show(key: &S3KeyItem, json: bool) {
+pub fn show(key: &S3KeyItem, roots: &Roots, json: bool) {
     let S3KeyItem { client, name, id, root, write, ms } = key;
     let who = Principal::Client(*client).to_string();
     let root = Some(root).filter(|root| **root != FileId::ROOT);
@@ -69,11 +69,12 @@ pub fn show(key: &S3KeyItem, json: bool) {
         print(&json!({
             "member": who, "name": name, "key": null, "write": write, "admin": false,
             "root": root.map(FileId::to_string), "left_ms": ms, "last_addr": null, "last_use_ms": null,
+            "root_path": root.and_then(|root| roots.path(*root)), "connected": [],
             "outdated": false, "gateway": false, "access_key_id": id, "keep_history": false,
         }));
         return;
     }
     let may = if *write { "read and write" } else { "read-only" };
-    let within = root.map_or(String::new(), |root| format!(", only in {root}"));
+    let within = root.map_or(String::new(), |root| format!(", only in {}", roots.name(*root)));
     println!("{who:<9} {name:<20} {may:<15} S3 key {id}{within}{}", ends_in(*ms));
 }

@@ -1,9 +1,11 @@
 //! `cairn admin servers`: the stores, their states and scrubs, and where they are.
 
+use crate::args::{ServerName, StoreName};
 use crate::support::output::{format_age, format_bytes, print, printable, terminal_size};
+use anyhow::ensure;
 use client::{Client, StoreDetails, StoreScrub};
-use common::ServerId;
 use common::wire::StoreInfo;
+use common::{ServerId, StoreId};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,6 +42,43 @@ pub async fn run(client: &Client, json: bool) -> anyhow::Result<()> {
     let fits = lines.iter().all(|line| line.chars().count() <= width);
     (if fits { lines } else { narrow(&rows) }).iter().for_each(|line| println!("{line}"));
     Ok(())
+}
+
+/// The server that an administrator means.
+pub async fn server(client: &Client, name: Option<ServerName>) -> anyhow::Result<Option<ServerId>> {
+    let host = match name {
+        None => return Ok(None),
+        Some(ServerName::Id(id)) => return Ok(Some(id)),
+        Some(ServerName::Host(host)) => host,
+    };
+    let details: BTreeMap<_, _> = client.store_details().await?.into_iter().collect();
+    let is_there = |store: &&StoreInfo| {
+        let name = details.get(&store.store).map_or("", |details| &details.host);
+        !store.given_up && (name.eq_ignore_ascii_case(&host) || store.addr.ip().to_string() == host)
+    };
+    let servers: BTreeSet<ServerId> =
+        client.stores().await?.iter().filter(is_there).map(|store| store.server).collect();
+    let (host, names) = (printable(host.as_bytes()), Vec::from_iter(servers.iter().map(ServerId::to_string)));
+    ensure!(
+        !servers.is_empty(),
+        "{host}: no chunkserver has this name or host; `cairn admin servers` lists them, such as cs2"
+    );
+    ensure!(servers.len() == 1, "{host} has several chunkservers; name one of them: {}", names.join(", "));
+    Ok(servers.first().copied())
+}
+
+/// The stores that an administrator means.
+pub async fn named(client: &Client, name: StoreName) -> anyhow::Result<Vec<StoreId>> {
+    let server = match name {
+        StoreName::Store(store) => return Ok(vec![store]),
+        StoreName::AllOf(server) => server,
+    };
+    let mut stores = client.stores().await?;
+    stores.retain(|store| store.server == server);
+    ensure!(!stores.is_empty(), "{server}: no such chunkserver; `cairn admin servers` lists them");
+    // The masters refuse a store that is up, and then nothing has changed.
+    stores.sort_by_key(|store| !store.up);
+    Ok(stores.iter().map(|store| store.store).collect())
 }
 
 fn as_json((s, place, drained, scrub): &Row) -> Value {
@@ -162,7 +201,6 @@ fn narrow(rows: &[Row]) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use common::StoreId;
 
     fn store(rack: &str) -> StoreInfo {
         StoreInfo {

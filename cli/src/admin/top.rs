@@ -1,10 +1,14 @@
-//! `cairn admin top`: the load of each store, busiest first.
+//! `cairn admin top`: the load of each store or client, busiest first.
+
+pub(super) mod clients;
 
 use crate::support::failures::with_remedy;
 use crate::support::output::{eprint_line, print, printable, terminal_size};
+use anyhow::Context;
 use client::{Client, StoreDetails};
 use common::load::Load;
 use common::wire::StoreInfo;
+use common::wire::figures::clients::ACTIVITY_MS;
 use common::wire::figures::{FIGURES_MS, StoreHistory};
 use common::{ServerId, StoreId};
 use serde_json::{Value, json};
@@ -30,17 +34,27 @@ struct Row {
     load: Option<Load>,
 }
 
-/// Shows the table once, or again each time that the stores have reported. Then an error is shown, too, and the next
-/// attempt follows.
-pub async fn run(client: &Client, once: bool, json: bool) -> anyhow::Result<()> {
+/// What to show, and how.
+#[derive(Clone, Copy)]
+pub struct Options {
+    pub once: bool,
+    pub clients: bool,
+    pub json: bool,
+}
+
+/// Shows the table once, or again each time that the stores or clients have reported. Then an error is shown, too, and the
+/// next attempt follows.
+pub async fn run(client: &Client, Options { once, clients, json }: Options) -> anyhow::Result<()> {
     loop {
-        let found = look(client).await;
+        let found = if clients { look_at_clients(client).await } else { look_at_stores(client).await };
         let size = terminal_size().filter(|_| !once && !json);
         let clear = if size.is_some() { CLEAR } else { "" };
         match found {
-            Ok(rows) if json => rows.iter().for_each(|row| print(&as_json(row))),
+            Ok((_, objects)) if json => objects.iter().for_each(print),
             // The last line remains empty.
-            Ok(rows) => print!("{clear}{}", table(&rows, size.map_or(usize::MAX, |(_, lines)| lines - 1))),
+            Ok((lines, _)) => {
+                print!("{clear}{}", fitted(lines, size.map_or(usize::MAX, |(_, lines)| lines - 1)))
+            }
             Err(error) if once => return Err(error),
             Err(error) if json => eprint_line(format_args!("cairn: {:#}", with_remedy(error))),
             Err(error) => println!("{clear}{:#}", with_remedy(error)),
@@ -49,14 +63,23 @@ pub async fn run(client: &Client, once: bool, json: bool) -> anyhow::Result<()> 
             return Ok(());
         }
         std::io::stdout().flush()?;
-        tokio::time::sleep(Duration::from_millis(FIGURES_MS)).await;
+        tokio::time::sleep(Duration::from_millis(if clients { ACTIVITY_MS } else { FIGURES_MS })).await;
     }
 }
 
-async fn look(client: &Client) -> anyhow::Result<Vec<Row>> {
+/// The lines of the table, and the same as JSON.
+async fn look_at_clients(client: &Client) -> anyhow::Result<(Vec<String>, Vec<Value>)> {
+    let loads = client.client_loads().await?;
+    let loads = loads
+        .context("the leading master is of an earlier build, which does not count by client; upgrade it")?;
+    Ok((clients::lines(&loads), loads.iter().map(clients::as_json).collect()))
+}
+
+async fn look_at_stores(client: &Client) -> anyhow::Result<(Vec<String>, Vec<Value>)> {
     let (stores, figures, details) =
         tokio::try_join!(client.stores(), client.figures(2), client.store_details())?;
-    Ok(rows(&stores, &figures, &details))
+    let rows = rows(&stores, &figures, &details);
+    Ok((lines(&rows), rows.iter().map(as_json).collect()))
 }
 
 fn rows(stores: &[StoreInfo], histories: &[StoreHistory], details: &[(StoreId, StoreDetails)]) -> Vec<Row> {
@@ -98,8 +121,8 @@ fn cut(text: &str, length: usize) -> String {
     }
 }
 
-/// At most so many lines of at most 80 characters.
-fn table(rows: &[Row], lines_max: usize) -> String {
+/// The head of the table and its lines, each of at most 80 characters.
+fn lines(rows: &[Row]) -> Vec<String> {
     let head = format!(
         "{:>5} {:<15} {:>7} {:>8} {:>7} {:>7} {:>7} {:>8} {:>7}",
         "store", "host", "reads/s", "writes/s", "rd MB/s", "wr MB/s", "cp MB/s", "p99", "disk"
@@ -121,10 +144,15 @@ fn table(rows: &[Row], lines_max: usize) -> String {
             ),
         }
     };
-    let mut lines: Vec<String> = std::iter::once(head).chain(rows.iter().map(line)).collect();
-    if lines.len() > lines_max {
+    std::iter::once(head).chain(rows.iter().map(line)).collect()
+}
+
+/// A table of at most so many lines.
+fn fitted(mut lines: Vec<String>, lines_max: usize) -> String {
+    let all = lines.len();
+    if all > lines_max {
         lines.truncate(lines_max.max(2) - 1);
-        lines.push(format!("{} more stores; --once shows all", rows.len() + 1 - lines.len()));
+        lines.push(format!("{} more; --once shows all", all - lines.len()));
     }
     lines.iter().map(|line| format!("{line}\n")).collect()
 }
@@ -173,7 +201,7 @@ mod tests {
         let details = [(StoreId(3), StoreDetails { host: "host3".into(), ..StoreDetails::default() })];
         let rows = rows(&stores, &histories, &details);
         assert_eq!(rows.iter().map(|row| row.store.0).collect::<Vec<_>>(), [3, 1, 2, 4]);
-        let text = table(&rows, 5);
+        let text = fitted(lines(&rows), 5);
         let lines: Vec<&str> = text.lines().collect();
         assert!(
             lines[1].contains("host3") && lines[1].contains(" 100 ") && lines[1].contains(" 100.0 "),
@@ -181,8 +209,8 @@ mod tests {
         );
         assert!(lines[3].ends_with("down") && lines[4].ends_with("no figures yet"), "{text}");
         assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
-        let few = table(&rows, 3);
-        assert!(few.lines().count() == 3 && few.ends_with("3 more stores; --once shows all\n"), "{few}");
+        let few = fitted(super::lines(&rows), 3);
+        assert!(few.lines().count() == 3 && few.ends_with("3 more; --once shows all\n"), "{few}");
         assert_eq!(cut("a-long-name.example", 10), "a-long-na…");
         assert_eq!(as_json(&rows[0])["reads_per_s"], 100.0);
         assert_eq!(as_json(&rows[3])["reads_per_s"], Value::Null);

@@ -1,11 +1,15 @@
 //! The command lines of `cairn admin`.
 
 pub mod erasure;
+mod names;
 pub mod security;
+
+pub use names::{ServerName, StoreName};
 
 use super::{CertsCommand, ClientCommand, SecurityCommand, bytes, store_id};
 use clap::Subcommand;
 use erasure::{Erasure, erasure, time_ms};
+use names::{count, server_name, since_ns, store_name};
 use std::ffi::OsString;
 use std::path::PathBuf;
 
@@ -92,13 +96,40 @@ pub enum Admin {
         #[arg(long)]
         names: bool,
     },
-    /// Show the load of each store, busiest first, until it is interrupted
+    /// Show what has happened: problems, changes of the leader, and who has changed settings or destroyed history
+    ///
+    /// The masters keep the last 10,000 events. Times are local. A problem that is over is followed by its duration.
+    /// Only administrators see addresses, refusals, and changes of access. A client that is limited to a directory sees only
+    /// the changes within it.
+    ///
+    /// JSON, one object per event: `number`, `time_ns`, `kind` (`warning` or `critical` when a problem begins, `ended`,
+    /// `cluster`, `change`, `access`, `refusal`), `code`, `object`, `actor`, `from` (each null if there is none), `text`.
+    #[command(after_help = "Examples:\n  cairn admin events --since 12h\n  cairn admin events --follow")]
+    Events {
+        /// Show all since then: 30m, 12h, 7d, 22:00, 2026-03-01 or "2026-03-01 22:00" [default: the last 100]
+        #[arg(long, value_name = "TIME", value_parser = since_ns)]
+        since: Option<i64>,
+        /// Go on, and show new events as they happen
+        #[arg(short, long)]
+        follow: bool,
+    },
+    /// Show the load of each store or client, busiest first, until it is interrupted
     ///
     /// JSON, one object per store, again every 5 s: `store`, `server`, `host`, `up`, `reads_per_s`, `writes_per_s`,
     /// `read_bytes_per_s`, `written_bytes_per_s`, `copied_bytes_per_s`, `p99_us` (of reads and writes, rounded up;
     /// null: none, or above 10 s), `disk_oldest_ms` (age of the oldest disk operation). These figures are null if the
     /// store has not reported lately.
+    ///
+    /// With --clients, one object per process, again every 2 s: `member`, `name`, `addr`, `host`, `program`, `pid`, `build`
+    /// (null: unknown), `connections`, `master_requests_per_s`, `store_requests_per_s`, `read_bytes_per_s`,
+    /// `written_bytes_per_s`.
     Top {
+        /// Show clients: their requests to masters and stores, and their bytes, as means of the last 6 s
+        ///
+        /// The leader counts the requests that it gets. The other figures are what the clients report, which earlier builds do
+        /// not. Short commands with the same credential file and address count as one.
+        #[arg(long)]
+        clients: bool,
         /// Show it once
         #[arg(long)]
         once: bool,
@@ -241,8 +272,8 @@ pub enum Admin {
     Quota {
         /// Directory [default: list all that have a quota]
         path: Option<OsString>,
-        /// Maximum number of files, directories and symbolic links
-        #[arg(long, requires = "path")]
+        /// Maximum number of files, directories and symbolic links: 5000, 200k, 1M (units are powers of 1000)
+        #[arg(long, value_parser = count, requires = "path")]
         entries: Option<u64>,
         /// Maximum total size of files: 500M, 10GiB (units are powers of 1024)
         #[arg(long, value_parser = bytes, requires = "path")]
@@ -278,9 +309,9 @@ pub enum Admin {
     /// for good).
     #[command(after_help = "Examples:\n  cairn admin drain cs2 --wait")]
     Drain {
-        /// Server, as in `admin servers`: cs2
-        #[arg(value_parser = server_id)]
-        server: Option<u32>,
+        /// Server or its host, as in `admin servers`: cs2
+        #[arg(value_parser = server_name)]
+        server: Option<ServerName>,
         /// Use the server again
         #[arg(long, requires = "server")]
         undo: bool,
@@ -298,9 +329,9 @@ pub enum Admin {
         after_help = "Examples:\n  cairn admin maintenance cs2 --minutes 60\n  cairn admin maintenance cs2 --end"
     )]
     Maintenance {
-        /// Server, as in `admin servers`: cs2
-        #[arg(value_parser = server_id)]
-        server: Option<u32>,
+        /// Server or its host, as in `admin servers`: cs2
+        #[arg(value_parser = server_name)]
+        server: Option<ServerName>,
         /// Announce it even if some chunks would have too few live replicas
         #[arg(long, requires = "server")]
         force: bool,
@@ -346,9 +377,9 @@ pub enum Admin {
     },
     /// Remove a store from the list for good; it must be down, and no chunk may need it
     Forget {
-        /// Store, as in `admin servers`: s3
-        #[arg(value_parser = store_id)]
-        store: u32,
+        /// Store, as in `admin servers`: s3; or a server, for all its stores: cs2
+        #[arg(value_parser = store_name)]
+        store: StoreName,
     },
     /// Delete everything in the trash for good, without asking
     ///
@@ -372,7 +403,8 @@ pub enum Admin {
     /// Show all members of a cluster with certificates, remove one, or replace all certificates
     ///
     /// JSON, one object per member: `member` (`m1`, `cs2`, `client3`), `name`, `key` (public), `write`, `admin`,
-    /// `root` (id of the directory to which it is limited, else null), `left_ms` (until its access ends),
+    /// `root` (id of the directory to which it is limited, else null), `root_path`, `connected` (a client's processes, as in
+    /// `admin top --clients`), `left_ms` (until its access ends),
     /// `last_addr`, `last_use_ms` (how long ago), `outdated` (it has a certificate of an earlier authority),
     /// `gateway`, `keep_history`, `access_key_id` (of an S3 key in `admin client list`, else null).
     Certs {
@@ -436,15 +468,9 @@ pub enum MasterCommand {
     },
 }
 
-/// The number of a server: `cs2`, or `2`.
-fn server_id(text: &str) -> Result<u32, String> {
-    let number = text.strip_prefix("cs").unwrap_or(text);
-    number.parse().map_err(|_| "a server is named as `admin servers` shows it: cs2".into())
-}
-
 /// The id of a master: `2` as in `admin status`, or `m2` as in `admin certs`.
 fn master_id(text: &str) -> Result<u64, String> {
-    let number = text.strip_prefix('m').unwrap_or(text);
+    let number = text.strip_prefix(['m', 'M']).unwrap_or(text);
     number
         .parse()
         .map_err(|_| "a master is named as `admin status` or `admin certs` shows it: 2 or m2".into())
@@ -456,7 +482,7 @@ fn master_address(text: &str) -> Result<String, String> {
 }
 
 fn on_or_off(text: &str) -> Result<bool, String> {
-    match text {
+    match text.to_ascii_lowercase().as_str() {
         "on" => Ok(true),
         "off" => Ok(false),
         _ => Err("`on` or `off`".into()),

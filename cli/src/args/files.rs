@@ -178,21 +178,27 @@ pub enum Fs {
         /// Directory [default: in a mount the working directory, else / or the one to which this client is limited]
         path: Option<OsString>,
     },
-    /// Show the total size and number of entries below a directory
+    /// Show the total size and number of entries below directories, the largest first
     ///
     /// The masters keep these totals, so this takes the same time for every directory.
     ///
-    /// JSON: `path`, `bytes`, `entries`, `quota` (`bytes`, `entries`; null: no limit).
-    #[command(disable_help_flag = true)]
+    /// JSON, one object per directory: `path`, `bytes`, `entries`, `quota` (`bytes`, `entries`; null: no limit).
+    #[command(
+        disable_help_flag = true,
+        after_help = "Examples:\n  cairn du --depth 1 /home\n  cairn du /builds /scratch"
+    )]
     Du {
         /// Print help
         #[arg(long, action = ArgAction::Help)]
         help: Option<bool>,
-        /// Accepted as by du(1); the total is always shown alone, with a readable size
+        /// Accepted as by du(1); sizes are always readable, and shown alone without --depth
         #[arg(short = 'h', short_alias = 's', long, alias = "summarize", hide = true, action = ArgAction::Count)]
         human_readable: u8,
-        /// Directory [default: in a mount the working directory, else / or the one to which this client is limited]
-        path: Option<OsString>,
+        /// Also show the directories down to this many levels below
+        #[arg(short, long, alias = "max-depth", default_value_t = 0)]
+        depth: u32,
+        /// Directories [default: in a mount the working directory, else / or the one to which this client is limited]
+        paths: Vec<OsString>,
     },
     /// Show how much can still be stored in a directory
     ///
@@ -254,9 +260,12 @@ pub enum Fs {
     /// A directory comes back with what was deleted in it just before, also after `rm -r` on a mount, which deletes file by
     /// file. What was deleted more than 10 s earlier is named, and comes back if you repeat the command.
     ///
-    /// JSON of the list, one object per entry: `path`, `path_bytes`, `id`, `deleted_ns`.
-    #[command(after_help = "Examples:\n  cairn undelete\n  cairn undelete /docs/report.pdf")]
+    /// JSON of the list, one object per entry: `path`, `path_bytes`, `id`, `deleted_ns`; with --list also `bytes`.
+    #[command(after_help = "Examples:\n  cairn undelete --list /docs\n  cairn undelete /docs/report.pdf")]
     Undelete {
+        /// Restore nothing: list what was deleted at or below the path, with sizes
+        #[arg(short, long, conflicts_with = "to")]
+        list: bool,
         /// Path that the file or directory had
         #[arg(value_parser = nonempty_path())]
         path: Option<OsString>,
@@ -317,7 +326,7 @@ pub enum Snapshot {
     },
     /// Delete snapshots
     Delete {
-        /// Directory
+        /// Directory; or without names the path of a snapshot, DIR/.snapshot/NAME
         dir: OsString,
         /// Names
         names: Vec<OsString>,

@@ -22,7 +22,7 @@ const COMMANDS: &Groups = &[
 ];
 
 const ADMIN_COMMANDS: &Groups = &[
-    ("Watch the cluster", &["health", "status", "servers", "top", "repair", "locks"]),
+    ("Watch the cluster", &["health", "status", "events", "servers", "top", "repair", "locks"]),
     ("Directories and metadata", &["policy", "quota", "empty-trash", "backup"]),
     ("Servers", &["token", "maintenance", "drain", "master", "accept-size", "accept-loss", "forget"]),
     ("Access", &["client", "certs", "security"]),

@@ -2,15 +2,18 @@
 
 use crate::args::Snapshot;
 use crate::support::failures::refusal;
-use crate::support::output::{format_bytes, format_time, now_ns, print, print_as, printable, with_seconds};
+use crate::support::output::{
+    format_bytes, format_time, local_time, now_ns, print, print_as, printable, with_seconds,
+};
 use crate::support::paths::follow;
 use anyhow::bail;
 use client::{Client, FileKind, SnapshotInfo};
 use common::Code;
 use ops::shell::word;
 use serde_json::json;
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 use std::time::Instant;
 
 pub async fn run(client: Client, command: Snapshot, json: bool) -> anyhow::Result<()> {
@@ -44,7 +47,7 @@ pub async fn run(client: Client, command: Snapshot, json: bool) -> anyhow::Resul
             }
             println!("{:<20} {:>10} {:>8}  seen as", "taken", "kept", "chunks");
             for s in &all {
-                let (taken, kept) = (format_time(s.taken_ns), format_bytes(s.bytes));
+                let (taken, kept) = (local_time(s.taken_ns), format_bytes(s.bytes));
                 println!("{taken:<20} {kept:>10} {:>8}  {}", s.chunks, printable(&seen_as(s)));
             }
             Ok(())
@@ -52,7 +55,10 @@ pub async fn run(client: Client, command: Snapshot, json: bool) -> anyhow::Resul
         Snapshot::Restore { dir, name, paths } => {
             crate::transfer::copy::restore(client, (&dir, &name), &paths, json).await
         }
-        Snapshot::Delete { dir, names } => {
+        Snapshot::Delete { mut dir, mut names } => {
+            if let Some((above, name)) = split_snapshot(Path::new(&dir)).filter(|_| names.is_empty()) {
+                (dir, names) = (above, vec![name]);
+            }
             let (dir, _) = follow(&client, &dir).await?;
             if names.is_empty() {
                 let dir = printable(&dir);
@@ -65,6 +71,12 @@ pub async fn run(client: Client, command: Snapshot, json: bool) -> anyhow::Resul
             Ok(())
         }
     }
+}
+
+/// The directory and the name in `DIR/.snapshot/NAME`.
+fn split_snapshot(path: &Path) -> Option<(OsString, OsString)> {
+    let dir = path.parent().filter(|above| above.ends_with(".snapshot"))?.parent()?;
+    Some((Path::new("/").join(dir).into(), path.file_name()?.into()))
 }
 
 /// Names the directory as well, if the masters refuse a snapshot by its name alone.

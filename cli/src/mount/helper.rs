@@ -20,12 +20,13 @@ const NOT_MOUNTED: i32 = 32;
 pub fn run_if_called() -> anyhow::Result<()> {
     let mut words = std::env::args_os();
     let called = words.next().unwrap_or_default();
+    let words: Vec<OsString> = words.collect();
     match Path::new(&called).file_name().and_then(OsStr::to_str) {
         Some(NAME) => {}
-        Some(UMOUNT_NAME) => match umount(words.collect())? {},
+        Some(UMOUNT_NAME) => match umount(words)? {},
+        _ if is_from_mount_fuse(&words) => {}
         _ => return Ok(()),
     }
-    let words: Vec<OsString> = words.collect();
     let output = if words.iter().any(|word| word == "-v") { Stdio::inherit() } else { Stdio::null() };
     let is_mounted = match translate(words)? {
         Some(words) => {
@@ -35,6 +36,13 @@ pub fn run_if_called() -> anyhow::Result<()> {
         None => true,
     };
     std::process::exit(if is_mounted { 0 } else { NOT_MOUNTED })
+}
+
+/// For the type `fuse.cairn`, which /proc/mounts shows, mount.fuse3(8) runs `cairn SPEC DIR -o OPTIONS`. No command has a colon
+/// or a slash in its name.
+fn is_from_mount_fuse(words: &[OsString]) -> bool {
+    let is_spec = |word: &str| !word.starts_with('-') && word.contains([':', '/']);
+    matches!(words, [spec, _, flag, _] if flag == "-o" && spec.to_str().is_some_and(is_spec))
 }
 
 /// Unmounts for umount(8), which passes on its own options. With write-behind, the last changes are sent before: when a

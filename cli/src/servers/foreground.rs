@@ -11,7 +11,8 @@ use master::config::Config;
 use master::founding::Founding;
 use master::{AcceptedLoss, Awaited, FOUND, FoundUpload, Recovered, Source};
 use serde_json::{Value, json};
-use std::path::Path;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The log level of servers, unless `CAIRN_LOG` sets another.
@@ -42,6 +43,7 @@ pub fn master(args: Master, json: bool) -> anyhow::Result<()> {
         if !init {
             match join::continue_without_token()? {}
         }
+        tell_of_join("master", &server.config, std::slice::from_ref(&config.dir));
         return Ok(());
     }
     if init {
@@ -76,6 +78,23 @@ pub fn master(args: Master, json: bool) -> anyhow::Result<()> {
     let _log = begin()?;
     log_mistakes(&server.config, &mistakes);
     master::run(config)
+}
+
+/// Says what follows `--init --join`.
+fn tell_of_join(role: &str, config: &Path, dirs: &[PathBuf]) {
+    println!(
+        "this {role} has joined the cluster; start it now: cairn {role} --config {}",
+        ops::shell::word(config)
+    );
+    for dir in dirs.iter().filter(|_| rustix::process::geteuid().is_root()) {
+        let owner = |dir: &Path| Some(std::fs::metadata(dir).ok()?.uid()).filter(|owner| *owner != 0);
+        if let Some(owner) = owner(dir).or_else(|| owner(dir.parent()?)) {
+            let (shown, word) = (dir.display(), ops::shell::word(dir));
+            eprint_line(format_args!(
+                "warning: the new files in {shown} belong to root. If the {role} runs as the user {owner}: chown -R {owner}: {word}"
+            ));
+        }
+    }
 }
 
 /// Prints the probable mistakes in a configuration, if no server is started.
@@ -148,8 +167,8 @@ fn recover_master(
         println!("Make new files for all clients: cairn --cluster {file} admin client add NAME");
     } else if file.exists() {
         println!(
-            "The lost masters had the authority's private key, so a new authority replaces it: when `cairn admin certs` lists no \
-             old certificate any more, give the command `cairn admin certs rotate --finish`"
+            "The lost masters had the authority's private key, so a new authority replaces it. Other masters can join only after \
+             `cairn admin certs rotate --finish`, which names the members that it waits for (docs/backup.md)"
         );
     }
     println!("chunks whose replicas have changed since: {}", done.moved);
@@ -251,6 +270,7 @@ pub fn chunkserver(Chunkserver { server, init }: Chunkserver) -> anyhow::Result<
         if !init {
             match join::continue_without_token()? {}
         }
+        tell_of_join("chunkserver", &server.config, &config.data);
         return Ok(());
     }
     if server.worker {

@@ -52,8 +52,9 @@ fn locate(cluster: &Option<String>) -> anyhow::Result<(Config, Option<String>)> 
     }
     if cluster.is_none() {
         bail!(
-            "no cluster: {DEFAULT_DIR} does not exist. Start one with `cairn up`, or name one with --cluster or CAIRN_CLUSTER \
-             (addresses of masters, or the directory of a local cluster)"
+            "no cluster: {DEFAULT_DIR} does not exist. Name one with --cluster or CAIRN_CLUSTER: a credential file, such as \
+             admin.toml in the directory of the first master; the directory of a local cluster; or addresses of masters. Or start \
+             one with `cairn up`"
         );
     }
     let addrs: Vec<String> = named.split(',').map(|addr| addr.trim().to_owned()).collect();

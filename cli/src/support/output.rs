@@ -1,9 +1,9 @@
 //! Output of commands, as text or JSON.
 
-pub use common::units::{format_age, format_bytes};
+pub use common::units::{format_age, format_bytes, printable};
 
 use crate::support::find_cluster::refuses;
-use chrono::DateTime;
+use chrono::{DateTime, Local};
 use client::{Attr, FileKind};
 use serde_json::{Value, json};
 use std::io::{IsTerminal, Write};
@@ -66,13 +66,6 @@ pub fn plural(count: u64, one: &str, many: &str) -> String {
     format!("{count} {}", if count == 1 { one } else { many })
 }
 
-/// A name for display: control characters and bytes that are not UTF-8 are escaped.
-pub fn printable(name: &[u8]) -> String {
-    let text = String::from_utf8_lossy(name);
-    let clean = !text.contains(char::REPLACEMENT_CHARACTER) && !text.chars().any(char::is_control);
-    if clean { text.into_owned() } else { format!("{}", name.escape_ascii()) }
-}
-
 /// A local path for display.
 pub fn printable_path(path: &Path) -> String {
     printable(path.as_os_str().as_bytes())
@@ -106,6 +99,11 @@ pub fn now_ns() -> i64 {
 /// Nanoseconds since 1970 as a date and time in UTC.
 pub fn format_time(ns: i64) -> String {
     DateTime::from_timestamp_nanos(ns).format("%Y-%m-%d %H:%M:%S").to_string()
+}
+
+/// The same in the time zone of this machine, as ls(1) shows times.
+pub fn local_time(ns: i64) -> String {
+    DateTime::from_timestamp_nanos(ns).with_timezone(&Local).format("%Y-%m-%d %H:%M:%S").to_string()
 }
 
 /// Attributes as JSON.

@@ -69,10 +69,12 @@ fn both<'a>(mut first: Vec<Argument<'a>>, second: Vec<Argument<'a>>) -> Vec<Argu
 
 /// Lets a command that shows a directory, and has got none, show the working directory.
 pub fn default_to_working_directory(command: &mut Command) {
-    if let Command::Fs(Fs::Ls { path, .. } | Fs::Tree { path } | Fs::Du { path, .. } | Fs::Df { path, .. }) =
-        command
-    {
-        path.get_or_insert_with(|| ".".into());
+    match command {
+        Command::Fs(Fs::Ls { path, .. } | Fs::Tree { path } | Fs::Df { path, .. }) => {
+            _ = path.get_or_insert_with(|| ".".into())
+        }
+        Command::Fs(Fs::Du { paths, .. }) if paths.is_empty() => paths.push(".".into()),
+        _ => {}
     }
 }
 
@@ -101,9 +103,9 @@ fn of_fs(command: &mut Fs) -> Vec<Argument<'_>> {
             all(paths.iter_mut().take(sources), how)
         }
         Fs::Cat { paths } => all(paths, READS),
-        Fs::Ls { path, .. } | Fs::Tree { path } | Fs::Du { path, .. } => all(path, SHOWS),
+        Fs::Ls { path, .. } | Fs::Tree { path } => all(path, SHOWS),
         Fs::Df { path, .. } => all(path, READS),
-        Fs::Stat { paths } => all(paths, SHOWS),
+        Fs::Stat { paths } | Fs::Du { paths, .. } => all(paths, SHOWS),
         Fs::Mkdir { paths, parents } => all(paths, if *parents { ENTERS } else { CHANGES_NAME }),
         Fs::Cp { paths, .. } => match paths.split_last_mut() {
             Some((to, sources)) => both(all(sources, SHOWS), all([to], CHANGES)),
@@ -117,7 +119,8 @@ fn of_fs(command: &mut Fs) -> Vec<Argument<'_>> {
         }
         Fs::Rm { paths, .. } | Fs::Touch { paths } => all(paths, CHANGES_NAME),
         Fs::Append { path, .. } | Fs::Truncate { path, .. } => all([path], CHANGES),
-        Fs::Undelete { path, to } => both(all(path, UNDELETES), all(to, ENTERS)),
+        Fs::Undelete { path, list: true, .. } => all(path, Use { changes: false, ..UNDELETES }),
+        Fs::Undelete { path, to, .. } => both(all(path, UNDELETES), all(to, ENTERS)),
     }
 }
 
@@ -159,6 +162,7 @@ mod tests {
             "append P x",
             "undelete P P",
             "df P",
+            "du P P",
             "snapshot create P x",
             "snapshot delete P x y",
             "snapshot restore P x P P",

@@ -7,6 +7,7 @@ mod copies;
 pub mod corruption;
 mod dashboard;
 mod erasure_reports;
+mod events;
 mod failed_transfers;
 mod full_disks;
 mod hang_ups;

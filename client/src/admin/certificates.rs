@@ -1,17 +1,22 @@
 //! Requests of administrators about the members of a cluster with certificates.
 
 use crate::admin::s3_keys::NO_S3_KEYS;
+use crate::masters::unpack;
 use crate::support::error::{ASK, if_supported, needs_upgrade};
 use crate::{Client, ClientFile, Error, Result};
 use common::wire::Caller;
 use common::wire::access::{AccessReply, AccessRequest, Applicant, MemberItem, PlainCaller, Role};
 use common::wire::client_master::{MasterReply, MasterRequest, Status};
-use common::{ClientNumber, Code, Feature, Principal, PublicKey, Refusal, Secret};
+use common::{ClientNumber, Code, Feature, FileId, Principal, PublicKey, Refusal, Secret};
 use common_net::{Conn, NetError, Token, new_key, public_key};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Time limit for connecting to a master, and for its answer.
 const DIAL_LIMIT: Duration = Duration::from_secs(1);
+
+/// An answer has room for this many paths of the usual lengths.
+const PATHS_AT_A_TIME: usize = 256;
 
 /// Who can use a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,6 +86,19 @@ impl Client {
             // Masters of an earlier build have none.
             None => Ok(vec![]),
         }
+    }
+
+    /// For administrators: the present paths of directories to which members are limited. Masters of an earlier build tell none.
+    pub async fn paths_of_directories(&self, directories: &[FileId]) -> Result<BTreeMap<FileId, Vec<u8>>> {
+        let mut paths = BTreeMap::new();
+        for directories in directories.chunks(PATHS_AT_A_TIME) {
+            if let Some(reply) =
+                if_supported(self.ask(MasterRequest::Paths { directories: directories.into() }).await)?
+            {
+                paths.extend(unpack!(reply, Paths, "paths")?);
+            }
+        }
+        Ok(paths)
     }
 
     /// Removes a member. When this returns, no server serves it any more.
@@ -156,7 +174,11 @@ impl Client {
     /// a master. The masters learn only the hash of its secret.
     pub async fn make_join_token(&self, masters: bool) -> Result<String> {
         let addrs = self.masters_with_certificates().await?;
-        let (_, authorities) = self.inner.masters.certify().await?;
+        // A master keeps its own file up to date. After a restore, it cannot get another certificate for a while.
+        let authorities = match self.inner.config.credentials.get() {
+            Some(own) if matches!(own.principal(), Some(Principal::Master(_))) => own.authorities().to_vec(),
+            _ => self.trusted_authorities().await?,
+        };
         // Until a rotation is finished, the masters show certificates of the earlier authority.
         let (Some(addr), Some(authority)) = (addrs.into_iter().next(), authorities.last()) else {
             return Err(Error::Unexpected("certify"));

@@ -50,6 +50,7 @@ impl ChunkIo {
             let asked = send(ClientChunk::Stat { handle }).await?;
             let read = send(ClientChunk::Read { handle, offset: 0, len, stale: false }).await?;
             let seen = state_in(conn.answer(asked, EARLY_LIMIT).await.ok()?.0, store).ok()?;
+            self.masters.counts().add_read(seen.length.min(len.into()));
             Some((seen, EarlyRead { conn, answer: read, len, asked: began }))
         })
     }

@@ -35,7 +35,7 @@ impl ChunkIo {
             match layout.chunks()[span.chunk].config.handle {
                 ChunkHandle::HOLE => part.fill(0),
                 handle => match self.local.read(handle, span.offset, part, uncached) {
-                    LocalRead::Read(_) => {}
+                    LocalRead::Read(_) => self.masters.counts().add_read(span.len),
                     missed => return missed,
                 },
             }

@@ -103,6 +103,7 @@ impl ChunkIo {
             }
         };
         let got: u64 = parts.iter().map(|p| p.len() as u64).sum();
+        self.masters.counts().add_read(got);
         if got < span.len {
             parts.push(vec![0; (span.len - got) as usize].into());
         }

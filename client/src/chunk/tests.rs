@@ -76,7 +76,7 @@ impl Handler for Fake {
                 MasterReply::Layout { chunks: vec![chunk], count: 1 }
             }
             // A report of written data.
-            MasterRequest::Mutate { .. } => MasterReply::Done,
+            MasterRequest::Mutate { .. } | MasterRequest::Activity(_) => MasterReply::Done,
             // The client asks for the addresses of other masters.
             MasterRequest::Status => MasterReply::refused(Code::Unexpected, "there are no others"),
             _ => {

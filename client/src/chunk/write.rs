@@ -117,6 +117,7 @@ impl ChunkIo {
     ) -> BoxFuture<'a, Result<u64>> {
         Box::pin(async move {
             let inline = (data.len() <= INLINE_BYTES_MAX).then(|| Piece::of(&data));
+            self.masters.counts().add_written(data.len() as u64);
             loop {
                 let session = self.writer.session();
                 let separate = (numbering == Numbering::Separate).then(|| session.separate_requests());

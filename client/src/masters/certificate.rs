@@ -122,7 +122,7 @@ impl Certificate {
         self.wake.notify_one();
     }
 
-    /// Starts the background tasks that keep the credential file up to date, unless that was done. Must be called within
+    /// Starts the background tasks that keep the credential file up to date and report the load, unless that was done. Must be called within
     /// the runtime.
     pub(super) fn start_refresh(&self, masters: &Arc<Masters>) {
         if self.has_begun.load(Ordering::Relaxed) || self.has_begun.swap(true, Ordering::Relaxed) {
@@ -130,6 +130,7 @@ impl Certificate {
         }
         let first = self.first.clone().try_lock_owned().ok().map(Arc::new);
         tokio::spawn(master_list::refresh_addresses(Arc::downgrade(masters), first.clone()));
+        tokio::spawn(super::activity::report_often(Arc::downgrade(masters)));
         tokio::spawn(refresh_certificate(Arc::downgrade(masters), self.wake.clone(), first));
     }
 

@@ -1,7 +1,8 @@
-//! Counts the requests that a client sends to servers, by kind.
+//! Counts the requests that a client sends to servers, by kind, and the bytes that it reads and writes.
 
 use common::wire::client_chunk::ClientChunk;
 use common::wire::client_master::{MasterRequest, Mutation};
+use common::wire::figures::clients::Counts;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The receivers and the kinds, in the order of `Kind`.
@@ -32,11 +33,15 @@ enum Kind {
 
 /// The numbers of requests since the client was started.
 #[derive(Default)]
-pub(crate) struct RequestCounts([AtomicU64; NAMES.len()]);
+pub(crate) struct RequestCounts {
+    requests: [AtomicU64; NAMES.len()],
+    read_bytes: AtomicU64,
+    written_bytes: AtomicU64,
+}
 
 impl RequestCounts {
     fn add(&self, kind: Kind) {
-        self.0[kind as usize].fetch_add(1, Ordering::Relaxed);
+        self.requests[kind as usize].fetch_add(1, Ordering::Relaxed);
     }
 
     pub fn add_to_master(&self, request: &MasterRequest) {
@@ -58,7 +63,25 @@ impl RequestCounts {
         });
     }
 
+    pub fn add_read(&self, bytes: u64) {
+        self.read_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    pub fn add_written(&self, bytes: u64) {
+        self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    pub fn totals(&self) -> Counts {
+        let to = |receiver| self.all().filter(|((to, _), _)| *to == receiver).map(|(_, count)| count).sum();
+        Counts {
+            master_requests: to("master"),
+            store_requests: to("store"),
+            read_bytes: self.read_bytes.load(Ordering::Relaxed),
+            written_bytes: self.written_bytes.load(Ordering::Relaxed),
+        }
+    }
+
     pub fn all(&self) -> impl Iterator<Item = ((&'static str, &'static str), u64)> {
-        NAMES.into_iter().zip(&self.0).map(|(names, count)| (names, count.load(Ordering::Relaxed)))
+        NAMES.into_iter().zip(&self.requests).map(|(names, count)| (names, count.load(Ordering::Relaxed)))
     }
 }

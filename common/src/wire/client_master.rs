@@ -5,9 +5,11 @@ use super::cache::{CacheReply, CacheRequest, CachedReply, CachedRequest};
 use super::chunk_master::StoreDetails;
 use super::client_chunk::Capability;
 use super::delegation::DelegationReply;
-use super::figures::{StoreHistory, StoreScrub};
+use super::figures::clients::{Activity, ClientLoad};
+use super::figures::{Minute, StoreHistory, StoreScrub};
 use super::frame::Kind;
 use super::health::HealthReport;
+use super::health::events::{EventPage, EventQuery};
 use super::objects::{BucketRef, ListObjects, ObjectReply, StatObject};
 use super::path::PathBytes;
 use super::slow::SlowRequest;
@@ -343,6 +345,27 @@ pub enum MasterRequest {
         /// The path.
         path: Vec<u8>,
     },
+    /// A page of the events that the caller may see. Masters of earlier versions answer this and all that follow with
+    /// `BadBody`.
+    Events(EventQuery),
+    /// The load of the cluster in each minute of the last day.
+    Minutes,
+    /// A client reports what it reads and writes.
+    Activity(Activity),
+    /// The clients that are connected to the leader, the busiest first.
+    Clients,
+    /// The largest entries of a directory that is not in a snapshot.
+    Largest {
+        /// The directory.
+        path: PathBytes,
+        /// Maximum number of entries; at most `LIST_PAGE_MAX`.
+        limit: u32,
+    },
+    /// The present paths of directories. The answer lacks deleted ones, and those for which it has no room.
+    Paths {
+        /// At most `LIST_PAGE_MAX`.
+        directories: Vec<FileId>,
+    },
 }
 
 impl MasterRequest {
@@ -531,6 +554,16 @@ pub enum MasterReply {
     Tiers(super::space::TierReport),
     /// The files of a `Mutation::AdoptPolicy` that have further chunks.
     Unfinished(Vec<FileId>),
+    /// A page of events.
+    Events(EventPage),
+    /// The minutes of which the load is known, each with its age in minutes.
+    Minutes(Vec<(u32, Minute)>),
+    /// At most `LISTED_CLIENTS_MAX` clients.
+    Clients(Vec<ClientLoad>),
+    /// Entries of a directory, the largest first.
+    Largest(Vec<super::space::SizedEntry>),
+    /// Directories with their paths.
+    Paths(Vec<(FileId, PathBytes)>),
 }
 
 impl MasterReply {

@@ -1,5 +1,7 @@
 //! Reports of stores on their load, and the history of these reports, which the leading master keeps.
 
+pub mod clients;
+
 use crate::StoreId;
 use crate::metrics::BUCKETS;
 use bincode::{Decode, Encode};
@@ -58,4 +60,22 @@ pub struct StoreHistory {
     pub store: StoreId,
     /// The age of each report in milliseconds, and the report; latest first.
     pub samples: Vec<(u64, StoreFigures)>,
+}
+
+/// The masters keep the load of this many minutes.
+pub const DAY_MINUTES: u32 = 24 * 60;
+
+/// The load of all stores within a minute. A write counts at each replica.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Minute {
+    /// The number of reads.
+    pub reads: u64,
+    /// The number of writes.
+    pub writes: u64,
+    /// The bytes of the reads.
+    pub read_bytes: u64,
+    /// The bytes of the writes.
+    pub written_bytes: u64,
+    /// As in `Load::p99_us`.
+    pub p99_us: Option<u64>,
 }

@@ -1,5 +1,7 @@
 //! The health of a cluster: its problems, and what an administrator does about them.
 
+pub mod events;
+
 use bincode::{Decode, Encode};
 
 /// Maximum number of affected items that a problem names.
@@ -41,6 +43,17 @@ pub struct Problem {
     pub ms: u64,
     /// The remedy for an administrator: one or two sentences, with the command.
     pub remedy: String,
+}
+
+impl Problem {
+    /// Whether its items are known to be no names of files.
+    pub fn names_no_files(&self) -> bool {
+        let of_servers =
+            ["STORE_", "DISK_", "MASTER", "RACK", "SPACE_", "SERVERS_", "SCRUB_", "CLOCKS_", "VERSIONS_"];
+        let others =
+            ["CORRUPTION", "REPAIR_STALLED", "REPLICAS_FEW", "ADDRESS_LOCAL", crate::no_leader::CODE];
+        of_servers.iter().any(|start| self.code.starts_with(start)) || others.contains(&self.code.as_str())
+    }
 }
 
 /// The leader's answer to `MasterRequest::HealthReport`.

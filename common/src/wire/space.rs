@@ -1,7 +1,7 @@
 //! What administrators learn and set about space: whose bytes take it, and between which stores files move as they age.
 
 use super::path::PathBytes;
-use super::reply_types::Quota;
+use super::reply_types::{Quota, Usage};
 use crate::{FileId, StoreId};
 use bincode::{Decode, Encode};
 
@@ -41,6 +41,17 @@ pub struct AccountsPage {
     pub cluster: Option<Accounts>,
     /// Empty after the last page.
     pub quotas: Vec<QuotaAccounts>,
+}
+
+/// An answer to `MasterRequest::Largest`.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct SizedEntry {
+    /// Its name.
+    pub name: Vec<u8>,
+    /// Whether it is a directory.
+    pub is_directory: bool,
+    /// Its size, with everything below it.
+    pub usage: Usage,
 }
 
 /// Maximum number of files in one `Mutation::AdoptPolicy`.

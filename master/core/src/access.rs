@@ -211,6 +211,14 @@ impl Access {
         }
     }
 
+    /// The name of a client or an S3 key, and the number of any other member.
+    pub fn name_of(&self, who: Principal) -> String {
+        let Principal::Client(id) = who else { return who.to_string() };
+        let name =
+            self.clients.get(&id).map(|client| &client.name).or(self.s3_keys.get(&id).map(|key| &key.name));
+        name.cloned().unwrap_or_else(|| who.to_string())
+    }
+
     /// The member with this public key.
     pub fn member_with(&self, key: &PublicKey) -> Option<Principal> {
         let masters = self.masters().map(|(id, record)| (Principal::Master(id), record.key));

@@ -18,6 +18,7 @@ use crate::answers::exactly_once;
 use crate::chunks::attempts::RepairAttempts;
 use crate::chunks::removals::RemovalTables;
 use crate::chunks::table::{Chunks, Coding};
+use crate::events::{Open, ProblemKey, Recorded};
 use crate::namespace::clones::Cloning;
 use crate::namespace::ledger::books::Charge;
 use crate::namespace::trash::{TrashKey, Trashed};
@@ -43,6 +44,7 @@ use common::fence::Fence;
 use common::wire::chunk_master::StoreDetails;
 use common::wire::client_master::{Policy, Quota};
 use common::wire::erasure::ErasurePolicy;
+use common::wire::figures::Minute;
 use common::wire::objects::ContentTag;
 use common::wire::space::ColdPolicy;
 use common::{
@@ -184,6 +186,10 @@ enum Part {
     StoreLabels(Vec<(StoreId, String)>),
     ColdPolicies(Vec<(FileId, ColdPolicy)>),
     DataTimes(Vec<(FileId, u32)>),
+    /// Empty before `Feature::Events`, like the next two, because earlier builds cannot decode them.
+    Events(Vec<Recorded>),
+    OpenProblems(Vec<(ProblemKey, Open)>),
+    Minutes(Vec<(i64, Minute)>),
 }
 
 impl Metadata {
@@ -310,6 +316,9 @@ impl Metadata {
         parts(all(&stores.labels), Part::StoreLabels, &mut out)?;
         parts(all(&self.cold_policies), Part::ColdPolicies, &mut out)?;
         owned_parts(self.tree.data_times.iter(), Part::DataTimes, &mut out)?;
+        owned_parts(self.events.recorded(), Part::Events, &mut out)?;
+        parts(all(self.events.open()), Part::OpenProblems, &mut out)?;
+        parts(all(self.load_history.all()), Part::Minutes, &mut out)?;
         stores.accepted_size.map(Part::AcceptedSize).map_or(Ok(()), &mut out)
     }
 
@@ -446,6 +455,9 @@ impl Metadata {
                 Part::DataTimes(list) => {
                     list.into_iter().for_each(|(id, second)| state.tree.data_times.put(id, second))
                 }
+                Part::Events(list) => list.into_iter().for_each(|recorded| state.events.put(recorded)),
+                Part::OpenProblems(list) => state.events.restore_open(list),
+                Part::Minutes(list) => state.load_history.restore(list),
                 Part::StoreDetails(list) => stores.details.extend(list),
                 Part::StorePositions(list) => stores.positions.extend(list),
                 Part::Access(version, authorities, next_client) => {

@@ -9,6 +9,7 @@
 mod access;
 mod answers;
 mod chunks;
+pub mod events;
 mod image;
 pub mod leader;
 mod legacy;
@@ -37,14 +38,16 @@ pub use leader::failure_detector::{FailureDetector, FailureReport, StoreLiveness
 pub use leader::health::{CORRUPTION_MS, HealthCheck, LeaderView, MasterView};
 pub use leader::members;
 pub use namespace::ledger::crowded::{CrowdedFinding, CrowdedSearch};
+pub use namespace::sizes::{largest_entries, paths_of_directories};
 pub use namespace::unnamed::{claimed_before, open_before};
 pub use planner::{COPIES_FIRST, OLD_COPY_DOWN, REPLICA_DOWN};
 pub use requests::command;
 pub use requests::command::{
-    AccessCommand, AuthorityKey, Command, ExpiredBefore, Founder, JobPlan, LogCommand, Reclaim, Reply,
+    AccessCommand, AuthorityKey, Command, ExpiredBefore, Founder, JobPlan, LogCommand, NewEvent, Reclaim,
+    Reply,
 };
 pub use requests::{
-    Answerer, Asker, Audit, DelegationConflict, Description, Limits, Need, describe, describe_mutation,
+    Answerer, Asker, DelegationConflict, Description, Limits, Need, describe, describe_mutation,
 };
 pub use sharing::cached_places::{CachedPlace, Found, PlaceKind};
 pub use sharing::locks::{LockConflict, Locks};
@@ -127,6 +130,8 @@ pub struct Metadata {
     overwriting: sharing::overwriting::Overwriting,
     recent_truncations: RecentTruncations,
     recent_changes: sharing::changes::RecentChanges,
+    events: events::Events,
+    load_history: events::LoadHistory,
 }
 
 impl Number for FileId {
@@ -192,6 +197,8 @@ impl Metadata {
             overwriting: Default::default(),
             recent_truncations: RecentTruncations::default(),
             recent_changes: Default::default(),
+            events: Default::default(),
+            load_history: Default::default(),
         }
     }
 
@@ -303,6 +310,23 @@ impl Metadata {
             }
             Command::EndDelegations { holder } => {
                 self.delegations.end(*holder);
+                Reply::Client(MasterReply::Done)
+            }
+            Command::Event(event) => {
+                let NewEvent { note, path, change } = &**event;
+                let roots = events::roots_above(self, path.as_deref());
+                let is_repeated = entry.command.request().is_some_and(|request| self.is_answered(request));
+                let reply = match change.clone() {
+                    Some(command) => self.dispatch(&LogCommand { command, ..*entry }),
+                    None => Reply::Client(MasterReply::Done),
+                };
+                if !is_repeated && !matches!(reply, Reply::Client(MasterReply::Refused { .. })) {
+                    self.events.add(note, roots, entry.wall_ns, self.clock_ns);
+                }
+                reply
+            }
+            Command::Load(minute) => {
+                self.load_history.add(entry.wall_ns, *minute);
                 Reply::Client(MasterReply::Done)
             }
             Command::Rules { number } => {

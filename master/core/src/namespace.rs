@@ -9,6 +9,7 @@ pub(crate) mod holes;
 pub(crate) mod ledger;
 pub(crate) mod lookup;
 pub(crate) mod quota;
+pub(crate) mod sizes;
 pub(crate) mod trash;
 pub(crate) mod unnamed;
 

@@ -1,5 +1,5 @@
 //! One description for each request to the masters. Access rights, limits to a directory, conflicts with
-//! delegations, read-only snapshots, the caches of mounts and the audit log all follow from it. This folder
+//! delegations, read-only snapshots, the caches of mounts and events all follow from it. This folder
 //! also has the entries of the log, and no state.
 //!
 //! A new request needs its variant, its description, and its code:
@@ -10,6 +10,8 @@
 //! | `MasterRequest` that reads the state | `requests/others.rs` | `Metadata::read` |
 //! | Another `MasterRequest` | `requests/others.rs` | `Rpc::client` of the master |
 //! | `AccessRequest` | `requests/others.rs` | `Rpc::access` of the master |
+//!
+//! A request that is an event also needs its words in `events/deeds.rs`.
 //!
 //! A new `MasterReply` must also enter the match of `configs` in `master/src/rpc/capabilities.rs`, which says
 //! what chunks it names. The compiler asks for that.
@@ -50,10 +52,8 @@ pub struct Description<'a> {
     pub grows: bool,
     /// Why a change is refused before it takes space in the log.
     pub flaw: Option<Refusal>,
-    /// Whether the audit log has it.
-    pub audit: Audit,
-    /// Its text in the audit log, without secrets. By default that is its `Debug` form.
-    pub audit_text: Option<String>,
+    /// Whether it is an event when it is carried out.
+    pub is_event: bool,
     /// The paths, in the order in which they are judged.
     pub(crate) paths: Vec<UsedPath<'a>>,
     /// The files that it names by their ids.
@@ -80,17 +80,6 @@ pub enum Answerer {
     Process,
     /// The same, but only when other clients have done something, or after a while. So it is never slow.
     LongPoll,
-}
-
-/// Whether the audit log has a request that was allowed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Audit {
-    /// No.
-    Never,
-    /// If the caller uses TLS.
-    WithTls,
-    /// Whoever calls.
-    Always,
 }
 
 /// A path in a request. A change is refused if one of its paths leads into a snapshot.
@@ -158,18 +147,16 @@ type MoreConflicts<'a> = dyn Fn(&Metadata, Asker) -> Option<DelegationConflict> 
 type MorePlaces<'a> = dyn Fn(&mut Places) + Send + Sync + 'a;
 
 impl<'a> Description<'a> {
-    /// A request that names nothing, and that limited clients may not send. The audit log has it if it is for
+    /// A request that names nothing, and that limited clients may not send. It is an event if it is for
     /// administrators or joins the cluster.
     fn new(need: Need, answerer: Answerer) -> Description<'a> {
-        let is_audited = matches!(need, Need::Admin | Need::Control | Need::Join);
         Description {
             need,
             answerer,
             rules: 0,
             grows: answerer == Answerer::Log,
             flaw: None,
-            audit: if is_audited { Audit::WithTls } else { Audit::Never },
-            audit_text: None,
+            is_event: matches!(need, Need::Admin | Need::Control | Need::Join),
             paths: vec![],
             files: vec![],
             chunk: None,
@@ -216,12 +203,8 @@ impl<'a> Description<'a> {
         Description { grows: false, ..self }
     }
 
-    fn audit(self, audit: Audit) -> Self {
-        Description { audit, ..self }
-    }
-
-    fn audit_text(self, text: String) -> Self {
-        Description { audit_text: Some(text), ..self }
+    fn event(self, is_event: bool) -> Self {
+        Description { is_event, ..self }
     }
 
     /// Refuses a change with `BadArgument`. The first flaw counts.

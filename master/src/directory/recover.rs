@@ -114,6 +114,7 @@ pub fn recover(
     let lost: Vec<StoreId> = lost.iter().copied().filter(|id| left.state.store(*id).is_some()).collect();
     let recovered = left.state.recover(survey, &lost, wall.as_nanos() as i64);
     let recovered = recovered.map_err(|refusal| anyhow::anyhow!("{refusal}"))?;
+    left.state.record_restore(&from.display().to_string(), wall.as_nanos() as i64);
     if let Some(certificate) = &certificate {
         certificate.save(config, &mut left.state)?;
     }
@@ -123,12 +124,16 @@ pub fn recover(
     Ok(recovered)
 }
 
+const USED_ID: &str =
+    "the `id` in the configuration was in use; choose one that no master of this cluster had";
+
 /// Locks the directory of a master of this cluster that is not running.
 fn take(config: &Config, from: &Path) -> anyhow::Result<File> {
+    ensure!(from.exists(), "{}: no such file or directory", from.display());
     let old = super::identity_in(from)?.with_context(|| format!("{} holds no master", from.display()))?;
     let same_cluster = old.starts_with(&format!("cluster {}\n", config.cluster));
     ensure!(same_cluster, "{} belongs to another cluster: {}", from.display(), old.replace('\n', " "));
-    ensure!(old != super::identity(config), "id: one that no master of this cluster had");
+    ensure!(old != super::identity(config), "{USED_ID}");
     let lock = File::open(from.join("LOCK")).with_context(|| format!("open {}/LOCK", from.display()))?;
     ensure!(lock.try_lock().is_ok(), "the master of {} is running: stop it first", from.display());
     Ok(lock)
@@ -140,7 +145,7 @@ fn read_backup(config: &Config, from: &Path) -> anyhow::Result<OldGroupState> {
     let cluster = made.cluster;
     ensure!(cluster == config.cluster_id(), "{} is of another cluster: {cluster}", from.display());
     let is_new = made.masters.iter().all(|(id, _)| *id != config.id);
-    ensure!(is_new, "id: one that no master of this cluster had");
+    ensure!(is_new, "{USED_ID}");
     let leader = LeaderId::new(made.term, config.id).to_committed();
     Ok(OldGroupState { state, last: LogId::new(leader, made.index), term: made.term })
 }

@@ -2,18 +2,19 @@
 //! page is made in three steps: `source` asks the leading master as any client does, `view` draws conclusions, and
 //! `page` turns them into HTML.
 
+mod activity;
 mod files;
 mod guard;
 mod page;
-mod plot;
 mod source;
-mod text;
 mod view;
 
+use super::html::STYLE;
 use crate::server::Master;
 use common_net::http::{Request, Response};
+use guard::Visitor;
 use source::Source;
-use std::net::IpAddr;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
@@ -21,10 +22,14 @@ use std::sync::OnceLock;
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
+/// What a visitor gets in place of names.
+const NO_NAMES: &str = "Files, events and clients are shown only to root, to the user as which this master runs, and to visitors \
+                        with the password. To have one, set `http_token_file` in the master's configuration.";
+
 /// Answers requests for the dashboard.
 pub struct Dashboard {
     /// The address at which it is served.
-    own: IpAddr,
+    own: SocketAddr,
     /// The file with the token that opens the dashboard. Without one, only this machine gets an answer.
     token_file: Option<PathBuf>,
     source: OnceLock<Source>,
@@ -32,7 +37,7 @@ pub struct Dashboard {
 
 impl Dashboard {
     /// `own` is the address at which it is served, and `token_file` is `http_token_file` of the configuration.
-    pub fn new(own: IpAddr, token_file: Option<PathBuf>) -> Dashboard {
+    pub fn new(own: SocketAddr, token_file: Option<PathBuf>) -> Dashboard {
         Dashboard { own, token_file, source: OnceLock::new() }
     }
 
@@ -41,19 +46,21 @@ impl Dashboard {
     /// runtime.
     pub fn answer(&self, request: &Request, master: Option<&Master>) -> Option<Response> {
         let file = match request.path.as_str() {
-            "/" | "/files" => None,
+            "/" | "/files" | "/events" | "/clients" => None,
             "/dashboard.js" => Some(("text/javascript", include_str!("dashboard/dashboard.js"))),
-            "/dashboard.css" => Some(("text/css", include_str!("dashboard/dashboard.css"))),
+            "/dashboard.css" => Some(("text/css", STYLE)),
             "/dashboard.svg" => Some(("image/svg+xml", include_str!("dashboard/dashboard.svg"))),
             _ => return None,
         };
-        let mut response = match (guard::refuse(request, self.own, self.token_file.as_deref()), file, master)
-        {
-            (Some(refusal), ..) => refusal,
-            (None, Some((kind, text)), _) => Response::new(200, kind, text),
-            (None, None, None) => Response::text(503, "this master still reads its state; try again soon"),
-            (None, None, Some(master)) => {
-                Response::new(200, "text/html; charset=utf-8", self.html(request, master))
+        let mut response = match (guard::admit(request, self.own, self.token_file.as_deref()), file, master) {
+            (Err(refusal), ..) => refusal,
+            (Ok(_), Some((kind, text)), _) => Response::new(200, kind, text),
+            (Ok(_), None, None) => Response::text(503, "this master still reads its state; try again soon"),
+            (Ok(visitor), None, Some(master)) => {
+                // A cluster that takes callers without a certificate tells all of them its names.
+                let sees_names = visitor == Visitor::Trusted || master.credentials.accept_plain();
+                let (status, page) = self.html(request, master, sees_names);
+                Response::new(status, "text/html; charset=utf-8", page)
             }
         };
         response.headers.push(("Content-Security-Policy", POLICY.into()));
@@ -61,15 +68,23 @@ impl Dashboard {
         Some(response)
     }
 
-    fn html(&self, request: &Request, master: &Master) -> String {
+    /// The status and the page.
+    fn html(&self, request: &Request, master: &Master, sees_names: bool) -> (u16, String) {
         let source = self.source.get_or_init(|| Source::new(master));
         let runtime = tokio::runtime::Handle::current();
-        match request.path.as_str() {
-            "/" => page::page(&runtime.block_on(source.view(&master.master_addrs()))),
+        let page = match request.path.as_str() {
+            "/" => {
+                let view = runtime.block_on(source.view(&master.master_addrs()));
+                if sees_names { page::page(&view) } else { page::page(&view.without_names()) }
+            }
+            _ if !sees_names => return (403, page::refusal()),
+            "/events" => activity::events_page(&runtime.block_on(source.events())),
+            "/clients" => activity::clients_page(&runtime.block_on(source.clients())),
             _ => {
                 let path = files::path_in(&request.query).unwrap_or_else(|| b"/".to_vec());
                 files::files_page(&runtime.block_on(source.files(path)))
             }
-        }
+        };
+        (200, page)
     }
 }

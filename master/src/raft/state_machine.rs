@@ -209,7 +209,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
 /// Whether applying this entry may free as much memory as the whole state uses. All other commands free
 /// memory in bounded steps.
 fn lets_go_of_much(entry: &LogCommand) -> bool {
-    matches!(entry.command, Command::Mutate { mutation: Mutation::DeleteSnapshot { .. }, .. })
+    matches!(entry.command.without_event(), Command::Mutate { mutation: Mutation::DeleteSnapshot { .. }, .. })
 }
 
 /// Frees the memory that only this state uses. With millions of names that takes a second, for which nobody

@@ -1,12 +1,14 @@
 //! Judges what each caller may do, and answers requests about certificates.
 
+use super::Rpc;
 use super::caches::{self, ForCache};
 use super::capabilities::with_capabilities;
+use super::client::Change;
 use super::denied::{Denied, Served, deny, refusal};
-use super::{Rpc, audit};
 use crate::certificates::enable;
 use crate::raft::members;
 use crate::rpc::slow::Steps;
+use crate::server::callers::Connected;
 use common::limits::{LIST_PAGE_MAX, SESSION_MS};
 use common::wire::access::{AccessReply, AccessRequest, Applicant, MemberItem, Role};
 use common::wire::client_master::{MasterChange, MasterReply, MasterRequest, Mutation};
@@ -61,7 +63,7 @@ impl Rpc {
                 return Ok(None);
             }
             PeerIdentity::Stranger if need != Need::Join => {
-                let why = "this cluster needs a credential file: `cairn admin client add` makes one";
+                let why = "this cluster needs a credential file; an administrator makes one with `cairn admin client add`";
                 return deny(Code::NoRight, why);
             }
             PeerIdentity::Member { .. } if need == Need::Certificate => {
@@ -116,10 +118,11 @@ impl Rpc {
     /// Answers a client, if it may ask for this.
     pub(super) async fn client_of(
         &self,
-        caller: PeerIdentity,
+        connected: &Connected,
         request: MasterRequest,
         steps: &mut Steps,
     ) -> MasterReply {
+        let caller = connected.peer.identity;
         if let Some(reply) = enable::answer(&self.master, &self.closing, &caller, &request).await {
             return reply;
         }
@@ -139,7 +142,7 @@ impl Rpc {
             },
             request => (Asker::Other, request),
         };
-        let Description { need, answerer, rules, .. } = describe(&request);
+        let Description { need, answerer, rules, is_event, .. } = describe(&request);
         let authorized = self.authorize(&caller, need).await;
         let judged = authorized.and_then(|by| {
             by.iter().try_for_each(|by| self.judge(by, &request))?;
@@ -149,7 +152,7 @@ impl Rpc {
             Ok(by) => by,
             Err(denied) => {
                 if let Denied::Refused(why) = &denied {
-                    audit::refused(&caller, &request, why);
+                    self.on_refusal(connected, Some(&request), why);
                 }
                 return denied.into();
             }
@@ -164,7 +167,8 @@ impl Rpc {
         {
             return denied.into();
         }
-        let change = audit::change(&caller, &request);
+        let event =
+            if is_event { Box::pin(self.begin_event(connected, &request)).await.map(Box::new) } else { None };
         // The answer to a repeated change is old, and after `PrimarySilent` the masters may wait until they
         // have replaced the primary: by then, the chunk may belong to others.
         let is_judged_with_answer = matches!(answerer, Answerer::Names | Answerer::State);
@@ -176,11 +180,20 @@ impl Rpc {
                 self.add_joined(id, addr).await
             }
             MasterRequest::Cache(request) => self.cache(by.as_ref(), request).await,
+            MasterRequest::Activity(activity) => {
+                // A client tells the leader, whichever master it asks first.
+                let done = self.query(|_| Ok(MasterReply::Done)).await;
+                done.inspect(|_| connected.on_activity(activity, Instant::now()))
+            }
+            MasterRequest::Mutate { request, lowest, mutation } => {
+                let change = Change { request, lowest, mutation, event: event.as_deref() };
+                self.mutate(&caller, by, cache.as_mut(), change).await
+            }
             request => self.client(&caller, by, (asker, cache.as_mut()), (request, answerer)).await,
         };
         let reply = reply.unwrap_or_else(MasterReply::from);
-        if let Some(change) = change {
-            audit::done(&caller, &change, &reply);
+        if let Some(event) = event {
+            Box::pin(self.end_event(connected, *event, &reply)).await;
         }
         let reply = match by {
             Some(by) => with_capabilities(&self.leader.state(), &by, is_judged_with_answer, reply),
@@ -249,6 +262,9 @@ impl Rpc {
             }
             AccessRequest::Certify => self.certificate(*who).await,
             AccessRequest::MakeToken { hash, masters } => {
+                if masters {
+                    self.leader.state().access().may_certify_masters()?;
+                }
                 self.change_access(AccessCommand::MakeToken { hash, masters }).await
             }
             AccessRequest::HandOver { store, to } => match who {
@@ -272,7 +288,7 @@ impl Rpc {
                 self.change_access_of_stores(AccessCommand::SetPermissive { on: !required }).await
             }
             AccessRequest::PlainCallers => {
-                Ok(MasterReply::Access(AccessReply::PlainCallers(self.master.callers.list())))
+                Ok(MasterReply::Access(AccessReply::PlainCallers(self.master.callers.plain())))
             }
             AccessRequest::Enroll { .. } => {
                 deny(Code::Unexpected, "this chunkserver has a certificate already")
@@ -306,6 +322,10 @@ impl Rpc {
     }
 
     async fn admit(&self, applicant: Applicant, token: Option<[u8; 32]>) -> Served {
+        // A master that got no certificate would count as one all the same.
+        if let Role::Master { .. } = applicant.role {
+            self.leader.state().access().may_certify_masters()?;
+        }
         self.certify(AccessCommand::Admit { applicant, token }).await
     }
 
@@ -365,10 +385,8 @@ impl Rpc {
         let (Some(authority), Some(key)) = (access.authority(), access.key_of(who)) else {
             return deny(Code::CredentialRemoved, who);
         };
-        if access.authority_for(who).is_some_and(|needed| needed.private.0.is_empty()) {
-            let why = "the masters were recovered from a backup, which has no private key of the earlier authority: end \
-                       the rotation first (`cairn admin certs rotate --finish`)";
-            return deny(Code::MastersUnchanged, why);
+        if let Principal::Master(_) = who {
+            access.may_certify_masters()?;
         }
         let unusable = |error| Refusal::new(Code::Unavailable, format!("the authority's key: {error}"));
         let signer = Authority::from_secret(&authority.private).map_err(unusable)?;

@@ -47,6 +47,18 @@ impl Rpc {
         Ok(MasterReply::Erasure(ErasureReport { waiting, ..report }))
     }
 
+    /// The clients that are connected, with their names.
+    pub(super) async fn clients(&self) -> Served {
+        let mut clients = self.master.callers.clients(std::time::Instant::now());
+        self.query(|state| {
+            for client in &mut clients {
+                client.name = client.who.map_or(String::new(), |who| state.access().name_of(who));
+            }
+            Ok(MasterReply::Clients(clients))
+        })
+        .await
+    }
+
     /// The consequences of declaring a store lost.
     pub(super) async fn remaining(&self, store: StoreId) -> Served<Remaining> {
         self.query_clone(move |state, _| state.remaining_without(store)).await

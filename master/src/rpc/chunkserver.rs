@@ -10,6 +10,7 @@ use common::wire::Late;
 use common::wire::chunk_master::{
     LateBeat, LateRenewal, LogEntry, StoreDetails, StoreHeartbeat, StoreReply, StoreRequest, TruncationCursor,
 };
+use common::wire::health::events::{EventKind, Note};
 use common::wire::slow::SlowRequest;
 use common::wire::strips::{JobFailure, JobReport};
 use common::{
@@ -73,12 +74,27 @@ impl Rpc {
                 if register.rack.is_empty() || register.rack.len() > 255 {
                     return Err(refused(Refusal::new(Code::BadArgument, "rack: 1-255 bytes")));
                 }
+                // The first stores of a cluster are no news.
+                let is_added = {
+                    let state = self.leader.state();
+                    state.stores().by_uuid(register.uuid).is_none() && state.next_chunk() > ChunkHandle(1)
+                };
+                let rack = register.rack.clone();
                 let command = match server {
                     Some(server) => Command::RegisterBy { server, register },
                     None => Command::Register(register),
                 };
                 let reply = self.propose(command, None).await;
-                if let StoreReply::Registered { store, session, .. } = reply {
+                if let StoreReply::Registered { store, session, server, .. } = reply {
+                    if is_added {
+                        let text = format!("the new store {store} of {server} was added in the rack {rack}");
+                        self.master.record_soon(Note::new(
+                            EventKind::Cluster,
+                            "STORE_ADDED",
+                            &store.to_string(),
+                            &text,
+                        ));
+                    }
                     self.leader.on_registered(store, session, received).await;
                 }
                 reply

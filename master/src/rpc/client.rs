@@ -3,8 +3,10 @@
 use super::caches::ForCache;
 use super::delegations::returns_directories;
 use super::denied::{Served, deny};
+use super::events::PendingEvent;
 use super::{Rpc, admin};
 use crate::leader::wall_ns;
+use crate::server::LOG_KEPT_BYTES;
 use common::limits::SESSION_MS;
 use common::wire::chunk_master::StoreReply;
 use common::wire::client_master::{
@@ -14,7 +16,8 @@ use common::{ChunkHandle, Code, Epoch, Feature, PeerIdentity, Refusal, RequestId
 use master_core::leader::Leadership;
 use master_core::leader::WantedRange;
 use master_core::{
-    Answerer, Asker, Command, Decision, Description, Limits, Metadata, Reply, describe_mutation, require,
+    Answerer, Asker, Command, Decision, Description, Limits, Metadata, Reply, describe_mutation,
+    largest_entries, paths_of_directories, require,
 };
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -24,12 +27,18 @@ const LOOK_AGAIN: Duration = Duration::from_millis(10);
 
 /// Why a request is refused that needs a later state machine version.
 const NOT_KNOWN: &str = "not all masters know it yet";
-/// Space in a full log that is not for clients, in bytes.
-const LOG_KEPT_BYTES: u64 = 2 * 1024 * 1024;
 /// A proposed change is carried out within this time, or never.
 const SETTLED: Duration = Duration::from_secs(4);
 /// Space that stores have freed is counted after this time at the latest.
 const ROOM_TOLD: Duration = Duration::from_secs(2);
+
+/// A `MasterRequest::Mutate`, and the event that it is.
+pub(super) struct Change<'a> {
+    pub request: RequestId,
+    pub lowest: u64,
+    pub mutation: Mutation,
+    pub event: Option<&'a PendingEvent>,
+}
 
 /// The result of a change of a chunk's replicas, as a reply to a client.
 fn for_client(reply: StoreReply) -> MasterReply {
@@ -63,7 +72,7 @@ impl Rpc {
         Ok(require(is_answered, Code::MasterFull, format_args!("master {}", self.master.id))?)
     }
 
-    /// Answers a client. `by` is set if it is limited to a directory, `asker` tells which delegations are its own, and `cache`
+    /// Answers a request that is no `Mutate`. `by` is set if it is limited to a directory, `asker` tells which delegations are its own, and `cache`
     /// is set for a mount that caches names.
     pub(super) async fn client(
         &self,
@@ -73,9 +82,6 @@ impl Rpc {
         (request, answerer): (MasterRequest, Answerer),
     ) -> Served {
         match request {
-            MasterRequest::Mutate { request, lowest, mutation } => {
-                self.mutate(caller, (by, cache), request, lowest, mutation).await
-            }
             MasterRequest::Quotas { .. } => {
                 self.query_clone(move |s, _| s.answer(by.as_ref(), request)).await
             }
@@ -110,6 +116,21 @@ impl Rpc {
                     Ok(MasterReply::Figures(figures))
                 })
                 .await
+            }
+            MasterRequest::Events(query) => self.events(caller, by, query).await,
+            MasterRequest::Minutes => {
+                self.query(|state| Ok(MasterReply::Minutes(state.load_history().before(wall_ns())))).await
+            }
+            MasterRequest::Clients => self.clients().await,
+            MasterRequest::Largest { path, limit } => {
+                self.query_clone(move |state, _| {
+                    largest_entries(state, &path, limit).map(MasterReply::Largest)
+                })
+                .await
+            }
+            MasterRequest::Paths { directories } => {
+                self.query_clone(|state, _| Ok(MasterReply::Paths(paths_of_directories(state, directories))))
+                    .await
             }
             MasterRequest::Scrubs => {
                 self.query(|state| {
@@ -173,13 +194,12 @@ impl Rpc {
 
     /// Carries out a change. That of a limited client is judged once more when the log entry is applied, because
     /// a rename may come before it.
-    async fn mutate(
+    pub(super) async fn mutate(
         &self,
         caller: &PeerIdentity,
-        (by, cache): (Option<Limits>, Option<&mut ForCache>),
-        request: RequestId,
-        lowest: u64,
-        mutation: Mutation,
+        by: Option<Limits>,
+        cache: Option<&mut ForCache>,
+        Change { request, lowest, mutation, event }: Change<'_>,
     ) -> Served {
         let Description { flaw, rules, grows, .. } = describe_mutation(&mutation);
         flaw.map_or(Ok(()), Err)?;
@@ -189,9 +209,15 @@ impl Rpc {
         self.refuse_if_disk_is_full(request, grows).await?;
         let lock = self.lock_in(&mutation);
         let holder = returns_directories(&mutation);
-        let command = |mutation| match by {
-            None => Command::Mutate { request, lowest, mutation },
-            Some(Limits { client, .. }) => Command::MutateFor { client, request, lowest, mutation },
+        let command = |mutation| {
+            let change = match by {
+                None => Command::Mutate { request, lowest, mutation },
+                Some(Limits { client, .. }) => Command::MutateFor { client, request, lowest, mutation },
+            };
+            match event {
+                Some(event) => event.with(change),
+                None => change,
+            }
         };
         match self.propose_without_conflict(caller, cache, request, mutation, command).await? {
             Reply::Client(MasterReply::Snapshots(taken)) => self.wait_until_snapshot_is_known(taken).await,

@@ -1,91 +1,259 @@
-//! Who is connected to this master without a certificate. Administrators look at it before they demand one from
-//! everybody.
+//! Who is connected to this master, and how busy each client is.
 
-use common::PeerIdentity;
 use common::limits::LIST_PAGE_MAX;
+use common::wire::Caller;
 use common::wire::access::PlainCaller;
+use common::wire::figures::clients::{
+    Activity, CLIENT_LOAD_SECONDS, ClientLoad, Counts, LISTED_CLIENTS_MAX, Process,
+};
+use common::wire::health::events::one_line;
+use common::{PeerIdentity, Principal};
 use common_net::Peer;
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
-/// All connections without a certificate, by the order in which they were made.
-#[derive(Default)]
-pub struct Callers(Mutex<Known>);
+/// Most clients whose load is remembered after their connections have ended.
+const ENDED_MAX: usize = 1024;
+/// Longest text in the description of a process, in characters.
+const TEXT_MAX: usize = 64;
+
+/// Stands for the address of a caller on this master's machine.
+const LOCAL: &str = "the leader's host";
+
+/// The counts of the present second and of those before it, each with the number of its second.
+#[derive(Clone, Copy, Default)]
+struct Meter([(u64, Counts); CLIENT_LOAD_SECONDS as usize + 1]);
+
+impl Meter {
+    fn add(&mut self, second: u64, counts: Counts) {
+        let slot = &mut self.0[second as usize % self.0.len()];
+        if slot.0 <= second {
+            *slot = (second, if slot.0 == second { slot.1.plus(counts) } else { counts });
+        }
+    }
+
+    /// The sum of the complete seconds before this one.
+    fn before(&self, second: u64) -> Counts {
+        let recent = self.0.iter().filter(|(at, _)| *at < second && second - at <= CLIENT_LOAD_SECONDS);
+        recent.fold(Counts::default(), |sum, (_, counts)| sum.plus(*counts))
+    }
+
+    fn is_over(&self, second: u64) -> bool {
+        self.0.iter().all(|(at, _)| at + CLIENT_LOAD_SECONDS < second)
+    }
+}
+
+/// One connection.
+pub struct Connected {
+    /// Its caller.
+    pub peer: Peer,
+    /// Seconds count from here.
+    origin: Instant,
+    used: Mutex<Use>,
+}
+
+struct Use {
+    last: Instant,
+    meter: Meter,
+    process: Option<Process>,
+}
+
+impl Connected {
+    fn used(&self) -> MutexGuard<'_, Use> {
+        self.used.lock().expect("never poisoned")
+    }
+
+    /// Counts a request.
+    pub fn on_request(&self, received: Instant) {
+        let mut used = self.used();
+        used.last = received;
+        used.meter
+            .add((received - self.origin).as_secs(), Counts { master_requests: 1, ..Counts::default() });
+    }
+
+    /// Takes note of the client's report.
+    pub fn on_activity(&self, Activity { process, counts }: Activity, received: Instant) {
+        let [program, host, build] = [process.program, process.host, process.build]
+            .map(|text| one_line(&text).chars().take(TEXT_MAX).collect());
+        let mut used = self.used();
+        used.process = Some(Process { program, host, build, pid: process.pid });
+        used.meter.add((received - self.origin).as_secs(), Counts { master_requests: 0, ..counts });
+    }
+
+    /// The time since its last request, in milliseconds.
+    pub fn idle_ms(&self) -> u64 {
+        self.used().last.elapsed().as_millis() as u64
+    }
+
+    /// The caller's address, without the port.
+    pub fn host(&self) -> String {
+        self.peer.addr.map_or(LOCAL.into(), |addr| addr.ip().to_canonical().to_string())
+    }
+
+    /// The caller's address, with the port.
+    pub fn addr(&self) -> String {
+        self.peer.addr.map_or("this host".into(), |addr| addr.to_string())
+    }
+
+    /// The client in its certificate, and its address. `None` if it is a server, or has no access.
+    fn client(&self) -> Option<(Option<Principal>, String)> {
+        match self.peer.identity {
+            PeerIdentity::Member { who: who @ Principal::Client(_), .. } => Some((Some(who), self.host())),
+            PeerIdentity::Open if self.peer.caller == Caller::Client => Some((None, self.host())),
+            _ => None,
+        }
+    }
+}
+
+/// All connections.
+pub struct Callers {
+    origin: Instant,
+    known: Mutex<Known>,
+}
 
 #[derive(Default)]
 struct Known {
     next: u64,
-    all: BTreeMap<u64, (Peer, Instant)>,
+    /// By the order in which they were made.
+    all: BTreeMap<u64, Arc<Connected>>,
+    /// The load of connections that have just ended. A script can keep the masters busy with nothing else.
+    ended: BTreeMap<(Option<Principal>, String), Meter>,
 }
 
-/// One connection. It leaves the list when this is dropped.
+/// A connection in the list. It leaves that when this is dropped.
 pub struct Listed {
     callers: Arc<Callers>,
     number: u64,
+    /// The connection.
+    pub connected: Arc<Connected>,
+}
+
+impl Default for Callers {
+    fn default() -> Callers {
+        Callers { origin: Instant::now(), known: Mutex::default() }
+    }
 }
 
 impl Callers {
-    /// Adds a connection, unless the caller has a certificate.
-    pub fn add(self: &Arc<Callers>, peer: &Peer) -> Option<Listed> {
-        if peer.identity != PeerIdentity::Open {
-            return None;
-        }
-        let mut known = self.0.lock().expect("never poisoned");
+    fn known(&self) -> MutexGuard<'_, Known> {
+        self.known.lock().expect("never poisoned")
+    }
+
+    /// Adds a connection.
+    pub fn add(self: &Arc<Callers>, peer: &Peer) -> Listed {
+        let used = Mutex::new(Use { last: Instant::now(), meter: Meter::default(), process: None });
+        let connected = Arc::new(Connected { peer: peer.clone(), origin: self.origin, used });
+        let mut known = self.known();
         let number = known.next;
         known.next += 1;
-        known.all.insert(number, (peer.clone(), Instant::now()));
-        Some(Listed { callers: self.clone(), number })
+        known.all.insert(number, connected.clone());
+        Listed { callers: self.clone(), number, connected }
     }
 
     /// The number of connections without a certificate.
-    pub fn count(&self) -> usize {
-        self.0.lock().expect("never poisoned").all.len()
+    pub fn plain_count(&self) -> usize {
+        self.known().all.values().filter(|connected| connected.peer.identity == PeerIdentity::Open).count()
     }
 
-    /// Those that have been connected for the longest time, as many as fit into an answer.
-    pub fn list(&self) -> Vec<PlainCaller> {
-        let known = self.0.lock().expect("never poisoned");
-        let shown = |(peer, last): &(Peer, Instant)| PlainCaller {
-            addr: peer.addr.map_or("this host".into(), |addr| addr.to_string()),
-            caller: peer.caller.clone(),
-            idle_ms: last.elapsed().as_millis() as u64,
+    /// Those of them that were made first, as many as fit into an answer.
+    pub fn plain(&self) -> Vec<PlainCaller> {
+        let known = self.known();
+        let plain = known.all.values().filter(|connected| connected.peer.identity == PeerIdentity::Open);
+        let shown = |connected: &Arc<Connected>| PlainCaller {
+            addr: connected.addr(),
+            caller: connected.peer.caller.clone(),
+            idle_ms: connected.idle_ms(),
         };
-        known.all.values().take(LIST_PAGE_MAX as usize).map(shown).collect()
+        plain.take(LIST_PAGE_MAX as usize).map(shown).collect()
     }
-}
 
-impl Listed {
-    /// Notes the time of a request.
-    pub fn on_request(&self, received: Instant) {
-        if let Some((_, last)) = self.callers.0.lock().expect("never poisoned").all.get_mut(&self.number) {
-            *last = received;
+    /// The busiest clients, without their names.
+    pub fn clients(&self, now: Instant) -> Vec<ClientLoad> {
+        let (known, second) = (self.known(), (now - self.origin).as_secs());
+        let mut sums = BTreeMap::<_, (u32, Counts)>::new();
+        let mut add = |key, connections, counts| {
+            let sum = sums.entry(key).or_default();
+            *sum = (sum.0 + connections, sum.1.plus(counts));
+        };
+        for connected in known.all.values() {
+            let (Some(client), used) = (connected.client(), connected.used()) else { continue };
+            add((client, used.process.clone()), 1, used.meter.before(second));
         }
+        for (client, meter) in
+            known.ended.iter().filter(|(_, meter)| meter.before(second) != Counts::default())
+        {
+            add((client.clone(), None), 0, meter.before(second));
+        }
+        let load = |(((who, addr), process), (connections, counts))| ClientLoad {
+            who,
+            name: String::new(),
+            addr,
+            process,
+            connections,
+            counts,
+        };
+        let mut all: Vec<ClientLoad> = sums.into_iter().map(load).collect();
+        all.sort_by_key(|client| Reverse(client.counts.weight()));
+        all.truncate(LISTED_CLIENTS_MAX);
+        all
     }
 }
 
 impl Drop for Listed {
     fn drop(&mut self) {
-        self.callers.0.lock().expect("never poisoned").all.remove(&self.number);
+        let (mut known, now) = (self.callers.known(), self.callers.origin.elapsed().as_secs());
+        known.all.remove(&self.number);
+        let Some(client) = self.connected.client() else { return };
+        if known.ended.len() >= ENDED_MAX && !known.ended.contains_key(&client) {
+            known.ended.retain(|_, meter| !meter.is_over(now));
+            if known.ended.len() >= ENDED_MAX {
+                return;
+            }
+        }
+        let sum = known.ended.entry(client).or_default();
+        self.connected.used().meter.0.iter().for_each(|(second, counts)| sum.add(*second, *counts));
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use common::wire::Caller;
+    use std::time::Duration;
+
+    fn peer(identity: PeerIdentity) -> Peer {
+        Peer { identity, authority: None, caller: Caller::Client, addr: None }
+    }
 
     #[test]
-    fn only_connections_without_a_certificate_are_listed_while_they_exist() {
+    fn connections_without_a_certificate_are_listed_while_they_exist() {
         let callers = Arc::new(Callers::default());
-        let peer = |identity| Peer { identity, authority: None, caller: Caller::Client, addr: None };
-        assert!(callers.add(&peer(PeerIdentity::Stranger)).is_none(), "it speaks TLS");
+        let _with_tls = callers.add(&peer(PeerIdentity::Stranger));
         let [first, second] = [(), ()].map(|()| callers.add(&peer(PeerIdentity::Open)));
-        assert_eq!(callers.list().len(), 2);
+        assert_eq!(callers.plain().len(), 2);
         drop(first);
-        second.as_ref().expect("it has none").on_request(Instant::now());
-        assert_eq!(callers.list().len(), 1);
+        assert_eq!((callers.plain().len(), callers.plain_count()), (1, 1));
         drop(second);
-        assert!(callers.list().is_empty());
+        assert!(callers.plain().is_empty());
+    }
+
+    #[test]
+    fn the_busiest_client_comes_first_also_if_its_connections_are_short() {
+        let callers = Arc::new(Callers::default());
+        let at = |s| callers.origin + Duration::from_secs(s);
+        let mount = callers.add(&peer(PeerIdentity::Open));
+        let process = Process { program: "a\nb".repeat(99), ..Process::default() };
+        let counts =
+            Counts { master_requests: 999, store_requests: 2, read_bytes: 1 << 16, written_bytes: 0 };
+        mount.connected.on_activity(Activity { process, counts }, at(20));
+        (0..5).for_each(|n| callers.add(&peer(PeerIdentity::Open)).connected.on_request(at(16 + n)));
+        let weights =
+            |s| Vec::from_iter(callers.clients(at(s)).iter().map(|c| (c.connections, c.counts.weight())));
+        assert_eq!(weights(21), [(0, 5), (1, 3)]);
+        assert_eq!(weights(26), [(1, 3), (0, 1)]);
+        assert_eq!(weights(27), [(1, 0)]);
+        let program = callers.clients(at(27)).remove(0).process.unwrap().program;
+        assert!(program.len() == TEXT_MAX && !program.contains('\n'), "{program}");
     }
 }

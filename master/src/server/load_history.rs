@@ -1,4 +1,5 @@
-//! The load of each store within the last hour, for plots. It is not replicated: a new leader begins anew.
+//! The load of each store within the last hour. It is not replicated: a new leader begins anew. The sums of each minute are
+//! (`master_core::events::LoadHistory`).
 
 use common::StoreId;
 use common::wire::figures::{
@@ -59,6 +60,17 @@ impl Histories {
             per_mille: *scrub_per_mille,
         };
         last.map(scrub).collect()
+    }
+
+    /// The reports of the last minute, and the one before. Stores that are not listed any more are forgotten.
+    pub fn last_minute(&self, now: Instant, is_listed: impl Fn(StoreId) -> bool) -> Vec<StoreHistory> {
+        let mut stores = self.0.lock().expect("never poisoned");
+        stores.retain(|store, _| is_listed(*store));
+        let recent = |samples| {
+            let recent = due(samples, 0, now).take_while(|(age, _)| *age < 60_000 + FIGURES_MS);
+            recent.map(|(age, sample)| (age, sample.figures)).collect()
+        };
+        stores.iter().map(|(&store, samples)| StoreHistory { store, samples: recent(samples) }).collect()
     }
 
     /// The latest reports that are older than this, at most `limit` of each store, and `FIGURES_SAMPLES_MAX` in all.

@@ -4,6 +4,7 @@ use super::{EXPIRE_BUDGET, claimed_ns};
 use crate::leader::Leader;
 use crate::server::Master;
 use common::Feature;
+use common::wire::health::events::{EventKind, Note};
 use master_core::{Command, CrowdedFinding, CrowdedSearch, ExpiredBefore};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,6 +16,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 const SPACE_COUNTED_AFTER: Duration = Duration::from_millis(1700);
 /// How often a search that has found nothing goes on.
 const SEARCH_EVERY: Duration = Duration::from_millis(450);
+/// Early deletions are an event at most this often.
+const EVENT_EVERY: Duration = Duration::from_secs(600);
 /// Most entries of the log for quotas at a time, so that crowded stores get their turn.
 const ENTRIES_MAX: usize = 20;
 
@@ -22,6 +25,7 @@ const ENTRIES_MAX: usize = 20;
 pub async fn run(master: Arc<Master>) {
     let leader = &master.leader;
     let (mut search, mut search_at) = (CrowdedSearch::default(), Instant::now());
+    let mut recorded: Option<Instant> = None;
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
         let Some(term) = leader.begin_if_new() else {
@@ -46,7 +50,16 @@ pub async fn run(master: Arc<Master>) {
                 "disks are nearly full: deleting the oldest files in the trash now"
             );
             // Without a majority nothing is decided, and the next round tries again.
-            let _ = leader.propose(command, Some(term)).await;
+            if leader.propose(command, Some(term)).await.is_ok()
+                && recorded.is_none_or(|at| at.elapsed() >= EVENT_EVERY)
+            {
+                recorded = Some(Instant::now());
+                let text = format!(
+                    "the masters delete the oldest trash early, because of nearly full stores: {}",
+                    stores.join(", ")
+                );
+                master.record(Note::new(EventKind::Cluster, "TRASH_RECLAIMED", "", &text), Some(term)).await;
+            }
         }
     }
 }

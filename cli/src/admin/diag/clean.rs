@@ -47,7 +47,10 @@ fn next_path(line: &str, from: usize) -> Option<usize> {
             None => &line[*at..],
         };
         let name = names.strip_prefix('/').and_then(|name| name.chars().next());
-        is_start && name.is_some_and(|c| !c.is_whitespace() && !"\"'`,;)".contains(c))
+        let is_name = |c: char| {
+            if before == Some('"') { c != '"' } else { !c.is_whitespace() && !"\"'`,;)".contains(c) }
+        };
+        is_start && name.is_some_and(is_name)
     };
     let candidates = line[from..].char_indices().filter(|(_, c)| matches!(c, '/' | '@'));
     candidates.map(|(at, _)| from + at).find(begins)
@@ -101,6 +104,10 @@ impl NameCleaner {
     }
 
     fn clean_line(&self, line: &str) -> String {
+        // The names in events are chosen by users, and can look like anything.
+        if let Some(at) = line.find(" audit: ").and_then(|at| Some(at + line[at..].find(['/', '@', '"'])?)) {
+            return self.clean_line(&line[..at]) + REMOVED;
+        }
         let (mut out, mut at) = (String::new(), 0);
         while let Some(start) = next_path(line, at) {
             out += &line[at..start];
@@ -129,6 +136,18 @@ fn is_within(text: &str, dir: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn odd_names_in_events_and_problems_are_removed() {
+        let cleaner = NameCleaner { local: vec!["/etc/cairn".into()], ..NameCleaner::default() };
+        for name in ["/ secret", "/'secret'", "/etc/cairn/secret", "\"dir/secret\""] {
+            assert_eq!(
+                cleaner.clean(&format!("INFO audit: ann deleted {name}")),
+                "INFO audit: ann deleted (removed)\n"
+            );
+        }
+        assert_eq!(cleaner.clean(r#"["/ secret (f3): 90 %", "/"]"#), "[\"(removed)\", \"/\"]\n");
+    }
 
     #[test]
     fn keys_and_tokens_are_removed_and_ids_stay() {

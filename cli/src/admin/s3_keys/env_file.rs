@@ -50,7 +50,8 @@ pub fn read(path: &Path) -> anyhow::Result<String> {
     let mut text = String::new();
     let read = std::fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_string(&mut text));
     read.with_context(|| format!("read {}", path.display()))?;
-    Ok(text)
+    // Editors on Windows begin a file with a byte order mark.
+    Ok(text.trim_start_matches('\u{feff}').into())
 }
 
 /// The line that exports a variable.

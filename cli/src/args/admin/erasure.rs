@@ -13,7 +13,7 @@ pub enum Erasure {
 }
 
 pub fn erasure(text: &str) -> Result<Erasure, String> {
-    match text {
+    match text.to_ascii_lowercase().as_str() {
         "off" => Ok(Erasure::Off),
         code => code.parse().map(Erasure::Code).map_err(|codes| format!("{codes}, and `off` means replicas")),
     }
@@ -23,11 +23,13 @@ pub fn erasure(text: &str) -> Result<Erasure, String> {
 pub fn time_ms(text: &str) -> Result<u64, String> {
     let unit = text.trim_start_matches(|c: char| c.is_ascii_digit());
     let number = text[..text.len() - unit.len()].parse::<u64>().ok();
+    // `M` could be meant as months.
+    let unit = if unit.trim_start() == "M" { unit.into() } else { unit.to_ascii_lowercase() };
     let unit_ms = match (unit.trim_start(), number) {
         ("s", _) | ("", Some(0)) => Some(1000),
         ("m" | "min", _) => Some(60_000),
         ("h", _) => Some(3_600_000),
-        ("d" | "days", _) => Some(DAY_MS),
+        ("d" | "day" | "days", _) => Some(DAY_MS),
         _ => None,
     };
     let ms = number.zip(unit_ms).and_then(|(number, unit_ms)| number.checked_mul(unit_ms));
@@ -40,9 +42,9 @@ mod tests {
 
     #[test]
     fn a_time_needs_a_unit_unless_it_is_zero() {
-        let times = ["0", "90s", "30m", "30 min", "12h", "7d"].map(|text| time_ms(text).unwrap());
+        let times = ["0", "90s", "30m", "30 min", "12h", "7D"].map(|text| time_ms(text).unwrap());
         assert_eq!(times, [0, 90_000, 1_800_000, 1_800_000, 43_200_000, 604_800_000]);
-        for text in ["", "7", "d", "-1d", "1.5h", "7w", "999999999999999d"] {
+        for text in ["", "7", "d", "-1d", "1.5h", "7w", "1M", "999999999999999d"] {
             assert!(time_ms(text).is_err(), "{text}");
         }
     }

@@ -56,7 +56,9 @@ pub enum ClientCommand {
         #[arg(long, conflicts_with_all = ["admin", "read_only", "gateway", "s3"])]
         keep_history: bool,
     },
-    /// List the clients and S3 keys, with their rights and when each was last used
+    /// List the clients and S3 keys, with their rights, and who is connected from where
+    ///
+    /// The masters do not see the use of S3 keys, only that of their gateways.
     ///
     /// JSON: as for `admin certs`.
     List,

@@ -22,6 +22,37 @@ fn json(out: &[u8]) -> Vec<serde_json::Value> {
 }
 
 #[test]
+fn sizes_the_trash_and_times_are_shown_as_people_expect() {
+    let c = TestCluster::smallest();
+    let text = |typed: &str| {
+        let out =
+            c.within(c.scratch(), &Vec::from_iter(typed.split(' '))).env("TZ", "JST-9").output().unwrap();
+        String::from_utf8([out.stdout, out.stderr].concat()).unwrap()
+    };
+    c.ok(&["mkdir", "-p", "/home/ann/deep", "/home/bob", "/homework"]);
+    for (path, data) in [("/home/ann/deep/a", "1"), ("/home/bob/b", "22222"), ("/homework/c", "333")] {
+        c.ok(&["append", path, data]);
+    }
+    assert_eq!(
+        text("du -d 1 /home"),
+        "6 B in 5 entries  /home\n5 B in 1 entry    /home/bob\n1 B in 2 entries  /home/ann\n"
+    );
+    assert!(
+        text("du /home/ann /missing /homework")
+            .starts_with("3 B in 1 entry    /homework\n1 B in 2 entries  /home/ann\ncairn: /missing")
+    );
+    c.ok(&["rm", "-r", "/home/bob", "/homework"]);
+    let listed = text("undelete --list /home");
+    assert!(listed.lines().count() == 1 && listed.ends_with(" 5 B  /home/bob\n"), "{listed}");
+    let deleted: serde_json::Value = serde_json::from_str(&text("--json undelete --list /home")).unwrap();
+    let hour = (deleted["deleted_seconds"].as_u64().unwrap() / 3600 + 9) % 24;
+    assert_eq!(listed[11..13], format!("{hour:02}"));
+    assert!(text("admin quota /home --bytes 0").contains("--remove means no limit"));
+    assert!(text("admin drain nowhere").contains("nowhere: no chunkserver has this name or host"));
+    assert!(text("admin maintenance 127.0.0.1 --force").contains("cs1"));
+}
+
+#[test]
 fn the_dashboard_and_the_commands_show_a_cluster_and_names_stay_text() {
     let c = TestCluster::start(1, 1);
     c.ok(&["admin", "policy", "/", "--replication", "1"]);

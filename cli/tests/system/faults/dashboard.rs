@@ -6,18 +6,6 @@ use crate::tools::browser::Browser;
 
 const NAME: &str = "<script>alert(1)<";
 
-/// At both widths nothing reaches beyond the page, and texts are not cut off.
-fn check_widths(browser: &mut Browser, state: &str) {
-    for width in [400, 1400] {
-        browser.resize(width);
-        let widest = "Math.max(document.documentElement.scrollWidth, \
-                      ...[...document.querySelectorAll('section, table, td, figure, p, code')].map(e => \
-                      Math.max(e.getBoundingClientRect().right, e.getBoundingClientRect().left + e.scrollWidth)))";
-        let widest = browser.value(widest).as_f64().unwrap();
-        assert!(widest <= f64::from(width) + 1.0, "{state}: {widest} of {width} pixels");
-    }
-}
-
 #[test]
 fn a_browser_shows_each_state_without_reloading_and_contacts_only_the_master() {
     let _permit = Permit::take();
@@ -28,28 +16,28 @@ fn a_browser_shows_each_state_without_reloading_and_contacts_only_the_master() {
     let address = format!("http://{}/", c.cluster.master_config("m1").unwrap().http.unwrap());
 
     browser.open(&format!("{address}files"));
-    check_widths(&mut browser, "files");
+    browser.check_widths("files");
     let link = format!("[...document.querySelectorAll('td a')].find(a => a.textContent === '{NAME}')");
     assert_eq!(browser.value("document.scripts.length"), 1, "names are texts");
     browser.value(&format!("{link}.click()"));
     browser.wait_for("document.body.innerText.includes('3 B in 1 chunk')");
     assert_eq!(browser.value("document.querySelector('h2').innerText"), format!("/ {NAME}"));
-    check_widths(&mut browser, "a file");
+    browser.check_widths("a file");
 
     browser.open(&address);
     browser.wait_for("document.body.innerText.includes('Yes. Every chunk has all its live replicas.')");
-    check_widths(&mut browser, "healthy");
+    browser.check_widths("healthy");
     // The page itself stays, and follows the cluster.
     browser.value("document.body.dataset.same = 'yes'");
     c.cluster.stop_server("cs1").unwrap();
     browser.wait_for("document.body.innerText.includes('No. 1 of 1 chunk cannot be read now.')");
-    check_widths(&mut browser, "a server is down");
+    browser.check_widths("a server is down");
     for master in ["m2", "m3"] {
         c.cluster.stop_server(master).unwrap();
     }
     browser.wait_for("document.body.innerText.includes('Unknown: no leading master answers.')");
     browser.wait_for("document.querySelector('article').innerText.includes('Start these masters.')");
-    check_widths(&mut browser, "no leader");
+    browser.check_widths("no leader");
     assert_eq!(browser.value("document.body.dataset.same"), "yes", "the page was loaded again");
 
     assert!(browser.console.is_empty(), "{:#?}", browser.console);

@@ -105,6 +105,18 @@ impl Browser {
         self.call("Emulation.setDeviceMetricsOverride", size);
     }
 
+    /// At both widths nothing reaches beyond the page, and texts are not cut off.
+    pub fn check_widths(&mut self, state: &str) {
+        for width in [360, 1400] {
+            self.resize(width);
+            let widest = "Math.max(document.documentElement.scrollWidth, \
+                      ...[...document.querySelectorAll('section, table, td, figure, p, code')].map(e => \
+                      Math.max(e.getBoundingClientRect().right, e.getBoundingClientRect().left + e.scrollWidth)))";
+            let widest = self.value(widest).as_f64().unwrap();
+            assert!(widest <= f64::from(width) + 1.0, "{state}: {widest} of {width} pixels");
+        }
+    }
+
     pub fn open(&mut self, url: &str) {
         let opened = self.call("Page.navigate", json!({"url": url}));
         assert!(opened["errorText"].is_null(), "{url}: {opened}");

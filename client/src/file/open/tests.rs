@@ -121,6 +121,7 @@ impl Cluster {
                 let known = self.chunks.iter().find(|chunk| chunk.config.handle == handle);
                 MasterReply::Config(known.expect("it is there").config.clone())
             }
+            MasterRequest::Activity(_) => MasterReply::Done,
             MasterRequest::Stores => fakes::stores(self.addr),
             // The client asks for the addresses of other masters.
             MasterRequest::Status => MasterReply::refused(Code::Unexpected, "there are no others"),

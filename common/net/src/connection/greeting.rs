@@ -46,7 +46,7 @@ pub(crate) async fn greet(
     let is_hello = |kind| if kind == Kind::Hello { Ok(()) } else { Err(Code::Unexpected) };
     let (hello, process) = match read_allowed(read, is_hello).await {
         ReadFrame::Frame(_) if caller == PeerIdentity::Open && !with.accept_plain() => {
-            let why = "this cluster needs a credential file: cairn admin client add";
+            let why = "this cluster needs a credential file; an administrator makes one with `cairn admin client add`";
             (Err(Refusal::new(Code::UnknownVersion, why)), 0)
         }
         ReadFrame::Frame(frame) => (check_hello(&frame, cluster, &caller), frame.header.request),

@@ -1,9 +1,9 @@
 //! Certificates in backups and after a recovery.
 
 use super::{Access, MemberRecord};
-use crate::{AuthorityKey, Metadata};
+use crate::{Answer, AuthorityKey, Metadata, require};
 use common::wire::access::AccessList;
-use common::{ClientNumber, Principal, PublicKey, Secret};
+use common::{ClientNumber, Code, Principal, PublicKey, Secret};
 use imbl::OrdMap;
 use std::collections::BTreeSet;
 
@@ -17,6 +17,16 @@ pub struct RecoveredMaster {
     /// The lost master whose certificate it shows until the rotation ends. The backup lacks the private key with
     /// which it could get one of its own.
     pub shown_as: Option<u64>,
+}
+
+impl Access {
+    /// Refuses new masters while none can get a certificate that all members trust.
+    pub fn may_certify_masters(&self) -> Answer<()> {
+        let why = "after a restore from a backup, masters can only join when the rotation of certificates has ended: first run \
+                   `cairn admin certs rotate --finish`, which names the members that it waits for";
+        let lacks_key = self.authorities.last().is_some_and(|earliest| earliest.private.0.is_empty());
+        require(!lacks_key, Code::MastersUnchanged, why)
+    }
 }
 
 impl Metadata {

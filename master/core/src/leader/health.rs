@@ -4,6 +4,7 @@
 //! the number of chunks.
 
 mod next_failure;
+mod quotas;
 
 use crate::chunks::attempts::RepairAttempts;
 use crate::chunks::index::SetAndWant;
@@ -196,13 +197,15 @@ pub struct HealthCheck<'a> {
     tree: &'a Tree,
     access: &'a Access,
     cold_policies: &'a OrdMap<FileId, ColdPolicy>,
+    /// What a quota counts follows from nearly all parts.
+    whole: &'a Metadata,
 }
 
 impl Metadata {
     /// Examines the cluster's health.
     pub fn health(&self) -> HealthCheck<'_> {
         let Metadata { stores, chunks, repairs, tree, access, cold_policies, .. } = self;
-        HealthCheck { stores, chunks, repairs, tree, access, cold_policies }
+        HealthCheck { stores, chunks, repairs, tree, access, cold_policies, whole: self }
     }
 
     /// How many chunks have how many live replicas, fewest first. Surplus replicas do not count.
@@ -234,6 +237,7 @@ impl HealthCheck<'_> {
             None => space_problem(&space, is_full, view),
         });
         problems.extend(self.full_labels(view));
+        problems.extend(quotas::low_quotas(self.whole, view));
         problems.extend(self.late_scrubs(view));
         problems.extend(self.mixed_versions(view));
         problems.extend(self.few_racks(view));
@@ -352,10 +356,14 @@ impl HealthCheck<'_> {
             only(unavailable.down.iter().filter(may_return), "STORE")
         );
         let steps = self.steps_to_return(&single.down, view);
+        let or_wait = match single.down.iter().filter(may_return).copied().any(self.lacks_disk(view)) {
+            true => " A disk that is broken need not return: the repair goes on without it.",
+            false => "",
+        };
         let start_others = match steps.is_empty() {
             true => "Stop no server before `cairn admin repair --wait` has returned.".into(),
             false => format!(
-                "Writes to these files wait for a second replica. Stop no other server, and {steps}. `cairn admin repair --wait` returns when the chunks have their replicas."
+                "Writes to these files wait for a second replica. Stop no other server, and {steps}. `cairn admin repair --wait` returns when the chunks have their replicas.{or_wait}"
             ),
         };
         let all = [

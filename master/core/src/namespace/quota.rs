@@ -44,7 +44,7 @@ impl Metadata {
     }
 
     /// The totals and the quota of an inode that exists, in the live tree or in a snapshot.
-    fn usage_of_inode(&self, id: FileId) -> Usage {
+    pub(super) fn usage_of_inode(&self, id: FileId) -> Usage {
         let (tree, inner) = self.view(id).expect("the caller found it");
         let Totals { entries, bytes } = match tree.is_directory(inner) {
             true => tree.totals_of(inner),

@@ -5,6 +5,8 @@ use bincode::{Decode, Encode};
 use common::wire::access::Applicant;
 use common::wire::chunk_master::{Register, ReplicaRemoval, StoreDetails, StoreReply};
 use common::wire::client_master::{MasterReply, Mutation};
+use common::wire::figures::Minute;
+use common::wire::health::events::Note;
 use common::wire::s3_keys::NewS3Key;
 use common::wire::strips::JobReport;
 use common::{
@@ -266,6 +268,22 @@ pub enum Command {
         /// Its label; empty if it has none.
         label: String,
     },
+    /// Records an event. Masters accept this and the next with `Feature::Events`.
+    Event(Box<NewEvent>),
+    /// Records the load of the last minute.
+    Load(Minute),
+}
+
+/// An event for the log.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct NewEvent {
+    /// What it says.
+    pub note: Note,
+    /// The path that it concerns. Clients that are limited to a directory above that see the event.
+    pub path: Option<Vec<u8>>,
+    /// The `Mutate` or `MutateFor` of which it tells. The event is recorded if this entry carries that out, so no crash
+    /// separates the two, and a repeated request is no second event.
+    pub change: Option<Command>,
 }
 
 /// What the leader has chosen to delete early, because a quota or a store needs the space.
@@ -437,9 +455,17 @@ pub struct Founder {
 }
 
 impl Command {
+    /// The command within an event, or else this one.
+    pub fn without_event(&self) -> &Command {
+        match self {
+            Command::Event(event) => event.change.as_ref().unwrap_or(self),
+            _ => self,
+        }
+    }
+
     /// The number of the client's request, if a client has requested this.
     pub fn request(&self) -> Option<RequestId> {
-        match self {
+        match self.without_event() {
             Command::Mutate { request, .. } | Command::MutateFor { request, .. } => Some(*request),
             _ => None,
         }

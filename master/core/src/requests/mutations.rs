@@ -221,10 +221,12 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
         Mutation::Snapshot { path, name } => {
             unlimited(Need::Write).path(path, Use::Covers).text(name, NAME_BYTES_MAX)
         }
-        Mutation::DeleteSnapshot { path, name } => {
-            unlimited(Need::Write).path(path, Use::Enters).text(name, NAME_BYTES_MAX).also_on_full_disk()
-        }
-        Mutation::EmptyTrash { .. } => unlimited(Need::Write).also_on_full_disk(),
+        Mutation::DeleteSnapshot { path, name } => unlimited(Need::Write)
+            .path(path, Use::Enters)
+            .text(name, NAME_BYTES_MAX)
+            .also_on_full_disk()
+            .event(true),
+        Mutation::EmptyTrash { .. } => unlimited(Need::Write).also_on_full_disk().event(true),
 
         // Holders of delegations create files by the policy of the directory. Attributes do not contain it.
         // They contain the space that is left for a file, but mounts ask for that when a program opens it to

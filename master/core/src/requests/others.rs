@@ -2,9 +2,10 @@
 //! be judged before it compiles.
 
 use super::Answerer::{LongPoll, Names, Process, State};
-use super::{Answerer, Audit, Description, FileUse, Limited, Use, describe_mutation};
+use super::{Answerer, Description, FileUse, Limited, Use, describe_mutation};
 use crate::{Metadata, Need};
-use common::wire::access::{AccessRequest, Applicant, Role};
+use common::Feature;
+use common::wire::access::AccessRequest;
 use common::wire::client_master::MasterRequest;
 
 /// A request that the master's process answers, and that limited clients may not send.
@@ -19,7 +20,7 @@ fn reader<'a>(answerer: Answerer) -> Description<'a> {
 
 /// A question of an administrator.
 fn admin_asks<'a>(answerer: Answerer) -> Description<'a> {
-    Description::new(Need::Admin, answerer).audit(Audit::Never)
+    Description::new(Need::Admin, answerer).event(false)
 }
 
 /// Describes a request.
@@ -47,7 +48,8 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         | MasterRequest::ChangedByOthers { .. } => reader(State),
         MasterRequest::Accounts { .. } => reader(Process),
         MasterRequest::Cache(_) => reader(LongPoll),
-        MasterRequest::HealthReport | MasterRequest::Time => reader(Process),
+        MasterRequest::HealthReport | MasterRequest::Time | MasterRequest::Activity(_) => reader(Process),
+        MasterRequest::Events(_) => reader(Process).since(Feature::Events),
 
         // Objects. Their code judges each key, by the limits of the client and of an S3 key together.
         MasterRequest::ListObjects(request) | MasterRequest::ListObjectsPlus(request) => reader(Names)
@@ -92,8 +94,13 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         | MasterRequest::Loss { .. }
         | MasterRequest::Remaining { .. }
         | MasterRequest::Scrubs
+        | MasterRequest::Minutes
+        | MasterRequest::Clients
+        | MasterRequest::Paths { .. }
         | MasterRequest::Figures { .. } => admin_asks(Process),
-        MasterRequest::Erasure { path } => admin_asks(Process).path(path, Use::Imitates),
+        MasterRequest::Erasure { path } | MasterRequest::Largest { path, .. } => {
+            admin_asks(Process).path(path, Use::Imitates)
+        }
         MasterRequest::Tiers { path } => admin_asks(State).path(path, Use::Imitates),
         MasterRequest::Explain { handle } => admin_asks(Process).chunk(*handle, 0),
         MasterRequest::Condemn { handle, .. } => unlimited(Need::Admin).chunk(*handle, 0),
@@ -103,32 +110,24 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         | MasterRequest::ChangeMasters { .. }
         | MasterRequest::Backup { from: 0, .. } => unlimited(Need::Control),
         // A backup is fetched in many pieces.
-        MasterRequest::Backup { .. } => unlimited(Need::Control).audit(Audit::Never),
+        MasterRequest::Backup { .. } => unlimited(Need::Control).event(false),
     }
 }
 
 fn describe_access(request: &AccessRequest) -> Description<'_> {
-    let control = || unlimited(Need::Control);
     match request {
-        AccessRequest::Join { applicant, .. } => {
-            unlimited(Need::Join).audit_text(format!("join: {}", applicant_text(applicant)))
-        }
-        AccessRequest::Admit { applicant } => {
-            control().audit_text(format!("admit: {}", applicant_text(applicant)))
-        }
+        AccessRequest::Join { .. } => unlimited(Need::Join),
         // In a permissive cluster, a chunkserver asks for its certificate without having one.
-        AccessRequest::Enroll { name, .. } => unlimited(Need::Server)
-            .audit(Audit::Always)
-            .audit_text(format!("join without a token: chunkserver on {name}")),
-        AccessRequest::Remove { who } => control().audit_text(format!("remove the certificate of {who}")),
-        AccessRequest::MakeToken { masters, .. } => {
-            control().audit_text(format!("make a join token{}", if *masters { " for masters" } else { "" }))
-        }
-        AccessRequest::Rotate
+        AccessRequest::Enroll { .. } => unlimited(Need::Server).event(true),
+        AccessRequest::Admit { .. }
+        | AccessRequest::AddS3Key(_)
+        | AccessRequest::Remove { .. }
+        | AccessRequest::MakeToken { .. }
+        | AccessRequest::Rotate
         | AccessRequest::FinishRotation
         | AccessRequest::FinishRotationAnyway
         | AccessRequest::ReplaceKey { .. }
-        | AccessRequest::SetSecurity { .. } => control(),
+        | AccessRequest::SetSecurity { .. } => unlimited(Need::Control),
         AccessRequest::Close { .. } => unlimited(Need::Certificate),
         AccessRequest::Certify => unlimited(Need::Member).limited(Limited::Within),
         AccessRequest::HandOver { .. } => unlimited(Need::Server),
@@ -137,24 +136,7 @@ fn describe_access(request: &AccessRequest) -> Description<'_> {
         | AccessRequest::S3KeyItems { .. }
         | AccessRequest::HistoryKeepers
         | AccessRequest::Gateways => admin_asks(Process),
-        AccessRequest::AddS3Key(key) => {
-            let can = if key.write { "writes" } else { "reads" };
-            control().audit_text(format!("admit: S3 key {}, which {can} in {}", key.name, key.root))
-        }
         // `s3_keys_for` refuses all but gateways, and leaves out what lies outside their directories.
         AccessRequest::S3Keys { .. } => reader(Process),
-    }
-}
-
-fn applicant_text(Applicant { role, name, .. }: &Applicant) -> String {
-    match role {
-        Role::Master { .. } => format!("master on {name}"),
-        Role::Server { .. } => format!("chunkserver on {name}"),
-        Role::Client { rights, .. } => {
-            let can = if rights.write { "writes" } else { "reads" };
-            format!("client {name}, which {can}{}", if rights.admin { " and administers" } else { "" })
-        }
-        Role::Gateway { .. } => format!("gateway {name}"),
-        Role::HistoryKeeper { .. } => format!("client {name}, which writes and keeps history"),
     }
 }

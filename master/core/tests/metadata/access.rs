@@ -2,7 +2,7 @@
 
 mod delegations;
 mod history;
-mod limited;
+pub mod limited;
 mod s3_keys;
 
 use crate::driver::{Driver, code, create, image, register};

@@ -2,6 +2,7 @@
 
 mod access;
 mod driver;
+mod events;
 mod health;
 mod image;
 mod ledger;

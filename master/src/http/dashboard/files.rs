@@ -1,9 +1,10 @@
 //! The pages about files and directories: names, sizes and chunks, but no contents.
 
-use super::page::{Tab, document};
-use super::text::{bytes, counted, name, whole};
+use super::page::{Tab, document, fill};
 use super::view::{ChunkRow, Files, FilesView};
+use crate::http::html::text::{bytes, counted, name, whole};
 use common::StoreId;
+use common::wire::space::SizedEntry;
 use maud::{Markup, html};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
@@ -49,16 +50,24 @@ fn way(path: &[u8]) -> Markup {
     }
 }
 
-fn directory(path: &[u8], entries: &[(Vec<u8>, bool, u64)], more: bool) -> Markup {
+/// Entries of a directory, with their sizes and their quotas.
+pub fn directory(path: &[u8], entries: &[SizedEntry], more: bool) -> Markup {
     html! {
         @if entries.is_empty() { p { "This directory is empty." } }
         @else {
             table.files {
-                thead { tr { th { "Name" } th.number { "Size" } } }
-                @for (entry, is_directory, size) in entries {
+                thead { tr { th { "Name" } th.number { "Entries" } th.number { "Size" } } }
+                @for SizedEntry { name: entry, is_directory, usage } in entries {
                     tr {
-                        td.item { a href=(link(&below(path, entry))) { (name(entry)) @if *is_directory { "/" } } }
-                        td.number { @if *is_directory { (counted(*size, "entry", "entries")) } @else { (bytes(*size)) } }
+                        td.item {
+                            a href=(link(&below(path, entry))) { (name(entry)) @if *is_directory { "/" } }
+                            @if let Some(max) = usage.quota.bytes {
+                                div.note { (fill(usage.bytes, max)) " of a quota of " (bytes(max)) }
+                            }
+                        }
+                        td.number { @if *is_directory { (whole(usage.entries)) } }
+                        // The list of a snapshot has no sizes of directories.
+                        td.number.fill { @if !is_directory || usage.bytes > 0 { (bytes(usage.bytes)) } @else { "–" } }
                     }
                 }
             }
@@ -113,13 +122,19 @@ mod tests {
     use super::super::page::is_harmless;
     use super::*;
     use common::ChunkHandle;
+    use common::wire::client_master::{Quota, Usage};
 
     const EVIL: &str = "<script>alert(1)</script>";
 
     #[test]
     fn a_file_that_is_named_like_a_script_stays_text() {
         let path = format!("/{EVIL}\"\'").into_bytes();
-        let entries = vec![(b"a b".to_vec(), true, 2), (b"\xff\n".to_vec(), false, 1536)];
+        let entry = |name: &[u8], is_directory, bytes| SizedEntry {
+            name: name.into(),
+            is_directory,
+            usage: Usage { entries: 1, bytes, quota: Quota::default() },
+        };
+        let entries = vec![entry(b"a b", true, 2), entry(b"\xff\n", false, 1536)];
         let found = Ok(Files::Directory { entries, more: false });
         let shown = files_page(&FilesView { path: path.clone(), found });
         assert!(shown.contains("&lt;script&gt;") && is_harmless(&shown), "{shown}");

@@ -1,34 +1,68 @@
-//! Decides who may see the dashboard, which shows names of files.
+//! Decides who may see the dashboard, and who may see names of files in it.
 
 use common::Secret;
 use common_net::hash_of;
 use common_net::http::{Request, Response};
+use rustix::process::geteuid;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
-/// The refusal for a caller that may not see the dashboard. `own` is the address at which it is served.
-pub fn refuse(request: &Request, own: IpAddr, token_file: Option<&Path>) -> Option<Response> {
+/// Somebody who may see the dashboard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Visitor {
+    /// It has the password, or it could read this master's credential file.
+    Trusted,
+    /// Another user of this machine.
+    Local,
+}
+
+/// Who sends a request, or its refusal. `own` is the address at which the dashboard is served.
+pub fn admit(request: &Request, own: SocketAddr, token_file: Option<&Path>) -> Result<Visitor, Response> {
     let Some(path) = token_file else {
         let why = "the dashboard answers this machine only. To see it from another one, set http_token_file in the \
                    configuration of the master, or forward the port: ssh -L";
-        return (!is_from_here(request, own)).then(|| Response::text(403, why));
-    };
-    match std::fs::read_to_string(path) {
-        Ok(token) if token.trim().is_empty() => {
-            Some(Response::text(503, "http_token_file of this master's configuration names an empty file"))
+        if !is_from_here(request, own.ip()) {
+            return Err(Response::text(403, why));
         }
-        Ok(token) if has_token(request, token.trim()) => None,
+        let table = |name| std::fs::read_to_string(format!("/proc/self/net/{name}")).unwrap_or_default();
+        let owners = owners(&(table("tcp") + &table("tcp6")), request.from.port(), own.port());
+        let is_trusted =
+            !owners.is_empty() && owners.iter().all(|user| [0, geteuid().as_raw()].contains(user));
+        return Ok(if is_trusted { Visitor::Trusted } else { Visitor::Local });
+    };
+    let content = std::fs::read_to_string(path);
+    match content.as_ref().map(|content| content.trim_start_matches('\u{feff}').trim()) {
+        Ok("") => {
+            Err(Response::text(503, "http_token_file of this master's configuration names an empty file"))
+        }
+        Ok(token) if has_token(request, token) => Ok(Visitor::Trusted),
         Ok(_) => {
             let mut refusal =
                 Response::text(401, "the password is the content of the master's http_token_file");
             refusal.headers.push(("WWW-Authenticate", "Basic realm=\"Cairn\", charset=\"UTF-8\"".into()));
-            Some(refusal)
+            Err(refusal)
         }
         Err(error) => {
             tracing::warn!(path = %path.display(), %error, "cannot read http_token_file");
-            Some(Response::text(503, "this master cannot read its http_token_file; its log says why"))
+            Err(Response::text(503, "this master cannot read its http_token_file; its log says why"))
         }
     }
+}
+
+/// The users who have a connection from one port to another, by the kernel's table of TCP sockets.
+fn owners(table: &str, from: u16, to: u16) -> Vec<u32> {
+    let port = |addr: &str| u16::from_str_radix(addr.rsplit_once(':')?.1, 16).ok();
+    let owner = |line: &str| {
+        let [_, local, remote, _, _, _, _, user, _, inode, ..] =
+            line.split_whitespace().collect::<Vec<_>>()[..]
+        else {
+            return None;
+        };
+        // A closed socket has no inode, and seems to be root's. With equal ports, the master's own end would count.
+        (port(local) == Some(from) && port(remote) == Some(to) && inode != "0" && from != to)
+            .then(|| user.parse().ok())?
+    };
+    table.lines().filter_map(owner).collect()
 }
 
 /// Whether a request comes from this machine, and was meant for it. A page of another site can lead its own host name
@@ -72,7 +106,21 @@ mod tests {
     }
 
     fn status(request: &Request, token_file: Option<&Path>) -> u16 {
-        refuse(request, OWN, token_file).map_or(200, |refusal| refusal.status)
+        admit(request, (OWN, 7200).into(), token_file).map_or_else(|refusal| refusal.status, |_| 200)
+    }
+
+    #[test]
+    fn the_owner_of_a_connection_is_known_while_it_is_open() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let own = listener.local_addr().unwrap();
+        let stream = std::net::TcpStream::connect(own).unwrap();
+        let request = Request::new("/", stream.local_addr().unwrap(), &[("Host", "localhost")]);
+        assert_eq!(admit(&request, own, None).ok(), Some(Visitor::Trusted));
+        let line = |local, user, inode| {
+            format!("0: 0100007F:{local} 0100007F:1C20 01 0:0 00:0 0 {user} 0 {inode} 1\n")
+        };
+        let table = line("A000", 1000, 5) + &line("A000", 0, 0) + &line("A001", 0, 6) + &line("1C20", 0, 7);
+        assert_eq!([0xA000, 0x1C20].map(|from| owners(&table, from, 0x1C20)), [vec![1000], vec![]]);
     }
 
     #[test]
@@ -100,7 +148,7 @@ mod tests {
         assert_eq!(with("127.0.0.1:1", "a:b"), 503, "the file does not exist");
         std::fs::write(&file, " \n").unwrap();
         assert_eq!(with("127.0.0.1:1", "a:"), 503, "an empty token would let everybody in");
-        std::fs::write(&file, "open: sesame\n").unwrap();
+        std::fs::write(&file, "\u{feff}open: sesame\r\n").unwrap();
         assert_eq!(with("10.0.0.9:1", "admin:open: sesame"), 200);
         assert_eq!(with("10.0.0.9:1", ":open: sesame"), 200);
         for login in ["admin:open", "open: sesame", "admin:", "", "admin:open: sesame\n"] {

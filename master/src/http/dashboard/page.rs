@@ -1,13 +1,15 @@
 //! Turns what the dashboard shows into HTML. `maud` escapes all texts, and names of files are texts.
 
-use super::plot::plot;
-use super::text::{age, bytes, counted, duration, number, whole};
-use super::view::{Found, MINUTES, Safety, Unknown, View, safety, title_of};
+use super::view::{Found, Safety, Unknown, View, safety, title_of};
+use super::{NO_NAMES, activity, files};
+use crate::http::html::text::{age, bytes, counted, duration, number, whole};
+use crate::http::html::with_commands;
 use common::load::Load;
 use common::wire::StoreInfo;
 use common::wire::client_master::RepairItem;
 use common::wire::erasure::ErasureReport;
 use common::wire::health::{Problem, Severity};
+use common::wire::space::Accounts;
 use maud::{DOCTYPE, Markup, html};
 
 /// A problem is marked as new for this time, in milliseconds.
@@ -20,6 +22,9 @@ const STORES_MAX: usize = 200;
 pub enum Tab {
     Overview,
     Files,
+    Events,
+    Clients,
+    None,
 }
 
 /// The main page. Its parts always have the same order and number while there is a leader, so that the browser
@@ -30,7 +35,17 @@ pub fn page(view: &View) -> String {
             (data(found))
             (problems(&found.health.problems, found.stores.iter().any(|store| found.state_of(store).1)))
             div.halves { (space(found)) (repair(found)) }
-            (last_hour(found))
+            @match &found.named {
+                Some(named) => {
+                    div.halves {
+                        (activity::latest_events(&named.events))
+                        section { h2 { "Largest directories and files" } (files::directory(b"/", &named.largest, false)) }
+                    }
+                    (activity::busiest_clients(&named.clients))
+                }
+                None => { section { p.note { (with_commands(NO_NAMES)) } } }
+            }
+            (activity::load(&found.minutes))
             (masters(found))
             (servers(found))
         },
@@ -51,6 +66,11 @@ pub fn page(view: &View) -> String {
         Err(_) => "(!) Cairn".into(),
     };
     document(&title, Tab::Overview, &content)
+}
+
+/// The page for a visitor who may not see names.
+pub fn refusal() -> String {
+    document("Cairn", Tab::None, &html! { section { p { (with_commands(NO_NAMES)) } } })
 }
 
 /// A whole page.
@@ -74,6 +94,8 @@ pub fn document(title: &str, tab: Tab, content: &Markup) -> String {
                         a.brand href="/" { img src="/dashboard.svg" alt=""; "Cairn" }
                         a href="/" aria-current=[current(Tab::Overview)] { "Overview" }
                         a href="/files" aria-current=[current(Tab::Files)] { "Files" }
+                        a href="/events" aria-current=[current(Tab::Events)] { "Events" }
+                        a href="/clients" aria-current=[current(Tab::Clients)] { "Clients" }
                     }
                 }
                 main { (content) }
@@ -153,15 +175,6 @@ fn matrix(chunks: &[(u8, u8, u64)]) -> Markup {
                     }
                 }
             }
-        }
-    }
-}
-
-/// A text in which commands stand between backquotes.
-fn with_commands(text: &str) -> Markup {
-    html! {
-        @for (n, part) in text.split('`').enumerate() {
-            @if n % 2 == 1 { code { (part) } } @else { (part) }
         }
     }
 }
@@ -266,7 +279,7 @@ fn shown(load: Option<&Load>, text: impl FnOnce(&Load) -> String) -> String {
 }
 
 /// A bar that shows how full something is.
-fn fill(used: u64, capacity: u64) -> Markup {
+pub fn fill(used: u64, capacity: u64) -> Markup {
     let percent = (used as f64 * 100.0 / capacity.max(1) as f64).min(100.0);
     let text = if used > 0 && percent < 1.0 { "< 1 %".into() } else { format!("{percent:.0} %") };
     let class = if percent >= 85.0 { "bar high" } else { "bar" };
@@ -298,6 +311,18 @@ fn erasure(ErasureReport { coded, waiting, .. }: &ErasureReport) -> Markup {
     }
 }
 
+/// Whose bytes take the space, as in `cairn df`.
+fn accounts(&Accounts { unfinished, files, open, trash, snapshots }: &Accounts) -> Markup {
+    let all = [
+        ("Files", files),
+        ("Trash", trash),
+        ("Only in snapshots", snapshots),
+        ("Deleted but open", open),
+        ("Unfinished", unfinished),
+    ];
+    html! { (crate::http::html::facts(&all.map(|(name, size)| (name, bytes(size))))) p.note { "without further replicas" } }
+}
+
 fn space(found: &Found) -> Markup {
     let ((capacity, used), (servers, racks)) = (found.capacity_and_used(), found.servers_and_racks());
     html! {
@@ -309,47 +334,18 @@ fn space(found: &Found) -> Markup {
                 @if found.lacks_servers() { ", with fewer copies than wanted" }
             }
             p { (fill(used, capacity)) " of " (bytes(capacity)) " on all disks is used" }
+            @if let Some(found) = &found.accounts { (accounts(found)) }
             (erasure(&found.erasure))
             @if let Some((rack, free)) = found.smallest_rack() {
                 p { "Rack " (rack) " has only " (bytes(free)) " left. When it is full, new chunks use fewer racks" }
             }
             @if let Some(days) = found.days_left() {
                 p {
-                    "At the rate of the last hour, it lasts for at least "
+                    "At the rate of the last day, it lasts for at least "
                     @if days < 2.0 { (counted((days * 24.0) as u64, "hour", "hours")) }
                     @else if days < 1000.0 { (format!("{days:.0} days")) }
                     @else { "1,000 days" }
                 }
-            }
-        }
-    }
-}
-
-fn last_hour(found: &Found) -> Markup {
-    let minutes = found.minutes();
-    let known = minutes.iter().rposition(Option::is_some).map_or(0, |last| last + 1);
-    let values = |value: fn(&Load) -> Option<f64>| -> Vec<Option<f64>> {
-        minutes.iter().map(|load| load.as_ref().and_then(value)).collect()
-    };
-    // Durations above the largest bound of a bucket are drawn at 10 s.
-    let p99_ms = |load: &Load| load.p99_us().map(|us| us.min(10_000_000) as f64 / 1000.0);
-    let data = [
-        ("read", values(|load| Some(load.read_bytes / 1e6))),
-        ("written", values(|load| Some(load.written_bytes / 1e6))),
-    ];
-    let operations =
-        [("reads", values(|load| Some(load.reads))), ("writes", values(|load| Some(load.writes)))];
-    html! {
-        section {
-            h2 { "Last hour" }
-            div.plots {
-                (plot("Data", "MB/s", &data))
-                (plot("Operations", "/s", &operations))
-                (plot("Latency", "ms", &[("99 of 100 requests within", values(p99_ms))]))
-            }
-            p.note {
-                "Means of a minute over all stores. A write counts at each replica."
-                @if known < MINUTES { " The lines begin when the present leader was elected. With more than 300 stores, they are shorter." }
             }
         }
     }
@@ -398,8 +394,10 @@ pub fn is_harmless(page: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use super::super::view::Named;
     use super::*;
     use common::wire::health::HealthReport;
+    use common::wire::health::events::{Event, EventKind, Note};
     use common::{ServerId, StoreId};
 
     const EVIL: &str = "<script>alert(1)</script>";
@@ -460,6 +458,25 @@ mod tests {
             assert!(page.contains(expected), "{expected} is not in\n{page}");
         }
         assert!(page.contains("&lt;script&gt;alert(1)") && is_harmless(&page), "{page}");
+    }
+
+    #[test]
+    fn a_visitor_who_may_not_see_names_gets_the_problems_without_them() {
+        let mut found = found();
+        found.health.problems[0].items = vec!["/payroll".into()];
+        let events = vec![Event {
+            number: 1,
+            wall_ns: 0,
+            note: Note::new(EventKind::Change, "X", "", "deleted /payroll"),
+        }];
+        found.named = Some(Named { events, ..Named::default() });
+        let view = view(Ok(found));
+        assert_eq!(page(&view).matches("payroll").count(), 2);
+        let page = page(&view.without_names());
+        assert!(
+            page.contains("ONE_REPLICA") && page.contains("Affected: 3") && !page.contains("payroll"),
+            "{page}"
+        );
     }
 
     #[test]

@@ -1,13 +1,16 @@
 //! Asks the leading master for what the dashboard shows, as any client does. So every master shows the same.
 
-use super::view::{ChunkRow, Files, FilesView, Found, HOUR_ANSWERS_MAX, Unknown, View, Work, add_page};
+use super::view::{ChunkRow, Files, FilesView, Found, Named, Unknown, View, Work};
 use crate::server::Master;
 use common::limits::{LAYOUT_PAGE_MAX, LIST_PAGE_MAX};
 use common::wire::Caller;
-use common::wire::client_master::{FileKind, MasterReply, MasterRequest, Status};
+use common::wire::client_master::{FileKind, MasterReply, MasterRequest, Quota, Status, Usage};
 use common::wire::erasure::ErasureReport;
+use common::wire::figures::clients::ClientLoad;
 use common::wire::figures::{FIGURES_MS, StoreHistory};
-use common::{ChunkHandle, Refusal, ServerId, StoreId, no_leader};
+use common::wire::health::events::{Event, EventQuery};
+use common::wire::space::SizedEntry;
+use common::{ChunkHandle, FileId, Refusal, ServerId, StoreId, no_leader};
 use common_net::{Masters, Wait};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,10 +21,12 @@ use tokio::sync::Mutex;
 const LIMIT: Duration = Duration::from_secs(3);
 /// Pages that are open at the same time share what was found within this time.
 const KEPT: Duration = Duration::from_secs(1);
-/// The plots are drawn again after this part of the time that they cover, since the reports of an hour are large.
-const PLOT_PART: u32 = 60;
-/// Limits of that time. The stores report their load in the shorter one.
-const PLOT_PAUSES: (Duration, Duration) = (Duration::from_millis(FIGURES_MS), Duration::from_secs(60));
+/// The sizes in the root directory are asked for in this interval, since the answer goes through all its entries.
+const LARGEST_KEPT: Duration = Duration::from_secs(10);
+/// The main page shows this many of them, and at most as many events.
+const FIRST: u32 = 5;
+/// Most events on their page.
+const EVENTS_MAX: u32 = 200;
 /// Servers on which an administrator works are asked for in this interval, since the answer counts their chunks.
 const WORKS_KEPT: Duration = Duration::from_secs(10);
 /// Maximum number of entries or chunks on a page.
@@ -33,7 +38,7 @@ const _: () = assert!(ITEMS_MAX <= LIST_PAGE_MAX && ITEMS_MAX <= LAYOUT_PAGE_MAX
 struct Last {
     view: Kept<Arc<View>>,
     latest: Kept<Vec<StoreHistory>>,
-    hour: Kept<Vec<StoreHistory>>,
+    largest: Kept<Vec<SizedEntry>>,
     works: Kept<BTreeMap<ServerId, Work>>,
     /// Since when there has been no leader.
     headless: Option<Instant>,
@@ -151,6 +156,21 @@ impl Source {
             // The leading master is of an earlier build, so nothing is coded.
             _ => ErasureReport::default(),
         };
+        let minutes = match self.ask(MasterRequest::Minutes).await {
+            Ok(MasterReply::Minutes(minutes)) => minutes,
+            _ => vec![],
+        };
+        let accounts = match self.ask(MasterRequest::Accounts { after: FileId(0), limit: 1 }).await {
+            Ok(MasterReply::Accounts(page)) => page.cluster,
+            _ => None,
+        };
+        let largest = match last.largest.get() {
+            Some(largest) => largest,
+            None => last.largest.put(self.largest(b"/", FIRST).await.unwrap_or_default(), LARGEST_KEPT),
+        };
+        let (events, clients) = tokio::join!(self.last_events(FIRST), self.clients());
+        let named =
+            Named { largest, events: events.unwrap_or_default(), clients: clients.unwrap_or_default() };
         stores.retain(|store| !store.given_up);
         Ok(Found {
             leader: status.leader,
@@ -160,7 +180,9 @@ impl Source {
             hosts: hosts.into_iter().map(|(store, details)| (store, details.host)).collect(),
             works: self.works(&mut last.works).await?,
             latest: self.latest(&mut last.latest).await?,
-            hour: self.hour(&mut last.hour).await?,
+            minutes,
+            accounts,
+            named: Some(named),
             repairs: (items, count),
             erasure,
         })
@@ -186,31 +208,41 @@ impl Source {
 
     /// The last two reports of each store.
     async fn latest(&self, kept: &mut Kept<Vec<StoreHistory>>) -> Result<Vec<StoreHistory>, String> {
-        match kept.get() {
-            Some(latest) => Ok(latest),
-            None => Ok(kept.put(self.figures(0, 2).await?, PLOT_PAUSES.0)),
+        if let Some(latest) = kept.get() {
+            return Ok(latest);
+        }
+        match self.ask(MasterRequest::Figures { after_ms: 0, limit: 2 }).await? {
+            MasterReply::Figures(latest) => Ok(kept.put(latest, Duration::from_millis(FIGURES_MS))),
+            _ => unexpected(),
         }
     }
 
-    /// The reports of the last hour.
-    async fn hour(&self, kept: &mut Kept<Vec<StoreHistory>>) -> Result<Vec<StoreHistory>, String> {
-        if let Some(hour) = kept.get() {
-            return Ok(hour);
-        }
-        let (began, mut hour, mut after_ms) = (Instant::now(), vec![], 0);
-        for _ in 0..HOUR_ANSWERS_MAX {
-            let page = self.figures(after_ms, u32::MAX).await?;
-            let Some(oldest) = add_page(&mut hour, page, began.elapsed().as_millis() as u64) else { break };
-            after_ms = oldest;
-        }
-        let ages = hour.iter().filter_map(|history| history.samples.last()).map(|(age, _)| *age);
-        let pause = Duration::from_millis(ages.max().unwrap_or(0)) / PLOT_PART;
-        Ok(kept.put(hour, pause.clamp(PLOT_PAUSES.0, PLOT_PAUSES.1)))
+    /// The events for their page, the oldest first.
+    pub async fn events(&self) -> Result<Vec<Event>, String> {
+        self.last_events(EVENTS_MAX).await
     }
 
-    async fn figures(&self, after_ms: u64, limit: u32) -> Result<Vec<StoreHistory>, String> {
-        match self.ask(MasterRequest::Figures { after_ms, limit }).await? {
-            MasterReply::Figures(histories) => Ok(histories),
+    async fn last_events(&self, last: u32) -> Result<Vec<Event>, String> {
+        match self
+            .ask(MasterRequest::Events(EventQuery { last: Some(last), ..EventQuery::default() }))
+            .await?
+        {
+            MasterReply::Events(page) => Ok(page.events),
+            _ => unexpected(),
+        }
+    }
+
+    /// The clients, the busiest first.
+    pub async fn clients(&self) -> Result<Vec<ClientLoad>, String> {
+        match self.ask(MasterRequest::Clients).await? {
+            MasterReply::Clients(clients) => Ok(clients),
+            _ => unexpected(),
+        }
+    }
+
+    async fn largest(&self, path: &[u8], limit: u32) -> Result<Vec<SizedEntry>, String> {
+        match self.ask(MasterRequest::Largest { path: path.into(), limit }).await? {
+            MasterReply::Largest(entries) => Ok(entries),
             _ => unexpected(),
         }
     }
@@ -227,14 +259,23 @@ impl Source {
         };
         match attr.kind {
             FileKind::Directory => {
+                if let Ok(entries) = self.largest(path, ITEMS_MAX).await {
+                    return Ok(Files::Directory { more: attr.count > entries.len() as u64, entries });
+                }
+                // It is in a snapshot, or the leader is of an earlier build.
                 let request = MasterRequest::List { path: path.into(), after: vec![], limit: ITEMS_MAX };
                 let MasterReply::Entries { entries, more } = self.ask(request).await? else {
                     return unexpected();
                 };
                 let entries = entries.into_iter().map(|entry| {
                     let is_directory = entry.attr.kind == FileKind::Directory;
-                    let size = if is_directory { entry.attr.count } else { entry.attr.length };
-                    (entry.name, is_directory, size)
+                    let (entries, bytes) =
+                        if is_directory { (entry.attr.count, 0) } else { (1, entry.attr.length) };
+                    SizedEntry {
+                        name: entry.name,
+                        is_directory,
+                        usage: Usage { entries, bytes, quota: Quota::default() },
+                    }
                 });
                 Ok(Files::Directory { entries: entries.collect(), more })
             }

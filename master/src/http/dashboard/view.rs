@@ -1,26 +1,18 @@
 //! The content of the dashboard, and the conclusions that it draws. Nothing here reads a clock or asks a server.
 
-use super::text::{counted, whole};
+use crate::http::html::text::{counted, whole};
 use common::load::Load;
 use common::wire::StoreInfo;
 use common::wire::client_master::RepairItem;
 use common::wire::erasure::ErasureReport;
-use common::wire::figures::{FIGURES_MS, StoreHistory};
+use common::wire::figures::clients::ClientLoad;
+use common::wire::figures::{DAY_MINUTES, FIGURES_MS, Minute, StoreHistory};
+use common::wire::health::events::Event;
 use common::wire::health::{HealthReport, Problem};
+use common::wire::space::{Accounts, SizedEntry};
 use common::{ChunkHandle, ErasureCode, ServerId, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Number of points in a plot, one for each minute.
-pub const MINUTES: usize = 60;
-/// Length of such a minute in milliseconds.
-const MINUTE_MS: u64 = 60_000;
-/// Most answers of the leading master from which the plots are made. They have the whole hour of some 300 stores, for
-/// which they take 25 MB. With more stores, the plots are shorter.
-pub const HOUR_ANSWERS_MAX: usize = 4;
-/// Reports of a store that are closer together than this, in milliseconds, are the same one in two answers.
-const SAME_WITHIN_MS: u64 = FIGURES_MS / 4;
-/// Seconds of a day.
-const DAY_S: f64 = 86_400.0;
 /// Number of minutes after which the rate of writes tells for how long space lasts.
 const RATE_MINUTES: usize = 10;
 
@@ -70,12 +62,40 @@ pub struct Found {
     pub works: BTreeMap<ServerId, Work>,
     /// The last two reports of the stores.
     pub latest: Vec<StoreHistory>,
-    /// Their reports of the last hour.
-    pub hour: Vec<StoreHistory>,
+    /// The load of the last day, each minute with its age.
+    pub minutes: Vec<(u32, Minute)>,
+    /// Whose bytes take the space.
+    pub accounts: Option<Accounts>,
+    /// The parts that not every visitor may see.
+    pub named: Option<Named>,
     /// Under-replicated chunks: the first ones, and their number.
     pub repairs: (Vec<RepairItem>, u64),
     /// What is coded, and what waits for that.
     pub erasure: ErasureReport,
+}
+
+/// The parts of the main page that have names of files and clients.
+#[derive(Clone, Debug, Default)]
+pub struct Named {
+    /// The largest entries of the root directory.
+    pub largest: Vec<SizedEntry>,
+    /// The last events, the oldest first.
+    pub events: Vec<Event>,
+    /// The busiest first.
+    pub clients: Vec<ClientLoad>,
+}
+
+impl View {
+    /// The page for a visitor who may not see names.
+    pub fn without_names(&self) -> View {
+        let mut view = self.clone();
+        if let Ok(found) = &mut view.found {
+            found.named = None;
+            let with_files = found.health.problems.iter_mut().filter(|problem| !problem.names_no_files());
+            with_files.for_each(|problem| problem.items.clear());
+        }
+        view
+    }
 }
 
 /// A chunk of a file.
@@ -107,8 +127,8 @@ pub struct FilesView {
 pub enum Files {
     /// A directory.
     Directory {
-        /// The first names, whether each is a directory, and its length or number of entries.
-        entries: Vec<(Vec<u8>, bool, u64)>,
+        /// The largest entries; in a snapshot, the first ones.
+        entries: Vec<SizedEntry>,
         /// Whether there are more.
         more: bool,
     },
@@ -174,29 +194,6 @@ pub fn title_of(problem: &Problem) -> String {
     letters.next().map_or(String::new(), |first| first.to_uppercase().chain(letters).collect())
 }
 
-/// Adds an answer of the leading master with older reports, which came `later_ms` after the first request. Reports have
-/// aged since that, so the answer can repeat the last ones. Returns the largest age in it if it has new reports.
-pub fn add_page(hour: &mut Vec<StoreHistory>, page: Vec<StoreHistory>, later_ms: u64) -> Option<u64> {
-    let oldest = page.iter().filter_map(|history| history.samples.last()).map(|(age, _)| *age).max()?;
-    let mut has_new = false;
-    let mut known: BTreeMap<StoreId, usize> = hour.iter().enumerate().map(|(n, h)| (h.store, n)).collect();
-    for StoreHistory { store, samples } in page {
-        let at = *known.entry(store).or_insert_with(|| {
-            hour.push(StoreHistory { store, samples: vec![] });
-            hour.len() - 1
-        });
-        let all = &mut hour[at].samples;
-        for (age, figures) in samples {
-            let age = age.saturating_sub(later_ms);
-            if all.last().is_none_or(|(last, _)| age > last + SAME_WITHIN_MS) {
-                all.push((age, figures));
-                has_new = true;
-            }
-        }
-    }
-    has_new.then_some(oldest)
-}
-
 impl Found {
     /// The state of a master in a word, and whether it needs attention.
     pub fn state_of_master(&self, id: u64, votes: bool) -> (&'static str, bool) {
@@ -254,30 +251,6 @@ impl Found {
         self.latest.iter().filter_map(latest).collect()
     }
 
-    /// The load of all stores together in each of the last minutes, the latest first. `None`: the leader knows nothing
-    /// of that minute.
-    pub fn minutes(&self) -> Vec<Option<Load>> {
-        let mut minutes: Vec<Option<Load>> = vec![None; MINUTES];
-        for history in &self.hour {
-            let mut sums: BTreeMap<usize, (Load, u32)> = BTreeMap::new();
-            for pair in history.samples.windows(2) {
-                let [(age, later), (earlier_age, earlier)] = pair else { continue };
-                if let Some(load) = Load::between(earlier, later, earlier_age.saturating_sub(*age)) {
-                    let (sum, loads) = sums.entry((age / MINUTE_MS) as usize).or_default();
-                    *sum = sum.plus(&load);
-                    *loads += 1;
-                }
-            }
-            for (minute, (sum, loads)) in sums {
-                if let Some(all) = minutes.get_mut(minute) {
-                    let mean = sum.mean(loads);
-                    *all = Some(all.map_or(mean, |all| all.plus(&mean)));
-                }
-            }
-        }
-        minutes
-    }
-
     /// Bytes that stores may use, and that they use.
     pub fn capacity_and_used(&self) -> (u64, u64) {
         let up = || self.stores.iter().filter(|store| store.up);
@@ -296,14 +269,14 @@ impl Found {
         smallest.filter(|(_, free)| free.saturating_mul(2) < mean)
     }
 
-    /// For how many days the space lasts at least, if clients write as much as in the last hour and delete nothing.
+    /// For how many days the space lasts at least, if clients write as much as in the last day and delete nothing.
     /// `None` if they have written nothing, or if too little is known.
     pub fn days_left(&self) -> Option<f64> {
-        let known: Vec<Load> = self.minutes().into_iter().flatten().collect();
-        let written = known.iter().map(|load| load.written_bytes).sum::<f64>() / known.len().max(1) as f64;
+        let written = self.minutes.iter().map(|(_, load)| load.written_bytes as f64).sum::<f64>();
+        let in_a_day = written / self.minutes.len().max(1) as f64 * f64::from(DAY_MINUTES);
         let (capacity, used) = self.capacity_and_used();
-        let is_known = known.len() >= RATE_MINUTES && written > 0.0;
-        is_known.then(|| capacity.saturating_sub(used) as f64 / written / DAY_S)
+        let is_known = self.minutes.len() >= RATE_MINUTES && written > 0.0;
+        is_known.then(|| capacity.saturating_sub(used) as f64 / in_a_day)
     }
 
     /// Bytes per second that are copied for new replicas.
@@ -344,16 +317,6 @@ mod tests {
         assert!(safety(&[(3, 2, 1), (5, 4, 1)]).1.ends_with("have fewer copies than wanted, at least 2."));
     }
 
-    /// A store that has written 1 MB/s for so many minutes.
-    fn written(store: u32, minutes: u64) -> StoreHistory {
-        let end = minutes * 12;
-        let sample = |n: u64| {
-            let figures = StoreFigures { written_bytes: (end - n) * 5_000_000, ..StoreFigures::default() };
-            (n * 5000, figures)
-        };
-        StoreHistory { store: StoreId(store), samples: (0..=end).map(sample).collect() }
-    }
-
     fn store(up: bool) -> StoreInfo {
         StoreInfo {
             store: StoreId(1),
@@ -369,41 +332,12 @@ mod tests {
     }
 
     #[test]
-    fn plots_add_up_the_stores_and_have_gaps_where_nothing_is_known() {
-        let found = Found { hour: vec![written(1, 2), written(2, 2)], ..Found::default() };
-        let minutes = found.minutes();
-        assert_eq!(minutes.len(), MINUTES);
-        let rates: Vec<f64> = minutes.iter().flatten().map(|load| load.written_bytes).collect();
-        assert_eq!(rates, [2e6, 2e6]);
-        assert!(minutes[..2].iter().all(Option::is_some));
-        assert_eq!(Found { stores: vec![store(true)], ..found }.days_left(), None, "two minutes say little");
-    }
-
-    #[test]
-    fn the_reports_of_an_hour_come_in_several_answers() {
-        let whole = [written(1, 2), written(2, 2)];
-        // The ages in the answer `n` have grown by `n * 300` ms, and the one that was last before is there again.
-        let page = |n: usize| {
-            let part = |history: &StoreHistory| {
-                let samples = history.samples.iter().skip((n * 10).saturating_sub(1)).take(11);
-                let aged = samples.map(|(age, figures)| (age + n as u64 * 300, *figures));
-                StoreHistory { store: history.store, samples: aged.collect() }
-            };
-            whole.iter().map(part).collect::<Vec<_>>()
-        };
-        let mut hour = vec![];
-        let ends: Vec<_> = (0..4).map(|n| add_page(&mut hour, page(n), n as u64 * 300)).collect();
-        assert_eq!(ends, [Some(50_000), Some(95_300), Some(120_600), None]);
-        assert_eq!(hour, whole);
-        assert_eq!(add_page(&mut hour, vec![], 0), None);
-    }
-
-    #[test]
     fn the_end_of_space_and_of_repairs_follows_from_the_present_rates() {
-        let history = written(1, 10);
-        let latest = StoreHistory { samples: history.samples[..2].to_vec(), ..history };
-        let (stores, hour) = (vec![store(true)], vec![history]);
-        let mut found = Found { stores, latest: vec![latest], hour, ..Found::default() };
+        let samples = vec![(0, StoreFigures::default()), (5000, StoreFigures::default())];
+        let (stores, latest) = (vec![store(true)], vec![StoreHistory { store: StoreId(1), samples }]);
+        let minutes =
+            (0..10).map(|age| (age, Minute { written_bytes: 60_000_000, ..Minute::default() })).collect();
+        let mut found = Found { stores, latest, minutes, ..Found::default() };
         assert_eq!(found.days_left(), Some(2.0));
         assert_eq!(found.repair_seconds(), None, "nothing is copied");
         found.stores[0].used = 1000;
@@ -411,8 +345,8 @@ mod tests {
         found.repairs.1 = 10;
         found.latest[0].samples[0].1.copied_bytes = 500;
         assert_eq!(found.repair_seconds(), Some(10.0));
-        found.hour.clear();
-        assert_eq!(found.days_left(), None);
+        found.minutes.truncate(2);
+        assert_eq!(found.days_left(), None, "two minutes say little");
     }
 
     #[test]

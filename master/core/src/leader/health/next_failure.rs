@@ -108,8 +108,13 @@ impl HealthCheck<'_> {
             ),
             _ => return None,
         };
+        let first = self
+            .access
+            .may_certify_masters()
+            .err()
+            .map_or(String::new(), |why| format!(" But {}.", why.about));
         let remedy = format!(
-            "{cost}: `cairn admin token --master` prints the token with which they join. {OR_ACCEPT}"
+            "{cost}: `cairn admin token --master` prints the token with which they join.{first} {OR_ACCEPT}"
         );
         let items = view.masters.iter().map(|(id, master)| format!("m{id} at {}", master.addr)).collect();
         Some(problem("MASTERS_FEW", Severity::Warning, (voters as u64, 0), items, remedy))

@@ -54,7 +54,7 @@ impl Metadata {
     }
 
     /// All that the quota of a directory counts, before any credit.
-    pub(super) fn counted(&self, quota: FileId) -> Totals {
+    pub(crate) fn counted(&self, quota: FileId) -> Totals {
         let sums = self.ledger.sums(quota);
         self.named_below(quota) + sums.open + sums.unfinished
     }

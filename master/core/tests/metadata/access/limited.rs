@@ -59,7 +59,7 @@ fn set_mode(path: &str, mode: u32) -> Mutation {
 
 /// A cluster with the directories `/x` and `/out`, which have the same entries, and a client that is limited to
 /// `/x`.
-fn world() -> (Driver, Limits) {
+pub fn world() -> (Driver, Limits) {
     let mut d = Driver::new();
     let key = |n| PublicKey([n; 32]);
     let founder = |who, n| Founder { who, key: key(n), name: String::new() };

@@ -2,7 +2,7 @@
 
 use crate::driver::{CAPACITY, Driver, create, register};
 use common::wire::chunk_master::{Register, StoreDetails};
-use common::wire::client_master::{Mutation, Policy, RepairItem};
+use common::wire::client_master::{Mutation, Policy, Quota, RepairItem};
 use common::wire::health::{Problem, Severity};
 use common::{ChunkHandle, ServerId, StoreId};
 use master_core::planner::{Flaw, KnownStores, Planner, RepairCursor, StoreView, Traffic};
@@ -48,6 +48,24 @@ fn a_healthy_cluster_has_no_problems() {
     let report = d.state.health().report(&without(&[]));
     assert_eq!((report.problems, report.chunks), (vec![], vec![(3, 3, 1)]));
     assert!(report.usable_free > 900 * GIB, "{}", report.usable_free);
+}
+
+#[test]
+fn a_quota_that_is_nearly_used_up_is_reported() {
+    let mut d = cluster();
+    (0..9).for_each(|n| _ = d.mutate(create(&format!("/home/{n}"), false)));
+    let mut codes_with = |entries| {
+        d.mutate(Mutation::SetQuota {
+            path: b"/home".into(),
+            quota: Quota { entries: Some(entries), bytes: None },
+        });
+        codes(&d, &without(&[]))
+    };
+    assert_eq!([11, 0, 10].map(&mut codes_with), [vec![], vec![], vec!["QUOTA_LOW"]]);
+    assert_eq!(
+        named(&d, &without(&[]), "QUOTA_LOW").items,
+        ["/home (f3): 90 % of the quota of 10 entries is used"]
+    );
 }
 
 #[test]

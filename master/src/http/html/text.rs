@@ -1,13 +1,10 @@
 //! Numbers and names as texts for people.
 
-pub use common::units::format_bytes as bytes;
+pub use common::units::{format_bytes as bytes, printable as name};
 
-/// A name as text. Control characters are escaped, and so are bytes that are not UTF-8.
-pub fn name(bytes: &[u8]) -> String {
-    match std::str::from_utf8(bytes) {
-        Ok(text) if !text.chars().any(char::is_control) => text.to_owned(),
-        _ => bytes.escape_ascii().to_string(),
-    }
+/// A time in nanoseconds since 1970.
+pub fn time(wall_ns: i64) -> String {
+    chrono::DateTime::from_timestamp_nanos(wall_ns).format("%Y-%m-%d %H:%M:%S UTC").to_string()
 }
 
 /// A time in the largest unit that fits. Days are written like other whole numbers.

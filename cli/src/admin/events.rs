@@ -1,0 +1,111 @@
+//! `cairn admin events`: what has happened to the cluster.
+
+use crate::support::failures::with_remedy;
+use crate::support::output::{eprint_line, format_age, local_time, print, with_seconds};
+use client::Client;
+use common::Feature;
+use common::wire::health::events::{Event, EventKind, EventQuery};
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Without `--since`, this many events are shown.
+const LAST: u32 = 100;
+/// How often `--follow` asks for new ones.
+const FOLLOW_EVERY: Duration = Duration::from_secs(1);
+/// New and upgraded masters agree on keeping events within this time.
+const AGREED_WITHIN: Duration = Duration::from_secs(5);
+
+pub async fn run(client: &Client, since_ns: Option<i64>, follow: bool, json: bool) -> anyhow::Result<()> {
+    let mut query =
+        EventQuery { after: 0, since_ns: since_ns.unwrap_or(0), last: since_ns.is_none().then_some(LAST) };
+    let show = |events: Vec<Event>| match json {
+        true => events.iter().for_each(|event| print(&as_json(event))),
+        false => lines(&events).iter().for_each(|line| println!("{line}")),
+    };
+    // If the masters do not agree in time, the request is refused with the reason.
+    let _ = tokio::time::timeout(AGREED_WITHIN, client.wait_for_feature(Feature::Events, |_| {})).await;
+    show(all(client, &mut query).await?);
+    if !follow {
+        return Ok(());
+    }
+    let mut has_failed = false;
+    loop {
+        tokio::time::sleep(FOLLOW_EVERY).await;
+        let found = all(client, &mut query).await;
+        let had_failed = std::mem::replace(&mut has_failed, found.is_err());
+        match found {
+            Ok(events) => show(events),
+            // An outage of the masters is when one wants to go on watching.
+            Err(error @ client::Error::Unknown { .. }) if !had_failed => {
+                eprint_line(format_args!("cairn: {:#}", with_remedy(error.into())))
+            }
+            Err(client::Error::Unknown { .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+/// All pages. After a success, the query asks for what follows them.
+async fn all(client: &Client, query: &mut EventQuery) -> client::Result<Vec<Event>> {
+    let (mut events, mut next) = (vec![], *query);
+    loop {
+        let page = client.events(next).await?;
+        events.extend(page.events);
+        next = EventQuery { after: page.until, last: None, ..next };
+        if !page.has_more {
+            *query = next;
+            return Ok(events);
+        }
+    }
+}
+
+/// A line for each event. The end of a problem stands in the line of its beginning, if that is among them.
+fn lines(events: &[Event]) -> Vec<String> {
+    let mut lines: Vec<String> = vec![];
+    let mut open = BTreeMap::<_, Vec<(usize, i64)>>::new();
+    for Event { wall_ns, note, .. } in events {
+        let key = (&note.code, &note.object);
+        if let EventKind::Began(_) = note.kind {
+            open.entry(key).or_default().push((lines.len(), *wall_ns));
+        }
+        match (note.kind == EventKind::Ended).then(|| open.remove(&key)).flatten() {
+            Some(beginnings) => {
+                for (line, began_ns) in beginnings {
+                    let ms = wall_ns.saturating_sub(began_ns).max(0) as u64 / 1_000_000;
+                    lines[line] += &format!("; ended after {}", format_age(ms));
+                }
+            }
+            None => lines.push(format!("{}  {:<8}  {note}", local_time(*wall_ns), note.kind.text())),
+        }
+    }
+    lines
+}
+
+fn as_json(Event { number, wall_ns, note }: &Event) -> serde_json::Value {
+    let known = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+    with_seconds(json!({"number": number, "time_ns": wall_ns, "kind": note.kind.text(), "code": note.code,
+        "object": known(&note.object), "actor": known(&note.actor), "from": known(&note.from), "text": note.text}))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use client::Severity;
+    use common::wire::health::events::Note;
+
+    #[test]
+    fn the_end_of_a_problem_stands_in_the_line_of_its_beginning() {
+        let began = EventKind::Began(Severity::Warning);
+        let story =
+            [(EventKind::Ended, "s9"), (began, "s1"), (began, "s2"), (EventKind::Ended, "s1"), (began, "s1")];
+        let event = |(n, (kind, object)): (i64, _)| Event {
+            number: n as u64,
+            wall_ns: n * 1_000_000_000,
+            note: Note::new(kind, "DOWN", object, object),
+        };
+        let lines = lines(&Vec::from_iter((0..).zip(story).map(event)));
+        let ends: Vec<&str> = lines.iter().map(|line| &line[31..]).collect();
+        assert_eq!(ends, ["s9", "s1 (DOWN); ended after 2 s", "s2 (DOWN)", "s1 (DOWN)"]);
+    }
+}

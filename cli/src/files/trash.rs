@@ -1,0 +1,61 @@
+//! The list of the trash, for `cairn undelete`.
+
+use crate::support::output::{format_bytes, local_time, not_text, print, printable, with_seconds};
+use crate::support::paths::resolve;
+use client::{Client, TrashEntry};
+use common::wire::path::inode_path;
+use futures::StreamExt;
+use serde_json::json;
+use std::ffi::OsStr;
+use std::io::IsTerminal;
+
+/// How many entries a terminal shows: those that were deleted last.
+const LINES: usize = 20;
+/// Requests that are sent at the same time.
+const AT_A_TIME: usize = 16;
+
+/// Prints what was deleted at or below a path. Each size costs a request.
+pub async fn list(
+    client: &Client,
+    below: Option<&OsStr>,
+    with_sizes: bool,
+    json: bool,
+) -> anyhow::Result<()> {
+    let mut all = client.trash().await?;
+    if let Some(below) = below {
+        let below = resolve(client, below).await?;
+        let below = below.strip_suffix(b"/").unwrap_or(&below);
+        all.retain(|entry| {
+            entry.path.strip_prefix(below).is_some_and(|rest| matches!(rest, [] | [b'/', ..]))
+        });
+    }
+    // Programs get the whole list.
+    let is_read_by_user = !json && std::io::stdout().is_terminal();
+    let older = if is_read_by_user { all.len().saturating_sub(LINES) } else { 0 };
+    let sized = async |entry: TrashEntry| {
+        let usage = if with_sizes { client.usage(&inode_path(entry.file)).await.ok() } else { None };
+        (entry, usage.map(|usage| usage.bytes))
+    };
+    let mut entries = futures::stream::iter(all).skip(older).map(sized).buffered(AT_A_TIME);
+    while let Some((TrashEntry { file, path, deleted_ns, .. }, bytes)) = entries.next().await {
+        if json {
+            let mut all = json!({"path": String::from_utf8_lossy(&path), "path_bytes": not_text(&path), "id": file.0,
+                "deleted_ns": deleted_ns});
+            if with_sizes {
+                all["bytes"] = json!(bytes);
+            }
+            print(&with_seconds(all));
+        } else {
+            let size = if with_sizes {
+                format!("{:>10}  ", bytes.map_or("-".into(), format_bytes))
+            } else {
+                String::new()
+            };
+            println!("{}  {size}{}", local_time(deleted_ns), printable(&path));
+        }
+    }
+    if older > 0 {
+        println!("and {older} deleted before; add `| less` to see all");
+    }
+    Ok(())
+}

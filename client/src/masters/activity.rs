@@ -1,0 +1,77 @@
+//! Tells the leader how much this client reads and writes, which the masters do not see otherwise.
+
+use super::Masters;
+use common::Code;
+use common::wire::client_master::{MasterReply, MasterRequest};
+use common::wire::figures::clients::{ACTIVITY_MS, Activity, Counts, Process};
+use common_net::Wait;
+use std::sync::{Mutex, OnceLock, Weak};
+use std::time::{Duration, Instant};
+
+const EVERY: Duration = Duration::from_millis(ACTIVITY_MS);
+/// A client that only uses the masters describes itself this often, since a new leader does not know it.
+const DESCRIBED_EVERY: Duration = Duration::from_secs(15);
+/// The pause after a leader of an earlier build has not understood a report.
+const UNKNOWN_PAUSE: Duration = Duration::from_secs(600);
+/// A client that ends sends a last report if that has this many bytes. Smaller ones are not worth the wait.
+const LAST_BYTES_MIN: u64 = 1 << 20;
+
+static PROGRAM: OnceLock<String> = OnceLock::new();
+
+/// Sets the name under which administrators see the clients of this process. By default it is that of the process. Only the
+/// first call counts, and only before a client is used.
+pub fn set_program_name(name: &str) {
+    PROGRAM.get_or_init(|| name.into());
+}
+
+fn process() -> Process {
+    let own_name = || std::fs::read_to_string("/proc/self/comm").unwrap_or_default().trim().into();
+    let (program, host) = (PROGRAM.get_or_init(own_name).clone(), common_net::host_name());
+    Process { program, pid: std::process::id(), host, build: common::VERSION.into() }
+}
+
+/// The counts up to which the client has reported.
+#[derive(Default)]
+pub(super) struct Reported(Mutex<Counts>);
+
+impl Reported {
+    /// What has happened since, if that is due for a report. It then counts as reported.
+    fn take(&self, now: Counts, is_due: impl FnOnce(Counts) -> bool) -> Option<Counts> {
+        let mut reported = self.0.lock().expect("never poisoned");
+        let new = now.since(*reported);
+        is_due(new).then(|| *reported = now).map(|()| new)
+    }
+}
+
+/// Runs until the client is dropped.
+pub(super) async fn report_often(weak: Weak<Masters>) {
+    let (mut pause, mut described) = (EVERY, None::<Instant>);
+    loop {
+        tokio::time::sleep(pause).await;
+        let Some(masters) = weak.upgrade() else { return };
+        let is_unknown = described.is_none_or(|at| at.elapsed() >= DESCRIBED_EVERY);
+        let is_due =
+            |new: Counts| new.store_requests + new.bytes() > 0 || is_unknown && new.master_requests > 0;
+        let Some(reply) = masters.report(is_due).await else { continue };
+        described = Some(Instant::now());
+        pause = if matches!(reply, MasterReply::Refused { code: Code::BadBody, .. }) {
+            UNKNOWN_PAUSE
+        } else {
+            EVERY
+        };
+    }
+}
+
+impl Masters {
+    /// A report that gets no answer is not repeated, since it would be too old.
+    async fn report(&self, is_due: impl FnOnce(Counts) -> bool) -> Option<MasterReply> {
+        let counts = self.reported.take(self.counts.totals(), is_due)?;
+        let request = MasterRequest::Activity(Activity { process: process(), counts });
+        self.group.ask(&request, Wait::Short, Instant::now() + EVERY).await.ok()
+    }
+
+    /// A script can keep the stores busy with programs that each end before their first report.
+    pub(super) async fn report_last(&self) {
+        self.report(|new| new.bytes() >= LAST_BYTES_MIN).await;
+    }
+}

@@ -1,0 +1,143 @@
+//! Events: what has happened to a cluster, and who has changed it. The masters keep the last ones.
+
+use super::Severity;
+use bincode::{Decode, Encode};
+use std::fmt;
+
+/// The masters keep this many events.
+pub const EVENTS_MAX: usize = 10_000;
+/// Maximum length of each text of an event, in bytes.
+const TEXT_BYTES_MAX: usize = 500;
+
+/// What an event is about. That decides who may see it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum EventKind {
+    /// A problem has begun, or has become more serious.
+    Began(Severity),
+    /// The problem with the same code and object has ended.
+    Ended,
+    /// Another master leads, a store was added, the masters were restored, or they delete trash early.
+    Cluster,
+    /// Somebody has changed a setting, or destroyed a snapshot or the trash.
+    Change,
+    /// Somebody has changed who belongs to the cluster. Only administrators see this kind, and the next.
+    Access,
+    /// A caller had no right to do something.
+    Refusal,
+}
+
+impl EventKind {
+    /// The kind in one word.
+    pub fn text(self) -> &'static str {
+        match self {
+            EventKind::Began(severity) => severity.text(),
+            EventKind::Ended => "ended",
+            EventKind::Cluster => "cluster",
+            EventKind::Change => "change",
+            EventKind::Access => "access",
+            EventKind::Refusal => "refusal",
+        }
+    }
+}
+
+/// What has happened. The leader makes the texts, and none of them has a control character.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Note {
+    /// What it is about.
+    pub kind: EventKind,
+    /// The code of a problem, or one like `SNAPSHOT_DELETED`.
+    pub code: String,
+    /// The store, master, path or client that it concerns. It is empty for the whole cluster.
+    pub object: String,
+    /// Who has done it: the name of a client, or a server. It is empty if nobody has.
+    pub actor: String,
+    /// The address of that caller. Only administrators get it.
+    pub from: String,
+    /// All of that in a sentence, without the address.
+    pub text: String,
+}
+
+impl Note {
+    /// A note without an actor.
+    pub fn new(kind: EventKind, code: &str, object: &str, text: &str) -> Note {
+        let (actor, from) = Default::default();
+        Note { kind, code: code.into(), object: one_line(object), actor, from, text: one_line(text) }
+    }
+
+    /// The same with an actor, whose name begins the sentence.
+    pub fn by(self, actor: &str, from: &str) -> Note {
+        let (actor, from) = (one_line(actor), one_line(from));
+        Note { text: format!("{actor} {}", self.text), actor, from, ..self }
+    }
+}
+
+impl fmt::Display for Note {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.kind, self.from.as_str()) {
+            (EventKind::Began(_), _) => write!(f, "{} ({})", self.text, self.code),
+            (_, "") => f.write_str(&self.text),
+            (_, from) => write!(f, "{} (from {from})", self.text),
+        }
+    }
+}
+
+/// A text of limited length that can neither begin another line nor change the direction of its own.
+pub fn one_line(text: &str) -> String {
+    let mut line = String::new();
+    for c in text.chars() {
+        if line.len() >= TEXT_BYTES_MAX {
+            return line + "…";
+        }
+        match c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
+            true => line.extend(c.escape_default()),
+            false => line.push(c),
+        }
+    }
+    line
+}
+
+/// A note that the masters have recorded.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Event {
+    /// Later events have higher numbers.
+    pub number: u64,
+    /// The time by the leader's clock, in nanoseconds since 1970.
+    pub wall_ns: i64,
+    /// What has happened.
+    pub note: Note,
+}
+
+/// Which events a caller asks for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct EventQuery {
+    /// Only those with a higher number.
+    pub after: u64,
+    /// Only those from this time on, in nanoseconds since 1970.
+    pub since_ns: i64,
+    /// Only this many, the last ones.
+    pub last: Option<u32>,
+}
+
+/// The answer to an `EventQuery`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct EventPage {
+    /// The oldest first.
+    pub events: Vec<Event>,
+    /// The `after` of the next query.
+    pub until: u64,
+    /// Whether that would find more at once.
+    pub has_more: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_cannot_begin_a_line_or_make_it_long() {
+        let note =
+            Note::new(EventKind::Change, "X", "", "deleted /a\nb\u{1b}[2J\u{202e}é").by("e\rve", "::1");
+        assert_eq!(note.to_string(), r"e\rve deleted /a\nb\u{1b}[2J\u{202e}é (from ::1)");
+        assert!(one_line(&"é".repeat(9000)).len() < TEXT_BYTES_MAX + 16);
+    }
+}

@@ -1,0 +1,213 @@
+//! What the masters remember for administrators: the last events, the problems that have begun and not ended, and the load of
+//! the last day. Nothing else depends on any of it.
+//!
+//! The leader words each event, so a better wording needs no new state machine version.
+
+mod deeds;
+mod load;
+
+pub use deeds::Deed;
+pub use load::LoadHistory;
+
+use crate::{Limits, Metadata, ROOT, page};
+use bincode::{Decode, Encode};
+use common::wire::health::Severity;
+use common::wire::health::events::{EVENTS_MAX, Event, EventKind, EventPage, EventQuery, Note};
+use common::{Feature, FileId};
+use imbl::{OrdMap, OrdSet};
+use std::ops::Bound;
+
+/// When there is no room for another event, a source with more than this many gives up its oldest one. Only if there is no
+/// such source does the oldest of all go. So a source displaces at most this many events of others.
+const SOURCE_SHARE: usize = 500;
+/// Most events in an answer.
+const PAGE_MAX: usize = 1000;
+
+/// The code of a problem, and its object.
+pub type ProblemKey = (String, String);
+
+/// The code of some events, and their actor, or else their object.
+type Source = (String, String);
+
+fn source(note: &Note) -> Source {
+    // One client can fill and empty many quotas, and is not known as the actor of that.
+    let has_object = note.actor.is_empty() && note.code != "QUOTA_LOW";
+    (note.code.clone(), if has_object { note.object.clone() } else { note.actor.clone() })
+}
+
+/// An event in the state.
+#[derive(Clone, Debug, Encode, Decode)]
+pub(crate) struct Recorded {
+    event: Event,
+    /// The directories of limited clients that contained its object at that time.
+    roots: Vec<FileId>,
+}
+
+/// A problem that has begun, and not ended.
+#[derive(Clone, Copy, Debug, Encode, Decode)]
+pub(crate) struct Open {
+    severity: Severity,
+    /// The log's time when it began.
+    since_ns: u64,
+}
+
+/// Who asks for events.
+#[derive(Clone, Copy, Debug)]
+pub enum Viewer {
+    /// Administrators see everything.
+    Administrator,
+    /// Other clients see no addresses, and nothing about access. Those that are limited to a directory see only the changes
+    /// within it.
+    Client(Option<Limits>),
+}
+
+impl Viewer {
+    fn sees(self, recorded: &Recorded) -> bool {
+        match self {
+            Viewer::Administrator => true,
+            _ if matches!(recorded.event.note.kind, EventKind::Access | EventKind::Refusal) => false,
+            Viewer::Client(by) => by.is_none_or(|by| by.root == ROOT || recorded.roots.contains(&by.root)),
+        }
+    }
+
+    fn view(self, event: &Event) -> Event {
+        let mut event = event.clone();
+        if let Viewer::Client(_) = self {
+            event.note.from.clear();
+        }
+        event
+    }
+}
+
+/// The last events.
+#[derive(Clone, Debug, Default)]
+pub struct Events {
+    /// By their numbers. The latest one is never removed, so no number is used twice.
+    all: OrdMap<u64, Recorded>,
+    /// Derived from `all`.
+    by_source: OrdMap<Source, OrdSet<u64>>,
+    open: OrdMap<ProblemKey, Open>,
+}
+
+impl Events {
+    /// The number of the latest event, or 0.
+    pub fn last_number(&self) -> u64 {
+        self.all.get_max().map_or(0, |(number, _)| *number)
+    }
+
+    /// The events after this one.
+    pub fn after(&self, number: u64) -> impl DoubleEndedIterator<Item = &Event> {
+        self.recorded_after(number).map(|recorded| &recorded.event)
+    }
+
+    fn recorded_after(&self, number: u64) -> impl DoubleEndedIterator<Item = &Recorded> {
+        self.all.range((Bound::Excluded(number), Bound::Unbounded)).map(|(_, recorded)| recorded)
+    }
+
+    /// The problems that have begun, and not ended.
+    pub fn open_problems(&self) -> impl Iterator<Item = (ProblemKey, Severity)> {
+        self.open.iter().map(|(key, open)| (key.clone(), open.severity))
+    }
+
+    /// The log's time at which the oldest open problem with this code began.
+    pub(crate) fn open_since(&self, code: &str) -> Option<u64> {
+        self.open.iter().filter(|((of, _), _)| of == code).map(|(_, open)| open.since_ns).min()
+    }
+
+    /// The answer to a query.
+    pub fn page(&self, viewer: Viewer, query: EventQuery) -> EventPage {
+        let is_asked =
+            |recorded: &&Recorded| recorded.event.wall_ns >= query.since_ns && viewer.sees(recorded);
+        let found = |after| self.recorded_after(after).filter(is_asked).map(|recorded| &recorded.event);
+        let left_out = query.last.and_then(|last| found(query.after).nth_back(last as usize));
+        let shown = found(left_out.map_or(query.after, |event| event.number)).map(|event| viewer.view(event));
+        let events = page(shown, PAGE_MAX, common::wire::encoded_len);
+        match events.last().map(|last| last.number).filter(|last| found(*last).next().is_some()) {
+            Some(until) => EventPage { events, until, has_more: true },
+            None => EventPage { events, until: self.last_number(), has_more: false },
+        }
+    }
+
+    /// Records an event. The beginning and the end of a problem count once, however often leaders propose them.
+    pub(crate) fn add(&mut self, note: &Note, roots: Vec<FileId>, wall_ns: i64, clock_ns: u64) {
+        let key = (note.code.clone(), note.object.clone());
+        match (note.kind, self.open.get(&key).copied()) {
+            (EventKind::Began(severity), Some(open)) if severity <= open.severity => return,
+            (EventKind::Began(severity), open) => {
+                self.open
+                    .insert(key, Open { severity, since_ns: open.map_or(clock_ns, |open| open.since_ns) });
+            }
+            (EventKind::Ended, None) => return,
+            (EventKind::Ended, Some(_)) => _ = self.open.remove(&key),
+            (EventKind::Cluster | EventKind::Change | EventKind::Access | EventKind::Refusal, _) => {}
+        }
+        let event = Event { number: self.last_number() + 1, wall_ns, note: note.clone() };
+        self.put(Recorded { event, roots });
+        if self.all.len() > EVENTS_MAX {
+            self.make_room(&source(note));
+        }
+    }
+
+    fn make_room(&mut self, added: &Source) {
+        let is_large = |numbers: &&OrdSet<u64>| numbers.len() > SOURCE_SHARE;
+        let largest = || self.by_source.values().filter(is_large).max_by_key(|numbers| numbers.len());
+        let of_source = self.by_source.get(added).filter(is_large).or_else(largest).and_then(OrdSet::get_min);
+        let oldest = *of_source.or(self.all.keys().next()).expect("there are events");
+        let source = source(&self.all.remove(&oldest).expect("it was just found").event.note);
+        let numbers = self.by_source.get_mut(&source).expect("each event has its source");
+        numbers.remove(&oldest);
+        if numbers.is_empty() {
+            self.by_source.remove(&source);
+        }
+    }
+
+    pub(crate) fn put(&mut self, recorded: Recorded) {
+        self.by_source.entry(source(&recorded.event.note)).or_default().insert(recorded.event.number);
+        self.all.insert(recorded.event.number, recorded);
+    }
+
+    pub(crate) fn recorded(&self) -> impl Iterator<Item = Recorded> {
+        self.all.values().cloned()
+    }
+
+    pub(crate) fn open(&self) -> &OrdMap<ProblemKey, Open> {
+        &self.open
+    }
+
+    pub(crate) fn restore_open(&mut self, list: Vec<(ProblemKey, Open)>) {
+        self.open.extend(list);
+    }
+}
+
+/// The directories of limited clients that contain a path.
+pub(crate) fn roots_above(state: &Metadata, path: Option<&[u8]>) -> Vec<FileId> {
+    let found = path.and_then(|path| state.tree.resolve(path).ok());
+    found.into_iter().flat_map(|id| state.tree.upwards(id)).filter(|id| state.access.is_root(*id)).collect()
+}
+
+impl Metadata {
+    /// The last events.
+    pub fn events(&self) -> &Events {
+        &self.events
+    }
+
+    /// Records that this state was restored from a file or a directory, which happens outside the log.
+    pub fn record_restore(&mut self, from: &str, wall_ns: i64) {
+        if self.has(Feature::Events) {
+            let text = format!(
+                "the masters were restored from {from}; what that did not contain is missing here, too"
+            );
+            self.events.add(
+                &Note::new(EventKind::Cluster, "RESTORED", "", &text),
+                vec![],
+                wall_ns,
+                self.clock_ns,
+            );
+        }
+    }
+
+    /// The load of the last day.
+    pub fn load_history(&self) -> &LoadHistory {
+        &self.load_history
+    }
+}

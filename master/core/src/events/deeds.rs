@@ -1,0 +1,272 @@
+//! The words for requests that change settings or destroy history. They contain no secrets.
+
+use crate::{Metadata, Need, ROOT, describe, paths_of_directories};
+use common::units::{format_age, format_bytes, printable};
+use common::wire::access::{AccessRequest, Applicant, Role};
+use common::wire::client_master::{MasterChange, MasterRequest, Mutation, Policy, Quota};
+use common::wire::erasure::ErasurePolicy;
+use common::wire::health::events::{EventKind, Note};
+use common::{FileId, Principal, Refusal};
+use std::fmt::Display;
+
+/// A verb in the past, and its infinitive.
+type Verb = [&'static str; 2];
+
+const ADD: Verb = ["added", "add"];
+const BEGIN: Verb = ["began", "begin"];
+const DECLARE: Verb = ["declared", "declare"];
+const END: Verb = ["ended", "end"];
+const MAKE: Verb = ["made", "make"];
+const REMOVE: Verb = ["removed", "remove"];
+const REPLACE: Verb = ["replaced", "replace"];
+const SET: Verb = ["set", "set"];
+
+/// What a caller does with a request.
+#[derive(Clone, Debug)]
+pub struct Deed {
+    kind: EventKind,
+    code: &'static str,
+    object: String,
+    /// The sentence without its subject.
+    verb: Verb,
+    rest: String,
+    path: Option<Vec<u8>>,
+}
+
+fn deed(code: &'static str, object: impl Display, verb: Verb, rest: impl Display) -> Deed {
+    let (object, rest) = (object.to_string(), rest.to_string());
+    Deed { kind: EventKind::Change, code, object, verb, rest, path: None }
+}
+
+/// A path as text. It always begins like one, so that `cairn admin diag` finds it in a log.
+fn shown(path: &[u8]) -> String {
+    let slash = if path.starts_with(b"/") || path.starts_with(b"@") { "" } else { "/" };
+    format!("{slash}{}", printable(path))
+}
+
+/// A setting of a directory, which has this value now, or none.
+fn setting(code: &'static str, name: &str, path: &[u8], value: Option<String>) -> Deed {
+    let directory = shown(path);
+    let deed = match value {
+        Some(value) => deed(code, &directory, SET, format!("the {name} of {directory} to {value}")),
+        None => deed(code, &directory, REMOVE, format!("the {name} of {directory}")),
+    };
+    Deed { path: Some(path.into()), ..deed }
+}
+
+fn listed<const N: usize>(parts: [Option<String>; N]) -> Option<String> {
+    parts.into_iter().flatten().reduce(|all, part| format!("{all}, {part}"))
+}
+
+impl Deed {
+    /// The deed of a request, if it is an event. `state` is the one before the request is carried out.
+    pub fn of(state: &Metadata, request: &MasterRequest) -> Option<Deed> {
+        let described = describe(request);
+        let is_member = matches!(request, MasterRequest::Access(AccessRequest::Join { applicant, .. })
+            if state.access.member_with(&applicant.key).is_some());
+        if !described.is_event || is_member {
+            return None;
+        }
+        let deed = match request {
+            MasterRequest::Mutate { mutation, .. } => of_mutation(mutation.unconditional()),
+            MasterRequest::Access(request) => of_access(state, request),
+            MasterRequest::AddMaster { id, addr } => {
+                Some(of_masters(&MasterChange::Add { id: *id, addr: addr.clone() }))
+            }
+            MasterRequest::RemoveMaster { id } => Some(of_masters(&MasterChange::Remove { id: *id })),
+            MasterRequest::TransferLeader { id } => Some(of_masters(&MasterChange::Lead { id: *id })),
+            MasterRequest::ChangeMasters { change, .. } => Some(of_masters(change)),
+            MasterRequest::Backup { .. } => Some(deed("BACKUP", "", BEGIN, "a backup of the metadata")),
+            MasterRequest::Condemn { handle, store, .. } => {
+                Some(deed("COPY_REPLACED", handle, REPLACE, format!("the copy of {handle} on {store}")))
+            }
+            _ => None,
+        };
+        let deed = deed.unwrap_or_else(|| self::deed("OTHER", "", MAKE, "a change for administrators"));
+        let is_about_access = matches!(described.need, Need::Control | Need::Join | Need::Server);
+        Some(if is_about_access { Deed { kind: EventKind::Access, ..deed } } else { deed })
+    }
+
+    /// The path that it concerns.
+    pub fn path(&self) -> Option<Vec<u8>> {
+        self.path.clone()
+    }
+
+    /// The note that it was done. It has no actor yet.
+    pub fn done(&self) -> Note {
+        Note::new(self.kind, self.code, &self.object, &format!("{} {}", self.verb[0], self.rest))
+    }
+
+    /// The note that it is about to be done. It has no actor yet.
+    pub fn asked(&self) -> Note {
+        Note::new(self.kind, self.code, &self.object, &format!("asked to {} {}", self.verb[1], self.rest))
+    }
+
+    /// The note that a caller had no right to do this, or to send a request that is no event otherwise.
+    pub fn refused(deed: Option<&Deed>, why: &Refusal) -> Note {
+        let text = match deed {
+            Some(Deed { verb, rest, .. }) => format!("was not allowed to {} {rest}", verb[1]),
+            None if why.about.is_empty() => format!("was refused: {}", why.code.text()),
+            None => format!("was refused: {why}"),
+        };
+        Note::new(EventKind::Refusal, "REFUSED", deed.map_or("", |deed| &deed.object), &text)
+    }
+}
+
+fn of_mutation(mutation: &Mutation) -> Option<Deed> {
+    let switch = |is_on: bool| if is_on { BEGIN } else { END };
+    Some(match mutation {
+        Mutation::DeleteSnapshot { path, name } => {
+            let snapshot = format!("{}/.snapshot/{}", shown(path).trim_end_matches('/'), printable(name));
+            let deed = deed(
+                "SNAPSHOT_DELETED",
+                &snapshot,
+                ["deleted", "delete"],
+                format!("the snapshot {snapshot}"),
+            );
+            Deed { path: Some(path.clone()), ..deed }
+        }
+        Mutation::EmptyTrash { .. } => deed("TRASH_EMPTIED", "", ["emptied", "empty"], "the trash"),
+        Mutation::SetQuota { path, quota: Quota { entries, bytes } } => {
+            let limits =
+                listed([bytes.map(format_bytes), entries.map(|entries| format!("{entries} entries"))]);
+            setting("QUOTA_SET", "quota", path, limits)
+        }
+        Mutation::SetPolicy {
+            path,
+            policy: Policy { replication, chunk_bytes, label, trash, memory: _ },
+        } => {
+            let fields = listed([
+                replication.map(|replicas| format!("replication {replicas}")),
+                chunk_bytes.map(|bytes| format!("chunks of {}", format_bytes(bytes))),
+                label.as_ref().map(|label| format!("label {label:?}")),
+                trash.map(|is_on| format!("trash {}", if is_on { "on" } else { "off" })),
+            ]);
+            setting("POLICY_SET", "policy", path, fields)
+        }
+        Mutation::SetErasure { path, policy } => {
+            let value = policy.map(|policy| match policy {
+                ErasurePolicy::Off => "off".into(),
+                ErasurePolicy::On { code, after_ms } => format!("{code} after {}", format_age(after_ms)),
+            });
+            setting("POLICY_SET", "erasure code", path, value)
+        }
+        Mutation::SetColdPolicy { path, policy } => {
+            let value = policy.as_ref().map(|cold| match cold.label.as_str() {
+                "" => "off".into(),
+                label => format!("{label:?} after {}", format_age(cold.after_ms)),
+            });
+            setting("POLICY_SET", "cold label", path, value)
+        }
+        Mutation::AdoptPolicy { files, .. } => deed(
+            "POLICY_APPLIED",
+            "",
+            ["applied", "apply"],
+            format!("the policy to {} existing files", files.len()),
+        ),
+        Mutation::Drain { server, on } => {
+            deed("DRAIN", server, switch(*on), format!("the drain of {server}"))
+        }
+        Mutation::Maintain { server, ms: 0 } => {
+            deed("MAINTENANCE", server, END, format!("the maintenance of {server}"))
+        }
+        Mutation::Maintain { server, ms } => {
+            deed("MAINTENANCE", server, BEGIN, format!("a maintenance of {server} for {}", format_age(*ms)))
+        }
+        Mutation::AcceptSize { voters: Some(_) } => {
+            deed("SIZE", "", ["accepted", "accept"], "the size of the cluster")
+        }
+        Mutation::AcceptSize { voters: None } => {
+            deed("SIZE", "", END, "the acceptance of the cluster's size")
+        }
+        Mutation::DeclareLost { store } => deed("STORE_LOST", store, DECLARE, format!("{store} lost")),
+        Mutation::Forget { store } => {
+            deed("STORE_FORGOTTEN", store, REMOVE, format!("{store} from the list of stores"))
+        }
+        Mutation::Evict { holder } => {
+            deed("EVICTED", holder, ["evicted", "evict"], format!("the holder of locks {holder}"))
+        }
+        _ => return None,
+    })
+}
+
+fn of_masters(change: &MasterChange) -> Deed {
+    let (id, verb, rest) = match change {
+        MasterChange::Add { id, addr } => (id, ADD, format!("m{id} at {addr} to the masters")),
+        MasterChange::Remove { id } => (id, REMOVE, format!("m{id} from the masters")),
+        MasterChange::Move { id, addr } => (id, SET, format!("the address of m{id} to {addr}")),
+        MasterChange::Lead { id } => (id, MAKE, format!("m{id} the leader")),
+    };
+    deed("MASTERS_CHANGED", Principal::Master(*id), verb, rest)
+}
+
+fn of_access(state: &Metadata, request: &AccessRequest) -> Option<Deed> {
+    const JOIN: Verb = ["joined", "join"];
+    let rotation = |verb, rest| deed("ROTATION", "", verb, rest);
+    Some(match request {
+        AccessRequest::Join { applicant, .. } => {
+            deed("JOINED", &applicant.name, JOIN, format!("as {}", role(applicant, "")))
+        }
+        AccessRequest::Enroll { name, .. } => {
+            deed("JOINED", name, JOIN, format!("as a chunkserver on {name}, without a token"))
+        }
+        AccessRequest::Admit { applicant } => {
+            let within = applicant.role.rights().map_or(String::new(), |rights| within(state, rights.root));
+            deed("MEMBER_ADDED", &applicant.name, ADD, role(applicant, &within))
+        }
+        AccessRequest::AddS3Key(key) => {
+            let can = if key.write { "writes" } else { "reads" };
+            deed(
+                "MEMBER_ADDED",
+                &key.name,
+                ADD,
+                format!("the S3 key {}, which {can}{}", key.name, within(state, key.root)),
+            )
+        }
+        AccessRequest::Remove { who } => {
+            let name = state.access.name_of(*who);
+            let number = if name == who.to_string() { String::new() } else { format!(" ({who})") };
+            deed("MEMBER_REMOVED", &name, END, format!("the access of {name}{number}"))
+        }
+        AccessRequest::MakeToken { masters, .. } => {
+            deed("TOKEN_MADE", "", MAKE, if *masters { "a join token for masters" } else { "a join token" })
+        }
+        AccessRequest::Rotate => rotation(BEGIN, "the rotation of all certificates"),
+        AccessRequest::FinishRotation => rotation(END, "the rotation of all certificates"),
+        AccessRequest::FinishRotationAnyway => rotation(END, "the rotation of all certificates by force"),
+        AccessRequest::ReplaceKey { .. } => rotation(REPLACE, "its private key"),
+        AccessRequest::SetSecurity { required } => deed(
+            "SECURITY",
+            "",
+            MAKE,
+            if *required { "certificates required" } else { "certificates optional" },
+        ),
+        _ => return None,
+    })
+}
+
+/// The words for the directory to which a member is limited.
+fn within(state: &Metadata, root: FileId) -> String {
+    if root == ROOT {
+        return String::new();
+    }
+    let path = paths_of_directories(state, vec![root]).pop();
+    format!(" in {}", path.map_or_else(|| format!("@{root}"), |(_, path)| shown(&path)))
+}
+
+fn role(Applicant { role, name, .. }: &Applicant, within: &str) -> String {
+    let host = if name.is_empty() { String::new() } else { format!(" on {name}") };
+    match role {
+        Role::Master { .. } => format!("a master{host}"),
+        Role::Server { .. } => format!("a chunkserver{host}"),
+        Role::Client { rights, .. } => {
+            let can = if rights.write { "writes" } else { "reads" };
+            format!(
+                "the client {name}, which {can}{within}{}",
+                if rights.admin { " and administers" } else { "" }
+            )
+        }
+        Role::Gateway { .. } => format!("the gateway {name}{within}"),
+        Role::HistoryKeeper { .. } => format!("the client {name}, which writes{within} and keeps history"),
+    }
+}

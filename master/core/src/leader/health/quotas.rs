@@ -1,0 +1,48 @@
+//! Finds quotas that are nearly used up.
+
+use super::{LeaderView, problem};
+use crate::Metadata;
+use common::FileId;
+use common::units::format_bytes;
+use common::wire::client_master::Quota;
+use common::wire::health::{PROBLEM_ITEMS_MAX, Problem, Severity};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+const CODE: &str = "QUOTA_LOW";
+/// A quota is nearly used up from this share on, in percent.
+const USED_PERCENT: u128 = 90;
+
+/// The share in use of the tighter limit of a directory, in percent; that limit; and whether it is one of bytes. A limit of 0 is there to stop writes.
+fn use_of_quota(state: &Metadata, directory: FileId, quota: &Quota) -> Option<(u128, u64, bool)> {
+    let counted = state.counted(directory);
+    let share = |used: u128, max: Option<u64>, is_bytes| {
+        max.filter(|max| *max > 0).map(|max| (used.saturating_mul(100) / u128::from(max), max, is_bytes))
+    };
+    share(counted.bytes, quota.bytes, true).max(share(counted.entries.into(), quota.entries, false))
+}
+
+pub(super) fn low_quotas(state: &Metadata, view: &LeaderView) -> Option<Problem> {
+    let used = state.quotas.iter().filter_map(|(id, quota)| Some((*id, use_of_quota(state, *id, quota)?)));
+    let mut low: Vec<_> =
+        used.filter(|(id, (percent, ..))| *percent >= USED_PERCENT && state.tree.is_live(*id)).collect();
+    if low.is_empty() {
+        return None;
+    }
+    let count = low.len() as u64;
+    low.sort_by_key(|(_, (percent, ..))| Reverse(*percent));
+    low.truncate(PROBLEM_ITEMS_MAX);
+    let directories: Vec<FileId> = low.iter().map(|(id, _)| *id).collect();
+    let paths: BTreeMap<FileId, Vec<u8>> = state.tree.paths_of(&directories).collect();
+    let items = low.iter().filter_map(|(id, (percent, max, is_bytes))| {
+        let max = if *is_bytes { format_bytes(*max) } else { format!("{max} entries") };
+        Some(format!(
+            "{} ({id}): {percent} % of the quota of {max} is used",
+            String::from_utf8_lossy(paths.get(id)?)
+        ))
+    });
+    let ms =
+        state.events.open_since(CODE).map_or(0, |since_ns| view.now_ns.saturating_sub(since_ns) / 1_000_000);
+    let remedy = "Programs get errors when a quota is used up. Delete files there, or raise it with `cairn admin quota DIRECTORY`.";
+    Some(problem(CODE, Severity::Warning, (count, ms), items.collect(), remedy))
+}

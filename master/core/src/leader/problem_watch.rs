@@ -1,0 +1,166 @@
+//! Turns the reports on the cluster's health into events: when a problem begins, and when it ends.
+
+use crate::events::ProblemKey;
+use common::wire::health::events::{EventKind, Note};
+use common::wire::health::{HealthReport, Problem, Severity};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Chunks lack replicas. Health does not call that a problem while their repair goes on, but it belongs to the story.
+const REPLICAS_MISSING: &str = "REPLICAS_MISSING";
+
+/// What one report shows.
+#[derive(Clone, Debug, Default)]
+struct Look {
+    /// The note for the beginning of each problem.
+    problems: BTreeMap<ProblemKey, (Severity, Note)>,
+    /// The codes of which the report has not named all objects.
+    incomplete: BTreeSet<String>,
+}
+
+impl Look {
+    fn of(report: &HealthReport) -> Look {
+        let mut look = Look::default();
+        for problem in &report.problems {
+            let Problem { code, severity, items, count, .. } = problem;
+            let Some(predicate) = predicate_of_each(code) else {
+                look.add(*severity, code, "", &sentence(problem));
+                continue;
+            };
+            for item in items {
+                let object = match code.as_str() {
+                    // The id of a directory stays when that is renamed.
+                    "QUOTA_LOW" => {
+                        item.rsplit_once("): ").and_then(|(directory, _)| directory.rsplit('(').next())
+                    }
+                    _ => item.split(' ').next(),
+                };
+                look.add(*severity, code, object.unwrap_or(item), &format!("{item}{predicate}"));
+            }
+            if *count > items.len() as u64 {
+                look.incomplete.insert(code.clone());
+                look.add(
+                    *severity,
+                    code,
+                    "",
+                    &format!("{count} have this problem, and only {} are named", items.len()),
+                );
+            }
+        }
+        let lacking = report.chunks.iter().filter(|(want, live, _)| live < want).map(|(.., chunks)| chunks);
+        if let lacking @ 1.. = lacking.sum() {
+            look.add(
+                Severity::Warning,
+                REPLICAS_MISSING,
+                "",
+                &format!("{} too few live replicas", chunks_have(lacking)),
+            );
+        }
+        look
+    }
+
+    fn add(&mut self, severity: Severity, code: &str, object: &str, text: &str) {
+        let note = Note::new(EventKind::Began(severity), code, object, text);
+        self.problems.insert((note.code.clone(), note.object.clone()), (severity, note));
+    }
+
+    fn lacks(&self, key: &ProblemKey) -> bool {
+        !self.problems.contains_key(key) && !self.incomplete.contains(&key.0)
+    }
+}
+
+/// For the problems that begin and end for each of their items: what follows the item in a sentence.
+fn predicate_of_each(code: &str) -> Option<&'static str> {
+    Some(match code {
+        "STORE_DOWN" => " is down",
+        "DISK_FAILED" => " is out of service because of its disk",
+        "DISK_SLOW" => " is slow or unreachable again and again",
+        "CORRUPTION" => " has had damaged copies",
+        "SCRUB_LATE" => " has not checked all its data in time",
+        "MASTER_DOWN" => " does not answer",
+        "MASTER_FULL" => " has a full disk",
+        "MASTERS_DIFFER" => " has another state than the leader",
+        "CLOCKS_DIFFER" | "QUOTA_LOW" => "",
+        _ => return None,
+    })
+}
+
+fn chunks_have(count: u64) -> String {
+    if count == 1 { "1 chunk has".into() } else { format!("{count} chunks have") }
+}
+
+fn sentence(Problem { code, items, count, .. }: &Problem) -> String {
+    let what = match code.as_str() {
+        "ONE_REPLICA" => format!("{} a single live replica", chunks_have(*count)),
+        "DATA_UNAVAILABLE" => format!("{} no live replica", chunks_have(*count)),
+        "DATA_LOST" => format!("{} lost all replicas", chunks_have(*count)),
+        "REPAIR_STALLED" => format!("{} waited long for a repair", chunks_have(*count)),
+        "CORRUPTION_STAYS" => "damaged copies cannot be replaced".into(),
+        "REPLICAS_DIFFER" => "replicas have different data".into(),
+        "SPACE_FULL" => "no new chunk can be stored".into(),
+        "SPACE_LOW" => "little space is left".into(),
+        "SERVERS_FEW" => "too few servers are up for new chunks".into(),
+        "MASTERS_FEW" => "the failure of one master or host would stop the cluster".into(),
+        "REPLICAS_FEW" => "the cluster has too few chunkservers".into(),
+        "RACKS_FEW" => "replicas have to share racks".into(),
+        "RACK_FULL" => "racks are nearly full".into(),
+        "RACK_CROWDED" => "racks have too many strips of a chunk".into(),
+        "VERSIONS_MIXED" => "chunkservers have different versions".into(),
+        "ADDRESS_LOCAL" => "servers have loopback addresses".into(),
+        _ => "health reports a problem".into(),
+    };
+    if items.is_empty() { what } else { format!("{what}: {}", items.join(", ")) }
+}
+
+/// What a leader knows of the problems within its term. A problem begins or ends when two reports in a row agree on that, so
+/// a quick restart of a server is no event.
+#[derive(Clone, Debug, Default)]
+pub struct ProblemWatch {
+    last: Option<Look>,
+    /// The problems whose beginning is an event already.
+    open: BTreeMap<ProblemKey, Severity>,
+    /// Those of them that this leader has seen.
+    seen: BTreeSet<ProblemKey>,
+}
+
+impl ProblemWatch {
+    /// Takes over the open problems of the masters' state. While the masters cannot keep events, the watch goes by its own
+    /// notes.
+    pub fn set_open(&mut self, open: impl Iterator<Item = (ProblemKey, Severity)>) {
+        self.open = open.collect();
+    }
+
+    /// The notes for what has changed with this report.
+    pub fn on_report(&mut self, report: &HealthReport) -> Vec<Note> {
+        let (now, mut notes) = (Look::of(report), vec![]);
+        if let Some(last) = &self.last {
+            for (key, (severity, note)) in
+                now.problems.iter().filter(|(key, _)| last.problems.contains_key(*key))
+            {
+                if self.open.get(key).is_none_or(|known| known < severity) {
+                    self.open.insert(key.clone(), *severity);
+                    notes.push(note.clone());
+                }
+            }
+            // Causes come before their consequences, which concern the whole cluster.
+            notes.sort_by_key(|note| note.object.is_empty());
+            for (key, _) in self.open.extract_if(.., |key, _| now.lacks(key) && last.lacks(key)) {
+                notes.push(ended(&key, self.seen.contains(&key)));
+            }
+        }
+        self.seen.extend(now.problems.keys().cloned());
+        self.seen.retain(|key| self.open.contains_key(key));
+        self.last = Some(now);
+        notes
+    }
+}
+
+/// A new leader does not know all that the last one has observed, so it does not claim that a problem is over.
+fn ended((code, object): &ProblemKey, was_seen: bool) -> Note {
+    let of = if object.is_empty() { String::new() } else { format!(" for {object}") };
+    let text = match (code.as_str(), was_seen) {
+        (REPLICAS_MISSING, _) => "all chunks have their live replicas again".into(),
+        (_, true) => format!("health no longer reports {code}{of}"),
+        (_, false) => format!("the new leader does not see {code}{of}"),
+    };
+    Note::new(EventKind::Ended, code, object, &text)
+}

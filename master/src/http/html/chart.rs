@@ -1,0 +1,164 @@
+//! Charts, as SVG. The texts around them are HTML, so that they keep their size on each screen.
+
+use super::text::whole;
+use maud::{Markup, Render, html};
+
+/// Width and height in the chart's own units. The page stretches it.
+const SIZE: (f64, f64) = (1000.0, 100.0);
+/// The style sheet has this many colours for lines.
+const COLOURS: usize = 6;
+
+/// A line in a chart.
+#[derive(Clone, Debug, Default)]
+pub struct Line {
+    /// Its name in the legend.
+    pub name: String,
+    /// A figure that follows the name.
+    pub figure: String,
+    /// Its values from left to right, at equal distances. `None` makes a gap.
+    pub values: Vec<Option<f64>>,
+}
+
+/// A moment or a period in a chart.
+#[derive(Clone, Debug)]
+pub struct Mark {
+    /// Where it begins, from 0 at the left to 1 at the right.
+    pub from: f64,
+    /// Where it ends.
+    pub to: f64,
+    /// `failure`, `repair`, `pause` or `step`: its name in the legend, and its class in the style sheet.
+    pub kind: &'static str,
+    /// Browsers show this at the pointer.
+    pub text: String,
+}
+
+/// Lines with the same unit.
+#[derive(Clone, Debug, Default)]
+pub struct Chart {
+    /// What it shows, with the unit.
+    pub title: String,
+    /// The lines.
+    pub lines: Vec<Line>,
+    /// They lie behind the lines.
+    pub marks: Vec<Mark>,
+    /// The labels of the horizontal axis, at equal distances from its left end to its right one.
+    pub ticks: Vec<String>,
+    /// Whether the vertical axis is logarithmic.
+    pub is_logarithmic: bool,
+}
+
+/// The end of an axis for values up to this one: 1, 2 or 5 times a power of ten.
+fn end_of_axis(most: f64) -> f64 {
+    let power = 10f64.powi(most.max(1.0).log10().floor() as i32);
+    [1.0, 2.0, 5.0].map(|step| step * power).into_iter().find(|end| *end >= most).unwrap_or(10.0 * power)
+}
+
+/// The points of a line between gaps. `share` is the height of a value, from 0 to 1.
+fn points(values: &[Option<f64>], share: impl Fn(f64) -> f64) -> Vec<String> {
+    let (width, height) = SIZE;
+    let step = width / (values.len().max(2) - 1) as f64;
+    let point = |(n, value): (usize, &Option<f64>)| {
+        value.map(|value| format!("{:.1},{:.1}", n as f64 * step, height * (1.0 - share(value))))
+    };
+    let points: Vec<Option<String>> = values.iter().enumerate().map(point).collect();
+    let parts = points.split(Option::is_none).filter(|part| !part.is_empty());
+    let text = |part: &[Option<String>]| match part {
+        // A line from a point to itself is a dot.
+        [Some(only)] => format!("{only} {only}"),
+        _ => part.iter().flatten().map(String::as_str).collect::<Vec<_>>().join(" "),
+    };
+    parts.map(text).collect()
+}
+
+impl Chart {
+    /// The values at the lower and the upper end of the vertical axis.
+    fn axis(&self) -> (f64, f64) {
+        let all = || self.lines.iter().flat_map(|line| &line.values).flatten().copied();
+        let most = all().fold(1.0, f64::max);
+        if !self.is_logarithmic {
+            return (0.0, end_of_axis(most));
+        }
+        let low = 10f64.powf(all().fold(most, f64::min).max(1.0).log10().floor());
+        (low, 10f64.powf(most.log10().ceil()).max(10.0 * low))
+    }
+}
+
+impl Render for Chart {
+    fn render(&self) -> Markup {
+        let ((low, high), (width, height)) = (self.axis(), SIZE);
+        let share = |value: f64| match self.is_logarithmic {
+            true => (value.max(low) / low).ln() / (high / low).ln(),
+            false => value / high,
+        };
+        let steps = if self.is_logarithmic { (high / low).log10().round() as u32 } else { 2 };
+        let class = |n: usize| format!("line{}", n % COLOURS);
+        let x = |share: f64| format!("{:.1}", share * width);
+        let mut kinds: Vec<&str> = self.marks.iter().map(|mark| mark.kind).collect();
+        kinds.sort_unstable();
+        kinds.dedup();
+        html! {
+            figure {
+                figcaption {
+                    strong { (self.title) } " "
+                    @for (n, line) in self.lines.iter().enumerate() {
+                        span class=(class(n)) { (line.name) " " b { (line.figure) } } " "
+                    }
+                    @for kind in kinds { span class={ "mark " (kind) } { (kind) } " " }
+                }
+                div.plot {
+                    span.top { (whole(high as u64)) }
+                    span.bottom { (whole(low as u64)) }
+                    svg viewBox=(format!("0 0 {width} {height}")) preserveAspectRatio="none" role="img" aria-label=(self.title) {
+                        @for y in (0..=steps).map(|n| format!("{:.1}", height * f64::from(n) / f64::from(steps))) {
+                            line.grid x1="0" x2=(width) y1=(y) y2=(y) {}
+                        }
+                        @for Mark { from, to, kind, text } in &self.marks {
+                            @if to > from {
+                                rect class={ "mark " (kind) } x=(x(*from)) width=(x(to - from)) height=(height) { title { (text) } }
+                            } @else {
+                                line class={ "mark " (kind) } x1=(x(*from)) x2=(x(*from)) y2=(height) { title { (text) } }
+                            }
+                        }
+                        @for (n, line) in self.lines.iter().enumerate() {
+                            @for part in points(&line.values, share) { polyline class=(class(n)) points=(part) {} }
+                        }
+                    }
+                    div.ticks { @for tick in &self.ticks { span { (tick) } } }
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn chart(values: &[Option<f64>], is_logarithmic: bool) -> Chart {
+        Chart {
+            lines: vec![Line { values: values.into(), ..Line::default() }],
+            is_logarithmic,
+            ..Chart::default()
+        }
+    }
+
+    #[test]
+    fn an_axis_ends_at_a_round_number() {
+        assert_eq!(
+            [0.0, 0.3, 1.0, 1.1, 4.0, 51.0, 100.0].map(end_of_axis),
+            [1.0, 1.0, 1.0, 2.0, 5.0, 100.0, 100.0]
+        );
+        assert_eq!(chart(&[Some(30.0), Some(2500.0)], true).axis(), (10.0, 10_000.0));
+        assert_eq!(chart(&[Some(100.0)], true).axis(), (100.0, 1000.0));
+    }
+
+    #[test]
+    fn a_line_has_a_gap_where_nothing_is_known() {
+        let values = [Some(1.0), Some(2.0), None, None, Some(4.0)];
+        assert_eq!(points(&values, |value| value / 4.0), ["0.0,75.0 250.0,50.0", "1000.0,0.0 1000.0,0.0"]);
+        assert_eq!(chart(&values, false).render().into_string().matches("<polyline").count(), 2);
+        for is_logarithmic in [false, true] {
+            assert!(!chart(&[Some(0.0)], is_logarithmic).render().into_string().contains("NaN"));
+        }
+    }
+}

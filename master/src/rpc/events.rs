@@ -1,0 +1,164 @@
+//! Requests as events: who has changed settings or destroyed history, and who was refused.
+
+use super::Rpc;
+use super::denied::Served;
+use crate::server::callers::Connected;
+use common::wire::access::AccessReply;
+use common::wire::client_master::{MasterChange, MasterReply, MasterRequest};
+use common::wire::health::events::{EventQuery, Note};
+use common::{Code, PeerIdentity, Principal, Refusal};
+use master_core::events::{Deed, Viewer};
+use master_core::{Command, Limits, Need, NewEvent, describe};
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+/// Refusals of one caller are events at most this often.
+const REFUSED_EVERY: Duration = Duration::from_secs(10);
+/// Callers whose refusals are told apart. With more, there is one event for all others in this time.
+const REFUSED_MAX: usize = 64;
+
+/// When the last refusal of each member was an event. All callers without a certificate count as one.
+#[derive(Default)]
+pub(super) struct RecentRefusals(Mutex<BTreeMap<Option<Principal>, Instant>>);
+
+impl RecentRefusals {
+    /// Whether a refusal of this caller is an event now.
+    fn admit(&self, caller: &PeerIdentity, now: Instant) -> bool {
+        let mut recent = self.0.lock().expect("never poisoned");
+        recent.retain(|_, at| now < *at + REFUSED_EVERY);
+        let who = match caller {
+            PeerIdentity::Member { who, .. }
+                if recent.len() < REFUSED_MAX || recent.contains_key(&Some(*who)) =>
+            {
+                Some(*who)
+            }
+            _ => None,
+        };
+        let is_new = !recent.contains_key(&who);
+        recent.entry(who).or_insert(now);
+        is_new
+    }
+}
+
+/// The event of a request that is about to be carried out.
+pub(super) struct PendingEvent {
+    note: Note,
+    path: Option<Vec<u8>>,
+    /// Whether the entry of the change records the event. Otherwise an entry of its own follows.
+    is_in_change: bool,
+    /// The number of the last event before.
+    before: u64,
+}
+
+impl PendingEvent {
+    /// The entry for a change.
+    pub fn with(&self, change: Command) -> Command {
+        let (note, path) = (self.note.clone(), self.path.clone());
+        match self.is_in_change {
+            true => Command::Event(Box::new(NewEvent { note, path, change: Some(change) })),
+            false => change,
+        }
+    }
+}
+
+impl Rpc {
+    /// A note with this caller as its actor.
+    fn by(&self, caller: &Connected, note: Note) -> Note {
+        let actor = match caller.peer.identity {
+            PeerIdentity::Member { who, .. } => self.leader.state().access().name_of(who),
+            PeerIdentity::Open | PeerIdentity::Stranger => "a caller without a certificate".into(),
+        };
+        note.by(&actor, &caller.host())
+    }
+
+    /// The event that a request will be, if any. If this master will not lead afterwards, it is recorded now.
+    pub(super) async fn begin_event(
+        &self,
+        caller: &Connected,
+        request: &MasterRequest,
+    ) -> Option<PendingEvent> {
+        let deed = Deed::of(&self.leader.state(), request)?;
+        let ends_leadership = match request {
+            MasterRequest::TransferLeader { id }
+            | MasterRequest::ChangeMasters { change: MasterChange::Lead { id }, .. } => *id != self.master.id,
+            MasterRequest::RemoveMaster { id }
+            | MasterRequest::ChangeMasters { change: MasterChange::Remove { id }, .. } => {
+                *id == self.master.id
+            }
+            _ => false,
+        };
+        if ends_leadership {
+            self.master.record(self.by(caller, deed.asked()), None).await;
+            return None;
+        }
+        let is_in_change = matches!(request, MasterRequest::Mutate { .. }) && self.master.keeps_events();
+        let before = self.leader.state().events().last_number();
+        Some(PendingEvent { note: self.by(caller, deed.done()), path: deed.path(), is_in_change, before })
+    }
+
+    /// Completes the event of a request that has got this reply.
+    pub(super) async fn end_event(&self, caller: &Connected, event: PendingEvent, reply: &MasterReply) {
+        match reply {
+            // A join token is judged only now.
+            MasterReply::Refused { code, about, .. } => {
+                self.on_refusal(caller, None, &Refusal { code: *code, about: about.clone() })
+            }
+            _ if event.is_in_change => {
+                self.master.event_log.log_after(event.before, self.leader.state().events())
+            }
+            MasterReply::Access(AccessReply::Certificate { who, .. }) => {
+                let text = format!("{} ({who})", event.note.text);
+                self.master.record(Note { text, ..event.note }, None).await
+            }
+            _ => self.master.record(event.note, None).await,
+        }
+    }
+
+    /// Records a refusal if the caller lacks a right. Questions that any client tries are left out: commands show more to
+    /// administrators than to others, and a host that joins looks for the leader before it has a certificate.
+    pub(super) fn on_refusal(&self, caller: &Connected, request: Option<&MasterRequest>, why: &Refusal) {
+        let is_tried = |request| {
+            let described = describe(request);
+            !described.is_event && matches!(described.need, Need::Certificate | Need::Admin)
+        };
+        if matches!(why.code, Code::NoRight | Code::CredentialRemoved)
+            && !request.is_some_and(is_tried)
+            && self.refusals.admit(&caller.peer.identity, Instant::now())
+        {
+            let deed = request.and_then(|request| Deed::of(&self.leader.state(), request));
+            self.master.record_soon(self.by(caller, Deed::refused(deed.as_ref(), why)));
+        }
+    }
+
+    /// The events that a caller may see.
+    pub(super) async fn events(
+        &self,
+        caller: &PeerIdentity,
+        by: Option<Limits>,
+        query: EventQuery,
+    ) -> Served {
+        let viewer = if self.permits_still(caller, Need::Admin).is_ok() {
+            Viewer::Administrator
+        } else {
+            Viewer::Client(by)
+        };
+        self.query(|state| Ok(MasterReply::Events(state.events().page(viewer, query)))).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use common::{ClientNumber, PublicKey};
+
+    #[test]
+    fn a_caller_that_is_refused_all_the_time_is_an_event_now_and_then() {
+        let (refusals, began) = (RecentRefusals::default(), Instant::now());
+        let member =
+            |id| PeerIdentity::Member { who: Principal::Client(ClientNumber(id)), key: PublicKey([7; 32]) };
+        let admits = |caller, s| refusals.admit(&caller, began + Duration::from_secs(s));
+        assert_eq!((0..30).filter(|s| admits(member(1), *s)).collect::<Vec<_>>(), [0, 10, 20]);
+        assert_eq!((2..1000).filter(|id| admits(member(*id), 29)).count(), REFUSED_MAX);
+    }
+}

@@ -1,0 +1,88 @@
+//! The leader watches the cluster: it keeps the last report on its health for metrics, records as events what has changed in
+//! that, and records the load of each minute.
+
+use crate::leader::wall_ns;
+use crate::server::Master;
+use common::Principal;
+use common::load::Load;
+use common::wire::figures::FIGURES_MS;
+use common::wire::health::events::{EventKind, Note};
+use master_core::Command;
+use master_core::leader::ProblemWatch;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The shortest and the longest pause between two reports.
+const PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(5));
+/// Within these, a pause is this many times as long as a report takes.
+const PAUSE_FACTOR: u32 = 50;
+/// How often a master that does not lead looks whether it does now.
+const FOLLOWER_PAUSE: Duration = Duration::from_millis(200);
+/// The code of the event that a master has become the leader.
+const LEADER: &str = "LEADER";
+
+/// Runs forever.
+pub async fn run(master: Arc<Master>) {
+    loop {
+        *master.last_health.lock().expect("never poisoned") = None;
+        tokio::time::sleep(FOLLOWER_PAUSE).await;
+        // The state then has all that earlier leaders have recorded.
+        if let Some(term) = master.leader.leading_term()
+            && master.leader.ensure_linearizable().await.is_ok()
+        {
+            lead(&master, term).await;
+        }
+    }
+}
+
+async fn lead(master: &Master, term: u64) {
+    let (mut problems, mut was_kept) = (ProblemWatch::default(), None);
+    while master.leader.leading_term() == Some(term) {
+        // A new cluster begins with a state machine version that keeps no events.
+        if was_kept.is_none_or(|was_kept: bool| !was_kept && master.keeps_events()) {
+            was_kept = Some(master.keeps_events());
+            master.record(new_leader(master, term), Some(term)).await;
+        }
+        // A new leader first listens to the stores. Without a majority nothing is known.
+        let is_known = master.live_stores().await.is_ok();
+        let began = Instant::now();
+        let report = if is_known { master.health_report().await.ok() } else { None };
+        let pause = (began.elapsed() * PAUSE_FACTOR).clamp(PAUSES.0, PAUSES.1);
+        master.last_health.lock().expect("never poisoned").clone_from(&report);
+        if let Some(report) = report {
+            if master.keeps_events() {
+                problems.set_open(master.leader.state().events().open_problems());
+            }
+            for note in problems.on_report(&report) {
+                master.record(note, Some(term)).await;
+            }
+            record_load(master, term).await;
+        }
+        tokio::time::sleep(pause).await;
+    }
+}
+
+fn new_leader(master: &Master, term: u64) -> Note {
+    let (state, own) = (master.leader.state(), Principal::Master(master.id).to_string());
+    let last =
+        state.events().after(0).rfind(|event| event.note.code == LEADER).map(|event| &event.note.object);
+    let how = match last {
+        Some(last) if *last == own => " again".into(),
+        Some(last) => format!(" in place of {last}"),
+        None => String::new(),
+    };
+    Note::new(EventKind::Cluster, LEADER, &own, &format!("{own} was elected leader{how}, in term {term}"))
+}
+
+async fn record_load(master: &Master, term: u64) {
+    if !master.keeps_events() || master.leader.state().load_history().has(wall_ns()) {
+        return;
+    }
+    let is_listed = |store| master.leader.state().store(store).is_some();
+    let mut histories = master.histories.last_minute(Instant::now(), is_listed);
+    histories.retain(|history| history.samples.first().is_some_and(|(age_ms, _)| *age_ms <= 3 * FIGURES_MS));
+    if let Some(load) = Load::of_all(&histories) {
+        // Without a majority nothing is decided, and the next round tries again.
+        let _ = master.leader.propose(Command::Load(load.in_a_minute()), Some(term)).await;
+    }
+}
