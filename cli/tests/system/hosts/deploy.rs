@@ -1,4 +1,4 @@
-//! Runs the commands of `docs/deploy.md` on three simulated machines. Each has its own file system on top of
+//! Runs the commands of `docs/deploy.md`, and those of a restore, on three simulated machines. Each has its own file system on top of
 //! this machine's, and one of its addresses.
 
 use crate::support::cairn;
@@ -116,16 +116,26 @@ impl Machines {
             .output()
             .unwrap()
     }
+
+    /// That is its master.
+    fn stop_first_service(&self, n: usize) {
+        let pids = std::fs::read_to_string(self.home(n).join("pids")).unwrap();
+        let (first, others) = pids.split_once('\n').unwrap();
+        std::fs::write(self.home(n).join("pids"), others).unwrap();
+        stop(first);
+    }
+}
+
+fn stop(pid: &str) {
+    ops::cluster::signal(pid.parse().unwrap(), "TERM").unwrap();
+    until("a service does not end", || !Path::new("/proc").join(pid).exists());
 }
 
 impl Drop for Machines {
     fn drop(&mut self) {
         for n in 1..=3 {
             let pids = std::fs::read_to_string(self.home(n).join("pids")).unwrap_or_default();
-            for pid in pids.lines() {
-                ops::cluster::signal(pid.parse().unwrap(), "TERM").unwrap();
-                until("a service does not end", || !Path::new("/proc").join(pid).exists());
-            }
+            pids.lines().for_each(stop);
         }
     }
 }
@@ -185,4 +195,48 @@ fn the_commands_of_the_deployment_page_make_a_cluster() {
         let mode = machines.home(1).join("upper").join(dir).metadata().unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o700);
     }
+    a_restore_by_its_page_ends_with_three_masters(&machines, &page);
+    assert_eq!(
+        machines.type_on(1, &format!("CAIRN_CLUSTER={ADMINISTRATOR} cairn cat /kept")).stdout,
+        b"kept\n"
+    );
+}
+
+/// All masters are lost with the administrator's file, and no client runs.
+fn a_restore_by_its_page_ends_with_three_masters(machines: &Machines, deploy: &Page) {
+    let page = Page::read(include_str!("../../../../docs/backup.md"));
+    let run = |n: usize, typed: &str| {
+        let typed =
+            format!("cd /srv\nexport CAIRN_CLUSTER={ADMINISTRATOR}\n{typed}").replace(" /backup/", " /srv/");
+        let out = machines.type_on(n, &typed);
+        (out.status.success(), String::from_utf8([out.stdout, out.stderr].concat()).unwrap())
+    };
+    let ok = |n: usize, typed: &str| {
+        let (is_done, said) = run(n, typed);
+        assert!(is_done && !typed.is_empty(), "machine {n}: {typed}\n{said}");
+        said
+    };
+    ok(
+        1,
+        "echo kept | cairn put - /kept && cairn admin backup /backup/cairn-2026-12-20 && cp /var/lib/cairn/master/credential.toml .",
+    );
+    let cluster = ok(1, "sed -n 's/^cluster = //p' credential.toml");
+    for n in 1..=3 {
+        machines.stop_first_service(n);
+        ok(n, "rm -r /var/lib/cairn/master");
+    }
+    ok(1, &page.section("Create one master").replace("\"5ca1ab1e0ddba11e\"", cluster.trim()));
+    ok(1, &page.section("Replace the administrator"));
+    let (is_done, said) = run(1, "cairn admin token --master");
+    assert!(!is_done && said.contains("rotate --finish"), "{said}");
+    let (is_done, said) = run(1, &page.section("End the old certificates"));
+    assert!(!is_done && said.contains("(web1) would lose access"), "{said}");
+    ok(1, &page.section("Clients that are switched off"));
+    let token = ok(1, &page.section("Add two masters"));
+    for n in [2, 3] {
+        ok(n, &deploy.section("The other masters").replace("TOKEN", token.trim()));
+    }
+    until("three masters do not vote", || run(1, "cairn admin status").1.matches("follower").count() == 2);
+    assert!(ok(1, "cairn admin events").contains("the masters were restored from /var/lib/cairn/backup"));
+    until("health reports a problem", || !run(1, "cairn admin health").1.contains("MASTER"));
 }
