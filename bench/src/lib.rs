@@ -9,6 +9,7 @@
 //! | Streamed writes, all clients | `servers * min(disk, link / 2) / 3` |
 //! | Metadata operations per second | `min(clients / (C + T), cores / cpu)`, with the time `C` of a batch, the time `T` until the same clients send again, and the CPU time `cpu` of an operation at the leading master |
 
+mod compare;
 mod erasure;
 pub mod gfs;
 mod limits;
@@ -22,7 +23,8 @@ mod space;
 mod workloads;
 
 use anyhow::Context;
-use client::Config;
+use client::{Client, Config};
+pub use compare::Results;
 pub use erasure::erasure;
 use futures::future::LocalBoxFuture;
 pub use load::LoadPlan;
@@ -30,7 +32,7 @@ pub use memory::memory;
 pub use repair::repair;
 pub use s3::S3Job;
 pub use space::space;
-use std::fs::File;
+use std::collections::BTreeSet;
 use std::io::IsTerminal;
 use std::path::PathBuf;
 
@@ -86,6 +88,8 @@ pub struct OutputOptions {
     pub json: bool,
     /// Write a page with tables and plots to this file.
     pub report: Option<PathBuf>,
+    /// Compare them with these.
+    pub earlier: Option<Results>,
     /// Directory for measuring the limits of the disk.
     pub scratch: PathBuf,
 }
@@ -116,11 +120,11 @@ pub fn run(
 ) -> LocalBoxFuture<'static, anyhow::Result<()>> {
     Box::pin(async move {
         let jobs = if let Job::All = job { all() } else { vec![(job, plan)] };
+        let mut cluster = String::new();
         if let Some(path) = &show.report {
-            // Notice a wrong path now, and not after minutes of measuring. An existing report stays until there
-            // is a new one.
-            let open = File::options().append(true).create(true).open(path);
-            open.with_context(|| format!("write {}", path.display()))?;
+            // Notice a wrong path now, and not after minutes of measuring.
+            ops::files::check_writable(path)?;
+            cluster = describe(&config).await?;
         }
         let mut rows = vec![];
         for (n, (job, plan)) in jobs.iter().enumerate() {
@@ -132,10 +136,28 @@ pub fn run(
         let scratch = show.scratch;
         let limits = tokio::task::spawn_blocking(move || limits::measure(&scratch)).await??;
         report::print(&rows, &limits, show.json);
+        let results = Results::of(rows.iter().map(|row| report::line(row, &limits)));
+        let changes = show.earlier.map(|earlier| results.since(&earlier));
+        changes.iter().for_each(|changes| compare::print(changes, show.json));
         if let Some(path) = &show.report {
-            std::fs::write(path, page::render(&rows, &limits)?)
-                .with_context(|| format!("write {}", path.display()))?;
+            let page =
+                page::Page { cluster: &cluster, rows: &rows, limits: &limits, changes: changes.as_deref() };
+            std::fs::write(path, page.render()).with_context(|| format!("write {}", path.display()))?;
         }
         Ok(())
     })
+}
+
+/// A cluster in a few words.
+async fn describe(config: &Config) -> anyhow::Result<String> {
+    let client = Client::connect(config.clone()).await?;
+    let mut stores = client.stores().await?;
+    stores.retain(|store| store.up);
+    let count = |n: usize, what: &str| master::html::text::counted(n as u64, what, &format!("{what}s"));
+    let servers = BTreeSet::from_iter(stores.iter().map(|store| store.server)).len();
+    let hosts = BTreeSet::from_iter(stores.iter().map(|store| store.addr.ip())).len();
+    let masters = count(client.status().await?.masters.len(), "master");
+    let (servers, stores, hosts) =
+        (count(servers, "chunkserver"), count(stores.len(), "store"), count(hosts, "host"));
+    Ok(format!("{}: {masters}, {servers} with {stores} on {hosts}", client.cluster_id()))
 }

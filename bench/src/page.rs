@@ -1,134 +1,177 @@
-//! Writes the results as an HTML page, with a table and two plots for each measurement. The page loads
-//! nothing from elsewhere.
+//! The results as one HTML file: first what was measured and five figures, then a table and two charts for each load.
 
+use crate::compare::{Change, remark};
 use crate::limits::Limits;
 use crate::load::{Row, SLOT};
-use crate::report::{QUANTILES, cpu_of_gib, machine, megabytes, share};
-use anyhow::anyhow;
-use plotters::coord::ranged1d::{KeyPointHint, Ranged};
-use plotters::prelude::*;
-use std::fmt::Write;
-use std::ops::Range;
+use crate::report::{QUANTILES, TAKEN_COUNTS, cpu_of_gib, machine, megabytes, share_text, steal_warning};
+use master::html::chart::{Chart, Line};
+use master::html::text::{number, time, whole};
+use master::html::{self, facts};
+use maud::{Markup, html};
 
-/// Size of a plot in pixels.
-const PLOT: (u32, u32) = (560, 300);
-const STYLE: &str = "body{font:15px/1.4 sans-serif;max-width:1200px;margin:2em auto;padding:0 1em;color:#222}\
-table{border-collapse:collapse;margin:.5em 0}td,th{padding:.2em .8em;text-align:right;border-bottom:1px solid #ddd}\
-td:first-child,th:first-child{text-align:left}svg{max-width:100%;height:auto}";
-/// The highest percentile in the plots, as a number of nines: 99.999.
-const NINES: f64 = 5.0;
+/// The highest percentile in the charts, as a number of nines: 99.99.
+const NINES: u32 = 4;
+/// The first part has this many figures.
+const FIGURES: usize = 5;
+/// The rows that it prefers: the first word of the load, the kind, and a title.
+const PREFERRED: [(&str, &str, &str); FIGURES] = [
+    ("put", "write, 1 MiB", "Writing large files"),
+    ("get", "first read", "Reading them from disk"),
+    ("get", "hot read", "Reading them again"),
+    ("append", "append", "A durable append"),
+    ("random", "durable write", "A durable overwrite"),
+];
 
-/// Renders the page.
-pub(crate) fn render(rows: &[Row], limits: &Limits) -> anyhow::Result<String> {
-    let mut page = String::new();
-    write!(page, "<!doctype html><html lang=en><meta charset=utf-8><title>cairn bench</title>")?;
-    write!(page, "<style>{STYLE}</style><h1>cairn bench</h1><h2>This machine, in the same run</h2><table>")?;
-    for (name, value) in machine(limits) {
-        write!(page, "<tr><td>{name}<td>{value:.0}")?;
-    }
-    write!(page, "</table>")?;
-    for group in rows.chunk_by(|a, b| a.group == b.group) {
-        write!(page, "<h2>{}</h2>", escape(&group[0].group))?;
-        table(&mut page, group, limits)?;
-        page.push_str(&plot("latency, us, by percentile", |builder| latencies(builder, group))?);
-        page.push_str(&plot("operations a second, by seconds", |builder| progress(builder, group))?);
-    }
-    page.push_str("</html>\n");
-    Ok(page)
+/// All that the page shows.
+pub(crate) struct Page<'a> {
+    /// The cluster in a few words.
+    pub cluster: &'a str,
+    pub rows: &'a [Row],
+    pub limits: &'a Limits,
+    pub changes: Option<&'a [Change]>,
 }
 
-fn escape(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;")
-}
-
-fn table(page: &mut String, rows: &[Row], limits: &Limits) -> std::fmt::Result {
-    write!(page, "<table><tr><th><th>MB/s<th>op/s")?;
-    for (title, _) in QUANTILES {
-        write!(page, "<th>{title}")?;
+impl Page<'_> {
+    pub fn render(&self) -> String {
+        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+        let cores = std::thread::available_parallelism().map_or(0, usize::from);
+        let about = [
+            ("Cluster", self.cluster.into()),
+            ("Build", common::VERSION.into()),
+            ("Date", time(std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos() as i64)),
+            ("Run on", format!("{}, {cores} cores", host.trim())),
+        ];
+        let content = html! {
+            section { h2 { "What was measured" } (facts(&about)) }
+            section {
+                h2 { "Results beside the limits of this machine" }
+                div.figures { @for (title, row) in self.first_rows() { (self.figure(title, row)) } }
+                p.note { "The limits were measured in the same run, without Cairn, on the machine and the disk of the client." }
+            }
+            @if let Some(changes) = self.changes { (comparison(changes)) }
+            @for group in self.rows.chunk_by(|a, b| a.group == b.group) {
+                section {
+                    h2 { (group[0].group) }
+                    (self.table(group))
+                    div.plots { (latencies(group)) (progress(group)) }
+                }
+            }
+            section {
+                h2 { "Limits of this machine" }
+                (facts(&machine(self.limits).map(|(name, value)| (name, whole(value.round() as u64)))))
+            }
+        };
+        html::report("Cairn benchmark", &content)
     }
-    write!(page, "<th>CPU s/GiB<th>CPU us/op<th>taken by the host<th>of the limit")?;
-    for r in rows {
-        write!(page, "<tr><td>{}<td>{}<td>{:.0}", escape(&r.name), megabytes(r), r.ops())?;
-        for (_, quantile) in QUANTILES {
-            write!(page, "<td>{:.0}", r.at(quantile))?;
+
+    /// The preferred rows; in a run without them, its first ones.
+    fn first_rows(&self) -> Vec<(&str, &Row)> {
+        let find = |(load, kind, title): (&str, &str, &'static str)| {
+            Some((
+                title,
+                self.rows.iter().find(|row| row.group.split(' ').next() == Some(load) && row.name == kind)?,
+            ))
+        };
+        match Vec::from_iter(PREFERRED.into_iter().filter_map(find)) {
+            none if none.is_empty() => {
+                self.rows.iter().take(FIGURES).map(|row| (row.name.as_str(), row)).collect()
+            }
+            preferred => preferred,
         }
-        write!(page, "<td>{}<td>{:.1}", cpu_of_gib(r), r.cpu_per_op())?;
-        write!(page, "<td>{:.0} %<td>", 100.0 * r.steal)?;
-        if let Some((share, of)) = share(r, limits) {
-            write!(page, "{share:.2} x {of}")?;
+    }
+
+    fn figure(&self, title: &str, row: &Row) -> Markup {
+        let figure = match row.group.split(' ').next() {
+            Some("put" | "get") => format!("{} MB/s", number(row.mbs())),
+            Some("append" | "random") => format!("{:.2} ms", row.at(0.5) / 1000.0),
+            _ => format!("{} op/s", number(row.ops())),
+        };
+        html! {
+            div {
+                p { (title) }
+                p.answer { (figure) }
+                @if let Some(share) = share_text(row, self.limits) { p { (share) } }
+                p.note { (row.group) }
+            }
         }
     }
-    write!(page, "</table>")
-}
 
-/// An axis of percentiles on which each further nine takes the same space: 0, 90, 99, 99.9.
-struct Nines;
-
-impl Ranged for Nines {
-    type FormatOption = plotters::coord::ranged1d::NoDefaultFormatting;
-    type ValueType = f64;
-
-    fn map(&self, value: &f64, (from, to): (i32, i32)) -> i32 {
-        from + ((to - from) as f64 * value / NINES) as i32
-    }
-
-    fn key_points<Hint: KeyPointHint>(&self, _: Hint) -> Vec<f64> {
-        (0..=NINES as u32).map(f64::from).collect()
-    }
-
-    fn range(&self) -> Range<f64> {
-        0.0..NINES
-    }
-}
-
-impl plotters::coord::ranged1d::ValueFormatter<f64> for Nines {
-    fn format_ext(&self, value: &f64) -> String {
-        let digits = (*value as usize).saturating_sub(2);
-        format!("{:.digits$}", 100.0 - 100.0 / 10f64.powf(*value))
+    fn table(&self, rows: &[Row]) -> Markup {
+        let titles =
+            [&["MB/s", "op/s"][..], &QUANTILES.map(|(title, _)| title), &["CPU s/GiB", "CPU us/op"]].concat();
+        let cells = |row: &Row| {
+            let times = QUANTILES.map(|(_, quantile)| whole(row.at(quantile) as u64));
+            [&[megabytes(row), number(row.ops())][..], &times, &[cpu_of_gib(row), number(row.cpu_per_op())]]
+                .concat()
+        };
+        html! {
+            table.servers {
+                thead { tr { th {} @for title in &titles { th.number { (title) } } } }
+                @for row in rows {
+                    tr {
+                        td.store.whole { (row.name) }
+                        @for (title, cell) in titles.iter().zip(cells(row)) { td.number data-label=(title) { (cell) } }
+                    }
+                }
+            }
+            @for row in rows {
+                @if let Some(share) = share_text(row, self.limits) { p.note { (row.name) ": " (share) } }
+                @if row.steal > TAKEN_COUNTS { p.note { (row.name) ": " (steal_warning(row.steal)) } }
+            }
+        }
     }
 }
 
-type Drawn = Result<(), DrawingAreaErrorKind<std::io::Error>>;
-
-/// The SVG of a plot with this caption.
-fn plot(caption: &str, draw: impl FnOnce(&mut ChartBuilder<SVGBackend>) -> Drawn) -> anyhow::Result<String> {
-    let mut svg = String::new();
-    {
-        let area = SVGBackend::with_string(&mut svg, PLOT).into_drawing_area();
-        let mut builder = ChartBuilder::on(&area);
-        builder.caption(caption, ("sans-serif", 15)).margin(10).x_label_area_size(30).y_label_area_size(65);
-        draw(&mut builder).and_then(|()| area.present()).map_err(|error| anyhow!("draw a plot: {error}"))?;
+fn comparison(changes: &[Change]) -> Markup {
+    html! {
+        section {
+            h2 { "Beside the earlier run" }
+            table.servers {
+                thead { tr { th {} @for title in Change::TITLES { th.number { (title) } } } }
+                @for change in changes {
+                    tr {
+                        td.state.whole {
+                            (change.load) ": " (change.kind) " "
+                            span class=(if change.verdict() == "slower" { "at-risk" } else { "safe" }) { (change.verdict()) }
+                        }
+                        @for (title, cell) in Change::TITLES.iter().zip(change.cells()) { td.number data-label=(title) { (cell) } }
+                    }
+                }
+            }
+            p.note { (remark(changes)) }
+        }
     }
-    Ok(svg)
 }
 
-/// Plots latencies by percentile.
-fn latencies(builder: &mut ChartBuilder<SVGBackend>, rows: &[Row]) -> Drawn {
-    let highest = rows.iter().map(|r| r.at(1.0)).fold(10.0, f64::max);
-    let mut chart = builder.build_cartesian_2d(Nines, (1.0..highest * 1.2).log_scale())?;
-    chart.configure_mesh().light_line_style(TRANSPARENT).draw()?;
-    for (n, row) in rows.iter().enumerate() {
-        let color = Palette99::pick(n).to_rgba();
-        let steps = (0..=100).map(|i| f64::from(i) * NINES / 100.0);
-        let points = steps.map(|nines| (nines, row.at(1.0 - 10f64.powf(-nines)).max(1.0)));
-        let line = chart.draw_series(LineSeries::new(points, color.stroke_width(2)))?;
-        line.label(&row.name).legend(move |(x, y)| PathElement::new([(x, y), (x + 15, y)], color));
+/// Latencies on an axis of percentiles on which each further nine takes the same space.
+fn latencies(rows: &[Row]) -> Chart {
+    let line = |row: &Row| {
+        let values = (0..=20 * NINES).map(|n| Some(row.at(1.0 - 10f64.powf(-f64::from(n) / 20.0))));
+        Line { name: row.name.clone(), figure: String::new(), values: values.collect() }
+    };
+    Chart {
+        title: "Latency in us, by percentile".into(),
+        lines: rows.iter().map(line).collect(),
+        ticks: ["0", "90", "99", "99.9", "99.99"].map(String::from).into(),
+        is_logarithmic: true,
+        ..Chart::default()
     }
-    chart.configure_series_labels().position(SeriesLabelPosition::UpperLeft).border_style(BLACK).draw()
 }
 
-/// Plots operations per second over time, where a stall shows as a gap.
-fn progress(builder: &mut ChartBuilder<SVGBackend>, rows: &[Row]) -> Drawn {
-    let rate = |n: u32| f64::from(n) / SLOT.as_secs_f64();
-    let time = |slot: usize| slot as f64 * SLOT.as_secs_f64();
-    let most = rows.iter().flat_map(|r| &r.slots).copied().max().unwrap_or(1);
-    let last = rows.iter().map(|r| r.slots.len()).max().unwrap_or(1);
-    let mut chart = builder.build_cartesian_2d(0.0..time(last.max(1)), 0.0..rate(most) * 1.1)?;
-    chart.configure_mesh().light_line_style(TRANSPARENT).draw()?;
-    for (n, row) in rows.iter().enumerate() {
-        let color = Palette99::pick(n).to_rgba();
-        let points = row.slots.iter().enumerate().map(|(slot, n)| (time(slot), rate(*n)));
-        chart.draw_series(LineSeries::new(points, color.stroke_width(2)))?;
+/// Operations per second over time, where a stall shows as a dip. The last period of a row is incomplete, and left out.
+fn progress(rows: &[Row]) -> Chart {
+    let complete = |row: &Row| row.slots.len().saturating_sub(1);
+    let slots = rows.iter().map(complete).max().unwrap_or(0);
+    let line = |row: &Row| {
+        let rate = |slot| (slot < complete(row)).then(|| f64::from(row.slots[slot]) / SLOT.as_secs_f64());
+        Line { name: row.name.clone(), figure: String::new(), values: (0..slots).map(rate).collect() }
+    };
+    Chart {
+        title: "Operations/s".into(),
+        lines: rows.iter().map(line).collect(),
+        ticks: [0.0, 0.5, 1.0]
+            .map(|share| format!("{:.1} s", share * slots as f64 * SLOT.as_secs_f64()))
+            .into(),
+        ..Chart::default()
     }
-    Ok(())
 }

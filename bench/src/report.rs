@@ -38,8 +38,8 @@ pub(crate) fn print(rows: &[Row], limits: &Limits, json: bool) {
         let times = QUANTILES.map(|(_, q)| format!("{:>9.0}", r.at(q))).join(" ");
         let (name, mbs, ops, cpu) = (&r.name, megabytes(r), r.ops(), cpu_of_gib(r));
         println!("  {name:<22} {mbs:>9} {ops:>9.0} {times} {cpu:>10} {:>9.1}", r.cpu_per_op());
-        if let Some((share, of)) = share(r, limits) {
-            println!("  {:<22} {share:.2} x {of}", "");
+        if let Some(share) = share_text(r, limits) {
+            println!("  {:<22} {share}", "");
         }
         if r.steal > TAKEN_COUNTS {
             println!("  {:<22} {}", "", steal_warning(r.steal));
@@ -77,7 +77,7 @@ fn of_machine(limits: &Limits) -> serde_json::Value {
         "memcpy_mb_per_s": limits.memcpy_mbs, "dsync_4k_p50_us": limits.dsync_us})
 }
 
-fn line(r: &Row, limits: &Limits) -> serde_json::Value {
+pub(crate) fn line(r: &Row, limits: &Limits) -> serde_json::Value {
     let share = share(r, limits);
     json!({"load": r.group, "kind": r.name, "operations": r.times.len(), "seconds": r.seconds, "bytes": r.bytes,
         "mb_per_s": r.mbs(), "ops_per_s": r.ops(), "p50_us": r.at(0.5), "p90_us": r.at(0.9), "p99_us": r.at(0.99),
@@ -85,8 +85,24 @@ fn line(r: &Row, limits: &Limits) -> serde_json::Value {
         "cpu_us_per_op": r.cpu_per_op(), "host_took": r.steal, "share": share.map(|s| s.0), "share_of": share.map(|s| s.1)})
 }
 
+/// `share` in words. The texts of that stay as they are, since they are in JSON.
+pub(crate) fn share_text(row: &Row, limits: &Limits) -> Option<String> {
+    let (share, of) = share(row, limits)?;
+    let percent = |limit: f64, what: &str| format!("{:.0} % of {limit:.0} MB/s, {what}", 100.0 * share);
+    Some(match (row.group.split(' ').next()?, row.name.as_str()) {
+        _ if row.ratio.is_some() => format!("{share:.2} x {of}"),
+        ("put", _) => percent(limits.write_mbs / 3.0, "at which one disk writes three copies"),
+        ("get", "hot read") => percent(limits.tcp_mbs, "the speed of loopback TCP"),
+        ("get", _) => percent(limits.read_mbs, "at which the disk reads"),
+        _ => format!(
+            "the median takes {share:.1} times the {:.0} us of one synced write to the disk",
+            limits.dsync_us
+        ),
+    })
+}
+
 /// The result in relation to another row, or to what the machine can do without Cairn.
-pub(crate) fn share(row: &Row, limits: &Limits) -> Option<(f64, &'static str)> {
+fn share(row: &Row, limits: &Limits) -> Option<(f64, &'static str)> {
     match (row.group.split(' ').next()?, row.name.as_str()) {
         _ if row.ratio.is_some() => row.ratio,
         ("put", "write, 1 MiB") => {

@@ -23,13 +23,18 @@ pub(crate) async fn run(config: &Config, job: &Job, plan: &LoadPlan) -> anyhow::
     let client = Client::connect(config.clone()).await?;
     let root = match job {
         Job::S3(job) => job.root.as_ref().map_or(client.directory(), String::as_bytes),
-        _ => b"",
+        _ => client.directory(),
     };
     let root = root.strip_suffix(b"/").unwrap_or(root);
     let dir = [root, format!("/bench-{:08x}", rand::random::<u32>()).as_bytes()].concat();
     client.mkdir(&dir, false, 0o755).await?;
     // Files of the benchmark are deleted without the trash, so that they do not push users' files out of it.
-    client.set_policy(&dir, Policy { trash: Some(false), ..Policy::default() }).await?;
+    match client.set_policy(&dir, Policy { trash: Some(false), ..Policy::default() }).await {
+        Err(error) if error.code() == Some(client::Code::NoRight) => {
+            eprintln!("this client may not switch the trash off, so the files go there")
+        }
+        set => drop(set?),
+    }
     let work = [&dir[..], b"/work"].concat();
     client.mkdir(&work, false, 0o755).await?;
     let scene = JobContext { config, top: &dir, dir: &work, plan };

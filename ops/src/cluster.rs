@@ -16,6 +16,7 @@ pub use unfinished::check_directory;
 use crate::files;
 use crate::net::Net;
 use crate::shell::word;
+use crate::timeline::{self, MarkKind};
 use anyhow::{Context, anyhow, bail, ensure};
 use client::{Client, Config};
 use common::wire::access;
@@ -223,6 +224,7 @@ impl Cluster {
             .stderr(log)
             .spawn()
             .with_context(|| format!("start {name}"))?;
+        timeline::after_failure(MarkKind::Step, format!("{name} is started"));
         self.processes.retain(|p| p.name != name);
         self.processes.push(Process { name: name.into(), role, child });
         Ok(())
@@ -467,6 +469,7 @@ impl Cluster {
         let at = self.processes.iter().position(|p| p.name == name);
         let mut process = self.processes.remove(at.with_context(|| format!("{name} does not run"))?);
         let worker = child_of(process.child.id());
+        timeline::failure(format!("{name} is killed"));
         process.child.kill()?;
         process.child.wait()?;
         // The kernel kills the worker when its parent ends. A worker that waits for a hung disk ends only
@@ -515,6 +518,7 @@ impl Cluster {
 
     /// Stops a server, and kills it if it does not stop in time.
     pub fn stop_server(&mut self, name: &str) -> anyhow::Result<()> {
+        timeline::failure(format!("{name} is stopped"));
         self.end_those(|p| p.name == name)
     }
 

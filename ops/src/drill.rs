@@ -18,24 +18,32 @@ mod many;
 mod mounted;
 mod outcome;
 mod registers;
+mod report;
 mod snapshots;
 mod storm;
+mod table;
+mod watch;
 
 use crate::cluster::{Cluster, Spec};
 use crate::net::{Links, Net};
+use crate::timeline::{self, MarkKind};
 use anyhow::{Context, bail};
 use client::Client;
 use coded::CodedFault;
 use common::StoreId;
+use common::wire::health::events::{EventKind, EventQuery};
 pub use disk::{FileSystem, LoopDisk};
 use faults::{DrillKind, FaultContext, wait_until_repaired};
 use futures::future::LocalBoxFuture;
-use load::{Load, Puts, Report};
-pub use outcome::{Outcome, write_table};
+use load::{Load, LoadPlan, Puts, Report};
+pub use outcome::Outcome;
 use rand::RngExt;
+pub use report::report;
 use std::path::Path;
 use std::time::{Duration, Instant};
+pub use table::{check_table, write_table};
 use tokio::signal::unix::SignalKind;
+pub use watch::Watch;
 
 /// A drill with its name, description and fault.
 pub struct Drill {
@@ -186,7 +194,7 @@ impl Drill {
     pub fn named(name: &str) -> anyhow::Result<&'static Drill> {
         let names = || DRILLS.iter().map(|d| d.name).collect::<Vec<_>>().join(", ");
         let found = DRILLS.iter().find(|d| d.name == name);
-        found.with_context(|| format!("no such drill; there are: {}, and all", names()))
+        found.with_context(|| format!("no such drill; there are: {}, all, and watch", names()))
     }
 
     /// Whether it needs a network namespace of its own.
@@ -266,7 +274,7 @@ const POWER_DISK_BYTES: u64 = 24 << 30;
 
 /// Runs a drill `repeats` times on a new cluster below `dir`, whose directory is removed after a success. A
 /// signal ends the drill and all its processes; after Ctrl-C, the directory stays. `disks` is the file system
-/// of the disks that some drills create.
+/// of the disks that some drills create. A drill that fails has an outcome, too.
 pub fn run<'a>(
     drill: &'static Drill,
     repeats: u32,
@@ -279,7 +287,8 @@ pub fn run<'a>(
         let course = async {
             let mut outcome = Outcome::new(drill, repeats);
             let setup = Setup { home: &home, binary, repeats, disks };
-            match drill.kind {
+            timeline::begin();
+            let done = match drill.kind {
                 DrillKind::FullDisk => full_disk::run(setup, &mut outcome).await,
                 DrillKind::Coded(fault) => coded::run(fault, setup, &mut outcome).await,
                 DrillKind::Aged => aged::run(setup, &mut outcome).await,
@@ -293,10 +302,17 @@ pub fn run<'a>(
                 DrillKind::Clients => clients::run(setup, &mut outcome).await,
                 DrillKind::Storm => storm::run(setup, &mut outcome).await,
                 _ => under_load(drill, setup, &mut outcome).await,
+            };
+            if done.is_ok() {
+                std::fs::remove_dir_all(&home).with_context(|| format!("remove {}", home.display()))?;
             }
-            .with_context(|| format!("{}; its cluster is left in {}", drill.name, home.display()))?;
-            std::fs::remove_dir_all(&home).with_context(|| format!("remove {}", home.display()))?;
-            Ok(outcome)
+            let left = if home.exists() {
+                format!("; its cluster is left in {}", home.display())
+            } else {
+                String::new()
+            };
+            let failed = |error| anyhow::anyhow!("{} in {}: {error:#}{left}", drill.name, dir.display());
+            Ok(outcome.finish(done.map_err(failed)))
         };
         let asked = crate::shutdown::shutdown_signal()?;
         let signal = tokio::select! {
@@ -376,6 +392,9 @@ async fn under_load(drill: &Drill, setup: Setup<'_>, outcome: &mut Outcome) -> a
         let done = one(drill, &spec, &mut cluster, &disks, round, outcome).await;
         done.with_context(|| format!("round {round}"))?;
     }
+    outcome.events = cluster.wait_until_healthy().await?.events(EventQuery::default()).await?.events;
+    // The changes are the drill's own.
+    outcome.events.retain(|event| event.note.kind != EventKind::Change);
     cluster.stop_all()
 }
 
@@ -388,9 +407,8 @@ async fn one(
     outcome: &mut Outcome,
 ) -> anyhow::Result<()> {
     let client = cluster.wait_until_healthy().await?;
-    let puts = drill.puts();
-    let config = cluster.client_config()?;
-    let load = Load::start(config, round, puts, !drill.errors_allowed()).await?;
+    let plan = LoadPlan { is_strict: !drill.errors_allowed(), ..LoadPlan::of_round(round, drill.puts()) };
+    let load = Load::start(cluster.client_config()?, plan.clone()).await?;
     let settle = match drill.errors_allowed() {
         true => Duration::from_millis(rand::rng().random_range(50..800)),
         // The load before is compared with that during the fault.
@@ -402,6 +420,7 @@ async fn one(
         load.mark();
     }
     let struck = Instant::now();
+    timeline::failure(drill.description);
     let mut down = vec![];
     match (drill.kind, disks.first()) {
         (DrillKind::Grow, _) => outcome.notes.push(grow::run(cluster, spec, &client, round).await?),
@@ -420,6 +439,7 @@ async fn one(
     }
     if drill.takes_a_server_away() {
         load.mark_end_of_fault();
+        timeline::after_failure(MarkKind::Step, "the failure is over");
     }
     if drill.errors_allowed() {
         for disk in disks {
@@ -435,8 +455,8 @@ async fn one(
     for name in down.iter().filter(|_| drill.kind != DrillKind::Lost) {
         cluster.start(name)?;
     }
-    let Report { during_fault, sides, acked, registers } = load.stop().await?;
-    outcome.count("operations on registers linearizable", registers.check(cluster.dir())?);
+    let Report { during_fault, sides, acked, registers, .. } = load.stop().await?;
+    outcome.count(load::LINEARIZABLE, registers.check(cluster.dir())?);
     let client = match drill.kind {
         DrillKind::Lost => client,
         _ => cluster.wait_until_healthy().await?,
@@ -446,11 +466,12 @@ async fn one(
     outcome.add_sides(sides);
     during_fault.into_iter().for_each(|(kind, percent)| outcome.add_load_during_fault(kind, percent));
     outcome.count("operations acknowledged", acked.len() as u64);
-    outcome.count("operations verified", load::verify(&client, round, puts.blocks, &acked).await?);
+    outcome.count("operations verified", load::verify(&client, &plan, &acked).await?);
     for name in down.iter().filter(|_| drill.kind == DrillKind::Lost) {
         cluster.start(name)?;
     }
-    load::remove(&client, round).await
+    client.unlink(&plan.dir, true).await.context("remove the drill's files")?;
+    Ok(client.empty_trash().await?)
 }
 
 /// Kills a chunkserver and tells the masters, like `cairn up` when it sees the end of a chunkserver's parent.

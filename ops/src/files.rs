@@ -94,6 +94,17 @@ fn write_temporary(mode: u32, path: &Path, text: &str) -> std::io::Result<NamedT
     Ok(new)
 }
 
+/// Checks that a result could be written to a file, before the work for it begins. This changes nothing.
+pub fn check_writable(path: &Path) -> anyhow::Result<()> {
+    let opened = match std::fs::File::options().append(true).open(path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+            tempfile::tempfile_in(Path::new(".").join(path).with_file_name(""))
+        }
+        opened => opened,
+    };
+    opened.map(drop).with_context(|| format!("write {}", path.display()))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

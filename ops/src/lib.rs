@@ -9,3 +9,4 @@ pub mod linear;
 pub mod net;
 pub mod shell;
 pub mod shutdown;
+pub mod timeline;

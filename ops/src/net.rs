@@ -21,7 +21,8 @@ const NOBODY: &str = "02:00:00:00:00:fe";
 /// once if it already runs there, and otherwise only after an error.
 pub fn enter_namespace() -> anyhow::Result<()> {
     if std::env::var_os(INSIDE).is_some() {
-        std::fs::create_dir_all(NAMES).with_context(|| format!("make {NAMES}"))?;
+        std::fs::create_dir_all(NAMES)
+            .with_context(|| format!("this drill needs root, or the directory {NAMES}"))?;
         tool("mount", &["-t", "tmpfs", "tmpfs", NAMES])?;
         return tool("ip", &["link", "set", "lo", "up"]);
     }

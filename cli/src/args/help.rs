@@ -17,8 +17,9 @@ const COMMANDS: &Groups = &[
     ("Copy files", &["put", "get", "cp"]),
     ("Change files", &["mkdir", "mv", "ln", "rm", "touch", "truncate", "append"]),
     ("Restore files", &["undelete", "snapshot"]),
+    ("Test a cluster", &["bench", "drill"]),
     ("Other commands", &[]),
-    ("For developers", &["drill", "sim", "node"]),
+    ("For developers", &["sim", "node"]),
 ];
 
 const ADMIN_COMMANDS: &Groups = &[

@@ -4,6 +4,7 @@ pub mod bench;
 
 use clap::Args;
 use ops::drill::FileSystem;
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 /// How long a command runs that may take hours.
@@ -24,7 +25,7 @@ impl LifetimeOptions {
 /// Which drill, and how.
 #[derive(Args)]
 pub struct Drill {
-    /// Name of the drill; `list` lists them, `all` runs all
+    /// Name of the drill; `list` lists them, `all` runs all, `watch` uses the running cluster
     pub name: String,
     /// Number of repetitions
     #[arg(long, default_value_t = 1)]
@@ -38,6 +39,16 @@ pub struct Drill {
     /// File in which to update the table of results: NAME.csv, or Markdown
     #[arg(long)]
     pub table: Option<PathBuf>,
+    /// Write a report as one HTML file: the verdict, a timeline, and the pauses
+    #[arg(long, value_name = "FILE")]
+    pub report: Option<PathBuf>,
+    /// With `watch`: end after this time; at most an hour [default: 3600]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    pub seconds: Option<u64>,
+    /// With `watch`: the directory of the cluster in which it makes its own [default: / or the one to which this client is
+    /// limited]
+    #[arg(long, value_name = "DIR")]
+    pub path: Option<OsString>,
     #[command(flatten)]
     pub life: LifetimeOptions,
 }

@@ -85,6 +85,7 @@ pub fn of(command: &mut Command) -> Vec<Argument<'_>> {
         Command::Snapshot { command } => of_snapshot(command),
         Command::Admin { command } => of_admin(command),
         Command::Mount(mount) => all(&mut mount.root, CHANGES),
+        Command::Drill(drill) => all(&mut drill.path, CHANGES),
         Command::S3(gateway) => all(&mut gateway.root, CHANGES),
         _ => vec![],
     }

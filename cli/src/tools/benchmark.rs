@@ -3,11 +3,18 @@
 use crate::args::{Bench, BenchCommand};
 use crate::support::connect::runtime;
 use crate::support::find_cluster;
-use anyhow::Context;
+use anyhow::{Context, ensure};
 
 pub fn run(cluster: &Option<String>, args: Bench, json: bool) -> anyhow::Result<()> {
     args.life.end_with_parent()?;
-    let (job, plan) = match args.what {
+    let what = args.what.or(args.compare.as_ref().map(|_| BenchCommand::All));
+    let what = what.context("name a load, as in `cairn bench all`; `cairn bench --help` lists them")?;
+    ensure!(
+        what.job().is_some() || args.compare.is_none(),
+        "--compare is for the loads on a running cluster, such as `all`"
+    );
+    let earlier = args.compare.as_deref().map(bench::Results::read).transpose()?;
+    let (job, plan) = match what {
         BenchCommand::Memory { files } => return bench::memory(files, json),
         BenchCommand::Repair { chunks } => return bench::repair(chunks, json),
         BenchCommand::Erasure { chunks, dir } => {
@@ -34,6 +41,6 @@ pub fn run(cluster: &Option<String>, args: Bench, json: bool) -> anyhow::Result<
         what => what.job().expect("all others are loads"),
     };
     let scratch = find_cluster::cluster_dir(cluster).unwrap_or_else(std::env::temp_dir);
-    let show = bench::OutputOptions { json, report: args.report, scratch };
+    let show = bench::OutputOptions { json, report: args.report, earlier, scratch };
     runtime()?.block_on(bench::run(find_cluster::find(cluster)?, job, plan, show))
 }

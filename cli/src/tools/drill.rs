@@ -2,43 +2,89 @@
 
 use crate::args;
 use crate::support::connect::runtime;
-use crate::support::output::print_as;
-use ops::drill::{DRILLS, Drill};
+use crate::support::find_cluster::find;
+use crate::support::output::{eprint_line, local_time, now_ns, print_line};
+use crate::support::paths::path;
+use anyhow::{Context, bail, ensure};
+use ops::drill::{DRILLS, Drill, Outcome, Watch};
+use std::time::Duration;
 
-pub fn run(args: args::Drill, json: bool) -> anyhow::Result<()> {
+/// How long `watch` runs at most. All that it has written must fit into memory as a list, and be read in the end.
+const WATCH_SECONDS_MAX: u64 = 3600;
+
+pub fn run(args: args::Drill, cluster: &Option<String>, json: bool) -> anyhow::Result<()> {
     args.life.end_with_parent()?;
+    let is_watch = args.name == "watch";
+    ensure!(
+        is_watch || args.seconds.is_none() && args.path.is_none(),
+        "--seconds and --path are for `cairn drill watch`"
+    );
+    ensure!(
+        !is_watch || args.repeats == 1 && args.dir.is_none() && args.table.is_none(),
+        "`cairn drill watch` takes none of --repeats, --dir and --table; --path names a directory in the cluster"
+    );
     let chosen: Vec<&'static Drill> = match args.name.as_str() {
         "list" => {
             for drill in DRILLS {
                 let (name, what) = (drill.name, drill.description);
-                print_as(
-                    json,
-                    &serde_json::json!({"name": name, "what": what}),
-                    format!("{name:<16} {what}"),
-                );
+                let line = if json {
+                    serde_json::json!({"name": name, "what": what}).to_string()
+                } else {
+                    format!("{name:<16} {what}")
+                };
+                print_line(format_args!("{line}"));
             }
             return Ok(());
         }
+        "watch" => vec![],
         "all" => DRILLS.iter().filter(|drill| drill.in_all()).collect(),
         one => vec![Drill::named(one)?],
     };
+    // A wrong path is noticed now, and not after minutes.
+    args.report.iter().try_for_each(|path| ops::files::check_writable(path))?;
+    args.table.iter().try_for_each(|path| ops::drill::check_table(path))?;
     if chosen.iter().any(|drill| drill.needs_network()) {
         ops::net::enter_namespace()?;
     }
-    let dir = args.dir.unwrap_or_else(std::env::temp_dir);
+    let dir = args.dir.clone().unwrap_or_else(std::env::temp_dir);
     let binary = std::env::current_exe()?;
     // Servers live only as long as the thread that starts them. That is the main thread, which runs the
     // drill.
     let runtime = runtime()?;
     let mut outcomes = vec![];
+    if is_watch {
+        outcomes.push(shown(runtime.block_on(watch(&args, cluster, json))?, json));
+    }
     for drill in chosen {
-        let outcome =
-            runtime.block_on(ops::drill::run(drill, args.repeats, &dir, args.file_system, &binary))?;
-        match json {
-            true => println!("{}", outcome.json()),
-            false => print!("{}", outcome.text()),
+        if outcomes.iter().all(|outcome| outcome.failure().is_none()) {
+            let outcome =
+                runtime.block_on(ops::drill::run(drill, args.repeats, &dir, args.file_system, &binary))?;
+            outcomes.push(shown(outcome, json));
         }
-        outcomes.push(outcome);
+    }
+    if let Some(path) = &args.report {
+        std::fs::write(path, ops::drill::report(&outcomes))
+            .with_context(|| format!("write {}", path.display()))?;
+    }
+    if let Some(why) = outcomes.iter().find_map(Outcome::failure) {
+        bail!("{why}");
     }
     args.table.map_or(Ok(()), |path| ops::drill::write_table(&path, &outcomes))
+}
+
+fn shown(outcome: Outcome, json: bool) -> Outcome {
+    let text = if json { outcome.json() } else { outcome.text() };
+    print_line(format_args!("{}", text.trim_end()));
+    outcome
+}
+
+async fn watch(args: &args::Drill, cluster: &Option<String>, json: bool) -> anyhow::Result<Outcome> {
+    let config = find(cluster)?;
+    let below = args.path.as_ref().map_or_else(|| config.directory.clone(), |typed| path(typed));
+    let tell = |kind: &str, text: &str| {
+        let line = format!("{}  {kind:<8}  {text}", local_time(now_ns()));
+        if json { eprint_line(format_args!("{line}")) } else { print_line(format_args!("{line}")) }
+    };
+    let time = Duration::from_secs(args.seconds.unwrap_or(WATCH_SECONDS_MAX));
+    Watch { config, below: &below, time, tell: &tell }.run().await
 }

@@ -5,3 +5,4 @@ mod distant;
 pub mod joining;
 mod released;
 mod restarts;
+mod watching;

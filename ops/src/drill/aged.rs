@@ -6,6 +6,7 @@ use super::load::noise;
 use super::outcome::Outcome;
 use super::{Setup, kill_and_report, leader, number};
 use crate::cluster::{Cluster, Spec};
+use crate::timeline::Operation;
 use anyhow::{Context, bail, ensure};
 use client::{Client, Error, Policy};
 use common::wire::{ChunkConfig, StoreInfo};
@@ -126,12 +127,13 @@ async fn overwrite(
         let index = rng.random_range(0..files.len());
         let (path, content) = files.iter_mut().nth(index).expect("there are so many");
         let data = noise(rng.random(), rng.random_range(1..20_000));
-        let (at, began) = (rng.random_range(0..content.len() - data.len()), Instant::now());
+        let (at, operation) =
+            (rng.random_range(0..content.len() - data.len()), Operation::begin("overwrites"));
         client
             .write_at(path.as_bytes(), at as u64, &data)
             .await
             .with_context(|| format!("overwrite {path}"))?;
-        (writes, longest) = (writes + 1, longest.max(began.elapsed()));
+        (writes, longest) = (writes + 1, longest.max(operation.done()));
         content[at..at + data.len()].copy_from_slice(&data);
         let found = client.open(path.as_bytes()).await?.read_at(0, MIB).await?;
         ensure!(found == *content, "{path} is corrupt after a write");

@@ -6,6 +6,7 @@ use super::Setup;
 use super::load::block;
 use super::outcome::Outcome;
 use crate::cluster::{KilledOnDrop, Spec};
+use crate::timeline::{self, Operation};
 use anyhow::{Context, bail, ensure};
 use client::{Client, Config};
 use common::Code;
@@ -88,10 +89,10 @@ async fn bystander(
     let mut appender = client.appender(log.as_bytes()).await?;
     let (mut longest, mut offsets) = (Duration::ZERO, vec![]);
     while !stop.load(Ordering::Relaxed) {
-        let began = Instant::now();
+        let operation = Operation::begin("appends");
         let offset = appender.append(record(BYSTANDER, offsets.len() as u64).as_bytes()).await;
         offsets.push(offset.context("a client saw an error: append")?);
-        longest = longest.max(began.elapsed());
+        longest = longest.max(operation.done());
     }
     Ok((longest, offsets))
 }
@@ -139,6 +140,7 @@ impl Clients<'_> {
             begin(self.start(&args, Stdio::null(), Stdio::null())?);
         }
         let began = Instant::now();
+        timeline::failure(format!("{} clients are killed one after another", lives.len()));
         lives.sort_by_key(|(life, _)| *life);
         for (life, process) in lives {
             tokio::time::sleep(life.saturating_sub(began.elapsed())).await;

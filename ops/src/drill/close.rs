@@ -3,7 +3,7 @@
 
 use super::Setup;
 use super::faults::{DrillKind, FaultContext};
-use super::load::{self, Load, Puts, Report};
+use super::load::{self, Load, LoadPlan, Puts, Report};
 use super::mounted::DrillMount;
 use super::outcome::Outcome;
 use crate::cluster::{CLIENT_FILE, Security, Spec};
@@ -39,7 +39,8 @@ async fn one(home: &Path, setup: Setup<'_>, round: u32, outcome: &mut Outcome) -
     let (mut cluster, _) = setup.start(&home.join("cluster"), &spec).await?;
     // For 3 s after its start, a leader does not remove replicas of stores that have not registered yet.
     tokio::time::sleep(Duration::from_secs(3)).await;
-    let load = Load::start(cluster.client_config()?, round, Puts::USUAL, true).await?;
+    let plan = LoadPlan::of_round(round, Puts::USUAL);
+    let load = Load::start(cluster.client_config()?, plan.clone()).await?;
     let mount = DrillMount::new(home, "mnt", &cluster, setup.binary, &[])?;
     let (path, stop) = (mount.point().join("written"), Arc::new(AtomicBool::new(false)));
     let stops = stop.clone();
@@ -74,11 +75,11 @@ async fn one(home: &Path, setup: Setup<'_>, round: u32, outcome: &mut Outcome) -
     outcome.count("writes through a mount", writer.await??);
     mount.end()?;
     let Report { sides, acked, registers, .. } = load.stop().await?;
-    outcome.count("operations on registers linearizable", registers.check(cluster.dir())?);
+    outcome.count(load::LINEARIZABLE, registers.check(cluster.dir())?);
     outcome.add_sides(sides);
     let client = cluster.wait_until_healthy().await?;
     outcome.count("operations acknowledged", acked.len() as u64);
-    outcome.count("operations verified", load::verify(&client, round, Puts::USUAL.blocks, &acked).await?);
+    outcome.count("operations verified", load::verify(&client, &plan, &acked).await?);
     cluster.stop_all()
 }
 

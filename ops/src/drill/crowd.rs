@@ -7,6 +7,7 @@ use super::many::make_files;
 use super::mounted::DrillMount;
 use super::outcome::Outcome;
 use crate::cluster::{Cluster, Spec};
+use crate::timeline::Operation;
 use anyhow::{Context, bail, ensure};
 use client::{Client, Config};
 use std::collections::BTreeMap;
@@ -100,7 +101,9 @@ async fn append(config: Config, n: u64, stop: Arc<AtomicBool>) -> anyhow::Result
     turns.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     while !stop.load(Ordering::Relaxed) {
         turns.tick().await;
+        let operation = Operation::begin("appends");
         appender.append(&noise(n << 32 | records, RECORD_BYTES)).await?;
+        operation.done();
         records += 1;
     }
     appender.close().await?;

@@ -5,6 +5,7 @@ use super::load::Load;
 use super::{WHOLE_WITHIN, kill_and_report, leader, store_of};
 use crate::cluster::{Cluster, signal};
 use crate::net::Net;
+use crate::timeline::{self, MarkKind};
 use anyhow::{Context, bail};
 use client::Client;
 use std::time::{Duration, Instant};
@@ -48,6 +49,7 @@ pub(super) enum DrillKind {
     Snapshots,
     Slow,
     Away,
+    Watch,
     Coded(CodedFault),
 }
 
@@ -287,5 +289,6 @@ pub(super) async fn wait_until_repaired(client: &Client) -> anyhow::Result<()> {
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
+    timeline::after_failure(MarkKind::Repair, "every chunk has all its replicas");
     Ok(())
 }

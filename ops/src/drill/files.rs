@@ -9,6 +9,7 @@ use super::mounted::DrillMount;
 use super::outcome::Outcome;
 use super::{Setup, kill_and_report, leader, number};
 use crate::cluster::{Cluster, Spec};
+use crate::timeline::Operation;
 use anyhow::Context;
 use client::{Client, Policy};
 use program::Program;
@@ -73,7 +74,9 @@ async fn one(
         let over = over.clone();
         running.push(tokio::task::spawn_blocking(move || {
             while !over.load(Ordering::Relaxed) {
+                let operation = Operation::begin("steps of programs");
                 program.step()?;
+                operation.done();
             }
             program.end()
         }));

@@ -2,6 +2,7 @@
 //! what was acknowledged, and checks it at the end.
 
 use super::registers::{REGISTERS, REST, Registers};
+use crate::timeline::Operation;
 use anyhow::{Context, bail, ensure};
 use client::{Client, Config};
 use common::limits::WRITE_BYTES_MAX;
@@ -35,6 +36,44 @@ impl Puts {
     pub const LONG: Puts = Puts { blocks: 1024, pause: Duration::ZERO };
     /// A slow stream, for drills that take minutes.
     pub const SLOW: Puts = Puts { blocks: 32, pause: Duration::from_secs(1) };
+}
+
+/// The name of the count of operations on registers.
+pub const LINEARIZABLE: &str = "operations on registers linearizable";
+
+/// The name of the count of failed operations.
+pub const ERRORS: &str = "operations with an error";
+
+/// Where and how a load runs.
+#[derive(Clone, Debug)]
+pub struct LoadPlan {
+    /// The directory of its files.
+    pub dir: Vec<u8>,
+    /// The number of this repeat.
+    pub round: u32,
+    /// Its large files.
+    pub puts: Puts,
+    /// The pause of each other client between two operations.
+    pub pace: Duration,
+    /// Whether every error fails the drill. Not so if all servers are killed, because then none can answer.
+    pub is_strict: bool,
+}
+
+impl LoadPlan {
+    /// As fast as it can, on a cluster that belongs to the drill.
+    pub fn of_round(round: u32, puts: Puts) -> LoadPlan {
+        LoadPlan {
+            dir: format!("/drill-{round}").into_bytes(),
+            round,
+            puts,
+            pace: Duration::ZERO,
+            is_strict: true,
+        }
+    }
+
+    fn path(&self, name: &str) -> Vec<u8> {
+        [&self.dir[..], b"/", name.as_bytes()].concat()
+    }
 }
 
 /// An acknowledged operation.
@@ -77,6 +116,8 @@ pub struct Report {
     pub acked: Vec<AckedOp>,
     /// The history of the registers.
     pub registers: Registers,
+    /// The number of operations that have failed, and the first error.
+    pub errors: Option<(u64, String)>,
 }
 
 struct LoadState {
@@ -90,15 +131,14 @@ struct LoadState {
     acked: Mutex<Vec<AckedOp>>,
     sides: Mutex<BTreeMap<&'static str, [OpStats; 2]>>,
     registers: Registers,
-    puts: Puts,
-    /// Whether every error fails the drill. Not so if all servers are killed, because then none can answer.
-    strict: bool,
+    errors: Mutex<Option<(u64, String)>>,
+    plan: LoadPlan,
 }
 
 impl LoadState {
-    fn done(&self, kind: &'static str, began: Instant, acked: Option<AckedOp>) {
+    fn done(&self, operation: Operation, acked: Option<AckedOp>) {
         self.acked.lock().expect("never poisoned").extend(acked);
-        let took = began.elapsed();
+        let (kind, took) = (operation.kind(), operation.done());
         if took > SLOW {
             tracing::debug!(kind, ms = took.as_millis() as u64, "a slow operation ended");
         }
@@ -129,21 +169,18 @@ impl LoadState {
     fn stopped(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
     }
+
+    async fn rest(&self) {
+        if !self.plan.pace.is_zero() {
+            tokio::time::sleep(self.plan.pace).await;
+        }
+    }
 }
 
 /// A running load.
 pub struct Load {
     state: Arc<LoadState>,
     tasks: Vec<JoinHandle<anyhow::Result<()>>>,
-    round: u32,
-}
-
-fn dir(round: u32) -> Vec<u8> {
-    format!("/drill-{round}").into_bytes()
-}
-
-fn below(round: u32, name: &str) -> Vec<u8> {
-    format!("/drill-{round}/{name}").into_bytes()
 }
 
 /// A record, which contains the client and its number. All other bytes follow from these two.
@@ -194,15 +231,17 @@ pub fn block(seed: u64) -> Vec<u8> {
 pub async fn put_blocks(client: &Client, path: &[u8], n: u64, blocks: u64) -> client::Result<u64> {
     let mut file = client.put(path);
     for i in 0..blocks {
-        file.write_block(block(n * blocks + i).into()).await?;
+        let (data, operation) = (block(n * blocks + i), Operation::begin("put"));
+        file.write_block(data.into()).await?;
+        operation.done();
     }
     file.finish(0o644, 0, false).await?;
     Ok(blocks * WRITE_BYTES_MAX as u64)
 }
 
 impl Load {
-    /// Starts the load. With `strict`, every error of a client fails the drill.
-    pub async fn start(config: Config, round: u32, puts: Puts, strict: bool) -> anyhow::Result<Load> {
+    /// Starts the load.
+    pub async fn start(config: Config, plan: LoadPlan) -> anyhow::Result<Load> {
         let state = Arc::new(LoadState {
             stop: AtomicBool::new(false),
             began: Instant::now(),
@@ -213,31 +252,32 @@ impl Load {
             acked: Mutex::default(),
             sides: Mutex::default(),
             registers: Registers::new(),
-            puts,
-            strict,
+            errors: Mutex::default(),
+            plan,
         });
+        let plan = &state.plan;
         let client = Client::connect(config.clone()).await?;
-        client.mkdir(&dir(round), true, 0o755).await?;
-        let mut file = client.put(&below(round, "read"));
+        client.mkdir(&plan.dir, true, 0o755).await?;
+        let mut file = client.put(&plan.path("read"));
         for i in 0..READ_BYTES / WRITE_BYTES_MAX {
             file.write(&block(i as u64)).await?;
         }
         file.finish(0o644, 0, false).await?;
-        client.appender(&below(round, "log")).await?.append(&record(APPENDERS, 0)).await?;
-        Registers::make(&client, &below(round, "registers")).await?;
+        client.appender(&plan.path("log")).await?.append(&record(APPENDERS, 0)).await?;
+        Registers::make(&client, &plan.path("registers")).await?;
         let mut tasks = vec![];
         for n in 0..REGISTER_USERS {
             let client = Client::connect(config.clone()).await?;
-            tasks.push(tokio::spawn(registers(client, state.clone(), round, n)));
+            tasks.push(tokio::spawn(registers(client, state.clone(), n)));
         }
         for n in 0..APPENDERS {
-            tasks.push(tokio::spawn(append(Client::connect(config.clone()).await?, state.clone(), round, n)));
+            tasks.push(tokio::spawn(append(Client::connect(config.clone()).await?, state.clone(), n)));
         }
-        tasks.push(tokio::spawn(put_stream(Client::connect(config.clone()).await?, state.clone(), round)));
-        tasks.push(tokio::spawn(small(Client::connect(config.clone()).await?, state.clone(), round)));
-        tasks.push(tokio::spawn(reads(Client::connect(config).await?, state.clone(), round)));
+        tasks.push(tokio::spawn(put_stream(Client::connect(config.clone()).await?, state.clone())));
+        tasks.push(tokio::spawn(small(Client::connect(config.clone()).await?, state.clone())));
+        tasks.push(tokio::spawn(reads(Client::connect(config).await?, state.clone())));
         state.complete.get_or_init(Instant::now);
-        Ok(Load { state, tasks, round })
+        Ok(Load { state, tasks })
     }
 
     /// Marks the time of the fault. Later operations are counted separately.
@@ -252,12 +292,19 @@ impl Load {
 
     /// Number of this repeat.
     pub fn round(&self) -> u32 {
-        self.round
+        self.state.plan.round
     }
 
     /// Path of the file to which clients append.
     pub fn log_path(&self) -> Vec<u8> {
-        below(self.round, "log")
+        self.state.plan.path("log")
+    }
+
+    /// Returns when a client has ended by itself, which it does after an error that fails the drill.
+    pub async fn until_failed(&self) {
+        while !self.tasks.iter().any(JoinHandle::is_finished) {
+            tokio::time::sleep(SLOW).await;
+        }
     }
 
     /// Stops the load and returns its result.
@@ -277,70 +324,82 @@ impl Load {
         let acked = self.state.acked.lock().expect("never poisoned").clone();
         // All tasks have ended, so this is the last reference.
         let state = Arc::into_inner(self.state).context("the load goes on")?;
-        Ok(Report { during_fault, sides, acked, registers: state.registers })
+        let errors = state.errors.into_inner().expect("never poisoned");
+        Ok(Report { during_fault, sides, acked, registers: state.registers, errors })
     }
 }
 
 /// Returns the error if the load is strict. Otherwise the outcome of the operation counts as unknown.
 fn check_error(state: &LoadState, what: &str, error: client::Error) -> anyhow::Result<()> {
-    if state.strict { Err(error).context(format!("a client saw an error: {what}")) } else { Ok(()) }
+    if state.plan.is_strict {
+        return Err(error).context(format!("a client saw an error: {what}"));
+    }
+    state.errors.lock().expect("never poisoned").get_or_insert_with(|| (0, format!("{what}: {error}"))).0 +=
+        1;
+    Ok(())
 }
 
-async fn append(client: Client, state: Arc<LoadState>, round: u32, me: u64) -> anyhow::Result<()> {
-    let path = below(round, "log");
+async fn append(client: Client, state: Arc<LoadState>, me: u64) -> anyhow::Result<()> {
+    let path = state.plan.path("log");
     let mut appender = client.appender(&path).await?;
     for n in (1..).take_while(|_| !state.stopped()) {
-        let began = Instant::now();
+        state.rest().await;
+        let operation = Operation::begin("appends");
         match appender.append(&record(me, n)).await {
-            Ok(offset) => state.done("appends", began, Some(AckedOp::Record(me, n, offset))),
+            Ok(offset) => state.done(operation, Some(AckedOp::Record(me, n, offset))),
             Err(error) => check_error(&state, "append", error)?,
         }
     }
     Ok(())
 }
 
-async fn put_stream(client: Client, state: Arc<LoadState>, round: u32) -> anyhow::Result<()> {
+async fn put_stream(client: Client, state: Arc<LoadState>) -> anyhow::Result<()> {
     for n in (1..).take_while(|_| !state.stopped()) {
-        match put(&client, &state, round, n).await {
+        match put(&client, &state, n).await {
             Ok(()) => state.acked.lock().expect("never poisoned").push(AckedOp::Put(n)),
             Err(error) => check_error(&state, "put", error)?,
         }
-        tokio::time::sleep(state.puts.pause).await;
+        let end = Instant::now() + state.plan.puts.pause;
+        while Instant::now() < end && !state.stopped() {
+            tokio::time::sleep(SLOW.min(state.plan.puts.pause)).await;
+        }
     }
     Ok(())
 }
 
-async fn put(client: &Client, state: &LoadState, round: u32, n: u64) -> client::Result<()> {
-    let mut file = client.put(&below(round, &format!("put-{n}")));
-    for i in 0..state.puts.blocks {
-        let data = block(n * state.puts.blocks + i).into();
-        let began = Instant::now();
+async fn put(client: &Client, state: &LoadState, n: u64) -> client::Result<()> {
+    let mut file = client.put(&state.plan.path(&format!("put-{n}")));
+    for i in 0..state.plan.puts.blocks {
+        let data = block(n * state.plan.puts.blocks + i).into();
+        let operation = Operation::begin("put");
         file.write_block(data).await?;
-        state.done("put", began, None);
+        state.done(operation, None);
     }
-    let began = Instant::now();
+    let operation = Operation::begin("put");
     file.finish(0o644, 0, false).await?;
-    state.done("put", began, None);
+    state.done(operation, None);
     Ok(())
 }
 
-async fn small(client: Client, state: Arc<LoadState>, round: u32) -> anyhow::Result<()> {
+async fn small(client: Client, state: Arc<LoadState>) -> anyhow::Result<()> {
     for n in (0..).take_while(|_| !state.stopped()) {
-        let began = Instant::now();
-        let path = below(round, &format!("small-{n}"));
+        state.rest().await;
+        let operation = Operation::begin("metadata");
+        let path = state.plan.path(&format!("small-{n}"));
         match client.create_with(&path, &record(99, n)[..1024]).await {
-            Ok(()) => state.done("metadata", began, Some(AckedOp::Small(n))),
+            Ok(()) => state.done(operation, Some(AckedOp::Small(n))),
             Err(error) => check_error(&state, "create", error)?,
         }
     }
     Ok(())
 }
 
-async fn reads(client: Client, state: Arc<LoadState>, round: u32) -> anyhow::Result<()> {
-    let path = below(round, "read");
+async fn reads(client: Client, state: Arc<LoadState>) -> anyhow::Result<()> {
+    let path = state.plan.path("read");
     let mut file = None;
     for n in (1u64..).take_while(|_| !state.stopped()) {
-        let began = Instant::now();
+        state.rest().await;
+        let operation = Operation::begin("reads");
         let at = n * 65536 % (READ_BYTES as u64 - 65536);
         let read = async {
             if file.is_none() {
@@ -354,7 +413,7 @@ async fn reads(client: Client, state: Arc<LoadState>, round: u32) -> anyhow::Res
                 let expected: Vec<u8> = blocks.flat_map(block).collect();
                 let from = (at % WRITE_BYTES_MAX as u64) as usize;
                 ensure!(bytes == expected[from..from + 65536], "a read at {at} gave wrong bytes");
-                state.done("reads", began, None);
+                state.done(operation, None);
             }
             Err(error) => check_error(&state, "read", error)?,
         }
@@ -363,8 +422,8 @@ async fn reads(client: Client, state: Arc<LoadState>, round: u32) -> anyhow::Res
 }
 
 /// One in three clients writes and the others read, one register after another.
-async fn registers(client: Client, state: Arc<LoadState>, round: u32, me: u64) -> anyhow::Result<()> {
-    let path = below(round, "registers");
+async fn registers(client: Client, state: Arc<LoadState>, me: u64) -> anyhow::Result<()> {
+    let path = state.plan.path("registers");
     let mut file = None;
     for n in (me + 1..).take_while(|_| !state.stopped()) {
         let register = n % REGISTERS;
@@ -383,22 +442,27 @@ async fn registers(client: Client, state: Arc<LoadState>, round: u32, me: u64) -
                 Err(error) => check_error(&state, "open", error).map(|()| None)?,
             };
         }
-        tokio::time::sleep(REST).await;
+        tokio::time::sleep(REST.max(state.plan.pace)).await;
     }
     Ok(())
 }
 
 /// Checks that everything that was acknowledged exists once and is unchanged. Returns the number of
 /// operations.
-pub async fn verify(client: &Client, round: u32, put_blocks: u64, acked: &[AckedOp]) -> anyhow::Result<u64> {
-    let log = client.open(&below(round, "log")).await?;
-    let bytes = log.read_at(0, log.len()).await?;
-    ensure!(bytes.len().is_multiple_of(RECORD_BYTES), "the log has {} bytes: a record is torn", bytes.len());
+pub async fn verify(client: &Client, plan: &LoadPlan, acked: &[AckedOp]) -> anyhow::Result<u64> {
+    let (log, put_blocks) = (client.open(&plan.path("log")).await?, plan.puts.blocks);
+    ensure!(
+        log.len().is_multiple_of(RECORD_BYTES as u64),
+        "the log has {} bytes: a record is torn",
+        log.len()
+    );
     let mut found: BTreeMap<(u64, u64), u64> = BTreeMap::new();
-    for (i, bytes) in bytes.chunks(RECORD_BYTES).enumerate() {
-        let key = key_of(bytes).with_context(|| format!("record {i} of the log is corrupt"))?;
-        let earlier = found.insert(key, (i * RECORD_BYTES) as u64);
-        ensure!(earlier.is_none(), "record {key:?} is in the log twice");
+    for start in (0..log.len()).step_by(READ_BYTES) {
+        let bytes = log.read_at(start, READ_BYTES as u64).await?;
+        for (at, bytes) in (start..).step_by(RECORD_BYTES).zip(bytes.chunks_exact(RECORD_BYTES)) {
+            let key = key_of(bytes).with_context(|| format!("the record at {at} of the log is corrupt"))?;
+            ensure!(found.insert(key, at).is_none(), "record {key:?} is in the log twice");
+        }
     }
     for one in acked {
         match one {
@@ -408,7 +472,7 @@ pub async fn verify(client: &Client, round: u32, put_blocks: u64, acked: &[Acked
                 None => bail!("record {who}/{n}, acknowledged at {offset}, is lost"),
             },
             AckedOp::Put(n) => {
-                let file = client.open(&below(round, &format!("put-{n}"))).await?;
+                let file = client.open(&plan.path(&format!("put-{n}"))).await?;
                 for i in 0..put_blocks {
                     let at = i * WRITE_BYTES_MAX as u64;
                     let bytes = file.read_at(at, WRITE_BYTES_MAX as u64).await?;
@@ -416,17 +480,10 @@ pub async fn verify(client: &Client, round: u32, put_blocks: u64, acked: &[Acked
                 }
             }
             AckedOp::Small(n) => {
-                let file = client.open(&below(round, &format!("small-{n}"))).await?;
+                let file = client.open(&plan.path(&format!("small-{n}"))).await?;
                 ensure!(file.read_at(0, 1 << 20).await? == record(99, *n)[..1024], "small-{n} is corrupt");
             }
         }
     }
     Ok(acked.len() as u64)
-}
-
-/// Removes the files of the load.
-pub async fn remove(client: &Client, round: u32) -> anyhow::Result<()> {
-    client.unlink(&dir(round), true).await.context("remove the drill's files")?;
-    client.empty_trash().await?;
-    Ok(())
 }

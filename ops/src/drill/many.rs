@@ -6,6 +6,7 @@ use super::faults::wait_until_repaired;
 use super::outcome::Outcome;
 use super::{Setup, kill_and_report, leader};
 use crate::cluster::{Cluster, Spec};
+use crate::timeline::Operation;
 use anyhow::{Context, ensure};
 use client::{Client, Config};
 use std::sync::Arc;
@@ -76,9 +77,9 @@ pub(super) async fn make_files(
 pub(super) async fn creates(client: Client, stop: Arc<AtomicBool>, name: &str) -> anyhow::Result<Duration> {
     let mut longest = Duration::ZERO;
     for n in (1..).take_while(|_| !stop.load(Ordering::Relaxed)) {
-        let began = Instant::now();
+        let operation = Operation::begin("metadata");
         client.create(&format!("/{name}/{n}").into_bytes(), true).await?;
-        longest = longest.max(began.elapsed());
+        longest = longest.max(operation.done());
     }
     Ok(longest)
 }

@@ -7,6 +7,7 @@ use super::load::{fill, noise};
 use super::outcome::Outcome;
 use super::{Setup, kill_and_report, leader};
 use crate::cluster::{Cluster, Spec, signal};
+use crate::timeline::Operation;
 use anyhow::{Context, bail, ensure};
 use client::Client;
 use std::fs::File;
@@ -154,7 +155,7 @@ fn write(
         let n = seen.written;
         bytes.clear();
         fill(&mut bytes, n, program.block);
-        let began = Instant::now();
+        let operation = Operation::begin("writes");
         progress.begun.store(n + 1, Ordering::Release);
         file.write_all_at(&bytes, n % program.blocks * program.block as u64)?;
         if (n + 1).is_multiple_of(program.sync_every) {
@@ -168,7 +169,7 @@ fn write(
         seen.written += 1;
         let now = phase.load(Ordering::Relaxed);
         let longest = if now == CALM { &mut seen.calm } else { &mut seen.struck };
-        *longest = began.elapsed().max(*longest);
+        *longest = operation.done().max(*longest);
         if now == OVER {
             file.sync_all()?;
             return Ok(seen);

@@ -1,21 +1,21 @@
-//! The results of a drill, and their output as text, JSON, or a row of a table.
+//! The results of a drill, and their output as text or JSON.
 
-use super::load::OpStats;
-use super::{DRILLS, Drill};
-use anyhow::Context;
+use super::Drill;
+use super::load::{ERRORS, LINEARIZABLE, OpStats};
+use crate::timeline::{self, PAUSE_MIN, Timeline};
+use common::wire::health::events::Event;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::fmt::Write;
-use std::path::Path;
 use std::time::Duration;
 
 /// The waits of one kind of operation.
 #[derive(Default)]
-struct Gaps {
+pub(super) struct Gaps {
     /// The longest wait before the fault.
-    before: Duration,
+    pub before: Duration,
     /// The longest wait after the fault, for each repeat.
-    after: Vec<Duration>,
+    pub after: Vec<Duration>,
     /// Operations per second before the fault, and after it without the longest wait, for each repeat.
     rates: Vec<[f64; 2]>,
     /// Operations during the fault in percent of those before it, for each repeat.
@@ -30,7 +30,7 @@ impl Gaps {
     }
 
     /// The median of the load during the fault, in percent of the load before it.
-    fn percent_during_fault(&self) -> Option<u64> {
+    pub fn percent_during_fault(&self) -> Option<u64> {
         let mut sorted = self.during_fault.clone();
         sorted.sort_by(f64::total_cmp);
         sorted.get(sorted.len().saturating_sub(1) / 2).map(|percent| percent.round() as u64)
@@ -40,9 +40,16 @@ impl Gaps {
 /// The results of all repeats of a drill. Lost, duplicate or corrupt data fails a drill at once, so there is
 /// no count of it.
 pub struct Outcome {
-    drill: &'static Drill,
-    repeats: u32,
-    gaps: BTreeMap<&'static str, Gaps>,
+    pub(super) drill: &'static Drill,
+    pub(super) repeats: u32,
+    /// The cluster in a few words.
+    pub(super) cluster: String,
+    /// Why it has failed.
+    pub(super) failure: Option<String>,
+    pub(super) timeline: Timeline,
+    /// What the masters have recorded meanwhile.
+    pub(super) events: Vec<Event>,
+    pub(super) gaps: BTreeMap<&'static str, Gaps>,
     /// Time from the start of all servers until all stores had a lease.
     pub(super) recovery: Vec<Duration>,
     /// Time from the fault until every chunk had all its replicas again.
@@ -57,6 +64,10 @@ impl Outcome {
         Outcome {
             drill,
             repeats,
+            cluster: "a new one on this machine".into(),
+            failure: None,
+            timeline: Timeline::default(),
+            events: vec![],
             gaps: BTreeMap::new(),
             recovery: vec![],
             repair_times: vec![],
@@ -95,38 +106,90 @@ impl Outcome {
         *self.facts.entry(what).or_default() += more;
     }
 
+    /// Ends the record of the drill.
+    pub(super) fn finish(self, done: anyhow::Result<()>) -> Outcome {
+        let failure = done.err().map(|error| format!("{error:#}"));
+        Outcome { failure, timeline: timeline::end(), ..self }
+    }
+
+    /// Why the drill has failed; `None` if it has passed.
+    pub fn failure(&self) -> Option<&str> {
+        self.failure.as_deref()
+    }
+
+    /// Why it has passed or failed.
+    pub(super) fn reason(&self) -> String {
+        if let Some(why) = &self.failure {
+            return why.clone();
+        }
+        let errors = match self.facts.get(ERRORS) {
+            Some(count) => format!(", but {count} operations ended with an error"),
+            None if self.drill.errors_allowed() => String::new(),
+            None => ", and no client saw an unexpected error".into(),
+        };
+        let pauses = self.timeline.pauses();
+        let pauses = match pauses.iter().map(|pause| pause.to - pause.from).max() {
+            None => format!("no operation waited for {}", seconds(PAUSE_MIN)),
+            Some(only) if pauses.len() == 1 => format!("there was one pause, of {}", seconds(only)),
+            Some(longest) => format!("the longest of {} pauses took {}", pauses.len(), seconds(longest)),
+        };
+        format!("all acknowledged data is there once and unchanged{errors}; {pauses}")
+    }
+
+    /// What was counted.
+    pub(super) fn checks(&self) -> Vec<String> {
+        let words = |what| {
+            if what == LINEARIZABLE {
+                "reads and writes of shared blocks in a consistent order"
+            } else {
+                what
+            }
+        };
+        self.facts.iter().map(|(what, n)| format!("{n} {}", words(*what))).collect()
+    }
+
     /// The results as text.
     pub fn text(&self) -> String {
-        let mut text = format!("{}: {}, {} times\n", self.drill.name, self.drill.description, self.repeats);
+        let times = if self.repeats == 1 { String::new() } else { format!(", {} times", self.repeats) };
+        let mut text = format!("{}: {}{times}\n", self.drill.name, self.drill.description);
         let mut line = |words: String| {
             let _ = writeln!(text, "  {words}");
         };
+        let shown = |times: &[Duration]| match (times.len(), spread(times)) {
+            (1, (.., only)) => format!("{only:>6} ms"),
+            (_, (median, _, max)) => format!("{max:>6} ms, median {median} ms"),
+        };
         for (kind, gaps) in &self.gaps {
-            let (p50, p99, max) = spread(&gaps.after);
-            let before = gaps.before.as_millis();
-            let rates = gaps.rates().map_or(String::new(), |[before, after]| {
-                format!("   at most {before:.0}/s before, at least {after:.0}/s after")
-            });
-            let during = gaps.percent_during_fault();
-            let during = during
-                .map_or(String::new(), |percent| format!("   {percent} % of the load during the fault"));
-            line(format!(
-                "longest gap of {kind:<10} p50 {p50:>6} ms   p99 {p99:>6} ms   max {max:>6} ms   before {before:>5} ms{rates}{during}"
-            ));
+            let mut more = String::new();
+            if !gaps.before.is_zero() {
+                more += &format!("; {} ms before the fault", gaps.before.as_millis());
+            }
+            if let Some([before, after]) = gaps.rates() {
+                more += &format!("; {before:.0}/s before, {after:.0}/s after");
+            }
+            if let Some(percent) = gaps.percent_during_fault() {
+                more += &format!("; {percent} % of the load during the fault");
+            }
+            line(format!("longest wait of {kind:<10} {}{more}", shown(&gaps.after)));
         }
-        if !self.recovery.is_empty() {
-            let (p50, _, max) = spread(&self.recovery);
-            line(format!("healthy again after      p50 {p50:>6} ms   max {max:>6} ms"));
-        }
-        if !self.repair_times.is_empty() {
-            let (p50, _, max) = spread(&self.repair_times);
-            line(format!("all members again after  p50 {p50:>6} ms   max {max:>6} ms"));
+        for (what, times) in
+            [("healthy again after", &self.recovery), ("all replicas again after", &self.repair_times)]
+        {
+            if !times.is_empty() {
+                line(format!("{what:<26} {}", shown(times)));
+            }
         }
         self.notes.iter().for_each(|note| line(note.clone()));
-        let facts: Vec<String> = self.facts.iter().map(|(what, n)| format!("{n} {what}")).collect();
-        let errors = if self.drill.errors_allowed() { "errors allowed" } else { "errors 0" };
-        line(format!("{}; lost 0, duplicated 0, corrupt 0, {errors}", facts.join(", ")));
-        text
+        if self.failure.is_some() {
+            return text + &format!("failed: {}\n", self.reason());
+        }
+        let errors = if self.drill.errors_allowed() {
+            "errors allowed".into()
+        } else {
+            format!("errors {}", self.facts.get(ERRORS).unwrap_or(&0))
+        };
+        line(format!("{}; lost 0, duplicated 0, corrupt 0, {errors}", self.checks().join(", ")));
+        text + &format!("passed: {}\n", self.reason())
     }
 
     /// The results as one line of JSON.
@@ -143,103 +206,29 @@ impl Outcome {
             let (p50, p99, max) = spread(times);
             (!times.is_empty()).then(|| json!({"p50": p50, "p99": p99, "max": max}))
         };
+        let ms = |time: Duration| time.as_millis() as u64;
+        let pauses = self.timeline.pauses().iter();
+        let pauses = pauses.map(
+            |pause| json!({"at_ms": ms(pause.from), "ms": ms(pause.to - pause.from), "kinds": pause.kinds}),
+        );
+        let damaged = self.failure.is_none().then_some(0);
         json!({
+            "passed": self.failure.is_none(), "reason": self.reason(), "pauses": Vec::from_iter(pauses),
             "drill": self.drill.name, "repeats": self.repeats, "gap_ms": gaps, "counts": self.facts,
             "healthy_ms": spread_of(&self.recovery), "all_members_ms": spread_of(&self.repair_times),
-            "notes": self.notes, "lost": 0, "duplicated": 0, "corrupt": 0,
+            "notes": self.notes, "lost": damaged, "duplicated": damaged, "corrupt": damaged,
         })
         .to_string()
     }
-
-    /// The results as the cells below `HEADINGS`; `None` if the drill measures no times.
-    fn cells(&self) -> Option<Vec<String>> {
-        if self.gaps.is_empty() && self.repair_times.is_empty() {
-            return None;
-        }
-        let cell = |kind: &str| match self.gaps.get(kind).map(|gaps| spread(&gaps.after)) {
-            Some((p50, _, max)) => format!("{p50} / {max}"),
-            None => "-".into(),
-        };
-        let columns: Vec<String> = COLUMNS.iter().map(|kind| cell(kind)).collect();
-        let whole = match self.repair_times.is_empty() {
-            true => "-".into(),
-            false => format!("{:.1}", f64::from(spread(&self.repair_times).2 as u32) / 1e3),
-        };
-        let others = self.gaps.keys().filter(|kind| !COLUMNS.contains(kind));
-        let others: Vec<String> = others.map(|kind| format!("{kind}: {}", cell(kind))).collect();
-        let during = |kind: &&str| self.gaps.get(*kind)?.percent_during_fault();
-        let during: Vec<String> =
-            COLUMNS.iter().filter_map(during).map(|percent| percent.to_string()).collect();
-        let drill = vec![self.drill.name.into(), self.drill.description.into(), self.repeats.to_string()];
-        Some([drill, columns, vec![whole, others.join("; "), during.join(" / ")]].concat())
-    }
 }
 
-/// The kinds of operations with a column of their own.
-const COLUMNS: [&str; 4] = ["appends", "metadata", "put", "reads"];
-/// The lines of a Markdown file between which the table is.
-const TABLE: [&str; 2] = ["<!-- drills: begin -->", "<!-- drills: end -->"];
-const HEADINGS: [&str; 10] = [
-    "Drill",
-    "Fault",
-    "Repeats",
-    "Appends",
-    "Metadata operations",
-    "Writes of a new file",
-    "Reads",
-    "All replicas again, s",
-    "Others",
-    "Load during the fault, % of before",
-];
-
-fn markdown_line(cells: &[String]) -> String {
-    format!("| {} |", cells.join(" | "))
-}
-
-fn csv_line(cells: &[String]) -> String {
-    let quoted = |cell: &String| match cell.contains([',', '"']) {
-        true => format!("\"{}\"", cell.replace('"', "\"\"")),
-        false => cell.clone(),
-    };
-    cells.iter().map(quoted).collect::<Vec<_>>().join(",")
-}
-
-/// One line for each drill: its new results, or else its line in `old`.
-fn rows(old: &str, outcomes: &[Outcome], line: fn(&[String]) -> String) -> String {
-    let row = |drill: &Drill| match outcomes.iter().find(|o| o.drill.name == drill.name) {
-        Some(outcome) => outcome.cells().map(|cells| line(&cells)),
-        None => {
-            let is_its =
-                |old: &&str| old.trim_start_matches("| ").split([' ', ',']).next() == Some(drill.name);
-            old.lines().find(is_its).map(str::to_owned)
-        }
-    };
-    DRILLS.iter().filter_map(row).map(|row| row + "\n").collect()
-}
-
-/// Writes the results into a CSV file, or into the table in a Markdown file. Rows of other drills stay as they
-/// are.
-pub fn write_table(path: &Path, outcomes: &[Outcome]) -> anyhow::Result<()> {
-    let (is_csv, headings) = (path.extension().is_some_and(|end| end == "csv"), HEADINGS.map(String::from));
-    let text = match std::fs::read_to_string(path) {
-        Err(error) if is_csv && error.kind() == std::io::ErrorKind::NotFound => String::new(),
-        read => read.with_context(|| format!("read {}", path.display()))?,
-    };
-    if is_csv {
-        let text = format!("{}\n{}", csv_line(&headings), rows(&text, outcomes, csv_line));
-        return crate::files::replace(path, &text);
-    }
-    let place =
-        text.split_once(TABLE[0]).and_then(|(before, rest)| Some((before, rest.split_once(TABLE[1])?)));
-    let (before, (old, after)) =
-        place.with_context(|| format!("{}: no lines {} and {}", path.display(), TABLE[0], TABLE[1]))?;
-    let head = format!("{}\n|{}", markdown_line(&headings), "---|".repeat(headings.len()));
-    let rows = rows(old, outcomes, markdown_line);
-    crate::files::replace(path, &format!("{before}{}\n{head}\n{rows}{}{after}", TABLE[0], TABLE[1]))
+/// A time in seconds.
+pub(super) fn seconds(time: Duration) -> String {
+    format!("{:.1} s", time.as_secs_f64())
 }
 
 /// Median, 99th percentile and maximum in milliseconds.
-fn spread(times: &[Duration]) -> (u64, u64, u64) {
+pub(super) fn spread(times: &[Duration]) -> (u64, u64, u64) {
     let mut sorted: Vec<u64> = times.iter().map(|t| t.as_millis() as u64).collect();
     sorted.sort_unstable();
     let at = |q: f64| {
@@ -252,6 +241,7 @@ fn spread(times: &[Duration]) -> (u64, u64, u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::drill::table::HEADINGS;
 
     #[test]
     fn the_load_during_a_fault_is_compared_with_that_before() {
@@ -266,29 +256,5 @@ mod tests {
         assert!(outcome.text().contains("65 % of the load during the fault"), "{}", outcome.text());
         let cells = outcome.cells().unwrap();
         assert_eq!((cells.len(), cells.last().unwrap().as_str()), (HEADINGS.len(), "65 / 99"));
-    }
-
-    #[test]
-    fn a_table_keeps_the_rows_of_other_drills() {
-        let outcome = |name, ms| {
-            let mut outcome = Outcome::new(Drill::named(name).unwrap(), 1);
-            outcome.add_wait_after_fault("appends", Duration::from_millis(ms));
-            [outcome]
-        };
-        let dir = tempfile::tempdir().unwrap();
-        let (csv, page) = (dir.path().join("drills.csv"), dir.path().join("drills.md"));
-        std::fs::write(&page, format!("before\n{}\n{}\nafter\n", TABLE[0], TABLE[1])).unwrap();
-        for (path, lines) in [(&csv, 3), (&page, 8)] {
-            for (name, ms) in [("masters-lost", 11), ("leader-kill", 22), ("leader-kill", 33)] {
-                write_table(path, &outcome(name, ms)).unwrap();
-            }
-            let text = std::fs::read_to_string(path).unwrap();
-            assert!(
-                text.contains("11 / 11") && text.contains("33 / 33") && !text.contains("22 / 22"),
-                "{text}"
-            );
-            assert_eq!(text.lines().count(), lines, "{text}");
-        }
-        assert_eq!(csv_line(&["a".into(), "b, \"c\"".into()]), "a,\"b, \"\"c\"\"\"");
     }
 }

@@ -6,6 +6,8 @@ use crate::linear::{RegisterAccess, RegisterOp, is_linearizable};
 use anyhow::{Context, bail, ensure};
 use client::Client;
 use common::limits::BLOCK_BYTES;
+use std::collections::BTreeSet;
+use std::io::Write;
 use std::path::Path;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -75,11 +77,22 @@ impl Registers {
     pub fn check(&self, dir: &Path) -> anyhow::Result<u64> {
         let all = self.ops.lock().expect("never poisoned");
         for (register, ops) in all.iter().enumerate() {
-            if !is_linearizable(ops) {
-                let path = dir.join(format!("register-{register}.txt"));
+            // A failed write that nobody has read may never have taken effect. Many of them would make the search endless.
+            let read: BTreeSet<u64> = ops
+                .iter()
+                .filter_map(|op| if let RegisterAccess::Read(value) = op.did { Some(value) } else { None })
+                .collect();
+            let matters = |op: &&RegisterOp| {
+                op.end.is_some() || matches!(op.did, RegisterAccess::Write(value) if read.contains(&value))
+            };
+            if !is_linearizable(&Vec::from_iter(ops.iter().filter(matters).copied())) {
+                let mut file = tempfile::Builder::new()
+                    .prefix("cairn-register-")
+                    .disable_cleanup(true)
+                    .tempfile_in(dir)?;
                 let lines: Vec<String> = ops.iter().map(|op| format!("{op:?}")).collect();
-                std::fs::write(&path, lines.join("\n"))?;
-                bail!("register {register} is not linearizable; its history is in {}", path.display());
+                file.write_all(lines.join("\n").as_bytes())?;
+                bail!("register {register} is not linearizable; its history is in {}", file.path().display());
             }
         }
         Ok(all.iter().map(|ops| ops.len() as u64).sum())

@@ -9,6 +9,7 @@ use super::many::{creates, with_each};
 use super::outcome::Outcome;
 use super::{Setup, kill_and_report, leader};
 use crate::cluster::{Cluster, Spec};
+use crate::timeline::Operation;
 use anyhow::{Context, bail, ensure};
 use client::{Client, Config};
 use std::sync::Arc;
@@ -118,12 +119,12 @@ async fn rewrites(client: Client, stop: Arc<AtomicBool>) -> anyhow::Result<Durat
     let mut n = 0;
     while !stop.load(Ordering::Relaxed) {
         n += 1;
-        let began = Instant::now();
+        let operation = Operation::begin("overwrites");
         if n % 3 == 0 {
             client.truncate(&path(n), 0).await?;
         }
         client.write_at(&path(n), 0, &bytes(n)).await?;
-        longest = longest.max(began.elapsed());
+        longest = longest.max(operation.done());
     }
     for last in n.saturating_sub(REWRITTEN) + 1..=n {
         holds(&client, &path(last), &bytes(last)).await?;

@@ -5,6 +5,7 @@ use super::load::{key_of, record_of};
 use super::outcome::Outcome;
 use super::{Setup, kill_and_report};
 use crate::cluster::{Cluster, Spec, signal};
+use crate::timeline::{self, Operation};
 use anyhow::{Context, bail};
 use client::{Client, Config};
 use common::limits::PIECE_BYTES_MAX;
@@ -32,10 +33,10 @@ async fn append(config: Config, me: u64, left: Arc<AtomicU64>) -> anyhow::Result
     let mut appender = client.appender(LOG).await?;
     let (mut offsets, mut longest) = (vec![], Duration::ZERO);
     while left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok() {
-        let began = Instant::now();
+        let operation = Operation::begin("appends");
         let offset = appender.append(&record_of(me, offsets.len() as u64, RECORD_BYTES)).await;
         offsets.push(offset.context("a client saw an error: append")?);
-        longest = longest.max(began.elapsed());
+        longest = longest.max(operation.done());
     }
     Ok((offsets, longest))
 }
@@ -90,7 +91,10 @@ async fn kill_primary(cluster: &mut Cluster, client: &Client) -> anyhow::Result<
     let Some(chunk) = layout.chunks().last() else { return Ok(()) };
     let name = cluster.server_of(chunk.config.primary)?;
     match cluster.worker_pid(&name) {
-        Some(pid) => signal(pid, "KILL")?,
+        Some(pid) => {
+            timeline::failure(format!("the worker of {name} is killed"));
+            signal(pid, "KILL")?
+        }
         None => kill_and_report(cluster, &name).await?,
     }
     tokio::time::sleep(Duration::from_secs(1)).await;

@@ -7,14 +7,18 @@ use std::path::PathBuf;
 
 /// What to measure, and what to do with the figures.
 #[derive(Debug, Args)]
+#[command(arg_required_else_help = true)]
 pub struct Bench {
     #[command(subcommand)]
-    pub what: BenchCommand,
+    pub what: Option<BenchCommand>,
     #[command(flatten)]
     pub life: LifetimeOptions,
-    /// HTML file for tables and plots
+    /// Write a report as one HTML file
     #[arg(long, global = true, value_name = "FILE")]
     pub report: Option<PathBuf>,
+    /// Show what has changed since an earlier run, whose output with --json is in this file; without a load, run `all`
+    #[arg(long, global = true, value_name = "FILE")]
+    pub compare: Option<PathBuf>,
 }
 
 /// What to measure.

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// Small files for chunkservers that share a disk.
-const SMALL: &str = "--segment-bytes 33554432 --log-segment-bytes 8388608";
+pub const SMALL: &str = "--segment-bytes 33554432 --log-segment-bytes 8388608";
 
 /// Runs a test of this program in network and mount namespaces of its own.
 pub fn alone(test: &str, work: impl FnOnce()) {
@@ -39,13 +39,13 @@ fn text(out: &Output) -> String {
     String::from_utf8_lossy(&[&out.stdout[..], &out.stderr[..]].concat()).into_owned()
 }
 
-struct Hosts {
-    net: Net,
+pub struct Hosts {
+    pub net: Net,
     dir: TempDir,
 }
 
 impl Hosts {
-    fn new(hosts: usize) -> Hosts {
+    pub fn new(hosts: usize) -> Hosts {
         let net = Net::new((1..=hosts).map(|n| format!("host{n}")).collect()).unwrap();
         let dir = TempDir::new().unwrap();
         for n in 1..=hosts {
@@ -54,12 +54,12 @@ impl Hosts {
         Hosts { net, dir }
     }
 
-    fn home(&self, host: usize) -> PathBuf {
+    pub fn home(&self, host: usize) -> PathBuf {
         self.dir.path().join(format!("host{host}"))
     }
 
     /// A command line for a host. The addresses of the manual become those of the hosts.
-    fn command(&self, host: usize, typed: &str) -> Command {
+    pub fn command(&self, host: usize, typed: &str) -> Command {
         let typed = (1..=4).filter(|n| self.home(*n).exists()).fold(typed.to_owned(), |typed, n| {
             typed.replace(&format!("10.0.0.{n}"), &self.net.addr(&format!("host{n}")).to_string())
         });
@@ -72,7 +72,7 @@ impl Hosts {
     }
 
     /// Whether a command succeeded, and its output.
-    fn run(&self, host: usize, typed: &str) -> (bool, String) {
+    pub fn run(&self, host: usize, typed: &str) -> (bool, String) {
         let log = self.dir.path().join(format!("said{host}"));
         let out = fs::File::create(&log).unwrap();
         // To a file: background servers would keep a pipe open.
@@ -80,7 +80,7 @@ impl Hosts {
         (done.success(), without_waits(&fs::read(log).unwrap()))
     }
 
-    fn ok(&self, host: usize, typed: &str) -> String {
+    pub fn ok(&self, host: usize, typed: &str) -> String {
         let (done, said) = self.run(host, typed);
         assert!(done, "host{host}: {typed}\n{said}\n{}", self.logs(host));
         said

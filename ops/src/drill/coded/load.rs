@@ -3,6 +3,7 @@
 use crate::drill::load::noise;
 use crate::drill::outcome::Outcome;
 use crate::erasure;
+use crate::timeline::Operation;
 use anyhow::{Context, ensure};
 use client::{Client, Config};
 use rand::rngs::StdRng;
@@ -72,11 +73,12 @@ struct Progress {
 }
 
 impl Progress {
-    fn add(&self, kind: &'static str, began: Instant) {
+    fn add(&self, operation: Operation) {
+        let (kind, took) = (operation.kind(), operation.done());
         let mut done = self.done.lock().expect("never poisoned");
         let (count, longest) = done.entry(kind).or_default();
         let longest = &mut longest[usize::from(self.has_fault_begun.load(Ordering::Relaxed))];
-        (*count, *longest) = (*count + 1, began.elapsed().max(*longest));
+        (*count, *longest) = (*count + 1, took.max(*longest));
     }
 }
 
@@ -143,9 +145,9 @@ impl FileUser {
                 self.overwrite(at, len).await.with_context(|| format!("write {len} bytes at {at}"))?;
                 next_write = Instant::now() + Duration::from_millis(self.rng.random_range(WRITE_PAUSE_MS));
             }
-            let began = Instant::now();
+            let operation = Operation::begin("reads");
             let found = file.read_at(at as u64, len as u64).await?;
-            self.progress.add("reads", began);
+            self.progress.add(operation);
             ensure!(found == self.content[at..at + len], "a read of {len} bytes at {at} gave wrong bytes");
             tokio::time::sleep(READ_PAUSE).await;
         }
@@ -155,9 +157,10 @@ impl FileUser {
     async fn overwrite(&mut self, at: usize, len: usize) -> client::Result<()> {
         let chunks = erasure::chunks(&self.client, &self.path).await?;
         let is_coded = chunks[at / super::CHUNK_BYTES as usize].code().is_some();
-        let (data, began) = (noise(self.rng.random(), len), Instant::now());
+        let data = noise(self.rng.random(), len);
+        let operation = Operation::begin(if is_coded { "writes to strips" } else { "writes to replicas" });
         self.client.write_at(&self.path, at as u64, &data).await?;
-        self.progress.add(if is_coded { "writes to strips" } else { "writes to replicas" }, began);
+        self.progress.add(operation);
         self.content[at..at + len].copy_from_slice(&data);
         Ok(())
     }

@@ -1,0 +1,152 @@
+//! Compares the results of two runs, as `cairn bench --json` prints them.
+
+use anyhow::{Context, ensure};
+use serde::{Deserialize, Serialize};
+use std::io::Read;
+use std::path::Path;
+
+/// Runs of the same build on the same machine often differ by this share.
+pub(crate) const CHANCE: f64 = 0.10;
+/// No results are larger, in bytes.
+const FILE_BYTES_MAX: u64 = 16 << 20;
+
+/// The figures of one kind of operation.
+#[derive(Clone, Debug, Deserialize)]
+struct Figures {
+    load: String,
+    kind: String,
+    ops_per_s: f64,
+    p99_us: f64,
+}
+
+/// The results of a run.
+#[derive(Clone, Debug)]
+pub struct Results(Vec<Figures>);
+
+/// A kind of operation that both runs have measured.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(crate) struct Change {
+    pub load: String,
+    pub kind: String,
+    /// Earlier, and now.
+    pub ops_per_s: [f64; 2],
+    pub p99_us: [f64; 2],
+}
+
+impl Results {
+    /// Reads a file with the output of `cairn bench --json`.
+    pub fn read(path: &Path) -> anyhow::Result<Results> {
+        let mut text = String::new();
+        let read =
+            std::fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_string(&mut text));
+        read.with_context(|| format!("read {}", path.display()))?;
+        let values = serde_json::Deserializer::from_str(text.trim_start_matches('\u{feff}')).into_iter();
+        let remedy = || format!("{} is not the output of `cairn bench --json`", path.display());
+        let results = Results::of(values.collect::<Result<Vec<_>, _>>().with_context(remedy)?);
+        ensure!(!results.0.is_empty(), "{}: it has no result of a load", remedy());
+        Ok(results)
+    }
+
+    /// Other objects, such as the limits of the machine, are left out.
+    pub(crate) fn of(lines: impl IntoIterator<Item = serde_json::Value>) -> Results {
+        Results(lines.into_iter().filter_map(|line| serde_json::from_value(line).ok()).collect())
+    }
+
+    /// What has changed since an earlier run. Each of its rows is used once, since two loads can have the same name.
+    pub(crate) fn since(&self, earlier: &Results) -> Vec<Change> {
+        let mut unused: Vec<&Figures> = earlier.0.iter().collect();
+        let change = |now: &Figures| {
+            let earlier = unused
+                .remove(unused.iter().position(|row| (&row.load, &row.kind) == (&now.load, &now.kind))?);
+            let (load, kind) = (now.load.clone(), now.kind.clone());
+            Some(Change {
+                load,
+                kind,
+                ops_per_s: [earlier.ops_per_s, now.ops_per_s],
+                p99_us: [earlier.p99_us, now.p99_us],
+            })
+        };
+        self.0.iter().filter_map(change).collect()
+    }
+}
+
+impl Change {
+    /// `faster` or `slower` if the rate has changed by more than chance explains.
+    pub fn verdict(&self) -> &'static str {
+        match self.ops_per_s[1] / self.ops_per_s[0] - 1.0 {
+            share if share > CHANCE => "faster",
+            share if share < -CHANCE => "slower",
+            _ => "",
+        }
+    }
+
+    /// The texts below `Change::TITLES`.
+    pub fn cells(&self) -> [String; 6] {
+        let texts = |[earlier, now]: [f64; 2]| {
+            let change =
+                if earlier > 0.0 { format!("{:+.0} %", 100.0 * (now / earlier - 1.0)) } else { "-".into() };
+            [format!("{earlier:.0}"), format!("{now:.0}"), change]
+        };
+        let ([a, b, c], [d, e, f]) = (texts(self.ops_per_s), texts(self.p99_us));
+        [a, b, c, d, e, f]
+    }
+
+    pub const TITLES: [&str; 6] =
+        ["op/s before", "op/s now", "change", "p99 us before", "p99 us now", "change"];
+}
+
+/// What a reader should know of a comparison.
+pub(crate) fn remark(changes: &[Change]) -> String {
+    match changes {
+        [] => "The earlier run has none of these loads with the same sizes and numbers of clients.".into(),
+        _ => format!("Rates of equal runs often differ by {:.0} %, and their p99 by more.", 100.0 * CHANCE),
+    }
+}
+
+/// Prints a comparison.
+pub(crate) fn print(changes: &[Change], json: bool) {
+    if json {
+        return changes.iter().for_each(|change| println!("{}", serde_json::json!({ "compared": change })));
+    }
+    let columns = |cells: [&str; 6]| {
+        let widths = Change::TITLES.map(|title| title.len().max(7));
+        Vec::from_iter(cells.iter().zip(widths).map(|(cell, width)| format!("{cell:>width$}"))).join("  ")
+    };
+    println!("\n{:<26}{}", "beside the earlier run", columns(Change::TITLES));
+    for load in changes.chunk_by(|a, b| a.load == b.load) {
+        println!("  {}", load[0].load);
+        for change in load {
+            let cells = columns(change.cells().each_ref().map(String::as_str));
+            println!("{}", format!("    {:<22}{cells}  {}", change.kind, change.verdict()).trim_end());
+        }
+    }
+    println!("{}", remark(changes));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn rows_with_the_same_names_are_compared() {
+        let row =
+            |load, ops| json!({"load": load, "kind": "read", "ops_per_s": ops, "p99_us": 10, "more": null});
+        let earlier = Results::of([row("a", 100), row("a", 200), row("gone", 1), json!({"limits": {}})]);
+        let changes = Results::of([row("new", 1), row("a", 109), row("a", 100)]).since(&earlier);
+        assert_eq!(Vec::from_iter(changes.iter().map(Change::verdict)), ["", "slower"]);
+        assert_eq!(changes[1].cells(), ["200", "100", "-50 %", "10", "10", "+0 %"]);
+    }
+
+    #[test]
+    fn another_file_is_refused_with_the_remedy() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for text in ["", "<html>", "{\"limits\": {}}"] {
+            std::fs::write(file.path(), text).unwrap();
+            assert!(
+                Results::read(file.path()).unwrap_err().to_string().contains("cairn bench --json"),
+                "{text}"
+            );
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! The report of drills as one HTML file.
+
+use super::outcome::{Outcome, seconds, spread};
+use crate::timeline::{MarkKind, PAUSE_MIN, SLOT};
+use common::wire::health::events::{Event, EventKind};
+use master::html::chart::{Chart, Line, Mark};
+use master::html::text::{time, whole};
+use master::html::{self, facts};
+use maud::{Markup, html};
+use std::time::Duration;
+
+/// Most points of a line.
+const POINTS_MAX: usize = 300;
+/// A line with fewer operations in a point than this would mostly show chance.
+const IN_A_POINT_MIN: usize = 40;
+/// Most rows in the list of what happened.
+const ROWS_MAX: usize = 500;
+
+/// Something that has happened, for the chart and the list.
+struct Row {
+    from: Duration,
+    to: Duration,
+    /// As in `Mark::kind`; or `event` for what the chart leaves out.
+    kind: &'static str,
+    text: String,
+}
+
+/// The page.
+pub fn report(outcomes: &[Outcome]) -> String {
+    let title = match outcomes {
+        [only] => format!("Cairn drill: {}", only.drill.name),
+        _ => format!(
+            "Cairn drills: {} of {} passed",
+            outcomes.iter().filter(|o| o.failure.is_none()).count(),
+            outcomes.len()
+        ),
+    };
+    html::report(&title, &html! { @for outcome in outcomes { (of_drill(outcome)) } })
+}
+
+fn of_drill(outcome: &Outcome) -> Markup {
+    let (rows, timeline) = (rows(outcome), &outcome.timeline);
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let about = [
+        ("Date", time(timeline.began_ns())),
+        ("Cluster", outcome.cluster.clone()),
+        ("Build", common::VERSION.into()),
+        ("Run on", host.trim().into()),
+        ("Repeats", outcome.repeats.to_string()),
+    ];
+    html! {
+        section class=(if outcome.failure.is_none() { "safe" } else { "at-risk" }) {
+            h2 { (outcome.drill.name) ": " (outcome.drill.description) }
+            p.answer { @if outcome.failure.is_none() { "Passed" } @else { "Failed" } }
+            p.item { (sentence(&outcome.reason())) }
+            (facts(&about))
+        }
+        section.timeline {
+            h2 { "Timeline" }
+            (chart(outcome, &rows))
+            table.story {
+                @for Row { from, kind, text, .. } in rows.iter().take(ROWS_MAX) {
+                    tr { td.time.number { (seconds(*from)) } td.state { span class=(kind) { (kind) } } td.item { (text) } }
+                }
+            }
+            p.note {
+                "A pause is a time in which an operation waited for " (seconds(PAUSE_MIN)) " or more. "
+                "Events are what the masters have recorded; a problem becomes one after a second or two."
+                @if rows.len() > ROWS_MAX { " " (rows.len() - ROWS_MAX) " later rows are left out." }
+            }
+        }
+        div.halves {
+            @if !outcome.gaps.is_empty() { (waits(outcome)) }
+            section {
+                h2 { "Checks" }
+                ul { @for line in outcome.checks().iter().chain(&outcome.notes) { li.item { (line) } } }
+            }
+        }
+    }
+}
+
+fn sentence(text: &str) -> String {
+    let mut letters = text.chars();
+    letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).chain(['.']).collect()
+}
+
+fn rows(outcome: &Outcome) -> Vec<Row> {
+    let timeline = &outcome.timeline;
+    let marks = timeline.marks().iter().map(|mark| {
+        let kind = match mark.kind {
+            MarkKind::Failure => "failure",
+            MarkKind::Step => "step",
+            MarkKind::Repair => "repair",
+        };
+        Row { from: mark.at, to: mark.at, kind, text: mark.text.clone() }
+    });
+    let pauses = timeline.pauses().iter().map(|pause| {
+        let kinds = Vec::from_iter(pause.kinds.iter().copied()).join(", ");
+        Row {
+            from: pause.from,
+            to: pause.to,
+            kind: "pause",
+            text: format!("of {} for {kinds}", seconds(pause.to - pause.from)),
+        }
+    });
+    let events = outcome.events.iter().filter_map(|Event { wall_ns, note, .. }| {
+        let at = Duration::from_nanos(wall_ns.checked_sub(timeline.began_ns())?.try_into().ok()?);
+        // Of failures that others cause, only the events tell.
+        let kind = match note.kind {
+            _ if !timeline.marks().is_empty() || note.code == "QUOTA_LOW" => "event",
+            EventKind::Began(_) => "failure",
+            EventKind::Ended => "repair",
+            _ => "event",
+        };
+        Some(Row { from: at, to: at, kind, text: note.to_string() })
+    });
+    let mut rows: Vec<Row> = marks.chain(pauses).chain(events).collect();
+    rows.sort_by_key(|row| row.from);
+    rows
+}
+
+fn chart(outcome: &Outcome, rows: &[Row]) -> Chart {
+    let counts = outcome.timeline.counts();
+    let marked = || rows.iter().filter(|row| row.kind != "event");
+    let last_mark = marked().map(|row| (row.to.as_millis() / SLOT.as_millis()) as usize + 1);
+    let slots = counts.values().map(Vec::len).chain(last_mark).max().unwrap_or(1);
+    let operations = counts.values().flatten().map(|count| *count as usize).sum::<usize>().max(1);
+    let in_a_point =
+        slots.div_ceil(POINTS_MAX).max((IN_A_POINT_MIN * slots).div_ceil(operations).min(slots / 10));
+    let (points, step) = (slots.div_ceil(in_a_point), SLOT * in_a_point as u32);
+    let line = |(kind, counts): (&&str, &Vec<u32>)| {
+        let rate = |slots: &[u32]| {
+            Some(f64::from(slots.iter().sum::<u32>()) / (SLOT * slots.len() as u32).as_secs_f64())
+        };
+        // Each value stands at the end of its period.
+        let values = [None]
+            .into_iter()
+            .chain(counts.chunks_exact(in_a_point).map(rate))
+            .chain(std::iter::repeat(None));
+        Line { name: (*kind).into(), figure: String::new(), values: values.take(points + 1).collect() }
+    };
+    let end = step * points as u32;
+    let mark = |Row { from, to, kind, text }: &Row| Mark {
+        from: from.div_duration_f64(end),
+        to: to.div_duration_f64(end),
+        kind,
+        text: text.clone(),
+    };
+    Chart {
+        title: "Operations/s".into(),
+        // A kind with less than one operation in a point would look like a long pause.
+        lines: counts
+            .iter()
+            .filter(|(_, counts)| counts.iter().sum::<u32>() as usize * in_a_point >= counts.len())
+            .map(line)
+            .collect(),
+        marks: marked().map(mark).collect(),
+        ticks: (0..=4).map(|n| seconds(end * n / 4)).collect(),
+        is_logarithmic: true,
+    }
+}
+
+fn waits(outcome: &Outcome) -> Markup {
+    html! {
+        section {
+            h2 { "Longest wait of an operation" }
+            table.files {
+                thead { tr { th { "Kind" } th.number { "Before the failure" } th.number { "After it" } } }
+                @for (kind, gaps) in &outcome.gaps {
+                    tr {
+                        td { (kind) }
+                        td.number { @if gaps.before.is_zero() { "–" } @else { (whole(gaps.before.as_millis() as u64)) " ms" } }
+                        td.number { (whole(spread(&gaps.after).2)) " ms" }
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! The results of drills as a table in a CSV or Markdown file.
+
+use super::outcome::{Outcome, spread};
+use super::{DRILLS, Drill};
+use anyhow::Context;
+use std::path::Path;
+
+impl Outcome {
+    /// The results as the cells below `HEADINGS`; `None` if the drill measures no times.
+    pub(super) fn cells(&self) -> Option<Vec<String>> {
+        if self.gaps.is_empty() && self.repair_times.is_empty() {
+            return None;
+        }
+        let cell = |kind: &str| match self.gaps.get(kind).map(|gaps| spread(&gaps.after)) {
+            Some((p50, _, max)) => format!("{p50} / {max}"),
+            None => "-".into(),
+        };
+        let columns: Vec<String> = COLUMNS.iter().map(|kind| cell(kind)).collect();
+        let whole = match self.repair_times.is_empty() {
+            true => "-".into(),
+            false => format!("{:.1}", f64::from(spread(&self.repair_times).2 as u32) / 1e3),
+        };
+        let others = self.gaps.keys().filter(|kind| !COLUMNS.contains(kind));
+        let others: Vec<String> = others.map(|kind| format!("{kind}: {}", cell(kind))).collect();
+        let during = |kind: &&str| self.gaps.get(*kind)?.percent_during_fault();
+        let during: Vec<String> =
+            COLUMNS.iter().filter_map(during).map(|percent| percent.to_string()).collect();
+        let drill = vec![self.drill.name.into(), self.drill.description.into(), self.repeats.to_string()];
+        Some([drill, columns, vec![whole, others.join("; "), during.join(" / ")]].concat())
+    }
+}
+
+/// The kinds of operations with a column of their own.
+const COLUMNS: [&str; 4] = ["appends", "metadata", "put", "reads"];
+/// The lines of a Markdown file between which the table is.
+const TABLE: [&str; 2] = ["<!-- drills: begin -->", "<!-- drills: end -->"];
+pub(super) const HEADINGS: [&str; 10] = [
+    "Drill",
+    "Fault",
+    "Repeats",
+    "Appends",
+    "Metadata operations",
+    "Writes of a new file",
+    "Reads",
+    "All replicas again, s",
+    "Others",
+    "Load during the fault, % of before",
+];
+
+fn markdown_line(cells: &[String]) -> String {
+    format!("| {} |", cells.join(" | "))
+}
+
+fn csv_line(cells: &[String]) -> String {
+    let quoted = |cell: &String| match cell.contains([',', '"']) {
+        true => format!("\"{}\"", cell.replace('"', "\"\"")),
+        false => cell.clone(),
+    };
+    cells.iter().map(quoted).collect::<Vec<_>>().join(",")
+}
+
+/// One line for each drill: its new results, or else its line in `old`.
+fn rows(old: &str, outcomes: &[Outcome], line: fn(&[String]) -> String) -> String {
+    let row = |drill: &Drill| match outcomes.iter().find(|o| o.drill.name == drill.name) {
+        Some(outcome) => outcome.cells().map(|cells| line(&cells)),
+        None => {
+            let is_its =
+                |old: &&str| old.trim_start_matches("| ").split([' ', ',']).next() == Some(drill.name);
+            old.lines().find(is_its).map(str::to_owned)
+        }
+    };
+    DRILLS.iter().filter_map(row).map(|row| row + "\n").collect()
+}
+
+/// Writes the results into a CSV file, or into the table in a Markdown file. Rows of other drills stay as they
+/// are. A missing file is created.
+pub fn write_table(path: &Path, outcomes: &[Outcome]) -> anyhow::Result<()> {
+    crate::files::replace(path, &with_results(path, outcomes)?)
+}
+
+/// Checks that `write_table` could write to a file.
+pub fn check_table(path: &Path) -> anyhow::Result<()> {
+    with_results(path, &[])?;
+    crate::files::check_writable(path)
+}
+
+fn with_results(path: &Path, outcomes: &[Outcome]) -> anyhow::Result<String> {
+    let (is_csv, headings) = (path.extension().is_some_and(|end| end == "csv"), HEADINGS.map(String::from));
+    let text = match std::fs::read_to_string(path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),
+        read => read.with_context(|| format!("read {}", path.display()))?,
+    };
+    if is_csv {
+        return Ok(format!("{}\n{}", csv_line(&headings), rows(&text, outcomes, csv_line)));
+    }
+    let text = if text.is_empty() { format!("{}\n{}\n", TABLE[0], TABLE[1]) } else { text };
+    let place =
+        text.split_once(TABLE[0]).and_then(|(before, rest)| Some((before, rest.split_once(TABLE[1])?)));
+    let (before, (old, after)) = place.with_context(|| {
+        format!(
+            "{}: write the lines {} and {} where the table shall stand",
+            path.display(),
+            TABLE[0],
+            TABLE[1]
+        )
+    })?;
+    let head = format!("{}\n|{}", markdown_line(&headings), "---|".repeat(headings.len()));
+    let rows = rows(old, outcomes, markdown_line);
+    Ok(format!("{before}{}\n{head}\n{rows}{}{after}", TABLE[0], TABLE[1]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    #[test]
+    fn a_table_keeps_the_rows_of_other_drills() {
+        let outcome = |name, ms| {
+            let mut outcome = Outcome::new(Drill::named(name).unwrap(), 1);
+            outcome.add_wait_after_fault("appends", Duration::from_millis(ms));
+            [outcome]
+        };
+        let dir = tempfile::tempdir().unwrap();
+        let (csv, page) = (dir.path().join("drills.csv"), dir.path().join("drills.md"));
+        std::fs::write(&page, format!("before\n{}\n{}\nafter\n", TABLE[0], TABLE[1])).unwrap();
+        for (path, lines) in [(&csv, 3), (&page, 8), (&dir.path().join("new.md"), 6)] {
+            check_table(path).unwrap();
+            for (name, ms) in [("masters-lost", 11), ("leader-kill", 22), ("leader-kill", 33)] {
+                write_table(path, &outcome(name, ms)).unwrap();
+            }
+            let text = std::fs::read_to_string(path).unwrap();
+            assert!(
+                text.contains("11 / 11") && text.contains("33 / 33") && !text.contains("22 / 22"),
+                "{text}"
+            );
+            assert_eq!(text.lines().count(), lines, "{text}");
+        }
+        assert!(check_table(&dir.path().join("missing/new.md")).is_err());
+        assert_eq!(csv_line(&["a".into(), "b, \"c\"".into()]), "a,\"b, \"\"c\"\"\"");
+    }
+}

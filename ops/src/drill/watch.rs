@@ -1,0 +1,192 @@
+//! `cairn drill watch`: the load and the checks of the drills on a running cluster, whose failures somebody else causes.
+
+use super::faults::DrillKind;
+use super::load::{self, Load, LoadPlan, Puts, Report};
+use super::outcome::{Outcome, seconds};
+use super::{Drill, drill};
+use crate::shutdown::shutdown_signal;
+use crate::timeline;
+use anyhow::{Context, anyhow};
+use client::{Client, Config, Error, Policy};
+use common::units::printable;
+use common::wire::health::events::{Event, EventQuery};
+use std::convert::Infallible;
+use std::time::{Duration, Instant};
+use tokio::signal::unix::SignalKind;
+
+const WATCH: Drill =
+    drill("watch", DrillKind::Watch, "a light load on a running cluster, while others cause failures");
+/// With these pauses, the load stores 1.5 GB and 20,000 files in an hour.
+const PACE: Duration = Duration::from_millis(200);
+const PUTS: Puts = Puts { blocks: 1, pause: Duration::from_secs(4) };
+/// How often it looks for pauses, and asks for events.
+const PAUSES_EVERY: Duration = Duration::from_millis(100);
+const EVENTS_EVERY: Duration = Duration::from_secs(1);
+
+/// How long the verification waits for servers that are still away.
+const RETURNS_WITHIN: Duration = Duration::from_secs(600);
+
+/// Where and for how long to watch.
+pub struct Watch<'a> {
+    /// The cluster.
+    pub config: Config,
+    /// The directory in which the load gets its own.
+    pub below: &'a [u8],
+    /// A signal ends it earlier.
+    pub time: Duration,
+    /// Is called with the kind and the text of each line for the operator.
+    pub tell: &'a dyn Fn(&str, &str),
+}
+
+impl Watch<'_> {
+    /// Runs the load, and verifies it. An error means that the load could not begin.
+    pub async fn run(&self) -> anyhow::Result<Outcome> {
+        let client = Client::connect(self.config.clone()).await?;
+        let name = format!("/cairn-watch-{:08x}", rand::random::<u32>());
+        let home = [self.below.strip_suffix(b"/").unwrap_or(self.below), name.as_bytes()].concat();
+        let mut outcome = Outcome::new(&WATCH, 1);
+        outcome.cluster = format!("{} with the masters {}", client.cluster_id(), client.masters().join(", "));
+        let stopped = shutdown_signal()?;
+        client
+            .mkdir(&home, false, 0o700)
+            .await
+            .with_context(|| format!("make its directory {}", printable(&home)))?;
+        if client.set_policy(&home, Policy { trash: Some(false), ..Policy::default() }).await.is_err() {
+            outcome.notes.push("its files go to the trash, since this client may not switch that off".into());
+        }
+        let plan = LoadPlan {
+            dir: [&home[..], b"/load"].concat(),
+            round: 0,
+            puts: PUTS,
+            pace: PACE,
+            is_strict: false,
+        };
+        let mut query = EventQuery { last: Some(0), ..EventQuery::default() };
+        self.tell_of_events(&client, &mut query, &mut vec![]).await;
+        timeline::begin();
+        let load = match Load::start(self.config.clone(), plan.clone()).await {
+            Ok(load) => load,
+            Err(error) => {
+                // The first error is the one that matters.
+                let _ = remove(&client, &plan.dir, &home).await;
+                return Err(error.context(format!("begin the load in {}", printable(&home))));
+            }
+        };
+        let (place, time) = (printable(&home), self.time.as_secs());
+        (self.tell)(
+            "load",
+            &format!("runs in {place} for {time} s, or until Ctrl-C; cause the failures now"),
+        );
+        let mut events = vec![];
+        let course = async {
+            let why = tokio::select! {
+                signal = stopped => if signal == SignalKind::interrupt() { "by Ctrl-C" } else { "by a signal, or with the program that started it" },
+                () = tokio::time::sleep(self.time) => "after its time",
+                () = load.until_failed() => "after a wrong result",
+            };
+            outcome.notes.push(format!("the load ended {why}"));
+            (self.tell)(
+                "load",
+                &format!("ends {why}; verifying all that was acknowledged, unless Ctrl-C follows"),
+            );
+            // A terminal that closes causes several other signals.
+            tokio::select! {
+                verified = self.verify(&client, load, &plan, &mut outcome) => verified,
+                _ = tokio::signal::ctrl_c() => Err(anyhow!("not verified, because of Ctrl-C")),
+            }
+        };
+        let verified = tokio::select! {
+            verified = course => verified,
+            never = self.tell_of_pauses() => match never {},
+            never = self.follow_events(&client, &mut query, &mut events) => match never {},
+        };
+        if verified.is_ok() {
+            self.tell_of_events(&client, &mut query, &mut events).await;
+            if let Err(error) = remove(&client, &plan.dir, &home).await {
+                outcome.notes.push(format!("{place} could not be removed: {error}"));
+            }
+        }
+        outcome.events = events;
+        Ok(outcome.finish(verified.map_err(|error| anyhow!("{error:#}; the files are left in {place}"))))
+    }
+
+    async fn tell_of_pauses(&self) -> Infallible {
+        let (mut told_until, mut is_paused) = (Duration::ZERO, false);
+        loop {
+            tokio::time::sleep(PAUSES_EVERY).await;
+            let (waiting, ended) = timeline::look(told_until);
+            if !waiting.is_empty() && !is_paused {
+                (self.tell)(
+                    "pause",
+                    &format!("operations wait: {}", Vec::from_iter(waiting.iter().copied()).join(", ")),
+                );
+            }
+            is_paused = !waiting.is_empty();
+            for pause in ended.into_iter().filter(|_| !is_paused) {
+                let kinds = Vec::from_iter(pause.kinds).join(", ");
+                (self.tell)("pause", &format!("ended after {}: {kinds}", seconds(pause.to - pause.from)));
+                told_until = pause.to;
+            }
+        }
+    }
+
+    async fn follow_events(
+        &self,
+        client: &Client,
+        query: &mut EventQuery,
+        all: &mut Vec<Event>,
+    ) -> Infallible {
+        loop {
+            tokio::time::sleep(EVENTS_EVERY).await;
+            self.tell_of_events(client, query, all).await;
+        }
+    }
+
+    /// Without an answer, the next call gets the same events. The verdict does not depend on them.
+    async fn tell_of_events(&self, client: &Client, query: &mut EventQuery, all: &mut Vec<Event>) {
+        let Ok(page) = client.events(*query).await else { return };
+        *query = EventQuery { after: page.until, ..EventQuery::default() };
+        page.events.iter().for_each(|event| (self.tell)(event.note.kind.text(), &event.note.to_string()));
+        all.extend(page.events);
+    }
+
+    async fn verify(
+        &self,
+        client: &Client,
+        load: Load,
+        plan: &LoadPlan,
+        outcome: &mut Outcome,
+    ) -> anyhow::Result<()> {
+        let Report { acked, registers, errors, .. } = load.stop().await?;
+        if let Some((count, first)) = errors {
+            outcome.count(load::ERRORS, count);
+            outcome.notes.push(format!("the first error: {first}"));
+        }
+        outcome.count("operations acknowledged", acked.len() as u64);
+        outcome.count(load::LINEARIZABLE, registers.check(&std::env::temp_dir())?);
+        let end = Instant::now() + RETURNS_WITHIN;
+        loop {
+            let error = match load::verify(client, plan, &acked).await {
+                Ok(verified) => {
+                    outcome.count("operations verified", verified);
+                    return Ok(());
+                }
+                Err(error) => error,
+            };
+            if !matches!(error.downcast_ref(), Some(Error::Unknown { .. } | Error::Unreadable { .. })) {
+                return Err(error);
+            }
+            if Instant::now() > end {
+                return Err(error.context("not verified, because the cluster does not answer"));
+            }
+            (self.tell)("load", &format!("cannot be verified yet; bring all servers back: {error}"));
+            tokio::time::sleep(EVENTS_EVERY).await;
+        }
+    }
+}
+
+/// Only what lies in a directory without a trash is deleted at once.
+async fn remove(client: &Client, files: &[u8], home: &[u8]) -> client::Result<()> {
+    let first = client.unlink(files, true).await;
+    client.unlink(home, true).await.and(first)
+}

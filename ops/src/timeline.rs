@@ -1,0 +1,213 @@
+//! Records the course of a drill: operations, pauses, failures and repairs. A process runs one drill at a time, and many of its
+//! threads and parts take part in that, so the record belongs to the process. Outside a drill nothing is recorded.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
+use std::time::{Duration, Instant, SystemTime};
+
+/// An operation that takes this long is a pause.
+pub const PAUSE_MIN: Duration = Duration::from_millis(500);
+/// Operations are counted in periods of this length.
+pub const SLOT: Duration = Duration::from_millis(100);
+/// Marks of one kind within this time count as one.
+const SAME_MOMENT: Duration = Duration::from_millis(300);
+
+static CURRENT: Mutex<Option<Timeline>> = Mutex::new(None);
+
+/// What a mark stands for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MarkKind {
+    /// Something breaks.
+    Failure,
+    /// Something is done about that.
+    Step,
+    /// The cluster is whole again.
+    Repair,
+}
+
+/// Something that has happened. All times count from the first operation or failure.
+#[derive(Clone, Debug)]
+pub struct Mark {
+    /// When.
+    pub at: Duration,
+    /// Its kind.
+    pub kind: MarkKind,
+    /// What it was.
+    pub text: String,
+}
+
+/// A period in which at least one operation waited.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Pause {
+    /// When the first of them began.
+    pub from: Duration,
+    /// When the last one ended.
+    pub to: Duration,
+    /// Their kinds.
+    pub kinds: BTreeSet<&'static str>,
+}
+
+/// The record of a drill.
+#[derive(Clone, Debug, Default)]
+pub struct Timeline {
+    origin: Option<(Instant, SystemTime)>,
+    /// By kind, the successful operations that have ended in each `SLOT`.
+    counts: BTreeMap<&'static str, Vec<u32>>,
+    marks: Vec<Mark>,
+    pauses: Vec<Pause>,
+    /// The operations under way by their numbers, which is the order in which they began.
+    running: BTreeMap<u64, (&'static str, Duration)>,
+    begun: u64,
+}
+
+fn with<T>(work: impl FnOnce(&mut Timeline) -> T) -> Option<T> {
+    CURRENT.lock().expect("never poisoned").as_mut().map(work)
+}
+
+/// Begins a new record.
+pub fn begin() {
+    *CURRENT.lock().expect("never poisoned") = Some(Timeline::default());
+}
+
+/// Ends the record.
+pub fn end() -> Timeline {
+    CURRENT.lock().expect("never poisoned").take().unwrap_or_default()
+}
+
+/// Records that something breaks.
+pub fn failure(text: impl Into<String>) {
+    with(|timeline| timeline.mark_now(MarkKind::Failure, text.into()));
+}
+
+/// Records a step or a repair, if something is broken: the start of a new cluster is neither.
+pub fn after_failure(kind: MarkKind, text: impl Into<String>) {
+    with(|timeline| {
+        if timeline.marks.last().is_some_and(|last| last.kind != MarkKind::Repair) {
+            timeline.mark_now(kind, text.into());
+        }
+    });
+}
+
+/// The kinds of operations that wait now, and the pauses so far that have ended after this time.
+pub fn look(after: Duration) -> (BTreeSet<&'static str>, Vec<Pause>) {
+    let look = |timeline: &mut Timeline| {
+        let now = timeline.now();
+        let waiting = timeline.running.values().take_while(|(_, began)| now - *began >= PAUSE_MIN);
+        let first = timeline.pauses.partition_point(|pause| pause.to <= after);
+        (waiting.map(|(kind, _)| *kind).collect(), timeline.pauses[first..].to_vec())
+    };
+    with(look).unwrap_or_default()
+}
+
+/// An operation of a client that is under way. If it is dropped, it has failed.
+pub struct Operation {
+    kind: &'static str,
+    began: Instant,
+    number: Option<u64>,
+}
+
+impl Operation {
+    /// Records its beginning.
+    pub fn begin(kind: &'static str) -> Operation {
+        let number = with(|timeline| {
+            let now = timeline.now();
+            timeline.begun += 1;
+            timeline.running.insert(timeline.begun, (kind, now));
+            timeline.begun
+        });
+        Operation { kind, began: Instant::now(), number }
+    }
+
+    /// Its kind.
+    pub fn kind(&self) -> &'static str {
+        self.kind
+    }
+
+    /// Records its success. Returns how long it took.
+    pub fn done(self) -> Duration {
+        with(|timeline| {
+            let slot = (timeline.now().as_millis() / SLOT.as_millis()) as usize;
+            let counts = timeline.counts.entry(self.kind).or_default();
+            counts.resize(counts.len().max(slot + 1), 0);
+            counts[slot] += 1;
+        });
+        self.began.elapsed()
+    }
+}
+
+impl Drop for Operation {
+    fn drop(&mut self) {
+        with(|timeline| {
+            if let Some((kind, from)) = self.number.and_then(|number| timeline.running.remove(&number)) {
+                let to = timeline.now();
+                timeline.add_wait(kind, from, to);
+            }
+        });
+    }
+}
+
+impl Timeline {
+    fn now(&mut self) -> Duration {
+        self.origin.get_or_insert_with(|| (Instant::now(), SystemTime::now())).0.elapsed()
+    }
+
+    fn mark_now(&mut self, kind: MarkKind, text: String) {
+        let at = self.now();
+        match self.marks.last_mut() {
+            Some(last) if last.kind == kind && at - last.at < SAME_MOMENT => {
+                last.text += &format!("; {text}")
+            }
+            _ => self.marks.push(Mark { at, kind, text }),
+        }
+    }
+
+    /// No earlier wait ends after this one.
+    fn add_wait(&mut self, kind: &'static str, from: Duration, to: Duration) {
+        if to - from >= PAUSE_MIN {
+            let mut pause = Pause { from, to, kinds: [kind].into() };
+            while let Some(earlier) = self.pauses.pop_if(|earlier| earlier.to >= pause.from) {
+                pause.from = pause.from.min(earlier.from);
+                pause.kinds.extend(earlier.kinds);
+            }
+            self.pauses.push(pause);
+        }
+    }
+
+    /// When it began, in nanoseconds since 1970.
+    pub fn began_ns(&self) -> i64 {
+        let began = self.origin.map_or_else(SystemTime::now, |(_, began)| began);
+        began.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_nanos() as i64
+    }
+
+    /// By kind, the successful operations that have ended in each `SLOT`.
+    pub fn counts(&self) -> &BTreeMap<&'static str, Vec<u32>> {
+        &self.counts
+    }
+
+    /// The marks, the earliest first.
+    pub fn marks(&self) -> &[Mark] {
+        &self.marks
+    }
+
+    /// The pauses, the earliest first.
+    pub fn pauses(&self) -> &[Pause] {
+        &self.pauses
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waits_that_overlap_are_one_pause() {
+        let (mut timeline, ms) = (Timeline::default(), Duration::from_millis);
+        for (kind, from, to) in
+            [("a", 0, 499), ("a", 600, 1200), ("b", 1300, 1900), ("c", 1000, 2000), ("a", 2001, 2600)]
+        {
+            timeline.add_wait(kind, ms(from), ms(to));
+        }
+        let first = Pause { from: ms(600), to: ms(2000), kinds: ["a", "b", "c"].into() };
+        assert_eq!(timeline.pauses(), [first, Pause { from: ms(2001), to: ms(2600), kinds: ["a"].into() }]);
+    }
+}
