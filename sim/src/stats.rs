@@ -11,6 +11,8 @@ pub struct RunStats {
     pub direct_reads: u64,
     /// Attempts to add a replica.
     pub repairs: u64,
+    /// Replicas that have moved to another disk of their server.
+    pub within_servers: u64,
     /// Chunks that were lost because more stores were lost than the fault model allows.
     pub lost: u64,
     /// Data that was defragmented, in bytes. Only the last process of each store counts.
@@ -43,6 +45,7 @@ impl std::ops::Add for RunStats {
             reads: self.reads + more.reads,
             direct_reads: self.direct_reads + more.direct_reads,
             repairs: self.repairs + more.repairs,
+            within_servers: self.within_servers + more.within_servers,
             lost: self.lost + more.lost,
             defragmented_bytes: self.defragmented_bytes + more.defragmented_bytes,
             compacted_bytes: self.compacted_bytes + more.compacted_bytes,

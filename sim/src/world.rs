@@ -52,7 +52,7 @@ use plan::{FaultKind, Plan};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use snapshots::SnapshotRecord;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use truncations::{Purpose, TRUNCATORS};
 
@@ -513,6 +513,16 @@ impl World {
         self.queue.insert((at, self.order), event);
     }
 
+    fn server_of(&self, id: StoreId) -> usize {
+        self.plan.options.server_of(self.index(id))
+    }
+
+    /// The registration of a store, with its server and the rack of that.
+    fn registration(&self, n: usize, store: Option<StoreId>) -> Register {
+        let Register { server_uuid, rack, .. } = register(self.plan.options.server_of(n), None, 0);
+        Register { server_uuid, rack, ..register(n, store, self.servers[n].life) }
+    }
+
     fn index(&self, id: StoreId) -> usize {
         id.0 as usize - 1
     }
@@ -886,8 +896,8 @@ impl World {
             && self.cloned().into_iter().all(|h| self.is_whole(h))
     }
 
-    /// Whether the chunk has all its replicas, none of them on a lost store, and no repair in progress. Also
-    /// true if it was lost or deleted.
+    /// Whether the chunk has all its replicas on different servers, none of them on a lost store, and no repair in progress.
+    /// Also true if it was lost or deleted.
     fn is_whole(&self, handle: ChunkHandle) -> bool {
         if self.is_lost(handle) || self.is_deleted(handle) {
             return true;
@@ -897,7 +907,9 @@ impl World {
             return self.has_all_strips(&config.members);
         }
         let members = config.members;
+        let servers: BTreeSet<usize> = members.iter().map(|id| self.server_of(*id)).collect();
         members.len() == self.plan.options.replicas as usize
+            && (servers.len() == members.len() || self.plan.options.second_disks == 0)
             && !members.iter().any(|m| self.has_lost(*m))
             && self.masters.state.repair(handle).is_none()
     }

@@ -37,6 +37,10 @@ fn check(scenario: &str, default: u64) {
     assert!(lost == 0 || loses_more, "{lost} chunks were lost within the fault model");
     if many {
         assert!(here > 0 || !is_calm, "no client has read a store's disk directly");
+        assert!(
+            all.within_servers > 0 || options.second_disks == 0,
+            "no replica has moved within its server"
+        );
         assert!(all.uploads > 0 || options.uploads == 0, "no upload was ever completed");
         let refuses = options.set_backs > 0 && !options.positions_unreported;
         assert!(all.refused > 0 || !refuses, "no store was ever refused");
@@ -116,6 +120,7 @@ worlds! {
     the_masters_of_coded_chunks_are_recovered: "coded-recovery", 30;
     stores_that_were_set_back_find_what_they_lack: "inventories", 20;
     complete_stores_miss_nothing_in_their_inventories: "coded-inventories", 10;
+    replicas_move_between_the_disks_of_a_server: "disks", 60;
 }
 
 #[test]

@@ -103,7 +103,7 @@ fn one(name: &str, scenario: &Options, options: &Sim, jobs: usize, json: bool) -
     let wall = began.elapsed().as_secs_f64();
     match json {
         true => print(
-            &json!({"scenario": name, "first_seed": options.seed, "seeds": seeds, "failed": failures.len(), "acknowledged": done.acked, "reads": done.reads, "repairs": done.repairs, "lost": done.lost, "clones": done.clones, "coded": done.coded, "decoded": done.decoded, "rebuilt": done.rebuilt, "virtual_ms": done.ms, "wall_s": wall, "fingerprint": options.fingerprint.then(|| format!("{:016x}", done.fingerprint))}),
+            &json!({"scenario": name, "first_seed": options.seed, "seeds": seeds, "failed": failures.len(), "acknowledged": done.acked, "reads": done.reads, "repairs": done.repairs, "within_servers": done.within_servers, "compacted_bytes": done.compacted_bytes, "lost": done.lost, "clones": done.clones, "coded": done.coded, "decoded": done.decoded, "rebuilt": done.rebuilt, "virtual_ms": done.ms, "wall_s": wall, "fingerprint": options.fingerprint.then(|| format!("{:016x}", done.fingerprint))}),
         ),
         false => println!(
             "{name:<18} {seeds:>7} seeds {:>3} failed {:>9} acknowledged {:>9} reads {:>7} repairs {:>5} lost {:>6} clones {:>6} coded {:>7.0} s virtual {wall:>6.1} s {:>7.0} seeds/min",

@@ -3,7 +3,7 @@
 
 use super::damage::CorruptCopies;
 use super::recovery::Kept;
-use super::{Event, LATE_BY, World, register};
+use super::{Event, LATE_BY, World};
 use chunkserver_core::io::{Input, MasterQuery, QueryKind};
 use chunkserver_core::renewal::HeartbeatAnswer;
 use common::fence::EnforcedFences;
@@ -141,7 +141,7 @@ impl World {
             return;
         }
         let known = life > 1 || self.servers[n].session != SessionId(0);
-        let register = register(n, known.then_some(id), life);
+        let register = self.registration(n, known.then_some(id));
         let Reply::Store(StoreReply::Registered { store, session, next_chunk, .. }) =
             self.apply(Command::Register(register))
         else {
@@ -264,14 +264,29 @@ impl World {
                 _ => self.on_failure_report(ask, store),
             },
             decision => {
+                let before = self.masters.state.config(ask.handle).map_or(vec![], |config| config.members);
                 let reply = self.carry_out(decision);
                 if let (QueryKind::Join { replica, .. }, StoreReply::Config(config)) = (ask.kind, &reply)
                     && config.members.contains(&replica)
                 {
                     self.check_new_replica(ask.handle, replica);
+                    self.count_swap(&before, config, replica);
                 }
                 reply
             }
+        }
+    }
+
+    /// A replica that joins on the server of another one must take its place at once. Only a primary leaves later.
+    fn count_swap(&mut self, before: &[StoreId], after: &ChunkConfig, joined: StoreId) {
+        let is_beside =
+            |other: &StoreId| *other != joined && self.server_of(*other) == self.server_of(joined);
+        if self.plan.options.second_disks > 0 {
+            assert!(
+                !after.members.iter().any(|other| is_beside(other) && *other != after.primary),
+                "{after:?} has two replicas on the server of {joined}"
+            );
+            self.stats.within_servers += u64::from(before.iter().any(is_beside));
         }
     }
 

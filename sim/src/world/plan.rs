@@ -144,6 +144,9 @@ pub struct Options {
     /// How often a writer is fenced. If at all, each writer is a holder of locks.
     #[serde(default)]
     pub fences: u32,
+    /// How many of the last stores are second disks of the first servers. A scenario has them in addition to its `stores`.
+    #[serde(default)]
+    pub second_disks: u32,
 }
 
 /// A fault with its time.
@@ -224,7 +227,7 @@ pub enum FaultKind {
     },
     /// A server is drained, and used again later.
     Drain {
-        /// The server, by the number of its only store.
+        /// The server, by the number of one of its stores.
         store: usize,
         /// Duration in milliseconds.
         ms: u64,
@@ -352,52 +355,50 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
         varied_writes: true,
         ..calm.clone()
     };
+    let varied = Options {
+        stores: 7,
+        replicas: 3,
+        chunks: 12,
+        writers: 16,
+        writes: 40,
+        append: true,
+        small: true,
+        span_ms: 3000,
+        kills: 16,
+        power: true,
+        pauses: 6,
+        cuts: 8,
+        deafs: 4,
+        islands: 4,
+        elections: 4,
+        drains: 4,
+        checkpoints: 60,
+        snapshots: 8,
+        deletions: 6,
+        clones: 24,
+        truncations: 16,
+        emptyings: 8,
+        late_answers: true,
+        late_writes: true,
+        hangs: 5,
+        busy: true,
+        // Together with lost stores, it could hit the last good copy.
+        damages: 0,
+        rough_disks: true,
+        losses: 2,
+        losses_unsaid: true,
+        slow_disks: 4,
+        slow_links: 3,
+        varied: true,
+        young_chunks: true,
+        compactions: true,
+        set_backs: 1,
+        policies: 3,
+        fences: 12,
+        ..Options::default()
+    };
     vec![
-        (
-            "varied",
-            Options {
-                stores: 7,
-                replicas: 3,
-                chunks: 12,
-                writers: 16,
-                writes: 40,
-                append: true,
-                small: true,
-                span_ms: 3000,
-                kills: 16,
-                power: true,
-                pauses: 6,
-                cuts: 8,
-                deafs: 4,
-                islands: 4,
-                elections: 4,
-                drains: 4,
-                checkpoints: 60,
-                snapshots: 8,
-                deletions: 6,
-                clones: 24,
-                truncations: 16,
-                emptyings: 8,
-                late_answers: true,
-                late_writes: true,
-                hangs: 5,
-                busy: true,
-                // Together with lost stores, it could hit the last good copy.
-                damages: 0,
-                rough_disks: true,
-                losses: 2,
-                losses_unsaid: true,
-                slow_disks: 4,
-                slow_links: 3,
-                varied: true,
-                young_chunks: true,
-                compactions: true,
-                set_backs: 1,
-                policies: 3,
-                fences: 12,
-                ..Options::default()
-            },
-        ),
+        ("varied", varied.clone()),
         ("appends", calm.clone()),
         ("overwrites", Options { append: false, ..calm.clone() }),
         ("appends-kills", Options { kills: 4, ..calm.clone() }),
@@ -746,6 +747,8 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
                 ..coded.clone()
             },
         ),
+        // Like `varied`, but replicas and strips also move between the disks of a server.
+        ("disks", Options { stores: 5, second_disks: 3, ..varied }),
     ]
 }
 
@@ -816,7 +819,13 @@ impl Options {
             self.span_ms = self.span_ms.max(CODED_SPAN_MS);
         }
         self.fences = if rng.random_bool(0.3) { rng.random_range(0..=self.fences) } else { 0 };
+        self.second_disks = rng.random_range(self.second_disks.min(1)..=self.second_disks).min(self.stores);
         self
+    }
+
+    /// The number of the server that has a store.
+    pub fn server_of(&self, store: usize) -> usize {
+        store % (self.stores - self.second_disks) as usize
     }
 }
 
@@ -824,6 +833,8 @@ impl Plan {
     /// The plan of a scenario and a seed.
     pub fn new(scenario: &str, options: Options, seed: u64) -> Plan {
         let mut options = if options.varied { options.draw(seed) } else { options };
+        let servers = options.stores as usize;
+        options.stores += options.second_disks;
         if std::mem::take(&mut options.varied_writes) {
             options.append = seed.is_multiple_of(3);
         }
@@ -961,7 +972,7 @@ impl Plan {
         for n in 0..options.policies {
             // The first policy comes early, and is never `off`.
             let at_us = rng.random_range(1000..options.span_ms * if n == 0 { 200 } else { 1000 });
-            let fitting = ErasureCode::ALL.iter().filter(|code| code.strips() <= stores).count().max(1);
+            let fitting = ErasureCode::ALL.iter().filter(|code| code.strips() <= servers).count().max(1);
             let code = ErasureCode::ALL[rng.random_range(0..fitting)].to_string();
             let code = (n == 0 || rng.random_bool(0.7)).then_some(code);
             faults.push(Fault { at_us, what: FaultKind::Erasure { code } });
@@ -984,6 +995,18 @@ impl Plan {
             let (writer, crashed) = (rng.random_range(0..options.writers as usize), rng.random());
             faults.push(Fault { at_us, what: FaultKind::Fence { writer, crashed } });
         }
+        // Mostly the stores of a server die together.
+        for n in 0..faults.len() {
+            let Fault { at_us, what: FaultKind::Kill { store: first, power, told, back_ms } } = faults[n]
+            else {
+                continue;
+            };
+            let other = (0..stores)
+                .find(|other| *other != first && options.server_of(*other) == options.server_of(first));
+            if let Some(store) = other.filter(|_| rng.random_bool(0.7)) {
+                faults.push(Fault { at_us, what: FaultKind::Kill { store, power, told, back_ms } });
+            }
+        }
         faults.sort_by_key(|f| f.at_us);
         Plan { scenario: scenario.into(), seed, rules: None, options, faults }
     }
@@ -998,6 +1021,9 @@ impl Plan {
         if o.replicas == 0 || o.replicas as u32 > o.stores.min(common::limits::REPLICATION_MAX as u32) {
             return Err("replicas: at least 1, at most as many as there are stores, and 5".into());
         }
+        if o.second_disks > o.stores / 2 {
+            return Err("each second disk needs a first one".into());
+        }
         if o.slow_disks > DOUBLED_MAX || o.slow_links > DOUBLED_MAX {
             return Err(format!("a delay can be doubled {DOUBLED_MAX} times at most"));
         }
@@ -1007,8 +1033,10 @@ impl Plan {
             _ => vec![],
         };
         let lost: BTreeSet<usize> = self.faults.iter().flat_map(lost).collect();
-        if stores.saturating_sub(lost.len()) < o.replicas as usize {
-            return Err("so many stores must stay as a chunk has replicas".into());
+        let left: BTreeSet<usize> =
+            (0..stores).filter(|n| !lost.contains(n)).map(|n| o.server_of(n)).collect();
+        if left.len() < o.replicas as usize {
+            return Err("so many servers must stay as a chunk has replicas".into());
         }
         if o.uploads == 0 && self.faults.iter().any(|fault| matches!(fault.what, FaultKind::Complete { .. }))
         {

@@ -65,7 +65,7 @@ impl World {
         let mut survey = Survey::default();
         for (n, server) in self.servers.iter().enumerate() {
             let Some(node) = &server.node else { continue };
-            survey.store(server.id, super::register(n, Some(server.id), server.life), None);
+            survey.store(server.id, self.registration(n, Some(server.id)), None);
             node.chunks_after(ChunkHandle::HOLE).for_each(|copy| survey.add_copy(server.id, copy));
             for strip in node.strips_after(ChunkHandle::HOLE) {
                 let removal = strip.removal(node.tombstone(strip.strip));

@@ -156,7 +156,10 @@ impl World {
 
     /// Whether all strips of a chunk are on stores that are not lost, as far as there are enough of these.
     pub(super) fn has_all_strips(&self, stores: &[StoreId]) -> bool {
-        let has_spare = self.servers.iter().any(|server| !server.lost && !stores.contains(&server.id));
+        let has_strip = |id| {
+            stores.iter().any(|store| !self.has_lost(*store) && self.server_of(*store) == self.server_of(id))
+        };
+        let has_spare = self.servers.iter().any(|server| !server.lost && !has_strip(server.id));
         !has_spare || !stores.iter().any(|store| self.has_lost(*store))
     }
 
