@@ -55,7 +55,9 @@ fn copies_share_data_until_one_of_them_changes() {
     let mut m = start();
     let mut rng = StdRng::seed_from_u64(1);
     let bytes = random(3 * MIB + 400_000, &mut rng);
-    fs::write(m.at("a"), &bytes).unwrap();
+    // It stays open, since a new file is sealed soon after it is closed.
+    let mut original = File::create(m.at("a")).unwrap();
+    original.write_all(&bytes).and_then(|()| original.sync_all()).unwrap();
     // Copy the whole file, including the last chunk, which can still grow. Data of a late store is copied.
     repeat_after_stall(|_| {
         let (mut from, mut to) = (File::open(m.at("a")).unwrap(), File::create(m.at("b")).unwrap());
@@ -64,6 +66,7 @@ fn copies_share_data_until_one_of_them_changes() {
         is_shared(&m, "b", 4)
     });
     assert_eq!(chunks(&m, "a"), (4, true));
+    drop(original);
     assert!(fs::read(m.at("b")).unwrap() == bytes);
     // A write to one file, or a truncation, does not change the other.
     let (mut a, mut b) = (bytes.clone(), bytes.clone());
