@@ -51,7 +51,7 @@ pub(crate) struct Open {
     since_ns: u64,
 }
 
-/// Who asks for events.
+/// The role of a caller that reads events, which decides which ones it may see.
 #[derive(Clone, Copy, Debug)]
 pub enum Viewer {
     /// Administrators see everything.

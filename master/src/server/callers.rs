@@ -1,4 +1,4 @@
-//! Who is connected to this master, and how busy each client is.
+//! The open connections to this master, and the requests and bytes of each client.
 
 use common::limits::LIST_PAGE_MAX;
 use common::wire::Caller;

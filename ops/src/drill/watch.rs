@@ -67,8 +67,11 @@ impl Watch<'_> {
         let load = match Load::start(self.config.clone(), plan.clone()).await {
             Ok(load) => load,
             Err(error) => {
-                // The first error is the one that matters.
-                let _ = remove(&client, &plan.dir, &home).await;
+                if let Err(left) = remove(&client, &plan.dir, &home).await
+                    && left.code() != Some(client::Code::NotFound)
+                {
+                    (self.tell)("load", &format!("{} could not be removed: {left}", printable(&home)));
+                }
                 return Err(error.context(format!("begin the load in {}", printable(&home))));
             }
         };

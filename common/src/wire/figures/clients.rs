@@ -70,7 +70,7 @@ pub struct Process {
 /// A report of a client.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Activity {
-    /// Who it is.
+    /// The process that sends the report.
     pub process: Process,
     /// What it has done since its last report. The leader ignores `master_requests`, since it counts them itself.
     pub counts: Counts,

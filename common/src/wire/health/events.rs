@@ -49,7 +49,7 @@ pub struct Note {
     pub code: String,
     /// The store, master, path or client that it concerns. It is empty for the whole cluster.
     pub object: String,
-    /// Who has done it: the name of a client, or a server. It is empty if nobody has.
+    /// The name of the client or server whose request caused the event. It is empty if no request did.
     pub actor: String,
     /// The address of that caller. Only administrators get it.
     pub from: String,

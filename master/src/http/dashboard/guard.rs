@@ -16,7 +16,8 @@ pub enum Visitor {
     Local,
 }
 
-/// Who sends a request, or its refusal. `own` is the address at which the dashboard is served.
+/// Authenticates the sender of a request, or returns the response that refuses it.
+/// `own` is the address at which the dashboard is served.
 pub fn admit(request: &Request, own: SocketAddr, token_file: Option<&Path>) -> Result<Visitor, Response> {
     let Some(path) = token_file else {
         let why = "the dashboard answers this machine only. To see it from another one, set http_token_file in the \
