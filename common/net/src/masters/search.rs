@@ -23,6 +23,8 @@ pub(super) const ABSENT_AFTER: Duration = DIAL_LIMIT;
 enum Abort {
     /// It refuses for good.
     Refused(Refusal),
+    /// It is named as the leader, and is of an earlier build that does not know the request.
+    Unsupported(Refusal),
     /// The request may not be sent any more.
     Cancelled,
 }
@@ -106,6 +108,7 @@ impl Masters {
                     // One address may be wrong, or belong to another cluster by now. The others can still be
                     // right.
                     Err(Abort::Refused(refusal)) => refused = Some(refusal),
+                    Err(Abort::Unsupported(refusal)) => return Attempt::Refused(refusal),
                     Err(Abort::Cancelled) => return Attempt::Cancelled,
                 }
             }
@@ -155,8 +158,12 @@ impl Masters {
                 self.addrs.remember(&hint);
                 // The named address may belong to another cluster by now. That is no reason to give up the
                 // master that named it.
-                if let Ok(Visited::Answered(conn, answer)) = self.visit(search, &hint, None).await {
-                    return Ok((conn, answer));
+                match self.visit(search, &hint, None).await {
+                    Ok(Visited::Answered(conn, answer)) => return Ok((conn, answer)),
+                    Err(Abort::Refused(refusal)) if refusal.code == Code::BadBody => {
+                        return Err(Abort::Unsupported(refusal));
+                    }
+                    _ => {}
                 }
             }
             tokio::time::sleep(pause.mul_f64(rand::random_range(0.5..1.0))).await;

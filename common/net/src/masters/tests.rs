@@ -57,6 +57,10 @@ impl Handler for Master {
             return Box::pin(std::future::pending());
         }
         let leader = group.leader.load(Ordering::SeqCst);
+        // As if only the followers were upgraded.
+        if leader == *me && matches!(common::wire::decode(&frame.body), Ok(MasterRequest::Stops)) {
+            return Box::pin(async { Reply::from(Code::BadBody) });
+        }
         if leader == *me {
             return Box::pin(async { Reply::new(MasterReply::Done, vec![]) });
         }
@@ -230,6 +234,15 @@ async fn only_the_leader_is_asked_while_it_answers() {
     }
     let [first, second, third] = before;
     assert_eq!(asked(&group), [first + 100, second, third]);
+}
+
+#[tokio::test]
+async fn a_request_that_only_the_leader_does_not_know_is_refused() {
+    let group = group(0, usize::MAX).await;
+    let masters = Masters::new(Caller::Client, group.addrs.clone(), CLUSTER);
+    let answer: Result<MasterReply, _> =
+        masters.ask_patiently((&MasterRequest::Stops, ALWAYS), PATIENCE, Instant::now() + LIMIT).await;
+    assert!(matches!(&answer, Err(Unanswered::Refused(r)) if r.code == Code::BadBody), "{answer:?}");
 }
 
 #[tokio::test]
