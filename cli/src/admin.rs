@@ -11,6 +11,7 @@ pub(crate) mod events;
 pub(crate) mod explain;
 pub(crate) mod health;
 pub(crate) mod locks;
+pub(crate) mod maintenance;
 pub(crate) mod masters;
 pub(crate) mod policy;
 pub(crate) mod quotas;
@@ -29,9 +30,8 @@ use crate::support::connect::{runtime, with_config};
 use crate::support::failures::with_remedy;
 use crate::support::find_cluster::find;
 use crate::support::paths::{follow, path};
-use client::{Client, Policy, Quota};
+use client::{Client, Policy, Quota, StopCost, StopWish};
 use common::{ChunkHandle, StoreId};
-use repair::Maintenance;
 use std::time::Duration;
 
 /// How long commands wait for the masters that only show the present state. An election takes less.
@@ -111,11 +111,9 @@ async fn run_connected(client: Client, command: Admin, json: bool) -> anyhow::Re
             repair::drain(&client, stores::server(&client, server).await?, undo, wait, json).await
         }
         Admin::Maintenance { server, minutes, end, force } => {
-            let what = match end {
-                true => Maintenance::End,
-                false => Maintenance::Begin { time: Duration::from_secs(minutes * 60), force },
-            };
-            repair::maintenance(&client, stores::server(&client, server).await?, what, json).await
+            let accepts = if force { StopCost::Avoidable } else { StopCost::Nothing };
+            let wish = if end { StopWish::End } else { StopWish::Begin { ms: minutes * 60_000, accepts } };
+            maintenance::run(&client, server, wish, json).await
         }
         Admin::Backup { file, replace } => backup::run(&client, &file, replace, json).await,
         Admin::Locks => locks::list(&client, json).await,

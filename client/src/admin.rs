@@ -10,5 +10,6 @@ pub(crate) mod masters;
 pub(crate) mod probe;
 pub(crate) mod replicas;
 pub(crate) mod s3_keys;
-pub(crate) mod stores;
+pub(crate) mod stops;
+mod stores;
 pub(crate) mod tiers;

@@ -34,6 +34,7 @@ pub use common::wire::client_master::{
 };
 pub use common::wire::erasure::{CodedTotals, ErasurePolicy, ErasureReport, WaitingChunks};
 pub use common::wire::figures::StoreScrub;
+pub use common::wire::health::stops::{StopCost, StopVerdict, StopWish};
 pub use common::wire::health::{HealthReport, Problem, Severity};
 pub use common::wire::space::{Accounts, AccountsPage, ColdPolicy, QuotaAccounts, TierReport};
 pub use common::{Code, ErasureCode};

@@ -1,7 +1,7 @@
 //! The metrics that Cairn's processes export, and the text format in which Prometheus reads them.
 //!
 //! Each metric is a constant, so a process can only export one that is in the table. Names begin with the process
-//! that exports them: `cairn_master_`, `cairn_store_` (chunkservers), `cairn_mount_`, `cairn_s3_`, and
+//! that exports them: `cairn_master_`, `cairn_store_` (chunkservers), `cairn_mount_`, `cairn_s3_`, `cairn_csi_`, and
 //! `cairn_client_` (mounts and S3 gateways). Only the leading master exports `cairn_cluster_` and
 //! `cairn_health_`. Labels never contain paths, chunks or clients: each value of a label is a time series of its
 //! own, which Prometheus keeps for weeks.
@@ -142,6 +142,9 @@ metrics! {
     MOUNT_REQUESTS = Counter "cairn_mount_requests_total" ["op"], "Answered requests of the kernel by kind.";
     MOUNT_TIME = Histogram "cairn_mount_request_seconds" ["op"], "Time from a request of the kernel to its answer.";
 
+    CSI_READY = Gauge "cairn_csi_ready" [], "1 while the controller of the Kubernetes driver reaches the masters and the API server.";
+    CSI_VOLUMES = Gauge "cairn_csi_volumes" [], "Volumes that the Kubernetes driver has made.";
+    CSI_FAILING = Gauge "cairn_csi_failing_tasks" [], "Tasks of the controller whose last attempt has failed, such as claims that it refuses.";
     S3_READY = Gauge "cairn_s3_ready" [], "1 while the masters answer the S3 gateway, and its S3 keys are fresh.";
     S3_REQUESTS = Counter "cairn_s3_requests_total" ["op", "status"], "S3 requests by kind and HTTP status. The status is `cut` if the gateway has ended the connection instead, and `gone` if the client has.";
     S3_TIME = Histogram "cairn_s3_request_seconds" ["op"], "Time from the headers of an S3 request to the end of its answer.";

@@ -171,4 +171,6 @@ features! {
     TruncationEndsClone = 14,
     /// The masters keep events, and the load of the last day.
     Events = 14,
+    /// The masters accept `Mutation::MaintainMaster`.
+    MasterMaintenance = 14,
 }

@@ -16,6 +16,7 @@ mod locks;
 mod members;
 mod s3_keys;
 mod slow;
+mod stops;
 
 use crate::certificates::enable::Closing;
 use crate::certificates::rotation::Acceptance;
@@ -59,6 +60,8 @@ pub struct Rpc {
     delegations: Arc<DelegationRecaller>,
     /// The callers whose refusals were events a moment ago.
     refusals: events::RecentRefusals,
+    /// Planned stops of servers.
+    announcer: stops::Announcer,
     /// The next number for `Attr::shift_if_overwritten`. It begins anywhere, so that masters do not repeat each other.
     shifts: AtomicU32,
 }
@@ -72,7 +75,7 @@ impl Rpc {
         delegations: Arc<DelegationRecaller>,
     ) -> Rpc {
         let leader = master.leader.clone();
-        let (slow, acceptance, client_ids, backups, refusals) = Default::default();
+        let (slow, acceptance, client_ids, backups, refusals, announcer) = Default::default();
         let shifts = AtomicU32::new(rand::random());
         Rpc {
             master,
@@ -85,6 +88,7 @@ impl Rpc {
             last_entry,
             delegations,
             refusals,
+            announcer,
             shifts,
         }
     }

@@ -1,10 +1,10 @@
-//! Commands about replicas: repair, drain, maintenance, and stores declared lost.
+//! Commands about replicas: repair, drain, and stores declared lost.
 
 use crate::admin::replicas;
 use crate::admin::strips::{self, CodedRepairs};
 use crate::support::failures::refusal;
 use crate::support::output::{eprint_line, format_bytes, plural, print, printable};
-use client::{Client, DrainItem, Health, MaintenanceItem, Remaining, RepairItem};
+use client::{Client, DrainItem, Health, Remaining, RepairItem};
 use common::limits::{DEAD_MS, REPAIR_ATTEMPT_MS};
 use common::wire::StoreInfo;
 use common::{Code, Feature, ServerId, StoreId};
@@ -242,78 +242,6 @@ async fn wanted(client: &Client) -> anyhow::Result<(usize, usize)> {
     let health = health(client).await?.unwrap_or_default();
     let wanted = health.replicas.iter().map(|c| usize::from(c.want));
     Ok((wanted.clone().min().unwrap_or(0), wanted.max().unwrap_or(0)))
-}
-
-/// What an administrator announces about a server.
-#[derive(Clone, Copy)]
-pub enum Maintenance {
-    /// The server may be away for this time. With `force`, even if chunks have too few live replicas then.
-    Begin { time: Duration, force: bool },
-    /// The server is back.
-    End,
-}
-
-pub async fn maintenance(
-    client: &Client,
-    server: Option<ServerId>,
-    what: Maintenance,
-    json: bool,
-) -> anyhow::Result<()> {
-    let is_meant = |i: &MaintenanceItem| server.is_none_or(|s| s == i.server);
-    let was_away = client.maintained().await?.iter().any(|i| server == Some(i.server));
-    if let (Some(server), Maintenance::End) = (server, what) {
-        client.maintain(server, Duration::ZERO).await?;
-        if !json {
-            let done = if was_away { "is out of maintenance" } else { "was not in maintenance" };
-            println!("{server} {done}");
-        }
-        return Ok(());
-    }
-    let mut forced = false;
-    if let (Some(server), Maintenance::Begin { time, force }) = (server, what) {
-        client.maintain(server, time).await?;
-        forced = force;
-    }
-    let mut items = client.maintained().await?;
-    items.retain(is_meant);
-    let stores = client.stores().await?;
-    let mut is_unsafe = false;
-    for &MaintenanceItem { server, left_ms, chunks, at_risk, .. } in &items {
-        let safe = at_risk == 0;
-        let is_up = stores.iter().any(|s| s.server == server && s.up);
-        is_unsafe |= !safe && is_up;
-        let (left, some) = (left_ms.div_ceil(60_000), format!("{at_risk} of its {chunks} chunks"));
-        match (json, safe) {
-            (false, false) if forced => println!(
-                "{server}: {left} min of maintenance left. While it is down, {some} have too few live replicas: \
-                 some files may not be writable or readable"
-            ),
-            (true, _) => print(&json!({"server": server.0, "left_ms": left_ms, "chunks": chunks,
-                "at_risk": at_risk, "safe": safe, "up": is_up})),
-            (false, true) => println!(
-                "{server}: {left} min of maintenance left. Safe to stop: its {} enough other live replicas",
-                replicas::chunks_have(chunks)
-            ),
-            (false, false) if is_up => println!(
-                "{server}: do NOT stop it: {some} would have too few live replicas (other servers in maintenance count as stopped)"
-            ),
-            (false, false) => println!(
-                "{server}: is down, {left} min of maintenance left. Start it: {some} have too few live replicas"
-            ),
-        }
-    }
-    if items.is_empty() && !json {
-        println!("no server is in maintenance");
-    }
-    // Without a server in the arguments, the command only lists them.
-    let Some(server) = server.filter(|_| is_unsafe && !forced) else { return Ok(()) };
-    if was_away {
-        anyhow::bail!("it is not safe to stop {server}");
-    }
-    client.maintain(server, Duration::ZERO).await?;
-    anyhow::bail!(
-        "it is not safe to stop {server}, so no maintenance was announced; --force announces it anyway"
-    );
 }
 
 /// Removes a store from the list.

@@ -322,17 +322,19 @@ pub enum Admin {
     /// Announce downtime of a server, so that its chunks are not copied elsewhere; without a server, list
     /// announcements
     ///
-    /// Refused if some chunks would have too few live replicas.
+    /// Refused if some chunks would have too few live replicas, or the masters no majority. Other servers in maintenance count
+    /// as stopped.
     ///
-    /// JSON, one object per server: `server`, `left_ms`, `chunks`, `at_risk`, `safe` (can be stopped now), `up`.
+    /// JSON, one object per server: `server` or `master`, `left_ms`, `chunks`, `at_risk`, `safe` (can be stopped now), `why` (the
+    /// reason if not), `up`.
     #[command(
         after_help = "Examples:\n  cairn admin maintenance cs2 --minutes 60\n  cairn admin maintenance cs2 --end"
     )]
     Maintenance {
-        /// Server or its host, as in `admin servers`: cs2
+        /// Chunkserver or its host, as in `admin servers`: cs2; or a master: m2
         #[arg(value_parser = server_name)]
         server: Option<ServerName>,
-        /// Announce it even if some chunks would have too few live replicas
+        /// Announce it even if the cluster cannot spare the server
         #[arg(long, requires = "server")]
         force: bool,
         /// Duration in minutes, at most a week

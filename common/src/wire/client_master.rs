@@ -10,12 +10,14 @@ use super::figures::{Minute, StoreHistory, StoreScrub};
 use super::frame::Kind;
 use super::health::HealthReport;
 use super::health::events::{EventPage, EventQuery};
+use super::health::stops::{StopVerdict, StopWish};
 use super::objects::{BucketRef, ListObjects, ObjectReply, StatObject};
 use super::path::PathBytes;
 use super::slow::SlowRequest;
 use super::{ChunkConfig, FromMaster, Message, StoreInfo};
 use crate::{
-    ChunkHandle, ClientId, Code, Epoch, FileId, LockRange, LockRanges, Lockable, Refusal, RequestId, StoreId,
+    ChunkHandle, ClientId, Code, Epoch, FileId, LockRange, LockRanges, Lockable, Principal, Refusal,
+    RequestId, StoreId,
 };
 use bincode::{Decode, Encode};
 
@@ -366,6 +368,15 @@ pub enum MasterRequest {
         /// At most `LIST_PAGE_MAX`.
         directories: Vec<FileId>,
     },
+    /// Asks whether the cluster can spare a master or chunkserver, and begins or ends its maintenance. The answer has one verdict.
+    Stop {
+        /// The server, which only an administrator may name. `None` stands for the caller.
+        who: Option<Principal>,
+        /// What the caller wants.
+        wish: StopWish,
+    },
+    /// The verdicts on all masters and chunkservers that are in maintenance.
+    Stops,
 }
 
 impl MasterRequest {
@@ -564,6 +575,8 @@ pub enum MasterReply {
     Largest(Vec<super::space::SizedEntry>),
     /// Directories with their paths.
     Paths(Vec<(FileId, PathBytes)>),
+    /// Whether the cluster can spare servers.
+    Stops(Vec<StopVerdict>),
 }
 
 impl MasterReply {

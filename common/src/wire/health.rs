@@ -1,6 +1,7 @@
 //! The health of a cluster: its problems, and what an administrator does about them.
 
 pub mod events;
+pub mod stops;
 
 use bincode::{Decode, Encode};
 

@@ -448,6 +448,14 @@ pub enum Mutation {
         /// The index of the first of `ADOPTED_CHUNKS_MAX` chunks that change in each file.
         first: u32,
     },
+    /// Starts or ends the maintenance of a master, during which the others do not count on it. Masters accept it with
+    /// `Feature::MasterMaintenance`.
+    MaintainMaster {
+        /// Its id.
+        id: u64,
+        /// Length in milliseconds; 0 ends the maintenance.
+        ms: u64,
+    },
 }
 
 /// A change that can remove a name of another user's file.

@@ -190,6 +190,8 @@ enum Part {
     Events(Vec<Recorded>),
     OpenProblems(Vec<(ProblemKey, Open)>),
     Minutes(Vec<(i64, Minute)>),
+    /// Empty before `Feature::MasterMaintenance`, because earlier builds cannot decode it.
+    MaintainedMasters(Vec<(u64, u64)>),
 }
 
 impl Metadata {
@@ -319,6 +321,7 @@ impl Metadata {
         owned_parts(self.events.recorded(), Part::Events, &mut out)?;
         parts(all(self.events.open()), Part::OpenProblems, &mut out)?;
         parts(all(self.load_history.all()), Part::Minutes, &mut out)?;
+        parts(all(&stores.maintained_masters), Part::MaintainedMasters, &mut out)?;
         stores.accepted_size.map(Part::AcceptedSize).map_or(Ok(()), &mut out)
     }
 
@@ -450,6 +453,7 @@ impl Metadata {
                 }
                 Part::Contended(list) => locks.contended.extend(list),
                 Part::Clones(list) => state.clones.extend(list),
+                Part::MaintainedMasters(list) => stores.maintained_masters.extend(list),
                 Part::StoreLabels(list) => stores.labels.extend(list),
                 Part::ColdPolicies(list) => state.cold_policies.extend(list),
                 Part::DataTimes(list) => {

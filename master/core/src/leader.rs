@@ -21,6 +21,7 @@ mod recalls;
 mod renewals;
 mod repairs;
 mod reports;
+mod stops;
 mod strip_requests;
 mod suspicions;
 
@@ -35,6 +36,7 @@ pub use recalls::{HolderEnd, Recalls};
 pub use renewals::{Heartbeat, Renewed};
 pub use repairs::{NextRepair, QueuedChunk, RepairTimes, Repairs};
 pub use reports::{Judgement, ReplicaReport};
+pub use stops::Stops;
 pub use strip_requests::StripNews;
 pub use suspicions::{PROPOSAL_LIMIT, Suspicions};
 
@@ -64,6 +66,7 @@ pub struct Leadership {
     /// When each client with lock delegations was last heard of.
     holders: BTreeMap<ClientId, Time>,
     failed_jobs: strip_requests::FailedJobs,
+    awaited: reports::AwaitedChunks,
 }
 
 impl Default for Leadership {
@@ -86,6 +89,7 @@ impl Leadership {
             expiry: ExpiryClock::default(),
             holders: BTreeMap::new(),
             failed_jobs: strip_requests::FailedJobs::default(),
+            awaited: reports::AwaitedChunks::default(),
         }
     }
 

@@ -175,6 +175,7 @@ impl Metadata {
             }
             Mutation::Snapshot { path, name } => self.take_snapshot(path, name, now),
             Mutation::DeleteSnapshot { path, name } => self.delete_snapshot(path, name),
+            Mutation::MaintainMaster { id, ms } => self.stores.maintain_master(*id, *ms, self.clock_ns),
             Mutation::Maintain { server, ms } => self.stores.maintain(*server, *ms, self.clock_ns),
             Mutation::Drain { server, on } => self.stores.drain(*server, *on),
             Mutation::AcceptSize { voters } => {

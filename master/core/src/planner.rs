@@ -12,6 +12,7 @@ pub(crate) mod forms;
 mod search;
 mod spread;
 mod steps;
+pub(crate) mod stops;
 mod targets;
 mod traffic;
 mod view;

@@ -94,6 +94,8 @@ pub(crate) struct StoreTables {
     pub draining: OrdMap<ServerId, ()>,
     /// Servers in maintenance, and the log time at which that ends.
     pub maintained: OrdMap<ServerId, u64>,
+    /// The same for masters, by their ids.
+    pub maintained_masters: OrdMap<u64, u64>,
     /// Stores that never come back: declared lost, or removed from the list.
     pub declared_lost: OrdMap<StoreId, ()>,
     /// The size of a cluster that is small on purpose.

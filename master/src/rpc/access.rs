@@ -179,6 +179,7 @@ impl Rpc {
             {
                 self.add_joined(id, addr).await
             }
+            MasterRequest::Stop { who, wish } => Box::pin(self.stop(connected, who, wish)).await,
             MasterRequest::Cache(request) => self.cache(by.as_ref(), request).await,
             MasterRequest::Activity(activity) => {
                 // A client tells the leader, whichever master it asks first.

@@ -1,10 +1,10 @@
-//! Questions of administrators: health, drains, maintenance, and details of chunks and stores.
+//! Questions of administrators: health, drains, and details of chunks and stores.
 
 use super::Rpc;
 use super::denied::Served;
-use common::wire::client_master::{DrainItem, Health, MaintenanceItem, MasterReply, Remaining};
+use common::wire::client_master::{DrainItem, Health, MasterReply, Remaining};
 use common::wire::erasure::ErasureReport;
-use common::{ChunkHandle, Code, Refusal, ServerId, StoreId};
+use common::{ChunkHandle, Code, Refusal, StoreId};
 use master_core::planner::{Planner, StoreView};
 use master_core::{Answer, Metadata, erasure_report};
 
@@ -95,13 +95,4 @@ pub(super) fn drains(state: &Metadata, _now_ns: u64) -> Answer<MasterReply> {
         DrainItem { server, chunks, copies }
     };
     Ok(MasterReply::Drains(state.draining().map(item).collect()))
-}
-
-/// The servers in maintenance, and the chunks that would be at risk without each.
-pub(super) fn maintenance(state: &Metadata, now_ns: u64) -> Answer<MasterReply> {
-    let item = |(server, until_ns): (ServerId, u64)| {
-        let (chunks, at_risk) = state.at_risk_without(server, now_ns);
-        MaintenanceItem { server, left_ms: until_ns.saturating_sub(now_ns) / 1_000_000, chunks, at_risk }
-    };
-    Ok(MasterReply::Maintained(state.stores().maintained(now_ns).map(item).collect()))
 }

@@ -95,6 +95,7 @@ fn configs(reply: &MasterReply) -> Vec<&ChunkConfig> {
         | MasterReply::Clients(_)
         | MasterReply::Largest(_)
         | MasterReply::Paths(_)
+        | MasterReply::Stops(_)
         | MasterReply::Erasure(_)
         | MasterReply::SlowRequests(_)
         | MasterReply::Cache(_)

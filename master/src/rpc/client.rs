@@ -146,7 +146,8 @@ impl Rpc {
             }
             MasterRequest::Erasure { path } => self.erasure(&path).await,
             MasterRequest::Drains => self.query_clone(admin::drains).await,
-            MasterRequest::Maintenance => self.query_clone(admin::maintenance).await,
+            MasterRequest::Maintenance => self.maintenance().await,
+            MasterRequest::Stops => self.stops().await,
             MasterRequest::Explain { handle } => self.explain(handle).await,
             MasterRequest::Condemn { handle, epoch, store } => Ok(for_client(
                 self.condemn((store, handle), epoch, false).await.unwrap_or_else(|reply| reply),

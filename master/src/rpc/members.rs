@@ -63,19 +63,26 @@ impl Rpc {
         }
     }
 
-    /// Waits a moment until a change is allowed. Only masters that answer from now on count as live, because
-    /// one may have died just before.
-    async fn allowed(&self, check: impl Fn(&Members) -> Result<(), String>) -> Result<(), Refusal> {
+    /// The group, as soon as all its masters have answered or `is_enough` holds, and otherwise after a moment. Only masters that
+    /// answer from now on count as live, because one may have died just before.
+    pub(super) async fn members_when(
+        &self,
+        is_enough: impl Fn(&Members) -> bool,
+    ) -> Result<Members, Refusal> {
         let (began, limit) =
             (Instant::now(), Duration::from_millis(HEARTBEATS * RAFT_HEARTBEAT_MS * self.master.time_scale));
         loop {
             let members = self.leader.members_heard(began.elapsed()).ok_or(Code::NotLeader)?;
-            match check(&members) {
-                Ok(()) => return Ok(()),
-                Err(why) if members.are_live() || began.elapsed() > limit => return Err(refused(why)),
-                Err(_) => tokio::time::sleep(LOOK_EVERY).await,
+            if is_enough(&members) || members.are_live() || began.elapsed() > limit {
+                return Ok(members);
             }
+            tokio::time::sleep(LOOK_EVERY).await;
         }
+    }
+
+    /// Waits a moment until a change is allowed.
+    async fn allowed(&self, check: impl Fn(&Members) -> Result<(), String>) -> Result<(), Refusal> {
+        check(&self.members_when(|members| check(members).is_ok()).await?).map_err(refused)
     }
 
     /// Checks that the expected master answers at an address.

@@ -302,7 +302,7 @@ impl World {
     /// Handles a client's report that a primary does not answer, and returns the new configuration.
     pub(super) fn primary_is_silent(&mut self, handle: ChunkHandle) -> ChunkConfig {
         let config = self.config(handle);
-        let Masters { state, leader, .. } = &self.masters;
+        let Masters { state, leader, .. } = &mut self.masters;
         let decision = leader.on_silent_primary(self.now, state, handle, config.epoch);
         match self.carry_out(decision) {
             StoreReply::Config(changed) => changed,

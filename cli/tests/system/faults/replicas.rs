@@ -3,10 +3,11 @@
 use crate::HANG;
 use crate::support::cairn;
 use crate::support::files::{seeded, tree};
-use crate::support::test_cluster::TestCluster;
+use crate::support::test_cluster::{TestCluster, wait_for_latest_rules};
 use crate::support::wait::{ensure, until, within};
 use crate::tools::stalls::repeat_after_stall;
-use common::{Code, StoreId};
+use client::{StopCost, StopWish};
+use common::{Code, Principal, ServerId, StoreId};
 use ops::cluster::Spec;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -38,6 +39,64 @@ impl TestCluster {
 /// Waits until all chunks have all their replicas. Writes go on without a store that stalls.
 pub fn wait_for_replicas(c: &TestCluster) {
     c.ok(&["admin", "repair", "--wait"]);
+}
+
+#[test]
+fn of_servers_that_ask_at_once_only_one_may_stop() {
+    let mut c = TestCluster::start(3, 3);
+    wait_for_latest_rules(&c.runtime, &c.client);
+    c.ok(&["append", "/log", "one"]);
+    wait_for_replicas(&c);
+    let masters = [1, 2, 3].map(Principal::Master);
+    for servers in [masters, [1, 2, 3].map(|id| Principal::Server(ServerId(id)))] {
+        let begin = StopWish::Begin { ms: 600_000, accepts: StopCost::Nothing };
+        // On a busy machine, a server can seem silent for a moment.
+        let mut allowed = vec![];
+        until("no server may stop", || {
+            let asked = futures::future::try_join_all(servers.map(|who| c.client.plan_stop(who, begin)));
+            allowed = c.runtime.block_on(asked).unwrap();
+            allowed.retain(|verdict| verdict.allows(StopCost::Nothing));
+            !allowed.is_empty()
+        });
+        assert_eq!(allowed.len(), 1, "{allowed:?}");
+    }
+
+    // The next leader knows of the announcements.
+    let leader = format!("m{}", c.runtime.block_on(c.client.status()).unwrap().leader.unwrap());
+    c.stop(&leader);
+    c.cluster.start(&leader).unwrap();
+    let announced: Vec<String> = c
+        .runtime
+        .block_on(c.client.planned_stops())
+        .unwrap()
+        .iter()
+        .map(|stop| stop.who.to_string())
+        .collect();
+    let [master, _] = &announced[..] else { panic!("{announced:?}") };
+    let other = if master == "m1" { "m2" } else { "m1" };
+    let refused = c.cairn(&["admin", "maintenance", other]);
+    let said = String::from_utf8_lossy(&refused.stdout);
+    assert!(!refused.status.success() && said.contains("no majority") && said.contains(master), "{said}");
+    c.ok(&["admin", "maintenance", master, "--end"]);
+    until("the other master may not stop", || c.cairn(&["admin", "maintenance", other]).status.success());
+    assert!(!c.cairn(&["admin", "maintenance", "m9"]).status.success());
+}
+
+#[test]
+fn a_writer_goes_on_while_one_of_two_replicas_is_in_maintenance() {
+    let mut c = TestCluster::start(1, 3);
+    wait_for_latest_rules(&c.runtime, &c.client);
+    c.ok(&["admin", "policy", "/", "--replication", "2"]);
+    c.ok(&["append", "/log", "one"]);
+    let has_replica = |id: &u32| {
+        let asked = c.client.plan_stop(Principal::Server(ServerId(*id)), StopWish::Ask);
+        c.runtime.block_on(asked).unwrap().chunks > 0
+    };
+    let server = format!("cs{}", (1..=3).find(has_replica).unwrap());
+    c.ok(&["admin", "maintenance", &server, "--force"]);
+    c.stop(&server);
+    c.ok(&["append", "/log", "two"]);
+    assert!(String::from_utf8_lossy(&c.ok(&["cat", "/log"])).contains("two"));
 }
 
 #[test]

@@ -54,6 +54,14 @@ fn setting(code: &'static str, name: &str, path: &[u8], value: Option<String>) -
     Deed { path: Some(path.into()), ..deed }
 }
 
+/// The maintenance of a master or chunkserver, which ends with 0 milliseconds.
+fn maintenance(who: Principal, ms: u64) -> Deed {
+    match ms {
+        0 => deed("MAINTENANCE", who, END, format!("the maintenance of {who}")),
+        ms => deed("MAINTENANCE", who, BEGIN, format!("a maintenance of {who} for {}", format_age(ms))),
+    }
+}
+
 fn listed<const N: usize>(parts: [Option<String>; N]) -> Option<String> {
     parts.into_iter().flatten().reduce(|all, part| format!("{all}, {part}"))
 }
@@ -167,12 +175,8 @@ fn of_mutation(mutation: &Mutation) -> Option<Deed> {
         Mutation::Drain { server, on } => {
             deed("DRAIN", server, switch(*on), format!("the drain of {server}"))
         }
-        Mutation::Maintain { server, ms: 0 } => {
-            deed("MAINTENANCE", server, END, format!("the maintenance of {server}"))
-        }
-        Mutation::Maintain { server, ms } => {
-            deed("MAINTENANCE", server, BEGIN, format!("a maintenance of {server} for {}", format_age(*ms)))
-        }
+        Mutation::Maintain { server, ms } => maintenance(Principal::Server(*server), *ms),
+        Mutation::MaintainMaster { id, ms } => maintenance(Principal::Master(*id), *ms),
         Mutation::AcceptSize { voters: Some(_) } => {
             deed("SIZE", "", ["accepted", "accept"], "the size of the cluster")
         }

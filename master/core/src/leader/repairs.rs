@@ -99,6 +99,10 @@ struct WatchedStores {
     known: KnownStores,
     traffic: Traffic,
     view: Option<StoreView>,
+    /// The stores that would count as dead without their maintenance.
+    excused: BTreeSet<StoreId>,
+    /// The chunks for which these do count as dead, because writers wait.
+    awaited: BTreeSet<ChunkHandle>,
 }
 
 impl WatchedStores {
@@ -106,6 +110,14 @@ impl WatchedStores {
         self.view.take_if(|view| !view.is_current(state));
         let view = self.view.get_or_insert_with(|| StoreView::new(state, &self.known, &self.traffic));
         Planner::new(state, view)
+    }
+
+    fn plan(&mut self, state: &Metadata, handle: ChunkHandle, salt: u64) -> Plan {
+        if !self.awaited.contains(&handle) {
+            return self.planner(state).plan(handle, salt);
+        }
+        let known = KnownStores { dead: &self.known.dead | &self.excused, ..self.known.clone() };
+        Planner::new(state, &StoreView::new(state, &known, &self.traffic)).plan(handle, salt)
     }
 }
 
@@ -195,6 +207,10 @@ impl Repairs {
         self.stores.traffic.observe(now, state);
         self.stores.view = None;
         self.later.retain(|_, until| now < *until);
+        let long_down =
+            self.down_since.iter().filter(|(_, since)| now.since(**since) > self.times.dead_after);
+        self.stores.excused = long_down.map(|(id, _)| *id).filter(|id| !dead.contains(id)).collect();
+        self.enqueue_awaited(state);
         if dead != self.stores.known.dead {
             // Other chunks may be more urgent now.
             (self.cursor, self.found_nothing) = (RepairCursor::default(), None);
@@ -208,6 +224,19 @@ impl Repairs {
             (self.walk.found, self.walk.at) = self.stores.planner(state).walk(self.walk.at, WALKED_MAX, most);
             self.walk.found.reverse();
             self.walk.due = now + WALK_EVERY;
+        }
+    }
+
+    /// A maintenance saves copies, but must not hold writers up.
+    fn enqueue_awaited(&mut self, state: &Metadata) {
+        let WatchedStores { excused, awaited, .. } = &mut self.stores;
+        let is_excused =
+            |chunk: &Chunk| state.chunks.holders(chunk).replicas().iter().any(|id| excused.contains(id));
+        awaited.retain(|handle| state.chunk(*handle).is_some_and(is_excused));
+        for handle in awaited.clone() {
+            if state.repair(handle).is_none() && !self.later.contains_key(&handle) {
+                self.enqueue((Flaw::Missing { live: 1 }, handle));
+            }
         }
     }
 
@@ -240,12 +269,13 @@ impl Repairs {
         self.stores.known.wall_ns = wall_ns;
     }
 
-    /// Learns which stores can get strips, and which chunks have to wait.
+    /// Learns which stores can get strips, and which chunks have to wait, and for which ones writers wait.
     pub fn on_news(&mut self, news: &StripNews) {
         let known = &mut self.stores.known;
         known.able.clone_from(&news.able);
         known.paused.clone_from(&news.paused);
         known.damaged.clone_from(&news.damaged);
+        self.stores.awaited.clone_from(&news.awaited);
     }
 
     /// Adds a chunk to the queue. If that is full, the chunk replaces one whose turn comes later. Returns
@@ -347,7 +377,7 @@ impl Repairs {
             return NextRepair::Nothing;
         };
         self.round.considers = considers.saturating_sub(1);
-        let (flaw, command) = match self.stores.planner(state).plan(handle, salt) {
+        let (flaw, command) = match self.stores.plan(state, handle, salt) {
             Plan::Fine => {
                 self.flawed.remove(&handle);
                 return NextRepair::Skip;

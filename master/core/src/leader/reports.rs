@@ -33,6 +33,26 @@ pub struct Judgement {
     pub decision: Answer<Decision>,
 }
 
+/// Maximum number of awaited chunks that are kept until the next round of repairs. Writers repeat their reports.
+const AWAITED_MAX: usize = 64;
+
+/// The chunks whose writers wait, because a replica is down and too few others are live.
+#[derive(Clone, Debug, Default)]
+pub(super) struct AwaitedChunks(BTreeSet<ChunkHandle>);
+
+impl AwaitedChunks {
+    fn add(&mut self, handle: ChunkHandle) {
+        if self.0.len() < AWAITED_MAX {
+            self.0.insert(handle);
+        }
+    }
+
+    /// Those since the last call.
+    pub(super) fn take(&mut self) -> BTreeSet<ChunkHandle> {
+        std::mem::take(&mut self.0)
+    }
+}
+
 impl Leadership {
     /// Judges a primary's report. The primary itself may be the faulty one, and leave the chunk.
     pub fn judge(&mut self, now: Time, state: &Metadata, report: &ReplicaReport) -> Judgement {
@@ -54,6 +74,7 @@ impl Leadership {
             // Avoid log entries without effect: the primary repeats its report until the replica works again.
             remove => state
                 .may_remove(handle, &remove)
+                .inspect_err(|_| self.awaited.add(handle))
                 .map(|()| Decision::Propose(Command::Reconfigure { handle, epoch, remove, primary: None })),
         };
         Judgement { suspect: verdict.suspect, decision }
@@ -64,7 +85,7 @@ impl Leadership {
     /// # Errors
     /// The chunk does not exist, or is lost.
     pub fn on_silent_primary(
-        &self,
+        &mut self,
         now: Time,
         state: &Metadata,
         handle: ChunkHandle,
@@ -74,6 +95,9 @@ impl Leadership {
         let is_gone = self.leases.liveness(now, state, config.primary) == StoreLiveness::Unreachable;
         if config.epoch != epoch || !is_gone {
             return Ok(Decision::Answer(StoreReply::Config(config)));
+        }
+        if state.may_remove(handle, &[config.primary]).is_err() {
+            self.awaited.add(handle);
         }
         Ok(Decision::Propose(Command::Reconfigure {
             handle,

@@ -56,6 +56,8 @@ pub struct StripNews {
     pub paused: BTreeSet<ChunkHandle>,
     /// The chunks in which a job has recently found a block that too many strips lack.
     pub damaged: BTreeSet<ChunkHandle>,
+    /// The chunks whose writers wait for a replica that is down.
+    pub awaited: BTreeSet<ChunkHandle>,
 }
 
 impl Leadership {
@@ -67,7 +69,7 @@ impl Leadership {
         let damaged = damaged.keys().copied().collect();
         let (failures, paused) = (std::mem::take(news), paused.keys().copied().collect());
         let (able, untrimmed) = (self.leases.know_strips(state), self.leases.keep_truncated_data(state));
-        StripNews { able, untrimmed, failures, paused, damaged }
+        StripNews { able, untrimmed, failures, paused, damaged, awaited: self.awaited.take() }
     }
 
     /// A store reports how its part in a job has ended.

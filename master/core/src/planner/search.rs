@@ -66,7 +66,7 @@ impl Planner<'_> {
                 .is_some_and(|case| can_be_wider(case.label))
     }
 
-    fn first_of(self, of: SetAndWant) -> Option<ChunkHandle> {
+    pub(super) fn first_of(self, of: SetAndWant) -> Option<ChunkHandle> {
         self.state.chunks.index().after(of, ChunkHandle::HOLE).next()
     }
 

@@ -245,6 +245,7 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
                 .text(label.as_bytes(), NAME_BYTES_MAX)
         }
         Mutation::AdoptPolicy { .. } => unlimited(Need::Admin).since(Feature::Tiers),
+        Mutation::MaintainMaster { .. } => unlimited(Need::Admin).since(Feature::MasterMaintenance),
         Mutation::Drain { .. } | Mutation::Maintain { .. } => unlimited(Need::Admin),
         Mutation::AcceptSize { .. } => unlimited(Need::Admin).since(Feature::AcceptSize),
         Mutation::DeclareLost { .. } | Mutation::Forget { .. } => unlimited(Need::Admin).also_on_full_disk(),

@@ -87,10 +87,13 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
             unlimited(Need::Certificate).limited(Limited::Within)
         }
         MasterRequest::SlowRequests | MasterRequest::HasSpace => unlimited(Need::Certificate),
+        MasterRequest::Stop { who: None, .. } => unlimited(Need::Member),
         MasterRequest::Locks { .. } | MasterRequest::StoreDetails { .. } => admin_asks(State),
         MasterRequest::Repairs
         | MasterRequest::Drains
         | MasterRequest::Maintenance
+        | MasterRequest::Stops
+        | MasterRequest::Stop { who: Some(_), .. }
         | MasterRequest::Loss { .. }
         | MasterRequest::Remaining { .. }
         | MasterRequest::Scrubs

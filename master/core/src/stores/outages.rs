@@ -30,6 +30,21 @@ impl Stores {
         Ok(MasterReply::Done)
     }
 
+    /// Announces that a master may be down for this many milliseconds. 0 ends the maintenance.
+    pub(crate) fn maintain_master(&mut self, id: u64, ms: u64, clock_ns: u64) -> Answer<MasterReply> {
+        require(ms <= MAINTENANCE_MS_MAX, Code::BadArgument, "maintenance takes at most a week")?;
+        let others = self.maintained_masters(clock_ns).filter(|(other, _)| *other != id);
+        let own = (ms > 0).then_some((id, clock_ns + ms * 1_000_000));
+        self.tables.maintained_masters = others.chain(own).collect();
+        Ok(MasterReply::Done)
+    }
+
+    /// The ids of the masters in maintenance at this time of the log, and when it ends.
+    pub fn maintained_masters(&self, now_ns: u64) -> impl Iterator<Item = (u64, u64)> {
+        let all = self.tables.maintained_masters.iter().map(|(id, until)| (*id, *until));
+        all.filter(move |(_, until)| *until > now_ns)
+    }
+
     /// The servers in maintenance at this time of the log, and when it ends. The state also keeps entries whose time is
     /// over, and those of servers whose stores belong to others now.
     pub fn maintained(&self, now_ns: u64) -> impl Iterator<Item = (ServerId, u64)> {
@@ -39,7 +54,7 @@ impl Stores {
 
     /// Whether a server has any stores. All of them can pass to another server, for example when a host joins again
     /// with its disks and gets a new number.
-    fn has_stores(&self, server: ServerId) -> bool {
+    pub(crate) fn has_stores(&self, server: ServerId) -> bool {
         self.values().any(|store| store.server == server)
     }
 

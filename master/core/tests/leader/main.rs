@@ -5,3 +5,4 @@ mod leases;
 mod locks;
 mod repairs;
 mod reports;
+mod stops;

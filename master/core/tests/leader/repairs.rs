@@ -3,10 +3,10 @@
 use crate::cluster::{Cluster, ms};
 use common::limits::{COPIES_TO_STORE_MAX, DEAD_MS, REPAIR_ATTEMPT_MS};
 use common::wire::ChunkConfig;
-use common::wire::client_master::Mutation;
+use common::wire::client_master::{Mutation, Policy};
 use common::{Span, StoreId};
-use master_core::Command;
-use master_core::leader::{NextRepair, Repairs};
+use master_core::leader::{NextRepair, Repairs, ReplicaReport};
+use master_core::{Command, FailureReport};
 
 /// One round, at this time in milliseconds. The commands are written to the log, whose time is the same.
 fn round(cluster: &mut Cluster, repairs: &mut Repairs, at: u64) -> Vec<Command> {
@@ -87,6 +87,40 @@ fn repairs_pause_while_a_server_is_in_maintenance() {
     assert_eq!(round(&mut cluster, &mut repairs, 0), []);
     assert_eq!(round(&mut cluster, &mut repairs, 59_000), []);
     assert_eq!(round(&mut cluster, &mut repairs, 61_000), [removal(&config, gone), begin(&config)]);
+}
+
+#[test]
+fn a_maintenance_does_not_hold_up_the_repair_for_which_a_writer_waits() {
+    for is_primary_gone in [false, true] {
+        let (mut cluster, mut repairs) = (Cluster::new(3), Repairs::default());
+        let policy = Policy { replication: Some(2), ..Policy::default() };
+        cluster.mutate(Mutation::SetPolicy { path: "/".into(), policy });
+        let ChunkConfig { handle, epoch, primary, members, .. } = cluster.chunk("/f");
+        let gone = *members.iter().find(|id| (**id == primary) == is_primary_gone).unwrap();
+        let server = cluster.state.store(gone).unwrap().server;
+        cluster.mutate(Mutation::Maintain { server, ms: 600_000 });
+        cluster.down(gone);
+        round(&mut cluster, &mut repairs, 0);
+        assert_eq!(round(&mut cluster, &mut repairs, 2 * DEAD_MS), [], "nobody writes");
+
+        let now = ms(3 * DEAD_MS);
+        if is_primary_gone {
+            cluster.leader.on_silent_primary(now, &cluster.state, handle, epoch).unwrap();
+        } else {
+            let (suspects, what) = (vec![gone], FailureReport::Silent);
+            cluster.leader.judge(
+                now,
+                &cluster.state,
+                &ReplicaReport { reporter: primary, handle, epoch, suspects, what },
+            );
+        }
+        repairs.on_news(&cluster.leader.strip_news(now, &cluster.state));
+        let written = round(&mut cluster, &mut repairs, 3 * DEAD_MS);
+        assert!(
+            matches!(written.last(), Some(Command::Copy { replaces, .. }) if *replaces == Some(gone)),
+            "{written:?}"
+        );
+    }
 }
 
 #[test]

@@ -54,18 +54,22 @@ fn a_store_is_not_replaced_in_the_grace_period_after_an_election() {
 fn a_client_replaces_a_primary_only_if_the_masters_do_not_hear_from_it_either() {
     let (mut cluster, config, _) = with_chunk();
     cluster.heard(ms(5000), &[1, 2, 3]);
-    let complaint = |cluster: &Cluster, at, epoch| {
+    let complaint = |cluster: &mut Cluster, at, epoch| {
         cluster.leader.on_silent_primary(ms(at), &cluster.state, config.handle, epoch).unwrap()
     };
     let unchanged = Decision::Answer(StoreReply::Config(config.clone()));
-    assert_eq!(complaint(&cluster, 5599, config.epoch), unchanged);
-    assert_eq!(complaint(&cluster, 5600, config.epoch), removal(&config, config.primary));
-    assert_eq!(complaint(&cluster, 5600, config.epoch.next()), unchanged, "the client knows another epoch");
+    assert_eq!(complaint(&mut cluster, 5599, config.epoch), unchanged);
+    assert_eq!(complaint(&mut cluster, 5600, config.epoch), removal(&config, config.primary));
+    assert_eq!(
+        complaint(&mut cluster, 5600, config.epoch.next()),
+        unchanged,
+        "the client knows another epoch"
+    );
     // After an election, a primary without a lease is about to register.
     cluster.down(config.primary);
     cluster.leader.begin_if_new(2, ms(10_000), 0);
-    assert_eq!(complaint(&cluster, 13_000, config.epoch), unchanged);
-    assert_eq!(complaint(&cluster, 13_001, config.epoch), removal(&config, config.primary));
+    assert_eq!(complaint(&mut cluster, 13_000, config.epoch), unchanged);
+    assert_eq!(complaint(&mut cluster, 13_001, config.epoch), removal(&config, config.primary));
 }
 
 #[test]

@@ -4,8 +4,8 @@ mod next_failure;
 mod problems;
 
 use crate::driver::{Driver, create};
+use common::StoreId;
 use common::wire::client_master::{Mutation, Policy, Quota, ReplicaCount};
-use common::{ServerId, StoreId};
 use master_core::{Command, Metadata};
 
 fn down(d: &mut Driver, id: StoreId) {
@@ -55,17 +55,16 @@ fn chunks_are_counted_by_their_live_replicas_at_once() {
 }
 
 #[test]
-fn servers_in_maintenance_count_as_down() {
+fn the_maintenance_of_a_master_ends_by_itself() {
     let mut d = Driver::new();
-    d.servers(&["r1", "r2", "r3"], |_| 0);
-    d.mutate(create("/f", true));
-    let now = |d: &Driver| d.state.clock_ns();
-    d.mutate(Mutation::Maintain { server: ServerId(1), ms: 60_000 });
-    assert_eq!(d.state.at_risk_without(ServerId(1), now(&d)), (1, 0));
-    d.mutate(Mutation::Maintain { server: ServerId(2), ms: 60_000 });
-    assert_eq!(d.state.at_risk_without(ServerId(2), now(&d)), (1, 1));
-    d.mutate(Mutation::Maintain { server: ServerId(1), ms: 0 });
-    assert_eq!(d.state.at_risk_without(ServerId(2), now(&d)), (1, 0));
+    let announced =
+        |d: &Driver, later_ns| d.state.stores().maintained_masters(d.state.clock_ns() + later_ns).count();
+    d.mutate(Mutation::MaintainMaster { id: 2, ms: 1000 });
+    d.mutate(Mutation::MaintainMaster { id: 3, ms: 60_000 });
+    d.mutate(Mutation::MaintainMaster { id: 4, ms: u64::MAX });
+    assert_eq!([0, 2_000_000_000].map(|later_ns| announced(&d, later_ns)), [2, 1]);
+    d.mutate(Mutation::MaintainMaster { id: 3, ms: 0 });
+    assert_eq!(announced(&d, 2_000_000_000), 0);
 }
 
 #[test]

@@ -7,6 +7,7 @@ use common::wire::client_master::{
     ExpectedKind, FileKind, MasterChange, MasterReply, MasterRequest, Mutation, NameChange, Owner, Policy,
     Quota, SetTime, WriteReport,
 };
+use common::wire::health::stops::StopWish;
 use common::*;
 use master_core::{AccessCommand, AuthorityKey, Command, ExpiredBefore, Founder, Limits, PlaceKind, Reply};
 
@@ -174,6 +175,8 @@ fn requests_reach_only_what_lies_within_the_root() {
         MasterRequest::Repairs,
         MasterRequest::Drains,
         MasterRequest::Maintenance,
+        MasterRequest::Stop { who: None, wish: StopWish::End },
+        MasterRequest::Stops,
         MasterRequest::Explain { handle },
         MasterRequest::Condemn { handle, epoch, store },
         MasterRequest::Loss { store },

@@ -348,6 +348,8 @@ fn is_administration(request: &MasterRequest) -> bool {
             | MasterRequest::Repairs
             | MasterRequest::Drains
             | MasterRequest::Maintenance
+            | MasterRequest::Stop { .. }
+            | MasterRequest::Stops
             | MasterRequest::Explain { .. }
             | MasterRequest::Condemn { .. }
             | MasterRequest::Loss { .. }

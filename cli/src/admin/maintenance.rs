@@ -1,0 +1,87 @@
+//! `cairn admin maintenance`: planned stops of masters and chunkservers.
+
+use super::{replicas, stores};
+use crate::args::ServerName;
+use crate::support::output::print;
+use client::{Client, StopCost, StopVerdict, StopWish};
+use common::Principal;
+use serde_json::json;
+
+/// Lists the announcements, or carries a wish out for one server.
+pub async fn run(
+    client: &Client,
+    name: Option<ServerName>,
+    wish: StopWish,
+    json: bool,
+) -> anyhow::Result<()> {
+    let Some(who) = named(client, name).await? else {
+        let all = client.planned_stops().await?;
+        all.iter().for_each(|verdict| show(verdict, false, json));
+        if all.is_empty() && !json {
+            println!("no server is in maintenance");
+        }
+        return Ok(());
+    };
+    let StopWish::Begin { accepts, .. } = wish else {
+        let was_away = client.planned_stops().await?.iter().any(|verdict| verdict.who == who);
+        client.plan_stop(who, wish).await?;
+        if !json {
+            println!("{who} {}", if was_away { "is out of maintenance" } else { "was not in maintenance" });
+        }
+        return Ok(());
+    };
+    let verdict = client.plan_stop(who, wish).await?;
+    show(&verdict, accepts > StopCost::Nothing, json);
+    match (verdict.allows(accepts), verdict.left_ms) {
+        (true, _) => Ok(()),
+        (false, 0) => anyhow::bail!(
+            "it is not safe to stop {who}, so no maintenance was announced; --force announces it anyway"
+        ),
+        (false, _) => anyhow::bail!("it is not safe to stop {who}"),
+    }
+}
+
+/// A name such as `m2` is a master's, unless it is the host of a chunkserver.
+async fn named(client: &Client, name: Option<ServerName>) -> anyhow::Result<Option<Principal>> {
+    let master = match &name {
+        Some(ServerName::Host(host)) => host.strip_prefix('m').and_then(|id| id.parse().ok()),
+        _ => None,
+    };
+    match (stores::server(client, name).await, master) {
+        (Err(error), Some(id)) if !error.is::<client::Error>() => Ok(Some(Principal::Master(id))),
+        (server, _) => Ok(server?.map(Principal::Server)),
+    }
+}
+
+fn show(verdict: &StopVerdict, is_forced: bool, json: bool) {
+    let StopVerdict { who, is_up, left_ms, chunks, at_risk, cost, why } = verdict;
+    let is_safe = *cost == StopCost::Nothing && *at_risk == 0;
+    if json {
+        let mut object = json!({"left_ms": left_ms, "chunks": chunks, "at_risk": at_risk, "safe": is_safe,
+            "up": is_up, "why": why});
+        match who {
+            Principal::Master(id) => object["master"] = (*id).into(),
+            Principal::Server(id) => object["server"] = id.0.into(),
+            Principal::Client(_) => {}
+        }
+        return print(&object);
+    }
+    let left = match left_ms.div_ceil(60_000) {
+        0 => "nothing is announced until all masters are upgraded".into(),
+        minutes => format!("{minutes} min of maintenance left"),
+    };
+    let lack = format!("{at_risk} of its {chunks} chunks have too few live replicas");
+    let said = match who {
+        Principal::Master(_) if is_safe => format!("{left}. Safe to stop: the other masters are a majority"),
+        _ if is_safe => {
+            format!("{left}. Safe to stop: its {} enough other live replicas", replicas::chunks_have(*chunks))
+        }
+        _ if is_forced && *at_risk > 0 => {
+            format!("{left}. While it is down, {lack}: some files may not be writable or readable")
+        }
+        _ if is_forced => format!("{left}, although {why}"),
+        _ if *cost == StopCost::Nothing => format!("is down, {left}. Start it: {lack}"),
+        _ => format!("do NOT stop it: {why}"),
+    };
+    println!("{who}: {said}");
+}

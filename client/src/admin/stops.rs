@@ -1,0 +1,64 @@
+//! Planned stops of masters and chunkservers.
+
+use crate::masters::unpack;
+use crate::support::error::{if_supported, needs_upgrade};
+use crate::{Client, Result};
+use common::wire::client_master::{MaintenanceItem, MasterRequest};
+use common::wire::health::stops::{StopCost, StopVerdict, StopWish};
+use common::{Code, Principal, Refusal, ServerId};
+use std::time::Duration;
+
+impl Client {
+    /// Asks whether the cluster can spare a master or chunkserver, and carries the wish out as far as the verdict allows.
+    pub async fn plan_stop(&self, who: Principal, wish: StopWish) -> Result<StopVerdict> {
+        let verdicts =
+            match (if_supported(self.ask(MasterRequest::Stop { who: Some(who), wish }).await)?, who) {
+                (Some(reply), _) => unpack!(reply, Stops, "a verdict")?,
+                (None, Principal::Server(server)) => self.plan_stop_as_released(server, wish).await?,
+                (None, _) => return Err(needs_upgrade("the masters are of an earlier build: upgrade them")),
+            };
+        Ok(verdicts
+            .into_iter()
+            .find(|verdict| verdict.who == who)
+            .ok_or(Refusal::new(Code::NoSuchStore, who))?)
+    }
+
+    /// The verdicts on the masters and chunkservers that are in maintenance.
+    pub async fn planned_stops(&self) -> Result<Vec<StopVerdict>> {
+        if let Some(reply) = if_supported(self.ask(MasterRequest::Stops).await)? {
+            return unpack!(reply, Stops, "verdicts");
+        }
+        let stores = self.stores().await?;
+        let verdict = |MaintenanceItem { server, left_ms, chunks, at_risk }| {
+            let is_up = stores.iter().any(|store| store.server == server && store.up);
+            let (cost, why) = match at_risk > 0 && is_up {
+                true => (
+                    StopCost::Avoidable,
+                    format!("{at_risk} of its {chunks} chunks would have too few live replicas"),
+                ),
+                false => (StopCost::Nothing, String::new()),
+            };
+            StopVerdict { who: Principal::Server(server), is_up, left_ms, chunks, at_risk, cost, why }
+        };
+        Ok(self.maintained().await?.into_iter().map(verdict).collect())
+    }
+
+    /// Masters of earlier builds judge only servers that are in maintenance. So one is announced, and taken back unless it is
+    /// to stay.
+    async fn plan_stop_as_released(&self, server: ServerId, wish: StopWish) -> Result<Vec<StopVerdict>> {
+        let before =
+            self.maintained().await?.iter().find(|item| item.server == server).map_or(0, |item| item.left_ms);
+        self.maintain(server, Duration::from_millis(before.max(60_000))).await?;
+        let mut verdicts = self.planned_stops().await?;
+        verdicts.retain(|verdict| verdict.who == Principal::Server(server));
+        for verdict in &mut verdicts {
+            verdict.left_ms = match wish {
+                StopWish::Begin { ms, accepts } if verdict.allows(accepts) => ms,
+                StopWish::Begin { .. } | StopWish::Ask => before,
+                StopWish::End => 0,
+            };
+            self.maintain(server, Duration::from_millis(verdict.left_ms)).await?;
+        }
+        Ok(verdicts)
+    }
+}

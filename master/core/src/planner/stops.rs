@@ -1,0 +1,78 @@
+//! What the chunks would lack without one chunkserver, and whether repairs or the return of others can change that.
+
+use super::{Plan, Planner, Reason};
+use crate::Holders;
+use crate::chunks::index::SetAndWant;
+use common::limits::MIN_REPLICAS;
+use common::{Code, ServerId, StoreId};
+use std::collections::BTreeSet;
+
+/// The chunks without one server.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Absence {
+    /// Number of chunks with a replica or strip on the server.
+    pub chunks: u64,
+    /// Number of these that would have too few live ones.
+    pub at_risk: u64,
+    /// Whether some of these would have more after the return of other servers, or after a repair that is possible.
+    pub is_avoidable: bool,
+    /// The other servers that are away, and that these chunks or new ones would need.
+    pub awaited: BTreeSet<ServerId>,
+}
+
+impl Planner<'_> {
+    /// `is_reliable` selects the stores that will be live meanwhile. This takes time by the number of sets of stores.
+    pub(crate) fn without(self, server: ServerId, is_reliable: impl Fn(StoreId) -> bool) -> Absence {
+        let Planner { state, stores } = self;
+        let is_own = |id: StoreId| stores[id].server == server;
+        let stays = |id: StoreId| !is_own(id) && is_reliable(id);
+        let servers_of = |is_meant: &dyn Fn(StoreId) -> bool| -> BTreeSet<ServerId> {
+            state.stores.in_use().filter(|(id, _)| is_meant(*id)).map(|(_, store)| store.server).collect()
+        };
+        let (others, staying) = (servers_of(&|id| !is_own(id)), servers_of(&stays));
+        let takes_new_chunks = stores.all().any(|(id, store)| is_own(id) && store.is_in_service());
+        let mut absence = Absence::default();
+        if takes_new_chunks && staying.len() < MIN_REPLICAS.min(others.len()) {
+            absence.awaited = &others - &staying;
+        }
+        for (set, chunks) in state.chunks.index().counts() {
+            let holders = state.chunks.holders_of(set);
+            let own = || holders.stores().iter().filter(|id| is_own(**id)).map(|id| &stores[*id]);
+            let Some(first) = own().next() else { continue };
+            absence.chunks += chunks;
+            let left = holders.live(stays);
+            if left >= MIN_REPLICAS.min(holders.want()) {
+                continue;
+            }
+            absence.at_risk += chunks;
+            let at_best = match holders {
+                Holders::Replicas { want, .. } => others.len().min(want - usize::from(!first.is_drained)),
+                Holders::Strips { .. } => holders.live(|id| !is_own(id)),
+            };
+            let may_return = |id: StoreId| !is_own(id) && !stores[id].is_lost;
+            let can_get_more = || staying != others || self.can_be_mended(set);
+            // The stop of a store that is down takes nothing away.
+            if own().any(|store| store.is_up)
+                && (left < holders.live(may_return)
+                    || !absence.is_avoidable && left < at_best && can_get_more())
+            {
+                absence.is_avoidable = true;
+                let away = holders.stores().iter().filter(|id| may_return(**id) && !stays(**id));
+                absence.awaited.extend(away.map(|id| stores[*id].server));
+            }
+        }
+        absence
+    }
+
+    /// False if the chunks of a set are lost, or no store has space for them.
+    fn can_be_mended(self, set: SetAndWant) -> bool {
+        use Reason::{FewStrips, NoRack, NoRoom, NoServerForStrip, Refused};
+        !matches!(
+            self.first_of(set).map(|first| self.plan(first, 0)),
+            Some(Plan::Blocked(
+                _,
+                FewStrips | NoServerForStrip | NoRoom | NoRack | Refused(Code::NoServers | Code::Lost)
+            ))
+        )
+    }
+}

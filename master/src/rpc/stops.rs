@@ -1,0 +1,125 @@
+//! Planned stops of servers: asks `Stops` for its verdict, and writes the maintenance to the log.
+
+use super::Rpc;
+use super::denied::{Served, deny};
+use crate::server::callers::Connected;
+use common::limits::MAINTENANCE_MS_MAX;
+use common::wire::client_master::{MaintenanceItem, MasterReply, MasterRequest, Mutation};
+use common::wire::health::stops::{StopCost, StopVerdict, StopWish};
+use common::{ClientId, Code, Feature, PeerIdentity, Principal, Refusal, RequestId};
+use master_core::leader::Stops;
+use master_core::{Answer, Command, Reply};
+use std::time::{Duration, Instant};
+use tokio::sync::Mutex;
+
+/// The masters forget a client that changes nothing for an hour, so an id is used for less.
+const ID_USED_FOR: Duration = Duration::from_secs(600);
+
+/// Lets one request at a time be judged and announced, so that each verdict knows of all stops that were allowed before. It has
+/// the last request that was carried out, and when. One id for many keeps a server from filling the masters' table of clients.
+#[derive(Default)]
+pub(super) struct Announcer(Mutex<Option<(RequestId, Instant)>>);
+
+impl Rpc {
+    /// Asks a question about stops in another thread, since it examines all sets of stores.
+    async fn judge_stops<T: Send + 'static>(
+        &self,
+        concerns_masters: bool,
+        ask: impl FnOnce(&Stops) -> Answer<T> + Send + 'static,
+    ) -> Served<T> {
+        self.leader.ensure_linearizable().await?;
+        let masters = self.members_when(|_| !concerns_masters).await?;
+        let (state, live) = self.master.live_stores().await?;
+        let stops = Stops::new(state, live, masters, self.leader.stamp_ns());
+        let answer = tokio::task::spawn_blocking(move || ask(&stops)).await;
+        Ok(answer.map_err(|error| Refusal::new(Code::Unavailable, error))??)
+    }
+
+    pub(super) async fn stops(&self) -> Served {
+        self.judge_stops(true, Stops::all).await.map(MasterReply::Stops)
+    }
+
+    /// The same for clients that know only the maintenance of chunkservers.
+    pub(super) async fn maintenance(&self) -> Served {
+        let item = |StopVerdict { who, left_ms, chunks, at_risk, .. }| match who {
+            Principal::Server(server) => Some(MaintenanceItem { server, left_ms, chunks, at_risk }),
+            Principal::Master(_) | Principal::Client(_) => None,
+        };
+        let all = self.judge_stops(false, Stops::all).await?;
+        Ok(MasterReply::Maintained(all.into_iter().filter_map(item).collect()))
+    }
+
+    /// Answers `MasterRequest::Stop`.
+    pub(super) async fn stop(&self, caller: &Connected, named: Option<Principal>, wish: StopWish) -> Served {
+        let who = match (named, caller.peer.identity, wish) {
+            (Some(who), ..) => who,
+            (None, _, StopWish::Begin { accepts: StopCost::Avoidable, .. }) => {
+                return deny(Code::NoRight, "only an administrator can force a maintenance");
+            }
+            (
+                None,
+                PeerIdentity::Member { who: who @ (Principal::Master(_) | Principal::Server(_)), .. },
+                _,
+            ) => who,
+            (None, ..) => {
+                return deny(Code::BadArgument, "the caller is no server with a certificate: name one");
+            }
+        };
+        let mut last = self.announcer.0.lock().await;
+        self.leader.ensure_linearizable().await?;
+        // Another leader could allow a stop between the verdict and the entry, so both must be of one term.
+        let term = self.leader.begin_if_new().ok_or(Refusal::from(Code::NotLeader))?;
+        let is_master = matches!(who, Principal::Master(_));
+        let verdict = self.judge_stops(is_master, move |stops| stops.verdict(who)).await?;
+        let ms = match wish {
+            StopWish::Begin { ms, .. } if ms > MAINTENANCE_MS_MAX => {
+                return deny(Code::BadArgument, "maintenance takes at most a week");
+            }
+            // A server that stops does not shorten what an administrator has announced. Its return ends that, too.
+            StopWish::Begin { ms, .. } if named.is_none() && verdict.left_ms >= ms => None,
+            StopWish::Begin { ms, accepts } => verdict.allows(accepts).then_some(ms),
+            StopWish::End => (verdict.left_ms > 0).then_some(0),
+            StopWish::Ask => None,
+        };
+        // Until all masters know the announcement, a master gets only the verdict.
+        let Some(ms) = ms.filter(|_| !is_master || self.leader.state().has(Feature::MasterMaintenance))
+        else {
+            return Ok(MasterReply::Stops(vec![verdict]));
+        };
+        let request = match last.take().filter(|(_, at)| at.elapsed() < ID_USED_FOR) {
+            Some((last, _)) => RequestId { seq: last.seq + 1, ..last },
+            None => RequestId { client: ClientId(rand::random()), seq: 1 },
+        };
+        let mutation = match who {
+            Principal::Master(id) => Mutation::MaintainMaster { id, ms },
+            Principal::Server(server) => Mutation::Maintain { server, ms },
+            Principal::Client(_) => unreachable!("a client gets no verdict"),
+        };
+        let lowest = request.seq;
+        // A server's own announcements are no events, or it could push the others out of the list.
+        let event = match named {
+            Some(_) => {
+                self.begin_event(
+                    caller,
+                    &MasterRequest::Mutate { request, lowest, mutation: mutation.clone() },
+                )
+                .await
+            }
+            None => None,
+        };
+        let change = Command::Mutate { request, lowest, mutation };
+        let command = if let Some(event) = &event { event.with(change) } else { change };
+        let Reply::Client(reply) = self.leader.propose(command, Some(term)).await? else {
+            unreachable!("a mutation has a client's answer")
+        };
+        if let Some(event) = event {
+            self.end_event(caller, event, &reply).await;
+        }
+        if reply != MasterReply::Done {
+            return Ok(reply);
+        }
+        *last = Some((request, Instant::now()));
+        tracing::info!(%who, ms, "announced a maintenance, or with 0 ms its end");
+        Ok(MasterReply::Stops(vec![StopVerdict { left_ms: ms, ..verdict }]))
+    }
+}
