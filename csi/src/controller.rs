@@ -1,5 +1,6 @@
-//! The role `controller`. In each round it lists claims, volumes and Secrets, lets `plan` decide what is missing, and starts a
-//! task for each volume that needs one. Watches only wake it. Each task can be interrupted after any step, and repeated.
+//! The role `controller`. Watches keep a copy of claims, volumes, Secrets and pods in `objects`. In each round, `plan` decides
+//! what the volumes that have changed need next. A task reads its few objects again before it does anything, since the copy can
+//! be old. Each task can be interrupted after any step, and repeated.
 //!
 //! A volume is a directory with a quota, a PersistentVolume that names it, and a Secret with a client that is limited to it:
 //!
@@ -9,8 +10,10 @@
 //!    it before that, so attempts can be removed.
 //! 4. The volume gets its Secret, now or whenever that is missing.
 
+mod assignment;
 mod claims;
 mod cluster;
+mod condition;
 mod creation;
 mod credentials;
 mod deletion;
@@ -18,8 +21,10 @@ mod growth;
 mod join_tokens;
 mod kubernetes;
 mod lists;
+mod objects;
 mod plan;
-mod quantity;
+mod rounds;
+mod service;
 mod snapshots;
 mod tasks;
 mod volume;
@@ -27,20 +32,25 @@ mod volume;
 use anyhow::Context as _;
 use cluster::Cluster;
 use common::wire::path::Route;
+use condition::{Condition, Figures};
 use kubernetes::Kubernetes;
-use plan::{Task, View};
-use std::collections::BTreeSet;
+use objects::{News, Objects};
+use rounds::Rounds;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tasks::Tasks;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{mpsc, watch};
 
 /// How often the controller asks for the few facts that no watch tells it: its own Secret, and the cluster's authorities and
 /// masters.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
+const HTTP_PORT: u16 = 7200;
 /// The least pause between two rounds.
 const ROUNDS_APART: Duration = Duration::from_millis(100);
+/// The longest one. No watch tells of the deletion of a snapshot.
+const ROUND_EVERY: Duration = Duration::from_secs(60);
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -56,7 +66,14 @@ pub struct Args {
     /// Make join tokens for the pods of the StatefulSets NAME-master and NAME-chunkserver
     #[arg(long, value_name = "NAME")]
     servers: Option<String>,
-    /// Serve the sidecar for snapshots at this path
+    /// Keep new ReadWriteOnce volumes on one node, and the source of a clone from being deleted. This needs the rights to
+    /// list all pods and to patch claims, which earlier charts do not give
+    #[arg(long)]
+    guard_claims: bool,
+    /// Serve /healthz, /readyz and /metrics at this IP address
+    #[arg(long, value_name = "ADDRESS")]
+    http: Option<IpAddr>,
+    /// Serve the Controller service of CSI at this path, as the sidecar for snapshots needs it
     #[arg(long)]
     socket: Option<PathBuf>,
     /// End as by a crash after so many steps, for tests of recovery
@@ -82,33 +99,64 @@ struct Context {
 }
 
 pub async fn run(args: Args) -> anyhow::Result<()> {
-    let kubernetes = Arc::new(Kubernetes::connect(&args.driver, args.crash_after).await?);
-    let layout = Arc::new(volume::Layout::new(&args.driver, &args.root, &kubernetes.cluster_uid().await?));
-    let (wake, current) = (Arc::new(Notify::new()), watch::Sender::new(None));
-    if let Some(path) = &args.socket {
-        snapshots::listen(path, &args.driver, current.subscribe())?;
+    let condition = Condition::new();
+    if let Some(address) = args.http {
+        condition.clone().serve(SocketAddr::new(address, HTTP_PORT)).context("serve HTTP")?;
     }
-    kubernetes.watch(&wake);
-    tokio::spawn(follow_cluster(args.secret.clone(), kubernetes.clone(), current.clone(), wake.clone()));
+    let kubernetes = Arc::new(Kubernetes::connect(&args.driver, args.crash_after).await?);
+    let layout = Arc::new(volume::Layout::new(
+        &args.driver,
+        &args.root,
+        &kubernetes.cluster_uid().await?,
+        args.guard_claims,
+    ));
+    let ((tell, mut news), current) = (mpsc::unbounded_channel(), watch::Sender::new(None));
+    if let Some(path) = &args.socket {
+        service::listen(path, &args.driver, current.subscribe())?;
+    }
+    kubernetes.watch(&tell, args.guard_claims);
+    tokio::spawn(follow_cluster(
+        args.secret.clone(),
+        kubernetes.clone(),
+        current.clone(),
+        tell,
+        condition.clone(),
+    ));
     if let Some(servers) = args.servers {
         tokio::spawn(join_tokens::supply(servers, kubernetes.clone(), current.subscribe()));
     }
-    let mut tasks = Tasks::new();
+    let (mut objects, mut tasks) = (Objects::new(&args.driver, kubernetes.namespace()), Tasks::new());
+    let (mut rounds, mut due) = (Rounds::new(args.secret), Instant::now());
     loop {
         tokio::select! {
-            () = wake.notified() => {}
-            () = tasks.call_for_round() => {}
+            Some(first) = news.recv() => objects.on_news(first),
+            () = tasks.call_for_round() => due = Instant::now(),
+            () = tokio::time::sleep_until(due.into()), if objects.is_complete() => {}
         }
-        let (began, Some(cluster)) = (Instant::now(), current.borrow().clone()) else { continue };
-        let context = Context { kubernetes: kubernetes.clone(), cluster, layout: layout.clone() };
-        let mut pause = ROUNDS_APART;
-        if let Err(error) = round(&context, &args.secret, &mut tasks).await {
+        std::iter::from_fn(|| news.try_recv().ok()).for_each(|more| objects.on_news(more));
+        let has_lists = objects.is_complete();
+        condition.on_turn(Figures { has_lists, volumes: objects.volume_count(), failing: tasks.failing() });
+        if !has_lists || Instant::now() < due && !objects.has_changes() {
+            continue;
+        }
+        let mut next = current.subscribe();
+        let cluster = next.borrow_and_update().clone();
+        if let Some(cluster) = cluster {
+            let context = Context { kubernetes: kubernetes.clone(), cluster, layout: layout.clone() };
+            let Err(error) = rounds.run(&context, &mut objects, &mut tasks).await else {
+                due = Instant::now() + ROUND_EVERY;
+                tokio::time::sleep(ROUNDS_APART).await;
+                continue;
+            };
             tracing::warn!(error = format!("{error:#}"), "cannot see what is to be done; trying again");
-            wake.notify_one();
-            pause = LOOK_EVERY;
         }
-        // Long lists make for long pauses, so that the controller takes only a part of the API server's time.
-        tokio::time::sleep(began.elapsed().clamp(pause, LOOK_EVERY)).await;
+        due = Instant::now();
+        // The first contact with the masters takes a moment, which is no reason for a warning.
+        if tokio::time::timeout(LOOK_EVERY, next.changed()).await.is_err()
+            && let Err(why) = condition.ready()
+        {
+            rounds.explain(&why, &kubernetes, &layout, &mut objects).await;
+        }
     }
 }
 
@@ -116,46 +164,23 @@ async fn follow_cluster(
     secret: String,
     kubernetes: Arc<Kubernetes>,
     current: watch::Sender<Option<Arc<Cluster>>>,
-    wake: Arc<Notify>,
+    tell: mpsc::UnboundedSender<News>,
+    condition: Condition,
 ) {
-    let mut reported = String::new();
     loop {
         let known = current.borrow().clone();
-        match Cluster::refresh(known.as_deref(), &kubernetes, &secret).await {
-            Ok(changed) => {
-                reported.clear();
-                if let Some(cluster) = changed {
-                    current.send_replace(Some(Arc::new(cluster)));
-                    wake.notify_one();
-                }
-            }
-            Err(error) if reported != format!("{error:#}") => {
-                reported = format!("{error:#}");
-                tracing::warn!(error = reported, "cannot use the cluster; trying again");
-            }
-            Err(_) => {}
+        let refreshed = Cluster::refresh(known.as_deref(), &kubernetes, &secret).await;
+        let trouble = refreshed.as_ref().err().map(|error| format!("{error:#}"));
+        if condition.set_trouble(trouble.clone())
+            && let Some(error) = trouble
+        {
+            tracing::warn!(error, "cannot use the cluster; trying again");
+        }
+        if let Ok(Some(cluster)) = refreshed {
+            current.send_replace(Some(Arc::new(cluster)));
+            // The receiver lives as long as the process.
+            let _ = tell.send(News::Cluster);
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }
-}
-
-async fn round(context: &Context, own_secret: &str, tasks: &mut Tasks) -> anyhow::Result<()> {
-    tasks.begin_round();
-    // In this order: the claim of an attempt existed before it, and its volume exists before the claim is bound.
-    let attempts =
-        context.cluster.entries(&context.layout.attempts()).await.context("list unfinished volumes")?;
-    let kubernetes = &context.kubernetes;
-    let view = View {
-        attempts,
-        claims: kubernetes.list().await?,
-        volumes: kubernetes.list().await?,
-        classes: kubernetes.list().await?,
-        secrets: kubernetes.credential_secrets().await?,
-    };
-    let mut planned = plan::plan(&view, &context.layout, kubernetes.namespace());
-    planned.extend([Task::Renew { own: own_secret.into(), secrets: view.secrets }, Task::Purge]);
-    // A copy for a claim that is gone could go on for hours.
-    let claims: BTreeSet<String> = view.claims.iter().filter_map(volume::name_for).collect();
-    tasks.start(context, planned, &claims);
-    Ok(())
 }

@@ -8,6 +8,7 @@
 //! | `PUT` with a connection | Hold this. The caller keeps the socket open, and learns by it when it must tell the next `hold` |
 //! | `GET` | The answer is `PUT` with the connection. Without one, the socket is closed |
 
+use crate::pulse::Pulse;
 use crate::records::{Lock, Record, Records};
 use anyhow::Context;
 use mount::{Connection, Link, Message};
@@ -93,8 +94,7 @@ impl Held {
 }
 
 fn serve(args: &Args, is_terminated: impl Fn() -> bool) -> io::Result<()> {
-    // An earlier container of this pod may have left it.
-    let _ = std::fs::remove_file(&args.ready_file);
+    let mut pulse = Pulse::new(args.ready_file.clone());
     let (records, hold, mut held) = (Records::open(&args.state)?, Hold::new(&args.state), BTreeMap::new());
     for record in records.all()? {
         held.extend(
@@ -103,9 +103,10 @@ fn serve(args: &Args, is_terminated: impl Fn() -> bool) -> io::Result<()> {
         );
     }
     let (mut listener, mut own) = (hold.listen()?, hold.inode());
-    std::fs::write(&args.ready_file, "")?;
+    pulse.start()?;
     // A mount without a keeper would end with this process, unless a successor has it.
     while !is_terminated() || hold.inode() == own && held.values().any(|held| !held.record.is_owned()) {
+        pulse.beat("");
         // The successor has ended, as when its upgrade is undone.
         if hold.inode() != own && hold.connect().is_err_and(|error| error.kind() != io::ErrorKind::WouldBlock)
         {

@@ -5,13 +5,17 @@
 //! | `node` | On each node, privileged | Mounts volumes for the kubelet, and is the keeper of these mounts |
 //! | `hold` | On each node | Keeps the mounts alive while `node` is replaced |
 //! | `controller` | Once | Creates, clones, grows and deletes volumes, and renews their credentials |
-//! | `server` | In the pods of masters and chunkservers | Founds or joins the cluster, and delays a stop that would endanger data |
+//! | `server` | In the pods of masters and chunkservers | Founds or joins the cluster, and delays a stop until the cluster can spare the server |
 
+mod api;
 mod controller;
 mod credential;
 mod hold;
 mod mount_options;
 mod node;
+mod one_node;
+mod pulse;
+mod quantity;
 mod records;
 mod rpc;
 mod server;
@@ -39,6 +43,8 @@ enum Role {
     /// Steps in the pod of a master or chunkserver
     #[command(subcommand)]
     Server(server::Step),
+    /// Check that `node` or `hold` is at work
+    Probe(pulse::Probe),
     /// Makes one system call that can wait for a mount.
     #[command(subcommand, hide = true)]
     Call(node::calls::Call),
@@ -62,6 +68,7 @@ fn main() -> ExitCode {
         Role::Hold(args) => run(hold::run(args, terminated())),
         Role::Controller(args) => run(until_terminated(controller::run(args))),
         Role::Server(step) => run(until_terminated(server::run(step))),
+        Role::Probe(probe) => probe.check(),
         Role::Call(call) => return call.make(),
     };
     done.map_or_else(

@@ -12,8 +12,10 @@ mod requests;
 mod service;
 mod sockets;
 mod staging;
+mod statistics;
 
 use crate::hold::Hold;
+use crate::pulse::Pulse;
 use crate::records::Records;
 use anyhow::Context;
 use keepers::Keepers;
@@ -51,15 +53,14 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, terminated: impl Future<Output = ()>) -> anyhow::Result<()> {
-    // An earlier container of this pod may have left it.
-    let _ = std::fs::remove_file(&args.ready_file);
+    let mut pulse = Pulse::new(args.ready_file);
     let records = Records::open(&args.state).with_context(|| format!("use {}", args.state.display()))?;
     let keepers = Keepers::new(records.clone(), Hold::new(&args.state))?;
     let staging = Arc::new(Staging::new(records, keepers.clone()));
     let service = NodeService::new(args.driver.clone(), args.node, staging.clone());
     let mut sockets = Sockets::new(&args.kubelet, &args.driver, Arc::new(service))?;
     let presence = Presence::announce(&args.state)?;
-    let mut take_over = async || {
+    let mut take_over = async |pulse: &mut Pulse| {
         let is_newest = presence.is_newest()?;
         keepers.set_inheriting(is_newest);
         if !is_newest {
@@ -69,9 +70,7 @@ pub async fn run(args: Args, terminated: impl Future<Output = ()>) -> anyhow::Re
         staging.end_lost_mounts().await?;
         if is_complete {
             sockets.claim()?;
-            if !args.ready_file.exists() {
-                std::fs::write(&args.ready_file, "")?;
-            }
+            pulse.start()?;
         }
         anyhow::Ok(())
     };
@@ -79,8 +78,10 @@ pub async fn run(args: Args, terminated: impl Future<Output = ()>) -> anyhow::Re
     let (mut terminated, mut pause) = (std::pin::pin!(terminated), Duration::ZERO);
     while tokio::time::timeout(pause, &mut terminated).await.is_err() {
         // The workers would end with this process, so it goes on after an error.
-        let taken = take_over().await.inspect_err(|error| tracing::error!("{error:#}; trying again"));
-        pause = if taken.is_ok() { LOOK_EVERY } else { AGAIN };
+        let error = take_over(&mut pulse).await.err().map(|error| format!("{error:#}"));
+        error.iter().for_each(|error| tracing::error!("{error}; trying again"));
+        pulse.beat(error.as_deref().unwrap_or_default());
+        pause = if error.is_none() { LOOK_EVERY } else { AGAIN };
     }
 
     drop(presence);

@@ -7,6 +7,8 @@
 //! | `owner` | Its keeper has an exclusive lock on it. So there is at most one, and the kernel notices its death |
 //! | `wanted` | A keeper whose worker is ready to take over has a shared lock on it |
 //! | `held` | Each other process that has a copy of the connection has a shared lock on it |
+//! | `pinned` | If it exists, the kernel lets no other keeper take the mount over, so none waits for that |
+//! | `sole` | The target path of the last pod that got the volume as `ReadWriteOncePod` |
 //! | `retired` | If it exists, the volume was unstaged or mounted anew. The directory goes when no keeper owns it |
 //! | `ended` | If it exists, nobody can serve the mount any more |
 
@@ -22,6 +24,8 @@ const SETTINGS: &str = "settings.json";
 const OWNER: &str = "owner";
 const WANTED: &str = "wanted";
 const HELD: &str = "held";
+const PINNED: &str = "pinned";
+const SOLE: &str = "sole";
 const RETIRED: &str = "retired";
 const ENDED: &str = "ended";
 
@@ -158,6 +162,22 @@ impl Record {
     fn is_shared(&self, name: &str) -> bool {
         File::open(self.dir.join(name))
             .is_ok_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock)))
+    }
+
+    pub fn pin(&self) -> io::Result<()> {
+        self.mark(PINNED)
+    }
+
+    pub fn is_pinned(&self) -> bool {
+        self.dir.join(PINNED).exists()
+    }
+
+    pub fn sole_target(&self) -> Option<PathBuf> {
+        fs::read_to_string(self.dir.join(SOLE)).ok().map(PathBuf::from)
+    }
+
+    pub fn set_sole_target(&self, target: &Path) -> io::Result<()> {
+        fs::write(self.dir.join(SOLE), target.as_os_str().as_encoded_bytes())
     }
 
     pub fn retire(&self) -> io::Result<()> {

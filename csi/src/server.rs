@@ -1,14 +1,18 @@
-//! What runs in the pod of a master or chunkserver before the server starts, and before it stops.
+//! What runs in the pod of a master or chunkserver before the server starts, when it is back, and before it stops.
 
+mod capacity;
 mod replicas;
+mod stops;
 
 use crate::credential::{self, ENTRY, KIND, TOKEN};
 use anyhow::{Context, bail, ensure};
 use client::ClientFile;
+use common::Principal;
 use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::Api;
 use kube::api::PostParams;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
@@ -27,14 +31,18 @@ const EMPTY_PORT: u16 = 7001;
 pub enum Step {
     /// Write the configuration, and found or join the cluster unless this server is a member
     Prepare(Prepare),
-    /// Wait until all chunks have their replicas; fail if no master answers
-    WaitForReplicas {
-        /// The chunkserver's credential file
-        credential: PathBuf,
-        /// Addresses of all masters
-        #[arg(long, value_delimiter = ',', required = true)]
-        masters: Vec<String>,
+    /// Wait until the cluster can spare this server, and announce its maintenance
+    Leave {
+        #[command(flatten)]
+        server: stops::Server,
+        /// Length of the maintenance
+        #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..=604_800))]
+        away_for: u32,
     },
+    /// End the maintenance of this server; fail if it is not back in service yet
+    Return(stops::Server),
+    /// Wait until all chunks have their replicas; fail if no master answers. Earlier charts use this in place of `leave`
+    WaitForReplicas(stops::Server),
 }
 
 #[derive(clap::Args)]
@@ -50,6 +58,9 @@ pub struct Prepare {
     /// The server's directory
     #[arg(long)]
     dir: PathBuf,
+    /// Most that a chunkserver stores, such as 100Gi, unless its settings have `capacity_bytes`
+    #[arg(long)]
+    capacity: Option<String>,
     /// Name of this pod
     #[arg(long)]
     pod: String,
@@ -70,10 +81,12 @@ pub struct Prepare {
 pub async fn run(step: Step) -> anyhow::Result<()> {
     let prepare = match step {
         Step::Prepare(prepare) => prepare,
-        Step::WaitForReplicas { credential, masters } => return replicas::wait(&credential, &masters).await,
+        Step::Leave { server, away_for } => return server.leave(Duration::from_secs(away_for.into())).await,
+        Step::Return(server) => return server.come_back().await,
+        Step::WaitForReplicas(server) => return replicas::wait(&server).await,
     };
     prepare.write_config()?;
-    let secrets = Api::default_namespaced(kube::Client::try_default().await.context("find the API server")?);
+    let secrets = Api::default_namespaced(crate::api::connect().await?);
     if prepare.listen().is_some() && !prepare.has_certificate() {
         let listener =
             TcpListener::bind((prepare.address, EMPTY_PORT)).await.context("listen for the first master")?;
@@ -86,7 +99,8 @@ pub async fn run(step: Step) -> anyhow::Result<()> {
         }
         sleep(AGAIN).await;
     }
-    Ok(())
+    // An administrator may have restored the master meanwhile.
+    prepare.write_config()
 }
 
 impl Prepare {
@@ -96,22 +110,46 @@ impl Prepare {
     }
 
     fn write_config(&self) -> anyhow::Result<()> {
+        crate::records::private_directory(self.dir.clone())
+            .with_context(|| format!("make {}", self.dir.display()))?;
         let mut config: toml::Table = self.settings.parse().context("the server's settings")?;
+        let size = self.capacity.clone().filter(|_| !config.contains_key("capacity_bytes"));
         let mut set = |key: &str, value: toml::Value| config.insert(key.into(), value);
-        set("http", SocketAddr::new(self.address, HTTP_PORT).to_string().into());
+        // `kubectl port-forward` connects to the loopback address.
+        let any: IpAddr =
+            if self.address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+        set("http", SocketAddr::new(any, HTTP_PORT).to_string().into());
         let dir = self.dir.display().to_string();
         if self.kind == "master" {
             set("listen", self.listen().context("this pod is not among --masters")?.clone().into());
             set("dir", dir.into());
+            if let Some((cluster, id)) = self.restored_identity() {
+                set("cluster", cluster.into());
+                set("id", i64::try_from(id)?.into());
+            }
         } else {
             set("masters", self.masters.clone().into());
             set("data", vec![dir].into());
             set("bind", self.address.to_string().into());
         }
-        crate::records::private_directory(self.dir.clone())
-            .with_context(|| format!("make {}", self.dir.display()))?;
+        if let Some(size) = size {
+            let bytes = crate::quantity::bytes(&Quantity(size))?;
+            if capacity::applies(&self.dir, bytes).context("measure the chunkserver's directory")? {
+                set("capacity_bytes", i64::try_from(bytes)?.into());
+            }
+        }
         std::fs::write(&self.config, toml::to_string(&config)?)
             .with_context(|| format!("write {}", self.config.display()))
+    }
+
+    /// The cluster and the id of a master that was restored from a backup. It has the certificate of a lost master for a while,
+    /// so it cannot take its id from that.
+    fn restored_identity(&self) -> Option<(String, u64)> {
+        let identity = std::fs::read_to_string(self.dir.join("identity")).ok()?;
+        let id = identity.lines().find_map(|line| line.strip_prefix("master "))?.parse().ok()?;
+        let file = client::read_client_file(&self.dir.join(ENTRY)).ok()?;
+        let named = common_net::Credential::of(&file).ok()??.principal()?;
+        (named != Principal::Master(id)).then_some((file.cluster, id))
     }
 
     /// Returns `Ok` when the server can start. Each step can be interrupted and repeated.

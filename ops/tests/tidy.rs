@@ -126,7 +126,7 @@ const LAYERS: &[Layers] = &[
     },
     Layers {
         krate: "csi",
-        order: "controller server node hold records rpc credential mount_options",
+        order: "controller server node hold records rpc one_node credential mount_options api pulse quantity",
         exceptions: &[],
     },
     Layers { krate: "s3", order: "server dispatch sweep ops web model body auth http edit", exceptions: &[] },

@@ -1,9 +1,10 @@
 //! Checks what a claim and its StorageClass ask for. Their text goes no further than this file, except as numbers and checked
 //! words.
 
-use super::quantity;
-use super::volume::{Handle, Volume};
+use super::lists::Key;
+use super::volume::{self, Handle, Volume};
 use crate::mount_options::MountOptions;
+use crate::quantity;
 use anyhow::{Context, bail, ensure};
 use client::{Policy, Quota};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimSpec};
@@ -12,6 +13,12 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
 
 pub const SNAPSHOT_GROUP: &str = "snapshot.storage.k8s.io";
+/// Kubernetes sets this when no existing volume fits a claim.
+pub const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
+/// Kubernetes and its quotas prefer this annotation to `storageClassName`.
+pub const OLD_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
+/// With the name of a new volume, this is the finalizer that keeps its source until the copy is complete.
+pub const CLONED_TO: &str = "cairn/clone-";
 /// Pods run as any user. The credential keeps others out, not the mode.
 const MODE_DEFAULT: u32 = 0o777;
 
@@ -84,6 +91,8 @@ impl Order {
                 ("replication", _) => {
                     self.policy.replication = Some(number(10, 1..=5, "a number from 1 to 5")? as u8)
                 }
+                // Classes that were written for other drivers have it.
+                ("csi.storage.k8s.io/fstype", _) => {}
                 ("entries", _) => self.quota.entries = Some(number(10, 1..=u64::MAX, "a number above 0")?),
                 ("mode", _) => self.mode = number(8, 0..=0o3777, "an octal mode, such as \"0770\"")? as u32,
                 ("trash", "on" | "true") => self.policy.trash = Some(true),
@@ -100,6 +109,51 @@ impl Order {
         }
         Ok(())
     }
+}
+
+/// The name of a claim's volume.
+pub fn bound_to(claim: &PersistentVolumeClaim) -> Option<&str> {
+    claim.spec.as_ref()?.volume_name.as_deref().filter(|name| !name.is_empty())
+}
+
+/// Whether a claim has no volume, and still wants one.
+pub fn is_waiting(claim: &PersistentVolumeClaim) -> bool {
+    bound_to(claim).is_none() && claim.metadata.deletion_timestamp.is_none()
+}
+
+/// Whether this driver is, or was, asked to make the volume of a claim.
+pub fn asks(claim: &PersistentVolumeClaim, driver: &str) -> bool {
+    claim.annotations().get(PROVISIONER).is_some_and(|asked| asked == driver)
+}
+
+pub fn class_name(claim: &PersistentVolumeClaim) -> Option<&str> {
+    let named = || claim.spec.as_ref()?.storage_class_name.as_ref();
+    claim.annotations().get(OLD_CLASS).or_else(named).map(String::as_str)
+}
+
+/// Whether the source of a claim is of a kind that another controller reads. That makes a claim of its own, and fills it.
+pub fn is_for_populator(claim: &PersistentVolumeClaim) -> bool {
+    let source = claim.spec.as_ref().and_then(|spec| spec.data_source_ref.as_ref());
+    source
+        .and_then(|source| source.api_group.as_deref())
+        .is_some_and(|group| !["", SNAPSHOT_GROUP].contains(&group))
+}
+
+/// The claim that this one is to be a clone of. Nobody has checked its name.
+pub fn source_key(claim: &PersistentVolumeClaim) -> Option<Key> {
+    let source = claim
+        .spec
+        .as_ref()?
+        .data_source_ref
+        .as_ref()
+        .filter(|source| source.kind == "PersistentVolumeClaim")?;
+    Some(Key { namespace: claim.namespace()?, name: source.name.clone() })
+}
+
+/// The names of the volumes for which a claim is kept as the source.
+pub fn clones_of(claim: &PersistentVolumeClaim) -> impl Iterator<Item = String> {
+    let names = claim.finalizers().iter().filter_map(|finalizer| finalizer.strip_prefix(CLONED_TO));
+    names.filter(|name| volume::is_name(name)).map(String::from)
 }
 
 pub fn requested(claim: &PersistentVolumeClaim) -> Option<&Quantity> {

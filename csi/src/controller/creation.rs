@@ -1,18 +1,24 @@
 //! Makes the directory of a volume and its PersistentVolume.
 
-use super::claims::{Order, Source};
+use super::claims::{self, CLONED_TO, Order, Source};
 use super::cluster::found;
-use super::volume::{Handle, OWNER, SnapshotHandle, Volume};
+use super::kubernetes::is_unchanged;
+use super::lists::{self, Key, Selection};
+use super::volume::{self, Handle, OWNER, SnapshotHandle, Volume};
 use super::{Context, snapshots};
 use anyhow::{Context as _, ensure};
 use client::{Changes, Policy};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::{Resource, ResourceExt};
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::process::Stdio;
 use std::time::Duration;
 
 const PROGRESS_EVERY: Duration = Duration::from_secs(30);
+/// Other clones of the same source change its finalizers, too.
+const CONFLICTS_MAX: usize = 5;
 const ERROR_BYTES_MAX: usize = 400;
 
 /// Where the files of a clone are copied from while its source changes.
@@ -25,6 +31,9 @@ pub async fn create(context: &Context, order: &Order) -> anyhow::Result<()> {
     let attempt = format!("{}.{:08x}", order.name, rand::random::<u32>());
     let source = match &order.source {
         Some(Source::Volume(volume)) => {
+            if layout.guards_claims() {
+                protect(context, order).await?;
+            }
             Some(SnapshotHandle { volume: *volume, name: snapshot_name(&attempt) })
         }
         Some(Source::Snapshot(name)) => Some(snapshots::find(context, order, name).await?),
@@ -61,6 +70,56 @@ pub async fn create(context: &Context, order: &Order) -> anyhow::Result<()> {
         .inform(&order.claim.object_ref(&()), "ProvisioningSucceeded", &format!("made volume {}", order.name))
         .await;
     Ok(())
+}
+
+/// Keeps the source of a clone from being deleted, until `unprotect`.
+async fn protect(context: &Context, order: &Order) -> anyhow::Result<()> {
+    let key = claims::source_key(&order.claim).context("the claim has no source")?;
+    let finalizer = format!("{CLONED_TO}{}", order.name);
+    for _ in 0..CONFLICTS_MAX {
+        let source: PersistentVolumeClaim =
+            lists::get(&context.kubernetes.client(), &key).await?.context("the source has been deleted")?;
+        if source.finalizers().contains(&finalizer) {
+            return Ok(());
+        }
+        ensure!(source.metadata.deletion_timestamp.is_none(), "the source {:?} is being deleted", key.name);
+        if set_finalizers(context, &source, [source.finalizers(), std::slice::from_ref(&finalizer)].concat())
+            .await?
+        {
+            context.kubernetes.step(&order.name, "protected the source");
+            return Ok(());
+        }
+    }
+    anyhow::bail!("the source {:?} changes all the time", key.name)
+}
+
+/// Removes the finalizers of all clones that no longer wait. Each was added after its claim existed, so the list has that claim.
+pub async fn unprotect(context: &Context, source: &PersistentVolumeClaim) -> anyhow::Result<()> {
+    let finalizer = |claim| {
+        Some(format!("{CLONED_TO}{}", volume::name_for(&claim).filter(|_| claims::is_waiting(&claim))?))
+    };
+    let waiting = Selection::new(source.namespace().as_deref(), "", finalizer);
+    let needed = BTreeSet::from_iter(
+        waiting.list(&context.kubernetes.client()).await.context("list the claims")?.into_values(),
+    );
+    let kept =
+        source.finalizers().iter().filter(|name| !name.starts_with(CLONED_TO) || needed.contains(*name));
+    let kept = kept.cloned().collect();
+    set_finalizers(context, source, kept).await.map(drop)
+}
+
+/// Returns false if the claim has changed since it was read.
+async fn set_finalizers(
+    context: &Context,
+    claim: &PersistentVolumeClaim,
+    finalizers: Vec<String>,
+) -> anyhow::Result<bool> {
+    let Key { namespace, name } = Key::of(claim);
+    let patch = Patch::Merge(
+        json!({"metadata": {"resourceVersion": claim.resource_version(), "finalizers": finalizers}}),
+    );
+    let patched = context.kubernetes.claims(&namespace).patch(&name, &PatchParams::default(), &patch).await;
+    is_unchanged(patched).context("change the finalizers of the source")
 }
 
 async fn fill(

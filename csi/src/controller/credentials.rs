@@ -1,9 +1,10 @@
 //! Gives each volume a client that is limited to its directory, and keeps the Secrets of all clients usable.
 
 use super::Context;
-use super::cluster::{found, temporary_file};
+use super::cluster::{Cluster, found, temporary_file};
 use super::volume::Volume;
 use crate::credential::{self, ENTRY, KIND};
+use crate::one_node::Assignment;
 use anyhow::{Context as _, ensure};
 use client::{Client, ClientFile, Config};
 use common::PublicKey;
@@ -53,6 +54,10 @@ pub async fn admit(context: &Context, volume: &Volume) -> anyhow::Result<()> {
     // The administrator's file may have names or routers by which pods reach the masters.
     add_masters(&mut file, cluster.client().masters());
     secret.data = None;
+    if volume.is_for_one_node() {
+        Assignment { admits_readers: volume.has_mode("ReadOnlyMany"), ..Assignment::default() }
+            .put_into(&mut secret);
+    }
     store(context, secret, &file).await
 }
 
@@ -86,16 +91,20 @@ pub async fn remove_clients(context: &Context, volume: &Volume) -> anyhow::Resul
     Ok(())
 }
 
+/// The file in a Secret, if it is of this cluster and lacks a master or the latest certificate.
+pub fn due(cluster: &Cluster, secret: &Secret) -> Option<ClientFile> {
+    credential::of_secret(secret).ok().filter(|file| {
+        let lacks_master = cluster.masters().iter().any(|address| !file.masters.contains(address));
+        file.cluster == cluster.client().cluster_id().to_string()
+            && (lacks_master || !cluster.is_current(file))
+    })
+}
+
 /// Mounts renew only their own copies of a credential. The controller's own Secret comes last: as long as that is old, the
 /// masters refuse to finish a rotation.
 pub async fn renew_all(context: &Context, own: &str, secrets: &[Secret]) -> anyhow::Result<()> {
     let cluster = &context.cluster;
-    let is_due = |file: &ClientFile| {
-        let lacks_master = cluster.masters().iter().any(|address| !file.masters.contains(address));
-        file.cluster == cluster.client().cluster_id().to_string()
-            && (lacks_master || !cluster.is_current(file))
-    };
-    let due = |secret: &Secret| Some((secret.clone(), credential::of_secret(secret).ok().filter(is_due)?));
+    let due = |secret: &Secret| Some((secret.clone(), due(cluster, secret)?));
     let others: Vec<_> = secrets.iter().filter(|secret| secret.name_any() != own).filter_map(due).collect();
     let mut outcome = Ok(());
     if !others.is_empty() {

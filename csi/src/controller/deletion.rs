@@ -4,7 +4,7 @@ use super::cluster::found;
 use super::kubernetes::is_unchanged;
 use super::volume::{self, FINALIZER, Volume};
 use super::{Context, credentials, kubernetes};
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use common::Code;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::ResourceExt;
@@ -17,8 +17,15 @@ pub async fn delete(context: &Context, volume: &Volume) -> anyhow::Result<()> {
     let Context { kubernetes, cluster, .. } = context;
     cluster.check(volume.handle)?;
     let (object, name) = (&volume.object, &volume.name);
+    if !volume.owns_directory() {
+        ensure!(
+            found(cluster.client().lookup(volume.path.as_bytes()).await)?.is_none(),
+            volume.why_it_stays()
+        );
+        return terminate(context, object).await.map(drop);
+    }
     if object.metadata.deletion_timestamp.is_none() && !volume.has_finalizer() {
-        return set_finalizers(context, object, [object.finalizers(), &[FINALIZER.into()]].concat()).await;
+        return guard(context, object).await;
     }
     if !terminate(context, object).await? {
         return Ok(());
@@ -65,6 +72,10 @@ async fn delete_directory(context: &Context, volume: &Volume) -> anyhow::Result<
         unlinked => unlinked.map(|()| context.kubernetes.step(&volume.name, "deleted the directory"))?,
     }
     Ok(())
+}
+
+pub async fn guard(context: &Context, object: &PersistentVolume) -> anyhow::Result<()> {
+    set_finalizers(context, object, [object.finalizers(), &[FINALIZER.into()]].concat()).await
 }
 
 pub async fn release(context: &Context, object: &PersistentVolume) -> anyhow::Result<()> {

@@ -1,14 +1,16 @@
 //! Lets a volume grow.
 
+use super::Context;
 use super::kubernetes::is_unchanged;
 use super::volume::Volume;
-use super::{Context, quantity};
+use crate::quantity;
 use anyhow::Context as _;
 use client::Quota;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use k8s_openapi::jiff::Timestamp;
 use kube::api::{Patch, PatchParams};
-use kube::{Api, ResourceExt};
+use kube::{Resource, ResourceExt};
 use serde_json::json;
 
 pub async fn grow(
@@ -20,12 +22,14 @@ pub async fn grow(
     let Context { kubernetes, cluster, .. } = context;
     cluster.check(volume.handle)?;
     let (client, path, bytes) = (cluster.client(), volume.handle.inode_path(), Some(quantity::bytes(size)?));
-    let claims =
-        Api::<PersistentVolumeClaim>::namespaced(kubernetes.client(), &claim.namespace().unwrap_or_default());
+    let claims = kubernetes.claims(&claim.namespace().unwrap_or_default());
     let (options, storage) = (PatchParams::default(), json!({"storage": size}));
     // The quotas of Kubernetes count this, also if the request is lowered again.
-    let patch = json!({"metadata": {"resourceVersion": claim.resource_version()}, "status": {"allocatedResources": storage}});
-    let patched = claims.patch_status(&claim.name_any(), &options, &Patch::Merge(patch)).await;
+    let now = Timestamp::now().strftime("%FT%TZ").to_string();
+    let resizing = json!({"type": "Resizing", "status": "True", "lastTransitionTime": now});
+    let status = json!({"allocatedResources": storage, "conditions": [resizing]});
+    let patch = json!({"metadata": {"resourceVersion": claim.resource_version()}, "status": status});
+    let patched = claims.patch_status(&claim.name_any(), &options, &Patch::Strategic(patch)).await;
     if !is_unchanged(patched).context("change the status of the claim")? {
         return Ok(());
     }
@@ -41,11 +45,14 @@ pub async fn grow(
         .await
         .context("change the PersistentVolume")?;
     kubernetes.step(&volume.name, "raised the capacity");
-    let patch = Patch::Merge(json!({"metadata": {"uid": claim.uid()}, "status": {"capacity": storage}}));
+    let status = json!({"capacity": storage, "conditions": [{"type": "Resizing", "$patch": "delete"}]});
+    let patch = Patch::Strategic(json!({"metadata": {"uid": claim.uid()}, "status": status}));
     claims
         .patch_status(&claim.name_any(), &options, &patch)
         .await
         .context("change the status of the claim")?;
     kubernetes.step(&volume.name, "told the claim");
+    let done = format!("volume {} has {} now", volume.name, size.0);
+    kubernetes.inform(&claim.object_ref(&()), "VolumeResizeSuccessful", &done).await;
     Ok(())
 }

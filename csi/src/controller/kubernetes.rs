@@ -1,19 +1,22 @@
 //! The controller's connection to the API server.
 
-use super::lists::{self, Kind};
+use super::assignment::User;
+use super::lists::{self, Change, Key, Kind, Selection};
+use super::objects::News;
+use super::plan::View;
+use super::volume;
 use crate::credential;
 use anyhow::Context;
 use k8s_openapi::api::core::v1::{
     Event, EventSource, Namespace, ObjectReference, PersistentVolume, PersistentVolumeClaim, Secret,
 };
-use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{ObjectMeta, PostParams};
-use kube::{Api, Client, Resource};
-use std::sync::Arc;
+use kube::{Api, Client};
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use tokio::sync::Notify;
+use tokio::sync::mpsc::UnboundedSender;
 
 /// Longer messages of events are cut.
 const MESSAGE_BYTES_MAX: usize = 1024;
@@ -40,9 +43,13 @@ pub fn is_unchanged<T>(result: kube::Result<T>) -> kube::Result<bool> {
     }
 }
 
+fn keys<K: Kind>(objects: &[K]) -> BTreeSet<Key> {
+    objects.iter().map(Key::of).collect()
+}
+
 impl Kubernetes {
     pub async fn connect(driver: &str, crash_after: Option<u64>) -> anyhow::Result<Kubernetes> {
-        let client = Client::try_default().await.context("find the API server")?;
+        let client = crate::api::connect().await?;
         Ok(Kubernetes { client, driver: driver.into(), steps_left: crash_after.unwrap_or(u64::MAX).into() })
     }
 
@@ -72,28 +79,71 @@ impl Kubernetes {
         system.metadata.uid.context("namespace kube-system has no UID")
     }
 
-    pub async fn list<K: Kind>(&self) -> anyhow::Result<Vec<K>> {
-        lists::read(&self.client, K::url_path(&(), None))
-            .await
-            .with_context(|| format!("list {}", K::plural(&())))
+    pub fn claims(&self, namespace: &str) -> Api<PersistentVolumeClaim> {
+        Api::namespaced(self.client(), namespace)
     }
 
-    fn credentials_url(&self) -> String {
-        format!("{}?fieldSelector=type%3D{}", Secret::url_path(&(), Some(self.namespace())), credential::KIND)
-    }
-
-    pub async fn credential_secrets(&self) -> anyhow::Result<Vec<Secret>> {
-        lists::read(&self.client, self.credentials_url()).await.context("list secrets")
-    }
-
-    /// Wakes the controller whenever one of the lists changes.
-    pub fn watch(&self, wake: &Arc<Notify>) {
-        let everywhere =
-            [PersistentVolumeClaim::url_path, PersistentVolume::url_path, StorageClass::url_path];
-        for url in everywhere.map(|url_path| url_path(&(), None)).into_iter().chain([self.credentials_url()])
-        {
-            tokio::spawn(lists::watch(self.client(), url, wake.clone()));
+    /// Tells of all objects that concern the controller, and then of their changes.
+    pub fn watch(&self, tell: &UnboundedSender<News>, with_pods: bool) {
+        fn whole<K>(object: K) -> Option<Box<K>> {
+            Some(Box::new(object))
         }
+        let (driver, credentials) = (self.driver.clone(), format!("type%3D{}", credential::KIND));
+        let own = move |volume: PersistentVolume| {
+            let is_ours = volume.spec.as_ref()?.csi.as_ref()?.driver == driver;
+            is_ours.then(|| Box::new(volume))
+        };
+        self.follow(Selection::new(None, "", own), News::Volumes, tell);
+        self.follow(Selection::new(None, "", whole), News::Claims, tell);
+        self.follow(Selection::new(None, "", whole), News::Classes, tell);
+        self.follow(Selection::new(Some(self.namespace()), &credentials, whole), News::Secrets, tell);
+        match with_pods {
+            true => self.follow(User::selection(None), News::Users, tell),
+            false => drop(tell.send(News::Users(Change::All(Default::default())))),
+        }
+    }
+
+    fn follow<K: Kind + Send + 'static, T: Send + 'static>(
+        &self,
+        selection: Selection<K, T>,
+        news: fn(Change<T>) -> News,
+        tell: &UnboundedSender<News>,
+    ) {
+        let tell = tell.clone();
+        // The receiver lives as long as the process.
+        tokio::spawn(selection.follow(self.client(), move |change| drop(tell.send(news(change)))));
+    }
+
+    async fn get_all<K: Kind + 'static>(&self, keys: BTreeSet<Key>) -> anyhow::Result<Vec<K>> {
+        let mut all = vec![];
+        for key in keys {
+            let object = lists::get(&self.client, &key).await;
+            all.extend(object.with_context(|| format!("get {} {}", K::kind(&()), key.name))?);
+        }
+        Ok(all)
+    }
+
+    /// The objects of a volume as they are now. The order matters: the claim of an attempt existed before it, and its volume
+    /// exists before the claim is bound. So an attempt that can still become a volume is seen with one of them.
+    pub async fn read_again(&self, name: &str, old: View) -> anyhow::Result<View> {
+        let mut claims: Vec<PersistentVolumeClaim> = self.get_all(keys(&old.claims)).await?;
+        let is_own = |claim: &PersistentVolumeClaim| volume::name_for(claim).as_deref() == Some(name);
+        if old.volumes.is_empty() && !old.claims.iter().any(is_own) {
+            // Another controller may work for a claim of which no watch has told yet.
+            let name = Some(name.to_owned());
+            let own = move |claim| Some(claim).filter(|claim| volume::name_for(claim) == name);
+            let found = Selection::new(None, "", own).list(&self.client).await;
+            claims.extend(found.context("list the claims")?.into_values());
+        }
+        let volumes: Vec<PersistentVolume> =
+            self.get_all(&keys(&old.volumes) | &[Key::global(name)].into()).await?;
+        let bound = BTreeSet::from_iter(volumes.iter().filter_map(volume::claim_key));
+        claims.extend(self.get_all(&bound - &keys(&claims)).await?);
+        let classes = self.get_all(keys(&old.classes)).await?;
+        let secret = Key { namespace: self.namespace().into(), name: name.into() };
+        let mut secrets: Vec<Secret> = self.get_all([secret].into()).await?;
+        secrets.retain(|secret| secret.type_.as_deref() == Some(credential::KIND));
+        Ok(View { claims, volumes, classes, secrets, ..old })
     }
 
     /// Logs a change that the controller has made.

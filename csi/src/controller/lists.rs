@@ -1,40 +1,197 @@
-//! Lists and watches objects that any user can have written. The library's own lists and watches fail as a whole if one object
+//! Reads and watches objects that any user can have written. The library's own lists and watches fail as a whole if one object
 //! cannot be parsed, and a user can cause that with `managedFields`: one claim would stop the controller for everybody.
 
 use super::LOOK_EVERY;
-use futures::AsyncReadExt;
+use crate::api::SILENT_MAX;
+use futures::{AsyncBufReadExt, TryStreamExt};
 use hyper::Request;
-use kube::{Client, Resource};
+use kube::{Client, Resource, ResourceExt};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::{RawValue, to_raw_value};
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
-use tokio::sync::Notify;
+use std::time::{Duration, Instant};
 
-/// A watch begins anew after this time, in case its connection is dead.
-const WATCHED_FOR: Duration = Duration::from_secs(280);
+/// Number of objects in one answer.
+const PAGE: usize = 500;
+/// The API server ends a watch after this time, so a longer silence means that its connection is dead.
+const WATCHED_FOR: Duration = Duration::from_secs(SILENT_MAX.as_secs() * 2 / 3);
+/// A watch tells nothing of a restore of the API server's database. So the list is read again after this time.
+const LISTED_EVERY: Duration = Duration::from_secs(3600);
 
 /// A kind of object that the controller lists.
 pub trait Kind: Resource<DynamicType = ()> + DeserializeOwned + Default {}
 impl<K: Resource<DynamicType = ()> + DeserializeOwned + Default> Kind for K {}
 
+/// What tells an object from the others of its kind.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Key {
+    /// Empty for an object of the whole cluster.
+    pub namespace: String,
+    pub name: String,
+}
+
+impl Key {
+    pub fn of(object: &impl Resource) -> Key {
+        Key { namespace: object.namespace().unwrap_or_default(), name: object.name_any() }
+    }
+
+    pub fn global(name: &str) -> Key {
+        Key { namespace: String::new(), name: name.into() }
+    }
+}
+
+/// What a watch has learnt.
+pub enum Change<T> {
+    /// These are all objects.
+    All(BTreeMap<Key, T>),
+    /// One object is like this now, or gone.
+    One(Key, Option<T>),
+}
+
 /// A JSON object whose values are not parsed.
 type Fields<'a> = BTreeMap<&'a str, &'a RawValue>;
 
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Position {
+    resource_version: String,
+    r#continue: String,
+}
+
 #[derive(Deserialize)]
-struct List<'a> {
+struct Page<'a> {
+    #[serde(default)]
+    metadata: Position,
     #[serde(borrow)]
     items: Option<Vec<Fields<'a>>>,
 }
 
-pub async fn read<K: Kind>(client: &Client, url: String) -> anyhow::Result<Vec<K>> {
-    Ok(parse(&client.request_text(Request::get(url).body(vec![])?).await?)?)
+#[derive(Deserialize)]
+struct Event<'a> {
+    r#type: &'a str,
+    #[serde(borrow)]
+    object: Fields<'a>,
 }
 
-fn parse<K: Kind>(list: &str) -> serde_json::Result<Vec<K>> {
-    serde_json::from_str::<List>(list)?.items.into_iter().flatten().map(item).collect()
+fn request(url: String) -> anyhow::Result<Request<Vec<u8>>> {
+    // The library can decompress only the first event of a watch.
+    Ok(Request::get(url).header("Accept-Encoding", "identity").body(vec![])?)
+}
+
+/// One object as it is now. Its name must be one that the API server has accepted. This needs only the right to list.
+pub async fn get<K: Kind + 'static>(client: &Client, key: &Key) -> anyhow::Result<Option<K>> {
+    let namespace = Some(key.namespace.as_str()).filter(|namespace| !namespace.is_empty());
+    let named = Selection::new(namespace, &format!("metadata.name%3D{}", key.name), Some);
+    Ok(named.list(client).await?.into_values().next())
+}
+
+/// Some objects of one kind, and what the controller keeps of each.
+pub struct Selection<K, T> {
+    url: String,
+    keep: Box<dyn Fn(K) -> Option<T> + Send + Sync>,
+}
+
+impl<K: Kind, T> Selection<K, T> {
+    /// `fields` is a selector in the form of a URL, or empty.
+    pub fn new(
+        namespace: Option<&str>,
+        fields: &str,
+        keep: impl Fn(K) -> Option<T> + Send + Sync + 'static,
+    ) -> Self {
+        Selection {
+            url: format!("{}?fieldSelector={fields}", K::url_path(&(), namespace)),
+            keep: Box::new(keep),
+        }
+    }
+
+    /// The objects as they are now.
+    pub async fn list(&self, client: &Client) -> anyhow::Result<BTreeMap<Key, T>> {
+        Ok(self.list_with_version(client).await?.0)
+    }
+
+    async fn list_with_version(&self, client: &Client) -> anyhow::Result<(BTreeMap<Key, T>, String)> {
+        let (mut all, mut after) = (BTreeMap::new(), String::new());
+        loop {
+            // The token has only characters that are allowed in a URL.
+            let text =
+                client.request_text(request(format!("{}&limit={PAGE}&continue={after}", self.url))?).await?;
+            let position = self.add_page(&text, &mut all)?;
+            if position.r#continue.is_empty() {
+                return Ok((all, position.resource_version));
+            }
+            after = position.r#continue;
+        }
+    }
+
+    fn add_page(&self, text: &str, all: &mut BTreeMap<Key, T>) -> serde_json::Result<Position> {
+        let page: Page = serde_json::from_str(text)?;
+        for fields in page.items.into_iter().flatten() {
+            let object: K = item(fields)?;
+            let key = Key::of(&object);
+            all.extend((self.keep)(object).map(|kept| (key, kept)));
+        }
+        Ok(page.metadata)
+    }
+
+    /// Tells of all objects, and then of each change, for ever.
+    pub async fn follow(self, client: Client, tell: impl Fn(Change<T>)) {
+        let mut known: Option<(String, Instant)> = None;
+        loop {
+            known.take_if(|(_, listed)| listed.elapsed() > LISTED_EVERY);
+            let followed = match &mut known {
+                Some((version, _)) => self.watch(&client, version, &tell).await,
+                None => self.list_with_version(&client).await.map(|(all, version)| {
+                    tell(Change::All(all));
+                    known = Some((version, Instant::now()));
+                    true
+                }),
+            };
+            match followed {
+                Ok(true) => continue,
+                Ok(false) => known = None,
+                Err(error) => tracing::warn!(
+                    error = format!("{error:#}"),
+                    "cannot watch {}; trying again",
+                    K::plural(&())
+                ),
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// Tells of the changes after a version, and advances that. Returns false if the API server does not have them any more.
+    async fn watch(
+        &self,
+        client: &Client,
+        version: &mut String,
+        tell: &impl Fn(Change<T>),
+    ) -> anyhow::Result<bool> {
+        let (url, seconds) = (&self.url, WATCHED_FOR.as_secs());
+        let url = format!(
+            "{url}&watch=true&allowWatchBookmarks=true&timeoutSeconds={seconds}&resourceVersion={version}"
+        );
+        let stream = match client.request_stream(request(url)?).await {
+            Err(kube::Error::Api(_)) => return Ok(false),
+            stream => stream?,
+        };
+        let mut lines = std::pin::pin!(stream.lines());
+        while let Some(line) = lines.try_next().await? {
+            let Event { r#type, object } = serde_json::from_str(&line)?;
+            if r#type == "ERROR" {
+                return Ok(false);
+            }
+            let object: K = item(object)?;
+            let (key, next) = (Key::of(&object), object.resource_version());
+            match r#type {
+                "BOOKMARK" => {}
+                "DELETED" => tell(Change::One(key, None)),
+                _ => tell(Change::One(key, (self.keep)(object))),
+            }
+            *version = next.unwrap_or(std::mem::take(version));
+        }
+        Ok(true)
+    }
 }
 
 /// An object that cannot be parsed keeps its name and UID, so that it does not count as deleted.
@@ -44,33 +201,12 @@ fn item<K: Kind>(fields: Fields) -> serde_json::Result<K> {
     let (rest, mut fields) = (to_raw_value(&metadata)?, fields);
     fields.insert("metadata", &rest);
     serde_json::from_str(&serde_json::to_string(&fields)?).or_else(|error| {
-        metadata.retain(|name, _| ["name", "namespace", "uid"].contains(name));
+        metadata.retain(|name, _| ["name", "namespace", "uid", "resourceVersion"].contains(name));
         let (names, mut object) = (serde_json::to_string(&metadata)?, K::default());
         tracing::warn!(%error, "cannot read this {}, so nothing is done for it: {names}", K::kind(&()));
         *object.meta_mut() = serde_json::from_str(&names)?;
         Ok(object)
     })
-}
-
-/// Wakes the controller whenever the API server sends anything about a list.
-pub async fn watch(client: Client, url: String, wake: Arc<Notify>) {
-    let url = format!("{url}{}watch=true", if url.contains('?') { '&' } else { '?' });
-    let follow = async || {
-        let mut changes = std::pin::pin!(client.request_stream(Request::get(&url).body(vec![])?).await?);
-        let mut bytes = [0; 8192];
-        while changes.read(&mut bytes).await? > 0 {
-            wake.notify_one();
-        }
-        anyhow::Ok(())
-    };
-    loop {
-        if let Ok(Err(error)) = tokio::time::timeout(WATCHED_FOR, follow()).await {
-            tracing::debug!(url, %error, "a watch has ended");
-        }
-        tokio::time::sleep(LOOK_EVERY).await;
-        // A new watch does not tell of what was deleted meanwhile.
-        wake.notify_one();
-    }
 }
 
 #[cfg(test)]
@@ -83,12 +219,13 @@ mod tests {
         let deep = format!("{}{{}}{}", r#"{"f:a":"#.repeat(500), "}".repeat(500));
         let list = format!(
             r#"{{"items": [
-                {{"metadata": {{"uid": "1", "managedFields": [{{"time": "9999-12-31T23:59:59Z", "fieldsV1": {deep}}}]}}, "spec": {{}}}},
-                {{"metadata": {{"uid": "2", "creationTimestamp": "never"}}, "spec": {{}}}}]}}"#
+                {{"metadata": {{"name": "a", "uid": "1", "managedFields": [{{"time": "9999-12-31T23:59:59Z", "fieldsV1": {deep}}}]}}, "spec": {{}}}},
+                {{"metadata": {{"name": "b", "uid": "2", "creationTimestamp": "never"}}, "spec": {{}}}}]}}"#
         );
-        let claims: Vec<PersistentVolumeClaim> = parse(&list).unwrap();
+        let mut claims = BTreeMap::new();
+        Selection::<PersistentVolumeClaim, _>::new(None, "", Some).add_page(&list, &mut claims).unwrap();
         let found: Vec<_> =
-            claims.iter().map(|claim| (claim.metadata.uid.as_deref(), claim.spec.is_some())).collect();
+            claims.values().map(|claim| (claim.metadata.uid.as_deref(), claim.spec.is_some())).collect();
         assert_eq!(found, [(Some("1"), true), (Some("2"), false)]);
     }
 }

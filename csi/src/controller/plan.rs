@@ -1,9 +1,11 @@
-//! Decides from lists what each volume needs next. There is no I/O here.
+//! Decides from the objects of Kubernetes what each volume needs next. There is no I/O here.
 
-use super::claims::{self, Order};
-use super::quantity::{bytes, storage};
+use super::assignment::{self, User};
+use super::claims::{self, Order, bound_to};
 use super::volume::{self, Layout, Volume};
 use crate::credential;
+use crate::one_node::Assignment;
+use crate::quantity::{bytes, storage};
 use common::FileId;
 use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim, Secret};
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -11,12 +13,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::{Resource, ResourceExt};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Kubernetes sets this when no existing volume fits a claim.
-const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
-/// Kubernetes and its quotas prefer this annotation to `storageClassName`.
-const OLD_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
-
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct View {
     /// Their names are that of the volume, a dot, and a random number.
     pub attempts: Vec<(String, FileId)>,
@@ -24,10 +21,10 @@ pub struct View {
     pub volumes: Vec<PersistentVolume>,
     pub classes: Vec<StorageClass>,
     pub secrets: Vec<Secret>,
+    pub users: Vec<User>,
 }
 
 #[derive(Debug, PartialEq)]
-#[expect(clippy::large_enum_variant, reason = "there are few at a time")]
 pub enum Task {
     Create(Order),
     Refuse {
@@ -45,7 +42,20 @@ pub enum Task {
     Sweep {
         attempt: String,
     },
+    /// Lets the claim of a volume be deleted again, as far as its clones are complete.
+    Unprotect {
+        subject: String,
+        volume: Volume,
+        claim: PersistentVolumeClaim,
+    },
     Admit(Volume),
+    /// Names the node of a `ReadWriteOnce` volume.
+    Assign {
+        volume: Volume,
+        secret: Secret,
+    },
+    /// Keeps a PersistentVolume until its directory is deleted.
+    Guard(Volume),
     Grow {
         volume: Volume,
         claim: PersistentVolumeClaim,
@@ -70,10 +80,25 @@ impl Task {
             Task::Create(Order { name, .. }) | Task::Refuse { name, .. } | Task::Sweep { attempt: name } => {
                 name
             }
-            Task::Place { volume, .. } | Task::Grow { volume, .. } => &volume.name,
-            Task::Admit(volume) | Task::Delete(volume) | Task::Release(volume) => &volume.name,
+            Task::Unprotect { subject, .. } => subject,
+            Task::Place { volume, .. } | Task::Grow { volume, .. } | Task::Assign { volume, .. } => {
+                &volume.name
+            }
+            Task::Admit(volume) | Task::Guard(volume) | Task::Delete(volume) | Task::Release(volume) => {
+                &volume.name
+            }
             Task::Renew { .. } => "credentials",
             Task::Purge => "deleted volumes",
+        }
+    }
+
+    /// The volume that this is for, which need not exist.
+    pub fn volume_name(&self) -> Option<&str> {
+        match self {
+            Task::Sweep { attempt } => volume_of(attempt),
+            Task::Unprotect { volume, .. } => Some(&volume.name),
+            Task::Renew { .. } | Task::Purge => None,
+            _ => Some(self.subject()),
         }
     }
 
@@ -90,7 +115,7 @@ impl Task {
         Some(match self {
             Task::Create(order) => (order.claim.object_ref(&()), "ProvisioningFailed"),
             Task::Refuse { object, reason, .. } => (object.clone(), *reason),
-            Task::Place { volume, .. } | Task::Admit(volume) => (
+            Task::Place { volume, .. } | Task::Admit(volume) | Task::Assign { volume, .. } => (
                 volume.spec().claim_ref.clone().unwrap_or_else(|| volume.object.object_ref(&())),
                 "ProvisioningFailed",
             ),
@@ -98,7 +123,11 @@ impl Task {
             Task::Delete(volume) | Task::Release(volume) => {
                 (volume.object.object_ref(&()), "VolumeFailedDelete")
             }
-            Task::Sweep { .. } | Task::Renew { .. } | Task::Purge => return None,
+            Task::Sweep { .. }
+            | Task::Unprotect { .. }
+            | Task::Guard(_)
+            | Task::Renew { .. }
+            | Task::Purge => return None,
         })
     }
 }
@@ -108,21 +137,19 @@ pub fn volume_of(attempt: &str) -> Option<&str> {
     attempt.split_once('.').map(|(name, _)| name).filter(|name| volume::is_name(name))
 }
 
-fn bound_to(claim: &PersistentVolumeClaim) -> Option<&str> {
-    claim.spec.as_ref()?.volume_name.as_deref().filter(|name| !name.is_empty())
+/// The tasks for one volume. The view may lack objects of all others.
+pub fn plan_for(name: &str, view: &View, layout: &Layout, namespace: &str) -> Vec<Task> {
+    plan(view, layout, namespace).into_iter().filter(|task| task.volume_name() == Some(name)).collect()
 }
 
 /// Secrets are in `namespace`.
-pub fn plan(view: &View, layout: &Layout, namespace: &str) -> Vec<Task> {
+fn plan(view: &View, layout: &Layout, namespace: &str) -> Vec<Task> {
     let ours = view.volumes.iter().filter_map(|object| Volume::of(object, layout.driver()));
     let ours: BTreeMap<String, Volume> = ours.map(|volume| (volume.name.clone(), volume)).collect();
     let claims: BTreeMap<&str, _> =
         view.claims.iter().filter_map(|claim| Some((claim.metadata.uid.as_deref()?, claim))).collect();
     let existing: BTreeSet<String> = view.volumes.iter().map(ResourceExt::name_any).collect();
-    let waiting = view
-        .claims
-        .iter()
-        .filter(|claim| bound_to(claim).is_none() && claim.metadata.deletion_timestamp.is_none());
+    let waiting = view.claims.iter().filter(|claim| claims::is_waiting(claim));
     let waiting = waiting.filter_map(|claim| Some((volume::name_for(claim)?, claim)));
     let waiting: BTreeMap<String, _> = waiting.filter(|(name, _)| !existing.contains(name)).collect();
 
@@ -144,24 +171,28 @@ pub fn plan(view: &View, layout: &Layout, namespace: &str) -> Vec<Task> {
 
     let complete =
         view.secrets.iter().filter(|secret| credential::entry(secret, credential::ENTRY).is_some());
-    let complete: BTreeSet<String> = complete.map(ResourceExt::name_any).collect();
+    let complete: BTreeMap<String, &Secret> = complete.map(|secret| (secret.name_any(), secret)).collect();
     for volume in ours.values().filter(|volume| !unplaced.contains(volume.name.as_str())) {
         let claim = volume.claim_uid().and_then(|uid| claims.get(uid).copied());
-        tasks.extend(next_step(
-            volume,
-            claim,
-            volume.has_secret_in(namespace) && !complete.contains(&volume.name),
-        ));
+        if let Some(claim) =
+            claim.filter(|claim| claims::clones_of(claim).any(|clone| !waiting.contains_key(&clone)))
+        {
+            let subject = format!("the clones of {}", volume.name);
+            tasks.push(Task::Unprotect { subject, volume: volume.clone(), claim: claim.clone() });
+        }
+        let access = match complete.get(&volume.name) {
+            _ if !volume.has_secret_in(namespace) => None,
+            None => Some(Task::Admit(volume.clone())),
+            Some(secret) => next_node(volume, secret, &view.users),
+        };
+        tasks.extend(next_step(volume, claim, access));
     }
 
     for (name, claim) in waiting {
-        let class_name = claim
-            .annotations()
-            .get(OLD_CLASS)
-            .or(claim.spec.as_ref().and_then(|spec| spec.storage_class_name.as_ref()));
-        let is_asked = claim.annotations().get(PROVISIONER).is_some_and(|driver| driver == layout.driver());
         // The author of a claim can name the provisioner, too.
-        let class = view.classes.iter().find(|class| class.metadata.name.as_ref() == class_name);
+        let class =
+            view.classes.iter().find(|class| class.metadata.name.as_deref() == claims::class_name(claim));
+        let is_asked = claims::asks(claim, layout.driver()) && !claims::is_for_populator(claim);
         let Some(class) = class.filter(|class| is_asked && class.provisioner == layout.driver()) else {
             continue;
         };
@@ -186,8 +217,16 @@ pub fn plan(view: &View, layout: &Layout, namespace: &str) -> Vec<Task> {
     tasks
 }
 
-/// `claim` is the one that the volume names, if that exists.
-fn next_step(volume: &Volume, claim: Option<&PersistentVolumeClaim>, lacks_secret: bool) -> Option<Task> {
+fn next_node(volume: &Volume, secret: &Secret, users: &[User]) -> Option<Task> {
+    let present = Assignment::of(secret);
+    let wanted = volume
+        .is_for_one_node()
+        .then(|| assignment::wanted(volume, &present.clone().unwrap_or_default(), users));
+    (present != wanted).then(|| Task::Assign { volume: volume.clone(), secret: secret.clone() })
+}
+
+/// `claim` is the one that the volume names, if that exists. `access` is the task for which pods wait, if any.
+fn next_step(volume: &Volume, claim: Option<&PersistentVolumeClaim>, access: Option<Task>) -> Option<Task> {
     let is_disposable = volume.spec().persistent_volume_reclaim_policy.as_deref() == Some("Delete");
     // The phase follows a change of the claim's reference only after a moment.
     let is_orphan = volume.claim_uid().is_some() && claim.is_none();
@@ -198,17 +237,24 @@ fn next_step(volume: &Volume, claim: Option<&PersistentVolumeClaim>, lacks_secre
         return volume.has_finalizer().then(|| Task::Release(volume.clone()));
     }
     if is_disposable && is_orphan && volume.phase() == "Released" {
-        let why = format!(
-            "{} stays, since this PersistentVolume was copied or restored. To delete the files, set its annotation {}={}",
-            volume.path,
-            volume::OWNER,
-            volume.object.uid().unwrap_or_default()
-        );
+        // Its claim may have been deleted during its creation. Then it has no directory.
+        if !volume.object.annotations().contains_key(volume::OWNER) {
+            return Some(Task::Delete(volume.clone()));
+        }
+        let why = volume.why_it_stays();
         let (name, object) = (volume.name.clone(), volume.object.object_ref(&()));
         return Some(Task::Refuse { name, object, reason: "VolumeFailedDelete", why });
     }
-    if lacks_secret {
-        return Some(Task::Admit(volume.clone()));
+    if access.is_some() {
+        return access;
+    }
+    // A volume that is retained must be deletable also after the driver is uninstalled.
+    if !is_disposable && volume.has_finalizer() {
+        return Some(Task::Release(volume.clone()));
+    }
+    let is_deleted = volume.object.metadata.deletion_timestamp.is_some();
+    if is_disposable && volume.owns_directory() && !volume.has_finalizer() && !is_deleted {
+        return Some(Task::Guard(volume.clone()));
     }
     let claim = claim.filter(|claim| bound_to(claim) == Some(&volume.name))?;
     let status = claim.status.as_ref().filter(|status| status.phase.as_deref() == Some("Bound"))?;

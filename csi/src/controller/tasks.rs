@@ -1,8 +1,8 @@
 //! Runs the tasks of the rounds side by side, reports their failures, and delays their repetition.
 
-use super::plan::Task;
-use super::{Context, creation, credentials, deletion, growth};
-use std::collections::{BTreeMap, BTreeSet};
+use super::plan::{self, Task, View};
+use super::{Context, assignment, creation, credentials, deletion, growth};
+use std::collections::BTreeMap;
 use std::mem::Discriminant;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,9 +21,17 @@ const COPIES_MAX: usize = 4;
 /// So that other namespaces get their turn.
 const NAMESPACE_COPIES_MAX: usize = 2;
 
+/// A task that a round suggests.
+pub struct Planned {
+    pub task: Task,
+    /// The objects from which it follows, if it has to read them again.
+    pub basis: Option<View>,
+}
+
 #[derive(Clone)]
 struct Failure {
     kind: Discriminant<Task>,
+    /// Empty if the task was not needed, because it followed from old objects.
     why: String,
     told: Instant,
     pause: Duration,
@@ -52,6 +60,11 @@ impl Tasks {
         Tasks { set: JoinSet::new(), running: BTreeMap::new(), failures: BTreeMap::new(), slots, copy_slots }
     }
 
+    /// The number of tasks whose last attempt has failed.
+    pub fn failing(&self) -> usize {
+        self.failures.values().filter(|failure| !failure.why.is_empty()).count()
+    }
+
     /// Returns when a task has ended that calls for a round, when one is to be repeated, or after a minute.
     pub async fn call_for_round(&mut self) {
         loop {
@@ -70,7 +83,8 @@ impl Tasks {
         let (id, failure) = ended.unwrap_or_else(|aborted| (aborted.id(), None));
         let found = self.running.extract_if(.., |_, running| running.task.id() == id).next();
         let (subject, running) = found.expect("each task is listed");
-        let has_sequel = running.has_sequel && failure.is_none() || running.copies_for.is_some();
+        let has_sequel = running.has_sequel && failure.as_ref().is_none_or(|failure| failure.why.is_empty())
+            || running.copies_for.is_some();
         match failure {
             Some(failure) => self.failures.insert(subject, failure),
             None => self.failures.remove(&subject),
@@ -79,30 +93,33 @@ impl Tasks {
     }
 
     /// Begins a round. Until its `start`, tasks count as running although they have ended, since what they change meanwhile may
-    /// be missing from the round's lists.
+    /// be missing from the round's list of attempts.
     pub fn begin_round(&mut self) {
         while let Some(ended) = self.set.try_join_next_with_id() {
             self.on_end(ended);
         }
     }
 
-    /// Starts the tasks whose subjects are neither busy nor pausing. Ends the creations for names that are not in `claims`.
-    pub fn start(&mut self, context: &Context, planned: Vec<Task>, claims: &BTreeSet<String>) {
+    /// Starts the tasks whose subjects are neither busy nor pausing. Ends the creations for names that have no claim.
+    pub fn start(&mut self, context: &Context, planned: Vec<Planned>, has_claim: impl Fn(&str) -> bool) {
         for (subject, running) in &mut self.running {
             running.has_sequel = true;
-            if running.is_creation && !claims.contains(subject) {
+            if running.is_creation && !has_claim(subject) {
                 running.task.abort();
             }
         }
         let mut failures = std::mem::take(&mut self.failures);
-        for task in planned {
+        for Planned { task, basis } in planned {
             let subject = task.subject().to_owned();
             let last = failures.remove(&subject).filter(|last| match &task {
-                Task::Refuse { why, .. } => *why == last.why,
+                Task::Refuse { why, .. } if !last.why.is_empty() => *why == last.why,
                 task => std::mem::discriminant(task) == last.kind,
             });
             self.failures.extend(last.clone().map(|last| (subject.clone(), last)));
+            // A creation may still give the attempt a PersistentVolume.
+            let is_created = |name: &str| self.running.get(name).is_some_and(|running| running.is_creation);
             if self.running.contains_key(&subject)
+                || matches!(task, Task::Sweep { .. }) && task.volume_name().is_some_and(is_created)
                 || last.as_ref().is_some_and(|last| Instant::now() < last.retry)
             {
                 continue;
@@ -120,32 +137,64 @@ impl Tasks {
                 (context.clone(), if is_copy { &self.copy_slots } else { &self.slots }.clone());
             let task = self.set.spawn(async move {
                 let _slot = slots.acquire().await;
-                carry_out(&context, task, last).await
+                carry_out(&context, Planned { task, basis }, last).await
             });
             self.running.insert(subject, Running { task, is_creation, copies_for, has_sequel });
         }
     }
 }
 
-async fn carry_out(context: &Context, task: Task, last: Option<Failure>) -> Option<Failure> {
-    let done = match &task {
+/// Carries a task out, if the objects still call for it. Returns whether they did.
+async fn perform_if_needed(context: &Context, task: &Task, basis: Option<View>) -> anyhow::Result<bool> {
+    let (Some(basis), Some(name)) = (basis, task.volume_name()) else {
+        return perform(context, task).await.map(|()| true);
+    };
+    let view = context.kubernetes.read_again(name, basis).await?;
+    let is_same = |now: &Task| {
+        now.subject() == task.subject() && std::mem::discriminant(now) == std::mem::discriminant(task)
+    };
+    let fresh = plan::plan_for(name, &view, &context.layout, context.kubernetes.namespace())
+        .into_iter()
+        .find(is_same);
+    match fresh {
+        Some(task) => perform(context, &task).await.map(|()| true),
+        None => Ok(false),
+    }
+}
+
+async fn perform(context: &Context, task: &Task) -> anyhow::Result<()> {
+    match task {
         Task::Create(order) => creation::create(context, order).await,
         Task::Refuse { why, .. } => Err(anyhow::anyhow!("{why}")),
         Task::Place { attempt, volume } => creation::place(context, attempt, volume).await,
         Task::Sweep { attempt } => creation::sweep(context, attempt).await,
+        Task::Unprotect { claim, .. } => creation::unprotect(context, claim).await,
+        Task::Assign { volume, secret } => assignment::assign(context, volume, secret).await,
+        Task::Guard(volume) => deletion::guard(context, &volume.object).await,
         Task::Admit(volume) => credentials::admit(context, volume).await,
         Task::Grow { volume, claim, size } => growth::grow(context, volume, claim, size).await,
         Task::Delete(volume) => deletion::delete(context, volume).await,
         Task::Release(volume) => deletion::release(context, &volume.object).await,
         Task::Renew { own, secrets } => credentials::renew_all(context, own, secrets).await,
         Task::Purge => deletion::purge(context).await,
+    }
+}
+
+async fn carry_out(
+    context: &Context,
+    Planned { task, basis }: Planned,
+    last: Option<Failure>,
+) -> Option<Failure> {
+    let why = match perform_if_needed(context, &task, basis).await {
+        Ok(true) => return None,
+        Ok(false) => String::new(),
+        Err(error) => format!("{error:#}"),
     };
-    let why = format!("{:#}", done.err()?);
     let mut told = last
         .as_ref()
         .filter(|last| last.why == why && last.told.elapsed() < TOLD_EVERY)
         .map(|last| last.told);
-    if told.is_none() {
+    if told.is_none() && !why.is_empty() {
         tracing::warn!(subject = task.subject(), why, "a task has failed; it will be repeated");
         if let Some((object, reason)) = task.audience() {
             context.kubernetes.warn(&object, reason, &why).await;
@@ -154,7 +203,7 @@ async fn carry_out(context: &Context, task: Task, last: Option<Failure>) -> Opti
     let longest = if task.copies_for().is_some() { COPY_PAUSE_MAX } else { PAUSE.1 };
     let pause = match task {
         // Only a change of objects can help, and that starts a round.
-        Task::Refuse { .. } => PAUSE.1,
+        Task::Refuse { .. } if !why.is_empty() => PAUSE.1,
         _ => last.map_or(PAUSE.0, |last| (2 * last.pause).min(longest)),
     };
     let (kind, told) = (std::mem::discriminant(&task), *told.get_or_insert_with(Instant::now));

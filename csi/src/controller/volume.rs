@@ -1,18 +1,21 @@
 //! The names of a volume, and how its PersistentVolume describes it. Later builds must understand both.
 
-use crate::controller::claims::Order;
+use super::claims::Order;
+use super::lists::Key;
 use common::wire::path::{Route, inode_path};
 use common::{ClusterId, FileId};
 use k8s_openapi::api::core::v1::{
-    CSIPersistentVolumeSource, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, SecretReference,
+    CSIPersistentVolumeSource, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PersistentVolume,
+    PersistentVolumeClaim, PersistentVolumeSpec, SecretReference, VolumeNodeAffinity,
 };
+use k8s_openapi::api::storage::v1::StorageClass;
 use kube::api::ObjectMeta;
 use kube::{Resource, ResourceExt};
 use std::fmt;
 
 /// Kubernetes leaves the deletion of a volume to the driver that this annotation names.
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
-/// Keeps a PersistentVolume until its directory is deleted, or is to stay.
+/// Keeps a PersistentVolume with the policy `Delete` until its directory is deleted.
 pub const FINALIZER: &str = "cairn/volume";
 /// This annotation has the UID of the PersistentVolume with which the directory is deleted. A copy in another Kubernetes
 /// cluster, or one that was restored from a backup, has another UID.
@@ -56,25 +59,53 @@ pub fn name_for(claim: &PersistentVolumeClaim) -> Option<String> {
     Some(format!("pvc-{}", claim.uid()?)).filter(|name| is_name(name))
 }
 
+/// The claim to which a PersistentVolume belongs, or belonged.
+pub fn claim_key(volume: &PersistentVolume) -> Option<Key> {
+    let claim = volume.spec.as_ref()?.claim_ref.as_ref()?;
+    Some(Key { namespace: claim.namespace.clone()?, name: claim.name.clone()? })
+}
+
+/// Lets pods use a volume only on the nodes that its class allows.
+fn affinity(class: &StorageClass) -> Option<VolumeNodeAffinity> {
+    let terms = class.allowed_topologies.iter().flatten().map(|term| {
+        let labels = term.match_label_expressions.iter().flatten().map(|label| NodeSelectorRequirement {
+            key: label.key.clone(),
+            operator: "In".into(),
+            values: Some(label.values.clone()),
+        });
+        NodeSelectorTerm { match_expressions: Some(labels.collect()), match_fields: None }
+    });
+    let node_selector_terms: Vec<_> = terms.collect();
+    (!node_selector_terms.is_empty())
+        .then_some(VolumeNodeAffinity { required: Some(NodeSelector { node_selector_terms }) })
+}
+
 /// Where an installation keeps its directories.
 pub struct Layout {
     driver: String,
     root: String,
     /// Differs among installations, also if they share a root.
     installation: String,
+    guards_claims: bool,
 }
 
 impl Layout {
-    pub fn new(driver: &str, root: &str, kubernetes_uid: &str) -> Layout {
+    pub fn new(driver: &str, root: &str, kubernetes_uid: &str, guards_claims: bool) -> Layout {
         Layout {
             driver: driver.into(),
             root: root.into(),
             installation: format!("{driver}.{kubernetes_uid}"),
+            guards_claims,
         }
     }
 
     pub fn driver(&self) -> &str {
         &self.driver
+    }
+
+    /// Whether the controller has `--guard-claims`.
+    pub fn guards_claims(&self) -> bool {
+        self.guards_claims
     }
 
     pub fn attempts(&self) -> String {
@@ -89,20 +120,25 @@ impl Layout {
     /// The PersistentVolume for a directory. Its Secret will be in `namespace`.
     pub fn describe(&self, order: &Order, handle: Handle, namespace: &str) -> PersistentVolume {
         let name = Some(order.name.clone());
+        let secret = SecretReference { name: name.clone(), namespace: Some(namespace.into()) };
+        let mut modes =
+            order.claim.spec.as_ref().and_then(|spec| spec.access_modes.clone()).unwrap_or_default();
+        // The kubelet passes only the first mode on.
+        modes.sort_by_key(|mode| (mode == "ReadOnlyMany", mode != "ReadWriteMany"));
+        let is_for_one_node = self.guards_claims && modes.first().is_some_and(|mode| mode == "ReadWriteOnce");
         let csi = CSIPersistentVolumeSource {
             driver: self.driver.clone(),
             volume_handle: handle.to_string(),
             // The kubelet ignores `fsGroup` without a type.
             fs_type: Some("cairn".into()),
             volume_attributes: Some([("path".into(), format!("{}/{}", self.root, order.name))].into()),
-            node_stage_secret_ref: Some(SecretReference {
-                name: name.clone(),
-                namespace: Some(namespace.into()),
-            }),
+            node_publish_secret_ref: is_for_one_node.then(|| secret.clone()),
+            node_stage_secret_ref: Some(secret),
             ..Default::default()
         };
         let spec = PersistentVolumeSpec {
-            access_modes: order.claim.spec.as_ref().and_then(|spec| spec.access_modes.clone()),
+            access_modes: Some(modes),
+            node_affinity: affinity(&order.class),
             capacity: Some([("storage".into(), order.size.clone())].into()),
             claim_ref: Some(order.claim.object_ref(&())),
             csi: Some(csi),
@@ -112,8 +148,9 @@ impl Layout {
             ..Default::default()
         };
         let annotations = Some([(PROVISIONED_BY.into(), self.driver.clone())].into());
-        let metadata =
-            ObjectMeta { name, annotations, finalizers: Some(vec![FINALIZER.into()]), ..Default::default() };
+        let finalizers =
+            (order.class.reclaim_policy.as_deref() == Some("Delete")).then(|| vec![FINALIZER.into()]);
+        let metadata = ObjectMeta { name, annotations, finalizers, ..Default::default() };
         PersistentVolume { metadata, spec: Some(spec), status: None }
     }
 }
@@ -161,8 +198,27 @@ impl Volume {
             .is_some_and(|owner| Some(owner) == self.object.metadata.uid.as_ref())
     }
 
+    /// For a volume that does not own its directory.
+    pub fn why_it_stays(&self) -> String {
+        format!(
+            "{} stays, since this PersistentVolume was copied or restored. To delete the files, set its annotation {OWNER}={}",
+            self.path,
+            self.object.uid().unwrap_or_default()
+        )
+    }
+
     pub fn has_finalizer(&self) -> bool {
         self.object.finalizers().iter().any(|name| name == FINALIZER)
+    }
+
+    pub fn has_mode(&self, mode: &str) -> bool {
+        self.spec().access_modes.iter().flatten().any(|other| other == mode)
+    }
+
+    /// Whether its Secret names the one node that may use it. Volumes of earlier builds are open to all nodes in any mode.
+    pub fn is_for_one_node(&self) -> bool {
+        self.spec().csi.as_ref().is_some_and(|csi| csi.node_publish_secret_ref.is_some())
+            && !self.has_mode("ReadWriteMany")
     }
 
     /// Whether it refers to a Secret of its own name in this namespace.

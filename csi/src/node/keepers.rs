@@ -75,12 +75,13 @@ impl Keepers {
         Ok((record, told))
     }
 
-    /// Starts a keeper for each mount that has none in this process. Returns whether no other process owns a mount.
+    /// Starts a keeper for each mount that has none in this process. Returns whether no other process owns a mount that
+    /// it could hand over.
     pub fn inherit_all(self: &Arc<Self>) -> io::Result<bool> {
         let mut is_complete = true;
         for record in self.records.all()? {
             let thread = self.threads().get(record.key()).copied();
-            is_complete &= thread == Some(true) || !record.is_owned();
+            is_complete &= thread == Some(true) || !record.is_owned() || record.is_pinned();
             if thread.is_some() {
                 continue;
             }
@@ -205,6 +206,7 @@ impl Custody for MountCustody {
     fn on_mounted(&mut self, connection: Option<Connection>) -> io::Result<()> {
         if connection.is_none() {
             tracing::warn!("before Linux 6.9, this mount ends with its worker or with this pod");
+            self.record.pin()?;
         }
         self.deposit = connection.map(Deposit::new);
         self.renew_deposit();

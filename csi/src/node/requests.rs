@@ -2,8 +2,9 @@
 
 use crate::credential;
 use crate::mount_options::MountOptions;
+use crate::one_node::{self, Assignment};
 use crate::records::Settings;
-use crate::rpc::messages::{MountVolume, Publish, READER_MODES, Stage, VolumeCapability};
+use crate::rpc::messages::{MountVolume, Publish, READER_MODES, SINGLE_WRITER_MODE, Stage, VolumeCapability};
 use crate::rpc::require;
 use common::wire::path::Route;
 use std::path::{Component, PathBuf};
@@ -16,6 +17,8 @@ const FOREIGN_ATTRIBUTES: [&str; 2] = ["csi.storage.k8s.io/", "storage.kubernete
 pub struct Target {
     pub path: PathBuf,
     pub is_read_only: bool,
+    /// Whether no other pod may have the volume meanwhile.
+    pub is_sole: bool,
     /// The pod's `fsGroup`.
     pub group: Option<u32>,
 }
@@ -34,15 +37,15 @@ pub fn path(field: &str, text: &str) -> Result<PathBuf, Status> {
     }
 }
 
-/// The part for file systems, and whether the access mode allows no writes.
-fn file_system(capability: Option<VolumeCapability>) -> Result<(MountVolume, bool), Status> {
+/// The part for file systems, and the access mode.
+fn file_system(capability: Option<VolumeCapability>) -> Result<(MountVolume, i32), Status> {
     let VolumeCapability { block, mount, access_mode } =
         capability.ok_or_else(|| invalid("volume_capability is missing"))?;
     if block.is_some() {
         return Err(Status::failed_precondition("Cairn has no block volumes: use volumeMode Filesystem"));
     }
     let mode = access_mode.filter(|mode| mode.value != 0).ok_or_else(|| invalid("access_mode is missing"))?;
-    Ok((mount.ok_or_else(|| invalid("the access type is missing"))?, READER_MODES.contains(&mode.value)))
+    Ok((mount.ok_or_else(|| invalid("the access type is missing"))?, mode.value))
 }
 
 /// How to mount, and the text of the credential file.
@@ -71,11 +74,11 @@ pub fn stage(mut request: Stage) -> Result<(Settings, String), Status> {
     Ok((Settings { volume: request.volume_id, point, root, options }, text))
 }
 
-/// The staging path, and the target.
-pub fn publish(request: Publish) -> Result<(PathBuf, Target), Status> {
+/// The staging path, and the target. `node` is the name of this one.
+pub fn publish(request: Publish, node: &str) -> Result<(PathBuf, Target), Status> {
     require(&[("volume_id", &request.volume_id)])?;
     let target = path("target_path", &request.target_path)?;
-    let (MountVolume { volume_mount_group: group, .. }, only_reads) = file_system(request.volume_capability)?;
+    let (MountVolume { volume_mount_group: group, .. }, mode) = file_system(request.volume_capability)?;
     if request.staging_target_path.is_empty() {
         return Err(Status::failed_precondition("staging_target_path is missing: stage the volume first"));
     }
@@ -84,6 +87,11 @@ pub fn publish(request: Publish) -> Result<(PathBuf, Target), Status> {
         number.ok_or_else(|| invalid(format!("fsGroup {text:?}: needs a number")))
     };
     let group = Some(&group).filter(|group| !group.is_empty()).map(parse).transpose()?;
-    let target = Target { path: target, is_read_only: request.readonly || only_reads, group };
+    let is_read_only = request.readonly || READER_MODES.contains(&mode);
+    let assignment = request.secrets.get(one_node::ENTRY).map(|entry| Assignment::parse(entry.as_bytes()));
+    if let Some(why) = assignment.and_then(|assignment| assignment.objection(node, is_read_only)) {
+        return Err(Status::failed_precondition(why));
+    }
+    let target = Target { path: target, is_read_only, is_sole: mode == SINGLE_WRITER_MODE, group };
     Ok((path("staging_target_path", &request.staging_target_path)?, target))
 }

@@ -1,18 +1,17 @@
 //! The Node service of CSI.
 
-use super::requests;
 use super::staging::Staging;
-use crate::rpc::messages::{
-    self, BYTES, Capabilities, Empty, NodeInfo, Publish, Stage, VolumeAt, VolumeStats, VolumeUsage,
-};
+use super::{requests, statistics};
+use crate::rpc::messages::{self, Capabilities, Empty, NodeInfo, Publish, Stage, VolumeAt};
 use crate::rpc::{Reply, Request, Service, constant, require, unary, unknown};
 use std::path::PathBuf;
 use std::sync::Arc;
 use tonic::Status;
 
-const CAPABILITIES: [i32; 4] = [
+const CAPABILITIES: [i32; 5] = [
     messages::STAGE_UNSTAGE_VOLUME,
     messages::GET_VOLUME_STATS,
+    messages::VOLUME_CONDITION,
     messages::SINGLE_NODE_MULTI_WRITER,
     messages::VOLUME_MOUNT_GROUP,
 ];
@@ -60,19 +59,16 @@ impl Service for NodeService {
             }),
             "NodePublishVolume" => unary(request, async move |request: Publish| {
                 let volume = request.volume_id.clone();
-                let (point, target) = requests::publish(request)?;
+                let (point, target) = requests::publish(request, &self.node)?;
                 self.staging.publish(&volume, &point, &target).await.map(done)
             }),
             "NodeUnpublishVolume" => unary(request, async move |request: VolumeAt| {
                 self.staging.unpublish(&path("target_path", &request)?).await.map(done)
             }),
             "NodeGetVolumeStats" => unary(request, async move |request: VolumeAt| {
-                let (total, free) =
-                    self.staging.space(&request.volume_id, &path("volume_path", &request)?).await?;
-                let [total, available] = [total, free].map(|bytes| i64::try_from(bytes).unwrap_or(i64::MAX));
-                Ok(VolumeStats {
-                    usage: vec![VolumeUsage { available, total, used: total - available, unit: BYTES }],
-                })
+                let path = path("volume_path", &request)?;
+                let (record, settings) = self.staging.find(&request.volume_id, &path)?;
+                Ok(statistics::of(&path, &record, settings.as_ref()).await)
             }),
             _ => unknown(request),
         }

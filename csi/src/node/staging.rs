@@ -214,6 +214,15 @@ impl Staging {
             }
             detach_all(&target.path).await?;
         }
+        if target.is_sole {
+            if let Some(other) = record.sole_target()
+                && mounted_at(&other)?.is_some()
+            {
+                let why = format!("the volume is for one pod only, and published at {}", other.display());
+                return Err(Status::failed_precondition(why));
+            }
+            record.set_sole_target(&target.path).map_err(failed("record", &target.path))?;
+        }
         if let Some(group) = target.group.filter(|group| *group != 0 && !is_read_only) {
             match calls::share(point, group).await {
                 // The credential is read-only.
@@ -243,13 +252,15 @@ impl Staging {
         }
     }
 
-    /// Total and available bytes.
-    pub async fn space(&self, volume: &str, path: &Path) -> Result<(u64, u64), Status> {
-        match mounted_at(path)?.and_then(|entry| self.record_of(&entry)) {
-            Some((_, settings)) if settings.volume == volume => {
-                calls::space(path).await.map_err(failed("ask", path))
-            }
-            _ => Err(Status::not_found(format!("volume {volume} is not mounted at {}", path.display()))),
+    /// The mount of a volume at a staging or target path, also if it is dead.
+    pub fn find(&self, volume: &str, path: &Path) -> Result<(Record, Option<Settings>), Status> {
+        let not_found = || Status::not_found(format!("volume {volume} is not mounted at {}", path.display()));
+        let record =
+            mounted_at(path)?.and_then(|entry| self.records.get(&entry.source)).ok_or_else(not_found)?;
+        // The record of a dead mount goes when a new pod gets another one.
+        match record.settings().ok() {
+            Some(settings) if settings.volume != volume => Err(not_found()),
+            settings => Ok((record, settings)),
         }
     }
 }

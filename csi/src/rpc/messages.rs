@@ -13,12 +13,18 @@ pub const CREATE_DELETE_SNAPSHOT: i32 = 5;
 /// Capabilities of a node.
 pub const STAGE_UNSTAGE_VOLUME: i32 = 1;
 pub const GET_VOLUME_STATS: i32 = 2;
+pub const VOLUME_CONDITION: i32 = 4;
 pub const SINGLE_NODE_MULTI_WRITER: i32 = 5;
 pub const VOLUME_MOUNT_GROUP: i32 = 6;
 /// The access modes that allow no writes: on one node, and on several.
 pub const READER_MODES: [i32; 2] = [2, 3];
-/// The unit of a usage.
+/// The access mode of `ReadWriteOncePod`.
+pub const SINGLE_WRITER_MODE: i32 = 6;
+/// All access modes.
+pub const MODES: std::ops::RangeInclusive<i32> = 1..=7;
+/// The units of a usage.
 pub const BYTES: i32 = 1;
+pub const INODES: i32 = 2;
 
 #[derive(Clone, PartialEq, Message)]
 pub struct Empty {}
@@ -71,6 +77,8 @@ pub struct VolumeCapability {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct MountVolume {
+    #[prost(string, tag = "1")]
+    pub fs_type: String,
     #[prost(string, repeated, tag = "2")]
     pub mount_flags: Vec<String>,
     #[prost(string, tag = "3")]
@@ -109,6 +117,8 @@ pub struct Publish {
     pub volume_capability: Option<VolumeCapability>,
     #[prost(bool, tag = "6")]
     pub readonly: bool,
+    #[prost(btree_map = "string, string", tag = "7")]
+    pub secrets: Texts,
 }
 
 /// The requests to unstage, to unpublish, and for statistics.
@@ -124,6 +134,16 @@ pub struct VolumeAt {
 pub struct VolumeStats {
     #[prost(message, repeated, tag = "1")]
     pub usage: Vec<VolumeUsage>,
+    #[prost(message, optional, tag = "2")]
+    pub volume_condition: Option<VolumeCondition>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct VolumeCondition {
+    #[prost(bool, tag = "1")]
+    pub abnormal: bool,
+    #[prost(string, tag = "2")]
+    pub message: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -136,6 +156,28 @@ pub struct VolumeUsage {
     pub used: i64,
     #[prost(int32, tag = "4")]
     pub unit: i32,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Validate {
+    #[prost(string, tag = "1")]
+    pub volume_id: String,
+    #[prost(message, repeated, tag = "3")]
+    pub volume_capabilities: Vec<VolumeCapability>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Validated {
+    #[prost(message, optional, tag = "1")]
+    pub confirmed: Option<Confirmed>,
+    #[prost(string, tag = "2")]
+    pub message: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Confirmed {
+    #[prost(message, repeated, tag = "2")]
+    pub volume_capabilities: Vec<VolumeCapability>,
 }
 
 #[derive(Clone, PartialEq, Message)]

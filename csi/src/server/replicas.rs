@@ -1,46 +1,42 @@
-//! Delays the stop of a chunkserver while others are still catching up, as during an upgrade.
+//! Whether a server can stop, as far as the status of the masters shows it. This is for earlier charts, and for masters of
+//! earlier builds, which give no verdict on a stop.
 
+use super::stops::Server;
 use super::{AGAIN, ANSWERED_WITHIN};
 use anyhow::{Context, bail};
-use common::wire::Caller;
-use common::wire::client_master::{MasterReply, MasterRequest};
-use common_net::{Credential, Introduction, Masters};
+use common::wire::client_master::{MasterReply, MasterRequest, Status};
 use futures::future::join_all;
-use std::path::Path;
-use std::sync::Arc;
 
-/// A chunkserver may ask only for the status of the masters. That is enough, and keeps an administrator's key out of its pod.
-pub async fn wait(credential: &Path, addresses: &[String]) -> anyhow::Result<()> {
-    let file = client::read_client_file(credential).map_err(anyhow::Error::msg)?;
-    let credential = Credential::of(&file).map_err(anyhow::Error::msg)?;
-    let cluster = credential.as_ref().map(|credential| credential.cluster()).unwrap_or_default();
-    let who = Introduction {
-        caller: Caller::Server,
-        cluster,
-        credentials: credential.into(),
-        snapshot: Arc::default(),
-    };
-    let masters = Masters::new_as(who, vec![]);
-    let degraded = async |address: &String| {
+/// The answers of the masters; at least one. All are asked, since they may be restarting, too.
+async fn statuses(server: &Server) -> anyhow::Result<Vec<Status>> {
+    let masters = server.masters()?;
+    let status = async |address: &String| {
         let connection = masters.dial(address).await?;
         match connection.call(&MasterRequest::Status, 0, vec![], ANSWERED_WITHIN).await?.0 {
-            MasterReply::Status(status) => Ok(status.degraded),
+            MasterReply::Status(status) => Ok(status),
             _ => bail!("{address} has refused to tell its status"),
         }
     };
-    loop {
-        // All are asked, since the masters may be restarting, too.
-        let answers = join_all(addresses.iter().map(&degraded)).await;
-        match answers.iter().flatten().max() {
-            Some(0) => return Ok(()),
-            Some(_) => tokio::time::sleep(AGAIN).await,
-            // The kubelet shows this in an event, and stops the server.
-            None => {
-                return answers
-                    .into_iter()
-                    .try_for_each(|answer| answer.map(drop))
-                    .context("no master says whether replicas are missing");
-            }
-        }
+    let answers = join_all(server.masters.iter().map(&status)).await;
+    match answers.iter().any(Result::is_ok) {
+        true => Ok(answers.into_iter().flatten().collect()),
+        false => answers.into_iter().collect::<anyhow::Result<_>>().context("no master tells its status"),
     }
+}
+
+/// Why a stop has to wait, if it has.
+pub async fn objection(server: &Server, is_master: bool) -> anyhow::Result<Option<&'static str>> {
+    let all = statuses(server).await?;
+    Ok(match is_master {
+        true => (all.len() < server.masters.len()).then_some("not all masters answer"),
+        false => all.iter().any(|status| status.degraded > 0).then_some("chunks lack replicas"),
+    })
+}
+
+/// Returns when no chunk lacks a replica. The kubelet shows an error in an event, and stops the server.
+pub async fn wait(server: &Server) -> anyhow::Result<()> {
+    while objection(server, false).await?.is_some() {
+        tokio::time::sleep(AGAIN).await;
+    }
+    Ok(())
 }

@@ -1,5 +1,5 @@
 use super::*;
-use crate::controller::claims::Source;
+use crate::controller::claims::{CLONED_TO, OLD_CLASS, PROVISIONER, Source};
 use crate::controller::volume::Handle;
 use common::ClusterId;
 use serde_json::{Value, from_value, json, to_value};
@@ -10,7 +10,7 @@ const NAME: &str = "pvc-00000000-0000-0000-0000-000000000001";
 const HANDLE: Handle = Handle { cluster: ClusterId(1), directory: FileId(7) };
 
 fn layout() -> Layout {
-    Layout::new("cairn.csi", "/k", "uid")
+    Layout::new("cairn.csi", "/k", "uid", true)
 }
 
 fn tasks(view: &View) -> Vec<Task> {
@@ -73,7 +73,9 @@ fn only_a_released_volume_of_ours_with_the_policy_delete_is_deleted() {
         ("/metadata/name", json!(format!("pvc-{OTHER_UID}"))),
     ] {
         let changed = with(&released().volumes[0], pointer, value);
-        assert_eq!(tasks(&View { volumes: vec![changed.clone()], ..released() }), [], "{pointer}");
+        let planned = tasks(&View { volumes: vec![changed.clone()], ..released() });
+        assert_eq!(planned.len(), usize::from(pointer.ends_with("Policy")), "{pointer}");
+        assert!(matches!(planned[..], [] | [Task::Release(_)]), "{pointer}");
         let volumes = vec![with(&changed, "/metadata/deletionTimestamp", json!("2030-01-01T00:00:00Z"))];
         assert!(matches!(tasks(&View { volumes, ..released() })[..], [] | [Task::Release(_)]), "{pointer}");
     }
@@ -89,6 +91,13 @@ fn a_restored_volume_keeps_its_directory() {
     assert!(why.ends_with("cairn/owner=new"), "{why}");
     let volumes = vec![with(&restored, "/metadata/deletionTimestamp", json!("2030-01-01T00:00:00Z"))];
     assert!(matches!(tasks(&View { volumes, ..released() })[..], [Task::Release(_)]));
+}
+
+#[test]
+fn a_volume_that_has_become_one_for_many_nodes_is_opened() {
+    let mut view = bound();
+    Assignment::default().put_into(&mut view.secrets[0]);
+    assert!(matches!(tasks(&view)[..], [Task::Assign { .. }]));
 }
 
 #[test]
@@ -181,4 +190,88 @@ fn a_volume_grows_until_its_claim_shows_that_and_never_shrinks() {
         ["2Gi", "2Gi", "3Gi"]
     );
     assert_eq!([size("1024Mi", "1Gi"), size("1Mi", "1Gi")], [None, None]);
+}
+
+#[test]
+fn only_a_volume_with_the_policy_delete_has_the_finalizer() {
+    let unguarded = with(&bound().volumes[0], "/metadata/finalizers", json!([]));
+    assert!(matches!(tasks(&View { volumes: vec![unguarded.clone()], ..bound() })[..], [Task::Guard(_)]));
+    let retained = with(&unguarded, "/spec/persistentVolumeReclaimPolicy", json!("Retain"));
+    assert_eq!(tasks(&View { volumes: vec![retained], ..bound() }), []);
+}
+
+#[test]
+fn a_source_is_kept_only_while_its_clone_waits_and_one_task_releases_it_for_all() {
+    let clone = with(&waiting().claims[0], "/metadata/uid", json!(OTHER_UID));
+    let releases = |count: u32, others: &[PersistentVolumeClaim]| {
+        let names = (0..count).map(|n| format!("{CLONED_TO}pvc-00000000-0000-0000-0000-{:012}", n + 2));
+        let source = with(&bound().claims[0], "/metadata/finalizers", json!(Vec::from_iter(names)));
+        let planned =
+            plan_for(NAME, &View { claims: [&[source], others].concat(), ..bound() }, &layout(), "cairn");
+        assert!(planned.iter().all(|task| matches!(task, Task::Unprotect { .. })));
+        planned.len()
+    };
+    assert_eq!(releases(1, std::slice::from_ref(&clone)), 0);
+    assert_eq!(releases(1, &[with(&clone, "/spec/volumeName", json!("other"))]), 1);
+    assert_eq!([releases(1, &[]), releases(2000, &[clone])], [1, 1]);
+}
+
+#[test]
+fn a_claim_for_a_populator_is_left_to_that() {
+    let source = json!({"apiGroup": "example.org", "kind": "Archive", "name": "a"});
+    assert_eq!(
+        tasks(&View { claims: vec![with(&waiting().claims[0], "/spec/dataSourceRef", source)], ..waiting() }),
+        []
+    );
+}
+
+/// The volume that a claim with these modes gets.
+fn with_modes(modes: &[&str]) -> Volume {
+    let claims = vec![with(&waiting().claims[0], "/spec/accessModes", json!(modes))];
+    let [Task::Create(order)] = &tasks(&View { claims, ..waiting() })[..] else { panic!() };
+    Volume::of(&layout().describe(order, HANDLE, "cairn"), "cairn.csi").unwrap()
+}
+
+#[test]
+fn the_mode_that_allows_most_comes_first() {
+    for (modes, first, is_for_one_node) in [
+        (&["ReadOnlyMany", "ReadWriteMany"][..], "ReadWriteMany", false),
+        (&["ReadWriteOnce", "ReadWriteMany"], "ReadWriteMany", false),
+        (&["ReadOnlyMany", "ReadWriteOnce"], "ReadWriteOnce", true),
+        (&["ReadWriteOncePod"], "ReadWriteOncePod", false),
+    ] {
+        let volume = with_modes(modes);
+        assert_eq!(
+            (&volume.spec().access_modes.as_ref().unwrap()[0][..], volume.is_for_one_node()),
+            (first, is_for_one_node)
+        );
+    }
+}
+
+#[test]
+fn a_node_keeps_its_volume_while_it_has_a_pod_for_it() {
+    let user = |node: &str, phase: &str, only_reads: bool| {
+        let volumes =
+            json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data", "readOnly": only_reads}}]);
+        let spec = json!({"nodeName": node, "containers": [], "volumes": volumes});
+        User::of(
+            from_value(json!({"metadata": {"namespace": "ann"}, "spec": spec, "status": {"phase": phase}}))
+                .unwrap(),
+        )
+        .unwrap()
+    };
+    let next = |modes: &[&str], node: &str, users: &[User]| {
+        assignment::wanted(
+            &with_modes(modes),
+            &Assignment { node: node.into(), ..Assignment::default() },
+            users,
+        )
+        .node
+    };
+    let (once, both) = (["ReadWriteOnce"], [user("a", "Pending", false), user("b", "Running", true)]);
+    assert_eq!(next(&once, "a", &both), "a", "also after a crash of the controller has left it closed");
+    assert_eq!(next(&once, "", &both), "b", "the Secret was lost, and a pod runs");
+    assert_eq!(next(&once, "b", &both[..1]), "a");
+    assert_eq!(next(&once, "b", &[]), "b");
+    assert_eq!(next(&["ReadWriteOnce", "ReadOnlyMany"], "b", &both), "a", "a reader needs no node");
 }

@@ -1,0 +1,18 @@
+//! The connection to the API server of Kubernetes.
+
+use anyhow::Context;
+use kube::{Client, Config};
+use std::time::Duration;
+
+/// A request fails when its connection has been silent for this long. An API server that has lost its power closes nothing.
+pub const SILENT_MAX: Duration = Duration::from_secs(15);
+
+/// Uses the service account of this pod.
+pub async fn connect() -> anyhow::Result<Client> {
+    let mut config = Config::infer().await.context("find the API server")?;
+    let limit = Some(SILENT_MAX);
+    (config.connect_timeout, config.read_timeout, config.write_timeout) = (limit, limit, limit);
+    // Otherwise the time for which a connection has been idle would count.
+    config.reset_reader_on_write = true;
+    Client::try_from(config).context("connect to the API server")
+}

@@ -1,0 +1,102 @@
+//! Gives a `ReadWriteOnce` volume to the node whose pods use it. It passes to another node when those pods have ended or are
+//! deleted, as an attachment would.
+
+use super::Context;
+use super::lists::{Key, Selection};
+use super::volume::{self, Volume};
+use crate::one_node::{self, Assignment};
+use anyhow::Context as _;
+use k8s_openapi::api::core::v1::{Pod, Secret};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kube::ResourceExt;
+use kube::api::PostParams;
+
+/// Selects the pods that have a node, and have not ended.
+const PLACED: &str = "spec.nodeName!%3D,status.phase!%3DSucceeded,status.phase!%3DFailed";
+
+/// A pod that has a node and claims.
+#[derive(Clone, Debug, PartialEq)]
+pub struct User {
+    node: String,
+    is_running: bool,
+    created: Option<Time>,
+    /// Its claims, and whether it only reads each.
+    uses: Vec<(Key, bool)>,
+}
+
+impl User {
+    pub fn of(pod: Pod) -> Option<User> {
+        let (Key { namespace, name }, spec) = (Key::of(&pod), pod.spec?);
+        let uses = spec.volumes?.into_iter().filter_map(|volume| {
+            let (name, only_reads) = match (volume.persistent_volume_claim, volume.ephemeral) {
+                (Some(claim), _) => (claim.claim_name, claim.read_only == Some(true)),
+                (None, Some(_)) => (format!("{name}-{}", volume.name), false),
+                (None, None) => return None,
+            };
+            Some((Key { namespace: namespace.clone(), name }, only_reads))
+        });
+        let is_running = pod.status.and_then(|status| status.phase).as_deref() == Some("Running");
+        let user = User {
+            uses: uses.collect(),
+            node: spec.node_name?,
+            is_running,
+            created: pod.metadata.creation_timestamp,
+        };
+        (!user.uses.is_empty()).then_some(user)
+    }
+
+    pub fn selection(namespace: Option<&str>) -> Selection<Pod, User> {
+        Selection::new(namespace, PLACED, User::of)
+    }
+
+    pub fn claims(&self) -> Vec<Key> {
+        self.uses.iter().map(|(claim, _)| claim.clone()).collect()
+    }
+}
+
+/// What the Secret of a volume should say. A node keeps the volume as long as it has a pod for it.
+pub fn wanted(volume: &Volume, present: &Assignment, users: &[User]) -> Assignment {
+    let (claim, admits_readers) = (volume::claim_key(&volume.object), volume.has_mode("ReadOnlyMany"));
+    let needs_it = |user: &&User| {
+        user.uses
+            .iter()
+            .any(|(key, only_reads)| Some(key) == claim.as_ref() && !(*only_reads && admits_readers))
+    };
+    let first = users
+        .iter()
+        .filter(needs_it)
+        .min_by_key(|user| (user.node != present.node, !user.is_running, &user.created));
+    match first {
+        Some(user) => Assignment { node: user.node.clone(), is_open: true, admits_readers },
+        None => Assignment { admits_readers, ..present.clone() },
+    }
+}
+
+/// Both writes fail if the Secret has changed, so two controllers cannot both succeed.
+pub async fn assign(context: &Context, volume: &Volume, secret: &Secret) -> anyhow::Result<()> {
+    let kubernetes = &context.kubernetes;
+    let write = async |assignment: Option<&Assignment>, mut secret: Secret| {
+        match assignment {
+            Some(assignment) => assignment.put_into(&mut secret),
+            None => _ = secret.data.get_or_insert_default().remove(one_node::ENTRY),
+        }
+        let replaced =
+            kubernetes.secrets().replace(&secret.name_any(), &PostParams::default(), &secret).await;
+        replaced.context("name the volume's node in its Secret")
+    };
+    // An administrator has changed its modes.
+    if !volume.is_for_one_node() {
+        return write(None, secret.clone()).await.map(drop);
+    }
+    let present = Assignment::of(secret).unwrap_or_default();
+    let closed = Assignment { is_open: false, ..present };
+    let secret = if present.is_open { write(Some(&closed), secret.clone()).await? } else { secret.clone() };
+    // Each pod that was admitted had its node before the Secret was closed, so it is in this list.
+    let namespace = volume::claim_key(&volume.object).map(|claim| claim.namespace);
+    let users =
+        User::selection(namespace.as_deref()).list(&kubernetes.client()).await.context("list the pods")?;
+    let wanted = wanted(volume, &closed, &Vec::from_iter(users.into_values()));
+    write(Some(&wanted), secret).await?;
+    tracing::info!(node = wanted.node, is_open = wanted.is_open, "{}: named its node", volume.name);
+    Ok(())
+}

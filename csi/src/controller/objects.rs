@@ -1,0 +1,282 @@
+//! The controller's copy of the objects of Kubernetes, which watches keep up to date. It knows which volumes a change concerns,
+//! so that a round looks only at those. The copy can be old, so it only suggests tasks. There is no I/O here.
+
+use super::assignment::User;
+use super::lists::{Change, Key};
+use super::plan::View;
+use super::{claims, volume};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Secret};
+use k8s_openapi::api::storage::v1::StorageClass;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A change of one of the lists.
+pub enum News {
+    Claims(Change<Box<PersistentVolumeClaim>>),
+    /// Only those of this driver.
+    Volumes(Change<Box<PersistentVolume>>),
+    Classes(Change<Box<StorageClass>>),
+    /// Only those with credentials.
+    Secrets(Change<Box<Secret>>),
+    Users(Change<User>),
+    /// The masters or their authorities have changed, or have been reached for the first time.
+    Cluster,
+}
+
+/// The objects of one kind.
+struct Table<T> {
+    objects: BTreeMap<Key, T>,
+    is_listed: bool,
+}
+
+/// One object that has changed.
+struct Difference<T> {
+    key: Key,
+    old: Option<T>,
+}
+
+impl<T> Default for Table<T> {
+    fn default() -> Self {
+        Table { objects: BTreeMap::new(), is_listed: false }
+    }
+}
+
+impl<T: PartialEq> Table<T> {
+    fn apply(&mut self, change: Change<T>) -> Vec<Difference<T>> {
+        let mut differences = vec![];
+        match change {
+            Change::One(key, Some(new)) => {
+                differences.push(Difference { old: self.objects.insert(key.clone(), new), key })
+            }
+            Change::One(key, None) => differences.push(Difference { old: self.objects.remove(&key), key }),
+            Change::All(all) => {
+                let mut before = std::mem::replace(&mut self.objects, all);
+                differences.extend(
+                    self.objects.keys().map(|key| Difference { key: key.clone(), old: before.remove(key) }),
+                );
+                differences.extend(before.into_iter().map(|(key, old)| Difference { key, old: Some(old) }));
+                self.is_listed = true;
+            }
+        }
+        differences.retain(|Difference { key, old }| self.objects.get(key) != old.as_ref());
+        differences
+    }
+}
+
+/// For each value of `K`, the objects that refer to it.
+#[derive(Default)]
+struct Index<K>(BTreeSet<(K, Key)>);
+
+impl<K: Clone + Ord> Index<K> {
+    fn replace(&mut self, object: &Key, old: &[K], new: &[K]) {
+        for value in old {
+            self.0.remove(&(value.clone(), object.clone()));
+        }
+        self.0.extend(new.iter().map(|value| (value.clone(), object.clone())));
+    }
+
+    fn get(&self, value: K) -> impl Iterator<Item = &Key> {
+        let from = self.0.range((value.clone(), Key::default())..);
+        from.take_while(move |(other, _)| *other == value).map(|(_, object)| object)
+    }
+}
+
+/// What has changed since the last round.
+#[derive(Debug, Default, PartialEq)]
+pub struct Changes {
+    /// The names of volumes, which need not exist.
+    pub volumes: BTreeSet<String>,
+    pub secrets: BTreeSet<String>,
+}
+
+#[derive(Default)]
+pub struct Objects {
+    driver: String,
+    /// That of the Secrets.
+    namespace: String,
+    claims: Table<Box<PersistentVolumeClaim>>,
+    volumes: Table<Box<PersistentVolume>>,
+    classes: Table<Box<StorageClass>>,
+    secrets: Table<Box<Secret>>,
+    users: Table<User>,
+    claims_by_volume: Index<String>,
+    users_by_claim: Index<Key>,
+    changes: Changes,
+}
+
+/// The names of the volumes that a claim would get, or is bound to.
+fn volumes_of(claim: &PersistentVolumeClaim) -> Vec<String> {
+    volume::name_for(claim).into_iter().chain(claims::bound_to(claim).map(String::from)).collect()
+}
+
+impl Objects {
+    pub fn new(driver: &str, namespace: &str) -> Objects {
+        Objects { driver: driver.into(), namespace: namespace.into(), ..Objects::default() }
+    }
+
+    /// Whether all lists have been read.
+    pub fn is_complete(&self) -> bool {
+        let Objects { claims, volumes, classes, secrets, users, .. } = self;
+        claims.is_listed && volumes.is_listed && classes.is_listed && secrets.is_listed && users.is_listed
+    }
+
+    pub fn on_news(&mut self, news: News) {
+        match news {
+            News::Claims(change) => {
+                self.claims.apply(change).into_iter().for_each(|claim| self.on_claim(claim))
+            }
+            News::Volumes(change) => self
+                .changes
+                .volumes
+                .extend(self.volumes.apply(change).into_iter().map(|volume| volume.key.name)),
+            News::Classes(change) => {
+                if !self.classes.apply(change).is_empty() {
+                    self.change_waiting_claims();
+                }
+            }
+            News::Secrets(change) => {
+                for Difference { key, .. } in self.secrets.apply(change) {
+                    self.changes.secrets.insert(key.name.clone());
+                    self.change_if_ours(key.name);
+                }
+            }
+            News::Users(change) => self.users.apply(change).into_iter().for_each(|user| self.on_user(user)),
+            News::Cluster => {
+                self.changes.secrets.extend(self.secrets.objects.keys().map(|key| key.name.clone()))
+            }
+        }
+    }
+
+    fn change_if_ours(&mut self, volume: String) {
+        if self.volumes.objects.contains_key(&Key::global(&volume)) {
+            self.changes.volumes.insert(volume);
+        }
+    }
+
+    fn change_waiting_claims(&mut self) {
+        let waiting = self.claims.objects.values().filter(|claim| claims::is_waiting(claim));
+        let ours = waiting.filter(|claim| claims::asks(claim, &self.driver));
+        self.changes.volumes.extend(ours.filter_map(|claim| volume::name_for(claim)));
+    }
+
+    fn on_claim(&mut self, Difference { key, old }: Difference<Box<PersistentVolumeClaim>>) {
+        let versions = [old.as_deref(), self.claims.objects.get(&key).map(|claim| &**claim)];
+        let [before, now] = versions.map(|claim| claim.map(volumes_of).unwrap_or_default());
+        self.claims_by_volume.replace(&key, &before, &now);
+        let is_ours = versions.into_iter().flatten().any(|claim| claims::asks(claim, &self.driver));
+        let source = versions.into_iter().flatten().find_map(claims::source_key);
+        match is_ours {
+            true => self.changes.volumes.extend(before.into_iter().chain(now)),
+            false => before.into_iter().chain(now).for_each(|volume| self.change_if_ours(volume)),
+        }
+        source.iter().for_each(|source| self.change_volume_of(source));
+    }
+
+    fn change_volume_of(&mut self, claim: &Key) {
+        if let Some(volume) = self.claims.objects.get(claim).and_then(|claim| claims::bound_to(claim)) {
+            self.change_if_ours(volume.into());
+        }
+    }
+
+    fn on_user(&mut self, Difference { key, old }: Difference<User>) {
+        let [before, now] = [old.as_ref(), self.users.objects.get(&key)]
+            .map(|user| user.map(User::claims).unwrap_or_default());
+        self.users_by_claim.replace(&key, &before, &now);
+        before.iter().chain(&now).for_each(|claim| self.change_volume_of(claim));
+    }
+
+    pub fn has_changes(&self) -> bool {
+        self.changes != Changes::default()
+    }
+
+    pub fn take_changes(&mut self) -> Changes {
+        std::mem::take(&mut self.changes)
+    }
+
+    pub fn volume_count(&self) -> usize {
+        self.volumes.objects.len()
+    }
+
+    pub fn secret(&self, name: &str) -> Option<&Secret> {
+        self.secrets
+            .objects
+            .get(&Key { namespace: self.namespace.clone(), name: name.into() })
+            .map(|secret| &**secret)
+    }
+
+    /// The claim that would get a volume of this name.
+    pub fn claim_for(&self, name: &str) -> Option<&PersistentVolumeClaim> {
+        let mut all = self.claims_by_volume.get(name.into()).map(|key| &*self.claims.objects[key]);
+        all.find(|claim| volume::name_for(claim).as_deref() == Some(name))
+    }
+
+    /// The objects on which the tasks for one volume depend.
+    pub fn view(&self, name: &str) -> View {
+        let volume =
+            |name: &str| self.volumes.objects.get(&Key::global(name)).map(|volume| (**volume).clone());
+        let (own, waiting) = (volume(name), self.claim_for(name).filter(|claim| claims::is_waiting(claim)));
+        let (bound, source) =
+            (own.as_ref().and_then(volume::claim_key), waiting.and_then(claims::source_key));
+        let clones = bound
+            .iter()
+            .filter_map(|key| self.claims.objects.get(key))
+            .flat_map(|claim| claims::clones_of(claim));
+        let related = clones.chain([name.into()]).flat_map(|name| self.claims_by_volume.get(name));
+        let keys: BTreeSet<&Key> = related.chain(&bound).chain(&source).collect();
+        let source = source.as_ref().and_then(|key| claims::bound_to(self.claims.objects.get(key)?));
+        let class = waiting
+            .and_then(claims::class_name)
+            .and_then(|name| self.classes.objects.get(&Key::global(name)));
+        let users = bound.iter().flat_map(|claim| self.users_by_claim.get(claim.clone()));
+        View {
+            attempts: vec![],
+            claims: keys.iter().filter_map(|key| Some((**self.claims.objects.get(key)?).clone())).collect(),
+            volumes: own
+                .into_iter()
+                .chain(source.filter(|source| *source != name).and_then(volume))
+                .collect(),
+            classes: class.map(|class| (**class).clone()).into_iter().collect(),
+            secrets: self.secret(name).cloned().into_iter().collect(),
+            users: users.map(|key| self.users.objects[key].clone()).collect(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{from_value, json};
+
+    fn name(number: u32) -> String {
+        format!("pvc-00000000-0000-0000-0000-{number:012}")
+    }
+
+    fn claim(number: u32, driver: &str, label: &str) -> (Key, Box<PersistentVolumeClaim>) {
+        let metadata = json!({"name": format!("c{number}"), "namespace": "ann", "uid": name(number)[4..],
+            "labels": {"n": label}, "annotations": {claims::PROVISIONER: driver}});
+        let claim: Box<PersistentVolumeClaim> =
+            from_value(json!({"metadata": metadata, "spec": {}})).unwrap();
+        (Key::of(&*claim), claim)
+    }
+
+    #[test]
+    fn a_change_concerns_only_its_own_volume_and_that_of_a_foreign_claim_none() {
+        let mut objects = Objects::new("cairn.csi", "cairn");
+        let all =
+            |count| (0..count).map(|number| claim(number, ["cairn.csi", "other"][number as usize % 2], ""));
+        let mut changed = |change| {
+            objects.on_news(News::Claims(change));
+            Vec::from_iter(objects.take_changes().volumes)
+        };
+        assert_eq!(changed(Change::All(all(100).collect())).len(), 50);
+        assert_eq!(
+            changed(Change::All(all(98).collect())),
+            [name(98)],
+            "a new list counts only where it differs"
+        );
+        let one = |(key, claim)| Change::One(key, Some(claim));
+        assert_eq!(changed(one(claim(1, "other", "x"))), [""; 0]);
+        assert_eq!(changed(one(claim(2, "cairn.csi", "x"))), [name(2)]);
+        assert_eq!(objects.view(&name(2)).claims, [*claim(2, "cairn.csi", "x").1]);
+        assert!(objects.claim_for(&name(98)).is_none());
+    }
+}

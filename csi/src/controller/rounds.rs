@@ -1,0 +1,94 @@
+//! The rounds of the controller: each plans for the volumes that have changed or still need something, and starts their tasks.
+
+use super::kubernetes::Kubernetes;
+use super::objects::Objects;
+use super::plan::{self, Task};
+use super::tasks::{Planned, Tasks};
+use super::volume::Layout;
+use super::{Context, credentials};
+use anyhow::Context as _;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// So many claims are told at a time that no round is possible. Each event can take a request's time limit.
+const EVENTS_MAX: usize = 8;
+
+pub struct Rounds {
+    /// The name of the controller's own Secret.
+    own_secret: String,
+    /// The volumes that the next round looks at in any case.
+    unsettled: BTreeSet<String>,
+    /// The same for Secrets.
+    outdated: BTreeSet<String>,
+    /// The volumes whose claims have been told that no round is possible.
+    told: BTreeSet<String>,
+}
+
+impl Rounds {
+    pub fn new(own_secret: String) -> Rounds {
+        Rounds { own_secret, unsettled: BTreeSet::new(), outdated: BTreeSet::new(), told: BTreeSet::new() }
+    }
+
+    fn take_changes(&mut self, objects: &mut Objects) {
+        let changes = objects.take_changes();
+        self.unsettled.extend(changes.volumes);
+        self.outdated.extend(changes.secrets);
+    }
+
+    pub async fn run(
+        &mut self,
+        context: &Context,
+        objects: &mut Objects,
+        tasks: &mut Tasks,
+    ) -> anyhow::Result<()> {
+        let Context { kubernetes, cluster, layout } = context;
+        tasks.begin_round();
+        let mut attempts = BTreeMap::<String, Vec<_>>::new();
+        for attempt in cluster.entries(&layout.attempts()).await.context("list unfinished volumes")? {
+            if let Some(name) = plan::volume_of(&attempt.0) {
+                attempts.entry(name.into()).or_default().push(attempt.clone());
+            }
+        }
+        self.take_changes(objects);
+        self.unsettled.extend(attempts.keys().cloned());
+        let mut planned = vec![];
+        self.unsettled.retain(|name| {
+            let view =
+                plan::View { attempts: attempts.remove(name).unwrap_or_default(), ..objects.view(name) };
+            let found = plan::plan_for(name, &view, layout, kubernetes.namespace());
+            let is_unsettled = !found.is_empty();
+            planned.extend(found.into_iter().map(|task| Planned { task, basis: Some(view.clone()) }));
+            is_unsettled
+        });
+        self.outdated.retain(|name| {
+            objects.secret(name).and_then(|secret| credentials::due(cluster, secret)).is_some()
+        });
+        let secrets = self.outdated.iter().filter_map(|name| objects.secret(name).cloned()).collect();
+        let always = [Task::Renew { own: self.own_secret.clone(), secrets }, Task::Purge];
+        planned.extend(always.map(|task| Planned { task, basis: None }));
+        // A copy for a claim that is gone could go on for hours.
+        tasks.start(context, planned, |name| objects.claim_for(name).is_some());
+        self.told.clear();
+        Ok(())
+    }
+
+    /// Tells each claim that waits for a volume why no round is possible, once.
+    pub async fn explain(
+        &mut self,
+        why: &str,
+        kubernetes: &Kubernetes,
+        layout: &Layout,
+        objects: &mut Objects,
+    ) {
+        self.take_changes(objects);
+        let audience = |name: String| {
+            let planned = plan::plan_for(&name, &objects.view(&name), layout, kubernetes.namespace());
+            Some((planned.iter().find(|task| matches!(task, Task::Create(_)))?.audience()?, name))
+        };
+        let waiting: Vec<_> =
+            (&self.unsettled - &self.told).into_iter().filter_map(audience).take(EVENTS_MAX).collect();
+        for ((claim, reason), name) in waiting {
+            kubernetes.warn(&claim, reason, &format!("the driver cannot use its Cairn cluster: {why}")).await;
+            self.told.insert(name);
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! `ReadWriteOnce`: which node may use a volume. The controller writes that into the volume's Secret, and the kubelet passes the
+//! Secret to `node` before each pod starts. Later builds must understand the entry.
+
+use crate::credential;
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Secret;
+use serde::{Deserialize, Serialize};
+
+/// The entry of the Secret. Volumes for many nodes have none.
+pub const ENTRY: &str = "one-node.json";
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Assignment {
+    /// The node that has, or last had, the volume; empty if none had it.
+    pub node: String,
+    /// Whether pods may start there. The controller clears this before it looks for the node's pods, so that none starts unseen.
+    pub is_open: bool,
+    /// Whether pods that only read may run anywhere, since the volume also has `ReadOnlyMany`.
+    pub admits_readers: bool,
+}
+
+impl Assignment {
+    /// An entry that cannot be read admits no pod, until the controller has replaced it.
+    pub fn parse(entry: &[u8]) -> Assignment {
+        serde_json::from_slice(entry).unwrap_or_default()
+    }
+
+    pub fn of(secret: &Secret) -> Option<Assignment> {
+        credential::entry(secret, ENTRY).map(Assignment::parse)
+    }
+
+    pub fn put_into(&self, secret: &mut Secret) {
+        let text = serde_json::to_vec(self).expect("it has only text and flags");
+        secret.data.get_or_insert_default().insert(ENTRY.into(), ByteString(text));
+    }
+
+    /// Why a pod on this node has to wait, if it has.
+    pub fn objection(&self, node: &str, only_reads: bool) -> Option<String> {
+        let other = &self.node;
+        match self.is_open && other == node || self.admits_readers && only_reads {
+            true => None,
+            false if !self.is_open => Some(
+                "the volume is ReadWriteOnce, and the driver's controller has not given it to a node yet"
+                    .into(),
+            ),
+            false => Some(format!(
+                "the volume is ReadWriteOnce, and node {other} has it until its pods there are gone. Give a Deployment the \
+                 strategy Recreate, or use ReadWriteMany"
+            )),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_named_node_gets_a_volume_and_only_while_that_is_open() {
+        let admits = |text: &str| {
+            let assignment = Assignment::parse(text.as_bytes());
+            [("a", false), ("b", false), ("b", true)]
+                .map(|(node, reads)| assignment.objection(node, reads).is_none())
+        };
+        assert_eq!(admits(r#"{"node":"a","is_open":true,"admits_readers":false}"#), [true, false, false]);
+        assert_eq!(admits(r#"{"node":"a","is_open":false,"admits_readers":true}"#), [false, false, true]);
+        assert_eq!(admits("{"), [false; 3]);
+    }
+}

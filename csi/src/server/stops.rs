@@ -1,0 +1,176 @@
+//! The stop hook and the startup probe of a server's pod. The leading master decides whether the cluster can spare the server.
+//! The server asks with its own certificate, so its pod needs no administrator's.
+
+use super::{AGAIN, replicas};
+use anyhow::{Context, ensure};
+use common::wire::Caller;
+use common::wire::client_master::{MasterReply, MasterRequest};
+use common::wire::health::stops::{StopCost, StopVerdict, StopWish};
+use common::{Code, Principal};
+use common_net::{Credential, Introduction, Masters, Unanswered, Wait};
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::jiff::Timestamp;
+use kube::Api;
+use std::io::Write;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
+/// Without a verdict for this long, the cluster has stopped already or was uninstalled, and the server may stop, too.
+const SILENT_MAX: Duration = Duration::from_secs(30);
+/// The maintenance of a server that will not return. It only keeps a second one from stopping at the same time.
+const LAST_MAINTENANCE: Duration = Duration::from_secs(60);
+/// The kubelet drops the output of a hook. This is that of the server, which `kubectl logs` shows.
+const SERVER_LOG: &str = "/proc/1/fd/2";
+
+#[derive(clap::Args)]
+pub struct Server {
+    /// The server's credential file
+    credential: PathBuf,
+    /// Addresses of all masters
+    #[arg(long, value_delimiter = ',', required = true)]
+    pub masters: Vec<String>,
+}
+
+/// What Kubernetes means to do with this pod.
+#[derive(Clone, Copy, Debug, Default)]
+struct Intent {
+    /// The StatefulSet was scaled down, so no pod of this name follows.
+    is_final: bool,
+    /// The deletion was forced, or all pods of the StatefulSet are to stop.
+    is_urgent: bool,
+}
+
+impl Intent {
+    /// The chart names the pod in the environment, since the kubelet expands no variables in the command of a hook.
+    async fn read(api: &kube::Client) -> anyhow::Result<Intent> {
+        let (name, uid) = (std::env::var("POD")?, std::env::var("POD_UID")?);
+        let pod = Api::<Pod>::default_namespaced(api.clone()).get_opt(&name).await?;
+        // The kubelet does not end a hook when the grace period is shortened later.
+        let is_overdue =
+            |pod: &Pod| pod.metadata.deletion_timestamp.as_ref().is_some_and(|at| at.0 < Timestamp::now());
+        let is_forced = pod.is_none_or(|pod| pod.metadata.uid != Some(uid) || is_overdue(&pod));
+        let (set, number) = name.rsplit_once('-').context("the pod is of no StatefulSet")?;
+        let set = Api::<StatefulSet>::default_namespaced(api.clone()).get_opt(set).await?;
+        let (replicas, number) = (set.and_then(|set| set.spec?.replicas), number.parse::<i32>()?);
+        let is_final = replicas.is_some_and(|replicas| number >= replicas);
+        Ok(Intent { is_final, is_urgent: is_forced || replicas == Some(0) })
+    }
+}
+
+/// Writes a line to the server's log, unless it is the last one again.
+fn tell(last: &mut String, line: String) {
+    if *last != line
+        && let Ok(mut log) = std::fs::File::options().append(true).open(SERVER_LOG)
+    {
+        // The stop must not depend on the log.
+        let _ = writeln!(log, "{} stop hook: {line}", Timestamp::now());
+    }
+    *last = line;
+}
+
+fn code(error: &anyhow::Error) -> Option<Code> {
+    match error.downcast_ref()? {
+        Unanswered::Refused(refusal) => Some(refusal.code),
+        Unanswered::Late { .. } => None,
+    }
+}
+
+impl Server {
+    /// A new connection, which looks the masters' names up again.
+    pub fn masters(&self) -> anyhow::Result<Masters> {
+        let file = client::read_client_file(&self.credential).map_err(anyhow::Error::msg)?;
+        let credential = Credential::of(&file).map_err(anyhow::Error::msg)?;
+        let cluster = credential.as_ref().map(|credential| credential.cluster()).unwrap_or_default();
+        let (caller, credentials) = (Caller::Server, credential.into());
+        Ok(Masters::new_as(
+            Introduction { caller, cluster, credentials, snapshot: Arc::default() },
+            self.masters.clone(),
+        ))
+    }
+
+    async fn ask(&self, wish: StopWish) -> anyhow::Result<StopVerdict> {
+        let (request, deadline) = (MasterRequest::Stop { who: None, wish }, Instant::now() + ANSWERED_WITHIN);
+        match self.masters()?.ask(&request, Wait::Agreement, deadline).await? {
+            MasterReply::Stops(mut verdicts) => verdicts.pop().context("the masters have given no verdict"),
+            MasterReply::Refused { code, about, .. } => {
+                Err(Unanswered::from(common::Refusal { code, about }).into())
+            }
+            _ => anyhow::bail!("the masters have answered another question"),
+        }
+    }
+
+    /// Returns when the server may stop. After an error it stops, too, and the kubelet shows the error in an event.
+    pub async fn leave(&self, away_for: Duration) -> anyhow::Result<()> {
+        let api = crate::api::connect().await.ok();
+        let (mut silent_since, mut told) = (None, String::new());
+        loop {
+            // Without the API server, the verdict alone decides.
+            let intent = match &api {
+                Some(api) => Intent::read(api).await.unwrap_or_default(),
+                None => Intent::default(),
+            };
+            let ms = if intent.is_final { LAST_MAINTENANCE } else { away_for }.as_millis() as u64;
+            match self.objection(ms, &mut told).await {
+                Ok(None) => return Ok(()),
+                _ if intent.is_urgent => return Ok(()),
+                Ok(Some(why)) => {
+                    silent_since = None;
+                    tell(&mut told, format!("the cluster cannot spare this server yet: {why}"));
+                }
+                Err(error) if silent_since.get_or_insert_with(Instant::now).elapsed() > SILENT_MAX => {
+                    return Err(error.context("no master says whether the cluster can spare this server"));
+                }
+                Err(_) => {}
+            }
+            tokio::time::sleep(AGAIN).await;
+        }
+    }
+
+    /// Announces a maintenance of this length, or returns why the stop has to wait. An error means that no leader answers.
+    async fn objection(&self, ms: u64, told: &mut String) -> anyhow::Result<Option<String>> {
+        let accepts = StopCost::Unavoidable;
+        match self.ask(StopWish::Begin { ms, accepts }).await {
+            Ok(verdict) if verdict.allows(accepts) => {
+                let although = if verdict.why.is_empty() { "" } else { ", although " };
+                tell(told, format!("{} stops now{although}{}", verdict.who, verdict.why));
+                Ok(None)
+            }
+            Ok(verdict) => Ok(Some(verdict.why)),
+            Err(error) => match code(&error) {
+                Some(Code::BadBody) => {
+                    Ok(replicas::objection(self, self.is_master()).await?.map(String::from))
+                }
+                // It is no part of the cluster.
+                Some(Code::CredentialRemoved | Code::NoSuchStore | Code::BadArgument) => Ok(None),
+                Some(_) => Ok(Some(format!("{error:#}"))),
+                None => Err(error),
+            },
+        }
+    }
+
+    fn is_master(&self) -> bool {
+        let file = client::read_client_file(&self.credential).ok();
+        matches!(file.and_then(|file| Credential::of(&file).ok()??.principal()), Some(Principal::Master(_)))
+    }
+
+    /// Ends the maintenance of this server, so that the next one can stop.
+    pub async fn come_back(&self) -> anyhow::Result<()> {
+        let verdict = match self.ask(StopWish::Ask).await {
+            // The masters are of an earlier build, or this server is not in service yet. So it has announced nothing.
+            Err(error)
+                if matches!(code(&error), Some(Code::BadBody | Code::BadArgument | Code::NoSuchStore)) =>
+            {
+                return Ok(());
+            }
+            verdict => verdict?,
+        };
+        if verdict.left_ms > 0 {
+            ensure!(verdict.is_up, "{} is not back in service yet", verdict.who);
+            self.ask(StopWish::End).await?;
+        }
+        Ok(())
+    }
+}
