@@ -1,4 +1,7 @@
-# The image that ops/kubernetes/Containerfile makes.
+# The templates repeat the defaults of values that the first chart lacked, since `helm upgrade --reuse-values` does not read
+# this file.
+
+# The image that ops/kubernetes/Containerfile makes from the same checkout as this chart: a name, or {repository: …, tag: …}.
 image: localhost/cairn-csi:0.1.0
 imagePullPolicy: IfNotPresent
 # Such as [{name: registry}].
@@ -21,8 +24,12 @@ servers:
   storageClass: ""
   # Turn this off only for a trial: the loss of one node can then lose data.
   onePerNode: true
+  # `master` and `chunkserver` can each have their own value for these four.
   nodeSelector: {}
   tolerations: []
+  affinity: {}
+  # Empty: none. Some clusters, such as those of GKE, allow the system's classes only in kube-system or with a ResourceQuota.
+  priorityClassName: system-cluster-critical
   clusterDomain: cluster.local
   master:
     count: 3
@@ -31,20 +38,74 @@ servers:
     settings: ""
     # Without a request, a busy node would starve it.
     resources: {requests: {cpu: 100m, memory: 256Mi}}
+    # A server delays its stop for up to so many seconds while the cluster cannot spare it.
+    stopWithin: 604800
+    # The seconds of maintenance that it announces when it stops. That ends when it is back.
+    awayFor: 1800
   chunkserver:
     count: 3
+    # A chunkserver stores no more than this, unless its settings have capacity_bytes.
     size: 100Gi
     settings: ""
     resources: {requests: {cpu: 100m, memory: 256Mi}}
-    # A chunkserver delays its stop for up to so many seconds while chunks lack replicas.
-    stopWithin: 600
+    stopWithin: 604800
+    # After this time, its data is copied to the others.
+    awayFor: 1800
+    # The default profile of containerd 2 forbids io_uring. With {type: RuntimeDefault}, a chunkserver then uses threads, which
+    # are slower. {type: Localhost, localhostProfile: FILE} names a profile of your own, such as ops/packages/seccomp.json.
+    seccompProfile: {type: Unconfined}
+
+controller:
+  resources: {requests: {cpu: 10m, memory: 64Mi}}
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+  priorityClassName: system-cluster-critical
+
+# The two pods on each node that can use volumes.
+node:
+  # A request keeps a busy node from starving its mounts. But an upgrade runs two pods for a moment, and on a full node the
+  # scheduler evicts a user's pod for the second. Set no limit of memory: reaching it ends all workers of the node.
+  resources: {}
+  holdResources: {}
+  nodeSelector: {}
+  tolerations: [{operator: Exists}]
+  affinity: {}
+  priorityClassName: system-node-critical
+  # With true, an upgrade replaces the pod that serves the mounts only when you delete it. This is for Linux before 6.9.
+  onDelete: false
+
+monitoring:
+  # Gives the pods the annotations prometheus.io/scrape and prometheus.io/port.
+  annotations: false
+  # This needs the Prometheus Operator. The labels are those by which your Prometheus selects PodMonitors.
+  podMonitor: {enabled: false, labels: {}}
+
+dashboard:
+  # A Secret with the entry `password`. With it, the Service RELEASE-dashboard shows the dashboard to all who know the password.
+  passwordSecret: ""
+
+s3:
+  # A Secret with the credential of a gateway. With it, the Service RELEASE-s3 serves S3 on port 9000.
+  secret: ""
+  replicas: 2
+  # A Secret of the type kubernetes.io/tls. Without one, the gateways speak plain HTTP.
+  tlsSecret: ""
+  # Further options of `cairn s3`, such as [--trash].
+  options: []
+  serviceType: ClusterIP
+  resources: {requests: {cpu: 100m, memory: 128Mi}}
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+  priorityClassName: ""
 
 storageClass:
   # Empty: the chart makes none.
   name: cairn
   # With Retain, the files stay when their claim is deleted.
   reclaimPolicy: Delete
-  # Such as {replication: 2, label: ssd, trash: "off", entries: 1000000, mode: "0770"}.
+  # Such as {replication: 2, trash: "off", entries: 1000000, mode: "0770"}.
   parameters: {}
   # Such as [write_behind, noexec]. docs/kubernetes.md lists all.
   mountOptions: []

@@ -12,10 +12,6 @@ metadata:
   name: {{ $name }}
 rules:
   - {apiGroups: [""], resources: [secrets], verbs: [get, list, watch, create, update, delete]}
-  {{- if not .Values.existingSecret }}
-  # To see which servers wait for a join token.
-  - {apiGroups: [""], resources: [pods], verbs: [list]}
-  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -30,9 +26,12 @@ metadata:
   name: {{ quote $everywhere }}
 rules:
   - {apiGroups: [""], resources: [persistentvolumes], verbs: [list, watch, create, patch, delete]}
-  - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [list, watch]}
+  # It patches only the finalizer that keeps the source of a clone.
+  - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [list, watch, patch]}
   - {apiGroups: [""], resources: [persistentvolumeclaims/status], verbs: [patch]}
   - {apiGroups: [storage.k8s.io], resources: [storageclasses], verbs: [list, watch]}
+  # To see which node uses a ReadWriteOnce volume, and which servers wait for a join token.
+  - {apiGroups: [""], resources: [pods], verbs: [list, watch]}
   - {apiGroups: [""], resources: [events], verbs: [create]}
   # Its UID tells this Kubernetes cluster from others that use the same directory.
   - {apiGroups: [""], resources: [namespaces], resourceNames: [kube-system], verbs: [get]}

@@ -1,4 +1,5 @@
 {{- $name := printf "%s-controller" .Release.Name }}
+{{- $own := .Values.controller | default dict }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -10,11 +11,10 @@ spec:
     matchLabels: {app.kubernetes.io/name: {{ $name }}}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: {{ $name }}}
+      {{- include "cairn.monitored" (dict "root" $ "name" $name) | nindent 6 }}
     spec:
       serviceAccountName: {{ $name }}
-      priorityClassName: system-cluster-critical
-      nodeSelector: {kubernetes.io/os: linux}
+      {{- include "cairn.placement" (dict "own" $own "priority" "system-cluster-critical") | nindent 6 }}
       enableServiceLinks: false
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
       securityContext: {runAsNonRoot: true, runAsUser: 65532, runAsGroup: 65532, seccompProfile: {type: RuntimeDefault}}
@@ -30,12 +30,14 @@ spec:
             {{- if not .Values.existingSecret }}
             - --servers={{ .Release.Name }}
             {{- end }}
-            {{- if .Values.snapshots.enabled }}
+            - --guard-claims
             - --socket=/csi/csi.sock
-            {{- end }}
+            - --http=$(ADDRESS)
+          env:
+            - {name: ADDRESS, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+          {{- include "cairn.httpProbes" . | nindent 10 }}
           {{- include "cairn.unprivileged" . | nindent 10 }}
-          resources:
-            requests: {cpu: 10m, memory: 64Mi}
+          resources: {{ dig "resources" (dict "requests" (dict "cpu" "10m" "memory" "64Mi")) $own | toJson }}
           volumeMounts:
             - {name: tmp, mountPath: /tmp}
             - {name: socket, mountPath: /csi}

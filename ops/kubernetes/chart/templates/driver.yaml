@@ -33,9 +33,7 @@ mountOptions: {{ toJson . }}
 {{- end }}
 {{- with .parameters }}
 parameters:
-  {{- range $name, $value := . }}
-  {{ $name }}: {{ toJson $value | trimAll "\"" | quote }}
-  {{- end }}
+  {{- include "cairn.parameters" . | indent 2 }}
 {{- end }}
 {{- end }}
 {{- end }}

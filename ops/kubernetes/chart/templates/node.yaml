@@ -1,3 +1,4 @@
+{{- $own := .Values.node | default dict }}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -7,6 +8,7 @@ spec:
     matchLabels: {app.kubernetes.io/name: {{ .Release.Name }}-node}
   # The new pod takes the mounts over while the old one still serves them.
   updateStrategy:
+    type: {{ $own.onDelete | default false | ternary "OnDelete" "RollingUpdate" }}
     rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
   template:
     metadata:
@@ -31,9 +33,8 @@ spec:
           env:
             - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
           securityContext: {privileged: true, runAsUser: 0}
-          resources:
-            requests: {cpu: 100m, memory: 128Mi}
-          {{- include "cairn.startupProbe" . | nindent 10 }}
+          resources: {{ $own.resources | default dict | toJson }}
+          {{- include "cairn.daemonProbes" . | nindent 10 }}
           volumeMounts:
             - {name: kubelet, mountPath: {{ .Values.kubeletDir }}, mountPropagation: Bidirectional}
             - {name: state, mountPath: /state}
@@ -59,16 +60,15 @@ spec:
       labels: {app.kubernetes.io/name: {{ .Release.Name }}-hold}
     spec:
       {{- include "cairn.daemon" . | nindent 6 }}
-      # The shared directory belongs to root.
-      securityContext: {runAsUser: 0, seccompProfile: {type: RuntimeDefault}}
+      # The shared directory belongs to root, and SELinux lets only privileged containers use those of the host.
+      securityContext: {runAsUser: 0, seLinuxOptions: {type: spc_t}, seccompProfile: {type: RuntimeDefault}}
       containers:
         - name: hold
           {{- include "cairn.image" . | nindent 10 }}
           command: [cairn-csi, hold, --state=/state, --ready-file=/tmp/ready]
           {{- include "cairn.unprivileged" . | nindent 10 }}
-          resources:
-            requests: {cpu: 5m, memory: 16Mi}
-          {{- include "cairn.startupProbe" . | nindent 10 }}
+          resources: {{ $own.holdResources | default dict | toJson }}
+          {{- include "cairn.daemonProbes" . | nindent 10 }}
           volumeMounts:
             - {name: state, mountPath: /state}
             - {name: tmp, mountPath: /tmp}

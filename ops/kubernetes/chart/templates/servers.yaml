@@ -5,8 +5,16 @@
 {{- end }}
 {{- range $kind := list "master" "chunkserver" }}
 {{- $name := printf "%s-%s" $.Release.Name $kind }}
-{{- $own := get $servers $kind }}
+{{- $own := mergeOverwrite (deepCopy (pick $servers "nodeSelector" "tolerations" "affinity" "priorityClassName")) (deepCopy (get $servers $kind)) }}
 {{- $isMaster := eq $kind "master" }}
+{{- $password := and $isMaster ($.Values.dashboard).passwordSecret }}
+{{- $server := list (printf "--masters=%s" (include "cairn.masters" $)) (printf "/data/%s/credential.toml" $kind) }}
+{{- if $servers.onePerNode }}
+{{- $required := "requiredDuringSchedulingIgnoredDuringExecution" }}
+{{- $apart := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (dict "app.kubernetes.io/name" $name)) }}
+{{- $terms := append (dig "affinity" "podAntiAffinity" $required list $own) $apart }}
+{{- $own = mergeOverwrite $own (dict "affinity" (dict "podAntiAffinity" (dict $required $terms))) }}
+{{- end }}
 ---
 apiVersion: v1
 kind: Service
@@ -41,35 +49,22 @@ spec:
     matchLabels: {app.kubernetes.io/name: {{ $name }}}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: {{ $name }}}
+      {{- include "cairn.monitored" (dict "root" $ "name" $name) | nindent 6 }}
     spec:
       serviceAccountName: {{ $name }}
-      # Only the init container gets the token.
+      # Only the init container gets this account's token. The stop hook has that of stops.yaml.
       automountServiceAccountToken: false
       enableServiceLinks: false
-      priorityClassName: system-cluster-critical
       imagePullSecrets: {{ toJson $.Values.imagePullSecrets }}
-      nodeSelector: {{ toJson $servers.nodeSelector }}
-      tolerations: {{ toJson $servers.tolerations }}
-      {{- if $servers.onePerNode }}
-      affinity:
-        podAntiAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels: {app.kubernetes.io/name: {{ $name }}}
-      {{- end }}
+      {{- include "cairn.placement" (dict "own" $own "priority" "system-cluster-critical") | nindent 6 }}
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
         runAsGroup: 65532
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
-        # The default profile of many runtimes forbids io_uring.
-        seccompProfile: {type: {{ ternary "RuntimeDefault" "Unconfined" $isMaster }}}
-      {{- if not $isMaster }}
-      terminationGracePeriodSeconds: {{ int $own.stopWithin }}
-      {{- end }}
+        seccompProfile: {{ $own.seccompProfile | default (dict "type" (ternary "RuntimeDefault" "Unconfined" $isMaster)) | toJson }}
+      terminationGracePeriodSeconds: {{ $own.stopWithin | default 604800 | int }}
       initContainers:
         - name: prepare
           {{- include "cairn.image" $ | nindent 10 }}
@@ -86,8 +81,9 @@ spec:
             - --token-secret={{ $name }}-join
             {{- if $isMaster }}
             - --admin-secret={{ include "cairn.secret" $ }}
-            - {{ printf "--settings=%s" $own.settings | quote }}
+            - {{ printf "--settings=%s%s" (ternary "" "http_token_file = \"/dashboard/password\"\n" (empty $password)) $own.settings | quote }}
             {{- else }}
+            - --capacity={{ $own.size }}
             - {{ printf "--settings=rack = \"$(NODE)\"\nport = 7100\n%s" $own.settings | quote }}
             {{- end }}
           env:
@@ -104,33 +100,41 @@ spec:
           {{- include "cairn.image" $ | nindent 10 }}
           command: [cairn, {{ $kind }}, --config=/config/server.toml]
           workingDir: /tmp
-          {{- if $isMaster }}
-          # For `kubectl exec POD -- cairn admin`.
           env:
+            - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
+            {{- if $isMaster }}
+            # For `kubectl exec POD -- cairn admin`.
             - {name: CAIRN_CLUSTER, value: /data/master/credential.toml}
-          {{- else }}
+            {{- end }}
+          # A rollout ignores disruption budgets, and pods with lower numbers that are down. So each server asks the cluster.
           lifecycle:
             preStop:
               exec:
-                command:
-                  - cairn-csi
-                  - server
-                  - wait-for-replicas
-                  - --masters={{ include "cairn.masters" $ }}
-                  - /data/chunkserver/credential.toml
-          {{- end }}
-          ports:
-            - {name: http, containerPort: 7200}
-          readinessProbe:
-            httpGet: {path: /readyz, port: http}
+                command: {{ concat (list "cairn-csi" "server" "leave" (printf "--away-for=%d" ($own.awayFor | default 1800 | int))) $server | toJson }}
+          startupProbe:
+            exec:
+              command: {{ concat (list "cairn-csi" "server" "return") $server | toJson }}
             periodSeconds: 2
+            timeoutSeconds: 20
+            failureThreshold: 1000000
+          {{- include "cairn.httpProbes" $ | nindent 10 }}
           {{- include "cairn.unprivileged" $ | nindent 10 }}
           resources: {{ toJson $own.resources }}
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: config, mountPath: /config, readOnly: true}
             - {name: tmp, mountPath: /tmp}
+            - {name: stops, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
+            {{- if $password }}
+            - {name: dashboard, mountPath: /dashboard, readOnly: true}
+            {{- end }}
       volumes:
+        # No server depends on these two for its start.
+        - {name: stops, secret: {secretName: {{ $.Release.Name }}-stops, optional: true}}
+        {{- if $password }}
+        - {name: dashboard, secret: {secretName: {{ quote $password }}, optional: true}}
+        {{- end }}
         - {name: config, emptyDir: {medium: Memory}}
         - {name: tmp, emptyDir: {medium: Memory}}
         - name: token
