@@ -1,5 +1,5 @@
 #!/bin/bash
-# A real Kubernetes cluster of one node, for tests. It has its own network, mounts, processes and control groups, no route
+# A real Kubernetes cluster for tests, which begins with one node. It has its own network, mounts, processes and control groups, no route
 # out, and pulls no image. It changes no setting of the machine. Tested on Debian 12 with control groups of version 1.
 #
 # Needs root, and these programs on PATH:
@@ -9,6 +9,7 @@
 #
 #   one-node.sh start DIR                     returns when the node is ready
 #   one-node.sh image DIR NAME [PROGRAM...]   makes the image NAME, such as tools:1, of busybox and these programs
+#   one-node.sh add DIR NAME...               adds nodes with these images, which share the network of the first
 #   one-node.sh run DIR COMMAND...            runs a command on the node, such as kubectl or helm
 #   one-node.sh restart DIR SERVER            kills and starts one server, such as kubelet
 #   one-node.sh stop DIR                      ends all of it; DIR keeps the logs
@@ -19,7 +20,7 @@ umask 022
 
 node=10.88.0.1 pods=10.88.0.0/24 services=10.96.0.0/24
 script=$(realpath "$0")
-[ $# -ge 2 ] || { sed -n '2,16s/^# \?//p' "$script" >&2; exit 2; }
+[ $# -ge 2 ] || { sed -n '2,17s/^# \?//p' "$script" >&2; exit 2; }
 command=$1 dir=$(realpath -m "$2")
 shift 2
 export KUBECONFIG=$dir/kubeconfig KUBECACHEDIR=$dir/cache
@@ -158,6 +159,19 @@ imageGCHighThresholdPercent: 100
 END
 }
 
+# What each node has for itself.
+own_directories() {
+    local point setting
+    for point in /run /var/lib /var/log; do mount -t tmpfs tmpfs "$point"; done
+    # The kubelet insists on these values, which hold for the whole machine. It gets files that have them.
+    for setting in vm/overcommit_memory=1 vm/panic_on_oom=0 kernel/panic=10 kernel/panic_on_oops=1 \
+        kernel/keys/root_maxkeys=1000000 kernel/keys/root_maxbytes=25000000; do
+        point=/run/$(basename "${setting%=*}")
+        echo "${setting#*=}" > "$point"
+        mount --bind "$point" "/proc/sys/${setting%=*}"
+    done
+}
+
 # Gives the node its own view of the machine. All of it ends with the namespaces.
 isolate() {
     local point type options setting
@@ -174,14 +188,7 @@ isolate() {
         mkdir -p "$point"
         mount -t "$type" -o "$options" "$type" "$point"
     done < "$dir/hierarchies"
-    for point in /run /var/lib /var/log; do mount -t tmpfs tmpfs "$point"; done
-    # The kubelet insists on these values, which hold for the whole machine. It gets files that have them.
-    for setting in vm/overcommit_memory=1 vm/panic_on_oom=0 kernel/panic=10 kernel/panic_on_oops=1 \
-        kernel/keys/root_maxkeys=1000000 kernel/keys/root_maxbytes=25000000; do
-        point=/run/$(basename "${setting%=*}")
-        echo "${setting#*=}" > "$point"
-        mount --bind "$point" "/proc/sys/${setting%=*}"
-    done
+    own_directories
     # Nor does it need the kernel's log.
     mount --bind /dev/null /dev/kmsg
     # Mounts of a CSI driver have to reach the kubelet. They do not leave this namespace.
@@ -244,8 +251,10 @@ make_image() {
 END
     echo "[{\"Config\": \"config.json\", \"RepoTags\": [\"$name\"], \"Layers\": [\"layer.tar\"]}]" \
         > "$work/manifest.json"
-    tar --create --directory "$work" manifest.json config.json layer.tar | on_node ctr --namespace k8s.io images import -
+    mkdir -p "$dir/images"
+    tar --create --file "$dir/images/${name//\//-}" --directory "$work" manifest.json config.json layer.tar
     rm -r "$work"
+    on_node ctr --namespace k8s.io images import "$dir/images/${name//\//-}"
 }
 
 start() {
@@ -290,6 +299,41 @@ first() {
     wait $!
 }
 
+# Starts further nodes, on the first one. They end with it. Each gets ports, pod addresses and control groups of its own.
+add() {
+    local name number=0 own group file
+    for name; do
+        own=$dir/nodes/$name number=$((number + 1))
+        mkdir -p "$own/cni"
+        sed "s|\"gateway\"|\"rangeStart\": \"${pods%.*}.$((100 + 50 * number))\", \"rangeEnd\": \"${pods%.*}.$((149 + 50 * number))\", &|" \
+            "$dir/cni/10-pods.conflist" > "$own/cni/10-pods.conflist"
+        sed "s|$dir|$own|" "$dir/containerd.toml" > "$own/containerd.toml"
+        printf '%s\n' "$(cat "$dir/kubelet.yaml")" "port: $((10300 + number))" "healthzPort: 0" "cgroupRoot: /$name" > "$own/kubelet.yaml"
+        while read -r group _; do
+            mkdir "$group/$name"
+            for file in cpuset.cpus cpuset.mems; do [ ! -e "$group/$file" ] || cat "$group/$file" > "$group/$name/$file"; done
+        done < "$dir/hierarchies"
+        setsid unshare --mount --pid --uts --ipc --fork --kill-child bash "$script" further "$dir" "$name" \
+            < /dev/null > "$dir/log/$name" 2>&1 &
+    done
+    for name; do within 180 kubectl wait --for condition=Ready "node/$name" --timeout 5s; done
+}
+
+# The first process of a further node.
+further() {
+    local own=$dir/nodes/$1 image
+    mount -t proc proc /proc
+    umount --lazy /run /var/lib /var/log
+    own_directories
+    mount --make-rshared /
+    hostname "$1"
+    containerd --config "$own/containerd.toml" &
+    within 60 ctr version
+    for image in "$dir"/images/*; do ctr --namespace k8s.io images import "$image"; done
+    kubelet --kubeconfig "$KUBECONFIG" --config "$own/kubelet.yaml" --node-ip "$node" &
+    wait $!
+}
+
 stop() {
     local pid group
     [ -e "$dir/groups" ] || return 0
@@ -300,11 +344,14 @@ stop() {
     while read -r group; do
         [ ! -d "$group" ] || within 30 find "$group" -depth -type d -exec rmdir {} +
     done < "$dir/groups"
-    rm -rf --one-file-system "$dir"/{groups,pid,isolated,containerd,cache}
+    rm -rf --one-file-system "$dir"/{groups,pid,isolated,containerd,cache,images,nodes}
 }
 
 case $command in
     start | stop | first) "$command" ;;
+    add) on_node bash "$script" start-further "$dir" "$@" ;;
+    start-further) add "$@" ;;
+    further) further "$@" ;;
     image) make_image "$@" ;;
     run) on_node "$@" ;;
     serve) for name in "$@"; do serve "$name"; done ;;

@@ -8,10 +8,10 @@ import tempfile
 from pathlib import Path
 
 import node
-from node import cairn, claim, get, inside, pod, ready, run, until, usable
+from node import cairn, claim, define, get, inside, pod, ready, run, until, usable
 
 OK, INVALID_ARGUMENT, NOT_FOUND, ALREADY_EXISTS, FAILED_PRECONDITION, UNIMPLEMENTED = 0, 3, 5, 6, 9, 12
-MULTI_NODE_MULTI_WRITER = 5
+MULTI_NODE_MULTI_WRITER, SINGLE_NODE_SINGLE_WRITER = 5, 6
 
 
 def varint(number):
@@ -80,7 +80,7 @@ def node_calls():
     plugin = Plugin("/var/lib/kubelet/plugins/cairn.csi/csi.sock")
     plugin.identity(b"")
     assert plugin.expect(OK, "Node/NodeGetInfo", {}) == encode({1: "one"})
-    assert plugin.expect(OK, "Node/NodeGetCapabilities", {}) == listing(1, 2, 5, 6)
+    assert plugin.expect(OK, "Node/NodeGetCapabilities", {}) == listing(1, 2, 4, 5, 6)
     plugin.expect(UNIMPLEMENTED, "Node/NodeExpandVolume", {})
     plugin.expect(UNIMPLEMENTED, "Controller/CreateVolume", {})
 
@@ -111,33 +111,38 @@ def node_calls():
     plugin.expect(ALREADY_EXISTS, "Node/NodePublishVolume", {**publish, 6: 1})
     assert node.mounts() == [str(staging), str(target)]
     usage = plugin.expect(OK, "Node/NodeGetVolumeStats", {1: "v", 2: target}, required=[1, 2])
-    assert usage == encode({1: {1: 100 << 20, 2: 100 << 20, 4: 1}})
+    space, inodes = encode({1: {1: 100 << 20, 2: 100 << 20, 4: 1}}), encode({1: {1: 2**32 - 1, 2: 2**32 - 1, 4: 2}})
+    assert usage == space + inodes + encode({2: {2: "the mount and its masters answer"}}), usage
     plugin.expect(NOT_FOUND, "Node/NodeGetVolumeStats", {1: "other", 2: target})
     plugin.expect(NOT_FOUND, "Node/NodeGetVolumeStats", {1: "v", 2: base})
     plugin.expect(OK, "Node/NodeUnpublishVolume", {1: "v", 2: target}, required=[1, 2])
+    sole = {**publish, 5: {**capability, 3: {1: SINGLE_NODE_SINGLE_WRITER}}}
+    plugin.expect(OK, "Node/NodePublishVolume", sole)
+    plugin.expect(FAILED_PRECONDITION, "Node/NodePublishVolume", {**sole, 4: base / "second"})
+    run(f"umount --force {staging}")
+    condition = plugin.send("Node/NodeGetVolumeStats", {1: "v", 2: target})
+    assert condition[0] == OK and encode({1: 1}) + b"\x12" in condition[1] and b"has ended" in condition[1], condition
+    plugin.expect(OK, "Node/NodeUnpublishVolume", {1: "v", 2: target})
     plugin.expect(OK, "Node/NodeUnstageVolume", {1: "v", 2: staging}, required=[1, 2])
     assert not node.mounts() and not target.exists()
     staging.rmdir()
     base.rmdir()
 
+    plugin, validate = controller_plugin(), "Controller/ValidateVolumeCapabilities"
+    handle = get("pv " + get("pvc data")["spec"]["volumeName"])["spec"]["csi"]["volumeHandle"]
+    assert plugin.expect(OK, validate, {1: handle, 3: capability}, required=[1, 3]) == encode({1: {2: capability}})
+    for wrong in [{1: {}, 3: capability[3]}, {**capability, 2: {2: "suid"}}]:
+        assert plugin.expect(OK, validate, {1: handle, 3: wrong}).startswith(b"\x12"), "it has only a message"
+    for unknown in ["home", handle + "000000"]:
+        plugin.expect(NOT_FOUND, validate, {1: unknown, 3: capability})
 
-def define(kind, scope):
-    plural = kind.lower() + ("es" if kind.endswith("s") else "s")
-    version = {
-        "name": "v1",
-        "served": True,
-        "storage": True,
-        "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}},
-    }
-    spec = {
-        "group": "snapshot.storage.k8s.io",
-        "scope": scope,
-        "names": {"kind": kind, "plural": plural},
-        "versions": [version],
-    }
-    name, annotations = f"{plural}.{spec['group']}", {"api-approved.kubernetes.io": "unapproved, for a test"}
-    node.create("CustomResourceDefinition", name, "apiextensions.k8s.io/v1", {"annotations": annotations}, spec=spec)
-    run(f"kubectl wait --for condition=Established crd/{name}")
+
+def controller_plugin():
+    node.until("one controller is left", lambda: len(node.pods_of("controller")) == 1)
+    uid = node.pods_of("controller")[0]["metadata"]["uid"]
+    socket = Path(f"/var/lib/kubelet/pods/{uid}/volumes/kubernetes.io~empty-dir/socket/csi.sock")
+    until("the controller listens", socket.exists)
+    return Plugin(socket)
 
 
 def snapshot_calls():
@@ -147,8 +152,8 @@ def snapshot_calls():
     define("VolumeSnapshotContent", "Cluster")
     define("VolumeSnapshotClass", "Cluster")
     run(upgrade + "true")
-    sockets = "/var/lib/kubelet/pods/*/volumes/kubernetes.io~empty-dir/socket/csi.sock"
-    plugin = Plugin(until("the controller listens", lambda: node.attempt(f"ls {sockets}").stdout.strip()))
+    until("the new controller is there", lambda: "snapshotter" in str(node.pods_of("controller")))
+    plugin = controller_plugin()
     volume, other = usable(claim("data")), usable(claim("other"))
     plugin.identity(listing(1))
     assert plugin.expect(OK, "Controller/ControllerGetCapabilities", {}) == listing(5)

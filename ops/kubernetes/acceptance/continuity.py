@@ -27,10 +27,10 @@ wait; touch /tmp/ended; exec sleep inf"""
 
 
 class Programs:
-    def __init__(self, name="user", of="cairn"):
+    def __init__(self, name="user", of="cairn", modes=("ReadWriteMany",), **spec):
         self.name = name
-        usable(claim(name, of=of))
-        pod(name, name, script="set -e; touch /tmp/rows /tmp/log /tmp/errors" + PROGRAMS)
+        usable(claim(name, of=of, accessModes=modes))
+        pod(name, name, script="set -e; touch /tmp/rows /tmp/log /tmp/errors" + PROGRAMS, **spec)
         ready(name)
         until("the programs have begun", lambda: attempt(inside(name, "test -e /tmp/locked")).returncode == 0)
         self.go_on()
@@ -68,7 +68,7 @@ def is_held():
 
 def replace(*roles):
     run(
-        "kubectl -n cairn delete pod "
+        "kubectl -n cairn delete --ignore-not-found pod "
         + " ".join(item["metadata"]["name"] for role in roles for item in node.pods_of(role))
     )
     for role in roles:
@@ -199,6 +199,27 @@ def upgrade():
     programs.finish()
 
 
+def pinned_mount():
+    """An upgrade ends although a mount cannot be handed over. Its record is marked here as on Linux before 6.9."""
+    usable(claim("data"))
+    pod("old", "data")
+    ready("old")
+    run(inside("old", "echo kept > /data/file"))
+    until("the mounts are held", is_held)
+    # While it is stopped, `hold` gives the successor no connection.
+    [record], [hold] = node.STATE.glob("mounts/*"), processes("cairn-csi", "hold")
+    (record / "pinned").touch()
+    os.kill(hold, signal.SIGSTOP)
+    run("kubectl -n cairn rollout restart daemonset/cairn-node && kubectl -n cairn rollout status daemonset/cairn-node")
+    settled("node")
+    os.kill(hold, signal.SIGKILL)
+    until("the mount has ended", lambda: "not connected" in attempt(inside("old", "ls /data")).stderr)
+    pod("new", "data")
+    ready("new")
+    assert run(inside("new", "cat /data/file")) == "kept"
+    settled("hold")
+
+
 def both_crash():
     """The mounts end. Their pods can be deleted, and a new pod works although an old one is left."""
     usable(claim("data"))
@@ -237,7 +258,7 @@ def servers_at_once():
 
     go_on()
     before = addresses()
-    run("kubectl -n cairn delete pods -l 'app.kubernetes.io/name in (cairn-master, cairn-chunkserver)'")
+    run("kubectl -n cairn delete pods -l 'app.kubernetes.io/name in (cairn-master, cairn-chunkserver)' --now")
     settled("master", 3)
     settled("chunkserver", 3)
     assert before.isdisjoint(addresses())

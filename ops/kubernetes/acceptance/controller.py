@@ -1,7 +1,10 @@
 """The controller deletes what it should, and nothing else."""
 
 import json
+import os
 import shlex
+import signal
+from pathlib import Path
 
 import node
 from node import ROOT, attempt, cairn, claim, clients, exists, get, inside, pod, ready, run, settled, until, usable
@@ -27,7 +30,9 @@ class Stepper:
 
     def __enter__(self):
         spec = get("-n cairn deployment cairn-controller")["spec"]["template"]["spec"]
-        self.command = shlex.join(word for word in spec["containers"][0]["command"] if not word.startswith("--servers"))
+        words = spec["containers"][0]["command"]
+        self.command = shlex.join(word for word in words if not word.startswith(("--servers", "--http")))
+        del spec["containers"][0]["readinessProbe"], spec["containers"][0]["livenessProbe"]
         spec["containers"][0]["command"], spec["terminationGracePeriodSeconds"] = ["sleep", "inf"], 0
         run("kubectl -n cairn scale deployment cairn-controller --replicas 0")
         node.create("Pod", "stepper", metadata={"namespace": "cairn"}, spec=spec)
@@ -58,6 +63,7 @@ def crashes():
     source = usable(claim("source"))
     run(node.on_master(f"cairn put - {ROOT}/{source}/file"), "cloned")
     creation = [
+        "protected the source",
         "made the directory",
         "took a snapshot of the source",
         "copied the source",
@@ -96,13 +102,22 @@ def crashes():
                 if is_kept and count <= len(deletion):
                     assert stepper.step(count) == deletion[count - 1]
                 stepper.finish(lambda volume=volume: not get(f"pv {volume}") and remains(volume) == [0, 0, 0, 0])
-    assert remains(source) == [1, 0, 1, 1]
+        stepper.finish(lambda: "cairn/" not in str(get("pvc source")["metadata"]["finalizers"]))
+
+        # The source is deleted during the copy, and stays until that is complete.
+        volume = claim("copy", dataSource={"kind": "PersistentVolumeClaim", "name": "source"})
+        assert stepper.step(3) == "took a snapshot of the source"
+        run("kubectl delete pvc source --wait=false")
+        assert remains(source) == [1, 0, 1, 1]
+        stepper.finish(lambda: remains(source) == [0, 0, 0, 0] and remains(volume) == [1, 0, 1, 1])
+    assert cairn(f"get {ROOT}/{volume}/file -") == "cloned"
 
 
 def retain():
     """Also if the policy is changed while the controller is away, and the PersistentVolume is deleted."""
     node.storage_class("kept", reclaimPolicy="Retain")
     volumes = [usable(claim("kept", of="kept")), usable(claim("rescued"))]
+    assert "cairn/volume" not in get(f"pv {volumes[0]}")["metadata"]["finalizers"]
     with Stepper() as stepper:
         run("kubectl delete pvc kept rescued")
         assert stepper.step() == "began to delete the PersistentVolume"
@@ -124,6 +139,16 @@ def restored():
     assert remains(volume) == [1, 0, 1, 1]
     run(f"kubectl annotate --overwrite pv {volume} cairn/owner=" + get(f"pv {volume}")["metadata"]["uid"])
     until("it is deleted", lambda: not get(f"pv {volume}") and remains(volume) == [0, 0, 0, 0])
+
+
+def deleted_at_once():
+    """A PersistentVolume whose directory was swept, because its claim was deleted just then, goes too."""
+    saved = get(f"pv {usable(claim('data'))}")
+    node.clean_up()
+    del saved["metadata"]["annotations"]["cairn/owner"]
+    name, metadata = saved["metadata"]["name"], {"annotations": saved["metadata"]["annotations"]}
+    node.create("PersistentVolume", name, metadata={**metadata, "finalizers": ["cairn/volume"]}, spec=saved["spec"])
+    until("it is gone", lambda: not get(f"pv {name}"))
 
 
 def lost_secrets():
@@ -211,3 +236,25 @@ def rotation():
     claim("other")
     ready("user", "other")
     run(inside("user", "echo works > /data/file"))
+
+
+def silent_api_server():
+    """The controller's connections fall silent, as after a power cut of one API server of several."""
+    home = Path(os.environ["KUBECONFIG"]).parent
+    address, server = node.pods_of("controller")[0]["status"]["podIP"], int(Path("/run/kube-apiserver.pid").read_text())
+
+    def lists():
+        lines = (home / "log/audit").read_text().splitlines()
+        return sum("cairn:cairn-controller" in line and "claims?fieldSelector=\\u0026limit" in line for line in lines)
+
+    before = lists()
+    os.kill(server, signal.SIGSTOP)
+    connections = run(f"ss -Htn state established '( sport = :6443 and dst {address} )'").splitlines()
+    rules = [f"INPUT -p tcp -s {address} --sport {line.rsplit(':', 1)[1].strip()} -j DROP" for line in connections]
+    rules += [rule.replace("INPUT", "OUTPUT").replace(" -s ", " -d ").replace("sport", "dport") for rule in rules]
+    run(" && ".join(f"iptables -I {rule}" for rule in rules))
+    os.kill(server, signal.SIGCONT)
+    usable(claim("later"))
+    run(" && ".join(f"iptables -D {rule}" for rule in rules))
+    assert lists() == before > 0, "its watches go on where they were"
+    settled("controller")

@@ -38,6 +38,7 @@ def empty_master():
         if not has_secret:
             # Nor is the silence of the others a sign that there is no cluster.
             run("kubectl -n cairn scale statefulset cairn-master --replicas 1")
+            run("kubectl -n cairn delete pod cairn-master-1 cairn-master-2 --now --ignore-not-found")
             until("the others have ended", lambda: len(node.pods_of("master")) == 1)
             run("kubectl -n cairn delete secret cairn-admin && kubectl -n cairn delete pod cairn-master-0")
         until(
@@ -66,14 +67,49 @@ def careful_stop():
     )
     [uid] = [item["metadata"]["uid"] for item in node.pods_of("chunkserver") if item["metadata"]["name"].endswith("-1")]
     run("kubectl -n cairn delete pod cairn-chunkserver-1 --wait=false")
-    hook = until("its hook runs", lambda: node.processes("cairn-csi", "wait-for-replicas"))
+    until("its hook waits", lambda: node.log_has("cairn-chunkserver-1", "the cluster cannot spare"))
     node.fails("kubectl -n cairn wait --for delete pod/cairn-chunkserver-1 --timeout 5s", "timed out")
-    assert node.processes("cairn-csi", "wait-for-replicas") == hook
     run("kubectl -n cairn scale statefulset cairn-chunkserver --replicas 3")
     settled("chunkserver", 3)
     assert get("-n cairn pod cairn-chunkserver-1")["metadata"]["uid"] != uid
     cairn("admin repair --wait")
     assert cairn("get /careful -") == "data"
+
+
+def refused_values():
+    """A value that cannot be changed is refused with its procedure, and the release stays as it is."""
+    upgrade = f"helm upgrade cairn {node.CHART} -n cairn --reuse-values --set servers.master.settings=#,"
+    before = run("helm history cairn -n cairn")
+    for value, why in [
+        ("servers.master.count=1", "Remove masters"),
+        ("servers.master.size=20Gi", "Grow the disks"),
+        ("servers.chunkserver.size=1Ti", "Grow the disks"),
+        ("servers.storageClass=other", "--cascade=orphan"),
+        ("servers.clusterDomain=other", "keep it"),
+        ("existingSecret=other", "would remove the servers"),
+        ("driverName=other", "existing volumes name their driver"),
+        ("storageClass.reclaimPolicy=Retain", "kubectl delete storageclass cairn"),
+        ("storageClass.parameters.replication=2", "kubectl delete storageclass cairn"),
+    ]:
+        node.fails(upgrade + value, why)
+    assert run("helm history cairn -n cairn") == before
+    same = "servers.master.size=10240Mi,node.onDelete=true,node.priorityClassName=,monitoring.annotations=true"
+    same += ",servers.chunkserver.seccompProfile.type=RuntimeDefault,servers.master.nodeSelector.disk=ssd"
+    manifests = run(f"{upgrade}{same} --dry-run=server")
+    for text in ["OnDelete", 'priorityClassName: ""', "prometheus.io/scrape", '"disk":"ssd"']:
+        assert text in manifests, text
+    assert "Unconfined" not in manifests.split("MANIFEST:")[1]
+    run(f"helm template cairn {node.CHART} --set image.repository=cairn,image.tag=new | grep 'image: .cairn:new'")
+
+
+def without_cluster():
+    """An installation whose Secret is missing fails, and its claims say why."""
+    settings = "image=$IMAGE,existingSecret=missing,driverName=other.csi,storageClass.name=other"
+    install = f"helm install other {node.CHART} -n other --create-namespace --wait --timeout 20s --set {settings}"
+    node.fails(install, "other-controller")
+    claim("nowhere", of="other")
+    node.event("pvc/nowhere", "Secret missing does not exist")
+    run("helm uninstall other -n other --wait && kubectl delete namespace other")
 
 
 def reinstall():
@@ -85,7 +121,7 @@ def reinstall():
     until("the volume is unstaged", lambda: not node.mounts())
     run("helm uninstall cairn -n cairn --wait")
     until("the pods are gone", lambda: not items("-n cairn pods"))
-    run(commands_of_manual()[0])
+    run(commands_of_manual()[0].split("\n", 1)[1])
     pod("after", "data")
     ready("after")
     assert run(inside("after", "cat /data/file")) == "kept"

@@ -16,7 +16,7 @@ PATIENCE = 180
 
 def attempt(command, given=""):
     return subprocess.run(
-        ["bash", "-c", command], input=given, text=True, capture_output=True, timeout=2 * PATIENCE, check=False
+        ["bash", "-c", command], input=given, text=True, capture_output=True, timeout=4 * PATIENCE, check=False
     )
 
 
@@ -125,8 +125,9 @@ def event(name, text):
     )
 
 
-def on_master(script, number=1):
-    return f"kubectl -n cairn exec -i cairn-master-{number} -c master -- sh -ec {shlex.quote(script)}"
+def on_master(script, number=None):
+    master = "statefulset/cairn-master" if number is None else f"cairn-master-{number}"
+    return f"kubectl -n cairn exec -i {master} -c master -- sh -ec {shlex.quote(script)}"
 
 
 def cairn(arguments):
@@ -161,6 +162,31 @@ def is_ready(item):
 
 def settled(role, count=1):
     until(f"{count} pods of {role} are ready", lambda: [is_ready(item) for item in pods_of(role)] == [True] * count)
+
+
+def log_has(name, text):
+    return text in attempt(f"kubectl -n cairn logs {name}").stdout
+
+
+def define(kind, scope, group="snapshot.storage.k8s.io"):
+    """A resource definition that accepts any fields."""
+    plural = kind.lower() + ("es" if kind.endswith("s") else "s")
+    version = {
+        "name": "v1",
+        "served": True,
+        "storage": True,
+        "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}},
+    }
+    spec = {
+        "group": group,
+        "scope": scope,
+        "names": {"kind": kind, "plural": plural},
+        "versions": [version],
+    }
+    name, annotations = f"{plural}.{group}", {"api-approved.kubernetes.io": "unapproved, for a test"}
+    create("CustomResourceDefinition", name, "apiextensions.k8s.io/v1", {"annotations": annotations}, spec=spec)
+    run(f"kubectl wait --for condition=Established crd/{name}")
+
 
 
 def processes(*words):

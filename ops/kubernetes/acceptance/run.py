@@ -1,4 +1,4 @@
-"""Runs the checks on the node that test.sh has started. The first one installs the chart, as the manual says."""
+"""Runs the checks on the nodes that test.sh has started. The first one installs the chart."""
 
 import os
 import sys
@@ -8,6 +8,7 @@ import calls
 import continuity
 import controller
 import installation
+import procedures
 import volumes
 from node import attempt, clean_up
 
@@ -20,6 +21,7 @@ CHECKS = [
     volumes.existing_directory,
     volumes.clone,
     volumes.failed_clone,
+    volumes.modes_and_topology,
     calls.node_calls,
     calls.snapshot_calls,
     continuity.driver_restarts,
@@ -27,21 +29,39 @@ CHECKS = [
     continuity.node_away,
     continuity.hold_gives_up,
     continuity.upgrade,
+    continuity.pinned_mount,
     continuity.both_crash,
     continuity.servers_at_once,
     continuity.masters_down,
     controller.crashes,
     controller.retain,
     controller.restored,
+    controller.deleted_at_once,
     controller.lost_secrets,
     controller.two_installations,
     controller.rotation,
+    controller.silent_api_server,
+    installation.refused_values,
+    installation.without_cluster,
     installation.empty_master,
     installation.careful_stop,
     installation.reinstall,
     installation.rights,
 ]
 SHORT = "manual pods quota refusals credentials clone node_calls driver_restarts driver_crashes crashes retain restored"
+SHORT += " modes_and_topology refused_values"
+# Each of these leaves the release as the next one expects it.
+THREE = [
+    procedures.from_released_chart,
+    procedures.one_node_at_a_time,
+    procedures.drained_and_mistyped,
+    procedures.grow_disks,
+    procedures.replace_disks,
+    procedures.monitor_and_serve_s3,
+    procedures.back_up_and_restore,
+    procedures.remove_masters,
+]
+THREE_SHORT = "from_released_chart one_node_at_a_time drained_and_mistyped"
 
 
 def show_state():
@@ -56,13 +76,16 @@ def show_state():
 
 
 def main(names):
-    known = {check.__name__: check for check in CHECKS}
-    names = SHORT.split() if names == ["short"] else names or list(known)
+    is_three = names[:1] == ["three"]
+    checks, short, names = (THREE, THREE_SHORT, names[1:]) if is_three else (CHECKS, SHORT, names)
+    known = {check.__name__: check for check in checks}
+    names = short.split() if names == ["short"] else names or list(known)
     if unknown := [name for name in names if name not in known]:
         sys.exit(f"there is no check {unknown[0]}; name some of: {' '.join(known)}")
     os.environ["IMAGE"] = "localhost/cairn-csi:test"
-    if "manual" not in names and attempt("helm status cairn -n cairn").returncode:
-        names = ["manual", *names]
+    first = checks[0].__name__
+    if first not in names and attempt("helm status cairn -n cairn").returncode:
+        names = [first, *names]
     for name in names:
         began = time.monotonic()
         try:

@@ -7,6 +7,7 @@ from pathlib import Path
 import node
 from node import cairn, claim, event, fails, get, inside, pod, ready, run, storage_class, until, usable
 
+METRICS = "kubectl get --raw /api/v1/nodes/one/proxy/metrics"
 # Makes files of all kinds, with attributes that a careless copy loses.
 TREE = """cd /data; mkdir -p a/b; head -c 3000000 /dev/urandom > a/large; echo text > a/b/small; ln a/b/small linked
 ln -s a/large symlink; mkfifo pipe; echo last | dd of=sparse bs=1M seek=9 2> /dev/null; touch "$(printf 'odd\\n name')"
@@ -60,18 +61,21 @@ def quota():
     node.patch("pvc data", {"spec": {"resources": {"requests": {"storage": "60Mi"}}}})
     until("the claim has grown", lambda: get("pvc data")["status"]["capacity"]["storage"] == "60Mi")
     assert get("pvc data")["status"]["allocatedResources"] == {"storage": "60Mi"}
+    event("pvc/data", "has 60Mi now")
+    assert not get("pvc data")["status"].get("conditions")
     until("the pod sees that", lambda: size() == 60)
     run(inside("writer", "dd if=/dev/zero of=/data/file bs=1M count=30 conv=fsync"))
     fails(inside("writer", "for n in $(seq 60); do echo > /data/$n; done"), "quota exceeded")
 
     def statistics():
-        page = run("kubectl get --raw /api/v1/nodes/one/proxy/metrics")
+        page = run(METRICS)
         return [
             round(float(value) / 2**20)
             for value in re.findall(r'kubelet_volume_stats_(?:capacity|used)_bytes.*"data"} (.*)', page)
         ]
 
     until("the kubelet has statistics", lambda: statistics() == [60, 30])
+    until("they have inodes", lambda: re.search(r'stats_inodes{.*"data"} 50$', run(METRICS), re.MULTILINE))
     run("kubectl delete pod/writer pvc/data")
     until("the volume is gone", lambda: not get(f"pv {volume}"))
     assert (
@@ -210,3 +214,15 @@ def clone():
     until("its worker has ended", lambda: len(node.processes("cairn", "mount")) == 1)
     assert cairn("get " + shlex.quote(f"{node.ROOT}/{volume}/new/200") + " -") == "200"
     assert run(inside("source", DESCRIBE)) == described
+
+
+def modes_and_topology():
+    """A claim is writable if any of its modes is. A class of another driver's form works, and limits the nodes."""
+    zone = [{"matchLabelExpressions": [{"key": "zone", "values": ["east"]}]}]
+    storage_class("east", parameters={"csi.storage.k8s.io/fstype": "ext4"}, allowedTopologies=zone)
+    usable(claim("data", of="east", accessModes=["ReadOnlyMany", "ReadWriteMany"]))
+    pod("user", "data")
+    event("pod/user", "node affinity")
+    run("kubectl label node one zone=east")
+    ready("user")
+    run(inside("user", "echo written > /data/file") + " && kubectl label node one zone-")
