@@ -478,7 +478,7 @@ async fn a_missing_or_shortened_file_is_refused() {
     log.ensure_continues(Some(purged)).unwrap();
     let refused = |error: anyhow::Error, what: &str| {
         let error = error.to_string();
-        let names_both = error.contains(dir.path().to_str().unwrap()) && error.contains("docs/operate.md");
+        let names_both = error.contains(dir.path().to_str().unwrap()) && error.contains("docs/replace.md");
         assert!(names_both && error.contains(what), "{error}");
     };
     refused(log.ensure_continues(Some(id_of(1, 19))).unwrap_err(), "Raft snapshot ends before");

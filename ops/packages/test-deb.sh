@@ -1,6 +1,6 @@
 #!/bin/bash
 # Tests the Debian package in a fresh Debian: installs it, makes a cluster of three hosts by the commands of
-# docs/deploy.md, upgrades it under load by those of docs/operate.md, and removes it from one host.
+# docs/deploy.md, upgrades it under load by those of docs/upgrade.md, and removes it from one host.
 #
 # Needs root, mmdebstrap, systemd-nspawn, Linux 6.9, and the network for apt. Takes the variables of deb.sh and MIRROR, a
 # Debian mirror.

@@ -139,7 +139,7 @@ async fn answer_shard(
                 let _ = news.send(of_lease);
             }
             FromShard::Failed(why) => {
-                tracing::error!(%why, "the disk has failed: the store is out of service; see dmesg. If the disk is broken, replace it (docs/operate.md)");
+                tracing::error!(%why, "the disk has failed: the store is out of service; see dmesg. If the disk is broken, replace it (docs/replace.md)");
                 *failed.lock().expect("never poisoned") = Some(why);
                 early.notify_one();
             }

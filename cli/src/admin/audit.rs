@@ -177,7 +177,7 @@ pub async fn run(client: &Client, root: &[u8], options: Options) -> anyhow::Resu
             bail!("{chunks} had damaged replicas or strips: audit again after `cairn admin repair --wait`")
         }
         _ => bail!(
-            "{} replicas or strips that differ: docs/operate.md, \"Replicas that differ\", says what to do",
+            "{} replicas or strips that differ: docs/replace.md, \"Replicas that differ\", says what to do",
             replicas::chunks_have(differ)
         ),
     }
@@ -399,7 +399,7 @@ fn tell_difference(path: &[u8], found: &Difference, places: &Places, repaired: O
     match repaired {
         Some(store) => println!("  {store} gets a new copy"),
         None if wrong.is_empty() => println!(
-            "  no majority agrees: see docs/operate.md, \"Replicas that differ\". They are {}",
+            "  no majority agrees: see docs/replace.md, \"Replicas that differ\". They are {}",
             places.list(&found.config.members)
         ),
         None => println!("  the majority disagrees with {}: --repair replaces it", places.list(&wrong)),

@@ -117,7 +117,7 @@ fn parse(text: &str) -> anyhow::Result<std::sync::Arc<Credential>> {
 pub fn lost(config: &Config) -> String {
     format!(
         "{} is missing, but this cluster has certificates: restore the file. If it is lost, remove this master, and add one with a \
-         new id (docs/operate.md)",
+         new id (docs/replace.md)",
         config.dir.join(CREDENTIAL).display()
     )
 }

@@ -428,7 +428,7 @@ impl Writer {
         }
         if let Err(why) = &result {
             // A failed write is never repeated, because it is unknown what is durable.
-            tracing::error!(%why, "the Raft log has failed; see dmesg. If the disk is broken, replace this master (docs/operate.md)");
+            tracing::error!(%why, "the Raft log has failed; see dmesg. If the disk is broken, replace this master (docs/replace.md)");
             self.failed = Some(why.clone());
         }
         result

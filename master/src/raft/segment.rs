@@ -55,7 +55,7 @@ pub(super) enum What {
 }
 
 /// What an administrator does about a damaged log or Raft snapshot.
-pub(super) const REPLACE: &str = "remove this master, and add a new one with another id (docs/operate.md)";
+pub(super) const REPLACE: &str = "remove this master, and add a new one with another id (docs/replace.md)";
 
 /// The header of a batch. It exists only if its checksum is right, so that nothing depends on damaged fields.
 struct Header {

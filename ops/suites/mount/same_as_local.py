@@ -221,7 +221,7 @@ def copy(n):
     to, length, offset, at = some_file(), rng.choice([1, 4096, 65_536, 200_000]), some_offset(), some_offset()
     if os.fstat(sides[0].files[n]).st_ino == os.fstat(sides[0].files[to]).st_ino and abs(offset - at) < length: return
     def call(side):
-        os.fstat(side.files[n])     # otherwise the copy may end where the file ended a second ago (docs/mount.md)
+        os.fstat(side.files[n])     # otherwise the copy may end where the file ended a second ago (docs/consistency.md)
         copied = 0
         while copied < length:
             more = os.copy_file_range(side.files[n], side.files[to], length - copied, offset + copied, at + copied)

@@ -177,7 +177,7 @@ class Program:
 
     def copy(self, source: Slot, target: Slot, offset: int, to: int, length: int) -> None:
         def call(side: int) -> int:
-            # Otherwise the copy may end where the file ended a second ago (docs/mount.md).
+            # Otherwise the copy may end where the file ended a second ago (docs/consistency.md).
             os.fstat(self.open_files[source][side])
             copied = 0
             while copied < length:
@@ -202,7 +202,7 @@ class Program:
         self.maps[slot[0]] = maps[0], maps[1]
 
     def read_map(self, file: int, offset: int, length: int) -> None:
-        # Otherwise a mapping may end where the file ended before another machine extended it (docs/mount.md).
+        # Otherwise a mapping may end where the file ended before another machine extended it (docs/consistency.md).
         os.fstat(self.open_files[file, 0][MOUNT])
         self.both(lambda side: self.maps[file][side][offset : offset + length])
 

@@ -5,7 +5,7 @@ have the same result as on a local file. If one differs, prints the fewest steps
 usage: run.py SEED SECONDS LOCAL MOUNT...        the programs run on the mounts in turn
 
 LOCAL is a directory of a local file system. All others name the same directory. Mounts may cache what they promise to
-(docs/mount.md), so a program relies on what others did only when it has locked a file, or opened it after they closed it.
+(docs/consistency.md), so a program relies on what others did only when it has locked a file, or opened it after they closed it.
 """
 
 import argparse
