@@ -2,7 +2,7 @@
 # this file.
 
 # The image that ops/kubernetes/Containerfile makes from the same checkout as this chart: a name, or {repository: …, tag: …}.
-image: localhost/cairn-csi:0.1.0
+image: localhost/cairn-csi:0.5.0
 imagePullPolicy: IfNotPresent
 # Such as [{name: registry}].
 imagePullSecrets: []
