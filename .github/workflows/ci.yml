@@ -26,6 +26,9 @@ jobs:
       - uses: actions/checkout@v4
       - uses: mamba-org/setup-micromamba@v2
         if: contains(matrix.stages, 'lint') || matrix.stages == 'kubernetes'
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ matrix.stages }}
       - run: rustup component add clippy rustfmt
       - run: bash .ci/run ${{ matrix.stages }}
 
