@@ -11,6 +11,11 @@ conda_tool() {
     "$prefix/bin/$name" "${@:3}"
 }
 
+site() {
+    conda_tool mdbook 0.5.2 --version && conda_tool lychee 0.23.0 --version || return 1
+    PATH=$PWD/target/tools/mdbook-0.5.2/bin:$PWD/target/tools/lychee-0.23.0/bin:$PATH docs/site.sh
+}
+
 # Runs programs on a mount, as `ops/suites/mount/programs.sh` does, except those that take minutes. With ERASURE=4+2, all
 # files are coded at once.
 programs() {
