@@ -84,6 +84,8 @@ def refused_values():
         ("servers.master.count=1", "Remove masters"),
         ("servers.master.size=20Gi", "Grow the disks"),
         ("servers.chunkserver.size=1Ti", "Grow the disks"),
+        ("servers.chunkserver.size=1Gi", "cannot shrink"),
+        ("node.nodeSelector.pool=mistyped", "would end the mounts on 1 nodes"),
         ("servers.storageClass=other", "--cascade=orphan"),
         ("servers.clusterDomain=other", "keep it"),
         ("existingSecret=other", "would remove the servers"),
@@ -95,6 +97,7 @@ def refused_values():
     assert run("helm history cairn -n cairn") == before
     same = "servers.master.size=10240Mi,node.onDelete=true,node.priorityClassName=,monitoring.annotations=true"
     same += ",servers.chunkserver.seccompProfile.type=RuntimeDefault,servers.master.nodeSelector.disk=ssd"
+    same += r",'node.nodeSelector.kubernetes\.io/hostname=one'"
     manifests = run(f"{upgrade}{same} --dry-run=server")
     for text in ["OnDelete", 'priorityClassName: ""', "prometheus.io/scrape", '"disk":"ssd"']:
         assert text in manifests, text

@@ -1,7 +1,8 @@
 # The templates repeat the defaults of values that the first chart lacked, since `helm upgrade --reuse-values` does not read
 # this file.
 
-# The image that ops/kubernetes/Containerfile makes from the same checkout as this chart: a name, or {repository: …, tag: …}.
+# The image that ops/kubernetes/Containerfile makes from the same checkout as this chart: a name, or both
+# image.repository and image.tag.
 image: localhost/cairn-csi:0.5.0
 imagePullPolicy: IfNotPresent
 # Such as [{name: registry}].
@@ -10,9 +11,9 @@ imagePullSecrets: []
 # Each installation in one Kubernetes cluster needs its own name, and its own storageClass.name. Do not change it while
 # volumes exist.
 driverName: cairn.csi
-# The directory of the Cairn cluster that contains new volumes.
+# The directory of the Cairn cluster that contains new volumes. Existing ones stay where they are.
 root: /kubernetes
-# The kubelet's --root-dir, without symbolic links.
+# The kubelet's --root-dir, without symbolic links. Change it only while no volume is mounted.
 kubeletDir: /var/lib/kubelet
 
 # To use an existing cluster, name a Secret of this namespace whose entry credential.toml is the file of an administrator.
@@ -24,7 +25,8 @@ servers:
   storageClass: ""
   # Turn this off only for a trial: the loss of one node can then lose data.
   onePerNode: true
-  # `master` and `chunkserver` can each have their own value for these four.
+  # `master` and `chunkserver` can each have their own value for these four. A map is merged with the one here, and other
+  # values replace it.
   nodeSelector: {}
   tolerations: []
   affinity: {}
@@ -33,6 +35,7 @@ servers:
   clusterDomain: cluster.local
   master:
     count: 3
+    # A whole number with a unit.
     size: 10Gi
     # Further lines of the configuration file.
     settings: ""
@@ -68,6 +71,7 @@ node:
   # scheduler evicts a user's pod for the second. Set no limit of memory: reaching it ends all workers of the node.
   resources: {}
   holdResources: {}
+  # A node that no longer matches these three loses its mounts, so drain it first.
   nodeSelector: {}
   tolerations: [{operator: Exists}]
   affinity: {}

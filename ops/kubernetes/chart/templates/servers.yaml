@@ -91,6 +91,7 @@ spec:
             - {name: ADDRESS, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
           {{- include "cairn.unprivileged" $ | nindent 10 }}
+          resources: {{ toJson $own.resources }}
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: config, mountPath: /config}
