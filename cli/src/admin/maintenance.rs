@@ -80,7 +80,7 @@ fn show(verdict: &StopVerdict, is_forced: bool, json: bool) {
             format!("{left}. While it is down, {lack}: some files may not be writable or readable")
         }
         _ if is_forced => format!("{left}, although {why}"),
-        _ if *cost == StopCost::Nothing => format!("is down, {left}. Start it: {lack}"),
+        _ if !is_up && *at_risk > 0 => format!("is down, {left}. Start it: {lack}"),
         _ => format!("do NOT stop it: {why}"),
     };
     println!("{who}: {said}");

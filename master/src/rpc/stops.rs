@@ -71,6 +71,9 @@ impl Rpc {
         let term = self.leader.begin_if_new().ok_or(Refusal::from(Code::NotLeader))?;
         let is_master = matches!(who, Principal::Master(_));
         let verdict = self.judge_stops(is_master, move |stops| stops.verdict(who)).await?;
+        // A server that asks for itself runs, whatever the state says. For one that is down, an administrator only spares copies.
+        let is_stopped = named.is_some() && !is_master && !verdict.is_up;
+        let verdict = if is_stopped { StopVerdict { cost: StopCost::Nothing, ..verdict } } else { verdict };
         let ms = match wish {
             StopWish::Begin { ms, .. } if ms > MAINTENANCE_MS_MAX => {
                 return deny(Code::BadArgument, "maintenance takes at most a week");

@@ -105,7 +105,7 @@ impl Stops {
             (StopCost::Avoidable, format!("{lack}, since {}", are_away(absence.awaited.iter())))
         } else if absence.is_avoidable {
             (StopCost::Avoidable, format!("{lack} until their repair, which `cairn admin repair` shows"))
-        } else if at_risk > 0 && is_up {
+        } else if at_risk > 0 {
             (StopCost::Unavoidable, lack)
         } else {
             (StopCost::Nothing, String::new())

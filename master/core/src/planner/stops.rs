@@ -21,7 +21,8 @@ pub(crate) struct Absence {
 }
 
 impl Planner<'_> {
-    /// `is_reliable` selects the stores that will be live meanwhile. This takes time by the number of sets of stores.
+    /// `is_reliable` selects the stores that will be live meanwhile. The server itself counts as up: its
+    /// stores may lack their leases only for a moment, as after an election. This takes time by the number of sets of stores.
     pub(crate) fn without(self, server: ServerId, is_reliable: impl Fn(StoreId) -> bool) -> Absence {
         let Planner { state, stores } = self;
         let is_own = |id: StoreId| stores[id].server == server;
@@ -30,15 +31,14 @@ impl Planner<'_> {
             state.stores.in_use().filter(|(id, _)| is_meant(*id)).map(|(_, store)| store.server).collect()
         };
         let (others, staying) = (servers_of(&|id| !is_own(id)), servers_of(&stays));
-        let takes_new_chunks = stores.all().any(|(id, store)| is_own(id) && store.is_in_service());
+        let takes_new_chunks = state.stores.in_use().any(|(id, _)| is_own(id));
         let mut absence = Absence::default();
         if takes_new_chunks && staying.len() < MIN_REPLICAS.min(others.len()) {
             absence.awaited = &others - &staying;
         }
         for (set, chunks) in state.chunks.index().counts() {
             let holders = state.chunks.holders_of(set);
-            let own = || holders.stores().iter().filter(|id| is_own(**id)).map(|id| &stores[*id]);
-            let Some(first) = own().next() else { continue };
+            let Some(own) = holders.stores().iter().find(|id| is_own(**id)) else { continue };
             absence.chunks += chunks;
             let left = holders.live(stays);
             if left >= MIN_REPLICAS.min(holders.want()) {
@@ -46,16 +46,14 @@ impl Planner<'_> {
             }
             absence.at_risk += chunks;
             let at_best = match holders {
-                Holders::Replicas { want, .. } => others.len().min(want - usize::from(!first.is_drained)),
+                Holders::Replicas { want, .. } => {
+                    others.len().min(want - usize::from(!stores[*own].is_drained))
+                }
                 Holders::Strips { .. } => holders.live(|id| !is_own(id)),
             };
             let may_return = |id: StoreId| !is_own(id) && !stores[id].is_lost;
             let can_get_more = || staying != others || self.can_be_mended(set);
-            // The stop of a store that is down takes nothing away.
-            if own().any(|store| store.is_up)
-                && (left < holders.live(may_return)
-                    || !absence.is_avoidable && left < at_best && can_get_more())
-            {
+            if left < holders.live(may_return) || !absence.is_avoidable && left < at_best && can_get_more() {
                 absence.is_avoidable = true;
                 let away = holders.stores().iter().filter(|id| may_return(**id) && !stays(**id));
                 absence.awaited.extend(away.map(|id| stores[*id].server));

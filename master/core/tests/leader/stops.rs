@@ -96,7 +96,7 @@ fn a_chunkserver_waits_for_the_others_and_for_repairs() {
     let refused = verdict(&cluster, first);
     assert!(refused.cost == Avoidable && refused.why.contains("repair"), "{refused:?}");
     cluster.down(first);
-    assert_eq!(verdict(&cluster, first).cost, Nothing, "it is down already");
+    assert_eq!(verdict(&cluster, first).cost, Avoidable, "it may have lost its lease only for a moment");
 }
 
 #[test]
