@@ -17,6 +17,11 @@ DESCRIBE = """cd /data; find . | sort | while read -r name; do [ ! -e "$name" ] 
 find . -type f -exec md5sum {} + | sort; getfattr -d . a/b a/large; test linked -ef a/b/small"""
 
 
+def controller_exports(*lines):
+    page = f"curl -fsS http://{node.pods_of('controller')[0]['status']['podIP']}:7200/metrics"
+    until(f"the controller exports {lines}", lambda: set(lines) <= set(run(page).splitlines()))
+
+
 def pods():
     """Read-only mounts, subPath, fsGroup and locks."""
     usable(claim("data"))
@@ -74,6 +79,7 @@ def quota():
             for value in re.findall(r'kubelet_volume_stats_(?:capacity|used)_bytes.*"data"} (.*)', page)
         ]
 
+    controller_exports("cairn_csi_volumes 1", "cairn_csi_failing_tasks 0")
     until("the kubelet has statistics", lambda: statistics() == [60, 30])
     until("they have inodes", lambda: re.search(r'stats_inodes{.*"data"} 50$', run(METRICS), re.MULTILINE))
     run("kubectl delete pod/writer pvc/data")
@@ -107,6 +113,7 @@ def refusals():
     for number, (_, _, text) in enumerate(wrong):
         event(f"pvc/wrong{number}", text)
     event("pod/inline", "not supported by driver")
+    controller_exports("cairn_csi_ready 1", "cairn_csi_volumes 0", f"cairn_csi_failing_tasks {len(wrong)}")
     assert cairn(f"du {node.ROOT}") == before
 
 

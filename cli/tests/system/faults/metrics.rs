@@ -100,8 +100,11 @@ impl Scrapes {
             true => self.exported.contains(name),
             false => self.moved.contains(name),
         };
-        // This cluster has no S3 gateway; see `s3_gateway.rs`.
-        let names = METRICS.iter().map(|metric| metric.name).filter(|name| !name.starts_with("cairn_s3_"));
+        // This cluster has no S3 gateway and no Kubernetes driver; see `s3_gateway.rs` and `ops/kubernetes/acceptance`.
+        let names = METRICS
+            .iter()
+            .map(|metric| metric.name)
+            .filter(|name| !["cairn_s3_", "cairn_csi_"].iter().any(|other| name.starts_with(other)));
         names.filter(|name| !is_well(name)).collect()
     }
 }
