@@ -104,14 +104,21 @@ impl Server {
 
     /// Returns when the server may stop. After an error it stops, too, and the kubelet shows the error in an event.
     pub async fn leave(&self, away_for: Duration) -> anyhow::Result<()> {
-        let api = crate::api::connect().await.ok();
-        let (mut silent_since, mut told) = (None, String::new());
+        let api = crate::api::connect().await;
+        let (mut silent_since, mut told, mut told_of_api) = (None, String::new(), String::new());
         loop {
-            // Without the API server, the verdict alone decides.
             let intent = match &api {
-                Some(api) => Intent::read(api).await.unwrap_or_default(),
-                None => Intent::default(),
+                Ok(api) => Intent::read(api).await.map_err(|error| format!("{error:#}")),
+                Err(error) => Err(format!("{error:#}")),
             };
+            // Without the API server, the verdict alone decides.
+            let intent = intent.unwrap_or_else(|why| {
+                tell(
+                    &mut told_of_api,
+                    format!("cannot see whether the deletion of this pod is forced: {why}"),
+                );
+                Intent::default()
+            });
             let ms = if intent.is_final { LAST_MAINTENANCE } else { away_for }.as_millis() as u64;
             match self.objection(ms, &mut told).await {
                 Ok(None) => return Ok(()),
@@ -123,7 +130,13 @@ impl Server {
                 Err(error) if silent_since.get_or_insert_with(Instant::now).elapsed() > SILENT_MAX => {
                     return Err(error.context("no master says whether the cluster can spare this server"));
                 }
-                Err(_) => {}
+                Err(_) => {
+                    let seconds = SILENT_MAX.as_secs();
+                    tell(
+                        &mut told,
+                        format!("no leading master answers; this server stops if that lasts for {seconds} s"),
+                    );
+                }
             }
             tokio::time::sleep(AGAIN).await;
         }
