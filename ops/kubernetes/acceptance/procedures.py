@@ -226,8 +226,6 @@ def back_up_and_restore():
     follow("Back up the masters")
     follow("Restore the masters")
     check()
-    # The backup can have volumes of earlier checks that were deleted, and whose chunks the stores have freed since.
-    until("no lost chunk is left", lambda: attempt(node.on_master("cairn admin repair")).returncode == 0)
     all_is_well()
     assert master_ids()["cairn-master-0"] == 100 and len(master_ids()) == 3
     usable(claim("new"))
