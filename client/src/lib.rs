@@ -1,6 +1,8 @@
 //! The client library: everything that a program does with a Cairn cluster. It runs on tokio, and knows
 //! nothing of FUSE. The methods of `Client` lie in the folders of their subjects.
 
+#![warn(missing_docs)]
+
 mod admin;
 mod chunk;
 mod config;

@@ -13,6 +13,8 @@
 //! - An ETag is the version of the file, which a rename or `chmod` changes, too. It differs from the ETag at a
 //!   gateway. Earlier versions are not kept, and tags are ignored.
 
+#![warn(missing_docs)]
+
 mod attributes;
 mod errors;
 mod meta;
