@@ -173,6 +173,9 @@ fn recover_master(
     }
     println!("chunks whose replicas have changed since: {}", done.moved);
     println!("chunks of unknown files, each now a file in {FOUND}: {}", done.found);
+    if done.purged > 0 {
+        println!("deleted files whose space was freed since, and that cannot be restored: {}", done.purged);
+    }
     if done.unnamed > 0 {
         println!("files that had no name yet, now in {FOUND}: {}", done.unnamed);
     }
@@ -231,6 +234,7 @@ fn recovered_json(config: &Config, done: &Recovered, accepted: &AcceptedLoss) ->
         "moved": done.moved,
         "found": done.found,
         "unnamed": done.unnamed,
+        "purged": done.purged,
         "uploads": Vec::from_iter(done.uploads.iter().map(|upload| json!({
             "object": String::from_utf8_lossy(&upload.object),
             "parts": String::from_utf8_lossy(&upload.parts),

@@ -5,6 +5,7 @@
 //! its chunks. So parts are bounded by bytes (`parts.rs`), and decoded whatever their size.
 
 pub mod backup;
+mod freed_files;
 mod parts;
 pub mod recovery;
 mod surveyed_strips;

@@ -205,6 +205,8 @@ pub struct Recovered {
     pub left: u64,
     /// Files that had no name yet, and have data. They are in `FOUND` now.
     pub unnamed: u64,
+    /// Files that were deleted already, and whose data was freed since. The recovery has removed them.
+    pub purged: u64,
     /// Multipart uploads that had parts. They may have been completed since.
     pub uploads: Vec<FoundUpload>,
     /// Files with a chunk that cannot be read: deleted since, or lost with their stores.
@@ -256,10 +258,16 @@ impl Metadata {
         let losses = Losses { stores: self.stores.declared_lost().count() + unknown, accepts_outdated };
         let mut done = Recovered { uploads: self.rescue_uploads(wall_ns), ..Recovered::default() };
         let mut unnamed = BTreeSet::new();
+        let mut freed = BTreeSet::new();
+        // Stores that the recovered state knows as lost cannot have received data since.
+        let new_losses = Losses { stores: lost.len() + unknown, ..losses };
         for handle in self.chunks.iter().map(|(handle, _)| handle).collect::<Vec<_>>() {
             let copies = chunks.remove(&handle).unwrap_or_default();
             self.recover_chunk(handle, &copies, losses, &mut done);
-            let file = self.chunks[&handle].file;
+            let Chunk { file, want, .. } = self.chunks[&handle];
+            if copies.all(handle).next().is_none() && !new_losses.may_hide_writes(want) {
+                freed.insert(handle);
+            }
             if (copies.length > 0 || copies.strips.latest().is_some()) && self.unnamed.is_upload(file) {
                 unnamed.insert(file);
             }
@@ -267,6 +275,7 @@ impl Metadata {
         // They may have got their names since. Without one, they would be deleted within an hour.
         done.unnamed =
             unnamed.into_iter().filter(|file| self.name_file(*file, wall_ns).is_ok()).count() as u64;
+        done.purged = self.purge_freed_files(&freed, wall_ns);
         for (handle, copies) in chunks {
             let is_deleted = |(store, copy)| self.removals.deletion(store, copy) == Some(Epoch::DELETED);
             let strips = copies.latest_strips();

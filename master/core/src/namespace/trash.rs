@@ -264,6 +264,24 @@ impl Metadata {
         self.delete_trashed(0, file, now);
     }
 
+    /// Deletes files that have no name in the live tree at once, with their entries in the trash and their
+    /// names in deleted directories.
+    pub(crate) fn purge(&mut self, files: &BTreeSet<FileId>, now: i64) {
+        let directories: BTreeSet<FileId> = files.iter().flat_map(|file| self.tree.parents(*file)).collect();
+        for directory in directories {
+            let entries = self.tree.entries(directory).filter(|(file, _)| files.contains(file));
+            for name in entries.map(|(_, name)| name.to_vec()).collect::<Vec<_>>() {
+                self.tree.unlink(directory, &name, now);
+            }
+        }
+        for &file in files {
+            while let Some(at) = self.trash.last_trashed(file) {
+                self.take_from_trash((at, file));
+            }
+            self.delete_unnamed(file, now);
+        }
+    }
+
     /// Has a file that `Unnamed` keeps deleted at the next opportunity.
     pub(crate) fn discard_unnamed(&mut self, file: FileId) {
         self.unnamed.remove(file);

@@ -1,9 +1,9 @@
 //! Recovery from a master that lacks the latest changes, with what the stores know.
 
-use crate::driver::{Driver, create, register};
+use crate::driver::{Driver, code, create, register};
 use common::wire::ChunkConfig;
 use common::wire::chunk_master::{ReportedChunk, StoreReply};
-use common::wire::client_master::{ExpectedKind, MasterReply, Mutation};
+use common::wire::client_master::{ExpectedKind, MasterReply, Mutation, Policy};
 use common::wire::delegation::DelegationRequest;
 use common::{ChunkHandle, ClientId, Code, FileId, LockRange, Lockable, StoreId};
 use master_core::recovery::{FOUND, Recovered, Survey};
@@ -392,7 +392,7 @@ fn delegations_and_locks_do_not_outlive_a_recovery() {
     let ask = |d: &mut Driver, seq, mutation: &Mutation| {
         let request = common::RequestId { client: holder, seq };
         match d.apply(Command::Mutate { request, lowest: 1, mutation: mutation.clone() }) {
-            Reply::Client(reply) => crate::driver::code(&reply),
+            Reply::Client(reply) => code(&reply),
             Reply::Store(reply) => panic!("{reply:?}"),
         }
     };
@@ -468,4 +468,61 @@ fn a_truncation_since_the_backup_is_repeated() {
         assert_eq!(chunks.iter().map(|chunk| chunk.length).collect::<Vec<_>>(), lengths);
         state.check();
     }
+}
+
+/// Creates a file with one sealed chunk.
+fn write_file(d: &mut Driver, path: &str) {
+    let handle = d.state.next_chunk();
+    assert_eq!(code(&d.mutate(create(path, true))), None);
+    let epoch = d.state.config(handle).unwrap().epoch;
+    d.apply(Command::Seal { handle, epoch, length: 4096 });
+}
+
+fn delete(d: &mut Driver, path: &str) {
+    let unlink = Mutation::Unlink { path: path.into(), recursive: true, only: ExpectedKind::Anything };
+    assert_eq!(code(&d.mutate(unlink)), None);
+}
+
+/// Returns a backup with five deleted files and `/live`, and the cluster after it has restored one of the five
+/// and freed all other files.
+fn backup_with_deleted_files() -> (Metadata, Driver) {
+    let mut d = Driver::new();
+    d.servers(&["r1", "r2", "r3"], |_| 0);
+    for path in ["/live", "/restored", "/trashed", "/tree/deep/file", "/linked", "/scratch/orphan"] {
+        write_file(&mut d, path);
+    }
+    let policy = Policy { trash: Some(false), ..Policy::default() };
+    assert_eq!(code(&d.mutate(Mutation::SetPolicy { path: "/scratch".into(), policy })), None);
+    assert_eq!(code(&d.mutate(Mutation::Link { from: "/linked".into(), to: "/tree/link".into() })), None);
+    for path in ["/restored", "/trashed", "/linked", "/tree", "/scratch/orphan"] {
+        delete(&mut d, path);
+    }
+    let backup = d.state.clone();
+    d.mutate(Mutation::Undelete { path: "/restored".into(), to: "/restored".into() });
+    delete(&mut d, "/live");
+    let before = ExpiredBefore { trash_ns: u64::MAX, open_ns: u64::MAX, ..Default::default() };
+    d.apply(Command::Expire { before, budget: 100 });
+    assert_eq!(chunks(&d.state).len(), 1);
+    (backup, d)
+}
+
+#[test]
+fn files_that_were_deleted_before_the_backup_and_freed_after_it_are_not_lost_data() {
+    let (mut backup, mut d) = backup_with_deleted_files();
+    let done = backup.recover(survey(&d.state, &mut Chance(1)), &[], 7).unwrap();
+    backup.check();
+    assert_eq!(backup.health().lost_chunks(), 1, "only the file that has a name counts");
+    assert_eq!((done.purged, done.missing), (4, vec![b"/live".to_vec()]));
+    d.state = backup;
+    for (path, refusal) in [("/restored", None), ("/tree", None), ("/trashed", Some(Code::NotInTrash))] {
+        assert_eq!(code(&d.mutate(Mutation::Undelete { path: path.into(), to: path.into() })), refusal);
+    }
+    d.reread().check();
+}
+
+#[test]
+fn deleted_files_stay_if_lost_stores_may_have_had_their_data() {
+    let (mut backup, _) = backup_with_deleted_files();
+    let done = backup.recover(Survey::default(), &[StoreId(1), StoreId(2)], 7).unwrap();
+    assert_eq!((done.purged, backup.health().lost_chunks()), (0, 6));
 }
