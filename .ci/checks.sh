@@ -122,3 +122,13 @@ monitoring() {
     } > "$expressions"
     "$promtool" check rules "$expressions"
 }
+
+# The build script must find the same commit in a checkout and in an archive of it, which has no git.
+commit_of_builds() {
+    local dir=$PWD/target/ci/archive source
+    rm -rf "$dir" && mkdir "$dir" && git archive HEAD cli/COMMIT | tar -x -C "$dir" || return 1
+    rustc --edition 2024 -o "$dir/build" cli/build.rs || return 1
+    for source in cli "$dir/cli"; do
+        (cd "$source" && "$dir/build") | grep "CAIRN_COMMIT=$(git rev-parse HEAD | cut -c -8)$" || return 1
+    done
+}

@@ -37,7 +37,7 @@ impl Page<'_> {
         let cores = std::thread::available_parallelism().map_or(0, usize::from);
         let about = [
             ("Cluster", self.cluster.into()),
-            ("Build", common::VERSION.into()),
+            ("Build", common::version().into()),
             ("Date", time(std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos() as i64)),
             ("Run on", format!("{}, {cores} cores", host.trim())),
         ];

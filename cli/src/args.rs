@@ -32,7 +32,7 @@ use std::path::PathBuf;
 /// Exit status: 0 if everything was done, 1 if something was not (standard error says why), 2 if the command
 /// line is wrong.
 #[derive(Parser)]
-#[command(name = "cairn", version = common::VERSION)]
+#[command(name = "cairn", version = common::version())]
 pub struct Cairn {
     /// Cluster to use: a client's file, a directory made by `cairn up`, or addresses of masters (host:port,host:port)
     ///

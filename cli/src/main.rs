@@ -20,6 +20,7 @@ use support::find_cluster::find;
 use support::log::{Bound, Log};
 
 fn main() -> ExitCode {
+    common::set_commit(env!("CAIRN_COMMIT"));
     if tools::completions::answer_shell() {
         return ExitCode::SUCCESS;
     }

@@ -24,11 +24,24 @@ pub mod units;
 mod wide_crc;
 pub mod wire;
 
-/// The version of this build. Packages set `CAIRN_VERSION`, so that builds of different commits can be told apart.
+/// The version number. Packages set `CAIRN_VERSION` to their own.
 pub const VERSION: &str = match option_env!("CAIRN_VERSION") {
     Some(version) if !version.is_empty() => version,
     _ => env!("CARGO_PKG_VERSION"),
 };
+
+static VERSION_WITH_COMMIT: std::sync::OnceLock<String> = std::sync::OnceLock::new();
+
+/// Adds the commit of the program to [`version`]. Only the first call has an effect.
+pub fn set_commit(commit: &str) {
+    let separator = if VERSION.contains('+') { '.' } else { '+' };
+    VERSION_WITH_COMMIT.get_or_init(|| format!("{VERSION}{separator}{commit}"));
+}
+
+/// The version that this process shows and reports, such as `0.5.0+1a2b3c4d`.
+pub fn version() -> &'static str {
+    VERSION_WITH_COMMIT.get().map_or(VERSION, String::as_str)
+}
 
 pub use code::{Code, Refusal};
 pub use erasure::ErasureCode;

@@ -98,7 +98,7 @@ check_binary() {
     [ -n "$glibc" ] || fail "$binary is not a binary that uses glibc. Set CAIRN to a build of Cairn, or unset it."
     check_glibc "$binary" "$glibc"
     said=$("$binary" --version 2>&1) || fail "$binary does not run on this machine: $said. $remedy"
-    [ "$said" = "cairn $version" ] || fail "$binary is '${said%%$'\n'*}', but Cargo.toml has cairn $version. $remedy"
+    [ "${said%+*}" = "cairn $version" ] || fail "$binary is '${said%%$'\n'*}', but Cargo.toml has cairn $version. $remedy"
     # `cargo build` lists the sources of a binary beside it, as a rule for make.
     [ -f "$binary.d" ] || return 0
     # shellcheck disable=SC2162 # A backslash protects a space in a name.

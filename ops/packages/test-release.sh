@@ -111,7 +111,7 @@ test_in_namespaces() {
     run_as debian user '[ -z "$(command -v cargo rustc cc)" ]
         tar -xf "$folder.tar.gz"
         export PATH=$PWD/$folder/bin:$PATH
-        [ "$(cairn --version)" = "cairn $version" ]
+        [[ $(cairn --version) = "cairn $version+"?* ]]
         cairn up --detach
         cairn put "$folder/bin/cairn" /hello
         cairn get /hello - | cmp - "$folder/bin/cairn"
@@ -122,7 +122,7 @@ test_in_namespaces() {
     typed=$(section 'From the archive')
     [ -n "$typed" ] || fail "docs/deploy.md has no commands under 'From the archive'. Give this script the new title."
     run_as debian root "$typed"
-    run_as debian cairn '[ "$(cairn --version)" = "cairn $version" ]
+    run_as debian cairn '[[ $(cairn --version) = "cairn $version+"?* ]]
         for unit in /usr/local/lib/systemd/system/cairn-{master,chunkserver,s3}.service; do
             test -x "$(sed -n "s/^ExecStart=\([^ ]*\).*/\1/p" "$unit")"
         done'

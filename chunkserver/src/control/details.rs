@@ -67,7 +67,7 @@ fn of(dir: &Path) -> StoreDetails {
         host: cut(&common_net::host_name(), NAME_BYTES_MAX),
         dir: cut(&whole.to_string_lossy(), TEXT_BYTES_MAX),
         disk: cut(&disk.unwrap_or_default(), NAME_BYTES_MAX),
-        version: common::VERSION.into(),
+        version: common::version().into(),
     }
 }
 

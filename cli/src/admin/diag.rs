@@ -133,7 +133,7 @@ fn local_directories(cluster: &Option<String>, configs: &[PathBuf]) -> Vec<Strin
 
 async fn collect(cluster: &Option<String>, configs: &[PathBuf]) -> Vec<Part> {
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-    let version = format!("cairn {}\nLinux {release}", common::VERSION);
+    let version = format!("cairn {}\nLinux {release}", common::version());
     let mut parts = vec![Part { name: "version.txt".into(), text: version, has_names: false }];
     // Without masters, each of them waits until its deadline.
     let commands = COMMANDS.map(|(name, args, has_names)| async move {

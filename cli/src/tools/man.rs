@@ -14,7 +14,7 @@ pub fn write(command: Command, dir: &Path) -> Result<()> {
 fn write_with_subcommands(command: &Command, dir: &Path) -> Result<()> {
     // Not an empty date, which would be left out, so that the name of the program would become the date.
     let page = clap_mangen::Man::new(command.clone()).date(" ");
-    let page = page.source(format!("Cairn {}", common::VERSION)).manual("Cairn");
+    let page = page.source(format!("Cairn {}", common::version())).manual("Cairn");
     let mut text = Vec::new();
     page.render(&mut text)?;
     let text = String::from_utf8_lossy(&text).replace(".SH EXTRA\n", ".SH NOTES\n");

@@ -31,3 +31,6 @@ pub fn without_waits(printed: &[u8]) -> String {
     let text = String::from_utf8_lossy(printed);
     text.split_inclusive('\n').filter(|line| !line.starts_with("cairn: waiting for ")).collect()
 }
+
+/// The version that the program under test reports.
+pub const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), "+", env!("CAIRN_COMMIT"));

@@ -27,7 +27,7 @@ pub fn set_program_name(name: &str) {
 fn process() -> Process {
     let own_name = || std::fs::read_to_string("/proc/self/comm").unwrap_or_default().trim().into();
     let (program, host) = (PROGRAM.get_or_init(own_name).clone(), common_net::host_name());
-    Process { program, pid: std::process::id(), host, build: common::VERSION.into() }
+    Process { program, pid: std::process::id(), host, build: common::version().into() }
 }
 
 /// The counts up to which the client has reported.

@@ -134,7 +134,7 @@ impl Rpc {
             term: metrics.current_term,
             index: metrics.last_applied.map_or(0, |id| id.index),
             masters: masters.map(|(id, node)| (*id, node.addr.clone())).collect(),
-            build: common::VERSION.into(),
+            build: common::version().into(),
         };
         // Whoever has a copy must not be able to make certificates.
         (description, self.leader.state().clone().without_secrets())

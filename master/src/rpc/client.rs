@@ -182,7 +182,7 @@ impl Rpc {
                 self.change_masters_as_released(MasterChange::Lead { id }).await
             }
             MasterRequest::Identify => Ok(MasterReply::Identity(self.master.identity())),
-            MasterRequest::Version => Ok(MasterReply::Version(common::VERSION.into())),
+            MasterRequest::Version => Ok(MasterReply::Version(common::version().into())),
             MasterRequest::SlowRequests => Ok(MasterReply::SlowRequests(self.slow.list())),
             MasterRequest::HasSpace => match self.master.disk_space.is_short() {
                 false => Ok(MasterReply::Done),

@@ -44,7 +44,7 @@ fn of_drill(outcome: &Outcome) -> Markup {
     let about = [
         ("Date", time(timeline.began_ns())),
         ("Cluster", outcome.cluster.clone()),
-        ("Build", common::VERSION.into()),
+        ("Build", common::version().into()),
         ("Run on", host.trim().into()),
         ("Repeats", outcome.repeats.to_string()),
     ];

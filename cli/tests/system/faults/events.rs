@@ -138,7 +138,7 @@ fn the_busy_one_of_three_clients_is_named_and_a_limited_one_sees_only_its_own_ev
     });
     assert!(text(&c, &["admin", "top", "--clients", "--once"]).lines().nth(1).unwrap().starts_with(names[1]));
     let list = text(&c, &["admin", "client", "list"]);
-    let connected = format!("cairn append [{}], version {}", appenders[1].0.id(), common::VERSION);
+    let connected = format!("cairn append [{}], version {}", appenders[1].0.id(), crate::support::VERSION);
     assert!(list.contains("only in /quiet") && list.contains(&connected), "{list}");
 
     assert!(
@@ -186,7 +186,12 @@ fn the_reports_of_a_drill_and_of_a_benchmark_fit_a_phone_and_load_nothing() {
     let pages = [
         (
             "bench.html",
-            ["1 master, 1 chunkserver", common::VERSION, "A durable append", "Beside the earlier run"],
+            [
+                "1 master, 1 chunkserver",
+                crate::support::VERSION,
+                "A durable append",
+                "Beside the earlier run",
+            ],
         ),
         ("drill.html", ["Passed", "is killed", "every chunk has all its replicas", "was elected leader"]),
     ];

@@ -80,7 +80,7 @@ fn status_and_repair_count_live_replicas_and_tell_when_there_is_no_majority() {
 
     until("`admin status` lacks the version of a master", || {
         let said = told(&c, &["admin", "status"]).1;
-        said.lines().filter(|line| line.ends_with(common::VERSION)).count() == 3
+        said.lines().filter(|line| line.ends_with(crate::support::VERSION)).count() == 3
     });
 
     c.cluster.kill("m1").unwrap();
@@ -99,7 +99,11 @@ fn status_and_repair_count_live_replicas_and_tell_when_there_is_no_majority() {
     until("only the master that answers has a version", || {
         let status: Value = serde_json::from_slice(&c.cairn(&["--json", "admin", "status"]).stdout).unwrap();
         let masters = status["masters"].as_array().unwrap();
-        masters.iter().map(|master| master["version"].as_str()).eq([None, Some(common::VERSION), None])
+        masters.iter().map(|master| master["version"].as_str()).eq([
+            None,
+            Some(crate::support::VERSION),
+            None,
+        ])
     });
 }
 

@@ -180,6 +180,7 @@ fn copy_as_version(version: &str, program: &Path) {
 
 #[test]
 fn an_upgrade_that_is_not_completed_is_reported_after_a_day() {
+    const NEW: &str = concat!("9.9.9+", env!("CAIRN_COMMIT"));
     let dir = tempfile::tempdir().unwrap();
     let new = dir.path().join("new");
     copy_as_version("9.9.9", &new);
@@ -188,7 +189,7 @@ fn an_upgrade_that_is_not_completed_is_reported_after_a_day() {
     c.ok(&["admin", "accept-size"]);
     until("the masters do not know the version", || {
         let details = c.runtime.block_on(c.client.store_details()).unwrap();
-        details.iter().filter(|(_, details)| details.version == "9.9.9").count() == 1
+        details.iter().filter(|(_, details)| details.version == NEW).count() == 1
     });
     problems(&c, BTreeMap::is_empty);
     // At the first time, the master may not have noticed yet that the versions differ. It looks every five seconds.
@@ -204,7 +205,7 @@ fn an_upgrade_that_is_not_completed_is_reported_after_a_day() {
     let found = reported(&c);
     let problem = &found["VERSIONS_MIXED"];
     starts(problem, &format!("Most chunkservers have version {}", common::VERSION));
-    assert!(problem["items"][0].as_str().unwrap().ends_with(": 9.9.9"), "{problem}");
+    assert!(problem["items"][0].as_str().unwrap().ends_with(&format!(": {NEW}")), "{problem}");
     c.cluster.stop_server("cs3").unwrap();
     std::fs::remove_file(&new).unwrap();
     std::os::unix::fs::symlink(cairn(), &new).unwrap();

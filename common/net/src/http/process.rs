@@ -16,7 +16,7 @@ const TICKS_PER_S: f64 = 100.0;
 
 /// Adds the metrics. Those that the kernel does not show are left out.
 pub fn export(page: &mut Page) {
-    page.add(&BUILD_INFO, &[common::VERSION], 1);
+    page.add(&BUILD_INFO, &[common::version()], 1);
     page.add(&LOG_LINES_LOST, &[], LOST_LOG_LINES.load(Ordering::Relaxed));
     let cpu = clock_gettime(ClockId::ProcessCPUTime);
     page.add(&PROCESS_CPU, &[], cpu.tv_sec as f64 + cpu.tv_nsec as f64 / 1e9);
