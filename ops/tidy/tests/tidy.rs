@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_path_buf()
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap().to_path_buf()
 }
 
 /// The dependencies that each crate may have on other crates of Cairn. Tests may use more.
@@ -34,7 +34,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ),
 ];
 
-const HOUSE: &[&str] = &[
+const OWN_CRATES: &[&str] = &[
     "common",
     "common-net",
     "master-core",
@@ -60,7 +60,10 @@ fn crates_depend_only_on_allowed_crates() {
         let dependencies = manifest.split("[dependencies]").nth(1).unwrap().split("\n[").next().unwrap();
         for line in dependencies.lines().filter(|l| !l.trim().is_empty()) {
             let name = line.split(['.', ' ', '=']).next().unwrap();
-            assert!(!HOUSE.contains(&name) || allowed.contains(&name), "{dir} must not depend on {name}");
+            assert!(
+                !OWN_CRATES.contains(&name) || allowed.contains(&name),
+                "{dir} must not depend on {name}"
+            );
         }
     }
 }

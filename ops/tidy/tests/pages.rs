@@ -23,7 +23,7 @@ const RETIRED: [&str; 13] = [
 ];
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_path_buf()
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap().to_path_buf()
 }
 
 /// Files that belong to the project, as paths from its root.
@@ -138,7 +138,7 @@ fn configuration_keys_are_explained() {
 fn nothing_refers_to_pages_that_are_gone() {
     let is_text =
         |name: &str| [".md", ".rs", ".toml", ".sh", ".ci/run"].iter().any(|end| name.ends_with(end));
-    for name in files(|name| is_text(name) && name != "ops/tests/pages.rs") {
+    for name in files(|name| is_text(name) && name != "ops/tidy/tests/pages.rs") {
         let text = read(&name);
         for gone in GONE {
             assert!(!text.contains(gone), "{name} refers to {gone}, which is gone: give the fact in place");
