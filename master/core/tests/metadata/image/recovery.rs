@@ -487,7 +487,10 @@ fn delete(d: &mut Driver, path: &str) {
 /// and freed all other files.
 fn backup_with_deleted_files() -> (Metadata, Driver) {
     let mut d = Driver::new();
-    d.servers(&["r1", "r2", "r3"], |_| 0);
+    // A recovery gives its placeholder store the UUID 1, which no real store has.
+    for (n, rack) in (10..).zip(["r1", "r2", "r3"]) {
+        d.apply(Command::Register(register(n, rack, 0)));
+    }
     for path in ["/live", "/restored", "/trashed", "/tree/deep/file", "/linked", "/scratch/orphan"] {
         write_file(&mut d, path);
     }
